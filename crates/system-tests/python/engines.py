@@ -10,7 +10,6 @@ import json
 import random
 import re
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -23,6 +22,8 @@ import duckdb
 import pyspark.sql
 import trino
 
+from processes import free_port
+
 DAY = 86400
 # Row counts of the generated streams. Each stream is in a separate day, so it becomes one block of that size.
 SIZES = [1, 3000, 65536, 65537, 262000]
@@ -31,12 +32,6 @@ COMPACTING = ["compaction_interval=1s", "close_after=1s", "delete_request_cancel
 METADATA_NAMES = ["user", "trace_id", "wide_29", "User", "detected_level", "absent"]
 DOCUMENT = (Path(__file__).parents[3] / "docs/sql.md").read_text()
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 def wait_for(description, condition):

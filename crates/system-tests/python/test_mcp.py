@@ -1,12 +1,10 @@
 """Calls the MCP tools with the official client, over both transports. `SKALD_BIN` is the binary."""
 
 import asyncio
-import contextlib
 import hashlib
 import json
 import os
 import re
-import socket
 import subprocess
 import time
 from datetime import datetime, timezone
@@ -15,6 +13,8 @@ import httpx2
 import mcp
 import pytest
 from mcp.client.streamable_http import streamable_http_client
+
+from processes import free_port, request, wait_until
 
 BINARY = os.environ["SKALD_BIN"]
 # A whole hour, two days ago, in Unix seconds.
@@ -71,29 +71,18 @@ def address(tmp_path_factory):
     tokens = [{"name": name, "sha256": hashlib.sha256(token(name).encode()).hexdigest(), **grant} for name, grant in ACCOUNTS.items()]
     (folder / "users.yaml").write_text(json.dumps({"tokens": tokens}))
     (folder / "skald.yaml").write_text(json.dumps({"auth": {"file": str(folder / "users.yaml")}, "audit": {"enabled": True}}))
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        listen = f"127.0.0.1:{free.getsockname()[1]}"
+    listen = f"127.0.0.1:{free_port()}"
 
     command = [BINARY, "serve", "--listen", listen, "--data", folder / "data", f"-config.file={folder}/skald.yaml"]
     with subprocess.Popen(command, env={}) as server:
         try:
-            wait_until(lambda: httpx2.get(f"http://{listen}/ready", trust_env=False).is_success)
+            wait_until("the server", lambda: request(f"http://{listen}/ready").status == 200, 120)
             for tenant, streams in [("team", OPEN_STREAMS + CLOSED_STREAMS), ("twin", OPEN_STREAMS)]:
                 with http_client("root", tenant, httpx2.Client) as http:
                     http.post(f"http://{listen}/loki/api/v1/push", json={"streams": streams}).raise_for_status()
             yield f"http://{listen}"
         finally:
             server.kill()
-
-
-def wait_until(condition):
-    for _ in range(1200):
-        with contextlib.suppress(httpx2.TransportError):
-            if condition():
-                return
-        time.sleep(0.1)
-    pytest.fail("the condition never held")
 
 
 def http_client(account, tenant, kind):
@@ -242,4 +231,4 @@ def test_queries_are_audited_under_the_account(assistant):
 
     # The expression does not match its own text, which is audited too.
     query = f'{{action="query"}} |~ "audite[e]" |= "canary{assistant.transport}" |= "/api/v1/patterns"'
-    wait_until(lambda: "\n1 lines match." in assistant.call("search", tenant="_audit", query=query))
+    wait_until("the audit event", lambda: "\n1 lines match." in assistant.call("search", tenant="_audit", query=query), 120, 0.1)
