@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::{HeaderMap, StatusCode, header};
 use sha2::{Digest as _, Sha256};
+use skald_cache::{Cache, Policy};
 use skald_http::error::ApiError;
 use skald_model::Error;
 use skald_runtime::FairQueue;
@@ -73,7 +74,7 @@ pub(super) struct PasswordVerifier {
 }
 
 /// Keyed by a hash of user name, password and stored hash, so changing a password invalidates its entries.
-type FingerprintCache = moka::sync::Cache<[u8; 32], ()>;
+type FingerprintCache = Cache<[u8; 32], ()>;
 
 /// Verifications with the same key wait behind each other.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -92,14 +93,8 @@ impl PasswordVerifier {
         let max_concurrency = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
 
         Self {
-            valid: FingerprintCache::builder()
-                .max_capacity(MAX_CACHED_PASSWORDS)
-                .time_to_idle(VALID_CACHE_IDLE_TIMEOUT)
-                .build(),
-            invalid: FingerprintCache::builder()
-                .max_capacity(MAX_CACHED_PASSWORDS)
-                .time_to_live(INVALID_CACHE_TTL)
-                .build(),
+            valid: Cache::new(Policy::new(MAX_CACHED_PASSWORDS).time_to_idle(VALID_CACHE_IDLE_TIMEOUT)),
+            invalid: Cache::new(Policy::new(MAX_CACHED_PASSWORDS).time_to_live(INVALID_CACHE_TTL)),
             secret,
             queue: FairQueue::new(MAX_QUEUED_VERIFICATIONS, None),
             max_concurrency,
@@ -125,11 +120,10 @@ impl PasswordVerifier {
         let hash = user.map_or_else(dummy_hash, |user| user.password.clone());
 
         let fingerprint = self.fingerprint(name, &password, &hash);
-        // Unlike `contains_key`, `get` resets the idle timer.
         if self.valid.get(&fingerprint).is_some() {
             return Ok(account);
         }
-        if self.invalid.contains_key(&fingerprint) {
+        if self.invalid.get(&fingerprint).is_some() {
             return Ok(None);
         }
 

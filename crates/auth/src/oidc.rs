@@ -16,18 +16,18 @@ mod token;
 use std::sync::Arc;
 use std::time::Duration;
 
+use error::RefreshError;
+use keys::KeySet;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use sha2::{Digest as _, Sha256};
+use skald_cache::{Cache, Policy};
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use skald_runtime::{Backoff, Clock, LogThrottle, Tasks};
 use skald_secret::Secret;
+use token::UnverifiedToken;
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-use error::RefreshError;
-use keys::KeySet;
-use token::UnverifiedToken;
 
 pub(super) use accounts::ID_TOKEN_HEADER;
 pub use client::{Discovery, ProviderResponse, send};
@@ -66,14 +66,14 @@ struct Snapshot {
     keys: KeySet,
     /// The tokens that `keys` verified, by SHA-256. The cache is replaced together with the keys, so a token
     /// never outlives its key.
-    verified: moka::sync::Cache<[u8; 32], VerifiedToken>,
+    verified: Cache<[u8; 32], VerifiedToken>,
 }
 
 #[derive(Clone)]
 struct VerifiedToken {
     identity: Arc<Identity>,
     /// The length of the token, which is its weight in the cache.
-    bytes: u32,
+    bytes: usize,
 }
 
 struct Metrics {
@@ -165,7 +165,7 @@ impl Provider {
         let unverified = UnverifiedToken::parse(token, &self.config)?;
         let snapshot = snapshot?;
         let identity = Arc::new(unverified.verify(&snapshot.keys, &self.config)?);
-        let verified = VerifiedToken { identity: identity.clone(), bytes: token.len() as u32 };
+        let verified = VerifiedToken { identity: identity.clone(), bytes: token.len() };
         snapshot.verified.insert(hash, verified);
         Ok(identity)
     }
@@ -255,10 +255,8 @@ impl Provider {
         let document = client::get_json(&self.http, discovery.jwks_uri.as_str()).await;
         let keys = KeySet::new(&document.map_err(RefreshError::KeySet)?);
 
-        let verified = moka::sync::Cache::builder()
-            .max_capacity(MAX_CACHED_TOKEN_BYTES)
-            .weigher(|_, token: &VerifiedToken| token.bytes)
-            .build();
+        let verified =
+            Cache::weighted(Policy::new(MAX_CACHED_TOKEN_BYTES), |token: &VerifiedToken| token.bytes);
         Ok(Snapshot { discovery, keys, verified })
     }
 

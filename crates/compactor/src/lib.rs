@@ -52,6 +52,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::Registry;
+use skald_cache::Cache;
 use skald_cluster::Ownership;
 use skald_model::TenantId;
 use skald_rpc::Compaction;
@@ -111,7 +112,7 @@ pub struct Compactor {
     /// One permit per share of the memory budget.
     pub(crate) large_tasks: Semaphore,
     /// When this compactor began to wait for a peer to run a merge, by the path of the merge's first input.
-    pub(crate) awaited_merges: moka::sync::Cache<String, Instant>,
+    pub(crate) awaited_merges: Cache<String, Instant>,
     /// Starts the next passes early.
     pub(crate) wakeup: Notify,
     pub(crate) queried_fields: QueriedFieldsCache,
@@ -136,10 +137,7 @@ impl Compactor {
             disk_pressure: AtomicBool::new(false),
             turns: Turns::new(config),
             large_tasks: Semaphore::new(config.parallelism()),
-            awaited_merges: moka::sync::Cache::builder()
-                .max_capacity(MAX_AWAITED_MERGES)
-                .eviction_policy(moka::policy::EvictionPolicy::lru())
-                .build(),
+            awaited_merges: Cache::new(skald_cache::Policy::new(MAX_AWAITED_MERGES).lru()),
             wakeup: Notify::new(),
             queried_fields: QueriedFieldsCache::default(),
             settled_days: SettledDays::default(),

@@ -327,7 +327,7 @@ impl Compactor {
     /// Returns `true` if a peer has left `task` undone for half of the commit timeout. The first call for a task
     /// starts its timer.
     fn is_overdue(&self, task: &Task) -> bool {
-        let since = self.awaited_merges.get_with_by_ref(&task.inputs()[0].path, Instant::now);
+        let since = self.awaited_merges.get_or_insert_with(&task.inputs()[0].path, Instant::now);
         since.elapsed() > self.config.commit_timeout() / 2
     }
 

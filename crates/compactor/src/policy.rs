@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skald_cache::Cache;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Result, TenantId, TenantLimits, Timestamp, Verdict};
 use skald_removal::{ClockGuard, EntrySource, Resolver, RewriteReason, RewriteRules};
@@ -32,10 +33,10 @@ pub struct RetentionAndDeletes {
     cancel_period: Duration,
     flush_drain_time: Duration,
     /// Per block path, the time at which its streams are next checked for expiry.
-    next_expiry_check: moka::sync::Cache<(TenantId, String), Timestamp>,
+    next_expiry_check: Cache<(TenantId, String), Timestamp>,
     /// The time until which a day is assumed to have nothing to remove. The key is a hash of the day's blocks and
     /// rules, so a change to either causes a new check.
-    clean_days: moka::sync::Cache<(TenantId, u64), Timestamp>,
+    clean_days: Cache<(TenantId, u64), Timestamp>,
 }
 
 /// The paths of the blocks that have entries to remove.
@@ -70,11 +71,10 @@ impl RetentionAndDeletes {
             clock,
             cancel_period: config.delete_request_cancel_period,
             flush_drain_time,
-            next_expiry_check: moka::sync::Cache::new(EXPIRY_CACHE_CAPACITY),
-            clean_days: moka::sync::Cache::builder()
-                .max_capacity(EXPIRY_CACHE_CAPACITY)
-                .time_to_live(EXPIRY_CHECK_INTERVAL)
-                .build(),
+            next_expiry_check: Cache::new(skald_cache::Policy::new(EXPIRY_CACHE_CAPACITY)),
+            clean_days: Cache::new(
+                skald_cache::Policy::new(EXPIRY_CACHE_CAPACITY).time_to_live(EXPIRY_CHECK_INTERVAL),
+            ),
         }
     }
 

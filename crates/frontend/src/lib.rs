@@ -87,7 +87,7 @@ use crate::metrics::Metrics;
 use crate::parse::ParsedQuery;
 use crate::queriers::QuerierPool;
 use crate::replicas::{FanOutOptions, Replicas, Warnings};
-use crate::table_cache::TableCache;
+use crate::table_cache::{TableCache, new_table_cache};
 
 /// Maximum number of attempts of a query whose snapshot keeps going stale. Each retry reads the latest table
 /// version, so even a second attempt is rare.
@@ -156,7 +156,7 @@ impl Frontend {
             limits,
             clock,
             memory,
-            table_cache: TableCache::new(config.metadata_cache_bytes),
+            table_cache: new_table_cache(config.metadata_cache_bytes),
             uses_day_indexes: true,
             field_usage: Arc::default(),
             metrics,
@@ -181,7 +181,7 @@ impl Frontend {
     /// caches change no result.
     #[must_use]
     pub fn without_day_indexes(self) -> Self {
-        Self { uses_day_indexes: false, table_cache: TableCache::new(0), ..self }
+        Self { uses_day_indexes: false, table_cache: new_table_cache(0), ..self }
     }
 
     /// Runs CPU-heavy `work` on the pool.

@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use skald_cache::{Cache, Policy};
 use skald_model::{GroupVolume, RemovalSpec, Selector, TenantId, TimeRange, VolumeSpec};
 use skald_rpc::tasks::StreamsTask;
 
@@ -18,8 +19,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 const GROUP_OVERHEAD_BYTES: usize = 64;
 
 /// A cache with a capacity in bytes. Clones share the same entries.
-#[derive(Clone)]
-pub(crate) struct TableCache(moka::sync::Cache<TableKey, TableResult>);
+pub(crate) type TableCache = Cache<TableKey, TableResult>;
 
 /// The inputs that a cached result depends on.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -122,20 +122,7 @@ pub(crate) fn volumes_memory_bytes(groups: &[GroupVolume]) -> usize {
         .sum()
 }
 
-impl TableCache {
-    pub(crate) fn new(capacity_bytes: u64) -> Self {
-        Self(moka::sync::Cache::builder().max_capacity(capacity_bytes).weigher(weigh).build())
-    }
-
-    pub(crate) fn get(&self, key: &TableKey) -> Option<TableResult> {
-        self.0.get(key)
-    }
-
-    pub(crate) fn insert(&self, key: TableKey, result: TableResult) {
-        self.0.insert(key, result);
-    }
-}
-
-fn weigh(_: &TableKey, result: &TableResult) -> u32 {
-    u32::try_from(result.memory_bytes() + ENTRY_OVERHEAD_BYTES).unwrap_or(u32::MAX)
+pub(crate) fn new_table_cache(capacity_bytes: u64) -> TableCache {
+    let weigh = |result: &TableResult| result.memory_bytes() + ENTRY_OVERHEAD_BYTES;
+    Cache::weighted(Policy::new(capacity_bytes), weigh)
 }

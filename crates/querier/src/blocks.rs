@@ -212,7 +212,7 @@ impl BlockLoader {
         if !is_hit {
             stats.compressed_bytes += length;
         }
-        Ok(section.map_err(|e| (*e).clone())?.value.downcast().ok())
+        Ok(section?.value.downcast().ok())
     }
 
     /// Returns how many of `blocks` a task may open at once, so that their tails fit in a quarter of the fetch budget.

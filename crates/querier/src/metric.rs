@@ -55,7 +55,7 @@ pub(crate) async fn run(
         Ok(CachedResult::Task(result.partials))
     };
     let result = querier.results.get_or_load(key, Box::pin(load)).await;
-    let CachedResult::Task(partials) = result.map_err(|e: Arc<Error>| (*e).clone())? else {
+    let CachedResult::Task(partials) = result? else {
         return Err(Error::internal("results cache key collision"));
     };
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skald_cache::{LoadingCache, Policy};
 use skald_logql::{Expr, LogQuery, parse_canonical};
 use skald_model::{Error, Result, TenantId};
 use skald_regex::RegexBudget;
@@ -29,17 +30,14 @@ pub(crate) struct CompiledLogQuery {
 /// Compiled log queries of recent tasks, keyed by query string.
 pub(crate) struct LogQueryCache {
     memory: QueryMemory,
-    cache: moka::future::Cache<Arc<str>, Arc<CompiledLogQuery>>,
+    cache: LoadingCache<Arc<str>, Arc<CompiledLogQuery>>,
 }
 
 impl LogQueryCache {
     /// Creates a cache whose entries are reserved from `memory`.
     pub(crate) fn new(memory: QueryMemory) -> Self {
-        let cache = moka::future::Cache::builder()
-            .max_capacity(MAX_BYTES)
-            .weigher(|_, query: &Arc<CompiledLogQuery>| u32::try_from(query.bytes).unwrap_or(u32::MAX))
-            .time_to_idle(MAX_IDLE)
-            .build();
+        let policy = Policy::new(MAX_BYTES).time_to_idle(MAX_IDLE);
+        let cache = LoadingCache::weighted(policy, |query: &Arc<CompiledLogQuery>| query.bytes);
         Self { memory, cache }
     }
 
@@ -60,7 +58,7 @@ impl LogQueryCache {
             compiled.reservation.resize(compiled.bytes).await?;
             Ok(Arc::new(compiled))
         };
-        self.cache.try_get_with(text.clone(), load).await.map_err(|e: Arc<Error>| (*e).clone())
+        self.cache.get_or_load(text.clone(), load).await
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skald_cache::{Cache, Policy};
 use skald_model::{RemovalSpec, Result, TenantId};
 use skald_runtime::pool::WorkPool;
 
@@ -18,14 +19,14 @@ const TIME_TO_IDLE: Duration = Duration::from_secs(10);
 /// Compiles removal rules received from other processes and caches the result. Clones share the cache.
 #[derive(Clone, Debug)]
 pub struct RulesCache {
-    cache: moka::sync::Cache<Arc<RemovalSpec>, RemovalRules>,
+    cache: Cache<Arc<RemovalSpec>, RemovalRules>,
     queries: CompiledQueryCache,
 }
 
 impl Default for RulesCache {
     fn default() -> Self {
-        let builder = moka::sync::Cache::builder().max_capacity(CAPACITY).time_to_idle(TIME_TO_IDLE);
-        Self { cache: builder.build(), queries: CompiledQueryCache::default() }
+        let policy = Policy::new(CAPACITY).time_to_idle(TIME_TO_IDLE);
+        Self { cache: Cache::new(policy), queries: CompiledQueryCache::default() }
     }
 }
 

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skald_cache::{Cache, Policy};
 use skald_model::{Error, Result, TenantId, Timestamp};
 use skald_runtime::Backoff;
 use skald_storage::table::{self, Catalog, DeleteListCodec, TableHeader};
@@ -50,10 +51,10 @@ pub const DELETE_LIST_CODEC: DeleteListCodec = DeleteListCodec {
 #[derive(Debug)]
 pub struct DeleteLists {
     catalog: Arc<Catalog>,
-    cache: moka::sync::Cache<(TenantId, u64), Arc<CompiledList>>,
+    cache: Cache<(TenantId, u64), Arc<CompiledList>>,
     queries: CompiledQueryCache,
     /// Serializes the updates of a tenant, so that they conflict only with those of other processes.
-    update_locks: moka::sync::Cache<TenantId, Arc<tokio::sync::Mutex<()>>>,
+    update_locks: Cache<TenantId, Arc<tokio::sync::Mutex<()>>>,
 }
 
 /// A delete list with its requests compiled.
@@ -77,9 +78,9 @@ impl DeleteLists {
     pub fn new(catalog: Arc<Catalog>) -> Self {
         Self {
             catalog,
-            cache: moka::sync::Cache::new(CACHE_CAPACITY),
+            cache: Cache::new(Policy::new(CACHE_CAPACITY)),
             queries: CompiledQueryCache::default(),
-            update_locks: moka::sync::Cache::new(CACHE_CAPACITY),
+            update_locks: Cache::new(Policy::new(CACHE_CAPACITY)),
         }
     }
 
@@ -121,7 +122,7 @@ impl DeleteLists {
         tenant: &TenantId,
         mut change: impl FnMut(&CompiledList) -> Result<Option<DeleteList>>,
     ) -> Result<()> {
-        let lock = self.update_locks.get_with_by_ref(tenant, Arc::default);
+        let lock = self.update_locks.get_or_insert_with(tenant, Arc::default);
         let _guard = lock.lock().await;
 
         for conflicts in 0..MAX_ATTEMPTS {

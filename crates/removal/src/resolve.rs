@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skald_cache::{Cache, Policy};
 use skald_model::limits::DeletionMode;
 use skald_model::{Error, Limits, Result, Retention, TenantId, TenantLimits, Timestamp};
 use skald_storage::table::{Catalog, TableView};
@@ -17,7 +18,7 @@ pub struct Resolver {
     lists: Arc<DeleteLists>,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) retention_enabled: bool,
-    retention_cache: moka::sync::Cache<TenantId, CachedRetention>,
+    retention_cache: Cache<TenantId, CachedRetention>,
 }
 
 #[derive(Clone)]
@@ -40,7 +41,7 @@ impl Resolver {
     /// Creates a resolver for the delete requests in `catalog` and the retention rules in `limits`.
     pub fn new(catalog: Arc<Catalog>, limits: Arc<dyn TenantLimits>, retention_enabled: bool) -> Self {
         let lists = Arc::new(DeleteLists::new(catalog));
-        let retention_cache = moka::sync::Cache::new(CACHE_CAPACITY);
+        let retention_cache = Cache::new(Policy::new(CACHE_CAPACITY));
         Self { clock_guard: None, lists, limits, retention_enabled, retention_cache }
     }
 

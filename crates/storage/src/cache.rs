@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use moka::future::{Cache, CacheBuilder};
-use moka::policy::EvictionPolicy;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
+use skald_cache::{LoadingCache, Policy};
 use skald_runtime::MetricFactory;
 use tokio::task::{JoinError, JoinSet};
 use tracing::Instrument as _;
@@ -31,7 +30,7 @@ impl<T: Weigh + ?Sized> Weigh for Arc<T> {
 }
 
 /// Estimated bookkeeping overhead per entry, excluding key and value.
-const ENTRY_OVERHEAD_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 176;
 
 /// Metrics shared by all caches of a process, named as in Loki.
 #[derive(Clone, Debug)]
@@ -79,18 +78,18 @@ pub(crate) struct CacheInstruments {
 }
 
 /// The result of [`ByteCache::get_or_spawn_load`].
-#[derive(Debug, PartialEq, Eq)]
-pub struct Lookup<V, E> {
+#[derive(Debug)]
+pub struct Lookup<V> {
     /// The value, or the error of its load.
-    pub value: Result<V, Arc<E>>,
+    pub value: skald_model::Result<V>,
     /// Whether the value was cached.
     pub is_hit: bool,
 }
 
 /// A cache bounded by total size in bytes. Clones share the entries.
 #[derive(Clone, Debug)]
-pub struct ByteCache<K: Hash + Eq + Send + Sync + 'static, V: Weigh + Clone + Send + Sync + 'static> {
-    cache: Cache<K, V>,
+pub struct ByteCache<K, V> {
+    cache: LoadingCache<K, V>,
     instruments: CacheInstruments,
 }
 
@@ -104,22 +103,22 @@ where
     pub fn new(name: &str, max_bytes: u64, metrics: &CacheMetrics) -> Self {
         // TinyLFU admits an entry only if it was read more often than all that it displaces together. The many
         // small entries of blocks that have been merged would keep the large ones of their replacement out.
-        let cache = Self::builder(max_bytes).eviction_policy(EvictionPolicy::lru());
-        Self { cache: cache.build(), instruments: metrics.instruments(name) }
+        Self::with_policy(name, Policy::new(max_bytes).lru(), metrics)
     }
 
     /// Like [`new`](Self::new), but with TinyLFU admission, so that a scan does not evict popular entries. They
     /// expire after `max_idle` without a read instead. Zero disables expiry.
     pub fn with_max_idle(name: &str, max_bytes: u64, max_idle: Duration, metrics: &CacheMetrics) -> Self {
-        let cache = Self::builder(max_bytes);
-        let cache = if max_idle.is_zero() { cache } else { cache.time_to_idle(max_idle) };
-        Self { cache: cache.build(), instruments: metrics.instruments(name) }
+        let mut policy = Policy::new(max_bytes);
+        if !max_idle.is_zero() {
+            policy = policy.time_to_idle(max_idle);
+        }
+        Self::with_policy(name, policy, metrics)
     }
 
-    fn builder(max_bytes: u64) -> CacheBuilder<K, V, Cache<K, V>> {
-        Cache::builder().max_capacity(max_bytes).weigher(|_, value: &V| {
-            u32::try_from(size_of::<K>() + ENTRY_OVERHEAD_BYTES + value.weight()).unwrap_or(u32::MAX)
-        })
+    fn with_policy(name: &str, policy: Policy, metrics: &CacheMetrics) -> Self {
+        let weigh = |value: &V| size_of::<K>() + ENTRY_OVERHEAD_BYTES + value.weight();
+        Self { cache: LoadingCache::weighted(policy, weigh), instruments: metrics.instruments(name) }
     }
 
     /// Returns the cached value for `key`, if any.
@@ -136,10 +135,11 @@ where
     ///
     /// # Errors
     /// Returns the load's error to all of those callers. Errors are not cached.
-    pub async fn get_or_load<E>(&self, key: K, load: impl Future<Output = Result<V, E>>) -> Result<V, Arc<E>>
-    where
-        E: Send + Sync + 'static,
-    {
+    pub async fn get_or_load(
+        &self,
+        key: K,
+        load: impl Future<Output = skald_model::Result<V>> + Send,
+    ) -> skald_model::Result<V> {
         self.instruments.fetched.inc();
 
         let has_loaded = AtomicBool::new(false);
@@ -147,10 +147,10 @@ where
             has_loaded.store(true, Ordering::Relaxed);
             load.await
         };
-        let value = self.cache.try_get_with(key, observed_load).await?;
+        let value = self.cache.get_or_load(key, observed_load).await?;
 
         if has_loaded.into_inner() {
-            self.instruments.bytes.set(self.cache.weighted_size() as i64);
+            self.instruments.bytes.set(self.cache.weight() as i64);
         } else {
             self.instruments.hits.inc();
         }
@@ -162,14 +162,13 @@ where
     ///
     /// # Errors
     /// Fails if the load panicked.
-    pub async fn get_or_spawn_load<E>(
+    pub async fn get_or_spawn_load(
         &self,
         key: K,
-        load: impl Future<Output = Result<V, E>> + Send + 'static,
-    ) -> Result<Lookup<V, E>, JoinError>
+        load: impl Future<Output = skald_model::Result<V>> + Send + 'static,
+    ) -> Result<Lookup<V>, JoinError>
     where
         K: Clone,
-        E: Send + Sync + 'static,
     {
         if let Some(value) = self.cache.get(&key).await {
             self.instruments.fetched.inc();
@@ -185,7 +184,7 @@ where
     /// Caches `value` under `key`.
     pub async fn insert(&self, key: K, value: V) {
         self.cache.insert(key, value).await;
-        self.instruments.bytes.set(self.cache.weighted_size() as i64);
+        self.instruments.bytes.set(self.cache.weight() as i64);
     }
 
     /// Invalidates `key`.
@@ -195,9 +194,9 @@ where
 
     /// Runs pending evictions and returns the cache size in bytes.
     pub async fn bytes(&self) -> u64 {
-        self.cache.run_pending_tasks().await;
-        self.instruments.bytes.set(self.cache.weighted_size() as i64);
-        self.cache.weighted_size()
+        self.cache.evict().await;
+        self.instruments.bytes.set(self.cache.weight() as i64);
+        self.cache.weight()
     }
 }
 
@@ -234,7 +233,7 @@ mod tests {
     async fn large_entry_displaces_formerly_popular_ones() {
         let cache = cache(100_000);
         for key in (0..100).cycle().take(500) {
-            cache.get_or_load(key, async { Ok::<_, String>(Bytes::from(vec![0; 1000])) }).await.unwrap();
+            cache.get_or_load(key, async { Ok(Bytes::from(vec![0; 1000])) }).await.unwrap();
         }
 
         cache.insert(100, Bytes::from(vec![0; 20_000])).await;
@@ -249,10 +248,10 @@ mod tests {
         let load = || async {
             loads.fetch_add(1, Ordering::SeqCst);
             tokio::task::yield_now().await;
-            Ok::<_, String>(Bytes::from_static(b"x"))
+            Ok(Bytes::from_static(b"x"))
         };
         let all = futures::future::join_all((0..10).map(|_| cache.get_or_load(1, load()))).await;
-        assert!(all.iter().all(|v| v.as_deref() == Ok(b"x")));
+        assert!(all.iter().all(|v| v.as_deref().unwrap() == b"x"));
         assert_eq!(loads.load(Ordering::SeqCst), 1);
         assert_eq!((cache.instruments.fetched.get(), cache.instruments.hits.get()), (10, 9));
     }
@@ -260,11 +259,11 @@ mod tests {
     #[tokio::test]
     async fn does_not_cache_errors() {
         let cache = cache(100_000);
-        let failed = cache.get_or_load(1, async { Err("no") }).await;
-        assert_eq!(failed, Err(Arc::new("no")));
+        let failed = cache.get_or_load(1, async { Err(skald_model::Error::invalid("no")) }).await;
+        assert_eq!(failed.unwrap_err().to_string(), "no");
         assert_eq!(cache.get(&1).await, None);
-        let loaded = cache.get_or_load(1, async { Ok::<_, String>(Bytes::new()) }).await;
-        assert_eq!(loaded, Ok(Bytes::new()));
+        let loaded = cache.get_or_load(1, async { Ok(Bytes::new()) }).await;
+        assert_eq!(loaded.unwrap(), Bytes::new());
         assert!(cache.get(&1).await.is_some());
         cache.remove(&1).await;
         assert_eq!(cache.get(&1).await, None);
@@ -273,15 +272,14 @@ mod tests {
     #[tokio::test]
     async fn spawned_load_progresses_without_polling() {
         let cache = cache(100_000);
-        let load = || async { Ok::<_, String>(Bytes::from_static(b"x")) };
+        let load = || async { Ok(Bytes::from_static(b"x")) };
         let mut first = Box::pin(cache.get_or_spawn_load(1, load()));
         assert!(futures::poll!(&mut first).is_pending());
-        assert_eq!(cache.get_or_load(1, load()).await.as_deref(), Ok(&b"x"[..]), "joins the first load");
-        assert_eq!(first.await.unwrap(), Lookup { value: Ok(Bytes::from_static(b"x")), is_hit: false });
-        assert_eq!(
-            cache.get_or_spawn_load(1, load()).await.unwrap(),
-            Lookup { value: Ok(Bytes::from_static(b"x")), is_hit: true }
-        );
+        assert_eq!(cache.get_or_load(1, load()).await.unwrap(), "x", "joins the first load");
+        let first = first.await.unwrap();
+        let second = cache.get_or_spawn_load(1, load()).await.unwrap();
+        assert!(!first.is_hit && second.is_hit);
+        assert_eq!([first.value.unwrap(), second.value.unwrap()], ["x", "x"]);
         assert_eq!((cache.instruments.fetched.get(), cache.instruments.hits.get()), (3, 2));
     }
 }

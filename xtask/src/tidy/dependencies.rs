@@ -12,6 +12,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("regex", &["cancellation"]),
     ("secret", &[]),
     ("model", &["regex", "cancellation", "secret"]),
+    ("cache", &["model"]),
     ("relabel", &["model", "regex"]),
     ("http-client", &["config", "runtime", "secret"]),
     ("literals", &[]),
@@ -23,12 +24,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("logql", &["model", "gotext", "literals", "patterns", "regex"]),
     ("runtime", &["model", "secret", "testkit"]),
     ("rpc", &["model", "config", "runtime", "regex", "testkit"]),
-    ("storage", &["model", "config", "runtime", "regex", "secret"]),
-    ("removal", &["model", "config", "logql", "rpc", "storage", "cluster", "runtime", "regex"]),
+    ("storage", &["model", "cache", "config", "runtime", "regex", "secret"]),
+    ("removal", &["model", "cache", "config", "logql", "rpc", "storage", "cluster", "runtime", "regex"]),
     ("cluster", &["model", "config", "runtime", "rpc"]),
     ("analysis", &["model", "config", "diagnosis", "logql", "patterns", "rpc", "runtime", "regex"]),
     ("http", &["model"]),
-    ("auth", &["model", "config", "http", "logql", "rpc", "runtime", "regex", "secret"]),
+    ("auth", &["model", "cache", "config", "http", "logql", "rpc", "runtime", "regex", "secret"]),
     (
         "api",
         &[
@@ -43,11 +44,25 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "querier",
-        &["model", "logql", "rpc", "storage", "removal", "cluster", "runtime", "regex", "query-oracle"],
+        &[
+            "model",
+            "cache",
+            "logql",
+            "rpc",
+            "storage",
+            "removal",
+            "cluster",
+            "runtime",
+            "regex",
+            "query-oracle",
+        ],
     ),
     ("query-oracle", &["model", "logql", "querier", "rpc", "storage"]),
-    ("frontend", &["model", "config", "logql", "rpc", "cluster", "runtime", "storage", "removal", "regex"]),
-    ("compactor", &["model", "config", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
+    (
+        "frontend",
+        &["model", "cache", "config", "logql", "rpc", "cluster", "runtime", "storage", "removal", "regex"],
+    ),
+    ("compactor", &["model", "cache", "config", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
     (
         "ruler",
         &[

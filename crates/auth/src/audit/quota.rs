@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use skald_cache::{Cache, Policy};
 use skald_model::limits::{RateLimit, TokenBucket};
 use skald_model::{Error, Result, TenantId, Timestamp};
 use skald_runtime::memory::{MemoryBudget, Reservation};
@@ -41,7 +42,7 @@ pub(super) enum Client {
 
 /// The quotas of the recent clients.
 pub(super) struct Quotas {
-    quotas: moka::sync::Cache<(Client, Class), Arc<Quota>>,
+    quotas: Cache<(Client, Class), Arc<Quota>>,
     /// Indexed by [`Class`].
     queues: [MemoryBudget; 3],
 }
@@ -70,13 +71,13 @@ pub(super) struct QueuePermit {
 impl Quotas {
     pub(super) fn new() -> Self {
         Self {
-            quotas: moka::sync::Cache::builder().max_capacity(MAX_CLIENTS).time_to_idle(IDLE_TIME).build(),
+            quotas: Cache::new(Policy::new(MAX_CLIENTS).time_to_idle(IDLE_TIME)),
             queues: std::array::from_fn(|_| MemoryBudget::new(QUEUE_BYTES)),
         }
     }
 
     pub(super) fn get(&self, client: Client, class: Class) -> Arc<Quota> {
-        self.quotas.get_with((client, class), || {
+        self.quotas.get_or_insert_with(&(client, class), || {
             Arc::new(Quota {
                 class,
                 throttle: Mutex::default(),

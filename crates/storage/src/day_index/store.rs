@@ -9,6 +9,7 @@ use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 use object_store::ObjectStore as _;
 use object_store::path::Path;
+use skald_cache::{Cache, Policy};
 use skald_model::TenantId;
 use skald_runtime::memory::MemoryBudget;
 use tokio::time::Instant;
@@ -24,14 +25,14 @@ const DIRECTORY: &str = "_skald/days";
 /// The bytes that all reads of a process may have in flight.
 const MAX_FETCH_BYTES: usize = 64 << 20;
 /// Estimated memory of a cached listing, and of each object in it.
-const LISTING_OVERHEAD_BYTES: u32 = 256;
-const LISTED_OBJECT_BYTES: u32 = 64;
+const LISTING_OVERHEAD_BYTES: usize = 256;
+const LISTED_OBJECT_BYTES: usize = 64;
 
 /// The listings and headers that a process has read.
 #[derive(Debug)]
 pub(crate) struct DayIndexCache {
-    listings: moka::sync::Cache<TenantId, Arc<Listing>>,
-    headers: moka::sync::Cache<(TenantId, DayIndexName), Arc<DayIndex>>,
+    listings: Cache<TenantId, Arc<Listing>>,
+    headers: Cache<(TenantId, DayIndexName), Arc<DayIndex>>,
     fetch_budget: MemoryBudget,
 }
 
@@ -57,24 +58,19 @@ impl Listing {
         self.sizes.range(day).rev().map(|(name, _)| *name)
     }
 
-    fn memory_bytes(&self) -> u32 {
-        LISTING_OVERHEAD_BYTES + LISTED_OBJECT_BYTES * (self.sizes.len() + self.legacy.len()) as u32
+    fn memory_bytes(&self) -> usize {
+        LISTING_OVERHEAD_BYTES + LISTED_OBJECT_BYTES * (self.sizes.len() + self.legacy.len())
     }
 }
 
 impl DayIndexCache {
     /// Creates a cache that uses a quarter of `capacity_bytes` for listings, and the rest for headers.
     pub(crate) fn new(capacity_bytes: u64) -> Self {
-        let listings = moka::sync::Cache::builder()
-            .max_capacity(capacity_bytes / 4)
-            .weigher(|_, listing: &Arc<Listing>| listing.memory_bytes());
-        let headers = moka::sync::Cache::builder()
-            .max_capacity(capacity_bytes / 4 * 3)
-            .eviction_policy(moka::policy::EvictionPolicy::lru())
-            .weigher(|_, index: &Arc<DayIndex>| index.memory_bytes() as u32);
+        let listings = Policy::new(capacity_bytes / 4);
+        let headers = Policy::new(capacity_bytes / 4 * 3).lru();
         Self {
-            listings: listings.build(),
-            headers: headers.build(),
+            listings: Cache::weighted(listings, |listing: &Arc<Listing>| listing.memory_bytes()),
+            headers: Cache::weighted(headers, |index: &Arc<DayIndex>| index.memory_bytes()),
             fetch_budget: MemoryBudget::new(MAX_FETCH_BYTES),
         }
     }

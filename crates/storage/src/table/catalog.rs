@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{Extensions, ObjectStore};
 use prometheus::Registry;
+use skald_cache::{Cache, Policy};
 use skald_model::TenantId;
 use skald_runtime::LogThrottle;
 
@@ -69,7 +70,7 @@ pub struct Catalog {
     is_shared: AtomicBool,
     /// Tenants for which this process has already attempted an automatic repair.
     pub(super) repaired: tokio::sync::Mutex<BTreeSet<TenantId>>,
-    tables: moka::sync::Cache<TenantId, Arc<TenantTable>>,
+    tables: Cache<TenantId, Arc<TenantTable>>,
     day_cache: DayCache,
     pub(crate) day_indexes: DayIndexCache,
 }
@@ -88,10 +89,9 @@ impl Catalog {
         let config = config.clamped();
         // Table states get 3/8 of the budget, loaded days 4/8, and the headers of day indexes 1/8.
         let capacity_bytes = config.snapshot_cache_bytes / 8 * 3;
-        let tables = moka::sync::Cache::builder()
-            .max_capacity(capacity_bytes)
-            .weigher(move |_, table: &Arc<TenantTable>| table_weight(table, capacity_bytes))
-            .build();
+        let tables = Cache::weighted(Policy::new(capacity_bytes), move |table: &Arc<TenantTable>| {
+            table_weight(table, capacity_bytes)
+        });
 
         Ok(Self {
             config,
@@ -522,7 +522,7 @@ impl Catalog {
     }
 
     pub(super) fn table(&self, tenant: &TenantId) -> Arc<TenantTable> {
-        self.tables.get_with_by_ref(tenant, || {
+        self.tables.get_or_insert_with(tenant, || {
             let path = self.table_root(tenant);
             let store = Arc::clone(&self.store);
             Arc::new(TenantTable::new(
@@ -567,9 +567,9 @@ impl Catalog {
 }
 
 /// Returns the bytes that `table` is charged in a cache of `capacity_bytes`.
-fn table_weight(table: &TenantTable, capacity_bytes: u64) -> u32 {
+fn table_weight(table: &TenantTable, capacity_bytes: u64) -> usize {
     let bytes = table.cached().map_or(0, |state| state.memory_bytes()) as u64;
     // The charge is capped at a quarter of the cache, so that a very large state stays cached. Evicting it would save
     // no memory, because every flush and query would load it again. It shrinks with its next checkpoint.
-    u32::try_from(bytes.min(capacity_bytes / 4) + TABLE_OVERHEAD_BYTES).unwrap_or(u32::MAX)
+    (bytes.min(capacity_bytes / 4) + TABLE_OVERHEAD_BYTES) as usize
 }

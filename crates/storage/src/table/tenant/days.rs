@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use skald_cache::{Cache, Policy};
 use skald_model::TenantId;
 use tokio::time::Instant;
 
@@ -42,18 +43,12 @@ const REBASE_CHECKPOINT_INTERVALS: u64 = 4;
 const DAY_MAX_IDLE: Duration = Duration::from_secs(3600);
 
 /// The decoded days of all tables, by the hash of their segment.
-pub(in crate::table) type DayCache = moka::future::Cache<(TenantId, u64), DayBlocks>;
+pub(in crate::table) type DayCache = Cache<(TenantId, u64), DayBlocks>;
 
 pub(in crate::table) fn new_day_cache(capacity_bytes: u64) -> DayCache {
-    DayCache::builder()
-        .max_capacity(capacity_bytes)
-        // Each checkpoint gives the current day a new key, which a frequency-based policy would not admit.
-        .eviction_policy(moka::policy::EvictionPolicy::lru())
-        .time_to_idle(DAY_MAX_IDLE)
-        .weigher(|_, blocks: &DayBlocks| {
-            u32::try_from(blocks.iter().map(|block| block.memory_bytes()).sum::<usize>()).unwrap_or(u32::MAX)
-        })
-        .build()
+    // Each checkpoint gives the current day a new key, which a frequency-based policy would not admit.
+    let policy = Policy::new(capacity_bytes).lru().time_to_idle(DAY_MAX_IDLE);
+    Cache::weighted(policy, |blocks: &DayBlocks| blocks.iter().map(|block| block.memory_bytes()).sum())
 }
 
 /// When a process last looked for a newer checkpoint.
@@ -117,7 +112,7 @@ impl TenantTable {
         segment: Segment,
     ) -> Result<DayBlocks> {
         let key = (self.tenant.clone(), segment.hash);
-        if let Some(blocks) = self.day_cache.get(&key).await {
+        if let Some(blocks) = self.day_cache.get(&key) {
             return Ok(blocks);
         }
 
@@ -125,13 +120,13 @@ impl TenantTable {
         if let Some(bytes) = self.read_checkpoint_range(state.checkpoint, segment.byte_range()).await?
             && let Ok(Ok(blocks)) = skald_runtime::blocking(move || decode_day(segment, bytes)).await
         {
-            self.day_cache.insert(key, blocks.clone()).await;
+            self.day_cache.insert(key, blocks.clone());
             return Ok(blocks);
         }
 
         // The segment is missing or corrupt. Another caller may recover the day while this one waits for the lock.
         let _guard = self.replay_lock.lock().await;
-        match self.day_cache.get(&key).await {
+        match self.day_cache.get(&key) {
             Some(blocks) => Ok(blocks),
             None => Box::pin(self.replay_day(state, date)).await,
         }
@@ -170,7 +165,7 @@ impl TenantTable {
         for (date, day) in &state.days {
             if let Some(stored) = day.stored {
                 let key = (self.tenant.clone(), stored.segment.hash);
-                self.day_cache.insert(key, replayed.blocks_for_date(*date).into()).await;
+                self.day_cache.insert(key, replayed.blocks_for_date(*date).into());
             }
         }
         Ok(replayed.blocks_for_date(date).into())
