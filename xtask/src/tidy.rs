@@ -2,6 +2,7 @@
 
 mod density;
 mod dependencies;
+mod features;
 mod files;
 pub(crate) mod links;
 mod packages;
@@ -24,6 +25,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let packages = packages::read()?;
     findings.extend(dependencies::check(&packages));
     findings.extend(packages::check(&packages)?);
+    findings.extend(features::check()?);
     findings.extend(files::check()?);
     findings.extend(version::check_declarations(args.tag.as_deref())?);
     for finding in &findings {

@@ -256,9 +256,10 @@ mod tests {
 
     use axum::Router;
     use axum::routing::any;
+    use skald_testkit::http::serve;
 
     use super::*;
-    use crate::test_server::{client, serve};
+    use crate::test_client::client;
 
     #[tokio::test]
     async fn caches_token_until_invalidated() {

@@ -364,9 +364,10 @@ mod tests {
 
     use axum::Router;
     use axum::routing::any;
+    use skald_testkit::http::{scripted_router, serve};
 
     use super::*;
-    use crate::test_server::{POLICY, client, scripted_router, serve};
+    use crate::test_client::{POLICY, client};
 
     async fn fetch(url: Url) -> Result<Bytes, Error> {
         let request = Request { method: Method::GET, url, headers: HeaderMap::new(), body: Bytes::new() };

@@ -27,8 +27,8 @@ mod dns;
 mod redaction;
 mod retry;
 pub mod settings;
-#[cfg(any(test, feature = "test-util"))]
-pub mod test_server;
+#[cfg(test)]
+mod test_client;
 
 pub use authorization::{
     Authorization, AuthorizationError, OAuth2, OAuth2Settings, SecretSource, TokenError,

@@ -32,8 +32,6 @@
 mod client;
 mod exec;
 mod object;
-#[cfg(any(test, feature = "test-server"))]
-pub mod test_server;
 mod watch;
 
 pub use client::{Error, connect, with_timeout};

@@ -34,7 +34,6 @@ mod loki_bugs;
 pub mod metric;
 pub mod pipeline;
 pub mod plan;
-#[cfg(any(test, feature = "random"))]
 pub mod random;
 pub mod syntax;
 pub mod template;

@@ -103,12 +103,29 @@ fn is_batch_rejection(status: StatusCode) -> bool {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::Ordering;
+    use std::time::Duration;
 
+    use skald_http_client::HttpSettings;
     use skald_model::Labels;
+    use skald_runtime::Backoff;
+    use skald_runtime::tls::{Trust, client_config};
+    use skald_testkit::http::{scripted_router, serve};
 
     use super::*;
     use crate::{Batch, Entry};
-    use skald_http_client::test_server::{POLICY, client, scripted_router, serve};
+
+    const POLICY: RetryPolicy = RetryPolicy {
+        max_retries: 3,
+        backoff: Backoff { min: Duration::from_millis(1), max: Duration::from_millis(2) },
+        waits_for_server: false,
+    };
+
+    fn client() -> HttpClient {
+        let tls = client_config(Trust::SkipVerification, None).unwrap();
+        let timeout = Duration::from_secs(60);
+        HttpClient::new(HttpSettings { headers: http::HeaderMap::new(), tls, accept_gzip: true, timeout })
+            .unwrap()
+    }
 
     /// Pushes one entry to a server that responds with `statuses` in order, then with 200. Returns the
     /// outcome and the number of attempts.

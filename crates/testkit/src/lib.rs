@@ -7,6 +7,8 @@
 
 mod authority;
 mod cpu_time;
+pub mod http;
+pub mod kubernetes;
 
 pub use authority::{Authority, SignedCertificate};
 pub use cpu_time::CpuTime;

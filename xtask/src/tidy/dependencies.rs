@@ -14,7 +14,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("model", &["regex", "cancellation", "secret"]),
     ("cache", &["model"]),
     ("relabel", &["model", "regex"]),
-    ("http-client", &["config", "runtime", "secret"]),
+    ("http-client", &["config", "runtime", "secret", "testkit"]),
     ("literals", &[]),
     ("gotext", &["literals"]),
     ("config", &["literals"]),
@@ -80,10 +80,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "relabel",
             "secret",
             "http-client",
+            "testkit",
         ],
     ),
-    ("sender", &["model", "config", "runtime", "http-client"]),
-    ("kubernetes", &["model", "runtime", "secret"]),
+    ("sender", &["model", "config", "runtime", "http-client", "testkit"]),
+    ("kubernetes", &["model", "runtime", "secret", "testkit"]),
     (
         "collector",
         &[
@@ -103,6 +104,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "secret",
             "http-client",
             "relabel",
+            "testkit",
         ],
     ),
     (

@@ -12,7 +12,7 @@ use axum::routing::post;
 use http::StatusCode;
 use prometheus::Registry;
 use serde_json::{Value, json};
-use skald_kubernetes::test_server::TestServer;
+use skald_testkit::kubernetes::TestServer;
 
 use super::*;
 use crate::config::Overrides;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
+use skald_testkit::kubernetes::TestServer;
 
 use super::*;
 use crate::Metadata;
-use crate::test_server::TestServer;
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default)]
@@ -26,7 +26,8 @@ impl Object for Widget {
 const API: &str = "/api/v1";
 
 fn watch(server: &TestServer) -> Watch<Widget> {
-    Watch::new(server.client(), &Selection::new("v1", "widgets"))
+    let config = kube::Config::new(server.url().parse().unwrap());
+    Watch::new(config.try_into().unwrap(), &Selection::new("v1", "widgets"))
 }
 
 fn put(server: &TestServer, name: &str, size: u64) {

@@ -300,11 +300,15 @@ impl RuleStore for MergedRuleStore {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use skald_kubernetes::test_server::TestServer;
     use skald_runtime::SystemClock;
+    use skald_testkit::kubernetes::TestServer;
 
     use super::*;
     use crate::store::LocalRuleStore;
+
+    fn client(server: &TestServer) -> kube::Client {
+        kube::Config::new(server.url().parse().unwrap()).try_into().unwrap()
+    }
 
     fn object(name: &str, expr: &str) -> Value {
         json!({
@@ -317,7 +321,7 @@ mod tests {
     async fn loads_logql_groups_of_unlabeled_prometheus_rule() {
         let server = TestServer::start().await;
         let tenant = TenantId::new("fake").unwrap();
-        let kubernetes = KubernetesRuleWatcher::new(server.client(), Arc::new(SystemClock), "", tenant);
+        let kubernetes = KubernetesRuleWatcher::new(client(&server), Arc::new(SystemClock), "", tenant);
         let groups_after = async |exprs: &[&str]| {
             let group = |expr| json!({ "name": expr, "rules": [{ "alert": "A", "expr": expr }] });
             let groups: Vec<_> = exprs.iter().map(group).collect();
@@ -334,7 +338,7 @@ mod tests {
     async fn invalid_objects_keep_their_tenant_and_their_own_namespace() {
         let server = TestServer::start().await;
         let tenant = TenantId::new("fake").unwrap();
-        let kubernetes = KubernetesRuleWatcher::new(server.client(), Arc::new(SystemClock), "", tenant);
+        let kubernetes = KubernetesRuleWatcher::new(client(&server), Arc::new(SystemClock), "", tenant);
         let mut invalid = object("one", "up == 0");
         invalid["spec"]["tenantID"] = json!("team");
         for kind in &KINDS {
@@ -354,7 +358,7 @@ mod tests {
         server.apply(&api, kind.plural, object("one", valid_expr));
         let tenant = TenantId::new("fake").unwrap();
         let kubernetes =
-            KubernetesRuleWatcher::new(server.client(), Arc::new(SystemClock), "", tenant.clone());
+            KubernetesRuleWatcher::new(client(&server), Arc::new(SystemClock), "", tenant.clone());
         let kubernetes = Arc::new(kubernetes);
         let store = Arc::new(LocalRuleStore::new("/none".into()));
         let rules = MergedRuleStore { store, kubernetes: kubernetes.clone() };

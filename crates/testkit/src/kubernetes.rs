@@ -66,15 +66,6 @@ impl TestServer {
         format!("http://{}", self.address)
     }
 
-    /// Returns a client for this server.
-    ///
-    /// # Panics
-    /// Panics if the client cannot be built.
-    pub fn client(&self) -> kube::Client {
-        let config = kube::Config::new(self.url().parse().expect("the URL is valid"));
-        config.try_into().expect("plain HTTP needs no credentials")
-    }
-
     /// Creates or updates an object. `api` is a path such as `/api/v1`, and `plural` a name such as `pods`.
     pub fn apply(&self, api: &str, plural: &str, object: Value) {
         let path = object_path(api, plural, &object);

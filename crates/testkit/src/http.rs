@@ -1,38 +1,15 @@
-//! A scripted server and a client for it, for tests.
+//! HTTP servers for the tests of clients.
 
 #![expect(clippy::disallowed_methods, reason = "the server ends with the runtime of its test")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use axum::Router;
+use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use axum::routing::any;
-use http::{HeaderMap, StatusCode};
-use skald_runtime::Backoff;
-use skald_runtime::tls::{Trust, client_config};
 use url::Url;
-
-use crate::{HttpClient, HttpSettings, RetryPolicy};
-
-/// Retries three times, almost without waiting.
-pub const POLICY: RetryPolicy = RetryPolicy {
-    max_retries: 3,
-    backoff: Backoff { min: Duration::from_millis(1), max: Duration::from_millis(2) },
-    waits_for_server: false,
-};
-
-/// Returns a client without credentials.
-pub fn client() -> HttpClient {
-    let settings = HttpSettings {
-        headers: HeaderMap::new(),
-        tls: client_config(Trust::SkipVerification, None).expect("no file is read"),
-        accept_gzip: true,
-        timeout: Duration::from_secs(60),
-    };
-    HttpClient::new(settings).expect("the settings are valid")
-}
 
 /// Serves `router` on an ephemeral port and returns the URL of `/x`.
 pub async fn serve(router: Router) -> Url {
