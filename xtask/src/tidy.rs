@@ -1,4 +1,4 @@
-//! Checks project conventions. Also runs as a test (`cargo test -p xtask`).
+//! Checks project conventions. CI also runs it as a test.
 
 mod density;
 mod dependencies;
@@ -38,6 +38,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     #[test]
+    #[ignore = "needs Git and a checkout"]
     fn repository_is_tidy() {
         assert!(super::run(&super::Args::default()).unwrap(), "see the findings above");
     }

@@ -7,8 +7,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-
-use crate::workspace;
+use rustix::process::Pid;
+pub use rustix::process::Signal;
 
 /// Default timeout. A healthy process starts, stops or serves a request well within it.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -85,12 +85,12 @@ impl Process {
 
     /// Sends SIGTERM.
     pub fn terminate(&self) -> Result<()> {
-        self.signal("TERM")
+        self.signal(Signal::TERM)
     }
 
-    /// Sends a signal. `name` omits the `SIG` prefix, as in `"TERM"`.
-    pub fn signal(&self, name: &str) -> Result<()> {
-        workspace::run(Command::new("kill").arg(format!("-{name}")).arg(self.id().to_string()))
+    /// Sends a signal.
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        send_signal(&self.child.0, signal)
     }
 
     /// Sends SIGTERM and waits for the process to exit. Fails if the exit status is not 0.
@@ -140,4 +140,10 @@ impl Drop for KillOnDrop {
 fn open_log(path: &Path) -> Result<File> {
     let file = OpenOptions::new().create(true).append(true).open(path);
     file.with_context(|| format!("failed to open {}", path.display()))
+}
+
+/// Sends `signal` to `child`, which must not have been waited for.
+pub fn send_signal(child: &Child, signal: Signal) -> Result<()> {
+    rustix::process::kill_process(Pid::from_child(child), signal)
+        .with_context(|| format!("failed to send {signal:?} to process {}", child.id()))
 }

@@ -4,8 +4,9 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
+use skald_harness::process::{Signal, send_signal};
 
-use crate::support::{Server, assert_contains, now, skald};
+use crate::support::{Server, assert_contains, now, poll_until, skald};
 
 /// Returns a command that connects to `server` and whose standard error is captured.
 fn client(server: &Server, arguments: &[&str]) -> Command {
@@ -216,14 +217,16 @@ fn interrupted_push_sends_buffered_lines() {
     // The long line does not fit in the batch, so the client sends the three short lines and buffers the long
     // one. Once the short lines reach the server, the test knows that the long line is buffered.
     writeln!(pipe, "x\nx\nx\n{}", "y".repeat(100_000)).unwrap();
-    while client_stdout(&server, &["query", r#"{app="demo"} |= "x""#, "-o", "raw"], "").is_empty() {
-        std::thread::yield_now();
-    }
+    let query = || client_stdout(&server, &["query", r#"{app="demo"} |= "x""#, "-o", "raw"], "");
+    poll_until(|| !query().is_empty(), || server.log());
+
     // The pipe stays open, so only a repeated Ctrl-C ends the push.
-    while child.try_wait().unwrap().is_none() {
-        assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    let interrupt = || {
+        send_signal(&child, Signal::INT).unwrap();
         std::thread::sleep(std::time::Duration::from_millis(100));
-    }
+        child.try_wait().unwrap().is_some()
+    };
+    poll_until(interrupt, || "the push to exit".to_owned());
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130), "{output:?}");
     assert!(stderr(&output).contains("\npushed 4 entries"), "{output:?}");
@@ -244,7 +247,7 @@ fn tail_prints_existing_and_new_lines() {
     push("hidden");
     push("after");
     assert_eq!(lines.next().unwrap().unwrap(), "after");
-    assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    send_signal(&child, Signal::INT).unwrap();
     let output = child.wait_with_output().unwrap();
     assert_eq!((output.status.code(), stderr(&output).as_str()), (Some(130), ""));
 }

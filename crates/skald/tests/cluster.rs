@@ -65,7 +65,6 @@ impl Cluster {
             set("memberlist.join_members", format!("127.0.0.1:{}", self.seed_port)),
             set("memberlist.gossip_key_file", self.data("gossip.key").display().to_string()),
             set("memberlist.gossip_interval", "50ms".into()),
-            set("memberlist.failure_timeout", "2s".into()),
             set("ingester.lifecycler.join_after", "100ms".into()),
         ]);
         command

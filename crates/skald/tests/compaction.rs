@@ -3,20 +3,21 @@
 //! The tests run a server that compacts continuously, and observe it through its API and status page.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::{Server, WAIT_TIMEOUT, list_files, now, poll_until, url_encode};
+use crate::support::{Server, list_files, now, poll_for, poll_until, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600 * SECOND;
 
-/// Minimizes all intervals and delays.
+/// Minimizes all intervals and delays. A delete waits for two commit timeouts, but a commit on a busy machine
+/// can take seconds.
 const FAST_CONFIG: &str = "
 compactor: {compaction_interval: 100ms, min_blocks: 2, delete_request_cancel_period: 0s, retention_enabled: true}
 ingester: {flush_interval: 1s, max_flush_delay: 1s, flush_grace: 100ms, takeover_after: 1s}
-table: {commit_timeout: 1s}
+table: {commit_timeout: 5s}
 ";
 
 fn start(data: &Path, limits: &str) -> Server {
@@ -31,18 +32,13 @@ fn start_with(data: &Path, config: &str, limits: &str) -> Server {
 
 /// Polls the compactor's status for the table until it satisfies `predicate`, and returns it.
 fn wait_for_table(server: &Server, predicate: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
+    let table = || {
         let (status, body) = server.get_with_headers("/compactor/status", &[("Accept", "application/json")]);
         assert_eq!(status, 200, "{body}");
         let response: Value = serde_json::from_str(&body).unwrap();
-        let table = response["tables"].as_array().and_then(|t| t.first()).cloned();
-        match table {
-            Some(table) if predicate(&table) => return table,
-            table => assert!(Instant::now() < deadline, "{table:?} {}", server.log()),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        response["tables"].as_array()?.first().cloned()
+    };
+    poll_for(|| table().filter(&predicate), || format!("{:?} {}", table(), server.log()))
 }
 
 fn delete_status(server: &Server) -> String {
@@ -59,17 +55,15 @@ fn delete(server: &Server, query: &str, start: i64) {
 /// Polls the first metric whose line starts with `name` until its value satisfies `predicate`, and returns
 /// the value.
 fn wait_for_metric(server: &Server, name: &str, predicate: impl Fn(f64) -> bool) -> f64 {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
+    let value = || {
         let (_, metrics) = server.get("/metrics");
-        let line = metrics.lines().find(|line| line.starts_with(name));
-        let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-        match value {
-            Some(value) if predicate(value) => return value,
-            _ => assert!(Instant::now() < deadline, "{name} is {value:?} in {metrics}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        let line = metrics.lines().find(|line| line.starts_with(name))?;
+        line.rsplit(' ').next()?.parse::<f64>().ok()
+    };
+    poll_for(
+        || value().filter(|value| predicate(*value)),
+        || format!("{name} in {}", server.get("/metrics").1),
+    )
 }
 
 fn wait_until_delete_processed(server: &Server) {

@@ -2,7 +2,9 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output, Stdio};
+
+use skald_harness::process::{Signal, send_signal};
 
 use crate::support::{Server, assert_contains, list_files, poll_until, skald};
 
@@ -58,7 +60,7 @@ fn spools_pipe_after_termination() {
     let mut pipe = push.stdin.take().unwrap();
     write!(pipe, "step 1\nunfinished").unwrap();
     wait_for_spool(spool_dir.path());
-    assert!(Command::new("kill").args(["-TERM", &push.id().to_string()]).status().unwrap().success());
+    send_signal(&push, Signal::TERM).unwrap();
     drop(pipe);
     let output = push.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130), "{output:?}");
@@ -70,16 +72,16 @@ fn reads_pipe_to_its_end_despite_signals() {
     let spool_dir = tempfile::tempdir().unwrap();
     let mut push = start_push(UNREACHABLE, spool_dir.path(), &["--retry-timeout", "1h"]);
     let mut pipe = push.stdin.take().unwrap();
-    let pid = push.id().to_string();
     let mut diagnostics = BufReader::new(push.stderr.take().unwrap());
-    let kill = |signal: &str| assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     writeln!(pipe, "step 1").unwrap();
     wait_for_spool(spool_dir.path());
-    for signal in ["-HUP", "-USR1", "-USR2", "-QUIT", "-ALRM", "-XCPU", "-TERM"] {
-        kill(signal);
+    for signal in
+        [Signal::HUP, Signal::USR1, Signal::USR2, Signal::QUIT, Signal::ALARM, Signal::XCPU, Signal::TERM]
+    {
+        send_signal(&push, signal).unwrap();
     }
     assert!(diagnostics.by_ref().lines().any(|line| line.unwrap().contains("until the pipe is closed")));
-    kill("-TERM");
+    send_signal(&push, Signal::TERM).unwrap();
     writeln!(pipe, "checkpoint saved").unwrap();
     drop(pipe);
     let mut output = push.wait_with_output().unwrap();

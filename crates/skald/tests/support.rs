@@ -210,10 +210,22 @@ fn wait_for_log(process: &mut Process, needle: &str) -> String {
 /// Polls `condition` until it holds. On timeout, panics with the message from `describe`.
 #[track_caller]
 pub(crate) fn poll_until(mut condition: impl FnMut() -> bool, describe: impl Fn() -> String) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting: {}", describe());
-        std::thread::sleep(Duration::from_millis(10));
+    poll_for(|| condition().then_some(()), describe);
+}
+
+/// Polls `probe` until it returns a value. On timeout, panics with the message from `describe`.
+#[track_caller]
+pub(crate) fn poll_for<T>(mut probe: impl FnMut() -> Option<T>, describe: impl Fn() -> String) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(value) = probe() {
+            return value;
+        }
+
+        let waited = start.elapsed();
+        assert!(waited < WAIT_TIMEOUT, "timed out waiting: {}", describe());
+        // Backs off, so that a long wait does not take the CPU from the server and from other tests.
+        std::thread::sleep((waited / 5).clamp(Duration::from_millis(10), Duration::from_millis(500)));
     }
 }
 

@@ -14,7 +14,7 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use skald_harness::process::Process;
+use skald_harness::process::{Process, Signal};
 use skald_harness::random::Random;
 use skald_harness::server::{Client, Setup};
 use skald_harness::{clock, workspace};
@@ -149,9 +149,9 @@ impl Chaos<'_> {
                     store = self.setup.start()?;
                 }
                 Fault::PauseServer => {
-                    store.signal("STOP")?;
+                    store.signal(Signal::STOP)?;
                     sleep(self.random.millis(100..6000));
-                    store.signal("CONT")?;
+                    store.signal(Signal::CONT)?;
                 }
                 Fault::BlockPositions => {
                     let blocked = self.agent.block_positions(self.random.percent(50))?;

@@ -56,6 +56,7 @@ mod tests {
     use crate::dist::files::archive;
 
     #[test]
+    #[ignore = "needs Git and a checkout"]
     fn packaged_documents_have_no_dead_links() {
         let files = collect().unwrap();
         let bytes = archive(&files).unwrap();

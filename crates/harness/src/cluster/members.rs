@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::disk::SmallDisk;
 use super::network::Network;
-use crate::process::Process;
+use crate::process::{Process, Signal};
 use crate::seaweed::Seaweed;
 use crate::server::{Client, Setup, free_port};
 
@@ -306,7 +306,7 @@ impl Member {
     /// Pauses the process (SIGSTOP).
     pub fn pause(&mut self) -> Result<()> {
         if let Some(process) = &self.process {
-            process.signal("STOP")?;
+            process.signal(Signal::STOP)?;
             self.paused = true;
         }
         Ok(())
@@ -317,7 +317,7 @@ impl Member {
         if std::mem::take(&mut self.paused)
             && let Some(process) = &self.process
         {
-            process.signal("CONT")?;
+            process.signal(Signal::CONT)?;
         }
         Ok(())
     }
