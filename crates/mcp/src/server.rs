@@ -1,9 +1,12 @@
 //! The protocol and its two transports.
+//!
+//! The transports return boxed futures. An `async fn` would compile `rmcp` again in each crate that calls it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body_util::Full;
 use http_body_util::combinators::BoxBody;
 use rmcp::model::{
@@ -58,31 +61,33 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the client does not speak the protocol. A failed tool call is reported to the client instead.
-    pub async fn serve_stdio(self) -> Result<(), StdioError> {
-        let connection = match self.serve(rmcp::transport::stdio()).await {
-            Ok(connection) => connection,
-            Err(ServerInitializeError::ConnectionClosed(_)) => return Ok(()),
-            Err(error) => return Err(StdioError::Handshake(Box::new(error))),
-        };
-        connection.waiting().await?;
-        Ok(())
+    pub fn serve_stdio(self) -> BoxFuture<'static, Result<(), StdioError>> {
+        Box::pin(async move {
+            let connection = match self.serve(rmcp::transport::stdio()).await {
+                Ok(connection) => connection,
+                Err(ServerInitializeError::ConnectionClosed(_)) => return Ok(()),
+                Err(error) => return Err(StdioError::Handshake(Box::new(error))),
+            };
+            connection.waiting().await?;
+            Ok(())
+        })
     }
 
     /// Answers one request of the streamable HTTP transport. Dropping the future cancels the tool call.
     ///
     /// There are no sessions, so any replica can answer any request. The caller must have checked the request's
     /// credentials, `Host` and `Origin`.
-    pub async fn serve_http(
+    pub fn serve_http(
         self,
         request: http::Request<Bytes>,
-    ) -> http::Response<BoxBody<Bytes, Infallible>> {
+    ) -> BoxFuture<'static, http::Response<BoxBody<Bytes, Infallible>>> {
         let config = StreamableHttpServerConfig::default()
             .with_legacy_session_mode(false)
             .with_json_response(true)
             .disable_allowed_hosts();
         let sessions = Arc::new(NeverSessionManager::default());
         let service = StreamableHttpService::new(move || Ok(self.clone()), sessions, config);
-        service.handle(request.map(Full::new)).await
+        Box::pin(async move { service.handle(request.map(Full::new)).await })
     }
 }
 

@@ -4,6 +4,7 @@
 //! holds a [`Deterministic`] guard, blocking work runs inline and random numbers come from a seeded RNG, so
 //! the same seed reproduces the same run.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::future::Future;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -58,41 +59,62 @@ pub fn random() -> u64 {
 ///
 /// The work starts immediately and is not cancelled when the future is dropped. The future fails if the work
 /// panics or the runtime shuts down.
-#[expect(clippy::disallowed_methods, reason = "this is the wrapper that other code must use")]
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
-    if Deterministic::is_enabled() {
-        Blocking(Execution::Inline { result: Some(work()), has_yielded: false })
-    } else {
-        Blocking(Execution::Spawned(tokio::task::spawn_blocking(work)))
-    }
+    let execution = Execution::start(Box::new(|| Box::new(work())));
+    Blocking { execution, output: PhantomData }
 }
 
 /// The future returned by [`blocking`].
 #[derive(Debug)]
 #[must_use]
-pub struct Blocking<T>(Execution<T>);
-
-#[derive(Debug)]
-enum Execution<T> {
-    Spawned(JoinHandle<T>),
-    Inline { result: Option<T>, has_yielded: bool },
+pub struct Blocking<T> {
+    execution: Execution,
+    output: PhantomData<fn() -> T>,
 }
 
-impl<T> Unpin for Blocking<T> {}
-
-impl<T> Future for Blocking<T> {
+impl<T: 'static> Future for Blocking<T> {
     type Output = Result<T, JoinError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match &mut self.0 {
-            Execution::Spawned(handle) => Pin::new(handle).poll(context),
+        self.execution.poll(context).map_ok(downcast)
+    }
+}
+
+/// What blocking work returned. Its type is erased, so that the code of a Tokio task is compiled once, and not
+/// for each caller.
+pub(crate) type AnyOutput = Box<dyn Any + Send>;
+
+/// Restores the type of an output, which must be `T`.
+pub(crate) fn downcast<T: 'static>(output: AnyOutput) -> T {
+    *output.downcast().expect("the work returns a `T`")
+}
+
+#[derive(Debug)]
+enum Execution {
+    Spawned(JoinHandle<AnyOutput>),
+    Inline { result: Option<AnyOutput>, has_yielded: bool },
+}
+
+impl Execution {
+    #[expect(clippy::disallowed_methods, reason = "this is the wrapper that other code must use")]
+    fn start(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> Self {
+        if Deterministic::is_enabled() {
+            Self::Inline { result: Some(work()), has_yielded: false }
+        } else {
+            Self::Spawned(tokio::task::spawn_blocking(work))
+        }
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<AnyOutput, JoinError>> {
+        match self {
+            Self::Spawned(handle) => Pin::new(handle).poll(context),
             // Yield once, so that other tasks run as they would while waiting for a blocking thread.
-            Execution::Inline { has_yielded, .. } if !*has_yielded => {
+            Self::Inline { has_yielded, .. } if !*has_yielded => {
                 *has_yielded = true;
                 context.waker().wake_by_ref();
                 Poll::Pending
             }
-            Execution::Inline { result, .. } => match result.take() {
+            Self::Inline { result, .. } => match result.take() {
                 Some(result) => Poll::Ready(Ok(result)),
                 None => Poll::Pending,
             },

@@ -28,6 +28,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
+use futures::future::BoxFuture;
 use http::{HeaderValue, StatusCode, Version, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -259,7 +260,19 @@ impl Server {
 
     /// Serves `router` until `shutdown` is cancelled. Then stops accepting connections and waits up to
     /// `drain_timeout` for in-flight requests. Returns `false` if any had to be aborted.
-    pub async fn serve(
+    pub fn serve(
+        self,
+        router: Router,
+        limits: ConnectionLimits,
+        metrics: ServerMetrics,
+        shutdown: CancellationToken,
+        drain_timeout: Duration,
+    ) -> BoxFuture<'static, bool> {
+        // Boxed, so that `hyper` is compiled here, and not in each crate that starts a server.
+        Box::pin(self.run(router, limits, metrics, shutdown, drain_timeout))
+    }
+
+    async fn run(
         self,
         router: Router,
         limits: ConnectionLimits,

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 pub use skald_model::Cancellation;
 use skald_model::{Error, Result, TenantId};
 
+use crate::deterministic::{AnyOutput, downcast};
 use crate::fair_queue::FairQueue;
 
 /// Work on at most this many bytes may run inline, because offloading it would take about as long.
@@ -30,6 +32,8 @@ pub struct Timed<T> {
     /// How long the work waited for its turn.
     pub queue_time: Duration,
 }
+
+type AnyWork = Box<dyn FnOnce(&Cancellation) -> Result<AnyOutput> + Send>;
 
 /// Cancels the work when the awaiting future is dropped.
 struct CancelOnDrop(Cancellation);
@@ -105,6 +109,21 @@ impl WorkPool {
         tenant: &TenantId,
         work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
     ) -> Result<Timed<T>> {
+        let work: AnyWork = Box::new(|cancellation| Ok(Box::new(work(cancellation)?)));
+        let Timed { output, queue_time } = self.run_erased(tenant, work).await?;
+        Ok(Timed { output: downcast(output), queue_time })
+    }
+
+    /// Not generic, and boxed, so that it is compiled once and not for each caller.
+    fn run_erased<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        work: AnyWork,
+    ) -> BoxFuture<'a, Result<Timed<AnyOutput>>> {
+        Box::pin(self.queue_and_run(tenant, work))
+    }
+
+    async fn queue_and_run(&self, tenant: &TenantId, work: AnyWork) -> Result<Timed<AnyOutput>> {
         let permit = self.queue.acquire(tenant, self.concurrency).await?;
         let queue_time = permit.waited();
 

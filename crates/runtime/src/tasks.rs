@@ -6,6 +6,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -72,8 +73,13 @@ impl Tasks {
             return;
         }
 
+        let future = Box::pin(task(token.clone()));
+        self.spawn_boxed(name, token, future);
+    }
+
+    /// Not generic, so that the code of a Tokio task is compiled once, and not for each caller.
+    fn spawn_boxed(&self, name: Cow<'static, str>, token: CancellationToken, future: BoxFuture<'static, ()>) {
         // Register before spawning, because the task may finish and deregister itself at once.
-        let future = task(token.clone());
         let id = self.0.running.lock().register(Task { name: name.clone(), token, handle: None });
         let guard = TaskGuard { tasks: self.clone(), id, name };
 
