@@ -1,9 +1,10 @@
 """Skald's end-to-end benchmarks. They need Linux, Python 3.11, the packages in requirements.txt, and an idle machine."""
 import argparse, os, pathlib
 
-import cluster, collector, compare, growth, report, soak
+import cluster, collector, compare, first_start, growth, report, soak
 
-COMMANDS = {"workloads": compare, "report": report, "growth": growth, "soak": soak, "cluster": cluster, "collector": collector}
+COMMANDS = {"workloads": compare, "report": report, "growth": growth, "soak": soak, "cluster": cluster, "collector": collector,
+            "first-start": first_start}
 RELEASE = pathlib.Path(__file__).resolve().parents[2] / "target/release"
 
 parser = argparse.ArgumentParser(prog="python3 xtask/bench", description=__doc__)
@@ -14,7 +15,7 @@ for name, module in COMMANDS.items():
     module.add_arguments(command)
     if module is collector:
         command.add_argument("--agent", default=f"{RELEASE}/skald-collector -config.file={{config}}", help="the command, with {config}")
-    else:
+    elif module is not first_start:
         command.add_argument("--skald", type=os.path.abspath, default=str(RELEASE / "skald"), metavar="BIN")
         command.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every Skald process")
 
