@@ -4,12 +4,12 @@
 
 mod read;
 mod reconcile;
-mod segments;
+mod subfiles;
 mod write;
 
-pub(super) use read::{read, read_segment, read_tombstones};
+pub(super) use read::{read, read_subfile, read_tombstones};
 pub(super) use reconcile::{Checkpoint, from_actions, from_log};
-pub(super) use segments::{Directory, Segment, seal};
+pub(super) use subfiles::{Directory, Subfile, seal};
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! What a process keeps in memory about a table: its header, one summary per day, and recent changes.
 //!
-//! The blocks of a large day stay in a [segment](super::checkpoint::Segment) of the checkpoint, from which a
+//! The blocks of a large day stay in a [subfile](super::checkpoint::Subfile) of the checkpoint, from which a
 //! [`TableView`](super::TableView) loads them on demand. All other blocks are *resident*: those of small days,
 //! and those that were committed after the checkpoint.
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use skald_model::{TimeRange, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::checkpoint::Segment;
+use super::checkpoint::Subfile;
 use super::entry::{BlockEntry, string_heap_bytes};
 use super::paths::partition_date;
 use super::snapshot::{Changes, NO_VERSION, Snapshot, TableHeader};
@@ -41,7 +41,8 @@ pub(super) struct Day {
 /// The blocks of a day in the checkpoint.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct StoredDay {
-    pub(super) segment: Segment,
+    #[serde(rename = "segment")]
+    pub(super) subfile: Subfile,
     pub(super) summary: DaySummary,
 }
 

@@ -48,7 +48,7 @@ impl TableView {
         Box::pin(async move {
             let Some(day) = self.days.get(&date) else { return Ok(DayBlocks::default()) };
             let base = match &day.stored {
-                Some(stored) => self.table.read_day(&self.state, date, stored.segment).await?,
+                Some(stored) => self.table.read_day(&self.state, date, stored.subfile).await?,
                 None => DayBlocks::default(),
             };
 

@@ -6,7 +6,7 @@ use super::*;
 
 /// A day of four compacted blocks, with its index.
 pub(super) const COMPACTED: Fixture = Fixture { name: "compacted", write: write_compacted };
-/// Flushed blocks, a checkpoint with segments, and a pending delete request.
+/// Flushed blocks, a checkpoint with subfiles, and a pending delete request.
 pub(super) const FLUSHED: Fixture = Fixture { name: "flushed", write: write_flushed };
 /// The directory of a killed server, with one flushed record and two unflushed ones.
 pub(super) const WAL: Fixture = Fixture { name: "wal", write: write_wal };
@@ -14,7 +14,7 @@ pub(super) const BACKUP: Fixture = Fixture { name: "backup", write: write_backup
 
 const FRUITS: [&str; 4] = ["apricot", "blueberry", "cherry", "durian"];
 const LINES_PER_FRUIT: i64 = 200;
-/// A day with this many blocks has its own segment in a checkpoint.
+/// A day with this many blocks has its own subfile in a checkpoint.
 const FLUSHES: usize = 16;
 const DELETE_QUERY: &str = r#"{app="a"} |= "secret""#;
 

@@ -7,7 +7,7 @@ use parquet::errors::ParquetError;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::schema::types::Type;
 
-use super::segments::Directory;
+use super::subfiles::Directory;
 use super::write::schema;
 use crate::checksum::{self, Verification};
 use crate::table::action::{self, Action};
@@ -65,9 +65,9 @@ pub(in crate::table) fn read(file: Bytes, replay: &mut Replay) -> Result<(), Log
     }
 }
 
-/// Applies a verified segment of a checkpoint to `replay`.
-pub(in crate::table) fn read_segment(segment: Bytes, replay: &mut Replay) -> Result<(), LogError> {
-    for_each_action(segment, is_snapshot_field, |action| replay.apply(action))
+/// Applies a verified subfile of a checkpoint to `replay`.
+pub(in crate::table) fn read_subfile(subfile: Bytes, replay: &mut Replay) -> Result<(), LogError> {
+    for_each_action(subfile, is_snapshot_field, |action| replay.apply(action))
 }
 
 fn is_snapshot_field(action: &str, field: &str) -> bool {
@@ -89,7 +89,7 @@ pub(in crate::table) fn read_tombstones(
         Some(directory) => {
             files.push(directory.first.slice(file)?);
             for (_, day) in directory.tombstones.iter().filter(|(date, _)| wanted(**date)) {
-                files.push(day.segment.slice(file)?);
+                files.push(day.subfile.slice(file)?);
             }
         }
         None => files.push(file.clone()),

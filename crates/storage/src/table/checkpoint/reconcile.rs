@@ -1,8 +1,8 @@
 //! Action reconciliation: builds a checkpoint from the previous checkpoint and the commits after it.
 //!
-//! A checkpoint consists of separately encoded *segments*. A large day has one segment for its blocks (`add`
-//! actions) and one for its *tombstones* (`remove` actions). All other actions are in the *first segment*. A
-//! *directory* locates the segments. Days are keyed by their number since the Unix epoch.
+//! A checkpoint consists of separately encoded *subfiles*. A large day has one subfile for its blocks (`add`
+//! actions) and one for its *tombstones* (`remove` actions). All other actions are in the *first subfile*. A
+//! *directory* locates the subfiles. Days are keyed by their number since the Unix epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::read::read_actions;
-use super::segments::{Directory, SegmentWriter, StoredTombstones};
+use super::subfiles::{Directory, StoredTombstones, SubfileWriter};
 use super::write::ActionWriter;
 use crate::table::action::{self, Action, Add, Metadata, Protocol, Remove, Txn};
 use crate::table::entry::{BlockEntry, decode_path, shrink_tag};
@@ -26,9 +26,9 @@ use crate::table::state::{DaySummary, StoredDay};
 /// action has expired flushes its whole WAL again, and the resulting duplicates are removed later.
 const INGESTER_TXN_GRACE: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// A day with fewer blocks or tombstones has no segment for them, because it would not be worth a request.
-const MIN_SEGMENT_ACTIONS: usize = 16;
-/// A segment keeps expired tombstones for up to this long, so that not every checkpoint has to rewrite it.
+/// A day with fewer blocks or tombstones has no subfile for them, because it would not be worth a request.
+const MIN_SUBFILE_ACTIONS: usize = 16;
+/// A subfile keeps expired tombstones for up to this long, so that not every checkpoint has to rewrite it.
 const TOMBSTONE_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 /// An encoded checkpoint.
@@ -44,7 +44,7 @@ pub(in crate::table) struct Checkpoint {
 /// Builds a checkpoint from the files of the `previous` checkpoint (empty if there is none) and all later
 /// commits, in order. Drops tombstones older than `tombstones_since` (Unix milliseconds).
 ///
-/// The segments of the days that the commits do not change are copied without being decoded.
+/// The subfiles of the days that the commits do not change are copied without being decoded.
 pub(in crate::table) fn from_log(
     previous: Vec<Bytes>,
     commits: &[Bytes],
@@ -132,26 +132,26 @@ impl RecentActions {
     }
 }
 
-/// Sorts actions into the segments of a checkpoint, dropping expired tombstones and transaction identifiers.
+/// Sorts actions into the subfiles of a checkpoint, dropping expired tombstones and transaction identifiers.
 #[derive(Default)]
 struct CheckpointBuilder {
     tombstones_since: i64,
-    /// The actions of the first segment.
+    /// The actions of the first subfile.
     first: Vec<Action>,
     adds: BTreeMap<i32, Vec<Add>>,
     removes: BTreeMap<i32, Vec<Remove>>,
-    block_segments: BTreeMap<i32, BlockSegment>,
-    tombstone_segments: BTreeMap<i32, TombstoneSegment>,
+    block_subfiles: BTreeMap<i32, BlockSubfile>,
+    tombstone_subfiles: BTreeMap<i32, TombstoneSubfile>,
 }
 
 /// The encoded `add` actions of one day.
-struct BlockSegment {
+struct BlockSubfile {
     bytes: Bytes,
     summary: DaySummary,
 }
 
 /// The encoded `remove` actions of one day.
-struct TombstoneSegment {
+struct TombstoneSubfile {
     bytes: Bytes,
     count: u64,
     /// The oldest deletion timestamp, in Unix milliseconds.
@@ -159,7 +159,7 @@ struct TombstoneSegment {
 }
 
 impl CheckpointBuilder {
-    /// Takes over the segments of `file` that stay as they are. Returns the others, whose actions must be added.
+    /// Takes over the subfiles of `file` that stay as they are. Returns the others, whose actions must be added.
     fn copy_unchanged(
         &mut self,
         file: &Bytes,
@@ -169,20 +169,20 @@ impl CheckpointBuilder {
         let mut changed = vec![directory.first.slice(file)?];
 
         for (date, day) in directory.blocks {
-            let bytes = day.segment.slice(file)?;
+            let bytes = day.subfile.slice(file)?;
             if changed_dates.contains(&date) {
                 changed.push(bytes);
             } else {
-                self.block_segments.insert(date, BlockSegment { bytes, summary: day.summary });
+                self.block_subfiles.insert(date, BlockSubfile { bytes, summary: day.summary });
             }
         }
 
-        for (date, StoredTombstones { segment, count, oldest }) in directory.tombstones {
-            let bytes = segment.slice(file)?;
+        for (date, StoredTombstones { subfile, count, oldest }) in directory.tombstones {
+            let bytes = subfile.slice(file)?;
             if changed_dates.contains(&date) || self.is_past_grace(oldest, TOMBSTONE_GRACE) {
                 changed.push(bytes);
             } else {
-                self.tombstone_segments.insert(date, TombstoneSegment { bytes, count, oldest });
+                self.tombstone_subfiles.insert(date, TombstoneSubfile { bytes, count, oldest });
             }
         }
         Ok(changed)
@@ -232,53 +232,53 @@ impl CheckpointBuilder {
         let mut actions = self.first.len() as u64;
         let mut adds = self.first.iter().filter(|action| matches!(action, Action::Add(_))).count() as u64;
 
-        let mut writer = SegmentWriter::default();
+        let mut writer = SubfileWriter::default();
         let mut directory =
-            Directory { first: writer.append(encode_segment(self.first)?), ..Directory::default() };
-        for (date, BlockSegment { bytes, summary }) in self.block_segments {
+            Directory { first: writer.append(encode_subfile(self.first)?), ..Directory::default() };
+        for (date, BlockSubfile { bytes, summary }) in self.block_subfiles {
             actions += summary.blocks;
             adds += summary.blocks;
-            directory.blocks.insert(date, StoredDay { segment: writer.append(bytes), summary });
+            directory.blocks.insert(date, StoredDay { subfile: writer.append(bytes), summary });
         }
-        for (date, TombstoneSegment { bytes, count, oldest }) in self.tombstone_segments {
+        for (date, TombstoneSubfile { bytes, count, oldest }) in self.tombstone_subfiles {
             actions += count;
             directory
                 .tombstones
-                .insert(date, StoredTombstones { segment: writer.append(bytes), count, oldest });
+                .insert(date, StoredTombstones { subfile: writer.append(bytes), count, oldest });
         }
 
         let file = writer.finish(&directory).map_err(encode_error)?;
         Ok(Checkpoint { file, actions: actions as i64, adds: adds as i64 })
     }
 
-    /// Encodes the file actions of large days as segments, and moves the others to the first segment.
+    /// Encodes the file actions of large days as subfiles, and moves the others to the first subfile.
     fn encode_days(&mut self) -> Result<(), LogError> {
         for (date, adds) in std::mem::take(&mut self.adds) {
-            if adds.len() < MIN_SEGMENT_ACTIONS {
+            if adds.len() < MIN_SUBFILE_ACTIONS {
                 self.first.extend(adds.into_iter().map(Action::Add));
                 continue;
             }
             let blocks = adds.iter().map(|add| BlockEntry::from_add(add).map(Arc::new));
             let summary = DaySummary::new(&blocks.collect::<Result<Vec<_>, _>>()?);
-            let bytes = encode_segment(adds.into_iter().map(Action::Add))?;
-            self.block_segments.insert(date, BlockSegment { bytes, summary });
+            let bytes = encode_subfile(adds.into_iter().map(Action::Add))?;
+            self.block_subfiles.insert(date, BlockSubfile { bytes, summary });
         }
 
         for (date, removes) in std::mem::take(&mut self.removes) {
-            if removes.len() < MIN_SEGMENT_ACTIONS {
+            if removes.len() < MIN_SUBFILE_ACTIONS {
                 self.first.extend(removes.into_iter().map(Action::Remove));
                 continue;
             }
             let oldest = removes.iter().filter_map(|remove| remove.deletion_timestamp).min().unwrap_or(0);
             let count = removes.len() as u64;
-            let bytes = encode_segment(removes.into_iter().map(Action::Remove))?;
-            self.tombstone_segments.insert(date, TombstoneSegment { bytes, count, oldest });
+            let bytes = encode_subfile(removes.into_iter().map(Action::Remove))?;
+            self.tombstone_subfiles.insert(date, TombstoneSubfile { bytes, count, oldest });
         }
         Ok(())
     }
 }
 
-fn encode_segment(actions: impl IntoIterator<Item = Action>) -> Result<Bytes, LogError> {
+fn encode_subfile(actions: impl IntoIterator<Item = Action>) -> Result<Bytes, LogError> {
     let mut writer = ActionWriter::new().map_err(encode_error)?;
     for action in actions {
         writer.write(&action).map_err(encode_error)?;

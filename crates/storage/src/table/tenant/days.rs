@@ -1,12 +1,12 @@
 //! Reads checkpoints by day, and moves the cached state on to newer checkpoints.
 //!
-//! A checkpoint is split into *segments*, each a complete Parquet file, which a *directory* locates:
+//! A checkpoint is split into *subfiles*, each a complete Parquet file, which a *directory* locates:
 //!
 //! ```text
-//! directory (JSON) · first segment · segments of the days with many blocks … · footer
+//! directory (JSON) · first subfile · subfiles of the days with many blocks … · footer
 //! ```
 //!
-//! Opening a checkpoint reads only the directory and the first segment. The other days are read on demand. Blocks
+//! Opening a checkpoint reads only the directory and the first subfile. The other days are read on demand. Blocks
 //! committed after the checkpoint stay in memory until a *rebase* reloads the table from a newer checkpoint.
 //! Rare paths are boxed to keep the futures of their callers small.
 
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::TenantTable;
 use crate::checksum;
 use crate::store::read_range_if_exists;
-use crate::table::checkpoint::{self, Directory, Segment};
+use crate::table::checkpoint::{self, Directory, Subfile};
 use crate::table::error::{Error, LogError, Result};
 use crate::table::metrics::ObjectKind;
 use crate::table::paths::checkpoint_path;
@@ -42,7 +42,7 @@ const REBASE_CHECKPOINT_INTERVALS: u64 = 4;
 /// A cached day is evicted after this long without a read.
 const DAY_MAX_IDLE: Duration = Duration::from_secs(3600);
 
-/// The decoded days of all tables, by the hash of their segment.
+/// The decoded days of all tables, by the hash of their subfile.
 pub(in crate::table) type DayCache = Cache<(TenantId, u64), DayBlocks>;
 
 pub(in crate::table) fn new_day_cache(capacity_bytes: u64) -> DayCache {
@@ -67,7 +67,7 @@ impl TenantTable {
             return Ok(None);
         };
         let Some(directory_range) = Directory::locate(&prefix) else {
-            return Ok(self.read_unsegmented(version, prefix));
+            return Ok(self.read_whole_checkpoint(version, prefix));
         };
 
         if directory_range.end > prefix.len() {
@@ -86,14 +86,14 @@ impl TenantTable {
         let Ok(first) = directory.first.slice(&prefix) else { return Ok(None) };
 
         let mut replay = Replay::new(version);
-        if checkpoint::read_segment(first, &mut replay).is_err() {
+        if checkpoint::read_subfile(first, &mut replay).is_err() {
             return Ok(None);
         }
         Ok(Some(TableState::from_checkpoint(replay.changes, directory.blocks)))
     }
 
-    /// Reads a checkpoint without segments, if the `prefetched` bytes are the entire file and are intact.
-    fn read_unsegmented(&self, version: i64, prefetched: Bytes) -> Option<TableState> {
+    /// Reads a checkpoint without subfiles, if the `prefetched` bytes are the entire file and are intact.
+    fn read_whole_checkpoint(&self, version: i64, prefetched: Bytes) -> Option<TableState> {
         if prefetched.len() as u64 >= PREFETCH_BYTES {
             return None;
         }
@@ -104,27 +104,27 @@ impl TenantTable {
         Some(TableState::from_checkpoint(replay.changes, BTreeMap::new()))
     }
 
-    /// Returns the blocks of `date` in the checkpoint of `state`, which has them in `segment`.
+    /// Returns the blocks of `date` in the checkpoint of `state`, which has them in `subfile`.
     pub(in crate::table) async fn read_day(
         &self,
         state: &TableState,
         date: i32,
-        segment: Segment,
+        subfile: Subfile,
     ) -> Result<DayBlocks> {
-        let key = (self.tenant.clone(), segment.hash);
+        let key = (self.tenant.clone(), subfile.hash);
         if let Some(blocks) = self.day_cache.get(&key) {
             return Ok(blocks);
         }
 
         // Concurrent misses are not coalesced: a caller that stops polling must not hold up a commit.
-        if let Some(bytes) = self.read_checkpoint_range(state.checkpoint, segment.byte_range()).await?
-            && let Ok(Ok(blocks)) = skald_runtime::blocking(move || decode_day(segment, bytes)).await
+        if let Some(bytes) = self.read_checkpoint_range(state.checkpoint, subfile.byte_range()).await?
+            && let Ok(Ok(blocks)) = skald_runtime::blocking(move || decode_day(subfile, bytes)).await
         {
             self.day_cache.insert(key, blocks.clone());
             return Ok(blocks);
         }
 
-        // The segment is missing or corrupt. Another caller may recover the day while this one waits for the lock.
+        // The subfile is missing or corrupt. Another caller may recover the day while this one waits for the lock.
         let _guard = self.replay_lock.lock().await;
         match self.day_cache.get(&key) {
             Some(blocks) => Ok(blocks),
@@ -164,7 +164,7 @@ impl TenantTable {
 
         for (date, day) in &state.days {
             if let Some(stored) = day.stored {
-                let key = (self.tenant.clone(), stored.segment.hash);
+                let key = (self.tenant.clone(), stored.subfile.hash);
                 self.day_cache.insert(key, replayed.blocks_for_date(*date).into());
             }
         }
@@ -199,9 +199,9 @@ impl TenantTable {
     }
 }
 
-fn decode_day(segment: Segment, bytes: Bytes) -> std::result::Result<DayBlocks, LogError> {
+fn decode_day(subfile: Subfile, bytes: Bytes) -> std::result::Result<DayBlocks, LogError> {
     let mut replay = Replay::default();
-    checkpoint::read_segment(segment.verify(bytes)?, &mut replay)?;
+    checkpoint::read_subfile(subfile.verify(bytes)?, &mut replay)?;
     let mut blocks = replay.changes.adds;
     blocks.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(blocks.into())

@@ -1,4 +1,4 @@
-//! Tests of tables whose checkpoints have a segment per day.
+//! Tests of tables whose checkpoints have a subfile per day.
 
 use std::collections::BTreeSet;
 
@@ -108,7 +108,7 @@ async fn flush_and_checkpoint_leave_other_days_alone() {
     let before = Directory::read(&read_checkpoint(&store, 0).await.1).unwrap().unwrap().blocks;
     let after = Directory::read(&read_checkpoint(&store, 1).await.1).unwrap().unwrap().blocks;
     let changed: Vec<_> =
-        after.keys().filter(|date| after[date].segment.hash != before[date].segment.hash).collect();
+        after.keys().filter(|date| after[date].subfile.hash != before[date].subfile.hash).collect();
     assert_eq!(changed, [&DATE]);
 }
 

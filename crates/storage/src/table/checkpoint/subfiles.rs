@@ -1,12 +1,12 @@
 //! The layout that lets a checkpoint be read and rewritten by day.
 //!
 //! ```text
-//! "PAR1" · "SKALDDIR" · u32 length · directory (JSON) · segment … · footer
+//! "PAR1" · "SKALDDIR" · u32 length · directory (JSON) · subfile … · footer
 //! ```
 //!
-//! Each *segment* is a complete Parquet file. The first has the table's metadata and the files of small days. Each
-//! of the others has the blocks or the tombstones of one day. The footer lists the row groups of all segments, so
-//! other readers see one ordinary checkpoint. A checkpoint without large days is just its first segment.
+//! Each *subfile* is a complete Parquet file. The first has the table's metadata and the files of small days. Each
+//! of the others has the blocks or the tombstones of one day. The footer lists the row groups of all subfiles, so
+//! other readers see one ordinary checkpoint. A checkpoint without large days is just its first subfile.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,20 +26,21 @@ use crate::table::state::StoredDay;
 
 const MAGIC: &[u8] = b"PAR1SKALDDIR";
 
-/// The location and content hash of a segment.
+/// The location and content hash of a subfile.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(in crate::table) struct Segment {
+pub(in crate::table) struct Subfile {
     /// The file offset. As stored, it counts from the end of the directory.
     offset: u64,
     length: u64,
-    /// The hash of the content. It stays the same when a later checkpoint copies the segment, so it is also a cache key.
+    /// The hash of the content. It stays the same when a later checkpoint copies the subfile, so it is also a cache
+    /// key.
     pub(in crate::table) hash: u64,
 }
 
-/// The segments of a checkpoint.
+/// The subfiles of a checkpoint.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(in crate::table) struct Directory {
-    pub(in crate::table) first: Segment,
+    pub(in crate::table) first: Subfile,
     pub(in crate::table) blocks: BTreeMap<i32, StoredDay>,
     pub(in crate::table) tombstones: BTreeMap<i32, StoredTombstones>,
 }
@@ -47,23 +48,24 @@ pub(in crate::table) struct Directory {
 /// The tombstones of one partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(in crate::table) struct StoredTombstones {
-    pub(in crate::table) segment: Segment,
+    #[serde(rename = "segment")]
+    pub(in crate::table) subfile: Subfile,
     pub(super) count: u64,
     /// The oldest deletion timestamp, in Unix milliseconds.
     pub(super) oldest: i64,
 }
 
-impl Segment {
+impl Subfile {
     pub(in crate::table) fn byte_range(self) -> Range<u64> {
         self.offset..self.offset.saturating_add(self.length)
     }
 
-    /// Returns `bytes` if they are this segment.
+    /// Returns `bytes` if they are this subfile.
     pub(in crate::table) fn verify(self, bytes: Bytes) -> Result<Bytes, LogError> {
         if xxh3_64(&bytes) == self.hash { Ok(bytes) } else { Err(corrupt("checksum mismatch")) }
     }
 
-    /// Extracts and verifies the segment. `file` is a checkpoint file, or a prefix of one.
+    /// Extracts and verifies the subfile. `file` is a checkpoint file, or a prefix of one.
     pub(in crate::table) fn slice(self, file: &Bytes) -> Result<Bytes, LogError> {
         let Range { start, end } = self.byte_range();
         if end > file.len() as u64 {
@@ -74,7 +76,7 @@ impl Segment {
 }
 
 impl Directory {
-    /// Locates the directory from the first bytes of a checkpoint. Returns `None` if it has no segments.
+    /// Locates the directory from the first bytes of a checkpoint. Returns `None` if it has no subfiles.
     pub(in crate::table) fn locate(file: &[u8]) -> Option<Range<usize>> {
         let length = file.strip_prefix(MAGIC)?.first_chunk()?;
         let start = MAGIC.len() + size_of::<u32>();
@@ -87,10 +89,10 @@ impl Directory {
         let json = file.get(range.clone()).ok_or_else(|| corrupt("truncated"))?;
         let mut directory: Self = serde_json::from_slice(json).map_err(corrupt)?;
 
-        let blocks = directory.blocks.values_mut().map(|day| &mut day.segment);
-        let tombstones = directory.tombstones.values_mut().map(|day| &mut day.segment);
-        for segment in blocks.chain(tombstones).chain([&mut directory.first]) {
-            segment.offset = segment.offset.saturating_add(range.end as u64);
+        let blocks = directory.blocks.values_mut().map(|day| &mut day.subfile);
+        let tombstones = directory.tombstones.values_mut().map(|day| &mut day.subfile);
+        for subfile in blocks.chain(tombstones).chain([&mut directory.first]) {
+            subfile.offset = subfile.offset.saturating_add(range.end as u64);
         }
         Ok(Some(directory))
     }
@@ -104,23 +106,23 @@ pub(in crate::table) fn seal(file: &mut [u8], version: i64) {
     checksum::seal(file, version);
 }
 
-/// Assembles a checkpoint from its segments.
+/// Assembles a checkpoint from its subfiles.
 #[derive(Default)]
-pub(super) struct SegmentWriter {
-    segments: Vec<Bytes>,
+pub(super) struct SubfileWriter {
+    subfiles: Vec<Bytes>,
     length: u64,
 }
 
-impl SegmentWriter {
-    pub(super) fn append(&mut self, bytes: Bytes) -> Segment {
-        let segment = Segment { offset: self.length, length: bytes.len() as u64, hash: xxh3_64(&bytes) };
-        self.length += segment.length;
-        self.segments.push(bytes);
-        segment
+impl SubfileWriter {
+    pub(super) fn append(&mut self, bytes: Bytes) -> Subfile {
+        let subfile = Subfile { offset: self.length, length: bytes.len() as u64, hash: xxh3_64(&bytes) };
+        self.length += subfile.length;
+        self.subfiles.push(bytes);
+        subfile
     }
 
     pub(super) fn finish(self, directory: &Directory) -> ParquetResult<Bytes> {
-        if let [only] = &self.segments[..] {
+        if let [only] = &self.subfiles[..] {
             return Ok(only.clone());
         }
 
@@ -130,34 +132,34 @@ impl SegmentWriter {
         let footer = self.encode_footer(file.len())?;
 
         file.reserve_exact(self.length as usize + footer.len());
-        for segment in &self.segments {
-            file.extend_from_slice(segment);
+        for subfile in &self.subfiles {
+            file.extend_from_slice(subfile);
         }
         file.extend_from_slice(&footer);
         Ok(file.into())
     }
 
-    /// Encodes a footer with the row groups of all segments, the first of which is at the file offset `offset`.
+    /// Encodes a footer with the row groups of all subfiles, the first of which is at the file offset `offset`.
     fn encode_footer(&self, mut offset: usize) -> ParquetResult<Vec<u8>> {
         let mut file_metadata = None;
         let mut row_groups = Vec::new();
-        for segment in &self.segments {
-            let metadata = ParquetMetaDataReader::new().parse_and_finish(segment)?;
+        for subfile in &self.subfiles {
+            let metadata = ParquetMetaDataReader::new().parse_and_finish(subfile)?;
             for group in metadata.row_groups().iter().filter(|group| group.num_rows() > 0) {
                 row_groups.push(relocate(group, offset as i64)?);
             }
             file_metadata.get_or_insert_with(|| metadata.file_metadata().clone());
-            offset += segment.len();
+            offset += subfile.len();
         }
 
-        let file_metadata = file_metadata.ok_or_else(|| ParquetError::General("no segments".into()))?;
+        let file_metadata = file_metadata.ok_or_else(|| ParquetError::General("no subfiles".into()))?;
         let mut footer = Vec::new();
         ParquetMetaDataWriter::new(&mut footer, &ParquetMetaData::new(file_metadata, row_groups)).finish()?;
         Ok(footer)
     }
 }
 
-/// Describes a row group of a segment that starts at the file offset `base`.
+/// Describes a row group of a subfile that starts at the file offset `base`.
 fn relocate(group: &RowGroupMetaData, base: i64) -> ParquetResult<RowGroupMetaData> {
     let mut columns = Vec::with_capacity(group.num_columns());
     for column in group.columns() {
