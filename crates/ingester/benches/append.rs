@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use async_trait::async_trait;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use skald_ingester::memtable::{BufferedBatch, Memtable, memory_cost};
 use skald_ingester::push_lists::PushListCache;
-use skald_ingester::segment::{BufferedBatch, Segment, memory_cost};
 use skald_ingester::table::{FlushPart, PartCommit, Table, TableWatermark};
 use skald_ingester::wal::{EncodedRecord, WalConfig};
 use skald_ingester::{Config, Ingester};
@@ -130,7 +130,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
             }
         });
     });
-    group.bench_function("segment", |b| {
+    group.bench_function("memtable", |b| {
         let memory = MemoryBudget::new(1 << 40);
         let make_batches = || {
             let reserve = |(lsn, (batch, _)): (usize, &(Batch, u64))| {
@@ -140,11 +140,11 @@ fn benches(c: &mut Criterion<CpuTime>) {
             pushes.iter().enumerate().map(reserve).collect::<Vec<_>>()
         };
         let insert = |batches: Vec<BufferedBatch>| {
-            let mut segment = Segment::default();
+            let mut memtable = Memtable::default();
             for batch in batches {
-                segment.insert(batch);
+                memtable.insert(batch);
             }
-            segment
+            memtable
         };
         b.iter_batched(make_batches, insert, BatchSize::PerIteration);
     });

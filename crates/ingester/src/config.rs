@@ -1,12 +1,12 @@
 //! Ingester configuration.
 //!
-//! An *epoch* is one `flush_interval`. A tenant's pushes of an epoch are buffered in a *segment* (a
+//! An *epoch* is one `flush_interval`. A tenant's pushes of an epoch are buffered in a *memtable* (a
 //! memtable), which is then sealed and flushed as Parquet blocks.
 //!
 //! `memory_budget` is split between the flushes and the entries. With the defaults:
 //!
 //! ```text
-//! flushes   2 concurrent flushes × (48 MB segment / 4 + 2 MB overhead) =  28 MB
+//! flushes   2 concurrent flushes × (48 MB memtable / 4 + 2 MB overhead) =  28 MB
 //! entries   160 MB - 28 MB                                             = 132 MB
 //! ```
 
@@ -22,14 +22,14 @@ use crate::wal::WalConfig;
 /// Memory that a flush needs in addition to the compressed block: row group column buffers, the line index
 /// and the compressor.
 const FLUSH_OVERHEAD_BYTES: u64 = 2 << 20;
-/// A conservative estimate of how many times smaller a block is than the segment that it is built from.
+/// A conservative estimate of how many times smaller a block is than the memtable that it is built from.
 const BLOCK_COMPRESSION_RATIO: u64 = 4;
 
-/// The number of full segments that must fit into `memory_budget`, so that pushes continue during a flush.
-const SEGMENTS_PER_BUDGET: u64 = 3;
-/// Replication needs room for one more segment. Segment boundaries differ between replicas, so a segment stays
-/// in memory until the replica that flushes it has sealed both the corresponding segment and the next one.
-const REPLICATED_SEGMENTS_PER_BUDGET: u64 = 4;
+/// The number of full memtables that must fit into `memory_budget`, so that pushes continue during a flush.
+const MEMTABLES_PER_BUDGET: u64 = 3;
+/// Replication needs room for one more memtable. Memtable boundaries differ between replicas, so a memtable stays
+/// in memory until the replica that flushes it has sealed both the corresponding memtable and the next one.
+const REPLICATED_MEMTABLES_PER_BUDGET: u64 = 4;
 
 /// Loki's default of `max_chunk_age`.
 const LOKI_MAX_CHUNK_AGE: Duration = Duration::from_secs(2 * 3600);
@@ -172,17 +172,17 @@ impl Config {
         Some(age / 2)
     }
 
-    /// Returns the size at which a segment is sealed before its epoch ends, without replication.
-    pub(crate) fn max_segment_bytes(&self) -> u64 {
-        self.segment_target_bytes.min(self.memory_budget / SEGMENTS_PER_BUDGET)
+    /// Returns the size at which a memtable is sealed before its epoch ends, without replication.
+    pub(crate) fn max_memtable_bytes(&self) -> u64 {
+        self.segment_target_bytes.min(self.memory_budget / MEMTABLES_PER_BUDGET)
     }
 
-    /// Returns the size at which a segment is sealed before its epoch ends.
+    /// Returns the size at which a memtable is sealed before its epoch ends.
     pub(crate) fn seal_threshold_bytes(&self, is_replicated: bool) -> usize {
         let bytes = if is_replicated {
-            self.segment_target_bytes.min(self.memory_budget / REPLICATED_SEGMENTS_PER_BUDGET)
+            self.segment_target_bytes.min(self.memory_budget / REPLICATED_MEMTABLES_PER_BUDGET)
         } else {
-            self.max_segment_bytes()
+            self.max_memtable_bytes()
         };
         bytes as usize
     }
@@ -195,7 +195,7 @@ impl Config {
     /// Returns the part of `memory_budget` that is reserved for the blocks being built. The reserve is capped,
     /// so that even a small budget is mostly available to entries.
     fn flush_reserve_bytes(&self) -> u64 {
-        let per_flush = self.max_segment_bytes() / BLOCK_COMPRESSION_RATIO + FLUSH_OVERHEAD_BYTES;
+        let per_flush = self.max_memtable_bytes() / BLOCK_COMPRESSION_RATIO + FLUSH_OVERHEAD_BYTES;
         let all_flushes = per_flush.saturating_mul(self.concurrent_flushes.max(1) as u64);
         let quarter_of_budget = self.memory_budget / 4;
         all_flushes.min(quarter_of_budget)

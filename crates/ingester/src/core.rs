@@ -1,11 +1,11 @@
 //! Shared ingester state: tenants, the WAL, the memory budget and the flush queue.
 //!
-//! A push takes three steps: it reserves memory and WAL queue capacity ([`AdmittedPush`]), is checked and
-//! logged ([`Core::append`]), and enters the tenant's active [`Segment`], a memtable
-//! ([`Core::apply_logged`]). Sealed segments go to the workers in [`crate::flush`].
+//! A push takes three steps: it reserves memory and WAL queue capacity ([`AdmittedPush`]), is checked and logged
+//! ([`Core::append`]), and enters the tenant's active [`Memtable`] ([`Core::apply_logged`]). Sealed memtables go to
+//! the workers in [`crate::flush`].
 //!
 //! A tenant's flush *watermark* is the LSN up to which its WAL records are in its Delta table, together with
-//! the table version that shows this. The ingester releases segments from memory once the watermark covers
+//! the table version that shows this. The ingester releases memtables from memory once the watermark covers
 //! them.
 //!
 //! A tenant is *stalled* if its last flush failed or its current flush hangs. Its memory will not be freed
@@ -27,15 +27,15 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::flush::FlushLimiter;
+use crate::memtable::{BufferedBatch, Memtable, memory_cost};
 use crate::metrics::Metrics;
 use crate::optional_wal::{AdmittedRecord, AppendedRecord, OptionalWal};
-use crate::segment::{BufferedBatch, Segment, memory_cost};
 use crate::stalled::{self, StalledUsage};
 use crate::table::{Table, TableWatermark};
 use crate::tail::TailRegistry;
 use crate::takeover::{RankFn, ReplicaRanker};
 use crate::tenant::rejection::RejectedEntries;
-use crate::tenant::{PushContext, ReleasedSegments, SealReason, Tenant, TenantState};
+use crate::tenant::{PushContext, ReleasedMemtables, SealReason, Tenant, TenantState};
 use crate::unusable::UnusableTables;
 use crate::wal::{Ack, EncodedRecord, Lsn, WalWatermark};
 use crate::write_through::WriteThroughQueue;
@@ -71,7 +71,7 @@ pub(crate) struct Core {
     /// Decides which replica flushes a stream. `None` without replication.
     ranker: Option<Arc<dyn ReplicaRanker>>,
     tenants: RwLock<FxHashMap<TenantId, Arc<Tenant>>>,
-    /// Total size of the sealed segments still in memory.
+    /// Total size of the sealed memtables still in memory.
     sealed_bytes: AtomicUsize,
     /// Ensures that only one caller runs [`Core::reclaim_memory`] at a time.
     reclaim_lock: Mutex<()>,
@@ -212,7 +212,7 @@ impl Core {
         topology.view().stream_share(name, limits.ingestion_tenant_shard_size)
     }
 
-    /// Inserts the tenant's durable pushes into its active segment, and publishes them to live tails.
+    /// Inserts the tenant's durable pushes into its active memtable, and publishes them to live tails.
     pub(crate) fn apply_logged(&self, tenant: &Arc<Tenant>) {
         let mut to_publish = Vec::new();
         {
@@ -284,7 +284,7 @@ impl Core {
         }
     }
 
-    /// Inserts a batch from WAL replay into the tenant's active segment.
+    /// Inserts a batch from WAL replay into the tenant's active memtable.
     pub(crate) fn insert_replayed(
         &self,
         id: &TenantId,
@@ -303,9 +303,9 @@ impl Core {
         self.schedule_flush(&tenant);
     }
 
-    /// Returns the tenant's in-memory segments whose entries are not in table version `version`. Reads the
+    /// Returns the tenant's memtables whose entries are not in table version `version`. Reads the
     /// flush watermark from the table if the outcome of a commit is unknown.
-    pub(crate) async fn visible_at(&self, id: &TenantId, version: i64) -> Result<Vec<Arc<Segment>>> {
+    pub(crate) async fn visible_at(&self, id: &TenantId, version: i64) -> Result<Vec<Arc<Memtable>>> {
         self.unusable_tables.check_replayed(id)?;
 
         for _ in 0..MAX_SNAPSHOT_ATTEMPTS {
@@ -317,7 +317,7 @@ impl Core {
                     continue;
                 }
                 match state.visible_at(version, self.clock.now()) {
-                    Ok(Some(segments)) => return Ok(segments),
+                    Ok(Some(memtables)) => return Ok(memtables),
                     // The tenant cannot tell which entries `version` contains until it has the watermark.
                     Ok(None) => {}
                     Err(e) => {
@@ -350,20 +350,20 @@ impl Core {
     /// Releases the tenant's entries that `watermark` reports as flushed.
     pub(crate) fn apply_watermark(&self, tenant: &Arc<Tenant>, watermark: TableWatermark) {
         let released = tenant.lock().release_flushed(watermark);
-        self.release_segments(tenant, released);
+        self.release_memtables(tenant, released);
     }
 
-    /// Returns the memory of flushed segments to the budget and advances the tenant's watermark in the WAL.
-    pub(crate) fn release_segments(&self, tenant: &Arc<Tenant>, released: ReleasedSegments) {
-        let ReleasedSegments { segments, flushed_lsn, version } = released;
-        for sealed in &segments {
+    /// Returns the memory of flushed memtables to the budget and advances the tenant's watermark in the WAL.
+    pub(crate) fn release_memtables(&self, tenant: &Arc<Tenant>, released: ReleasedMemtables) {
+        let ReleasedMemtables { memtables, flushed_lsn, version } = released;
+        for sealed in &memtables {
             self.sealed_bytes.fetch_sub(sealed.bytes, Ordering::Relaxed);
             self.metrics.flush_queue_length.dec();
             self.metrics.memory_chunks.sub(sealed.stream_count as i64);
             let flushed = self.metrics.chunks_flushed.with_label_values(&[sealed.reason.as_str()]);
             flushed.inc_by(sealed.stream_count as u64);
         }
-        drop(segments);
+        drop(memtables);
 
         if let Some(flushed_lsn) = flushed_lsn {
             self.wal.mark_flushed(&tenant.id, WalWatermark { lsn: flushed_lsn, version });
@@ -371,7 +371,7 @@ impl Core {
         }
     }
 
-    /// Seals the tenant's active segment and schedules a flush.
+    /// Seals the tenant's active memtable and schedules a flush.
     pub(crate) fn seal_and_schedule(&self, tenant: &Arc<Tenant>, reason: SealReason) {
         self.seal(&mut tenant.lock(), reason);
         self.schedule_flush(tenant);
@@ -380,7 +380,7 @@ impl Core {
     /// Starts a *write-through*, which commits a push to the table before it is acknowledged because no
     /// quorum of ingesters is available.
     ///
-    /// Seals the tenant's active segment and schedules an immediate flush of all sealed segments, including
+    /// Seals the tenant's active memtable and schedules an immediate flush of all sealed memtables, including
     /// the streams that another replica would normally flush. Returns their last LSN, or `None` if there is
     /// nothing to flush.
     pub(crate) fn begin_write_through(&self, tenant: &Arc<Tenant>) -> Option<Lsn> {
@@ -400,7 +400,7 @@ impl Core {
         }
     }
 
-    /// Queues a flush, unless the tenant has no sealed segment, is already queued, or is backing off.
+    /// Queues a flush, unless the tenant has no sealed memtable, is already queued, or is backing off.
     pub(crate) fn schedule_flush(&self, tenant: &Arc<Tenant>) {
         if tenant.lock().try_schedule(Instant::now()) {
             // The receiver is dropped only at shutdown, when the entries are safe in the WAL.
@@ -432,11 +432,11 @@ impl Core {
         }
     }
 
-    /// Relieves memory pressure by sealing the largest active segments, until the sealed segments amount to a
-    /// quarter of the budget or to `bytes`, whichever is larger. The sealed segments of [`stalled`] tenants
+    /// Relieves memory pressure by sealing the largest active memtables, until the sealed memtables amount to a
+    /// quarter of the budget or to `bytes`, whichever is larger. The sealed memtables of [`stalled`] tenants
     /// free no memory, so they count toward neither that amount nor the budget.
     ///
-    /// With replication, it also seals every segment of at least an eighth of the budget, because other
+    /// With replication, it also seals every memtable of at least an eighth of the budget, because other
     /// replicas may be waiting for this ingester to flush the same entries.
     fn reclaim_memory(&self, bytes: usize) {
         let Some(_guard) = self.reclaim_lock.try_lock() else { return };
@@ -447,7 +447,7 @@ impl Core {
         loop {
             let sealed = self.sealed_bytes.load(Ordering::Relaxed).saturating_sub(stalled);
             let min_bytes = if sealed < target_bytes {
-                // Any segment that is not empty will do.
+                // Any memtable that is not empty will do.
                 1
             } else if self.is_replicated() {
                 (total / 8).max(1)
@@ -460,7 +460,7 @@ impl Core {
         }
     }
 
-    /// Returns the tenant with the largest active segment, if that has at least `min_bytes`.
+    /// Returns the tenant with the largest active memtable, if that has at least `min_bytes`.
     fn largest_active_tenant(&self, min_bytes: usize) -> Option<Arc<Tenant>> {
         let tenants = self.all_tenants();
         let sizes = tenants.iter().map(|tenant| (tenant, tenant.lock().active_bytes()));

@@ -1,4 +1,4 @@
-//! Applies delete requests to segments at flush time.
+//! Applies delete requests to memtables at flush time.
 //!
 //! A request is *pending* while it can be canceled, and *final* afterwards. A flush omits only the entries of
 //! final requests. Each block records a *delete generation*: the version of the tenant's request list up to
@@ -11,11 +11,11 @@ use skald_model::{Result, TenantId, TenantLimits, Verdict};
 use skald_removal::{CompiledDelete, CompiledList, DeleteFilter, DeleteLists, FlushRules, RowRules};
 use skald_runtime::Clock;
 
+use crate::memtable::Memtable;
 use crate::query::removals::{is_retained, stream_verdict};
-use crate::segment::Segment;
 use crate::wal::Lsn;
 
-/// A read position that includes every WAL record. A flush, unlike a query, sees the whole segment.
+/// A read position that includes every WAL record. A flush, unlike a query, sees the whole memtable.
 const ALL_RECORDS: Lsn = Lsn::MAX;
 
 /// The delete requests, and the settings that determine which of them a flush applies.
@@ -40,9 +40,9 @@ impl std::fmt::Debug for FlushDeletes {
 impl FlushDeletes {
     /// Returns the delete rules for a flush that starts now, or `None` if the tenant never had a request.
     ///
-    /// The request list comes from the cached table snapshot, which the flush refreshed after the segment was
+    /// The request list comes from the cached table snapshot, which the flush refreshed after the memtable was
     /// sealed. A request that is missing from that snapshot is therefore newer than all entries of the
-    /// segment, so the segment need not be split for it. The request is not lost either: the block's delete
+    /// memtable, so the memtable need not be split for it. The request is not lost either: the block's delete
     /// generation shows readers that they still have to apply it.
     pub(crate) async fn flush_rules(&self, tenant: &TenantId) -> Result<Option<FlushRules>> {
         let Some(compiled) = self.load(tenant).await? else { return Ok(None) };
@@ -70,12 +70,13 @@ impl FlushDeletes {
 /// Removes the entries that match final delete requests, and splits the remaining entries into parts that are
 /// written as separate blocks.
 ///
-/// A request applies only to entries received up to its acceptance time. If the segment also has later
+/// A request applies only to entries received up to its acceptance time. If the memtable also has later
 /// entries in the streams and time range of a pending request, they go to a separate part. A block thus never
 /// mixes entries that the request covers with matching entries that arrived after it.
-pub(crate) fn apply_deletes(segment: &Arc<Segment>, rules: Option<&FlushRules>) -> Vec<Arc<Segment>> {
-    let Some(rules) = rules else { return vec![segment.clone()] };
-    let remaining = if rules.applied.is_empty() { segment.clone() } else { without_deleted(segment, rules) };
+pub(crate) fn apply_deletes(memtable: &Arc<Memtable>, rules: Option<&FlushRules>) -> Vec<Arc<Memtable>> {
+    let Some(rules) = rules else { return vec![memtable.clone()] };
+    let remaining =
+        if rules.applied.is_empty() { memtable.clone() } else { without_deleted(memtable, rules) };
     let Some(received) = remaining.received_range() else { return Vec::new() };
 
     let mut boundaries: Vec<i64> = rules
@@ -93,13 +94,13 @@ pub(crate) fn apply_deletes(segment: &Arc<Segment>, rules: Option<&FlushRules>) 
     split_by_receive_time(&remaining, &boundaries)
 }
 
-/// Splits `segment` after each of `boundaries`, which are sorted Unix seconds. Omits empty parts.
-fn split_by_receive_time(segment: &Segment, boundaries: &[i64]) -> Vec<Arc<Segment>> {
+/// Splits `memtable` after each of `boundaries`, which are sorted Unix seconds. Omits empty parts.
+fn split_by_receive_time(memtable: &Memtable, boundaries: &[i64]) -> Vec<Arc<Memtable>> {
     let mut parts = Vec::new();
     for index in 0..=boundaries.len() {
         // An entry's part is the number of boundaries that precede its receive time.
-        let part = segment.filter(|_, row| {
-            let received = segment.batches().received_second(row, ALL_RECORDS);
+        let part = memtable.filter(|_, row| {
+            let received = memtable.batches().received_second(row, ALL_RECORDS);
             boundaries.partition_point(|&boundary| boundary < received) == index
         });
         if part.entries() > 0 {
@@ -109,34 +110,34 @@ fn split_by_receive_time(segment: &Segment, boundaries: &[i64]) -> Vec<Arc<Segme
     parts
 }
 
-fn without_deleted(segment: &Arc<Segment>, rules: &FlushRules) -> Arc<Segment> {
+fn without_deleted(memtable: &Arc<Memtable>, rules: &FlushRules) -> Arc<Memtable> {
     let verdicts: Vec<Verdict<RowRules>> =
-        segment.streams().iter().map(|stream| stream_verdict(&rules.applied, segment, stream)).collect();
+        memtable.streams().iter().map(|stream| stream_verdict(&rules.applied, memtable, stream)).collect();
     if verdicts.iter().all(|verdict| *verdict == Verdict::Keep) {
-        return segment.clone();
+        return memtable.clone();
     }
 
     let mut filter = DeleteFilter::new(rules.applied.clone());
-    Arc::new(segment.filter(|index, row| match &verdicts[index] {
+    Arc::new(memtable.filter(|index, row| match &verdicts[index] {
         Verdict::Keep => true,
         Verdict::Drop => false,
         Verdict::Check(row_rules) => {
-            is_retained(&mut filter, row_rules, segment, &segment.streams()[index], row, ALL_RECORDS)
+            is_retained(&mut filter, row_rules, memtable, &memtable.streams()[index], row, ALL_RECORDS)
         }
     }))
 }
 
-/// Returns `true` if the segment has an entry in the request's streams and time range that was received after
+/// Returns `true` if the memtable has an entry in the request's streams and time range that was received after
 /// the request was accepted.
-fn has_entries_after(segment: &Segment, delete: &CompiledDelete) -> bool {
+fn has_entries_after(memtable: &Memtable, delete: &CompiledDelete) -> bool {
     let rule = delete.rule();
-    segment
+    memtable
         .streams()
         .iter()
         .filter(|stream| delete.matches_stream(stream.labels.as_ref()))
         .flat_map(|stream| stream.rows.iter())
         .filter(|row| rule.range.contains(row.timestamp))
-        .any(|row| segment.batches().received_second(row, ALL_RECORDS) > rule.accepted)
+        .any(|row| memtable.batches().received_second(row, ALL_RECORDS) > rule.accepted)
 }
 
 #[cfg(test)]
@@ -147,21 +148,21 @@ mod tests {
     use skald_runtime::memory::MemoryBudget;
 
     use super::*;
-    use crate::segment::{BufferedBatch, Row};
+    use crate::memtable::{BufferedBatch, Row};
     use crate::test_util::{TestEntry, batch, tenant};
 
     /// The Unix second of a push, and its entries by stream.
     type Push<'a> = (i64, &'a [(&'a str, &'a [TestEntry<'a>])]);
 
-    fn segment(pushes: &[Push<'_>]) -> Arc<Segment> {
-        let mut segment = Segment::new(true);
+    fn memtable(pushes: &[Push<'_>]) -> Arc<Memtable> {
+        let mut memtable = Memtable::new(true);
         for (i, (second, streams)) in pushes.iter().enumerate() {
             let reservation = MemoryBudget::new(1 << 20).try_reserve(1).unwrap();
             let pushed = batch(&tenant("t"), streams);
             let stamp = PushStamp::unnumbered(*second);
-            segment.insert(BufferedBatch::new(pushed, i as u64 + 1, stamp, reservation));
+            memtable.insert(BufferedBatch::new(pushed, i as u64 + 1, stamp, reservation));
         }
-        Arc::new(segment)
+        Arc::new(memtable)
     }
 
     /// Builds a request that was accepted at the Unix second `accepted` and covers the timestamps of all test
@@ -181,9 +182,9 @@ mod tests {
     }
 
     /// Returns the sorted lines of each part.
-    fn lines(parts: &[Arc<Segment>]) -> Vec<Vec<String>> {
-        let line = |p: &Segment, r: &Row| String::from_utf8(p.batches().line(r).to_vec()).unwrap();
-        let part_lines = |p: &Arc<Segment>| {
+    fn lines(parts: &[Arc<Memtable>]) -> Vec<Vec<String>> {
+        let line = |p: &Memtable, r: &Row| String::from_utf8(p.batches().line(r).to_vec()).unwrap();
+        let part_lines = |p: &Arc<Memtable>| {
             let mut lines: Vec<_> =
                 p.streams().iter().flat_map(|s| s.rows.iter().map(|r| line(p, r))).collect();
             lines.sort();
@@ -196,38 +197,41 @@ mod tests {
     const LATE: &[TestEntry<'static>] = &[(7, "late secret", "")];
 
     #[test]
-    fn does_not_copy_segment_without_matching_deletes() {
-        let segment = segment(&[(10, &[("a", A)])]);
+    fn does_not_copy_memtable_without_matching_deletes() {
+        let memtable = memtable(&[(10, &[("a", A)])]);
         let other_stream = flush_rules(&[rule(1, 50, r#"{app="b"}"#)], &[]);
         for rules in [None, Some(flush_rules(&[], &[])), Some(other_stream)] {
-            let parts = apply_deletes(&segment, rules.as_ref());
-            assert!(parts.len() == 1 && Arc::ptr_eq(&parts[0], &segment));
+            let parts = apply_deletes(&memtable, rules.as_ref());
+            assert!(parts.len() == 1 && Arc::ptr_eq(&parts[0], &memtable));
         }
     }
 
     #[test]
     fn final_deletes_remove_only_earlier_entries() {
-        let segment = segment(&[(10, &[("a", A), ("b", A)]), (12, &[("a", LATE)])]);
+        let memtable = memtable(&[(10, &[("a", A), ("b", A)]), (12, &[("a", LATE)])]);
         let parts =
-            apply_deletes(&segment, Some(&flush_rules(&[rule(1, 11, r#"{app="a"} |= "secret""#)], &[])));
+            apply_deletes(&memtable, Some(&flush_rules(&[rule(1, 11, r#"{app="a"} |= "secret""#)], &[])));
         assert_eq!(lines(&parts), [["a secret", "b", "b", "late secret"]]);
-        assert_eq!(parts[0].lsn_range(), segment.lsn_range());
+        assert_eq!(parts[0].lsn_range(), memtable.lsn_range());
         assert_eq!(parts[0].received_range().map(|r| (r.min, r.max)), Some((10, 12)));
-        let parts = apply_deletes(&segment, Some(&flush_rules(&[rule(1, 12, "{}")], &[])));
+        let parts = apply_deletes(&memtable, Some(&flush_rules(&[rule(1, 12, "{}")], &[])));
         assert_eq!(parts.len(), 0, "all entries are deleted");
     }
 
     #[test]
-    fn splits_segment_at_cancellable_deletes() {
-        let segment =
-            segment(&[(10, &[("a", A)]), (12, &[("a", LATE), ("b", A)]), (14, &[("a", &[(8, "z", "")])])]);
+    fn splits_memtable_at_cancellable_deletes() {
+        let memtable =
+            memtable(&[(10, &[("a", A)]), (12, &[("a", LATE), ("b", A)]), (14, &[("a", &[(8, "z", "")])])]);
         let query = r#"{app="a"} |= "secret""#;
         let rules = flush_rules(&[], &[rule(1, 11, query), rule(2, 12, query), rule(3, 99, query)]);
-        let parts = apply_deletes(&segment, Some(&rules));
+        let parts = apply_deletes(&memtable, Some(&rules));
         assert_eq!(lines(&parts), [vec!["a secret", "b"], vec!["a secret", "b", "late secret"], vec!["z"]]);
         let seconds: Vec<_> = parts.iter().map(|p| p.received_range().map(|r| (r.min, r.max))).collect();
         assert_eq!(seconds, [Some((10, 10)), Some((12, 12)), Some((14, 14))]);
         // The stream has no entries after the request, so no split is needed.
-        assert_eq!(apply_deletes(&segment, Some(&flush_rules(&[], &[rule(1, 12, r#"{app="b"}"#)]))).len(), 1);
+        assert_eq!(
+            apply_deletes(&memtable, Some(&flush_rules(&[], &[rule(1, 12, r#"{app="b"}"#)]))).len(),
+            1
+        );
     }
 }

@@ -1,11 +1,11 @@
-//! The Delta Lake implementation of [`Table`]: encodes segments as Parquet blocks and commits them.
+//! The Delta Lake implementation of [`Table`]: encodes memtables as Parquet blocks and commits them.
 //!
 //! Commits record how far the WAL is flushed as a Delta transaction (`txn`) version. The application ID
 //! includes the *incarnation*, a random ID per process start ([`Lineage`]). With replication, a commit also
 //! carries a [`PushList`], which names its pushes so that other replicas can skip them.
 //!
-//! A *segment* is a tenant's memtable, and a *part* is the share of its streams that one commit writes.
-//! Without replication, a part is the whole segment.
+//! A *part* is the share of a memtable's streams that one commit writes.
+//! Without replication, a part is the whole memtable.
 
 use std::sync::Arc;
 
@@ -29,8 +29,8 @@ pub use crate::deletes::FlushDeletes;
 use crate::deletes::apply_deletes;
 use crate::instance::Instance;
 use crate::lineage::Lineage;
+use crate::memtable::{DayRows, Memtable};
 use crate::push_lists::PushListCache;
-use crate::segment::{DayRows, Segment};
 use crate::table::{FlushPart, PartCommit, PartWatermark, Table, TableWatermark};
 use crate::wal::Lsn;
 
@@ -43,7 +43,7 @@ const EXPECTED_COMPRESSION_RATIO: u64 = 5;
 /// The bytes that are preallocated for a block in addition to its compressed lines.
 const BLOCK_OVERHEAD_BYTES: usize = 4096;
 
-/// Writes one ingester's segments to the tenants' Delta tables in a [`Catalog`].
+/// Writes one ingester's memtables to the tenants' Delta tables in a [`Catalog`].
 pub struct DeltaTable {
     catalog: Arc<Catalog>,
     options: BlockOptions,
@@ -99,7 +99,7 @@ impl DeltaTable {
 
         // Clones of a WAL volume may assign the same LSNs to different entries. The fingerprint is part of
         // the block names, so mixing the incarnation into it keeps the clones' names distinct.
-        let last_lsn = part.segment.lsn_range().unwrap_or_default().max;
+        let last_lsn = part.memtable.lsn_range().unwrap_or_default().max;
         let incarnation = self.lineage.incarnation_at(last_lsn);
         let fingerprint = xxh3_64_with_seed(incarnation.as_bytes(), part.fingerprint);
         let part = FlushPart { fingerprint, ..part.clone() };
@@ -172,7 +172,7 @@ impl DeltaTable {
             // Without replication, no other ingester has these pushes, so the commit is unconditional.
             return Ok(self.catalog.commit_after(tenant, commit, None).await?);
         };
-        let since = part.segment.received_range().unwrap_or_default().min;
+        let since = part.memtable.received_range().unwrap_or_default().min;
 
         // `lists` holds only the lists of blocks that have not been checked against this part yet.
         let mut lists = part.known_lists.for_later_blocks();
@@ -271,7 +271,7 @@ impl Table for DeltaTable {
         let block_bytes = built.iter().map(|block| block.bytes.len() as u64).sum();
         let blocks = self.upload(tenant, built).await?;
 
-        // A `Complete` part finishes the oldest segment and advances the flushed LSN. A `Partial` part leaves
+        // A `Complete` part finishes the oldest memtable and advances the flushed LSN. A `Partial` part leaves
         // that LSN unchanged, because earlier or other entries are still unflushed.
         //
         // Both kinds of commit are idempotent. The catalog recognizes a repeated complete part by its last
@@ -299,7 +299,7 @@ impl Table for DeltaTable {
 }
 
 /// Applies delete requests to `part` and encodes one block per UTC day. If a delete request that can still be
-/// canceled was accepted while the segment was filling, the entries received before and after it may go to
+/// canceled was accepted while the memtable was filling, the entries received before and after it may go to
 /// separate blocks, because the request applies only to the earlier ones.
 ///
 /// Block names are deterministic: the same part and rules produce the same names.
@@ -313,11 +313,11 @@ fn encode_blocks(
     let plans = plan_blocks(part, rules, writer);
 
     let mut blocks = Vec::with_capacity(plans.len());
-    for BlockPlan { path, date, segment, streams, pushes } in plans {
+    for BlockPlan { path, date, memtable, streams, pushes } in plans {
         let EncodedBlock { bytes, summary, pushes } =
-            encode_block(&segment, &streams, pushes, options, fields)?;
+            encode_block(&memtable, &streams, pushes, options, fields)?;
 
-        let received = segment.received_range().unwrap_or_default();
+        let received = memtable.received_range().unwrap_or_default();
         // `level` and `run` describe the compaction that wrote a block, and are 0 for a flushed block.
         let origin = BlockOrigin {
             level: 0,
@@ -329,7 +329,7 @@ fn encode_blocks(
             delete_generation: rules.map_or(0, |rules| rules.applied.generation()),
             run: 0,
         };
-        let ids = streams.iter().map(|day| segment.streams()[day.stream].id.0 as i64);
+        let ids = streams.iter().map(|day| memtable.streams()[day.stream].id.0 as i64);
         let stream_ids = ids.clone().min().zip(ids.max());
 
         let meta = NewBlock { path, date, summary, origin, stream_ids };
@@ -342,7 +342,7 @@ fn encode_blocks(
 struct BlockPlan {
     path: String,
     date: i32,
-    segment: Arc<Segment>,
+    memtable: Arc<Memtable>,
     streams: Vec<DayRows>,
     pushes: Option<PushList>,
 }
@@ -351,13 +351,13 @@ fn plan_blocks(part: &FlushPart, rules: Option<&FlushRules>, writer: &str) -> Ve
     let name = block_name(part, rules, writer);
 
     let mut plans = Vec::new();
-    for (split_index, segment) in apply_deletes(&part.segment, rules).into_iter().enumerate() {
-        for (date, streams) in segment.rows_by_day() {
+    for (split_index, memtable) in apply_deletes(&part.memtable, rules).into_iter().enumerate() {
+        for (date, streams) in memtable.rows_by_day() {
             let path = match split_index {
                 0 => block_path(date, &name),
                 _ => block_path(date, &format!("{name}-p{split_index}")),
             };
-            plans.push(BlockPlan { path, date, segment: segment.clone(), streams, pushes: None });
+            plans.push(BlockPlan { path, date, memtable: memtable.clone(), streams, pushes: None });
         }
     }
 
@@ -372,9 +372,9 @@ fn plan_blocks(part: &FlushPart, rules: Option<&FlushRules>, writer: &str) -> Ve
 /// Returns the file name, without an extension. Its `-d` suffix identifies the version of the delete requests,
 /// because different requests give the same part different contents.
 fn block_name(part: &FlushPart, rules: Option<&FlushRules>, writer: &str) -> String {
-    let FlushPart { segment, attempt, fingerprint, .. } = part;
-    let lsns = segment.lsn_range().unwrap_or_default();
-    let first_second = segment.received_range().unwrap_or_default().min;
+    let FlushPart { memtable, attempt, fingerprint, .. } = part;
+    let lsns = memtable.lsn_range().unwrap_or_default();
+    let first_second = memtable.received_range().unwrap_or_default().min;
 
     let mut name = format!("{first_second}-{writer}-{}-{}-{attempt}-{fingerprint:016x}", lsns.min, lsns.max);
     if let Some(rules) = rules {
@@ -392,13 +392,13 @@ struct EncodedBlock {
 }
 
 fn encode_block(
-    segment: &Segment,
+    memtable: &Memtable,
     streams: &[DayRows],
     pushes: Option<PushList>,
     options: &BlockOptions,
     fields: Option<&FieldOptions>,
 ) -> block::Result<EncodedBlock> {
-    let line_bytes: u64 = streams.iter().map(|day| segment.streams()[day.stream].bytes).sum();
+    let line_bytes: u64 = streams.iter().map(|day| memtable.streams()[day.stream].bytes).sum();
     let output =
         Vec::with_capacity((line_bytes / EXPECTED_COMPRESSION_RATIO) as usize + BLOCK_OVERHEAD_BYTES);
     let mut writer = BlockWriter::with_output(output, options)?;
@@ -409,9 +409,9 @@ fn encode_block(
         writer.set_pushes(pushes);
     }
 
-    let batches = segment.batches();
+    let batches = memtable.batches();
     for day in streams {
-        let stream = &segment.streams()[day.stream];
+        let stream = &memtable.streams()[day.stream];
         writer.begin_stream(&stream.labels, stream.id)?;
         for row in &stream.rows[day.rows.clone()] {
             writer.add_row(row.timestamp, batches.line(row), batches.metadata(row))?;

@@ -1,8 +1,8 @@
-//! Flush workers: write sealed segments to the table, with retries and bounded concurrency.
+//! Flush workers: write sealed memtables to the table, with retries and bounded concurrency.
 //!
-//! A *segment* is a tenant's memtable. With replication, one replica of each stream is responsible for
+//! With replication, one replica of each stream is responsible for
 //! flushing it, and the others take over only after a delay (see [`crate::takeover`]). Each commit writes one
-//! [`FlushPart`]: the streams of a segment that are *due*, meaning that it is this replica's turn to flush
+//! [`FlushPart`]: the streams of a memtable that are *due*, meaning that it is this replica's turn to flush
 //! them.
 //!
 //! Before it writes, the worker checks what the table already has. The *watermark* is the LSN up to which
@@ -33,7 +33,7 @@ const POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> = Duration::from_millis(300
 /// Replaces [`POLL_INTERVAL_BOUNDS`] under memory pressure.
 const URGENT_POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_millis(500);
-/// Within its bounds, the poll interval is the age of the oldest sealed segment divided by this number.
+/// Within its bounds, the poll interval is the age of the oldest sealed memtable divided by this number.
 const POLL_AGE_DIVISOR: u32 = 4;
 
 /// Maximum number of per-tenant failures listed in one error.
@@ -56,13 +56,13 @@ pub(crate) struct FlushLimiter {
 
 impl FlushLimiter {
     pub(crate) fn new(config: &Config) -> Self {
-        let small_part_bytes = config.max_segment_bytes() / u64::from(PERMITS_PER_LARGE_FLUSH);
+        let small_part_bytes = config.max_memtable_bytes() / u64::from(PERMITS_PER_LARGE_FLUSH);
         Self { semaphore: Semaphore::new(worker_count(config)), small_part_bytes }
     }
 
     async fn acquire(&self, part: &FlushPart) -> Option<SemaphorePermit<'_>> {
         let bytes: u64 =
-            part.segment.streams().iter().map(|stream| stream.bytes + stream.metadata_bytes).sum();
+            part.memtable.streams().iter().map(|stream| stream.bytes + stream.metadata_bytes).sum();
         let permits = if bytes < self.small_part_bytes { 1 } else { PERMITS_PER_LARGE_FLUSH };
         // The semaphore is never closed.
         self.semaphore.acquire_many(permits).await.ok()
@@ -127,7 +127,7 @@ fn record_failure(core: &Core, tenant: &Tenant, error: Error) {
 
 /// Refreshes the tenant's watermark and push lists, then flushes at most one part due on this replica.
 ///
-/// Returns the delay before the next step, or `None` if no sealed segments remain.
+/// Returns the delay before the next step, or `None` if no sealed memtables remain.
 async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Duration>> {
     let Some(Refresh { since, mut lists }) = tenant.lock().begin_refresh() else { return Ok(None) };
     let watermark = core.table.read_push_lists(&tenant.id, &mut lists, since).await;
@@ -144,7 +144,7 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
         tenant.lock().sealed.next_part(now, &*rank, takeover, core.config.flush_abandon_after)
     };
     let Some(due) = due else {
-        // No stream is due on this replica yet. Poll less often as the oldest segment ages.
+        // No stream is due on this replica yet. Poll less often as the oldest memtable ages.
         let bounds = if under_memory_pressure { URGENT_POLL_INTERVAL_BOUNDS } else { POLL_INTERVAL_BOUNDS };
         let age = tenant.lock().sealed.age(now);
         return Ok(age.map(|age| (age / POLL_AGE_DIVISOR).clamp(*bounds.start(), *bounds.end())));
@@ -177,7 +177,7 @@ async fn flush_part(core: &Core, tenant: &Arc<Tenant>, due: DuePart) -> Result<(
         tracing::info!(
             tenant = %tenant.id,
             streams = due.taken_over,
-            entries = due.part.segment.entries(),
+            entries = due.part.memtable.entries(),
             "took over streams that other replicas did not flush in time"
         );
     }
@@ -185,7 +185,7 @@ async fn flush_part(core: &Core, tenant: &Arc<Tenant>, due: DuePart) -> Result<(
     let released = tenant.lock().sealed.finish_commit(&due, version);
     // Drop the last reference to the entries before waiters are notified that their memory is free.
     drop(due);
-    core.release_segments(tenant, released);
+    core.release_memtables(tenant, released);
     Ok(())
 }
 
@@ -205,7 +205,7 @@ pub(crate) fn backoff(config: &Config) -> Backoff {
     Backoff { min: MIN_RETRY_DELAY, max: config.flush_op_backoff_max }
 }
 
-/// Seals the active segments of `tenants` and waits until they are flushed.
+/// Seals the active memtables of `tenants` and waits until they are flushed.
 ///
 /// # Errors
 /// Fails if a flush attempt fails or `ingester.flush_wait` elapses. The error names the affected tenants.
@@ -241,7 +241,7 @@ struct ForcedFlush {
     earlier_failures: u64,
 }
 
-/// Seals the tenant's active segment and expedites its flush. Returns `None` if there is nothing to flush.
+/// Seals the tenant's active memtable and expedites its flush. Returns `None` if there is nothing to flush.
 fn force_flush(core: &Core, tenant: Arc<Tenant>) -> Option<ForcedFlush> {
     let progress = tenant.progress();
     let earlier_failures = progress.borrow().failures;

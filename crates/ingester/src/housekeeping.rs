@@ -1,7 +1,7 @@
-//! Periodic maintenance: seals segments at the end of their epoch, evicts idle streams and tenants,
+//! Periodic maintenance: seals memtables at the end of their epoch, evicts idle streams and tenants,
 //! reschedules failed flushes, measures what stalled tenants hold, and truncates the WAL.
 //!
-//! A *segment* is a tenant's memtable, and sealing it makes it ready to flush. An *epoch* is one
+//! Sealing a memtable makes it ready to flush. An *epoch* is one
 //! `flush_interval`. Epochs are aligned to Unix time zero, so that replicas seal at the same time.
 
 use std::hash::Hasher;
@@ -14,14 +14,14 @@ use skald_model::{TenantId, Timestamp};
 
 use crate::config::Config;
 use crate::core::Core;
-use crate::tenant::{ActiveSegment, SealReason, Tenant};
+use crate::tenant::{ActiveMemtable, SealReason, Tenant};
 use crate::{flush, stalled};
 
 const TICKS_PER_EPOCH: u32 = 20;
 const MIN_PERIOD: Duration = Duration::from_millis(20);
 const MAX_PERIOD: Duration = Duration::from_secs(1);
 
-/// Returns the interval between calls to [`tick`], which bounds how late a segment is sealed.
+/// Returns the interval between calls to [`tick`], which bounds how late a memtable is sealed.
 pub(crate) fn period(config: &Config) -> Duration {
     (config.flush_interval / TICKS_PER_EPOCH).clamp(MIN_PERIOD, MAX_PERIOD)
 }
@@ -40,7 +40,7 @@ pub(crate) async fn tick(core: Arc<Core>) {
     let mut stalled_bytes = 0;
     for tenant in core.all_tenants() {
         if !tenant.lock().in_flight.is_empty() {
-            // Move the pushes that have reached the WAL into the segment. Normally the push handler does
+            // Move the pushes that have reached the WAL into the memtable. Normally the push handler does
             // this, but the handler may have been canceled while waiting for the WAL.
             core.apply_logged(&tenant);
         }
@@ -70,7 +70,7 @@ pub(crate) async fn tick(core: Arc<Core>) {
 /// The state of a tenant after [`sweep_tenant`].
 struct TenantSweep {
     streams: usize,
-    /// The size of the sealed segments if the tenant is stalled, otherwise 0.
+    /// The size of the sealed memtables if the tenant is stalled, otherwise 0.
     stalled_bytes: usize,
     is_due_for_sealing: bool,
 }
@@ -87,12 +87,12 @@ fn sweep_tenant(config: &Config, tenant: &Tenant, now: Timestamp, idle_cutoff: T
     }
 }
 
-/// Returns `true` if the segment's epoch has ended, and it has reached either `min_flush_bytes` or
+/// Returns `true` if the memtable's epoch has ended, and it has reached either `min_flush_bytes` or
 /// `max_flush_delay`.
-fn should_seal(config: &Config, tenant: &TenantId, active: ActiveSegment, now: Timestamp) -> bool {
+fn should_seal(config: &Config, tenant: &TenantId, active: ActiveMemtable, now: Timestamp) -> bool {
     let interval = config.flush_interval.max(Duration::from_nanos(1));
-    // The segment belongs to the epoch in which its oldest push was received. If the clock was set back, that
-    // time can be far in the future, so it is capped at one interval after the segment's first insertion.
+    // The memtable belongs to the epoch in which its oldest push was received. If the clock was set back, that
+    // time can be far in the future, so it is capped at one interval after the memtable's first insertion.
     let first_received = active.oldest_second.saturating_mul(SECOND).min(active.since.plus(interval));
     let seal_at =
         epoch_end(first_received, interval).plus(config.flush_grace).plus(tenant_jitter(tenant, interval));
@@ -130,16 +130,16 @@ mod tests {
         // The oldest push arrived at minute 14. By default, its five-minute epoch ends at minute 15, and the
         // grace period is 10 s.
         let seal_at = 15 * MINUTE + 10 * SECOND + nanos(tenant_jitter(&id, Duration::from_secs(300)));
-        let active = ActiveSegment { since: 12 * MINUTE, oldest_second: 14 * 60, bytes: 2 << 20 };
+        let active = ActiveMemtable { since: 12 * MINUTE, oldest_second: 14 * 60, bytes: 2 << 20 };
         assert!(!should_seal(&config, &id, active, seal_at - 1));
         assert!(should_seal(&config, &id, active, seal_at));
     }
 
     #[test]
-    fn defers_small_segment_until_max_flush_delay() {
+    fn defers_small_memtable_until_max_flush_delay() {
         let config = Config::default();
-        // The segment starts at minute 12, and the default `max_flush_delay` is 30 minutes.
-        let small = ActiveSegment { since: 12 * MINUTE, oldest_second: 12 * 60, bytes: 100 };
+        // The memtable starts at minute 12, and the default `max_flush_delay` is 30 minutes.
+        let small = ActiveMemtable { since: 12 * MINUTE, oldest_second: 12 * 60, bytes: 100 };
         assert!(!should_seal(&config, &tenant("t"), small, 41 * MINUTE));
         assert!(should_seal(&config, &tenant("t"), small, 42 * MINUTE));
     }

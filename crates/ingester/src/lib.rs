@@ -1,7 +1,7 @@
 //! The ingester: persists pushed entries, serves them from memory, and flushes them to Delta tables.
 //!
-//! An [`Ingester`] owns the write-ahead log ([`wal`]), the in-memory segments ([`segment`]; one active and
-//! any number of sealed segments per tenant), and the workers that flush sealed segments to the tenant's
+//! An [`Ingester`] owns the write-ahead log ([`wal`]), the memtables ([`memtable`]; one active and
+//! any number of sealed memtables per tenant), and the workers that flush sealed memtables to the tenant's
 //! [`table`]. It also serves live tails.
 //!
 //! # Guarantees
@@ -59,13 +59,13 @@ mod flush;
 mod housekeeping;
 mod instance;
 mod lineage;
+pub mod memtable;
 pub mod metrics;
 mod optional_wal;
 pub mod push_lists;
 mod quarantine;
 mod query;
 mod replay;
-pub mod segment;
 mod service;
 mod stalled;
 pub mod table;

@@ -1,7 +1,7 @@
 //! Prometheus metrics of the ingester. Metrics with a Loki equivalent use Loki's name.
 //!
-//! A *segment* is a tenant's memtable. Where Loki counts chunks, these metrics count each stream once per
-//! segment.
+//! Where Loki counts chunks, these metrics count each stream once per
+//! memtable.
 
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 use skald_runtime::MetricFactory;
@@ -25,13 +25,13 @@ pub struct Metrics {
     pub streams: IntGauge,
     /// Streams created, by tenant.
     pub streams_created: IntCounterVec,
-    /// Streams with entries in memory, counted once per segment.
+    /// Streams with entries in memory, counted once per memtable.
     pub memory_chunks: IntGauge,
     /// Bytes that count against the memory budget.
     pub memory_bytes: IntGauge,
     /// Pushes rejected because the memory budget was exhausted.
     pub memory_rejections: IntCounter,
-    /// Flushed streams, counted once per segment, by seal reason.
+    /// Flushed streams, counted once per memtable, by seal reason.
     pub chunks_flushed: IntCounterVec,
     /// Flush attempts, by outcome.
     pub flushes: IntCounterVec,
@@ -39,9 +39,9 @@ pub struct Metrics {
     pub flush_seconds: Histogram,
     /// Bytes of flushed blocks.
     pub flushed_bytes: IntCounter,
-    /// Sealed segments that are not fully flushed.
+    /// Sealed memtables that are not fully flushed.
     pub flush_queue_length: IntGauge,
-    /// Streams flushed on behalf of another replica, counted once per segment.
+    /// Streams flushed on behalf of another replica, counted once per memtable.
     pub streams_taken_over: IntCounter,
     /// Queries rejected because their table version was too old.
     pub snapshots_too_old: IntCounter,

@@ -1,6 +1,6 @@
-//! Query execution over in-memory segments.
+//! Query execution over memtables.
 //!
-//! A query reads immutable segments (memtables; see [`crate::tenant`]). It runs on a blocking thread under a
+//! A query reads immutable memtables (see [`crate::tenant`]). It runs on a blocking thread under a
 //! concurrency limit, and stops when it is cancelled.
 
 mod entry_keys;

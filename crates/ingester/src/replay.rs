@@ -19,8 +19,8 @@ use skald_runtime::{CancellationToken, blocking};
 
 use crate::core::Core;
 use crate::flush::backoff;
+use crate::memtable::memory_cost;
 use crate::quarantine;
-use crate::segment::memory_cost;
 use crate::table::TableWatermark;
 use crate::tenant::{SealReason, Tenant};
 use crate::wal::{Record, Replay, WalWatermark};
@@ -447,7 +447,7 @@ async fn insert(core: &Arc<Core>, record: &Record, mut batch: Batch) -> Result<(
 
     let threshold = core.config.replay_threshold_bytes();
     // Usage stays above the threshold until a flush finishes. Without a minimum size, every record until then
-    // would become a segment, and thus a commit, of its own.
+    // would become a memtable, and thus a commit, of its own.
     let min_flush_bytes = threshold / 8;
     if core.memory.used() + bytes > threshold && active_bytes(core) >= min_flush_bytes {
         flush_all(core);

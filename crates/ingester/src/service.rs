@@ -1,6 +1,6 @@
 //! The [`Ingester`] service: startup, shutdown, and the RPC handlers for pushes, queries and flushes.
 //!
-//! An ingester appends each push to its write-ahead log (WAL), and buffers the entries in segments
+//! An ingester appends each push to its write-ahead log (WAL), and buffers the entries in memtables
 //! (memtables) until it flushes them to the tenant's Delta table. A query names the table version that it
 //! reads, and the ingester answers from the entries that are not in that version.
 //!
@@ -393,8 +393,8 @@ impl skald_rpc::Ingester for Ingester {
     }
 
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
-        let segments = self.core.visible_at(&task.tenant, version).await?;
-        if segments.is_empty() || task.range.is_empty() {
+        let memtables = self.core.visible_at(&task.tenant, version).await?;
+        if memtables.is_empty() || task.range.is_empty() {
             return Ok(LogResult::default());
         }
 
@@ -407,7 +407,7 @@ impl skald_rpc::Ingester for Ingester {
         let scan = self.pool.run_timed(&tenant, move |cancellation| {
             let Compiled { query, regex_bytes } = query::parse_log(&task.query, scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
-            query::query_logs(&segments, &query, &task, &mut scan_reservation, cancellation)
+            query::query_logs(&memtables, &query, &task, &mut scan_reservation, cancellation)
         });
 
         let Timed { output: mut result, queue_time } = scan.await?;
@@ -416,7 +416,7 @@ impl skald_rpc::Ingester for Ingester {
     }
 
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
-        let segments = self.core.visible_at(&task.tenant, source.version).await?;
+        let memtables = self.core.visible_at(&task.tenant, source.version).await?;
 
         let tenant = task.tenant.clone();
         let mut scan_reservation = self.query_memory.new_tenant_reservation(&tenant);
@@ -427,7 +427,7 @@ impl skald_rpc::Ingester for Ingester {
             let Compiled { query, regex_bytes } =
                 query::parse_metric(&task.query, task.summary.as_ref(), scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
-            query::query_metric(&segments, &query, &task, &source, &mut scan_reservation, cancellation)
+            query::query_metric(&memtables, &query, &task, &source, &mut scan_reservation, cancellation)
         });
 
         let Timed { output: mut result, queue_time } = scan.await?;
@@ -436,23 +436,23 @@ impl skald_rpc::Ingester for Ingester {
     }
 
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
-        let segments = self.core.visible_at(&task.tenant, version).await?;
-        if segments.is_empty() || task.range.is_empty() {
+        let memtables = self.core.visible_at(&task.tenant, version).await?;
+        if memtables.is_empty() || task.range.is_empty() {
             return Ok(IngesterStreams::default());
         }
 
         let tenant = task.tenant.clone();
-        self.pool.run_for(&tenant, move |cancellation| query::streams(&segments, &task, cancellation)).await
+        self.pool.run_for(&tenant, move |cancellation| query::streams(&memtables, &task, cancellation)).await
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
-        let segments = self.core.visible_at(&task.tenant, version).await?;
+        let memtables = self.core.visible_at(&task.tenant, version).await?;
 
         let tenant = task.tenant.clone();
         let mut reservation = self.query_memory.new_tenant_reservation(&tenant);
         self.pool
             .run_for(&tenant, move |cancellation| {
-                query::entry_keys(&segments, &task, read_lsn, &mut reservation, cancellation)
+                query::entry_keys(&memtables, &task, read_lsn, &mut reservation, cancellation)
             })
             .await
     }
@@ -506,8 +506,8 @@ impl skald_rpc::Ingester for Ingester {
         version: i64,
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>> {
-        let segments = self.core.visible_at(&task.streams.tenant, version).await?;
-        if segments.is_empty() || task.streams.range.is_empty() {
+        let memtables = self.core.visible_at(&task.streams.tenant, version).await?;
+        if memtables.is_empty() || task.streams.range.is_empty() {
             return Ok(Vec::new());
         }
 
@@ -515,7 +515,7 @@ impl skald_rpc::Ingester for Ingester {
         let collector = self.query_memory.volume_collector(&tenant, task.spec, task.streams.range);
         self.pool
             .run_for(&tenant, move |cancellation| {
-                query::volumes(&segments, &task.streams, collector, &skip, cancellation)
+                query::volumes(&memtables, &task.streams, collector, &skip, cancellation)
             })
             .await
     }

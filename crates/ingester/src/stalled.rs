@@ -6,7 +6,7 @@
 //! an outage.
 //!
 //! The last eighth of the memory budget is reserved for healthy tenants. Detecting a stall takes time, because
-//! the storage layer retries errors. A tenant with a large *backlog* (sealed segments, which are memtables that
+//! the storage layer retries errors. A tenant with a large *backlog* (sealed memtables that
 //! await a flush) therefore waits instead of using the reserve, even if it is not known to be stalled.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,13 +31,13 @@ pub(crate) struct StalledUsage {
 }
 
 impl StalledUsage {
-    /// Returns the size of the stalled tenants' sealed segments.
+    /// Returns the size of the stalled tenants' sealed memtables.
     pub(crate) fn sealed_bytes(&self) -> usize {
         self.sealed_bytes.load(Ordering::Relaxed)
     }
 }
 
-/// Records the size of the stalled tenants' sealed segments, and checks the size of the WAL.
+/// Records the size of the stalled tenants' sealed memtables, and checks the size of the WAL.
 pub(crate) fn record_usage(core: &Core, sealed_bytes: usize) {
     // Unflushed records alone cannot exceed this size. The excess is flushed records in pinned files.
     let max_wal_bytes = core.config.wal.size_target_bytes.saturating_add(core.config.memory_budget);
@@ -46,7 +46,7 @@ pub(crate) fn record_usage(core: &Core, sealed_bytes: usize) {
 
     core.stalled.sealed_bytes.store(sealed_bytes, Ordering::Relaxed);
     if sealed_bytes > 0 {
-        // Waiting pushes may need the memory of these segments, which will not be freed soon. Flush other
+        // Waiting pushes may need the memory of these memtables, which will not be freed soon. Flush other
         // tenants instead.
         core.reclaim_memory_under_pressure();
     }

@@ -3,7 +3,7 @@
 //! [`DeltaTable`](crate::delta::DeltaTable) is the production implementation. With replication, each commit
 //! carries a *push list*: the IDs of the pushes that it contains, per stream.
 //!
-//! The ingester buffers the records of its write-ahead log (WAL) in segments (memtables), and seals a segment
+//! The ingester buffers the records of its write-ahead log (WAL) in memtables, and seals a memtable
 //! before flushing it. A tenant's *flush watermark* is the log sequence number (LSN) up to which all of its
 //! records are in the table.
 
@@ -14,8 +14,8 @@ use skald_model::{Result, TenantId};
 use skald_removal::CompiledDelete;
 use skald_storage::block::PushList;
 
+use crate::memtable::Memtable;
 use crate::push_lists::PushListCache;
-use crate::segment::Segment;
 use crate::wal::Lsn;
 
 /// How much of this ingester's WAL a tenant's table contains.
@@ -27,15 +27,15 @@ pub struct TableWatermark {
     pub flushed_lsn: Option<Lsn>,
 }
 
-/// The part of a sealed segment that one commit writes. Without replication, it is the whole segment. With
-/// replication, a segment can take several commits, because each stream becomes due according to this
+/// The part of a sealed memtable that one commit writes. Without replication, it is the whole memtable. With
+/// replication, a memtable can take several commits, because each stream becomes due according to this
 /// ingester's rank among the replicas of that stream.
 #[derive(Clone, Debug)]
 pub struct FlushPart {
     /// The entries to write.
-    pub segment: Arc<Segment>,
+    pub memtable: Arc<Memtable>,
     /// Hash of the part's streams and LSNs, used in block names. Stable across retries, and distinct from the
-    /// other parts of the segment.
+    /// other parts of the memtable.
     pub fingerprint: u64,
     /// A number in the block's file name. It increases whenever the commit has kept failing for
     /// `flush_abandon_after`, so that the ingester writes a new file instead of committing an old one that
@@ -53,9 +53,9 @@ pub struct FlushPart {
 /// How committing a [`FlushPart`] affects the flush watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartWatermark {
-    /// The part completes the oldest sealed segment and advances the watermark to this LSN.
+    /// The part completes the oldest sealed memtable and advances the watermark to this LSN.
     Complete(Lsn),
-    /// The watermark stays at this LSN, because other streams or an older segment are still unflushed.
+    /// The watermark stays at this LSN, because other streams or an older memtable are still unflushed.
     Partial(Option<Lsn>),
 }
 

@@ -30,9 +30,9 @@ use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::pool::WorkPool;
 use tokio::sync::mpsc;
 
+use crate::memtable::BufferedBatch;
 use crate::metrics::Metrics;
 use crate::query::Stages;
-use crate::segment::BufferedBatch;
 
 /// Maximum number of batches queued for one tail.
 const MAX_INBOX_BATCHES: usize = 256;

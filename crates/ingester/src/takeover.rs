@@ -1,7 +1,7 @@
 //! Replica ranking and takeover: decides which replica flushes a stream, and when.
 //!
 //! The replicas of a stream are ranked; see [`RingRanker`]. The primary (rank 0) flushes the stream as soon as its
-//! segment is sealed. The replica of rank `n` waits `n` times the takeover delay, and then flushes the pushes
+//! memtable is sealed. The replica of rank `n` waits `n` times the takeover delay, and then flushes the pushes
 //! that no block lists as flushed (see [`crate::push_lists`]). An unreplicated ingester has rank 0 for all
 //! streams, so never waits.
 
@@ -27,7 +27,7 @@ pub type RankFn = Box<dyn Fn(StreamId) -> usize + Send>;
 /// Ranks the replicas that the ring assigns, in an order that depends only on the tenant.
 ///
 /// In ring order, every ingester would be the primary of a third of its streams, and would write a small block
-/// for each segment. With one order for all streams, a few ingesters write large blocks, and the others none.
+/// for each memtable. With one order for all streams, a few ingesters write large blocks, and the others none.
 pub struct RingRanker {
     /// The cluster membership.
     pub topology: Arc<Topology>,
@@ -64,7 +64,7 @@ impl ReplicaRanker for RingRanker {
     }
 }
 
-/// How long a replica waits per rank before flushing, measured from when the segment was sealed.
+/// How long a replica waits per rank before flushing, measured from when the memtable was sealed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TakeoverDelay {
     normal: Duration,
@@ -72,14 +72,14 @@ pub(crate) struct TakeoverDelay {
 }
 
 impl TakeoverDelay {
-    /// Derives the delays from `takeover_after`. If `is_urgent`, the capped delay applies to all segments.
+    /// Derives the delays from `takeover_after`. If `is_urgent`, the capped delay applies to all memtables.
     pub(crate) fn new(configured: Duration, is_urgent: bool) -> Self {
         let urgent = configured.min(MAX_URGENT_DELAY);
         Self { normal: if is_urgent { urgent } else { configured }, urgent }
     }
 
-    /// Returns `true` if the replica of `rank` should flush a segment that was sealed `age` ago. `is_urgent`
-    /// selects the capped delay, for a segment that a caller is waiting for.
+    /// Returns `true` if the replica of `rank` should flush a memtable that was sealed `age` ago. `is_urgent`
+    /// selects the capped delay, for a memtable that a caller is waiting for.
     pub(crate) fn has_elapsed(&self, age: Duration, rank: usize, is_urgent: bool) -> bool {
         let delay = if is_urgent { self.urgent } else { self.normal };
         age >= delay.saturating_mul(u32::try_from(rank).unwrap_or(u32::MAX))
@@ -94,7 +94,7 @@ mod tests {
     fn delay_scales_with_rank() {
         let second = Duration::from_secs(1);
         let takeover = TakeoverDelay::new(30 * second, false);
-        // The arguments are the age of the segment, the rank, and whether the flush is urgent.
+        // The arguments are the age of the memtable, the rank, and whether the flush is urgent.
         assert!(takeover.has_elapsed(Duration::ZERO, 0, false), "the primary never waits");
         assert!(!takeover.has_elapsed(29 * second, 1, false) && takeover.has_elapsed(30 * second, 1, false));
         assert!(!takeover.has_elapsed(59 * second, 2, false) && takeover.has_elapsed(60 * second, 2, false));

@@ -1,10 +1,10 @@
-//! Per-tenant in-memory state: the active segment (memtable) and the sealed ones that await a flush.
+//! Per-tenant in-memory state: the active memtable and the sealed ones that await a flush.
 //!
-//! One lock guards the state, and a push gets its LSN under that lock. Segments therefore cover ordered LSN
-//! ranges without gaps or overlaps, and the table's flushed LSN determines which segments can be released. A
+//! One lock guards the state, and a push gets its LSN under that lock. Memtables therefore cover ordered LSN
+//! ranges without gaps or overlaps, and the table's flushed LSN determines which memtables can be released. A
 //! query reads a consistent view of the state, minus the data in its table version ([`sealed`]).
 //!
-//! A push enters a segment only after its WAL write has succeeded ([`in_flight`]). A push that may still fail
+//! A push enters a memtable only after its WAL write has succeeded ([`in_flight`]). A push that may still fail
 //! is never queried, flushed or used for deduplication.
 //!
 //! A flush worker serves the tenant in *steps*. Each step first *refreshes* the table state, which means reading
@@ -27,14 +27,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::fence::Fence;
+use crate::memtable::{BufferedBatch, InsertStats, Memtable};
 use crate::push_lists::PushListCache;
-use crate::segment::{BufferedBatch, InsertStats, Segment};
 use crate::table::TableWatermark;
 use crate::wal::Lsn;
 use crate::write_through::WriteThroughWaiters;
 use in_flight::InFlightPushes;
-pub(crate) use sealed::{DuePart, ReleasedSegments, SealReason};
-use sealed::{SealedSegment, SealedSegments};
+pub(crate) use sealed::{DuePart, ReleasedMemtables, SealReason};
+use sealed::{SealedMemtable, SealedMemtables};
 use streams::ActiveStreams;
 pub(crate) use streams::{CheckedPush, PushContext};
 
@@ -66,14 +66,14 @@ pub(crate) struct Tenant {
 /// The mutable state of a [`Tenant`].
 #[derive(Debug)]
 pub(crate) struct TenantState {
-    active: Segment,
+    active: Memtable,
     active_since: Timestamp,
     /// The LSN of the newest record that was inserted.
     inserted_lsn: Option<Lsn>,
     /// The latest receive time of all inserted pushes, in Unix seconds.
     pub(crate) latest_second: i64,
     pub(crate) in_flight: InFlightPushes,
-    pub(crate) sealed: SealedSegments,
+    pub(crate) sealed: SealedMemtables,
     streams: ActiveStreams,
     /// Whether the tenant's streams are replicated to other ingesters.
     is_replicated: bool,
@@ -90,9 +90,9 @@ pub(crate) struct TenantState {
     is_retired: bool,
 }
 
-/// The age and size of the active segment.
+/// The age and size of the active memtable.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ActiveSegment {
+pub(crate) struct ActiveMemtable {
     /// When the first entry was inserted.
     pub(crate) since: Timestamp,
     /// Receive time of the oldest push, in Unix seconds.
@@ -117,12 +117,12 @@ impl Tenant {
         stream_memory: &MemoryBudget,
     ) -> Self {
         let state = TenantState {
-            active: Segment::new(is_replicated),
+            active: Memtable::new(is_replicated),
             active_since: now,
             inserted_lsn: None,
             latest_second: 0,
             in_flight: InFlightPushes::default(),
-            sealed: SealedSegments::new(is_replicated),
+            sealed: SealedMemtables::new(is_replicated),
             streams: ActiveStreams::new(stream_memory),
             is_replicated,
             is_scheduled: false,
@@ -185,7 +185,7 @@ impl TenantState {
         self.streams.track_replayed(batch, now)
     }
 
-    /// Inserts a logged batch into the active segment.
+    /// Inserts a logged batch into the active memtable.
     pub(crate) fn insert(&mut self, batch: Arc<BufferedBatch>, now: Timestamp) -> InsertStats {
         if self.active.is_empty() {
             self.active_since = now;
@@ -200,16 +200,16 @@ impl TenantState {
         self.inserted_lsn >= Some(lsn)
     }
 
-    /// Returns the segments with entries that are not in table `version`, oldest first. Returns `None` if it
+    /// Returns the memtables with entries that are not in table `version`, oldest first. Returns `None` if it
     /// is unknown which entries that version contains. The caller must then *refresh*, that is, read the
     /// flushed LSN from the table, and try again.
-    pub(crate) fn visible_at(&mut self, version: i64, now: Timestamp) -> Result<Option<Vec<Arc<Segment>>>> {
+    pub(crate) fn visible_at(&mut self, version: i64, now: Timestamp) -> Result<Option<Vec<Arc<Memtable>>>> {
         self.last_used_at = now;
-        let Some(mut segments) = self.sealed.visible_at(version)? else { return Ok(None) };
+        let Some(mut memtables) = self.sealed.visible_at(version)? else { return Ok(None) };
         if !self.active.is_empty() {
-            segments.push(Arc::new(self.active.read_view()));
+            memtables.push(Arc::new(self.active.read_view()));
         }
-        Ok(Some(segments))
+        Ok(Some(memtables))
     }
 
     /// Evicts streams that have received no push since `idle_since`.
@@ -236,15 +236,15 @@ impl TenantState {
 
 /// Sealing and flushing.
 impl TenantState {
-    /// Returns the size of the active segment in bytes.
+    /// Returns the size of the active memtable in bytes.
     pub(crate) fn active_bytes(&self) -> usize {
         self.active.total_bytes()
     }
 
-    /// Returns the age and size of the active segment, or `None` if it is empty.
-    pub(crate) fn active(&self) -> Option<ActiveSegment> {
+    /// Returns the age and size of the active memtable, or `None` if it is empty.
+    pub(crate) fn active(&self) -> Option<ActiveMemtable> {
         let oldest_second = self.active.received_range()?.min;
-        Some(ActiveSegment { since: self.active_since, oldest_second, bytes: self.active.memory_bytes() })
+        Some(ActiveMemtable { since: self.active_since, oldest_second, bytes: self.active.memory_bytes() })
     }
 
     /// Returns the receive time of the oldest unflushed push, in Unix seconds.
@@ -253,17 +253,17 @@ impl TenantState {
         [self.sealed.oldest_second(), active, self.in_flight.oldest_second()].into_iter().flatten().min()
     }
 
-    /// Returns the LSN of the oldest record in a segment.
+    /// Returns the LSN of the oldest record in a memtable.
     pub(crate) fn oldest_lsn(&self) -> Option<Lsn> {
         self.sealed.first_lsn().or(self.active.lsn_range().map(|lsns| lsns.min))
     }
 
-    /// Seals the active segment. Returns its reserved bytes, or `None` if it is empty.
+    /// Seals the active memtable. Returns its reserved bytes, or `None` if it is empty.
     pub(crate) fn seal(&mut self, reason: SealReason, now: Timestamp) -> Option<usize> {
         let lsn_range = self.active.lsn_range()?;
-        let segment = std::mem::replace(&mut self.active, Segment::new(self.is_replicated));
-        let bytes = segment.memory_bytes();
-        self.sealed.push(SealedSegment::new(segment, lsn_range, reason, now));
+        let memtable = std::mem::replace(&mut self.active, Memtable::new(self.is_replicated));
+        let bytes = memtable.memory_bytes();
+        self.sealed.push(SealedMemtable::new(memtable, lsn_range, reason, now));
         Some(bytes)
     }
 
@@ -284,7 +284,7 @@ impl TenantState {
         self.sealed.expedite();
     }
 
-    /// Makes all sealed segments due immediately, without waiting for other replicas, because a write-through
+    /// Makes all sealed memtables due immediately, without waiting for other replicas, because a write-through
     /// push is waiting for them. Returns their last LSN.
     pub(crate) fn write_through(&mut self) -> Option<Lsn> {
         self.next_flush_at = None;
@@ -323,7 +323,7 @@ impl TenantState {
         delay
     }
 
-    /// Starts a refresh of the table state. Returns `None` if there are no sealed segments.
+    /// Starts a refresh of the table state. Returns `None` if there are no sealed memtables.
     pub(crate) fn begin_refresh(&mut self) -> Option<Refresh> {
         if self.sealed.is_empty() {
             return None;
@@ -332,11 +332,11 @@ impl TenantState {
     }
 
     /// Releases the entries that `table` reports as flushed.
-    pub(crate) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedSegments {
+    pub(crate) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedMemtables {
         let released = self.sealed.release_flushed(table);
 
-        // This process never flushes the active segment. However, a commit that the previous process sent can
-        // take effect after this one has replayed the same records from the WAL into that segment.
+        // This process never flushes the active memtable. However, a commit that the previous process sent can
+        // take effect after this one has replayed the same records from the WAL into that memtable.
         if let Some(flushed_lsn) = table.flushed_lsn
             && self.active.lsn_range().is_some_and(|lsns| lsns.min <= flushed_lsn)
         {

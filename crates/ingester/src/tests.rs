@@ -151,7 +151,7 @@ impl Table for TableHandle {
             let previous = stored.flushed_lsns.get(&self.writer).copied();
             let flushed_lsn = match part.watermark {
                 PartWatermark::Complete(last) => {
-                    assert!(previous < Some(last), "segment committed twice");
+                    assert!(previous < Some(last), "memtable committed twice");
                     Some(last)
                 }
                 PartWatermark::Partial(flushed_lsn) => flushed_lsn,
@@ -161,13 +161,13 @@ impl Table for TableHandle {
             // Include the writer: the fingerprint derives from LSNs, which are not unique across ingesters.
             let name = format!("{}-{:x}-{}", self.writer, part.fingerprint, part.attempt);
             let block = stored.blocks.entry(name).or_insert_with(|| StoredBlock {
-                max_received: part.segment.received_range().map_or(0, |received| received.max),
+                max_received: part.memtable.received_range().map_or(0, |received| received.max),
                 pushes: part.pushes.clone(),
                 version,
             });
             // A retry reuses the name of its block, so only a new block creates a commit.
             if block.version == version {
-                stored.commits.push(segment_entries(&part.segment));
+                stored.commits.push(memtable_entries(&part.memtable));
             }
             block.version
         };
@@ -176,12 +176,12 @@ impl Table for TableHandle {
     }
 }
 
-fn segment_entries(segment: &crate::segment::Segment) -> Vec<Entry> {
+fn memtable_entries(memtable: &crate::memtable::Memtable) -> Vec<Entry> {
     let mut out = Vec::new();
-    for stream in segment.streams() {
+    for stream in memtable.streams() {
         for row in stream.rows.iter() {
-            let line = String::from_utf8(segment.batches().line(row).to_vec()).unwrap();
-            let value = segment.batches().metadata(row).get("k").unwrap_or("").to_owned();
+            let line = String::from_utf8(memtable.batches().line(row).to_vec()).unwrap();
+            let value = memtable.batches().metadata(row).get("k").unwrap_or("").to_owned();
             out.push((stream.labels.get("app").unwrap_or("").to_owned(), row.timestamp, line, value));
         }
     }
@@ -278,7 +278,7 @@ impl Node {
     /// Returns the in-memory entries that table `version` does not contain, or `None` if it is too old.
     pub(crate) async fn unflushed(&self, tenant_id: &str, version: i64) -> Option<Vec<Entry>> {
         match self.ingester.core.visible_at(&tenant(tenant_id), version).await {
-            Ok(segments) => Some(segments.iter().flat_map(|s| segment_entries(s)).collect()),
+            Ok(memtables) => Some(memtables.iter().flat_map(|s| memtable_entries(s)).collect()),
             Err(e) if e.kind == Kind::SnapshotTooOld => None,
             Err(e) => panic!("{e}"),
         }

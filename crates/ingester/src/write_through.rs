@@ -168,7 +168,7 @@ mod tests {
         let mut waiters = WriteThroughWaiters::default();
         assert!(waiters.register(5));
         assert!(!waiters.register(7), "already queued");
-        assert!(waiters.finish_flush(5), "the second push arrived after the segment was sealed");
+        assert!(waiters.finish_flush(5), "the second push arrived after the memtable was sealed");
         assert!(!waiters.finish_flush(7));
         assert!(waiters.register(8));
         waiters.count = 0;

@@ -1,6 +1,6 @@
 //! Volume aggregation: entry, byte and chunk counts per stream group and time step.
 //!
-//! A *chunk* is the part of a stream stored in one block or in-memory segment. A chunk within a single step
+//! A *chunk* is the part of a stream stored in one block or memtable. A chunk within a single step
 //! is counted exactly. For a chunk that spans steps, only the first and last timestamps are known, so its
 //! entries and bytes are prorated over that interval. The prorated parts sum to the chunk's totals.
 
@@ -85,7 +85,7 @@ pub struct GroupVolume {
     pub steps: Vec<StepVolume>,
 }
 
-/// Statistics for the part of a stream stored in one block or segment.
+/// Statistics for the part of a stream stored in one block or memtable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Chunk {
     /// Timestamp of the oldest entry.

@@ -11,7 +11,7 @@
 //! list* with the stamps that it contains, so that the other replicas can skip those pushes. See
 //! `docs/internals/replication.md`.
 //!
-//! A *block* is a Parquet file of the tenant's Delta table, and a *segment* is a set of entries that an
+//! A *block* is a Parquet file of the tenant's Delta table, and a *memtable* is a set of entries that an
 //! ingester holds in memory until they are flushed. The cluster keeps a *history* of pushes and delete
 //! requests, and records a violation when a query result contradicts it.
 //!
@@ -188,7 +188,7 @@ fn rejects_stale_snapshot_version() {
             // Version -1 precedes the table's first commit, and thus the flush.
             let result =
                 cluster.ingester(&name).expect("ingester is not running").query_logs(task.clone(), -1).await;
-            assert_eq!(result.expect_err("flushed segments should be released").kind, Kind::SnapshotTooOld);
+            assert_eq!(result.expect_err("flushed memtables should be released").kind, Kind::SnapshotTooOld);
         }
         // A query that races with flushes retries with a newer snapshot and returns the correct result.
         cluster.set_network_faults(NetworkFaults { slow_calls: 1.0, ..NetworkFaults::default() });
@@ -278,7 +278,7 @@ fn deletes_survive_crashes_and_flushes() {
 /// Entries pushed again after a delete are visible, whether the deleted copies are in memory or in the table.
 ///
 /// Mutation: keep the first copy's receive time when deduplicating (`record_duplicate` in
-/// `ingester/src/segment/rows.rs`). The second copy is then deleted too.
+/// `ingester/src/memtable/rows.rs`). The second copy is then deleted too.
 #[test]
 fn entries_pushed_again_after_delete_survive() {
     for is_flushed in [false, true] {
@@ -494,7 +494,7 @@ fn replica_retains_entries_missing_from_push_list() {
     });
 }
 
-/// An ingester that has flushed only some streams of a segment replays the others from its WAL after a crash.
+/// An ingester that has flushed only some streams of a memtable replays the others from its WAL after a crash.
 ///
 /// Mutation: after a partial flush, advance the watermark, the WAL position from which replay starts, to the
 /// last written entry (`PartWatermark::Partial` in `next_part`, `ingester/src/tenant/sealed.rs`).

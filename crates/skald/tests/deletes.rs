@@ -148,7 +148,7 @@ fn flush_drops_irrevocably_deleted_entries() {
     delete(&server, "{}");
     assert_eq!(server.lines(), [] as [&str; 0]);
     server.flush();
-    assert_eq!(blocks(dir.path()), [], "fully deleted segment must not produce a block");
+    assert_eq!(blocks(dir.path()), [], "fully deleted memtable must not produce a block");
     // The WAL records these entries as flushed, so replay does not resurrect them.
     server.kill();
     let server = Server::start(dir.path(), &arguments);

@@ -12,12 +12,12 @@ use skald_rpc::tasks::{EntryKey, EntryKeysTask};
 use skald_runtime::pool::Cancellation;
 
 use super::removals;
-use crate::segment::Segment;
+use crate::memtable::Memtable;
 
 /// Returns the distinct keys of the task's entries up to the WAL position `read_lsn`, sorted, and at most
 /// `task.limit` of them. Their memory is charged to `reservation`.
 pub(crate) fn entry_keys(
-    segments: &[Arc<Segment>],
+    memtables: &[Arc<Memtable>],
     task: &EntryKeysTask,
     read_lsn: u64,
     reservation: &mut QueryReservation,
@@ -27,12 +27,12 @@ pub(crate) fn entry_keys(
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
 
     let mut found = Vec::new();
-    'scan: for segment in segments {
-        let batches = segment.batches();
-        for stream in segment.streams().iter().filter(|stream| stream_ids.contains(&stream.id)) {
+    'scan: for memtable in memtables {
+        let batches = memtable.batches();
+        for stream in memtable.streams().iter().filter(|stream| stream_ids.contains(&stream.id)) {
             cancellation.check()?;
 
-            let rows = removals::retained_rows(&mut delete_filter, segment, stream, &task.range, read_lsn);
+            let rows = removals::retained_rows(&mut delete_filter, memtable, stream, &task.range, read_lsn);
             for row in rows.iter().filter(|row| batches.get(row.batch).lsn <= read_lsn) {
                 found.push(EntryKey {
                     stream: stream.id,

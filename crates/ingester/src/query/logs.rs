@@ -1,7 +1,7 @@
-//! Log queries over in-memory segments.
+//! Log queries over memtables.
 //!
-//! A segment is a memtable of one tenant's unflushed entries. The scan merges its *sources* by timestamp,
-//! where a source is the rows of one stream in one segment.
+//! The scan merges its *sources* by timestamp,
+//! where a source is the rows of one stream in one memtable.
 
 use std::sync::Arc;
 
@@ -21,16 +21,16 @@ use super::merge::Merge;
 use super::removals;
 use super::sources::{BodyPrefilter, Source, Sources};
 use super::{ScanBudget, record_step};
-use crate::segment::Segment;
+use crate::memtable::Memtable;
 use crate::wal::Lsn;
 
 /// The scan grows its memory reservation each time the result has grown by this many bytes.
 const RESERVATION_STEP_BYTES: usize = 256 << 10;
 
-/// Returns the first `task.limit` matching entries in the task's direction. `segments` must be ordered oldest
+/// Returns the first `task.limit` matching entries in the task's direction. `memtables` must be ordered oldest
 /// first. The result's memory is charged to `reservation`.
 pub(crate) fn query_logs(
-    segments: &[Arc<Segment>],
+    memtables: &[Arc<Memtable>],
     query: &LogQuery,
     task: &LogTask,
     reservation: &mut QueryReservation,
@@ -38,7 +38,7 @@ pub(crate) fn query_logs(
 ) -> Result<LogResult> {
     let started = Instant::now();
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
-    let sources = Sources::select(segments, &query.selector, task.range, delete_filter.rules(), |_| true);
+    let sources = Sources::select(memtables, &query.selector, task.range, delete_filter.rules(), |_| true);
     // Like Loki, a query reports an invalid pipeline stage only if a stream matches its selector.
     if let Some(error) = &query.deferred_error
         && sources.stream_count > 0
@@ -47,7 +47,7 @@ pub(crate) fn query_logs(
     }
 
     let mut stats = QueryStats { ingesters: 1, streams: sources.stream_count, ..QueryStats::default() };
-    let mut prefilter = BodyPrefilter::new(segments, &query.predicate, &sources);
+    let mut prefilter = BodyPrefilter::new(memtables, &query.predicate, &sources);
     let mut older_copies = OlderCopies::default();
     let mut stages = Stages::new(query);
     stages.set_bounds(reservation.bounds(), cancellation);
@@ -58,11 +58,11 @@ pub(crate) fn query_logs(
     let mut merge = Merge::new(cursors, task.direction);
 
     while result.entries.len() < task.limit {
-        let next = merge.next(|index, row| prefilter.may_match(sources.list[index].segment, row));
+        let next = merge.next(|index, row| prefilter.may_match(sources.list[index].memtable, row));
         let Some((index, row)) = next else { break };
         let source = &sources.list[index];
-        let segment = &segments[source.segment];
-        let batches = segment.batches();
+        let memtable = &memtables[source.memtable];
+        let batches = memtable.batches();
         let line = batches.line(row);
         let metadata = batches.metadata(row);
 
@@ -71,7 +71,7 @@ pub(crate) fn query_logs(
             continue;
         }
         // Skip deleted and expired entries. `Lsn::MAX` takes all WAL records into account.
-        if !source.retains(&mut delete_filter, segment, row, Lsn::MAX) {
+        if !source.retains(&mut delete_filter, memtable, row, Lsn::MAX) {
             continue;
         }
 
@@ -79,7 +79,8 @@ pub(crate) fn query_logs(
         let processed = stages.process(row.timestamp, &batches.line_bytes(row), &stream.labels, metadata)?;
         let Some(processed) = processed else { continue };
         let identity = EntryHash::new(row.timestamp, line, metadata);
-        let older = older_copies.hashes_at(segments, &sources.list, index, row.timestamp, &mut delete_filter);
+        let older =
+            older_copies.hashes_at(memtables, &sources.list, index, row.timestamp, &mut delete_filter);
         if older.contains(&identity) {
             stats.duplicates += 1;
             continue;
@@ -126,7 +127,7 @@ impl ResultBuffer {
     }
 }
 
-/// Detects duplicates: finds the entries of a segment that an older segment also contains.
+/// Detects duplicates: finds the entries of a memtable that an older memtable also contains.
 ///
 /// The scan always returns the oldest copy, rather than the first one that it meets. Entries with equal
 /// timestamps thus keep their arrival order, and a backward result is the exact reverse of a forward one.
@@ -138,10 +139,10 @@ struct OlderCopies {
 }
 
 impl OlderCopies {
-    /// Returns the hashes of the retained entries at `timestamp` in the older segments of `sources[index]`'s stream.
+    /// Returns the hashes of the retained entries at `timestamp` in the older memtables of `sources[index]`'s stream.
     fn hashes_at(
         &mut self,
-        segments: &[Arc<Segment>],
+        memtables: &[Arc<Memtable>],
         sources: &[Source<'_>],
         index: usize,
         timestamp: Timestamp,
@@ -162,9 +163,9 @@ impl OlderCopies {
             if older.stream.row_range(&range).is_empty() {
                 continue;
             }
-            let segment = &segments[older.segment];
-            let rows = removals::retained_rows(delete_filter, segment, older.stream, &range, Lsn::MAX);
-            self.hashes.extend(rows.iter().map(|row| segment.batches().identity(row)));
+            let memtable = &memtables[older.memtable];
+            let rows = removals::retained_rows(delete_filter, memtable, older.stream, &range, Lsn::MAX);
+            self.hashes.extend(rows.iter().map(|row| memtable.batches().identity(row)));
         }
         &self.hashes
     }

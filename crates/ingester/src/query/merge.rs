@@ -1,4 +1,4 @@
-//! K-way merge of rows from several streams and segments, by timestamp.
+//! K-way merge of rows from several streams and memtables, by timestamp.
 //!
 //! The cursors wait in a min-heap, keyed by their next row. Consecutive rows often come from the same cursor, so
 //! the *current* cursor stays out of the heap until another one has an earlier row.
@@ -9,9 +9,9 @@ use std::ops::Range;
 
 use skald_model::Direction;
 
-use crate::segment::Row;
+use crate::memtable::Row;
 
-/// The unread rows of one stream in one segment.
+/// The unread rows of one stream in one memtable.
 #[derive(Clone, Debug)]
 pub(crate) struct Cursor<'a> {
     rows: &'a [Row],

@@ -1,11 +1,11 @@
-//! Metric queries over in-memory segments: one partial aggregate per range aggregation.
+//! Metric queries over memtables: one partial aggregate per range aggregation.
 //!
 //! The query frontend merges these with the partial aggregates of blocks and of other ingesters. So that no
 //! entry is counted twice, its [`MemorySource`] names the streams and entries to skip, and the time range
 //! and WAL position to read.
 //!
 //! A *leaf* is one range aggregation of the query, such as `rate({app="api"}[5m])`, and its *observer* accumulates
-//! entries into a partial aggregate. A [`Source`] is the rows of one stream in one segment (memtable).
+//! entries into a partial aggregate. A [`Source`] is the rows of one stream in one memtable.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::merge::Merge;
 use super::removals;
 use super::sources::{BodyPrefilter, Deduplicator, Source, Sources};
 use super::{ScanBudget, record_step};
-use crate::segment::{Row, Segment};
+use crate::memtable::{Memtable, Row};
 
 /// Headroom reserved each time a partial aggregate outgrows its memory reservation.
 const RESERVATION_STEP_BYTES: usize = 64 << 10;
@@ -30,16 +30,16 @@ const RESERVATION_STEP_BYTES: usize = 64 << 10;
 /// The inputs shared by all range aggregations of a query.
 #[derive(Clone, Copy)]
 struct MetricScan<'a> {
-    segments: &'a [Arc<Segment>],
+    memtables: &'a [Arc<Memtable>],
     steps: Steps,
     memory_source: &'a MemorySource,
     budget: &'a ScanBudget<'a>,
 }
 
-/// Runs a metric task over `segments`, which must be ordered oldest first. The memory of the partial
+/// Runs a metric task over `memtables`, which must be ordered oldest first. The memory of the partial
 /// aggregates is charged to `reservation`.
 pub(crate) fn query_metric(
-    segments: &[Arc<Segment>],
+    memtables: &[Arc<Memtable>],
     query: &MetricQuery,
     task: &MetricTask,
     memory_source: &MemorySource,
@@ -49,7 +49,7 @@ pub(crate) fn query_metric(
     let started = Instant::now();
     let steps = Steps::range(task.start, task.end, task.step);
     let budget = ScanBudget { max_bytes: task.max_bytes, cancellation };
-    let scan = MetricScan { segments, steps, memory_source, budget: &budget };
+    let scan = MetricScan { memtables, steps, memory_source, budget: &budget };
 
     let mut stats = QueryStats { ingesters: 1, ..QueryStats::default() };
     let mut partials: Vec<u8> = Vec::new();
@@ -78,13 +78,13 @@ fn aggregate(
     stats: &mut QueryStats,
     reserve: &mut dyn FnMut(usize) -> Result<()>,
 ) -> Result<Vec<u8>> {
-    let MetricScan { segments, steps, memory_source, budget } = scan;
+    let MetricScan { memtables, steps, memory_source, budget } = scan;
     let range = leaf.time_range(steps).intersect(&memory_source.range);
     if range.is_empty() {
         return Ok(Vec::new());
     }
 
-    let sources = Sources::select(segments, &leaf.selector, range, delete_filter.rules(), |id| {
+    let sources = Sources::select(memtables, &leaf.selector, range, delete_filter.rules(), |id| {
         !memory_source.skip.contains(&id)
     });
     if sources.list.is_empty() {
@@ -95,7 +95,7 @@ fn aggregate(
     let mut observer = leaf.observer(steps)?;
     observer.set_bounds(bounds, budget.cancellation);
     let mut reserved = 0;
-    let mut prefilter = BodyPrefilter::new(segments, &leaf.predicate, &sources);
+    let mut prefilter = BodyPrefilter::new(memtables, &leaf.predicate, &sources);
 
     let read_lsn = memory_source.read_lsn.unwrap_or(u64::MAX);
     // Merge one stream at a time. Only deduplication needs ordering, and duplicates share a stream.
@@ -105,19 +105,19 @@ fn aggregate(
         let cursors = stream_sources.iter().map(Source::cursor).collect();
         let mut merge = Merge::new(cursors, Direction::Forward);
         let mut accept = |index: usize, row: &Row| {
-            let segment = stream_sources[index].segment;
-            segments[segment].batches().get(row.batch).lsn <= read_lsn && prefilter.may_match(segment, row)
+            let memtable = stream_sources[index].memtable;
+            memtables[memtable].batches().get(row.batch).lsn <= read_lsn && prefilter.may_match(memtable, row)
         };
 
         while let Some((index, row)) = merge.next(&mut accept) {
             let source = &stream_sources[index];
-            let segment = &segments[source.segment];
-            let batches = segment.batches();
+            let memtable = &memtables[source.memtable];
+            let batches = memtable.batches();
             let line = batches.line(row);
             let metadata = batches.metadata(row);
 
             budget.charge(stats, line, metadata)?;
-            if !leaf.predicate.matches(line) || !source.retains(&mut delete_filter, segment, row, read_lsn) {
+            if !leaf.predicate.matches(line) || !source.retains(&mut delete_filter, memtable, row, read_lsn) {
                 continue;
             }
             if is_counted_elsewhere(source, memory_source, &mut dedup, row.timestamp, line, metadata) {
@@ -139,7 +139,7 @@ fn aggregate(
     Ok(observer.finish().encode())
 }
 
-/// Returns `true` if an older segment has the same entry, or if the query frontend excluded it.
+/// Returns `true` if an older memtable has the same entry, or if the query frontend excluded it.
 #[inline]
 fn is_counted_elsewhere(
     source: &Source<'_>,
@@ -150,12 +150,12 @@ fn is_counted_elsewhere(
     metadata: LabelsRef<'_>,
 ) -> bool {
     // Avoid hashing the entry if neither can be the case.
-    if !source.spans_segments && memory_source.exclude.is_empty() {
+    if !source.spans_memtables && memory_source.exclude.is_empty() {
         return false;
     }
 
     let hash = EntryHash::new(timestamp, line, metadata);
-    if source.spans_segments && !dedup.insert(timestamp, hash) {
+    if source.spans_memtables && !dedup.insert(timestamp, hash) {
         return true;
     }
     memory_source.exclude.contains(&EntryKey { stream: source.stream.id, timestamp, hash })

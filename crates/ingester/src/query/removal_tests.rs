@@ -1,6 +1,6 @@
 //! Checks in-memory queries with delete and retention rules against a brute-force model.
 //!
-//! The queries read segments, which are the memtables of an ingester. A delete request removes a matching
+//! A delete request removes a matching
 //! entry only if the entry was received no later than the second in which the request was accepted.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -18,7 +18,7 @@ use skald_runtime::pool::Cancellation;
 
 use super::tests::log_query;
 use super::*;
-use crate::segment::{BufferedBatch, Segment};
+use crate::memtable::{BufferedBatch, Memtable};
 use crate::test_util::{TestEntry, batch, tenant};
 use crate::wal::Lsn;
 
@@ -37,12 +37,12 @@ struct Rule {
     accepted: i64,
 }
 
-/// Groups consecutive pushes into segments.
-fn segments(pushes: &[Push], per_segment: usize) -> Vec<Arc<Segment>> {
+/// Groups consecutive pushes into memtables.
+fn memtables(pushes: &[Push], per_memtable: usize) -> Vec<Arc<Memtable>> {
     let memory = MemoryBudget::new(1 << 20);
     let mut lsn = 0;
-    let segment = |pushes: &[Push]| {
-        let mut segment = Segment::new(true);
+    let memtable = |pushes: &[Push]| {
+        let mut memtable = Memtable::new(true);
         for (second, entries) in pushes {
             let samples = |app: usize| -> Vec<TestEntry<'_>> {
                 entries.iter().filter(|e| e.0 == app).map(|e| (e.1, LINES[e.2], "")).collect()
@@ -52,11 +52,11 @@ fn segments(pushes: &[Push], per_segment: usize) -> Vec<Arc<Segment>> {
             let batch = batch(&tenant("t"), &[(APPS[0], &a), (APPS[1], &b)]);
             lsn += 1;
             let stamp = PushStamp::unnumbered(*second);
-            segment.insert(BufferedBatch::new(batch, lsn, stamp, memory.try_reserve(1).unwrap()));
+            memtable.insert(BufferedBatch::new(batch, lsn, stamp, memory.try_reserve(1).unwrap()));
         }
-        Arc::new(segment)
+        Arc::new(memtable)
     };
-    pushes.chunks(per_segment).map(segment).collect()
+    pushes.chunks(per_memtable).map(memtable).collect()
 }
 
 /// Builds the rules for a query: the delete requests `rules`, and a retention `cutoff` for stream `b` only.
@@ -106,7 +106,7 @@ fn rules() -> impl Strategy<Value = Vec<Rule>> {
 proptest! {
     #[test]
     fn queries_return_only_retained_entries(
-        pushes in pushes(), per_segment in 1..4usize, rules in rules(), cutoff in 0..20i64,
+        pushes in pushes(), per_memtable in 1..4usize, rules in rules(), cutoff in 0..20i64,
     ) {
         let deletes = |r: &Rule, second: i64, (app, timestamp, line): (usize, i64, usize)| {
             r.app == app && r.line.is_none_or(|l| l == line)
@@ -120,7 +120,7 @@ proptest! {
             };
             expected.extend(entries.iter().filter(is_retained).copied());
         }
-        let segments = segments(&pushes, per_segment);
+        let memtables = memtables(&pushes, per_memtable);
         let removals = Some(spec(&rules, cutoff));
         let (cancellation, mut reservation) = (Cancellation::default(), QueryMemory::default().new_reservation());
 
@@ -134,7 +134,7 @@ proptest! {
             removals: removals.clone(),
         };
         let query = log_query(&task.query).unwrap();
-        let found = query_logs(&segments, &query, &task, &mut reservation, &cancellation).unwrap().entries;
+        let found = query_logs(&memtables, &query, &task, &mut reservation, &cancellation).unwrap().entries;
         let position = |names: &[&str], name: &str| names.iter().position(|x| *x == name).unwrap();
         let row = |e: &skald_model::LogEntry| {
             let line = std::str::from_utf8(&e.line).unwrap();
@@ -159,7 +159,7 @@ proptest! {
         // The metric query counts the same entries. It reads at table version -1, which means that nothing
         // has been flushed yet.
         let query = parse_metric(logql, None, QueryBounds::default()).unwrap().query;
-        let result = query_metric(&segments, &query, &task, &MemorySource::at_version(-1), &mut reservation, &cancellation).unwrap();
+        let result = query_metric(&memtables, &query, &task, &MemorySource::at_version(-1), &mut reservation, &cancellation).unwrap();
         let partials = MetricResult::unpack(&result.partials).unwrap();
         let partials: Vec<_> = query.leaves().iter().zip(partials).map(|(leaf, partial)| match partial {
             [] => leaf.empty_aggregate(),
@@ -176,39 +176,39 @@ proptest! {
         // Stream statistics and volumes are also exact for in-memory data.
         let (tenant, range, selectors) = (tenant("t"), TimeRange::ALL, [].into());
         let streams_task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: removals.clone() };
-        let listed = streams(&segments, &streams_task, &cancellation).unwrap().streams;
+        let listed = streams(&memtables, &streams_task, &cancellation).unwrap().streams;
         let listed: BTreeMap<_, _> =
             listed.iter().map(|s| (position(&APPS, s.labels.get("app").unwrap()), s.entries as usize)).collect();
         prop_assert_eq!(listed, counts.clone());
         let volume = VolumeSpec { step: 0, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
         let task = VolumesTask { streams: streams_task, spec: volume };
-        let found = volumes(&segments, &task.streams, skald_model::VolumeCollector::new(task.spec, task.streams.range), &HashSet::new(), &cancellation).unwrap();
+        let found = volumes(&memtables, &task.streams, skald_model::VolumeCollector::new(task.spec, task.streams.range), &HashSet::new(), &cancellation).unwrap();
         let found: BTreeMap<_, _> = found.iter().map(|g| {
             let entries: u64 = g.steps.iter().map(|s| s.entries).sum();
             (position(&APPS, g.labels.get("app").unwrap()), entries as usize)
         }).collect();
         prop_assert_eq!(found, counts);
 
-        let ids: BTreeSet<StreamId> = segments.iter().flat_map(|s| s.streams()).map(|s| s.id).collect();
+        let ids: BTreeSet<StreamId> = memtables.iter().flat_map(|s| s.streams()).map(|s| s.id).collect();
         let task = EntryKeysTask { tenant, range, streams: ids.into_iter().collect(), limit: usize::MAX, removals };
-        let keys = entry_keys(&segments, &task, u64::MAX, &mut QueryMemory::default().new_reservation(), &cancellation);
+        let keys = entry_keys(&memtables, &task, u64::MAX, &mut QueryMemory::default().new_reservation(), &cancellation);
         prop_assert_eq!(keys.unwrap().len(), expected.len());
     }
 }
 
-/// The request deletes the first copy. The copy in the second segment arrived later and stays visible.
+/// The request deletes the first copy. The copy in the second memtable arrived later and stays visible.
 #[test]
 fn retains_duplicate_received_after_delete_request() {
-    // One entry of stream `a` is received in seconds 1 and 7, and each push gets its own segment.
+    // One entry of stream `a` is received in seconds 1 and 7, and each push gets its own memtable.
     let entry = BTreeSet::from([(0, 5, 1)]);
-    let segments = segments(&[(1, entry.clone()), (7, entry)], 1);
+    let memtables = memtables(&[(1, entry.clone()), (7, entry)], 1);
     let rules = [Rule { app: 0, line: None, range: (0, 9), accepted: 3 }];
     let mut delete_filter =
         removals::delete_filter(Some(&spec(&rules, NEVER)), &Cancellation::default()).unwrap();
-    let retained = segments.iter().map(|s| {
+    let retained = memtables.iter().map(|s| {
         let stream = s.streams().iter().find(|s| s.labels.get("app") == Some("a")).unwrap();
         removals::retained_rows(&mut delete_filter, s, stream, &TimeRange::ALL, Lsn::MAX).len()
     });
-    // The number of retained rows in each segment.
+    // The number of retained rows in each memtable.
     assert_eq!(retained.collect::<Vec<_>>(), [0, 1]);
 }

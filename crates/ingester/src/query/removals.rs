@@ -1,4 +1,4 @@
-//! Applies delete and retention rules to segments, for queries and flushes.
+//! Applies delete and retention rules to memtables, for queries and flushes.
 //!
 //! Both kinds together are called *removal rules*. A delete request applies only to entries that were
 //! received before it, so the checks need each row's receive time.
@@ -10,7 +10,7 @@ use skald_model::{RemovalSpec, Result, TimeRange, Verdict};
 use skald_removal::{DeleteFilter, Entry, EntrySource, RemovalRules, RowRules};
 use skald_runtime::pool::Cancellation;
 
-use crate::segment::{Row, Segment, StreamRows};
+use crate::memtable::{Memtable, Row, StreamRows};
 use crate::wal::Lsn;
 
 /// Compiles a request's removal rules into a delete filter. Without rules, the filter retains every row.
@@ -25,14 +25,14 @@ pub(crate) fn delete_filter(
     Ok(DeleteFilter::new(rules).with_cancellation(cancellation))
 }
 
-/// Decides whether a stream of a segment is retained, dropped, or must be checked row by row.
+/// Decides whether a stream of a memtable is retained, dropped, or must be checked row by row.
 pub(crate) fn stream_verdict(
     rules: &RemovalRules,
-    segment: &Segment,
+    memtable: &Memtable,
     stream: &StreamRows,
 ) -> Verdict<RowRules> {
     let Some(times) = stream.time_bounds() else { return Verdict::Keep };
-    let Some(received) = segment.received_range() else { return Verdict::Keep };
+    let Some(received) = memtable.received_range() else { return Verdict::Keep };
 
     let source = EntrySource::Memory { min_received: received.min, max_received: received.max };
     rules.stream_verdict(&source, stream.labels.as_ref(), times.min, times.max)
@@ -46,12 +46,12 @@ pub(crate) fn stream_verdict(
 pub(crate) fn is_retained(
     filter: &mut DeleteFilter,
     rules: &RowRules,
-    segment: &Segment,
+    memtable: &Memtable,
     stream: &StreamRows,
     row: &Row,
     read_lsn: Lsn,
 ) -> bool {
-    let batches = segment.batches();
+    let batches = memtable.batches();
     let entry = Entry {
         timestamp: row.timestamp,
         received: Some(batches.received_second(row, read_lsn)),
@@ -64,12 +64,12 @@ pub(crate) fn is_retained(
 /// Returns the stream's rows in `range` that are neither deleted nor expired; see [`is_retained`].
 pub(crate) fn retained_rows<'a>(
     filter: &mut DeleteFilter,
-    segment: &Segment,
+    memtable: &Memtable,
     stream: &'a StreamRows,
     range: &TimeRange,
     read_lsn: Lsn,
 ) -> Cow<'a, [Row]> {
-    let rules = match stream_verdict(filter.rules(), segment, stream) {
+    let rules = match stream_verdict(filter.rules(), memtable, stream) {
         Verdict::Keep => return Cow::Borrowed(&stream.rows[stream.row_range(range)]),
         Verdict::Drop => return Cow::Borrowed(&[]),
         Verdict::Check(rules) => rules,
@@ -81,6 +81,6 @@ pub(crate) fn retained_rows<'a>(
     }
 
     let rows = stream.rows[stream.row_range(range)].iter();
-    let retained = rows.filter(|row| is_retained(filter, &rules, segment, stream, row, read_lsn));
+    let retained = rows.filter(|row| is_retained(filter, &rules, memtable, stream, row, read_lsn));
     Cow::Owned(retained.copied().collect())
 }

@@ -1,6 +1,6 @@
 //! Row selection for in-memory queries: stream matching, batch pruning and deduplication.
 //!
-//! Queries read segments, which are the memtables of an ingester. A segment stores each push as a *batch*,
+//! A memtable stores each push as a *batch*,
 //! whose *body* is one buffer with all of its lines. A row points to one entry of a batch.
 
 use std::sync::Arc;
@@ -12,29 +12,29 @@ use skald_removal::{DeleteFilter, RemovalRules, RowRules};
 
 use super::merge::Cursor;
 use super::removals::{is_retained, stream_verdict};
-use crate::segment::{Row, Segment, StreamRows};
+use crate::memtable::{Memtable, Row, StreamRows};
 use crate::wal::Lsn;
 
 /// [`BodyPrefilter`] searches entire push bodies, so it runs only if the query selects at least one in this
 /// many rows.
 const PREFILTER_RATIO: u64 = 8;
 
-/// The streams that a query scans, with one [`Source`] per stream and segment.
+/// The streams that a query scans, with one [`Source`] per stream and memtable.
 pub(super) struct Sources<'a> {
     pub(super) list: Vec<Source<'a>>,
     /// The number of distinct streams.
     pub(super) stream_count: u64,
 }
 
-/// A stream in one segment.
+/// A stream in one memtable.
 pub(super) struct Source<'a> {
-    pub(super) segment: usize,
+    pub(super) memtable: usize,
     pub(super) stream: &'a StreamRows,
     rows: std::ops::Range<usize>,
     /// Index of the stream among the query's distinct streams.
     pub(super) ordinal: u32,
-    /// Whether the stream also occurs in another segment, so that its entries need deduplication.
-    pub(super) spans_segments: bool,
+    /// Whether the stream also occurs in another memtable, so that its entries need deduplication.
+    pub(super) spans_memtables: bool,
     /// Delete and retention rules to check per row, or `None` if all selected rows are retained.
     rules: Option<RowRules>,
 }
@@ -49,12 +49,12 @@ impl<'a> Source<'a> {
     pub(super) fn retains(
         &self,
         filter: &mut DeleteFilter,
-        segment: &Segment,
+        memtable: &Memtable,
         row: &Row,
         read_lsn: Lsn,
     ) -> bool {
         match &self.rules {
-            Some(rules) => is_retained(filter, rules, segment, self.stream, row, read_lsn),
+            Some(rules) => is_retained(filter, rules, memtable, self.stream, row, read_lsn),
             None => true,
         }
     }
@@ -63,14 +63,14 @@ impl<'a> Source<'a> {
 impl<'a> Sources<'a> {
     /// Selects the streams that pass `include`, match `selector`, and have rows in `range`.
     pub(super) fn select(
-        segments: &'a [Arc<Segment>],
+        memtables: &'a [Arc<Memtable>],
         selector: &Selector,
         range: TimeRange,
         removals: &RemovalRules,
         include: impl Fn(StreamId) -> bool,
     ) -> Self {
         let mut list = Vec::new();
-        for (segment, data) in segments.iter().enumerate() {
+        for (memtable, data) in memtables.iter().enumerate() {
             for stream in data.streams() {
                 let mut rows = stream.row_range(&range);
                 if rows.is_empty() || !include(stream.id) || !selector.matches(stream.labels.as_ref()) {
@@ -90,7 +90,7 @@ impl<'a> Sources<'a> {
                 }
 
                 if !rows.is_empty() {
-                    list.push(Source { segment, stream, rows, ordinal: 0, spans_segments: false, rules });
+                    list.push(Source { memtable, stream, rows, ordinal: 0, spans_memtables: false, rules });
                 }
             }
         }
@@ -98,18 +98,18 @@ impl<'a> Sources<'a> {
     }
 
     fn group_by_stream(mut list: Vec<Source<'a>>) -> Self {
-        // Use the same stream order as blocks. The sources of one stream are adjacent, oldest segment first.
+        // Use the same stream order as blocks. The sources of one stream are adjacent, oldest memtable first.
         list.sort_by(|a, b| {
             let labels = a.stream.labels.cmp(&b.stream.labels);
-            labels.then(a.stream.id.cmp(&b.stream.id)).then(a.segment.cmp(&b.segment))
+            labels.then(a.stream.id.cmp(&b.stream.id)).then(a.memtable.cmp(&b.memtable))
         });
 
         let mut stream_count = 0;
         for stream_sources in list.chunk_by_mut(is_same_stream) {
-            let spans_segments = stream_sources.len() > 1;
+            let spans_memtables = stream_sources.len() > 1;
             for source in stream_sources {
                 source.ordinal = stream_count;
-                source.spans_segments = spans_segments;
+                source.spans_memtables = spans_memtables;
             }
             stream_count += 1;
         }
@@ -121,7 +121,7 @@ fn is_same_stream(a: &Source<'_>, b: &Source<'_>) -> bool {
     a.stream.id == b.stream.id && a.stream.labels.packed() == b.stream.labels.packed()
 }
 
-/// Deduplicates the entries of one stream across segments. Input is sorted, so it tracks only the current timestamp.
+/// Deduplicates the entries of one stream across memtables. Input is sorted, so it tracks only the current timestamp.
 #[derive(Default)]
 pub(super) struct Deduplicator {
     timestamp: Timestamp,
@@ -142,40 +142,40 @@ impl Deduplicator {
 /// Prunes batches whose body does not contain the literals that the line filters require. Each body is
 /// searched once, when the query reaches its first row.
 pub(super) struct BodyPrefilter<'a> {
-    segments: &'a [Arc<Segment>],
+    memtables: &'a [Arc<Memtable>],
     /// A matching line contains at least one literal of each clause. Empty if the prefilter is off.
     clauses: Vec<Vec<&'a Needle>>,
-    /// Cached search results, indexed by segment and batch.
+    /// Cached search results, indexed by memtable and batch.
     cache: Vec<Vec<Option<bool>>>,
 }
 
 impl<'a> BodyPrefilter<'a> {
     pub(super) fn new(
-        segments: &'a [Arc<Segment>],
+        memtables: &'a [Arc<Memtable>],
         predicate: &'a LinePredicate,
         sources: &Sources<'_>,
     ) -> Self {
         let selected_rows: u64 = sources.list.iter().map(|s| s.rows.len() as u64).sum();
-        let total_rows: u64 = segments.iter().map(|s| s.entries()).sum();
+        let total_rows: u64 = memtables.iter().map(|s| s.entries()).sum();
         let is_worthwhile = selected_rows * PREFILTER_RATIO >= total_rows;
 
         let clauses = if is_worthwhile { predicate.required_needles() } else { Vec::new() };
         let cache = if clauses.is_empty() {
             Vec::new()
         } else {
-            segments.iter().map(|s| vec![None; s.batches().len()]).collect()
+            memtables.iter().map(|s| vec![None; s.batches().len()]).collect()
         };
-        Self { segments, clauses, cache }
+        Self { memtables, clauses, cache }
     }
 
-    pub(super) fn may_match(&mut self, segment: usize, row: &Row) -> bool {
+    pub(super) fn may_match(&mut self, memtable: usize, row: &Row) -> bool {
         if self.clauses.is_empty() {
             return true;
         }
 
-        let Self { segments, clauses, cache } = self;
-        *cache[segment][row.batch as usize].get_or_insert_with(|| {
-            let body = &segments[segment].batches().get(row.batch).batch.entries.body;
+        let Self { memtables, clauses, cache } = self;
+        *cache[memtable][row.batch as usize].get_or_insert_with(|| {
+            let body = &memtables[memtable].batches().get(row.batch).batch.entries.body;
             clauses.iter().all(|literals| literals.iter().any(|n| n.finder().find(body).is_some()))
         })
     }

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use skald_storage::block::{self, BlockMeta, BlockOptions, BlockWriter, FetchedBytes, StreamSizes};
 
-use crate::segment::{Batches, Row, Segment, StreamRows};
+use crate::memtable::{Batches, Memtable, Row, StreamRows};
 
 /// The sample consists of runs of consecutive rows, because neighbors compress better than distant rows.
 const RUN_BYTES: u64 = 8 << 10;
@@ -22,11 +22,11 @@ const RUN_BYTES: u64 = 8 << 10;
 /// block. The sample has about `budget` bytes. A stream without sampled rows gets the ratio of the stream before
 /// it, which usually belongs to the same service.
 pub(super) fn compression_ratios(
-    segment: &Segment,
+    memtable: &Memtable,
     streams: &[(&StreamRows, Cow<'_, [Row]>)],
     budget: u64,
 ) -> block::Result<Vec<f64>> {
-    let Sample { file, weights } = write_sample(segment.batches(), streams, budget)?;
+    let Sample { file, weights } = write_sample(memtable.batches(), streams, budget)?;
     let meta = BlockMeta::parse(&file, file.len() as u64)?;
     let sizes = StreamSizes::plan(&meta)?.compute(&meta, &FetchedBytes::from_file(file), meta.file_size())?;
 
@@ -43,7 +43,7 @@ pub(super) fn compression_ratios(
     Ok(ratios)
 }
 
-/// A block with some of the rows of a segment.
+/// A block with some of the rows of a memtable.
 struct Sample {
     file: Bytes,
     /// The [`weight`] of the sampled rows of each stream.

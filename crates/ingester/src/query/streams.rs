@@ -12,48 +12,48 @@ use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_runtime::pool::Cancellation;
 
 use super::removals;
-use crate::segment::{Row, Segment, StreamRows};
+use crate::memtable::{Memtable, Row, StreamRows};
 use crate::wal::Lsn;
 
 /// Returns the distinct streams that match the task, sorted by labels, and the last log sequence number (LSN)
-/// in `segments`, the ingester's memtables. Later requests of the same query read only up to that LSN, so
+/// in `memtables`. Later requests of the same query read only up to that LSN, so
 /// that they see the same entries.
 pub(crate) fn streams(
-    segments: &[Arc<Segment>],
+    memtables: &[Arc<Memtable>],
     task: &StreamsTask,
     cancellation: &Cancellation,
 ) -> Result<IngesterStreams> {
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
 
     let mut found = Vec::new();
-    for segment in segments {
+    for memtable in memtables {
         cancellation.check()?;
-        for stream in segment.streams() {
+        for stream in memtable.streams() {
             if task.matches(stream.labels.as_ref()) {
-                found.extend(stream_stats(segment, stream, task.range, &mut delete_filter));
+                found.extend(stream_stats(memtable, stream, task.range, &mut delete_filter));
             }
         }
     }
 
-    let lsn_ranges = segments.iter().filter_map(|segment| segment.lsn_range());
+    let lsn_ranges = memtables.iter().filter_map(|memtable| memtable.lsn_range());
     let read_lsn = lsn_ranges.map(|lsns| lsns.max).max().unwrap_or(0);
     Ok(IngesterStreams { read_lsn, streams: StreamStats::merge_all(found) })
 }
 
 fn stream_stats(
-    segment: &Segment,
+    memtable: &Memtable,
     stream: &StreamRows,
     range: TimeRange,
     delete_filter: &mut DeleteFilter,
 ) -> Option<StreamStats> {
-    let rows = removals::retained_rows(delete_filter, segment, stream, &range, Lsn::MAX);
+    let rows = removals::retained_rows(delete_filter, memtable, stream, &range, Lsn::MAX);
     let first = rows.first()?;
     let last = rows.last()?;
 
     let bytes = if rows.len() == stream.rows.len() {
         stream.bytes
     } else {
-        rows.iter().map(|row| segment.batches().line_len(row)).sum()
+        rows.iter().map(|row| memtable.batches().line_len(row)).sum()
     };
     Some(StreamStats {
         id: stream.id,
@@ -62,7 +62,7 @@ fn stream_stats(
         max_ts: last.timestamp,
         entries: rows.len() as u64,
         bytes,
-        digest: retained_digest(segment, stream, &stream.rows[stream.row_range(&range)], &rows),
+        digest: retained_digest(memtable, stream, &stream.rows[stream.row_range(&range)], &rows),
     })
 }
 
@@ -72,9 +72,9 @@ fn stream_stats(
 /// The digest must describe what a query sees, because replicas that store the same entry can disagree on
 /// whether it is deleted. An entry that is pushed again after a delete request becomes visible again, but
 /// only on the replicas that receive the second push.
-fn retained_digest(segment: &Segment, stream: &StreamRows, all: &[Row], retained: &[Row]) -> Digest {
+fn retained_digest(memtable: &Memtable, stream: &StreamRows, all: &[Row], retained: &[Row]) -> Digest {
     let mut digest = stream.digest;
-    // The digest is empty if the segment does not compute digests.
+    // The digest is empty if the memtable does not compute digests.
     if all.len() == retained.len() || digest == Digest::default() {
         return digest;
     }
@@ -83,7 +83,7 @@ fn retained_digest(segment: &Segment, stream: &StreamRows, all: &[Row], retained
     let mut removed = Digest::default();
     for row in all {
         if retained.next_if_eq(&row).is_none() {
-            removed.add(segment.batches().identity(row));
+            removed.add(memtable.batches().identity(row));
         }
     }
 

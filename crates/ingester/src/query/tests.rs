@@ -1,6 +1,6 @@
-//! Tests of log, metric, stream and volume queries over in-memory segments.
+//! Tests of log, metric, stream and volume queries over memtables.
 //!
-//! A segment is a memtable of an ingester. A push is written as a list of `(app label, entries)`, and an
+//! A push is written as a list of `(app label, entries)`, and an
 //! entry as `(timestamp, line, value)`, where `value` is that of the structured metadata key `k`, or empty
 //! for no metadata. Metric queries read at table version -1, which means that nothing has been flushed yet.
 
@@ -14,17 +14,17 @@ use skald_rpc::tasks::{EntryKey, LogResult, LogTask, StreamsTask, VolumesTask};
 use std::collections::HashSet;
 
 use super::*;
-use crate::segment::{BufferedBatch, Segment};
+use crate::memtable::{BufferedBatch, Memtable};
 use crate::test_util::{TestEntry, batch, tenant};
 use skald_runtime::memory::MemoryBudget;
 use skald_runtime::pool::Cancellation;
 
-/// Builds a segment from a single push, whose position in the write-ahead log is `lsn`.
-fn segment(lsn: u64, streams: &[(&str, &[TestEntry<'_>])]) -> Arc<Segment> {
+/// Builds a memtable from a single push, whose position in the write-ahead log is `lsn`.
+fn memtable(lsn: u64, streams: &[(&str, &[TestEntry<'_>])]) -> Arc<Memtable> {
     let reservation = MemoryBudget::new(1 << 20).try_reserve(64).unwrap();
-    let mut segment = Segment::default();
-    segment.insert(BufferedBatch::new(batch(&tenant("t"), streams), lsn, PushStamp::default(), reservation));
-    Arc::new(segment)
+    let mut memtable = Memtable::default();
+    memtable.insert(BufferedBatch::new(batch(&tenant("t"), streams), lsn, PushStamp::default(), reservation));
+    Arc::new(memtable)
 }
 
 fn task(query: &str, direction: Direction, limit: usize) -> LogTask {
@@ -48,9 +48,9 @@ pub(super) fn log_query(logql: &str) -> Result<LogQuery> {
     parse_log(logql, QueryBounds::default()).map(|compiled| compiled.query)
 }
 
-fn run(segments: &[Arc<Segment>], task: &LogTask) -> Result<LogResult> {
+fn run(memtables: &[Arc<Memtable>], task: &LogTask) -> Result<LogResult> {
     let mut reservation = QueryMemory::default().new_reservation();
-    query_logs(segments, &log_query(&task.query)?, task, &mut reservation, &Cancellation::default())
+    query_logs(memtables, &log_query(&task.query)?, task, &mut reservation, &Cancellation::default())
 }
 
 /// Formats an entry as its timestamp followed by its line, such as `1x`.
@@ -60,39 +60,39 @@ fn format_entry(e: &LogEntry) -> String {
 
 /// Asserts that `query` returns `expected`, written as by `format_entry`, when limited to `limit` entries.
 #[track_caller]
-fn check(segments: &[Arc<Segment>], query: &str, direction: Direction, limit: usize, expected: &[&str]) {
+fn check(memtables: &[Arc<Memtable>], query: &str, direction: Direction, limit: usize, expected: &[&str]) {
     let got: Vec<_> =
-        run(segments, &task(query, direction, limit)).unwrap().entries.iter().map(format_entry).collect();
+        run(memtables, &task(query, direction, limit)).unwrap().entries.iter().map(format_entry).collect();
     assert_eq!(got, expected, "{query} {direction:?} {limit}");
 }
 
 use Direction::{Backward, Forward};
 
 #[test]
-fn merges_streams_and_segments_up_to_limit() {
-    let segments = [
-        segment(1, &[("a", &[(1, "x", ""), (4, "y", "")]), ("b", &[(2, "x", "")])]),
-        segment(2, &[("a", &[(3, "z", "")]), ("c", &[(5, "x", "")])]),
+fn merges_streams_and_memtables_up_to_limit() {
+    let memtables = [
+        memtable(1, &[("a", &[(1, "x", ""), (4, "y", "")]), ("b", &[(2, "x", "")])]),
+        memtable(2, &[("a", &[(3, "z", "")]), ("c", &[(5, "x", "")])]),
     ];
-    check(&segments, r#"{app=~"a|b"}"#, Forward, 9, &["1x", "2x", "3z", "4y"]);
-    check(&segments, r#"{app=~"a|b"}"#, Backward, 2, &["4y", "3z"]);
-    check(&segments, r#"{app=~".+"} |= "x""#, Backward, 2, &["5x", "2x"]);
-    check(&segments, r#"{app=~".+"} != "x""#, Forward, 9, &["3z", "4y"]);
-    check(&segments, r#"{app="nothing"}"#, Forward, 9, &[]);
-    check(&segments, r#"{app=~".+"}"#, Forward, 0, &[]);
+    check(&memtables, r#"{app=~"a|b"}"#, Forward, 9, &["1x", "2x", "3z", "4y"]);
+    check(&memtables, r#"{app=~"a|b"}"#, Backward, 2, &["4y", "3z"]);
+    check(&memtables, r#"{app=~".+"} |= "x""#, Backward, 2, &["5x", "2x"]);
+    check(&memtables, r#"{app=~".+"} != "x""#, Forward, 9, &["3z", "4y"]);
+    check(&memtables, r#"{app="nothing"}"#, Forward, 9, &[]);
+    check(&memtables, r#"{app=~".+"}"#, Forward, 0, &[]);
 }
 
 #[test]
-fn deduplicates_across_segments_with_stable_ties() {
-    let segments = [
-        segment(1, &[("a", &[(1, "p", ""), (1, "q", "m"), (2, "r", "")])]),
-        segment(2, &[("a", &[(1, "q", "m"), (1, "q", ""), (2, "r", "")])]),
+fn deduplicates_across_memtables_with_stable_ties() {
+    let memtables = [
+        memtable(1, &[("a", &[(1, "p", ""), (1, "q", "m"), (2, "r", "")])]),
+        memtable(2, &[("a", &[(1, "q", "m"), (1, "q", ""), (2, "r", "")])]),
     ];
-    let result = run(&segments, &task(r#"{app="a"}"#, Forward, 9)).unwrap();
+    let result = run(&memtables, &task(r#"{app="a"}"#, Forward, 9)).unwrap();
     assert_eq!(result.entries.iter().map(format_entry).collect::<Vec<_>>(), ["1p", "1q", "1q", "2r"]);
     // `head_lines` counts the lines scanned in memory, including the duplicates.
     assert_eq!((result.stats.duplicates, result.stats.streams, result.stats.head_lines), (2, 1, 6));
-    let backward: Vec<_> = run(&segments, &task(r#"{app="a"}"#, Backward, 9)).unwrap().entries;
+    let backward: Vec<_> = run(&memtables, &task(r#"{app="a"}"#, Backward, 9)).unwrap().entries;
     let metadata = |e: &LogEntry| e.labels.structured_metadata.get("k").unwrap_or("").to_owned();
     assert_eq!(backward.iter().map(format_entry).collect::<Vec<_>>(), ["2r", "1q", "1q", "1p"]);
     assert_eq!(backward.iter().map(metadata).collect::<Vec<_>>(), ["", "", "m", ""]);
@@ -100,14 +100,14 @@ fn deduplicates_across_segments_with_stable_ties() {
 
 #[test]
 fn orders_ties_by_first_arrival() {
-    let segments = [
-        segment(1, &[("a", &[(1, "r", ""), (2, "z", ""), (1, "p", "")])]),
-        segment(2, &[("a", &[(1, "s", ""), (1, "r", ""), (1, "q", "")])]),
+    let memtables = [
+        memtable(1, &[("a", &[(1, "r", ""), (2, "z", ""), (1, "p", "")])]),
+        memtable(2, &[("a", &[(1, "s", ""), (1, "r", ""), (1, "q", "")])]),
     ];
     let mut expected = ["1r", "1p", "1s", "1q", "2z"];
     for direction in [Forward, Backward] {
         for limit in 1..=expected.len() {
-            check(&segments, r#"{app="a"}"#, direction, limit, &expected[..limit]);
+            check(&memtables, r#"{app="a"}"#, direction, limit, &expected[..limit]);
         }
         expected.reverse();
     }
@@ -115,8 +115,8 @@ fn orders_ties_by_first_arrival() {
 
 #[test]
 fn explains_log_scan() {
-    let segments = [segment(1, &[("a", &[(1, "xx", ""), (2, "yyy", "")])])];
-    let stats = run(&segments, &task(r#"{app="a"} != "y""#, Forward, 9)).unwrap().stats;
+    let memtables = [memtable(1, &[("a", &[(1, "xx", ""), (2, "yyy", "")])])];
+    let stats = run(&memtables, &task(r#"{app="a"} != "y""#, Forward, 9)).unwrap().stats;
     let step = stats.explain.get(Step::Ingester).unwrap();
     // The plan reports one matching row, out of 2 + 3 scanned bytes.
     assert_eq!((step.rows, step.bytes), (1, 5));
@@ -124,9 +124,9 @@ fn explains_log_scan() {
 
 #[test]
 fn runs_pipeline_and_separates_label_categories() {
-    let segments = [segment(1, &[("a", &[(1, "level=info n=1", "m"), (2, "level=warn n=2", "")])])];
+    let memtables = [memtable(1, &[("a", &[(1, "level=info n=1", "m"), (2, "level=warn n=2", "")])])];
     let result =
-        run(&segments, &task(r#"{app="a"} | logfmt | level="info" | line_format "{{.n}}""#, Backward, 9));
+        run(&memtables, &task(r#"{app="a"} | logfmt | level="info" | line_format "{{.n}}""#, Backward, 9));
     let entries = result.unwrap().entries;
     // The timestamp 1, followed by the formatted line `1`.
     assert_eq!(entries.iter().map(format_entry).collect::<Vec<_>>(), ["11"]);
@@ -138,13 +138,13 @@ fn runs_pipeline_and_separates_label_categories() {
 
 #[test]
 fn enforces_half_open_range_and_byte_limit() {
-    let segments = [segment(1, &[("a", &[(1, "xx", ""), (2, "yy", ""), (3, "zz", "")])])];
+    let memtables = [memtable(1, &[("a", &[(1, "xx", ""), (2, "yy", ""), (3, "zz", "")])])];
     let mut t = task(r#"{app="a"}"#, Forward, 9);
     t.range = TimeRange::new(2, 3);
-    assert_eq!(run(&segments, &t).unwrap().entries.iter().map(format_entry).collect::<Vec<_>>(), ["2yy"]);
+    assert_eq!(run(&memtables, &t).unwrap().entries.iter().map(format_entry).collect::<Vec<_>>(), ["2yy"]);
     t.range = TimeRange::ALL;
     t.max_bytes = 5;
-    let error = run(&segments, &t).unwrap_err();
+    let error = run(&memtables, &t).unwrap_err();
     assert!(error.message.contains("max_query_bytes_read"), "{error}");
 }
 
@@ -152,13 +152,19 @@ fn enforces_half_open_range_and_byte_limit() {
 fn rejects_invalid_queries_and_defers_stage_errors() {
     assert!(log_query(r#"rate({app="a"}[1m])"#).is_err());
     assert!(log_query("{").is_err());
-    let segments = [segment(1, &[("a", &[(1, "x", "")])])];
+    let memtables = [memtable(1, &[("a", &[(1, "x", "")])])];
     let run = |selector: &str| {
         let mut query = log_query(selector).unwrap();
         // Any error can stand in for an invalid stage. The query reports it only if a stream matches.
         query.deferred_error = skald_logql::parse("{").err();
         let mut reservation = QueryMemory::default().new_reservation();
-        query_logs(&segments, &query, &task(selector, Forward, 9), &mut reservation, &Cancellation::default())
+        query_logs(
+            &memtables,
+            &query,
+            &task(selector, Forward, 9),
+            &mut reservation,
+            &Cancellation::default(),
+        )
     };
     assert!(run(r#"{app="a"}"#).is_err());
     assert!(run(r#"{app="b"}"#).unwrap().entries.is_empty());
@@ -166,13 +172,13 @@ fn rejects_invalid_queries_and_defers_stage_errors() {
 
 #[test]
 fn lists_streams_with_stats() {
-    let segments = [
-        segment(1, &[("b", &[(1, "x", "")]), ("a", &[(1, "xx", ""), (4, "y", "")])]),
-        segment(2, &[("a", &[(3, "zzz", "")])]),
+    let memtables = [
+        memtable(1, &[("b", &[(1, "x", "")]), ("a", &[(1, "xx", ""), (4, "y", "")])]),
+        memtable(2, &[("a", &[(3, "zzz", "")])]),
     ];
     let find = |selectors: &[&str], range| {
         let task = streams_task(selectors, range);
-        let found = streams(&segments, &task, &Cancellation::default()).unwrap().streams;
+        let found = streams(&memtables, &task, &Cancellation::default()).unwrap().streams;
         let summarize = |s: &skald_rpc::tasks::StreamStats| {
             (s.labels.get("app").unwrap().to_owned(), s.min_ts, s.max_ts, s.entries, s.bytes)
         };
@@ -193,19 +199,19 @@ proptest! {
     ) {
         let names = ["a", "b", "c"];
         let mut all = std::collections::BTreeSet::new();
-        let segments: Vec<_> = pushes.iter().enumerate().map(|(lsn, push)| {
+        let memtables: Vec<_> = pushes.iter().enumerate().map(|(lsn, push)| {
             let mut by_stream: Vec<Vec<TestEntry<'_>>> = vec![Vec::new(); 3];
             for (s, t, line) in push {
                 by_stream[*s].push((*t, line, ""));
                 all.insert((*t, names[*s], line.clone()));
             }
             let streams: Vec<_> = names.iter().zip(&by_stream).map(|(n, e)| (*n, e.as_slice())).collect();
-            segment(lsn as u64 + 1, &streams)
+            memtable(lsn as u64 + 1, &streams)
         }).collect();
         let direction = if backward { Backward } else { Forward };
         let mut t = task(&format!(r#"{{app=~"a|b"}} |= "{needle}""#), direction, limit);
         t.range = TimeRange::new(start, start + len);
-        let got = run(&segments, &t).unwrap().entries;
+        let got = run(&memtables, &t).unwrap().entries;
         let mut expected: Vec<_> = all
             .into_iter()
             .filter(|(timestamp, name, line)| t.range.contains(*timestamp) && *name != "c" && line.contains(&needle))
@@ -233,9 +239,9 @@ fn range_aggregations_deduplicate_entries() {
     use skald_model::{EntryHash, LabelsRef, StreamId};
     use skald_rpc::tasks::{MetricResult, MetricTask};
     const S: i64 = 1_000_000_000;
-    let segments = [
-        segment(1, &[("a", &[(S, "x", ""), (2 * S, "y", "")]), ("b", &[(S, "x", "")])]),
-        segment(2, &[("a", &[(2 * S, "y", ""), (3 * S, "x", "")])]),
+    let memtables = [
+        memtable(1, &[("a", &[(S, "x", ""), (2 * S, "y", "")]), ("b", &[(S, "x", "")])]),
+        memtable(2, &[("a", &[(2 * S, "y", ""), (3 * S, "x", "")])]),
     ];
     let logql = r#"sum(count_over_time({app=~"a|b"} |= "x" [10s])) + sum(count_over_time({app="a"}[10s]))"#;
     let query = parse_metric(logql, None, QueryBounds::default()).unwrap().query;
@@ -257,7 +263,7 @@ fn range_aggregations_deduplicate_entries() {
         let source =
             MemorySource { skip: Arc::new(skip), exclude: Arc::new(exclude), ..MemorySource::at_version(-1) };
         let mut reservation = QueryMemory::default().new_reservation();
-        query_metric(&segments, &query, &task, &source, &mut reservation, &Cancellation::default()).unwrap()
+        query_metric(&memtables, &query, &task, &source, &mut reservation, &Cancellation::default()).unwrap()
     };
     let unfiltered = run(&[], &[]);
     assert_eq!((unfiltered.stats.duplicates, unfiltered.stats.post_filter_lines), (1, 6));
@@ -268,7 +274,7 @@ fn range_aggregations_deduplicate_entries() {
     let partials: Vec<_> = partials.into_iter().map(|s| PartialAggregate::decode(s).unwrap()).collect();
     let value = query.evaluate(&partials, Steps::instant(5 * S), QueryLimits { max_series: 9 }).unwrap();
     assert!(format!("{value:?}").contains("6.0"), "3 lines with x plus 3 entries in stream a: {value:?}");
-    let a = &segments[0].streams()[0];
+    let a = &memtables[0].streams()[0];
     assert_eq!(run(&[a.id], &[]).stats.post_filter_lines, 1, "stream a is served by another source");
     let in_table = EntryKey { stream: a.id, timestamp: S, hash: EntryHash::new(S, b"x", LabelsRef::EMPTY) };
     let excluded = run(&[], &[in_table]);
@@ -277,15 +283,15 @@ fn range_aggregations_deduplicate_entries() {
 
 #[test]
 fn counts_only_distinct_keys_toward_limit() {
-    let mut segments: Vec<_> = (1..=4).map(|n| segment(n, &[("a", &[(1, "x", "")])])).collect();
-    segments.push(segment(5, &[("a", &[(2, "x", ""), (3, "x", "")])]));
+    let mut memtables: Vec<_> = (1..=4).map(|n| memtable(n, &[("a", &[(1, "x", "")])])).collect();
+    memtables.push(memtable(5, &[("a", &[(2, "x", ""), (3, "x", "")])]));
     let count_keys = |limit| {
         let range = TimeRange::ALL;
-        let streams = vec![segments[0].streams()[0].id];
+        let streams = vec![memtables[0].streams()[0].id];
         let task =
             skald_rpc::tasks::EntryKeysTask { tenant: tenant("t"), range, streams, limit, removals: None };
         let mut reservation = QueryMemory::default().new_reservation();
-        entry_keys(&segments, &task, u64::MAX, &mut reservation, &Cancellation::default()).unwrap().len()
+        entry_keys(&memtables, &task, u64::MAX, &mut reservation, &Cancellation::default()).unwrap().len()
     };
     // The six stored entries have only three distinct keys (stream, timestamp and hash).
     assert_eq!([1, 2, 3, 4].map(count_keys), [1, 2, 3, 3]);
@@ -293,7 +299,7 @@ fn counts_only_distinct_keys_toward_limit() {
 
 #[test]
 fn reads_only_range_of_memory_source() {
-    let segments = [segment(1, &[("a", &[(1, "x", ""), (2, "x", ""), (3, "x", ""), (4, "x", "")])])];
+    let memtables = [memtable(1, &[("a", &[(1, "x", ""), (2, "x", ""), (3, "x", ""), (4, "x", "")])])];
     let logql = r#"count_over_time({app="a"}[1s])"#;
     let query = parse_metric(logql, None, QueryBounds::default()).unwrap().query;
     let task = skald_rpc::tasks::MetricTask {
@@ -310,7 +316,7 @@ fn reads_only_range_of_memory_source() {
         let source = MemorySource { range: TimeRange::new(start, 9), ..MemorySource::at_version(-1) };
         let mut reservation = QueryMemory::default().new_reservation();
         let result =
-            query_metric(&segments, &query, &task, &source, &mut reservation, &Cancellation::default());
+            query_metric(&memtables, &query, &task, &source, &mut reservation, &Cancellation::default());
         result.unwrap().stats.post_filter_lines
     };
     // The query window ends at 3. Reading from 2 finds the entries at 2 and 3, and reading from 5 finds none.
@@ -323,13 +329,13 @@ fn enforces_query_memory_limit() {
     use skald_rpc::memory::QueryMemoryConfig;
     let line = "x".repeat(100_000);
     let entries: Vec<TestEntry<'_>> = (0..20).map(|t| (t, line.as_str(), "")).collect();
-    let segments = [segment(1, &[("a", &entries)])];
+    let memtables = [memtable(1, &[("a", &entries)])];
     let run = |max_query_bytes, limit| {
         let config = QueryMemoryConfig { budget: 1 << 20, max_query_bytes, ..QueryMemoryConfig::default() };
         let mut reservation = QueryMemory::new(&config).new_reservation();
         let task = task(r#"{app="a"}"#, Direction::Forward, limit);
         let query = log_query(&task.query).unwrap();
-        query_logs(&segments, &query, &task, &mut reservation, &Cancellation::default())
+        query_logs(&memtables, &query, &task, &mut reservation, &Cancellation::default())
     };
     assert_eq!(run(1 << 20, 9).unwrap().entries.len(), 9);
     let error = run(1 << 20, 20).unwrap_err();
@@ -340,16 +346,16 @@ fn enforces_query_memory_limit() {
 #[test]
 fn computes_exact_volumes() {
     use skald_model::{StepVolume, VolumeGroups, VolumeSpec};
-    let segments = [
-        segment(1, &[("a", &[(1, "xx", ""), (12, "y", "meta"), (25, "z", "")])]),
-        segment(2, &[("a", &[(13, "zzz", "")]), ("b", &[(14, "q", "")])]),
+    let memtables = [
+        memtable(1, &[("a", &[(1, "xx", ""), (12, "y", "meta"), (25, "z", "")])]),
+        memtable(2, &[("a", &[(13, "zzz", "")]), ("b", &[(14, "q", "")])]),
     ];
     let count = |step, selector: &str, range| {
         let spec =
             VolumeSpec { step, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
         let task = VolumesTask { streams: streams_task(&[selector], range), spec };
         volumes(
-            &segments,
+            &memtables,
             &task.streams,
             skald_model::VolumeCollector::new(task.spec, task.streams.range),
             &HashSet::new(),
@@ -358,11 +364,11 @@ fn computes_exact_volumes() {
         .unwrap()
     };
     let metadata = skald_model::volume::metadata_text_bytes(
-        segments[0].batches().metadata(&segments[0].streams()[0].rows[1]),
+        memtables[0].batches().metadata(&memtables[0].streams()[0].rows[1]),
     );
     assert!(metadata > 4);
     let all = count(0, r#"{app=~".+"}"#, TimeRange::ALL);
-    // A step length of 0 puts everything into one step. A stream counts as one chunk per segment.
+    // A step length of 0 puts everything into one step. A stream counts as one chunk per memtable.
     let a = StepVolume { step: 0, chunks: 2, entries: 4, bytes: 7 + metadata, ..StepVolume::default() };
     let b = StepVolume { step: 0, chunks: 1, entries: 1, bytes: 1, ..StepVolume::default() };
     assert_eq!(all.iter().map(|g| g.steps.clone()).collect::<Vec<_>>(), [[a], [b]]);

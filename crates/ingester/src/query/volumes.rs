@@ -1,6 +1,6 @@
-//! Volume queries over in-memory segments: bytes and entries per time step.
+//! Volume queries over memtables: bytes and entries per time step.
 //!
-//! A query may also ask for *stored bytes*, the compressed size. Entries in a segment (memtable) are not
+//! A query may also ask for *stored bytes*, the compressed size. Entries in a memtable are not
 //! compressed yet, so that size is estimated by compressing a sample.
 
 use std::collections::HashSet;
@@ -11,7 +11,7 @@ use skald_rpc::tasks::StreamsTask;
 use skald_runtime::pool::Cancellation;
 
 use super::{removals, stored};
-use crate::segment::{Row, Segment, StreamRows};
+use crate::memtable::{Memtable, Row, StreamRows};
 use crate::wal::Lsn;
 
 /// The uncompressed bytes that one task compresses to estimate stored bytes.
@@ -19,7 +19,7 @@ const SAMPLE_BYTES: u64 = 8 << 20;
 
 /// Computes exact volumes for the task's streams, excluding those in `skip`.
 pub(crate) fn volumes(
-    segments: &[Arc<Segment>],
+    memtables: &[Arc<Memtable>],
     task: &StreamsTask,
     mut collector: VolumeCollector,
     skip: &HashSet<StreamId>,
@@ -27,14 +27,14 @@ pub(crate) fn volumes(
 ) -> Result<Vec<GroupVolume>> {
     let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
 
-    for segment in segments {
+    for memtable in memtables {
         let mut streams = Vec::new();
-        for stream in segment.streams() {
+        for stream in memtable.streams() {
             if skip.contains(&stream.id) || !task.matches(stream.labels.as_ref()) {
                 continue;
             }
             cancellation.check()?;
-            let rows = removals::retained_rows(&mut delete_filter, segment, stream, &task.range, Lsn::MAX);
+            let rows = removals::retained_rows(&mut delete_filter, memtable, stream, &task.range, Lsn::MAX);
             if !rows.is_empty() {
                 streams.push((stream, rows));
             }
@@ -44,13 +44,13 @@ pub(crate) fn volumes(
         let mut ratios = Vec::new();
         if collector.spec().stored && !streams.is_empty() {
             streams.sort_unstable_by_key(|&(stream, _)| (&stream.labels, stream.id));
-            ratios = stored::compression_ratios(segment, &streams, SAMPLE_BYTES / segments.len() as u64)
+            ratios = stored::compression_ratios(memtable, &streams, SAMPLE_BYTES / memtables.len() as u64)
                 .map_err(|e| Error::internal(format!("failed to estimate stored bytes: {e}")))?;
         }
 
         for (index, (stream, rows)) in streams.iter().enumerate() {
             cancellation.check()?;
-            let mut steps = step_volumes(segment, stream, rows, collector.spec());
+            let mut steps = step_volumes(memtable, stream, rows, collector.spec());
             let ratio = ratios.get(index).copied().unwrap_or(0.0);
             for step in &mut steps {
                 step.stored_bytes = (stored::weight(step.entries, step.bytes) as f64 * ratio).round() as u64;
@@ -64,7 +64,7 @@ pub(crate) fn volumes(
 }
 
 fn step_volumes(
-    segment: &Segment,
+    memtable: &Memtable,
     stream: &StreamRows,
     mut rows: &[Row],
     spec: &VolumeSpec,
@@ -81,7 +81,7 @@ fn step_volumes(
             // Fast path: the entire stream falls into one step.
             stream.bytes + stream.metadata_bytes
         } else {
-            let batches = segment.batches();
+            let batches = memtable.batches();
             step_rows.iter().map(|row| batches.line_len(row) + batches.metadata_text_len(row)).sum()
         };
 

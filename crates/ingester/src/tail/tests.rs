@@ -111,7 +111,7 @@ async fn dropping_tail_releases_subscription_and_memory() {
     drop((replacement, _second, _other));
     assert_eq!((core.tails.len(), core.metrics.tails.get()), (0, 0));
     assert!(!core.tails.has_tail(&tenant("t")));
-    // The tail tasks exit on their own. After that, only the segment holds memory, and a flush releases it.
+    // The tail tasks exit on their own. After that, only the memtable holds memory, and a flush releases it.
     while core.memory.used() > 0 {
         node.ingester.flush(None).await.unwrap();
         tokio::task::yield_now().await;

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::segment::BufferedBatch;
+use crate::memtable::BufferedBatch;
 use crate::wal::WriteOutcome;
 
-/// Pushes that have an LSN but are not in a segment yet, in LSN order.
+/// Pushes that have an LSN but are not in a memtable yet, in LSN order.
 #[derive(Debug, Default)]
 pub(crate) struct InFlightPushes(VecDeque<InFlightPush>);
 

@@ -1,24 +1,24 @@
-//! Cross-replica flush deduplication: tracks which pushes of a sealed segment are still unflushed.
+//! Cross-replica flush deduplication: tracks which pushes of a sealed memtable are still unflushed.
 //!
 //! The unit of tracking is a (push, stream) pair. An ingester holds either all of a pair's entries or none,
 //! unless it rejected some and marked the push as [partial](skald_model::PushStamp::partial). With
 //! replication, each block carries a push list that names the pairs it contains. A replica can thus detect
 //! that its copy is flushed without comparing entries.
 //!
-//! A sealed segment is an immutable memtable that awaits a flush. It stores each push as a *batch*, and this
-//! module refers to batches and streams by their indexes in the segment.
+//! A sealed memtable is immutable, and awaits a flush. It stores each push as a *batch*, and this
+//! module refers to batches and streams by their indexes in the memtable.
 
 use rustc_hash::FxHashMap;
 use skald_model::{PushId, StreamId};
 use skald_storage::block::PushList;
 
-use crate::segment::{Segment, StreamRows, StreamSelection};
+use crate::memtable::{Memtable, StreamRows, StreamSelection};
 use crate::wal::Lsn;
 
-/// The pushes of a segment that are not confirmed as flushed, per stream.
+/// The pushes of a memtable that are not confirmed as flushed, per stream.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPushes {
-    /// Parallel to [`Segment::streams`].
+    /// Parallel to [`Memtable::streams`].
     streams: Vec<PendingStream>,
     /// Number of streams with unflushed batches.
     pending_count: usize,
@@ -34,7 +34,7 @@ struct PendingStream {
     is_complete: bool,
 }
 
-/// Maps the stream and push IDs of a push list to stream and batch indexes in a segment.
+/// Maps the stream and push IDs of a push list to stream and batch indexes in a memtable.
 #[derive(Debug, Default)]
 struct PushIndex {
     streams: FxHashMap<StreamId, Vec<u32>>,
@@ -42,17 +42,17 @@ struct PushIndex {
 }
 
 impl PendingPushes {
-    /// Starts with all pushes of `segment` pending.
-    pub(crate) fn new(segment: &Segment) -> Self {
+    /// Starts with all pushes of `memtable` pending.
+    pub(crate) fn new(memtable: &Memtable) -> Self {
         let streams: Vec<_> =
-            segment.streams().iter().map(|stream| PendingStream::new(segment, stream)).collect();
+            memtable.streams().iter().map(|stream| PendingStream::new(memtable, stream)).collect();
         let pending_count = streams.iter().filter(|stream| !stream.batches.is_empty()).count();
         Self { streams, pending_count, index: None }
     }
 
-    /// Marks the pushes in a block's push list as flushed. `segment` must be the one passed to [`Self::new`].
-    pub(crate) fn mark_flushed(&mut self, segment: &Segment, list: &PushList) {
-        let index = self.index.take().unwrap_or_else(|| PushIndex::new(segment));
+    /// Marks the pushes in a block's push list as flushed. `memtable` must be the one passed to [`Self::new`].
+    pub(crate) fn mark_flushed(&mut self, memtable: &Memtable, list: &PushList) {
+        let index = self.index.take().unwrap_or_else(|| PushIndex::new(memtable));
         for (stream, pushes) in list.streams() {
             let Some(stream_indexes) = index.streams.get(&stream) else { continue };
             let mut batches: Vec<u32> =
@@ -107,12 +107,12 @@ impl PendingPushes {
 }
 
 impl PendingStream {
-    fn new(segment: &Segment, stream: &StreamRows) -> Self {
+    fn new(memtable: &Memtable, stream: &StreamRows) -> Self {
         let mut batches = Vec::new();
         for row in stream.rows.iter() {
             // An entry that was pushed several times counts as flushed only once its latest push is. A delete
             // request accepted between the pushes removes the earlier copies, but not the latest.
-            let batch = segment.batches().latest_batch(row, Lsn::MAX);
+            let batch = memtable.batches().latest_batch(row, Lsn::MAX);
             if batches.last() != Some(&batch) {
                 batches.push(batch);
             }
@@ -125,13 +125,13 @@ impl PendingStream {
 }
 
 impl PushIndex {
-    fn new(segment: &Segment) -> Self {
+    fn new(memtable: &Memtable) -> Self {
         let mut index = Self::default();
-        for (stream_index, stream) in (0u32..).zip(segment.streams()) {
+        for (stream_index, stream) in (0u32..).zip(memtable.streams()) {
             index.streams.entry(stream.id).or_default().push(stream_index);
         }
-        for batch_index in 0..segment.batches().len() as u32 {
-            if let Some(push) = segment.batches().get(batch_index).stamp.push_id() {
+        for batch_index in 0..memtable.batches().len() as u32 {
+            if let Some(push) = memtable.batches().get(batch_index).stamp.push_id() {
                 index.batches.entry(push).or_default().push(batch_index);
             }
         }
@@ -141,25 +141,25 @@ impl PushIndex {
 
 /// Builds the push list for a block: for each stream, the pushes whose entries are all in `selection`. If a
 /// stream is selected completely, this includes pushes that contained only duplicates.
-pub(super) fn push_list(segment: &Segment, selection: &[StreamSelection]) -> PushList {
+pub(super) fn push_list(memtable: &Memtable, selection: &[StreamSelection]) -> PushList {
     let mut by_stream: FxHashMap<StreamId, Vec<u32>> = FxHashMap::default();
-    for batch_index in 0..segment.batches().len() as u32 {
-        let buffered = segment.batches().get(batch_index);
+    for batch_index in 0..memtable.batches().len() as u32 {
+        let buffered = memtable.batches().get(batch_index);
         for stream in buffered.batch.streams.iter().filter(|stream| !stream.entries.is_empty()) {
             by_stream.entry(stream.id).or_default().push(batch_index);
         }
     }
 
     PushList::new(selection.iter().map(|selected| {
-        let id = segment.streams()[selected.stream as usize].id;
+        let id = memtable.streams()[selected.stream as usize].id;
         let batches = by_stream.get(&id).map(Vec::as_slice).unwrap_or_default();
-        (id, selected_pushes(segment, id, batches, selected))
+        (id, selected_pushes(memtable, id, batches, selected))
     }))
 }
 
 /// Returns the pushes to list for the stream `id`, whose entries were pushed in `batches`.
 fn selected_pushes(
-    segment: &Segment,
+    memtable: &Memtable,
     id: StreamId,
     batches: &[u32],
     selected: &StreamSelection,
@@ -167,7 +167,7 @@ fn selected_pushes(
     let mut pushes = Vec::new();
     for batch in batches {
         let is_selected = selected.is_complete || selected.batches.binary_search(batch).is_ok();
-        let stamp = segment.batches().get(*batch).stamp;
+        let stamp = memtable.batches().get(*batch).stamp;
         // Partial pushes are not listed, because another replica may hold entries that this one rejected.
         if is_selected && !stamp.partial {
             pushes.extend(stamp.push_id());
@@ -175,7 +175,7 @@ fn selected_pushes(
     }
 
     if selected.is_complete {
-        let duplicates = segment.duplicate_pushes().iter().filter(|push| push.streams.contains(&id));
+        let duplicates = memtable.duplicate_pushes().iter().filter(|push| push.streams.contains(&id));
         pushes.extend(duplicates.map(|push| push.id));
     }
     pushes
@@ -190,15 +190,15 @@ mod tests {
     use skald_runtime::memory::MemoryBudget;
 
     use super::*;
-    use crate::segment::BufferedBatch;
+    use crate::memtable::BufferedBatch;
     use crate::test_util::{batch, tenant};
 
     const NAMES: [&str; 3] = ["a", "b", "c"];
 
-    /// Builds a segment from pushes, each given as its sequence number and the indexes of its streams in
+    /// Builds a memtable from pushes, each given as its sequence number and the indexes of its streams in
     /// `NAMES`.
-    fn segment(pushes: &[(u64, Vec<usize>)]) -> Segment {
-        let mut segment = Segment::new(true);
+    fn memtable(pushes: &[(u64, Vec<usize>)]) -> Memtable {
+        let mut memtable = Memtable::new(true);
         for (lsn, (sequence, streams)) in pushes.iter().enumerate() {
             let line = format!("line {lsn}");
             let entries = [(*sequence as i64, line.as_str(), "")];
@@ -206,9 +206,9 @@ mod tests {
             let batch = batch(&tenant("t"), &streams);
             let reservation = MemoryBudget::new(1 << 30).try_reserve(100).unwrap();
             let stamp = PushStamp { origin: 1, sequence: *sequence, ..PushStamp::default() };
-            segment.insert(BufferedBatch::new(batch, lsn as u64 + 1, stamp, reservation));
+            memtable.insert(BufferedBatch::new(batch, lsn as u64 + 1, stamp, reservation));
         }
-        segment
+        memtable
     }
 
     fn pushes() -> impl Strategy<Value = Vec<(u64, Vec<usize>)>> {
@@ -221,7 +221,7 @@ mod tests {
         /// the unlisted pushes stay pending.
         #[test]
         fn marks_only_listed_pushes_flushed(local in pushes(), remote in pushes(), written in 0u8..8) {
-            let (local, remote) = (segment(&local), segment(&remote));
+            let (local, remote) = (memtable(&local), memtable(&remote));
             // `written` is a bit mask over `NAMES`.
             let is_written = |stream: u32| {
                 let app = remote.streams()[stream as usize].labels.get("app").unwrap();
@@ -249,9 +249,9 @@ mod tests {
 
     #[test]
     fn tracks_pushes_per_stream() {
-        let local = segment(&[(1, vec![0, 1]), (2, vec![0, 1])]);
+        let local = memtable(&[(1, vec![0, 1]), (2, vec![0, 1])]);
         // The flushing replica received the first push for stream a only.
-        let remote = segment(&[(1, vec![0]), (2, vec![0, 1])]);
+        let remote = memtable(&[(1, vec![0]), (2, vec![0, 1])]);
         let all = PendingPushes::new(&remote).select(|_| true);
         let mut pending = PendingPushes::new(&local);
         pending.mark_flushed(&local, &push_list(&remote, &all));

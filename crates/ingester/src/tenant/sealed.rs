@@ -1,21 +1,21 @@
-//! Flush queue: a tenant's sealed segments and their visibility to queries.
+//! Flush queue: a tenant's sealed memtables and their visibility to queries.
 //!
-//! A sealed segment is an immutable memtable. It covers a range of log sequence numbers (LSNs) in the
+//! A sealed memtable is immutable. It covers a range of log sequence numbers (LSNs) in the
 //! write-ahead log (WAL). With replication, the replicas of each stream are ranked. Rank 0 flushes the stream
 //! at once, and the others wait a *takeover delay* per rank before they flush whatever is still missing. One
-//! commit thus writes only a *part* of a segment: the streams that are due.
+//! commit thus writes only a *part* of a memtable: the streams that are due.
 //!
 //! Flushing takes the same steps with and without replication:
 //!
-//! 1. A table refresh determines what is already flushed ([`SealedSegments::release_flushed`]): the records
+//! 1. A table refresh determines what is already flushed ([`SealedMemtables::release_flushed`]): the records
 //!    that this ingester committed, and the pushes named in other replicas' blocks (their *push lists*).
-//! 2. The rest is written when it becomes due for this replica ([`SealedSegments::next_part`]). Without
-//!    replication, the entire segment is due immediately.
-//! 3. Flushed streams are hidden from queries. Fully flushed segments are released from memory, oldest first.
+//! 2. The rest is written when it becomes due for this replica ([`SealedMemtables::next_part`]). Without
+//!    replication, the entire memtable is due immediately.
+//! 3. Flushed streams are hidden from queries. Fully flushed memtables are released from memory, oldest first.
 //!
 //! # Snapshot consistency
 //! A query reads one table version, plus the in-memory entries that are not in that version
-//! ([`SealedSegments::visible_at`]). A released entry is only guaranteed to be in the version at which it was
+//! ([`SealedMemtables::visible_at`]). A released entry is only guaranteed to be in the version at which it was
 //! released and in later ones, so queries at older versions are rejected. While a commit is in flight or its
 //! outcome is unknown, a query at a version newer than the last observed one needs a table refresh first.
 
@@ -28,13 +28,13 @@ use skald_model::{Error, Kind, Result, StreamId, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::pending::{PendingPushes, push_list};
+use crate::memtable::{Bounds, Memtable, StreamSelection};
 use crate::push_lists::PushListCache;
-use crate::segment::{Bounds, Segment, StreamSelection};
 use crate::table::{FlushPart, PartWatermark, TableWatermark};
 use crate::takeover::TakeoverDelay;
 use crate::wal::Lsn;
 
-/// Why a segment was sealed. Used as a metric label.
+/// Why a memtable was sealed. Used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SealReason {
     /// The `flush_interval` during which it collects pushes (its *epoch*) ended.
@@ -67,10 +67,10 @@ impl SealReason {
     }
 }
 
-/// A tenant's sealed segments, oldest first, and its last observed table state.
+/// A tenant's sealed memtables, oldest first, and its last observed table state.
 #[derive(Debug, Default)]
-pub(crate) struct SealedSegments {
-    queue: VecDeque<SealedSegment>,
+pub(crate) struct SealedMemtables {
+    queue: VecDeque<SealedMemtable>,
     /// Whether other ingesters replicate the same streams, so that blocks need push lists.
     is_replicated: bool,
     push_lists: PushListCache,
@@ -91,59 +91,59 @@ struct TableVersions {
     observed: i64,
 }
 
-/// An immutable segment that awaits a flush.
+/// An immutable memtable that awaits a flush.
 #[derive(Debug)]
-pub(crate) struct SealedSegment {
-    segment: Arc<Segment>,
+pub(crate) struct SealedMemtable {
+    memtable: Arc<Memtable>,
     /// First and last LSN, inclusive.
     lsn_range: Bounds<Lsn>,
     pub(crate) reason: SealReason,
-    /// Number of streams when the segment was sealed.
+    /// Number of streams when the memtable was sealed.
     pub(crate) stream_count: usize,
-    /// Reserved bytes when the segment was sealed.
+    /// Reserved bytes when the memtable was sealed.
     pub(crate) bytes: usize,
     pending: PendingPushes,
     /// Index in the [`PushListCache`] of the first list not yet applied to `pending`.
     next_list: u64,
     /// The streams that still have unflushed entries, or `None` if all of them do.
-    unflushed: Option<Arc<Segment>>,
+    unflushed: Option<Arc<Memtable>>,
     sealed_at: Timestamp,
     /// Whether a caller is waiting for the flush, which shortens the wait for other replicas
     /// ([`TakeoverDelay`]).
     is_expedited: bool,
-    /// Whether the segment is due immediately, regardless of replica rank.
+    /// Whether the memtable is due immediately, regardless of replica rank.
     is_written_through: bool,
     /// When the first attempt to flush the current part started.
     first_attempt_at: Option<Timestamp>,
 }
 
-/// A part of a segment that this replica is due to flush.
+/// A part of a memtable that this replica is due to flush.
 #[derive(Debug)]
 pub(crate) struct DuePart {
     pub(crate) part: FlushPart,
     /// Number of streams taken over from a replica that did not flush them in time.
     pub(crate) taken_over: usize,
     selection: Vec<StreamSelection>,
-    /// LSN range of the source segment, which identifies it in the queue.
+    /// LSN range of the source memtable, which identifies it in the queue.
     lsn_range: Bounds<Lsn>,
 }
 
-/// Flushed segments that were removed from the queue.
+/// Flushed memtables that were removed from the queue.
 #[derive(Debug, Default)]
-pub(crate) struct ReleasedSegments {
-    pub(crate) segments: Vec<SealedSegment>,
+pub(crate) struct ReleasedMemtables {
+    pub(crate) memtables: Vec<SealedMemtable>,
     /// The new flushed LSN, or `None` if it did not advance.
     pub(crate) flushed_lsn: Option<Lsn>,
     /// A table version that contains the flushed records.
     pub(crate) version: i64,
 }
 
-impl SealedSegments {
+impl SealedMemtables {
     pub(super) fn new(is_replicated: bool) -> Self {
         Self { is_replicated, ..Self::default() }
     }
 
-    pub(super) fn push(&mut self, sealed: SealedSegment) {
+    pub(super) fn push(&mut self, sealed: SealedMemtable) {
         self.queue.push_back(sealed);
     }
 
@@ -151,57 +151,57 @@ impl SealedSegments {
         self.queue.is_empty()
     }
 
-    /// Returns the bytes that the segments had reserved when they were sealed.
+    /// Returns the bytes that the memtables had reserved when they were sealed.
     pub(crate) fn bytes(&self) -> usize {
         self.queue.iter().map(|sealed| sealed.bytes).sum()
     }
 
-    /// Returns the first LSN of the oldest sealed segment.
+    /// Returns the first LSN of the oldest sealed memtable.
     pub(super) fn first_lsn(&self) -> Option<Lsn> {
         self.queue.front().map(|sealed| sealed.lsn_range.min)
     }
 
-    /// Returns the last LSN of the newest sealed segment.
+    /// Returns the last LSN of the newest sealed memtable.
     pub(crate) fn last_lsn(&self) -> Option<Lsn> {
         self.queue.back().map(|sealed| sealed.lsn_range.max)
     }
 
-    /// Returns the earliest receive time in the sealed segments, in Unix seconds.
+    /// Returns the earliest receive time in the sealed memtables, in Unix seconds.
     pub(super) fn oldest_second(&self) -> Option<i64> {
         self.queue
             .iter()
-            .filter_map(|sealed| sealed.segment.received_range())
+            .filter_map(|sealed| sealed.memtable.received_range())
             .map(|received| received.min)
             .min()
     }
 
-    /// Returns how long ago the oldest segment was sealed.
+    /// Returns how long ago the oldest memtable was sealed.
     pub(crate) fn age(&self, now: Timestamp) -> Option<Duration> {
         self.queue.front().map(|sealed| sealed.age(now))
     }
 
-    /// Shortens the takeover delay of all sealed segments.
+    /// Shortens the takeover delay of all sealed memtables.
     pub(crate) fn expedite(&mut self) {
         for sealed in &mut self.queue {
             sealed.is_expedited = true;
         }
     }
 
-    /// Makes all sealed segments due immediately, regardless of replica rank.
+    /// Makes all sealed memtables due immediately, regardless of replica rank.
     pub(super) fn write_through(&mut self) {
         for sealed in &mut self.queue {
             sealed.is_written_through = true;
         }
     }
 
-    /// Returns `true` if a write-through is pending for any segment.
+    /// Returns `true` if a write-through is pending for any memtable.
     pub(super) fn is_written_through(&self) -> bool {
         self.queue.iter().any(|sealed| sealed.is_written_through)
     }
 
-    /// Returns the segments with entries that are not in table `version`, oldest first. Returns `None` if the
+    /// Returns the memtables with entries that are not in table `version`, oldest first. Returns `None` if the
     /// caller must refresh the table state first.
-    pub(super) fn visible_at(&self, version: i64) -> Result<Option<Vec<Arc<Segment>>>> {
+    pub(super) fn visible_at(&self, version: i64) -> Result<Option<Vec<Arc<Memtable>>>> {
         let Some(TableVersions { released, observed }) = self.versions else { return Ok(None) };
         if version < released {
             return Err(Error::new(
@@ -236,10 +236,10 @@ impl SealedSegments {
     }
 
     /// Releases the entries that `table` or the cached push lists report as flushed.
-    pub(super) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedSegments {
+    pub(super) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedMemtables {
         for sealed in &mut self.queue {
             for list in self.push_lists.iter_from(sealed.next_list) {
-                sealed.pending.mark_flushed(&sealed.segment, list);
+                sealed.pending.mark_flushed(&sealed.memtable, list);
             }
             sealed.next_list = self.push_lists.next_index();
         }
@@ -266,7 +266,7 @@ impl SealedSegments {
                 if sealed.is_written_through {
                     return true;
                 }
-                let rank = rank_of(sealed.segment.streams()[index as usize].id);
+                let rank = rank_of(sealed.memtable.streams()[index as usize].id);
                 let is_due = takeover.has_elapsed(age, rank, sealed.is_expedited);
                 if is_due && rank > 0 {
                     taken_over += 1;
@@ -278,7 +278,7 @@ impl SealedSegments {
             }
 
             let is_last_part = selection.len() == sealed.pending.stream_count();
-            // The flushed LSN covers all earlier records, so only the last part of the oldest segment can
+            // The flushed LSN covers all earlier records, so only the last part of the oldest memtable can
             // advance it.
             let watermark = if position == 0 && is_last_part {
                 PartWatermark::Complete(sealed.lsn_range.max)
@@ -287,11 +287,11 @@ impl SealedSegments {
             };
 
             let part = FlushPart {
-                fingerprint: selection_hash(&sealed.segment, &selection),
+                fingerprint: selection_hash(&sealed.memtable, &selection),
                 attempt: sealed.attempt(now, abandon_after),
-                pushes: self.is_replicated.then(|| push_list(&sealed.segment, &selection)),
+                pushes: self.is_replicated.then(|| push_list(&sealed.memtable, &selection)),
                 known_lists: Arc::new(self.push_lists.for_later_blocks()),
-                segment: select_part(&sealed.segment, &selection),
+                memtable: select_part(&sealed.memtable, &selection),
                 watermark,
             };
             return Some(DuePart { part, taken_over, selection, lsn_range: sealed.lsn_range });
@@ -308,7 +308,7 @@ impl SealedSegments {
     }
 
     /// Releases a part that was committed in table `version`.
-    pub(crate) fn finish_commit(&mut self, due: &DuePart, version: i64) -> ReleasedSegments {
+    pub(crate) fn finish_commit(&mut self, due: &DuePart, version: i64) -> ReleasedMemtables {
         if let PartWatermark::Complete(last) = due.part.watermark {
             return self.release_flushed(TableWatermark { version, flushed_lsn: Some(last) });
         }
@@ -320,23 +320,23 @@ impl SealedSegments {
         self.release(TableWatermark { version, flushed_lsn: None })
     }
 
-    /// Dequeues the fully flushed segments at the front. Hides other segments' flushed streams from queries.
-    fn release(&mut self, table: TableWatermark) -> ReleasedSegments {
+    /// Dequeues the fully flushed memtables at the front. Hides other memtables' flushed streams from queries.
+    fn release(&mut self, table: TableWatermark) -> ReleasedMemtables {
         let previous = self.flushed_lsn;
         self.flushed_lsn = previous.max(table.flushed_lsn);
 
-        let mut segments = Vec::new();
+        let mut memtables = Vec::new();
         while let Some(front) = self.queue.front()
             && (front.pending.stream_count() == 0 || Some(front.lsn_range.max) <= self.flushed_lsn)
         {
             self.flushed_lsn = self.flushed_lsn.max(Some(front.lsn_range.max));
-            segments.extend(self.queue.pop_front());
+            memtables.extend(self.queue.pop_front());
         }
-        let mut has_shrunk = !segments.is_empty();
+        let mut has_shrunk = !memtables.is_empty();
 
-        // This process advances the flushed LSN only to the end of a segment. However, a commit that the
+        // This process advances the flushed LSN only to the end of a memtable. However, a commit that the
         // previous process sent can take effect after this one has replayed the same records, and grouped
-        // them into different segments.
+        // them into different memtables.
         if let Some(front) = self.queue.front_mut()
             && let Some(flushed_lsn) = self.flushed_lsn
             && front.lsn_range.min <= flushed_lsn
@@ -353,7 +353,7 @@ impl SealedSegments {
         }
 
         let flushed_lsn = if self.flushed_lsn > previous { self.flushed_lsn } else { None };
-        ReleasedSegments { segments, flushed_lsn, version: table.version }
+        ReleasedMemtables { memtables, flushed_lsn, version: table.version }
     }
 
     /// Records that entries in table `version` were released, which invalidates older versions for queries.
@@ -364,16 +364,21 @@ impl SealedSegments {
     }
 }
 
-impl SealedSegment {
-    /// Seals `segment`, whose first and last LSN are `lsn_range`.
-    pub(super) fn new(segment: Segment, lsn_range: Bounds<Lsn>, reason: SealReason, now: Timestamp) -> Self {
+impl SealedMemtable {
+    /// Seals `memtable`, whose first and last LSN are `lsn_range`.
+    pub(super) fn new(
+        memtable: Memtable,
+        lsn_range: Bounds<Lsn>,
+        reason: SealReason,
+        now: Timestamp,
+    ) -> Self {
         Self {
             lsn_range,
             reason,
-            stream_count: segment.streams().len(),
-            bytes: segment.memory_bytes(),
-            pending: PendingPushes::new(&segment),
-            segment: Arc::new(segment),
+            stream_count: memtable.streams().len(),
+            bytes: memtable.memory_bytes(),
+            pending: PendingPushes::new(&memtable),
+            memtable: Arc::new(memtable),
             next_list: 0,
             unflushed: None,
             sealed_at: now,
@@ -383,28 +388,28 @@ impl SealedSegment {
         }
     }
 
-    /// Returns the part of the segment that is visible to queries.
-    fn visible(&self) -> &Arc<Segment> {
-        self.unflushed.as_ref().unwrap_or(&self.segment)
+    /// Returns the part of the memtable that is visible to queries.
+    fn visible(&self) -> &Arc<Memtable> {
+        self.unflushed.as_ref().unwrap_or(&self.memtable)
     }
 
     /// Hides fully flushed streams from queries. Returns `true` if any of them were still visible.
     fn hide_flushed_streams(&mut self) -> bool {
         let has_shrunk = self.pending.stream_count() < self.visible().streams().len();
         if has_shrunk {
-            self.unflushed = Some(Arc::new(self.segment.with_streams(self.pending.stream_indexes())));
+            self.unflushed = Some(Arc::new(self.memtable.with_streams(self.pending.stream_indexes())));
         }
         has_shrunk
     }
 
-    /// Drops the records up to `flushed_lsn`, which must be below the segment's last LSN.
+    /// Drops the records up to `flushed_lsn`, which must be below the memtable's last LSN.
     fn drop_flushed_records(&mut self, flushed_lsn: Lsn) {
-        let unflushed = self.segment.after_lsn(flushed_lsn);
+        let unflushed = self.memtable.after_lsn(flushed_lsn);
         self.lsn_range.min = flushed_lsn + 1;
         self.pending = PendingPushes::new(&unflushed);
         self.next_list = 0;
         self.unflushed = None;
-        self.segment = Arc::new(unflushed);
+        self.memtable = Arc::new(unflushed);
     }
 
     /// Returns the attempt number, which is part of the block's file name. It increases every
@@ -421,22 +426,22 @@ impl SealedSegment {
     }
 }
 
-/// Returns the selected part of a segment, reusing the segment if all of it is selected.
-fn select_part(segment: &Arc<Segment>, selection: &[StreamSelection]) -> Arc<Segment> {
-    if selection.len() == segment.streams().len() && selection.iter().all(|s| s.is_complete) {
-        segment.clone()
+/// Returns the selected part of a memtable, reusing the memtable if all of it is selected.
+fn select_part(memtable: &Arc<Memtable>, selection: &[StreamSelection]) -> Arc<Memtable> {
+    if selection.len() == memtable.streams().len() && selection.iter().all(|s| s.is_complete) {
+        memtable.clone()
     } else {
-        Arc::new(segment.select(selection))
+        Arc::new(memtable.select(selection))
     }
 }
 
 /// Hashes the stream IDs and LSNs of a selection, so that a retried flush gets the same block name.
-fn selection_hash(segment: &Segment, selection: &[StreamSelection]) -> u64 {
+fn selection_hash(memtable: &Memtable, selection: &[StreamSelection]) -> u64 {
     let mut hasher = Xxh3::new();
     for StreamSelection { stream, batches, .. } in selection {
-        hasher.update(&segment.streams()[*stream as usize].id.0.to_le_bytes());
+        hasher.update(&memtable.streams()[*stream as usize].id.0.to_le_bytes());
         for batch in batches {
-            hasher.update(&segment.batches().get(*batch).lsn.to_le_bytes());
+            hasher.update(&memtable.batches().get(*batch).lsn.to_le_bytes());
         }
     }
     hasher.digest()

@@ -1,6 +1,6 @@
-//! In-memory segment (memtable): one tenant's pushed batches, indexed by stream and timestamp.
+//! The memtable: one tenant's pushed batches, indexed by stream and timestamp.
 //!
-//! A segment holds the entries of consecutive WAL records. Lines are never copied: a [`Row`] refers to an
+//! A memtable holds the entries of consecutive WAL records. Lines are never copied: a [`Row`] refers to an
 //! entry in a batch. Each stream's rows are sorted by timestamp on insertion, with ties in arrival order.
 //!
 //! With replication, several ingesters hold the same push. The one that flushes it lists the ID of the push
@@ -8,7 +8,7 @@
 //!
 //! # Deduplication
 //! An entry with the same timestamp, line and metadata as an existing one gets no second row. Instead, the
-//! segment records the latest push that contained it. A delete request applies only to entries received
+//! memtable records the latest push that contained it. A delete request applies only to entries received
 //! before it, so an entry that is pushed again after the request survives, and insertion need not consult
 //! delete requests.
 //!
@@ -67,11 +67,11 @@ pub struct BufferedBatch {
     latest_duplicate: OnceLock<Box<[AtomicU32]>>,
 }
 
-/// The batches of a segment, which [`Row`]s index into.
+/// The batches of a memtable, which [`Row`]s index into.
 #[derive(Clone, Debug, Default)]
 pub struct Batches(Vec<Arc<BufferedBatch>>);
 
-/// The entries of one stream in a segment.
+/// The entries of one stream in a memtable.
 #[derive(Clone, Debug)]
 pub struct StreamRows {
     /// The stream's ID.
@@ -84,7 +84,7 @@ pub struct StreamRows {
     pub bytes: u64,
     /// Total size of structured metadata names and values in bytes.
     pub metadata_bytes: u64,
-    /// Order-independent checksum of the entries, for comparing replicas. Empty unless the segment computes
+    /// Order-independent checksum of the entries, for comparing replicas. Empty unless the memtable computes
     /// digests.
     pub digest: Digest,
     /// Index of the next stream with the same ID but different labels (hash collision chain).
@@ -94,7 +94,7 @@ pub struct StreamRows {
 
 /// One tenant's entries from a contiguous range of the WAL.
 #[derive(Debug, Default)]
-pub struct Segment {
+pub struct Memtable {
     batches: Arc<Batches>,
     streams: Vec<StreamRows>,
     by_id: FxHashMap<StreamId, u32>,
@@ -119,7 +119,7 @@ pub(crate) struct DuplicatePush {
     pub(crate) streams: Vec<StreamId>,
 }
 
-/// Statistics from [`Segment::insert`].
+/// Statistics from [`Memtable::insert`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InsertStats {
     /// Number of new entries.
@@ -128,23 +128,23 @@ pub struct InsertStats {
     pub bytes: u64,
     /// Number of entries dropped as duplicates.
     pub duplicates: u64,
-    /// Number of streams added to the segment.
+    /// Number of streams added to the memtable.
     pub new_streams: usize,
 }
 
 /// The rows of one stream within one UTC day.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DayRows {
-    /// Index of the stream in [`Segment::streams`].
+    /// Index of the stream in [`Memtable::streams`].
     pub stream: usize,
     /// Range of indexes into [`StreamRows::rows`].
     pub rows: Range<usize>,
 }
 
-/// Selects one stream's entries from a subset of a segment's batches.
+/// Selects one stream's entries from a subset of a memtable's batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamSelection {
-    /// Index of the stream in [`Segment::streams`].
+    /// Index of the stream in [`Memtable::streams`].
     pub stream: u32,
     /// Sorted batch indexes. A duplicated entry belongs to the latest batch that contained it.
     pub batches: Vec<u32>,
@@ -307,8 +307,8 @@ impl StreamRows {
     }
 }
 
-impl Segment {
-    /// Creates an empty segment. If `has_digests` is set, it computes a digest for each stream.
+impl Memtable {
+    /// Creates an empty memtable. If `has_digests` is set, it computes a digest for each stream.
     pub fn new(has_digests: bool) -> Self {
         Self { has_digests, ..Self::default() }
     }
@@ -370,7 +370,7 @@ impl Segment {
         batches.pop();
 
         // If the push advanced an entry's receive time, `latest_duplicate` holds the index of this batch, so
-        // a copy without entries takes its place and provides the time. Otherwise the segment keeps at most
+        // a copy without entries takes its place and provides the time. Otherwise the memtable keeps at most
         // the ID of the push. It omits a partial push, of which this ingester rejected some entries, because
         // another replica may have accepted those entries and must still flush them.
         if refreshed > 0 {
@@ -421,9 +421,9 @@ impl Segment {
         new_position as usize
     }
 
-    /// Returns an immutable view for readers, which shares batches and rows with this segment.
-    pub fn read_view(&self) -> Segment {
-        Segment {
+    /// Returns an immutable view for readers, which shares batches and rows with this memtable.
+    pub fn read_view(&self) -> Memtable {
+        Memtable {
             batches: self.batches.clone(),
             streams: self.streams.iter().map(StreamRows::read_view).collect(),
             by_id: FxHashMap::default(),
@@ -437,9 +437,9 @@ impl Segment {
         }
     }
 
-    /// Returns a segment with only the selected rows. Lines are not copied.
-    pub fn select(&self, selection: &[StreamSelection]) -> Segment {
-        let mut subset = Segment { memory_bytes: 0, ..self.without_streams() };
+    /// Returns a memtable with only the selected rows. Lines are not copied.
+    pub fn select(&self, selection: &[StreamSelection]) -> Memtable {
+        let mut subset = Memtable { memory_bytes: 0, ..self.without_streams() };
         for StreamSelection { stream, batches, is_complete } in selection {
             let stream = &self.streams[*stream as usize];
             if *is_complete {
@@ -455,8 +455,8 @@ impl Segment {
         subset
     }
 
-    /// Returns a segment with only the streams at `indexes`.
-    pub fn with_streams(&self, indexes: impl IntoIterator<Item = u32>) -> Segment {
+    /// Returns a memtable with only the streams at `indexes`.
+    pub fn with_streams(&self, indexes: impl IntoIterator<Item = u32>) -> Memtable {
         let mut subset = self.without_streams();
         for index in indexes {
             subset.add_stream(&self.streams[index as usize]);
@@ -464,24 +464,24 @@ impl Segment {
         subset
     }
 
-    /// Returns a segment with the same batches and ranges, to which a subset of the rows can be added.
-    fn without_streams(&self) -> Segment {
-        Segment {
+    /// Returns a memtable with the same batches and ranges, to which a subset of the rows can be added.
+    fn without_streams(&self) -> Memtable {
+        Memtable {
             batches: self.batches.clone(),
             lsn_range: self.lsn_range,
             received_range: self.received_range,
             memory_bytes: self.memory_bytes,
-            ..Segment::new(self.has_digests)
+            ..Memtable::new(self.has_digests)
         }
     }
 
-    /// Adds all rows of `stream`, which belongs to another segment with the same batches.
+    /// Adds all rows of `stream`, which belongs to another memtable with the same batches.
     fn add_stream(&mut self, stream: &StreamRows) {
         self.entries += stream.rows.len() as u64;
         self.streams.push(stream.read_view());
     }
 
-    /// Adds a subset of the rows of `stream`, which belongs to another segment with the same batches. Does
+    /// Adds a subset of the rows of `stream`, which belongs to another memtable with the same batches. Does
     /// nothing if `rows` is empty.
     fn add_rows(&mut self, stream: &StreamRows, rows: Vec<Row>) {
         if rows.is_empty() {
@@ -505,9 +505,9 @@ impl Segment {
         self.entries += target.rows.len() as u64;
     }
 
-    /// Returns a segment with the rows for which `predicate(stream index, row)` is true.
-    pub(crate) fn filter(&self, mut predicate: impl FnMut(usize, &Row) -> bool) -> Segment {
-        let mut subset = Segment { received_range: None, ..self.without_streams() };
+    /// Returns a memtable with the rows for which `predicate(stream index, row)` is true.
+    pub(crate) fn filter(&self, mut predicate: impl FnMut(usize, &Row) -> bool) -> Memtable {
+        let mut subset = Memtable { received_range: None, ..self.without_streams() };
         for (index, stream) in self.streams.iter().enumerate() {
             let rows: Vec<Row> = stream.rows.iter().filter(|row| predicate(index, row)).copied().collect();
             for row in &rows {
@@ -523,14 +523,14 @@ impl Segment {
         &self.duplicate_pushes
     }
 
-    /// Returns a segment with only the entries whose latest copy was logged after `lsn`.
-    pub fn after_lsn(&self, lsn: Lsn) -> Segment {
+    /// Returns a memtable with only the entries whose latest copy was logged after `lsn`.
+    pub fn after_lsn(&self, lsn: Lsn) -> Memtable {
         let lsn_range = match self.lsn_range {
             Some(Bounds { min, max }) if max > lsn => Some(Bounds { min: min.max(lsn + 1), max }),
             _ => None,
         };
 
-        let mut rest = Segment { lsn_range, ..self.without_streams() };
+        let mut rest = Memtable { lsn_range, ..self.without_streams() };
         for stream in &self.streams {
             let rows = stream.rows.iter().filter(|row| {
                 let batch = self.batches.latest_batch(row, Lsn::MAX);
@@ -566,7 +566,7 @@ impl Segment {
         self.memory_bytes
     }
 
-    /// Returns the segment's size in bytes, including memory that is not charged to the budget.
+    /// Returns the memtable's size in bytes, including memory that is not charged to the budget.
     pub(crate) fn total_bytes(&self) -> usize {
         self.memory_bytes + self.unreserved_bytes
     }
@@ -576,7 +576,7 @@ impl Segment {
         self.entries
     }
 
-    /// Returns `true` if the segment spans no WAL records.
+    /// Returns `true` if the memtable spans no WAL records.
     pub fn is_empty(&self) -> bool {
         self.lsn_range.is_none()
     }
@@ -608,7 +608,7 @@ impl Segment {
     }
 }
 
-/// Estimates the memory that a batch uses in a segment, in bytes: buffers, rows with spare capacity,
+/// Estimates the memory that a batch uses in a memtable, in bytes: buffers, rows with spare capacity,
 /// duplicate tracking, streams and allocator overhead.
 pub fn memory_cost(batch: &Batch) -> usize {
     const STREAM_OVERHEAD_BYTES: usize = 256;

@@ -1,6 +1,6 @@
 //! Sorted insertion and deduplication of a stream's rows.
 //!
-//! A segment (memtable) stores each push as a *batch*, and keeps for each stream a vector of [`Row`]s that
+//! A memtable stores each push as a *batch*, and keeps for each stream a vector of [`Row`]s that
 //! point into the batches, sorted by timestamp. A *duplicate* has the same timestamp, line and metadata as an
 //! existing row. It gets no row of its own, but can advance the time at which the entry was last received.
 //!
@@ -19,12 +19,12 @@ use skald_model::{Digest, EntryHash, Timestamp};
 
 use super::Batches;
 
-/// An entry's timestamp and its position in a segment.
+/// An entry's timestamp and its position in a memtable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: Timestamp,
-    /// Index of the batch in the segment.
+    /// Index of the batch in the memtable.
     pub batch: u32,
     /// Index of the entry in the batch.
     pub entry: u32,

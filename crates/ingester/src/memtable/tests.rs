@@ -1,6 +1,6 @@
-//! Tests of insertion, deduplication and partitioning in a [`Segment`].
+//! Tests of insertion, deduplication and partitioning in a [`Memtable`].
 //!
-//! A segment is a memtable of an ingester. Each push into it has a log sequence number (LSN), which is its
+//! Each push into a memtable has a log sequence number (LSN), which is its
 //! position in the write-ahead log.
 //!
 //! A push is written as a list of `(app label, entries)`, and an entry as `(timestamp, line, value)`, where
@@ -21,36 +21,36 @@ fn buffered(batch: Batch, lsn: Lsn, second: i64) -> BufferedBatch {
 }
 
 /// Inserts a push with a fixed receive time, Unix second 7.
-fn push(segment: &mut Segment, lsn: Lsn, streams: &[(&str, &[TestEntry<'_>])]) -> InsertStats {
-    push_at(segment, lsn, 7, streams)
+fn push(memtable: &mut Memtable, lsn: Lsn, streams: &[(&str, &[TestEntry<'_>])]) -> InsertStats {
+    push_at(memtable, lsn, 7, streams)
 }
 
 /// Inserts a push that was received at Unix time `second`.
 fn push_at(
-    segment: &mut Segment,
+    memtable: &mut Memtable,
     lsn: Lsn,
     second: i64,
     streams: &[(&str, &[TestEntry<'_>])],
 ) -> InsertStats {
-    segment.insert(buffered(batch(&tenant("t"), streams), lsn, second))
+    memtable.insert(buffered(batch(&tenant("t"), streams), lsn, second))
 }
 
 /// Returns a stream's entries as (timestamp, line, metadata).
-fn dump(segment: &Segment, stream: &StreamRows) -> Vec<(i64, String, String)> {
-    let batches = segment.batches();
+fn dump(memtable: &Memtable, stream: &StreamRows) -> Vec<(i64, String, String)> {
+    let batches = memtable.batches();
     let line = |row: &Row| String::from_utf8(batches.line(row).to_vec()).unwrap();
     let value = |row: &Row| batches.metadata(row).get("k").unwrap_or("").to_owned();
     stream.rows.iter().map(|r| (r.timestamp, line(r), value(r))).collect()
 }
 
 /// Formats each entry of the first stream as its timestamp followed by its line, such as `5x`.
-fn lines(segment: &Segment) -> Vec<String> {
-    dump(segment, &segment.streams()[0]).into_iter().map(|(t, l, _)| format!("{t}{l}")).collect()
+fn lines(memtable: &Memtable) -> Vec<String> {
+    dump(memtable, &memtable.streams()[0]).into_iter().map(|(t, l, _)| format!("{t}{l}")).collect()
 }
 
 #[test]
 fn sorts_late_entries_with_stable_ties() {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     push(&mut s, 1, &[("a", &[(5, "x", ""), (5, "y", ""), (9, "z", "")])]);
     push(&mut s, 2, &[("a", &[(7, "q", ""), (5, "w", ""), (9, "v", ""), (1, "u", ""), (5, "x", "")])]);
     assert_eq!(lines(&s), ["1u", "5x", "5y", "5w", "7q", "9z", "9v"]);
@@ -59,7 +59,7 @@ fn sorts_late_entries_with_stable_ties() {
 
 #[test]
 fn deduplicates_only_identical_entries() {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     let first = push(&mut s, 1, &[("a", &[(5, "x", ""), (5, "x", "m"), (5, "x", "")])]);
     assert_eq!((first.entries, first.duplicates), (2, 1));
     let second = push(&mut s, 2, &[("a", &[(5, "x", "m")]), ("b", &[(5, "x", "m")])]);
@@ -68,7 +68,7 @@ fn deduplicates_only_identical_entries() {
 
 #[test]
 fn drops_duplicate_batch_but_advances_lsn() {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     push(&mut s, 1, &[("a", &[(5, "x", "")])]);
     let memory = s.memory_bytes();
     push(&mut s, 9, &[("a", &[(5, "x", "")])]);
@@ -82,10 +82,10 @@ fn drops_duplicate_batch_but_advances_lsn() {
 #[test]
 fn duplicate_advances_receive_time() {
     // Returns the receive time of each row, as seen by a query that reads up to `read_lsn`.
-    let seconds = |s: &Segment, read_lsn| -> Vec<i64> {
+    let seconds = |s: &Memtable, read_lsn| -> Vec<i64> {
         s.streams()[0].rows.iter().map(|r| s.batches().received_second(r, read_lsn)).collect()
     };
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     push_at(&mut s, 1, 7, &[("a", &[(5, "x", ""), (9, "z", "")])]);
     let memory = s.memory_bytes();
     let reader = s.read_view();
@@ -102,7 +102,7 @@ fn duplicate_advances_receive_time() {
 
 #[test]
 fn separates_streams_with_colliding_ids() {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     for (lsn, name) in [(1, "a"), (2, "b"), (3, "c"), (4, "b")] {
         let mut b = batch(&tenant("t"), &[(name, &[(lsn as i64, name, "")])]);
         b.streams[0].id = StreamId(42);
@@ -114,7 +114,7 @@ fn separates_streams_with_colliding_ids() {
 
 #[test]
 fn isolates_readers_from_later_inserts() {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     push(&mut s, 1, &[("a", &[(5, "x", "")])]);
     let seen = s.streams()[0].rows.clone();
     let batches = s.batches().clone();
@@ -125,7 +125,7 @@ fn isolates_readers_from_later_inserts() {
 
 #[test]
 fn partitions_by_day_in_label_order() {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     push(&mut s, 1, &[("b", &[(-1, "x", ""), (0, "y", ""), (DAY, "z", "")]), ("a", &[(DAY - 1, "w", "")])]);
     let days: Vec<_> = s.rows_by_day().into_iter().collect();
     // Streams are numbered in order of arrival, so `b` is 0 and `a` is 1. Within a day, `a` comes first.
@@ -139,7 +139,7 @@ fn partitions_by_day_in_label_order() {
 
 #[test]
 fn row_range_is_half_open() {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     push(&mut s, 1, &[("a", &[(1, "x", ""), (2, "y", ""), (3, "z", "")])]);
     let stream = &s.streams()[0];
     assert_eq!(stream.row_range(&TimeRange::new(2, 3)), 1..2);
@@ -150,7 +150,7 @@ fn row_range_is_half_open() {
 
 #[test]
 fn after_lsn_drops_flushed_entries() {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     push(&mut s, 1, &[("a", &[(1, "x", "")]), ("b", &[(1, "x", "")])]);
     push(&mut s, 2, &[("a", &[(1, "x", ""), (2, "y", "")])]);
     push(&mut s, 3, &[("c", &[(3, "z", "")])]);
@@ -169,7 +169,7 @@ fn after_lsn_drops_flushed_entries() {
 fn releases_memory_with_last_reference() {
     let memory = MemoryBudget::new(1 << 20);
     let b = batch(&tenant("t"), &[("a", &[(1, "x", "")])]);
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     s.insert(BufferedBatch::new(b, 1, PushStamp::default(), memory.try_reserve(1024).unwrap()));
     let reader = s.batches().clone();
     assert_eq!((memory.used(), s.memory_bytes()), (1024, 1024));
@@ -192,7 +192,7 @@ fn naive_insert(pushes: &[Vec<(i64, String, String)>]) -> Vec<(i64, String, Stri
 }
 
 fn check_against_naive(pushes: &[Vec<(i64, String, String)>]) -> std::result::Result<(), TestCaseError> {
-    let mut s = Segment::default();
+    let mut s = Memtable::default();
     // Receive times are deliberately out of order.
     let second = |push: usize| [3, 5, 4, 8, 7][push % 5];
     for (lsn, entries) in pushes.iter().enumerate() {
