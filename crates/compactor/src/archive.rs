@@ -112,8 +112,8 @@ impl Compactor {
             }
             Verdict::Check(removal) => {
                 let options = self.single_block_options(block);
-                let runs = [vec![block.clone()]];
-                Ok(rewrite_into(catalog, archive, tenant, &runs, &removal, &options).await?.blocks)
+                let sorted_runs = [vec![block.clone()]];
+                Ok(rewrite_into(catalog, archive, tenant, &sorted_runs, &removal, &options).await?.blocks)
             }
         }
     }

@@ -14,14 +14,14 @@
 //! blocks. So the number of blocks grows more slowly than the data volume. A merge takes time in proportion to
 //! its slice, and runs on one core, so the slices of a day with very large ones are halved.
 //!
-//! The inputs of a merge are sorted [runs](Run). *Arrival order* is the order in which ingesters received the
+//! The inputs of a merge are [sorted runs](SortedRun). *Arrival order* is the order in which ingesters received the
 //! entries, which may differ from the order of their timestamps.
 //!
 //! # Write amplification
 //!
 //! An entry that arrives on time is rewritten twice, and once more if slices are coalesced or split. An entry in a
 //! final block is rewritten again only when its slice has doubled in size, or once per `late_after`. A late
-//! entry is also rewritten each time its run grows fourfold. Total write amplification is below 4, or below 5
+//! entry is also rewritten each time its sorted run grows fourfold. Total write amplification is below 4, or below 5
 //! with coalescing; a property test checks this.
 
 #[cfg(test)]
@@ -44,7 +44,7 @@ use crate::config::whole_seconds;
 const FLUSHED_LEVEL: u8 = 0;
 const GATHERED_LEVEL: u8 = 1;
 
-/// A merge of late runs must produce a run at least this many times as large as its largest input.
+/// A merge of late sorted runs must produce one at least this many times as large as its largest input.
 const MIN_GROWTH_FACTOR: u64 = 4;
 /// A large slice is written as about this many final blocks, by raising the target block size.
 const TARGET_BLOCKS_PER_SLICE: u64 = 4;
@@ -68,8 +68,8 @@ pub struct PlanSettings {
     pub target_bytes: u64,
     /// The number of flushed blocks that triggers a merge.
     pub min_blocks: usize,
-    /// The maximum number of runs in one merge (the fan-in).
-    pub max_runs: usize,
+    /// The maximum number of sorted runs in one merge (the fan-in).
+    pub max_sorted_runs: usize,
     /// The time after the end of a slice, and after its last entry arrived, until it closes.
     pub close_after: Duration,
     /// How long a small amount of late entries may stay outside the final blocks.
@@ -92,8 +92,8 @@ pub enum Reason {
 pub struct Job {
     /// The reason for the merge.
     pub reason: Reason,
-    /// The input runs, oldest first.
-    pub runs: Vec<Run>,
+    /// The inputs, oldest first.
+    pub sorted_runs: Vec<SortedRun>,
     /// The level of the output blocks.
     pub level: u8,
     /// Strong if no further merge of the output is expected.
@@ -105,12 +105,12 @@ pub struct Job {
 }
 
 /// A sorted run: the blocks that one rewrite wrote for one slice, in stream order, or a single flushed block.
-pub type Run = Vec<Arc<BlockEntry>>;
+pub type SortedRun = Vec<Arc<BlockEntry>>;
 
 impl Job {
-    /// Iterates over the input blocks of all runs.
+    /// Iterates over the input blocks of all sorted runs.
     pub fn inputs(&self) -> impl Iterator<Item = &Arc<BlockEntry>> {
-        self.runs.iter().flatten()
+        self.sorted_runs.iter().flatten()
     }
 }
 
@@ -135,26 +135,26 @@ struct DayPlanner<'a> {
     flushed: Vec<Arc<BlockEntry>>,
     /// The slices that a recently flushed block overlaps.
     active_slices: BTreeSet<i64>,
-    slices: BTreeMap<i64, SliceRuns>,
+    slices: BTreeMap<i64, CompactedSlice>,
     /// The compacted blocks that must be split, because they were written before the slices were halved.
     unaligned: Vec<Arc<BlockEntry>>,
 }
 
 /// The compacted runs of a slice, in arrival order.
 #[derive(Default)]
-struct SliceRuns {
+struct CompactedSlice {
     /// The level 1 runs.
-    gathered: Vec<Run>,
-    /// The runs at [`FINAL_LEVEL`] or above.
-    finals: Vec<Run>,
+    gathered: Vec<SortedRun>,
+    /// The sorted runs at [`FINAL_LEVEL`] or above.
+    finals: Vec<SortedRun>,
 }
 
-/// Identifies the run of a compacted block.
+/// Identifies the sorted run of a compacted block.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct RunKey<'a> {
+struct SortedRunKey<'a> {
     slice: i64,
     id: u64,
-    /// Blocks written by older versions have no run ID, so each is its own run.
+    /// Blocks written by older versions have no sorted run ID, so each is its own sorted run.
     legacy_path: Option<&'a str>,
 }
 
@@ -182,7 +182,7 @@ impl<'a> DayPlanner<'a> {
         }
 
         flushed.sort_by(|a, b| arrival_key(a).cmp(&arrival_key(b)));
-        let slices = group_into_runs(compacted, slice_nanos);
+        let slices = group_into_sorted_runs(compacted, slice_nanos);
         Self { date, now, settings, slice_nanos, flushed, active_slices, slices, unaligned }
     }
 
@@ -199,7 +199,7 @@ impl<'a> DayPlanner<'a> {
         let gathering: BTreeSet<i64> =
             jobs.iter().flat_map(Job::inputs).flat_map(|b| slice_range(b, self.slice_nanos)).collect();
         let slices = std::mem::take(&mut self.slices);
-        for (slice, SliceRuns { gathered, finals }) in slices {
+        for (slice, CompactedSlice { gathered, finals }) in slices {
             // Flushed blocks of the slice are gathered first.
             if !gathering.contains(&slice) {
                 jobs.extend(self.plan_slice(slice, gathered, finals));
@@ -217,7 +217,7 @@ impl<'a> DayPlanner<'a> {
         let flushed_by_slice = self.count_by_slice(&self.flushed);
 
         for job in &mut jobs {
-            // If the job writes the only run of a closing slice, no later merge will recompress it.
+            // If the job writes the only sorted run of a closing slice, no later merge will recompress it.
             let has_whole_slice = self.count_by_slice(job.inputs()).iter().any(|(slice, count)| {
                 self.is_closing(*slice)
                     && flushed_by_slice[slice] == *count
@@ -246,13 +246,13 @@ impl<'a> DayPlanner<'a> {
 
     /// Splits `blocks` into jobs that each have at least `min_count` blocks or reach the target size.
     fn batch_into_jobs(&self, blocks: Vec<Arc<BlockEntry>>, min_count: usize) -> Vec<Job> {
-        let PlanSettings { max_runs, target_bytes, .. } = *self.settings;
+        let PlanSettings { max_sorted_runs, target_bytes, .. } = *self.settings;
 
         let mut batches = Vec::new();
         let mut batch = Vec::new();
         let mut bytes = 0;
         for block in blocks {
-            if batch.len() >= max_runs || (batch.len() > 1 && bytes >= target_bytes) {
+            if batch.len() >= max_sorted_runs || (batch.len() > 1 && bytes >= target_bytes) {
                 batches.push(std::mem::take(&mut batch));
                 bytes = 0;
             }
@@ -266,8 +266,8 @@ impl<'a> DayPlanner<'a> {
         }
         batches
             .into_iter()
-            .filter(|runs| !runs.is_empty())
-            .map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL))
+            .filter(|sorted_runs| !sorted_runs.is_empty())
+            .map(|sorted_runs| self.job(Reason::Gather, sorted_runs, GATHERED_LEVEL))
             .collect()
     }
 
@@ -289,12 +289,12 @@ impl<'a> DayPlanner<'a> {
     }
 
     /// Returns the job for the compacted blocks of a slice, if one is due.
-    fn plan_slice(&self, slice: i64, gathered: Vec<Run>, finals: Vec<Run>) -> Option<Job> {
-        let PlanSettings { max_runs, min_blocks, .. } = *self.settings;
-        if gathered.len() + finals.len() > max_runs {
-            let runs = gathered.into_iter().chain(finals).collect();
-            return select_cheapest_window(runs, max_runs)
-                .map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL));
+    fn plan_slice(&self, slice: i64, gathered: Vec<SortedRun>, finals: Vec<SortedRun>) -> Option<Job> {
+        let PlanSettings { max_sorted_runs, min_blocks, .. } = *self.settings;
+        if gathered.len() + finals.len() > max_sorted_runs {
+            let sorted_runs = gathered.into_iter().chain(finals).collect();
+            return select_cheapest_window(sorted_runs, max_sorted_runs)
+                .map(|sorted_runs| self.job(Reason::Gather, sorted_runs, GATHERED_LEVEL));
         }
 
         let may_finalize = self.may_finalize(slice);
@@ -306,19 +306,19 @@ impl<'a> DayPlanner<'a> {
             // With final blocks, `gathered` holds late entries. Until a merge into the final blocks is due, they
             // are only merged with each other.
             return select_size_tier(gathered, min_blocks)
-                .map(|runs| self.job(Reason::Gather, runs, GATHERED_LEVEL));
+                .map(|sorted_runs| self.job(Reason::Gather, sorted_runs, GATHERED_LEVEL));
         }
 
         let is_late = !finals.is_empty() && !gathered.is_empty();
         let reason = if is_late { Reason::Late } else { Reason::Close };
-        let mut runs = finals;
-        runs.extend(gathered);
-        sort_by_arrival(&mut runs);
-        (runs.len() > 1).then(|| self.job(reason, runs, FINAL_LEVEL))
+        let mut sorted_runs = finals;
+        sorted_runs.extend(gathered);
+        sort_by_arrival(&mut sorted_runs);
+        (sorted_runs.len() > 1).then(|| self.job(reason, sorted_runs, FINAL_LEVEL))
     }
 
     /// Returns whether the final runs of a slice must be merged again, with each other or with `late` entries.
-    fn is_late_merge_due(&self, late: &[Run], finals: &[Run]) -> bool {
+    fn is_late_merge_due(&self, late: &[SortedRun], finals: &[SortedRun]) -> bool {
         if finals.len() > 1 {
             return true;
         }
@@ -333,16 +333,16 @@ impl<'a> DayPlanner<'a> {
         has_doubled || is_idle
     }
 
-    fn job(&self, reason: Reason, runs: Vec<Run>, level: u8) -> Job {
+    fn job(&self, reason: Reason, sorted_runs: Vec<SortedRun>, level: u8) -> Job {
         let base_bytes = self.settings.target_bytes;
         let target_bytes = match level {
-            FINAL_LEVEL => (total_bytes(&runs) / TARGET_BLOCKS_PER_SLICE)
+            FINAL_LEVEL => (total_bytes(&sorted_runs) / TARGET_BLOCKS_PER_SLICE)
                 .clamp(base_bytes, base_bytes.saturating_mul(MAX_TARGET_SIZE_FACTOR)),
             _ => base_bytes,
         };
         Job {
             reason,
-            runs,
+            sorted_runs,
             level,
             compression: compression_for_level(level),
             slice_nanos: self.slice_nanos,
@@ -368,30 +368,30 @@ fn needs_split(block: &BlockEntry, day: &[Arc<BlockEntry>]) -> bool {
     })
 }
 
-/// Groups compacted blocks by slice and run.
-fn group_into_runs(blocks: Vec<&Arc<BlockEntry>>, slice_nanos: i64) -> BTreeMap<i64, SliceRuns> {
-    let mut runs: BTreeMap<RunKey<'_>, Run> = BTreeMap::new();
+/// Groups compacted blocks by slice and sorted run.
+fn group_into_sorted_runs(blocks: Vec<&Arc<BlockEntry>>, slice_nanos: i64) -> BTreeMap<i64, CompactedSlice> {
+    let mut sorted_runs: BTreeMap<SortedRunKey<'_>, SortedRun> = BTreeMap::new();
     for block in blocks {
-        let key = RunKey {
+        let key = SortedRunKey {
             slice: slice_index(block.summary.min_ts, slice_nanos),
-            id: block.origin.run,
-            legacy_path: (block.origin.run == 0).then_some(block.path.as_str()),
+            id: block.origin.sorted_run,
+            legacy_path: (block.origin.sorted_run == 0).then_some(block.path.as_str()),
         };
-        runs.entry(key).or_default().push(block.clone());
+        sorted_runs.entry(key).or_default().push(block.clone());
     }
 
-    let mut slices: BTreeMap<i64, SliceRuns> = BTreeMap::new();
-    for (key, mut run) in runs {
-        run.sort_by(|a, b| (a.origin.part, &a.path).cmp(&(b.origin.part, &b.path)));
+    let mut slices: BTreeMap<i64, CompactedSlice> = BTreeMap::new();
+    for (key, mut sorted_run) in sorted_runs {
+        sorted_run.sort_by(|a, b| (a.origin.part, &a.path).cmp(&(b.origin.part, &b.path)));
         let slice = slices.entry(key.slice).or_default();
-        if run.iter().all(|block| block.origin.level >= FINAL_LEVEL) {
-            slice.finals.push(run);
+        if sorted_run.iter().all(|block| block.origin.level >= FINAL_LEVEL) {
+            slice.finals.push(sorted_run);
         } else {
-            slice.gathered.push(run);
+            slice.gathered.push(sorted_run);
         }
     }
 
-    for SliceRuns { gathered, finals } in slices.values_mut() {
+    for CompactedSlice { gathered, finals } in slices.values_mut() {
         sort_by_arrival(gathered);
         sort_by_arrival(finals);
     }
@@ -463,20 +463,21 @@ fn slice_lengths(slice_nanos: i64) -> impl Iterator<Item = i64> {
     })
 }
 
-/// Selects runs for a partial merge when a slice has more than `max_runs`.
+/// Selects sorted runs for a partial merge when a slice has more than `max_sorted_runs`.
 ///
-/// The selected runs are consecutive in arrival order, so that the runs of an in-order stream stay disjoint
+/// The selected sorted runs are consecutive in arrival order, so that those of an in-order stream stay disjoint
 /// in time: overlaps make queries slower. Among those windows, the one with the fewest bytes per eliminated
-/// run wins.
-fn select_cheapest_window(mut runs: Vec<Run>, max_runs: usize) -> Option<Vec<Run>> {
-    sort_by_arrival(&mut runs);
-    let sizes: Vec<u64> = runs.iter().map(|run| run_bytes(run)).collect();
-    let windows = (2..=max_runs.min(runs.len())).flat_map(|length| sizes.windows(length).enumerate());
+/// sorted run wins.
+fn select_cheapest_window(mut sorted_runs: Vec<SortedRun>, max_sorted_runs: usize) -> Option<Vec<SortedRun>> {
+    sort_by_arrival(&mut sorted_runs);
+    let sizes: Vec<u64> = sorted_runs.iter().map(|sorted_run| sorted_run_bytes(sorted_run)).collect();
+    let windows =
+        (2..=max_sorted_runs.min(sorted_runs.len())).flat_map(|length| sizes.windows(length).enumerate());
     let (start, window) = windows.min_by(|(_, a), (_, b)| compare_cost(a, b))?;
-    sorted_if_enough(runs.drain(start..start + window.len()).collect(), 2)
+    sorted_if_enough(sorted_runs.drain(start..start + window.len()).collect(), 2)
 }
 
-/// Compares `bytes / (length - 1)` of two windows of run sizes, by cross-multiplying.
+/// Compares `bytes / (length - 1)` of two windows of sorted run sizes, by cross-multiplying.
 fn compare_cost(a: &[u64], b: &[u64]) -> Ordering {
     let a_cost = u128::from(a.iter().sum::<u64>()) * (b.len() as u128 - 1);
     let b_cost = u128::from(b.iter().sum::<u64>()) * (a.len() as u128 - 1);
@@ -484,24 +485,24 @@ fn compare_cost(a: &[u64], b: &[u64]) -> Ordering {
     a_cost.cmp(&b_cost).then(b.len().cmp(&a.len()))
 }
 
-/// Selects at least `min_count` runs of similar size, so that each grows by `MIN_GROWTH_FACTOR` or more.
-fn select_size_tier(mut runs: Vec<Run>, min_count: usize) -> Option<Vec<Run>> {
-    runs.sort_by_key(|run| run_bytes(run));
-    let mut total = total_bytes(&runs);
-    while runs.len() >= min_count
-        && let Some(largest) = runs.last().map(|r| run_bytes(r))
+/// Selects at least `min_count` sorted runs of similar size, so that each grows by `MIN_GROWTH_FACTOR` or more.
+fn select_size_tier(mut sorted_runs: Vec<SortedRun>, min_count: usize) -> Option<Vec<SortedRun>> {
+    sorted_runs.sort_by_key(|sorted_run| sorted_run_bytes(sorted_run));
+    let mut total = total_bytes(&sorted_runs);
+    while sorted_runs.len() >= min_count
+        && let Some(largest) = sorted_runs.last().map(|r| sorted_run_bytes(r))
         && largest * MIN_GROWTH_FACTOR > total
     {
-        runs.pop();
+        sorted_runs.pop();
         total -= largest;
     }
-    sorted_if_enough(runs, min_count)
+    sorted_if_enough(sorted_runs, min_count)
 }
 
-/// Sorts `runs` by arrival. Returns `None` if there are fewer than `min_count`, or fewer than two.
-fn sorted_if_enough(mut runs: Vec<Run>, min_count: usize) -> Option<Vec<Run>> {
-    sort_by_arrival(&mut runs);
-    (runs.len() >= min_count.max(2)).then_some(runs)
+/// Sorts `sorted_runs` by arrival. Returns `None` if there are fewer than `min_count`, or fewer than two.
+fn sorted_if_enough(mut sorted_runs: Vec<SortedRun>, min_count: usize) -> Option<Vec<SortedRun>> {
+    sort_by_arrival(&mut sorted_runs);
+    (sorted_runs.len() >= min_count.max(2)).then_some(sorted_runs)
 }
 
 /// Returns a sort key that orders blocks by arrival, oldest first.
@@ -513,18 +514,18 @@ fn arrival_key(block: &BlockEntry) -> Arrival<'_> {
     }
 }
 
-fn sort_by_arrival(runs: &mut [Run]) {
-    runs.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
+fn sort_by_arrival(sorted_runs: &mut [SortedRun]) {
+    sorted_runs.sort_by(|a, b| arrival_key(&a[0]).cmp(&arrival_key(&b[0])));
 }
 
-fn total_bytes(runs: &[Run]) -> u64 {
-    runs.iter().map(|run| run_bytes(run)).sum()
+fn total_bytes(sorted_runs: &[SortedRun]) -> u64 {
+    sorted_runs.iter().map(|sorted_run| sorted_run_bytes(sorted_run)).sum()
 }
 
-fn run_bytes(run: &[Arc<BlockEntry>]) -> u64 {
-    run.iter().map(|b| b.size()).sum()
+fn sorted_run_bytes(sorted_run: &[Arc<BlockEntry>]) -> u64 {
+    sorted_run.iter().map(|b| b.size()).sum()
 }
 
-fn max_received(runs: &[Run]) -> i64 {
-    runs.iter().flatten().map(|b| b.origin.max_received).max().unwrap_or(i64::MIN)
+fn max_received(sorted_runs: &[SortedRun]) -> i64 {
+    sorted_runs.iter().flatten().map(|b| b.origin.max_received).max().unwrap_or(i64::MIN)
 }

@@ -14,7 +14,7 @@
 //! | Input | Mechanism |
 //! |---|---|
 //! | A whole request | [`separate_repetitions`], which is exact |
-//! | Records in order, whose timestamps must otherwise stay as they are | [`TiedRun`], which is exact for consecutive ties |
+//! | Records in order, whose timestamps must otherwise stay as they are | [`ConsecutiveTies`], which is exact |
 //! | Lines of a file, in any order and across restarts | [`TieBreaker`], whose state is small |
 //!
 //! All are deterministic, so input that is sent again is still stored once.
@@ -81,12 +81,12 @@ fn separate_in_stream(
     // The first timestamp after all that were assigned so far. If repetitions have moved past the timestamp of
     // the next tied entries, those start here instead.
     let mut free = Timestamp::MIN;
-    let mut run = TiedRun::default();
+    let mut consecutive = ConsecutiveTies::default();
     let mut rest = order;
     while let Some(&first) = rest.first() {
         let timestamp = refs[first].timestamp;
         let len = rest.iter().take_while(|index| refs[**index].timestamp == timestamp).count();
-        if len.min(TiedRun::MAX_ENTRIES) * TiedRun::ENTRY_BYTES > budget.remaining_bytes {
+        if len.min(ConsecutiveTies::MAX_ENTRIES) * ConsecutiveTies::ENTRY_BYTES > budget.remaining_bytes {
             return Err(BudgetExceeded);
         }
 
@@ -96,7 +96,7 @@ fn separate_in_stream(
             entry.timestamp = start;
             if len > 1 {
                 let hash = xxh3_64_with_seed(buffers.line(entry), xxh3_64(buffers.metadata(entry).packed()));
-                entry.timestamp = run.assign(start, hash);
+                entry.timestamp = consecutive.assign(start, hash);
             }
             free = entry.timestamp.saturating_add(1);
         }
@@ -105,9 +105,9 @@ fn separate_in_stream(
     Ok(())
 }
 
-/// Separates equal entries within each run of consecutive entries that have the same timestamp.
+/// Separates equal entries among consecutive entries that have the same timestamp.
 #[derive(Debug, Default)]
-pub struct TiedRun {
+pub struct ConsecutiveTies {
     timestamp: Timestamp,
     /// Nanoseconds added to the timestamp. Incremented by each repetition.
     offset: i64,
@@ -115,7 +115,7 @@ pub struct TiedRun {
     seen: HashSet<u64>,
 }
 
-impl TiedRun {
+impl ConsecutiveTies {
     /// Bounds the size of `seen`. When the set is full, the next entry is treated as a repetition.
     const MAX_ENTRIES: usize = 1 << 20;
     /// The peak memory per entry of `seen`, which is reached while the hash table grows.

@@ -347,7 +347,7 @@ pub(crate) fn block_ref(block: &BlockEntry) -> BlockRef {
         size: block.summary.file_size,
         tail_offset: block.summary.tail_offset,
         sections: block.summary.sections.clone().into(),
-        run: block.origin.run,
+        sorted_run: block.origin.sorted_run,
         part: block.origin.part,
         sequence: 0,
         min_received: block.origin.min_received,

@@ -318,7 +318,7 @@ fn encode_blocks(
             encode_block(&memtable, &streams, pushes, options, fields)?;
 
         let received = memtable.received_range().unwrap_or_default();
-        // `level` and `run` describe the compaction that wrote a block, and are 0 for a flushed block.
+        // `level` and `sorted_run` describe the compaction that wrote a block, and are 0 for a flushed block.
         let origin = BlockOrigin {
             level: 0,
             min_received: received.min,
@@ -327,7 +327,7 @@ fn encode_blocks(
             writer: writer.to_owned(),
             pushes,
             delete_generation: rules.map_or(0, |rules| rules.applied.generation()),
-            run: 0,
+            sorted_run: 0,
         };
         let ids = streams.iter().map(|day| memtable.streams()[day.stream].id.0 as i64);
         let stream_ids = ids.clone().min().zip(ids.max());

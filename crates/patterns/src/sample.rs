@@ -31,7 +31,7 @@ pub struct Sample {
     stream_bytes: usize,
     /// The stream of the latest entries and their number, which is not yet in `streams`. Entries arrive
     /// grouped by stream, so this saves a lookup for each.
-    current: Option<StreamRun>,
+    current: Option<CurrentStream>,
 }
 
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ struct HashedEntry {
 
 /// Consecutive entries of one stream.
 #[derive(Clone, Debug)]
-struct StreamRun {
+struct CurrentStream {
     labels: Labels,
     count: u64,
 }
@@ -132,7 +132,7 @@ impl Sample {
     /// Returns the exact number of offered entries of each stream.
     pub fn streams(&self) -> BTreeMap<Labels, u64> {
         let mut streams = self.streams.clone();
-        if let Some(StreamRun { labels, count }) = &self.current {
+        if let Some(CurrentStream { labels, count }) = &self.current {
             *streams.entry(labels.clone()).or_default() += count;
         }
         streams
@@ -145,17 +145,17 @@ impl Sample {
 
     #[inline]
     fn count_entry(&mut self, stream: &Labels) {
-        if let Some(run) = &mut self.current
-            && (std::ptr::eq(run.labels.packed(), stream.packed()) || run.labels == *stream)
+        if let Some(current) = &mut self.current
+            && (std::ptr::eq(current.labels.packed(), stream.packed()) || current.labels == *stream)
         {
-            run.count += 1;
+            current.count += 1;
             return;
         }
 
         if let Some(finished) = self.current.take() {
             self.count_stream(finished.labels, finished.count);
         }
-        self.current = Some(StreamRun { labels: stream.clone(), count: 1 });
+        self.current = Some(CurrentStream { labels: stream.clone(), count: 1 });
     }
 
     fn count_stream(&mut self, labels: Labels, count: u64) {

@@ -21,7 +21,7 @@ use skald_model::{EntryHash, Result, Selector, Step, StreamId, TimeRange, Timest
 use skald_removal::{EntrySource, RemovalRules};
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::EntryKey;
-use skald_storage::block::{PreparedPredicate, RowRun, RowSelection};
+use skald_storage::block::{PreparedPredicate, RowRange, RowSelection};
 use tokio::time::Instant;
 
 use crate::blocks::Block;
@@ -65,9 +65,9 @@ struct BlockStream {
 
 /// Returns `true` if two blocks may have an entry in common.
 pub(crate) fn may_share_entries(a: &BlockRef, b: &BlockRef) -> bool {
-    // A compaction deduplicates its output. `run` identifies the compaction (0 for a flushed block), and
+    // A compaction deduplicates its output. `sorted_run` identifies the compaction (0 for a flushed block), and
     // `part` the block within its output.
-    let is_same_compaction = a.run != 0 && a.run == b.run && a.part != b.part;
+    let is_same_compaction = a.sorted_run != 0 && a.sorted_run == b.sorted_run && a.part != b.part;
     a.min_ts <= b.max_ts && b.min_ts <= a.max_ts && !is_same_compaction
 }
 
@@ -360,8 +360,8 @@ struct CollectProbes {
 }
 
 impl TimestampVisitor for CollectProbes {
-    fn visit(&mut self, run: &RowRun, timestamps: &[Timestamp]) -> Result<()> {
-        let id = self.block.check(self.block.meta.streams().id(run.stream))?;
+    fn visit(&mut self, row_range: &RowRange, timestamps: &[Timestamp]) -> Result<()> {
+        let id = self.block.check(self.block.meta.streams().id(row_range.stream))?;
         self.probes.entry(id).or_default().extend_from_slice(timestamps);
         Ok(())
     }
@@ -374,14 +374,14 @@ struct MatchProbes {
 }
 
 impl TimestampVisitor for MatchProbes {
-    fn visit(&mut self, run: &RowRun, timestamps: &[Timestamp]) -> Result<()> {
-        let id = self.found.block.check(self.found.block.meta.streams().id(run.stream))?;
+    fn visit(&mut self, row_range: &RowRange, timestamps: &[Timestamp]) -> Result<()> {
+        let id = self.found.block.check(self.found.block.meta.streams().id(row_range.stream))?;
         let mut probes = self.probes.get(&id).into_iter().flatten().peekable();
-        for (row, timestamp) in run.rows.clone().zip(timestamps) {
+        for (row, timestamp) in row_range.rows.clone().zip(timestamps) {
             // Both lists ascend, so the probes before this row cannot match a later one.
             while probes.next_if(|probe| *probe < timestamp).is_some() {}
             if probes.peek() == Some(&timestamp) {
-                self.found.rows.push(run.stream, row..row + 1);
+                self.found.rows.push(row_range.stream, row..row + 1);
                 let found = self.found.timestamps.entry(id).or_default();
                 if found.last() != Some(timestamp) {
                     found.push(*timestamp);
@@ -406,7 +406,9 @@ impl Operator for HashRows {
         let block = scan.block;
         let all_lines = PreparedPredicate::all();
         for (page, rows) in unit.rows.split_by_page(&block.meta) {
-            for RowRun { stream, rows } in scan.search_page(page, &rows, &all_lines)?.runs().iter().cloned() {
+            for RowRange { stream, rows } in
+                scan.search_page(page, &rows, &all_lines)?.row_ranges().iter().cloned()
+            {
                 let id = block.check(block.meta.streams().id(stream))?;
                 let labels = scan.stream_labels(stream)?;
                 for index in rows {

@@ -224,7 +224,11 @@ impl BlockTask<'_> {
     ) -> Result<DeleteMatches> {
         let found =
             self.select_rows(block, &Arc::new(filter), TimeRange::ALL, &RemovalRules::default()).await?;
-        let streams = found.iter().flat_map(|found| found.rows.runs()).map(|run| run.stream).collect();
+        let streams = found
+            .iter()
+            .flat_map(|found| found.rows.row_ranges())
+            .map(|row_range| row_range.stream)
+            .collect();
         Ok(DeleteMatches { delete, streams, bytes_read: self.stats.compressed_bytes })
     }
 }

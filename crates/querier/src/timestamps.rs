@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use skald_model::{Result, Timestamp};
-use skald_storage::block::{RowRun, RowSelection};
+use skald_storage::block::{RowRange, RowSelection};
 
 use crate::blocks::Block;
 use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit};
@@ -15,7 +15,7 @@ use crate::executor::{BlockTask, Operator, Queue, ScanContext, Unit};
 /// Receives the timestamps of a scan, in storage order.
 pub(crate) trait TimestampVisitor: Send + 'static {
     /// Receives consecutive rows of one stream, with one timestamp per row, ascending.
-    fn visit(&mut self, run: &RowRun, timestamps: &[Timestamp]) -> Result<()>;
+    fn visit(&mut self, row_range: &RowRange, timestamps: &[Timestamp]) -> Result<()>;
 }
 
 struct TimestampScan<V> {
@@ -49,10 +49,10 @@ impl<V: TimestampVisitor> Operator for TimestampScan<V> {
         let base = scan.block.meta.row_group_rows(unit.group).start;
         scan.block.check(scan.decoder.read_timestamps(&unit.rows, base, &mut self.timestamps))?;
 
-        for run in unit.rows.runs() {
-            let start = (run.rows.start - base) as usize;
-            let end = (run.rows.end - base) as usize;
-            self.visitor.visit(run, &self.timestamps[start..end])?;
+        for row_range in unit.rows.row_ranges() {
+            let start = (row_range.rows.start - base) as usize;
+            let end = (row_range.rows.end - base) as usize;
+            self.visitor.visit(row_range, &self.timestamps[start..end])?;
         }
         Ok(())
     }

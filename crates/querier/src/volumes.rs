@@ -15,7 +15,7 @@ use skald_model::{
 use skald_removal::RemovalRules;
 use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::VolumesTask;
-use skald_storage::block::{RowRun, RowSelection, StreamSizes};
+use skald_storage::block::{RowRange, RowSelection, StreamSizes};
 
 use crate::blocks::Block;
 use crate::executor::BlockTask;
@@ -89,10 +89,10 @@ struct StepCounter {
 }
 
 impl TimestampVisitor for StepCounter {
-    fn visit(&mut self, run: &RowRun, timestamps: &[Timestamp]) -> Result<()> {
-        if run.stream != self.stream {
+    fn visit(&mut self, row_range: &RowRange, timestamps: &[Timestamp]) -> Result<()> {
+        if row_range.stream != self.stream {
             self.finish_stream()?;
-            self.stream = run.stream;
+            self.stream = row_range.stream;
         }
 
         let mut rest = &timestamps[self.range.index_range(timestamps)];

@@ -193,7 +193,7 @@ async fn volumes_count_the_entries_of_each_step() {
             let task = VolumesTask { streams: streams_task(random.range()), spec: volume_spec(step) };
             // Volumes are not deduplicated.
             let mut expected: BTreeMap<(&Labels, i64), u64> = BTreeMap::new();
-            for entry in table.runs.iter().flat_map(|run| &run.entries) {
+            for entry in table.sorted_runs.iter().flat_map(|sorted_run| &sorted_run.entries) {
                 if task.streams.range.contains(entry.timestamp) {
                     *expected.entry((&entry.stream, task.spec.step_index(entry.timestamp))).or_default() += 1;
                 }
@@ -264,7 +264,7 @@ impl Fixture {
     /// Returns the blocks that a query frontend passes to tasks: those that are not entirely removed.
     fn candidates(&self, removals: Option<&RemovalSpec>) -> Vec<BlockRef> {
         let rules = removals.map_or_else(RemovalRules::default, |spec| RemovalRules::compile(spec).unwrap());
-        let entries = self.table.runs.iter().flat_map(|run| &run.blocks);
+        let entries = self.table.sorted_runs.iter().flat_map(|sorted_run| &sorted_run.blocks);
         let candidates =
             entries.zip(&self.blocks).filter(|(entry, _)| rules.block_verdict(entry) != Verdict::Drop);
         candidates.map(|(_, block)| block.clone()).collect()
@@ -272,7 +272,7 @@ impl Fixture {
 
     async fn check_log_query(&mut self, seed: u64, report: &mut Report) {
         let query = self.random.log_query();
-        let stored = self.table.runs.iter().flat_map(|run| &run.entries);
+        let stored = self.table.sorted_runs.iter().flat_map(|sorted_run| &sorted_run.entries);
         let mut seen = BTreeSet::new();
         let duplicates: BTreeSet<EntryKey> =
             stored.map(Entry::key).filter(|key| !seen.insert(*key)).collect();

@@ -45,7 +45,7 @@ pub struct Entry {
 
 /// The output of one flush or compaction.
 #[derive(Clone)]
-pub struct Run {
+pub struct SortedRun {
     /// Sorted by stream and timestamp, as in a block.
     pub entries: Vec<Entry>,
     /// The blocks that store the entries.
@@ -57,7 +57,7 @@ pub struct Table {
     store: Arc<InMemory>,
     catalog: Arc<Catalog>,
     /// In arrival order.
-    pub runs: Vec<Run>,
+    pub sorted_runs: Vec<SortedRun>,
     /// The number of flushes. It also serves as a clock: the block of the nth flush is received at second n.
     flushes: i64,
 }
@@ -102,7 +102,7 @@ impl Table {
     pub fn new() -> Self {
         let store = Arc::new(InMemory::new());
         let catalog = Catalog::new(&CatalogConfig::default(), store.clone(), "", &Registry::new());
-        Self { store, catalog: Arc::new(catalog.unwrap()), runs: Vec::new(), flushes: 0 }
+        Self { store, catalog: Arc::new(catalog.unwrap()), sorted_runs: Vec::new(), flushes: 0 }
     }
 
     /// Writes a block with the default options.
@@ -140,21 +140,21 @@ impl Table {
 
         let origin = BlockOrigin { min_received: self.flushes, delete_generation, ..BlockOrigin::default() };
         let block = BlockEntry { path, date: 0, summary: block.summary, origin };
-        self.runs.push(Run { entries, blocks: vec![Arc::new(block)] });
+        self.sorted_runs.push(SortedRun { entries, blocks: vec![Arc::new(block)] });
     }
 
-    /// Merges the last `count` runs into one.
+    /// Merges the last `count` sorted runs into one.
     pub async fn compact(&mut self, count: usize, options: &RewriteOptions) {
-        let runs = self.runs.split_off(self.runs.len() - count);
-        let inputs: Vec<_> = runs.iter().map(|run| run.blocks.clone()).collect();
+        let sorted_runs = self.sorted_runs.split_off(self.sorted_runs.len() - count);
+        let inputs: Vec<_> = sorted_runs.iter().map(|sorted_run| sorted_run.blocks.clone()).collect();
         let removal: Arc<dyn Removal> = Arc::new(KeepAll::default());
         let result = rewrite(&self.catalog, &tenant(), &inputs, &removal, options).await.unwrap();
 
         let blocks = result.blocks.into_iter().chain(result.unchanged).map(|block| {
             Arc::new(BlockEntry { path: block.path, date: 0, summary: block.summary, origin: block.origin })
         });
-        let entries = storage_order(runs.into_iter().flat_map(|run| run.entries));
-        self.runs.push(Run { entries, blocks: blocks.collect() });
+        let entries = storage_order(sorted_runs.into_iter().flat_map(|sorted_run| sorted_run.entries));
+        self.sorted_runs.push(SortedRun { entries, blocks: blocks.collect() });
     }
 
     /// Inverts one byte of a block.
@@ -166,7 +166,7 @@ impl Table {
 
     /// Returns the blocks in arrival order.
     pub fn blocks(&self) -> Vec<BlockRef> {
-        let blocks = self.runs.iter().flat_map(|run| &run.blocks);
+        let blocks = self.sorted_runs.iter().flat_map(|sorted_run| &sorted_run.blocks);
         blocks
             .zip(0..)
             .map(|(block, sequence)| BlockRef {
@@ -174,7 +174,7 @@ impl Table {
                 size: block.summary.file_size,
                 tail_offset: block.summary.tail_offset,
                 sections: block.summary.sections.clone().into(),
-                run: block.origin.run,
+                sorted_run: block.origin.sorted_run,
                 part: block.origin.part,
                 sequence,
                 min_received: block.origin.min_received,
@@ -219,12 +219,12 @@ impl Table {
     /// Returns the entries that are neither deleted nor expired in arrival order, each only once.
     pub fn entries(&self, removals: Option<&RemovalSpec>) -> Vec<&Entry> {
         let mut seen = BTreeSet::new();
-        let retained = self.runs.iter().flat_map(|run| run.retained(removals));
+        let retained = self.sorted_runs.iter().flat_map(|sorted_run| sorted_run.retained(removals));
         retained.filter(|entry| seen.insert(*entry)).collect()
     }
 }
 
-impl Run {
+impl SortedRun {
     /// Returns the entries that are neither deleted nor expired. A delete request applies if it is newer than
     /// those already applied to the blocks (its `generation` is higher), and was accepted after they were
     /// received.
@@ -278,7 +278,7 @@ pub fn rewrite_options() -> RewriteOptions {
         range: TimeRange::ALL,
         slice: std::time::Duration::ZERO,
         level: 1,
-        run_position: None,
+        sorted_run_position: None,
         keep_pushes_since: i64::MIN,
         writer: "test".into(),
     }

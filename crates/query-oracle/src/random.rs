@@ -140,7 +140,7 @@ impl Generator {
                     slice: skald_model::time::duration(slice),
                     ..rewrite_options()
                 };
-                table.compact(self.rng.usize(1..=table.runs.len()), &options).await;
+                table.compact(self.rng.usize(1..=table.sorted_runs.len()), &options).await;
             }
         }
         table

@@ -24,7 +24,7 @@ pub struct BlockRef {
     pub sections: Arc<str>,
     /// The ID of the compaction that wrote the block, or 0 for a flushed block. A compaction deduplicates its
     /// output, so queries do not look for duplicates between blocks with the same nonzero ID.
-    pub run: u64,
+    pub sorted_run: u64,
     /// The position of the block in that compaction's output.
     pub part: u32,
     /// The block's position among the blocks of a query, by [`Arrival`]. It orders entries with equal timestamps.

@@ -73,7 +73,7 @@ pub use rollup::{Rollup, RowClass};
 pub(crate) use scan::select_all;
 pub use scan::{BlockDecoder, Row, scan_all};
 pub use sections::{Section, SectionDirectory, SectionEntry, SectionKind};
-pub use selection::{RowRun, RowSelection};
+pub use selection::{RowRange, RowSelection};
 pub(crate) use stream_index::StreamReader;
 pub use stream_index::{BlockTotals, StreamIndex, StreamInfo};
 pub use stream_sizes::StreamSizes;

@@ -5,7 +5,7 @@
 //! local disk is needed. If a part still fails after the client's retries, the whole rewrite fails and the
 //! caller must restart it. Committing the result is up to the caller.
 //!
-//! The inputs are *runs*: sequences of blocks in stream order. The output is split into *slices*, the fixed
+//! The inputs are *sorted runs*: sequences of blocks in stream order. The output is split into *slices*, the fixed
 //! time windows of a day; see [`slices()`].
 //!
 //! A block's *delete generation* is the version of the tenant's list of delete requests up to which all
@@ -44,8 +44,8 @@ const MAX_FETCH_BYTES: u64 = 8 << 20;
 /// Bounds on the size of an uploaded part. Multipart uploads require at least 5 MiB.
 const MIN_PART_BYTES: u64 = 5 << 20;
 const MAX_PART_BYTES: u64 = 8 << 20;
-/// The most runs that one merge reads, however large its budget.
-const MAX_RUNS: u64 = 64;
+/// The most sorted runs that one merge reads, however large its budget.
+const MAX_SORTED_RUNS: u64 = 64;
 /// An uploaded part takes this fraction (1/N) of the memory budget, within the bounds above.
 const PART_MEMORY_DIVISOR: u64 = 32;
 /// The inherited push lists may take this fraction (1/N) of the memory budget.
@@ -78,8 +78,8 @@ pub struct RewriteOptions {
     pub slice: Duration,
     /// Compaction level of the output blocks.
     pub level: u8,
-    /// The position of the block that the output replaces. With `None`, the output blocks form a new run.
-    pub run_position: Option<RunPosition>,
+    /// The position of the block that the output replaces. With `None`, the output blocks form a new sorted run.
+    pub sorted_run_position: Option<SortedRunPosition>,
     /// The output inherits the *push lists* of the inputs with entries received in or after this Unix second. A
     /// list names the pushes in a block, so that other replicas do not flush them again.
     pub keep_pushes_since: i64,
@@ -87,11 +87,11 @@ pub struct RewriteOptions {
     pub writer: String,
 }
 
-/// The position of a block in a run.
+/// The position of a block in a sorted run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RunPosition {
+pub struct SortedRunPosition {
     /// See [`BlockOrigin::run`].
-    pub run: u64,
+    pub sorted_run: u64,
     /// See [`BlockOrigin::part`].
     pub part: u32,
 }
@@ -121,7 +121,7 @@ pub struct RewriteResult {
 }
 
 impl RewriteOptions {
-    /// Returns options that replace `block` with one block at the same position in its run. The block's
+    /// Returns options that replace `block` with one block at the same position in its sorted run. The block's
     /// existing field columns take priority over others that `fields` selects.
     pub fn for_single_block(
         block: &BlockEntry,
@@ -130,7 +130,7 @@ impl RewriteOptions {
         writer: String,
     ) -> Self {
         // Any compacted block gets strong compression: even below the final level, it is kept until it expires if
-        // its slice has no other run to merge with.
+        // its slice has no other sorted run to merge with.
         let compression = if block.origin.level == 0 { Compression::Fast } else { Compression::Strong };
         Self {
             block: BlockOptions { compression, ..BlockOptions::default() },
@@ -141,22 +141,25 @@ impl RewriteOptions {
             range: TimeRange::ALL,
             slice: Duration::ZERO,
             level: block.origin.level,
-            run_position: Some(RunPosition { run: block.origin.run, part: block.origin.part }),
+            sorted_run_position: Some(SortedRunPosition {
+                sorted_run: block.origin.sorted_run,
+                part: block.origin.part,
+            }),
             keep_pushes_since: i64::MIN,
             writer,
         }
     }
 
-    /// Returns the maximum merge fan-in, in runs, for a budget of `memory_bytes`.
-    pub fn max_runs(memory_bytes: u64) -> usize {
+    /// Returns the maximum merge fan-in, in sorted runs, for a budget of `memory_bytes`.
+    pub fn max_sorted_runs(memory_bytes: u64) -> usize {
         // Half of the budget is for inputs.
-        (memory_bytes / 2 / (INPUT_OVERHEAD_BYTES + MIN_FETCH_BYTES)).clamp(2, MAX_RUNS) as usize
+        (memory_bytes / 2 / (INPUT_OVERHEAD_BYTES + MIN_FETCH_BYTES)).clamp(2, MAX_SORTED_RUNS) as usize
     }
 
     /// Splits the memory: half for the inputs, and half for the writer, whose line indexes may use half of that.
-    fn merge_options(&self, runs: usize) -> MergeOptions {
+    fn merge_options(&self, sorted_runs: usize) -> MergeOptions {
         let half = self.memory_bytes / 2;
-        let per_run = half / (runs.max(1) as u64);
+        let per_run = half / (sorted_runs.max(1) as u64);
         MergeOptions {
             block: BlockOptions {
                 index_part_bytes: self.block.index_part_bytes.min((half / 2) as usize),
@@ -178,8 +181,8 @@ impl RewriteOptions {
     }
 }
 
-/// Merges `runs` of one day's blocks and uploads the result as new blocks. Runs must be ordered oldest first,
-/// and the blocks within a run by stream.
+/// Merges `sorted_runs` of one day's blocks and uploads the result as new blocks. Sorted runs must be ordered
+/// oldest first, and the blocks within a sorted run by stream.
 ///
 /// # Cancel safety
 /// The future may be dropped at any point. Vacuum deletes the files that were already uploaded.
@@ -189,11 +192,11 @@ impl RewriteOptions {
 pub async fn rewrite(
     catalog: &Catalog,
     tenant: &TenantId,
-    runs: &[Vec<Arc<BlockEntry>>],
+    sorted_runs: &[Vec<Arc<BlockEntry>>],
     removal: &Arc<dyn Removal>,
     options: &RewriteOptions,
 ) -> Result<RewriteResult> {
-    rewrite_into(catalog, catalog, tenant, runs, removal, options).await
+    rewrite_into(catalog, catalog, tenant, sorted_runs, removal, options).await
 }
 
 /// Like [`rewrite()`], but writes the output to the tenant's table in `target`.
@@ -204,24 +207,24 @@ pub async fn rewrite_into(
     catalog: &Catalog,
     target: &Catalog,
     tenant: &TenantId,
-    runs: &[Vec<Arc<BlockEntry>>],
+    sorted_runs: &[Vec<Arc<BlockEntry>>],
     removal: &Arc<dyn Removal>,
     options: &RewriteOptions,
 ) -> Result<RewriteResult> {
-    let Some(date) = runs.iter().flatten().next().map(|block| block.date) else {
+    let Some(date) = sorted_runs.iter().flatten().next().map(|block| block.date) else {
         return Ok(RewriteResult::default());
     };
 
-    // This ID may become the run ID of the output, so it must not be 0, which marks a flushed block.
+    // This ID may become the sorted run ID of the output, so it must not be 0, which marks a flushed block.
     let id = skald_runtime::random().max(1);
-    let mut origin = output_origin(runs, removal.generation(), options, id);
+    let mut origin = output_origin(sorted_runs, removal.generation(), options, id);
     if !std::ptr::eq(catalog, target) {
         origin = origin.for_other_table();
     }
 
     let output = RewriteResult::default();
     let mut rewrite = Rewrite { catalog, target, tenant, removal, options, date, id, origin, output };
-    if let Err(error) = rewrite.run(runs).await {
+    if let Err(error) = rewrite.run(sorted_runs).await {
         // Safe to delete: the names are unique to this rewrite, and no commit was attempted.
         target.discard(tenant, &rewrite.output.blocks).await;
         return Err(error);
@@ -231,12 +234,12 @@ pub async fn rewrite_into(
 
 /// Returns the origin that all output blocks of rewrite `id` share.
 fn output_origin(
-    runs: &[Vec<Arc<BlockEntry>>],
+    sorted_runs: &[Vec<Arc<BlockEntry>>],
     delete_generation: u64,
     options: &RewriteOptions,
     id: u64,
 ) -> BlockOrigin {
-    let inputs = runs.iter().flatten().map(|block| &block.origin);
+    let inputs = sorted_runs.iter().flatten().map(|block| &block.origin);
     let inherited = inputs.clone().map(|input| input.delete_generation).min().unwrap_or_default();
 
     BlockOrigin {
@@ -247,7 +250,7 @@ fn output_origin(
         writer: options.writer.clone(),
         pushes: None,
         delete_generation: delete_generation.max(inherited),
-        run: options.run_position.map_or(id, |position| position.run),
+        sorted_run: options.sorted_run_position.map_or(id, |position| position.sorted_run),
     }
 }
 
@@ -274,15 +277,15 @@ struct Rewrite<'a> {
 }
 
 impl<'a> Rewrite<'a> {
-    async fn run(&mut self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<()> {
-        let pushes = self.inherited_pushes(runs).await?;
+    async fn run(&mut self, sorted_runs: &[Vec<Arc<BlockEntry>>]) -> Result<()> {
+        let pushes = self.inherited_pushes(sorted_runs).await?;
         for slice in slices(self.date, nanos(self.options.slice)) {
             let range = slice.intersect(&self.options.range);
             if range.is_empty() {
                 continue;
             }
 
-            let slice_runs = runs_in_range(runs, range);
+            let slice_runs = sorted_runs_in_range(sorted_runs, range);
             if slice_runs.is_empty() {
                 continue;
             }
@@ -299,14 +302,14 @@ impl<'a> Rewrite<'a> {
 
     /// Returns the union of the push lists that replicas may still need, as far as it fits into memory. A replica
     /// that misses a list flushes duplicates, which queries and the next merge remove.
-    async fn inherited_pushes(&self, runs: &[Vec<Arc<BlockEntry>>]) -> Result<PushList> {
+    async fn inherited_pushes(&self, sorted_runs: &[Vec<Arc<BlockEntry>>]) -> Result<PushList> {
         if !self.is_same_table() {
             return Ok(PushList::default());
         }
 
         let mut lists = Vec::new();
         let mut bytes = 0;
-        for block in runs.iter().flatten().rev() {
+        for block in sorted_runs.iter().flatten().rev() {
             if block.origin.max_received < self.options.keep_pushes_since
                 || bytes > self.options.memory_bytes / PUSH_LIST_MEMORY_DIVISOR
             {
@@ -323,16 +326,16 @@ impl<'a> Rewrite<'a> {
         Ok(PushList::union(&lists))
     }
 
-    /// Merges the rows of the runs in `range`. After an error, the caller must abort what is left in `upload`.
+    /// Merges the rows of the sorted runs in `range`. After an error, the caller must abort what is left in `upload`.
     async fn rewrite_slice(
         &mut self,
-        runs: &[Vec<Arc<BlockEntry>>],
+        sorted_runs: &[Vec<Arc<BlockEntry>>],
         range: TimeRange,
         pushes: &PushList,
         upload: &mut Option<BlockUpload<'a>>,
     ) -> Result<()> {
-        let inputs: Vec<Arc<BlockEntry>> = runs.iter().flatten().cloned().collect();
-        let mut merge = self.create_rewriter(runs, &inputs, range).await?;
+        let inputs: Vec<Arc<BlockEntry>> = sorted_runs.iter().flatten().cloned().collect();
+        let mut merge = self.create_rewriter(sorted_runs, &inputs, range).await?;
         // All output blocks are committed together, so it is enough that the first has the list.
         if self.output.blocks.is_empty() {
             merge.set_pushes(pushes.clone());
@@ -381,17 +384,17 @@ impl<'a> Rewrite<'a> {
     /// Chooses the row-group-copying rewriter for a single block if possible, and a full merge otherwise.
     async fn create_rewriter(
         &mut self,
-        runs: &[Vec<Arc<BlockEntry>>],
+        sorted_runs: &[Vec<Arc<BlockEntry>>],
         inputs: &[Arc<BlockEntry>],
         range: TimeRange,
     ) -> Result<Box<dyn Rewriter>> {
         let is_covered = inputs.iter().all(|b| range.covers(b.summary.min_ts, b.summary.max_ts));
-        let options = self.options.merge_options(runs.len());
+        let options = self.options.merge_options(sorted_runs.len());
         let options = MergeOptions { range: if is_covered { TimeRange::ALL } else { range }, ..options };
 
         if let [block] = inputs
             && is_covered
-            && self.options.run_position.is_some()
+            && self.options.sorted_run_position.is_some()
         {
             // `Purge` copies the row groups that lose no rows, and encodes only the others.
             let meta = self.read_meta(block, Purpose::Copy).await?;
@@ -400,9 +403,10 @@ impl<'a> Rewrite<'a> {
             }
         }
 
-        // `Merge` refers to blocks by their position in `inputs`: runs of 2 and 1 blocks become `[[0, 1], [2]]`.
+        // `Merge` refers to blocks by their position in `inputs`: sorted runs of 2 and 1 blocks become `[[0, 1], [2]]`.
         let mut indexes = 0..inputs.len();
-        let run_indexes = runs.iter().map(|run| indexes.by_ref().take(run.len()).collect()).collect();
+        let run_indexes =
+            sorted_runs.iter().map(|sorted_run| indexes.by_ref().take(sorted_run.len()).collect()).collect();
         let filters = inputs.iter().map(|b| self.stream_filter(b)).collect();
         Ok(Box::new(Merge::new(run_indexes, filters, options)))
     }
@@ -411,7 +415,7 @@ impl<'a> Rewrite<'a> {
     ///
     /// In that case an input that loses no rows need not be rewritten.
     fn is_in_place(&self) -> bool {
-        self.options.run_position.is_some() && self.is_same_table()
+        self.options.sorted_run_position.is_some() && self.is_same_table()
     }
 
     /// Returns `true` if the output goes to the table that the inputs are read from.
@@ -430,7 +434,7 @@ impl<'a> Rewrite<'a> {
     }
 
     fn add_output(&mut self, path: String, block: MergedBlock) {
-        let part = match self.options.run_position {
+        let part = match self.options.sorted_run_position {
             Some(position) => position.part,
             None => self.output.blocks.len() as u32,
         };
@@ -474,14 +478,14 @@ impl<'a> Rewrite<'a> {
     }
 }
 
-/// Restricts each run to the blocks that overlap `range`, and omits the runs that have none.
-fn runs_in_range(runs: &[Vec<Arc<BlockEntry>>], range: TimeRange) -> Vec<Vec<Arc<BlockEntry>>> {
-    let mut runs = runs.to_vec();
-    for run in &mut runs {
-        run.retain(|block| range.overlaps(block.summary.min_ts, block.summary.max_ts));
+/// Restricts each sorted run to the blocks that overlap `range`, and omits those that have none.
+fn sorted_runs_in_range(sorted_runs: &[Vec<Arc<BlockEntry>>], range: TimeRange) -> Vec<Vec<Arc<BlockEntry>>> {
+    let mut sorted_runs = sorted_runs.to_vec();
+    for sorted_run in &mut sorted_runs {
+        sorted_run.retain(|block| range.overlaps(block.summary.min_ts, block.summary.max_ts));
     }
-    runs.retain(|run| !run.is_empty());
-    runs
+    sorted_runs.retain(|sorted_run| !sorted_run.is_empty());
+    sorted_runs
 }
 
 /// Runs the next merge step on `thread`, and hands the rewriter back.

@@ -131,9 +131,9 @@ impl Compactor {
         let started = Instant::now();
         let options = self.with_queried_fields(tenant, task.options.clone()).await;
 
-        let inputs = task.runs.iter().flatten();
+        let inputs = task.sorted_runs.iter().flatten();
         let manifest = self.stage_for_archive(tenant, snapshot, inputs, &*removals.archive_selector).await?;
-        let written = rewrite(catalog, tenant, &task.runs, &removals.removal, &options).await?;
+        let written = rewrite(catalog, tenant, &task.sorted_runs, &removals.removal, &options).await?;
         if let Err(timeout) = self.check_commit_timeout(tenant, started) {
             catalog.discard(tenant, &written.blocks).await;
             return Err(timeout);
@@ -165,7 +165,7 @@ impl Compactor {
         started: Instant,
     ) -> table::Result<()> {
         let catalog = &self.deps.catalog;
-        let inputs = task.runs.concat();
+        let inputs = task.sorted_runs.concat();
         let before = Totals::new(inputs.iter().map(|block| &block.summary));
         let after = Totals::new(written.blocks.iter().map(|block| &block.summary));
         let removed = before.rows.saturating_sub(after.rows + written.stats.duplicates);

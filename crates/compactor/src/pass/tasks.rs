@@ -42,7 +42,7 @@ pub(super) enum Task {
 pub(super) struct RewriteTask {
     pub(super) kind: RewriteKind,
     /// The input blocks, as the sorted runs to merge.
-    pub(super) runs: Vec<Vec<Arc<BlockEntry>>>,
+    pub(super) sorted_runs: Vec<Vec<Arc<BlockEntry>>>,
     pub(super) options: RewriteOptions,
     /// Whether an input has entries to remove.
     removes_entries: bool,
@@ -81,7 +81,7 @@ impl Task {
     pub(super) fn inputs(&self) -> Vec<&Arc<BlockEntry>> {
         match self {
             Self::Drop(blocks) | Self::Index(IndexTask { blocks, .. }) => blocks.iter().collect(),
-            Self::Rewrite(rewrite) => rewrite.runs.iter().flatten().collect(),
+            Self::Rewrite(rewrite) => rewrite.sorted_runs.iter().flatten().collect(),
         }
     }
 
@@ -250,7 +250,7 @@ impl Compactor {
                 kind: RewriteKind::Merge(job.reason),
                 options: self.merge_options(&job),
                 removes_entries: due.affects(&job),
-                runs: job.runs,
+                sorted_runs: job.sorted_runs,
             })));
         }
         tasks
@@ -281,7 +281,7 @@ impl Compactor {
             min_slice_bytes: config.min_block_bytes,
             target_bytes: config.target_block_bytes,
             min_blocks: config.min_blocks,
-            max_runs: RewriteOptions::max_runs(self.rewrite_memory_bytes()).max(2),
+            max_sorted_runs: RewriteOptions::max_sorted_runs(self.rewrite_memory_bytes()).max(2),
             close_after: config.close_after,
             late_after: config.late_after,
         }
@@ -296,7 +296,7 @@ impl Compactor {
             range: TimeRange::ALL,
             slice: duration(job.slice_nanos),
             level: job.level,
-            run_position: None,
+            sorted_run_position: None,
             keep_pushes_since: self
                 .now_seconds()
                 .saturating_sub_unsigned(self.deps.push_list_retention.as_secs()),
@@ -304,11 +304,11 @@ impl Compactor {
         }
     }
 
-    /// Plans the rewrite of a single block, which keeps its position in its run.
+    /// Plans the rewrite of a single block, which keeps its position in its sorted run.
     fn removal_task(&self, block: &Arc<BlockEntry>) -> Task {
         Task::Rewrite(Box::new(RewriteTask {
             kind: RewriteKind::Removal,
-            runs: vec![vec![block.clone()]],
+            sorted_runs: vec![vec![block.clone()]],
             options: self.single_block_options(block),
             removes_entries: true,
         }))

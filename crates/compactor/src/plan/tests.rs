@@ -3,7 +3,7 @@
 //! All entries are on one day, which has six slices (compaction time windows) of four hours. Times are in
 //! seconds unless they are multiplied by `SECOND`.
 //!
-//! A flushed block has level 0, and a slice *closes* when its blocks are merged into *final* blocks. A *run*
+//! A flushed block has level 0, and a slice *closes* when its blocks are merged into *final* blocks. A *sorted run*
 //! is the output of one merge for one slice. A *push list* tells other ingesters which pushes a flushed block
 //! contains.
 
@@ -26,7 +26,7 @@ fn settings() -> PlanSettings {
         min_slice_bytes: 0,
         target_bytes: 128 << 20,
         min_blocks: 8,
-        max_runs: 32,
+        max_sorted_runs: 32,
 
         close_after: Duration::from_hours(1),
         late_after: Duration::from_hours(24),
@@ -108,7 +108,7 @@ impl SimulatedTable {
     }
 
     fn execute(&mut self, job: &Job) {
-        assert!(!job.runs.is_empty() && job.runs.len() <= self.settings.max_runs);
+        assert!(!job.sorted_runs.is_empty() && job.sorted_runs.len() <= self.settings.max_sorted_runs);
         let mut slices: BTreeMap<i64, BlockContents> = BTreeMap::new();
         for block in job.inputs() {
             for (slice, (bytes, rewrites)) in self.contents.remove(&block.path).unwrap() {
@@ -122,11 +122,16 @@ impl SimulatedTable {
         let max_received = job.inputs().map(|b| b.origin.max_received).max().unwrap();
         let input_paths: Vec<String> = job.inputs().map(|b| b.path.clone()).collect();
         self.blocks.retain(|b| !input_paths.contains(&b.path));
-        let run = self.last_block_id + 1;
+        let sorted_run = self.last_block_id + 1;
         for (slice, contents) in slices {
             let start = i64::from(DATE) * DAY + slice * job.slice_nanos;
-            let origin =
-                BlockOrigin { level: job.level, min_received, max_received, run, ..Default::default() };
+            let origin = BlockOrigin {
+                level: job.level,
+                min_received,
+                max_received,
+                sorted_run,
+                ..Default::default()
+            };
             self.add(contents, origin, (start, start + job.slice_nanos - 1));
         }
     }
@@ -182,7 +187,7 @@ fn raises_target_size_for_large_slices() {
     // Each case is the size of one of seven flushed blocks and the expected target size, both in MiB. The
     // target is a quarter of their total size, clamped to between 128 and 512 MiB.
     for (megabytes, target) in [(1, 128), (100, 175), (1000, 512)] {
-        let mut table = SimulatedTable::new(PlanSettings { max_runs: 4, ..settings() });
+        let mut table = SimulatedTable::new(PlanSettings { max_sorted_runs: 4, ..settings() });
         (0..7).for_each(|n| table.flush(600 + n, &[(n, megabytes << 20)], false));
         let job_batches = std::iter::repeat_with(|| {
             let jobs = plan(&table.blocks, START + 9 * HOUR, &table.settings);
@@ -232,7 +237,8 @@ fn timed_block(contents: (i64, i64, u64), level: u8, now: i64, next_run: &mut u6
         BlockSummary { rows: 1, min_ts, max_ts, raw_bytes, file_size: raw_bytes / 6, ..Default::default() };
     let min_received = START + now;
     let max_received = START + now;
-    let origin = BlockOrigin { level, min_received, max_received, run: *next_run, ..Default::default() };
+    let origin =
+        BlockOrigin { level, min_received, max_received, sorted_run: *next_run, ..Default::default() };
     Arc::new(BlockEntry { path: format!("date={DATE}/{next_run:08}"), date: DATE, summary, origin })
 }
 
@@ -240,7 +246,7 @@ fn timed_block(contents: (i64, i64, u64), level: u8, now: i64, next_run: &mut u6
 #[test]
 fn halves_slices_to_bound_merge_size() {
     let mut blocks = Vec::new();
-    let mut run = 0;
+    let mut sorted_run = 0;
     let mut sizes = Vec::new();
     let mut flushed = 0;
     for now in (70..12 * HOUR).step_by(70) {
@@ -250,16 +256,16 @@ fn halves_slices_to_bound_merge_size() {
             ((START + now - 70) * SECOND, (START + now) * SECOND - 1, bytes),
             0,
             now,
-            &mut run,
+            &mut sorted_run,
         ));
-        sizes.extend(compact_by_time(&mut blocks, now, &mut run));
+        sizes.extend(compact_by_time(&mut blocks, now, &mut sorted_run));
     }
     let is_morning = |block: &&Arc<BlockEntry>| block.summary.max_ts < (START + 4 * HOUR) * SECOND;
     assert_eq!(blocks.iter().filter(is_morning).count(), 1, "a final block is not split without need");
 
     let late = (START + HOUR) * SECOND;
-    blocks.push(timed_block((late, late, 100), 0, 12 * HOUR, &mut run));
-    sizes.extend(compact_by_time(&mut blocks, 60 * HOUR, &mut run));
+    blocks.push(timed_block((late, late, 100), 0, 12 * HOUR, &mut sorted_run));
+    sizes.extend(compact_by_time(&mut blocks, 60 * HOUR, &mut sorted_run));
     assert!(sizes.iter().all(|size| *size as f64 <= MAX_SLICE_RAW_BYTES), "{:?}", sizes.iter().max());
     assert!(sizes.iter().sum::<u64>() < flushed * 21 / 10, "entries are rewritten about twice");
     blocks.sort_by_key(|block| block.summary.min_ts);
@@ -326,7 +332,7 @@ fn compresses_strongly_only_in_the_last_merge() {
     use Compression::{Fast, Strong};
 
     for (flushes, expected) in [(3, &[Strong][..]), (7, &[Fast, Fast, Strong])] {
-        let mut table = SimulatedTable::new(PlanSettings { max_runs: 4, ..settings() });
+        let mut table = SimulatedTable::new(PlanSettings { max_sorted_runs: 4, ..settings() });
         (0..flushes).for_each(|n| table.flush(600 + n, &[(n, 1000)], false));
 
         let mut compressions = Vec::new();
@@ -357,9 +363,9 @@ proptest! {
     /// If entries arrive in order, no two blocks overlap in receive time.
     #[test]
     fn in_order_input_yields_disjoint_runs(
-        sizes in proptest::collection::vec(1u64..(20 << 20), 1..80), max_runs in 2usize..6, min_blocks in 1usize..6,
+        sizes in proptest::collection::vec(1u64..(20 << 20), 1..80), max_sorted_runs in 2usize..6, min_blocks in 1usize..6,
     ) {
-        let mut table = SimulatedTable::new(PlanSettings { min_blocks, max_runs, slice_nanos: 24 * HOUR * SECOND, ..settings() });
+        let mut table = SimulatedTable::new(PlanSettings { min_blocks, max_sorted_runs, slice_nanos: 24 * HOUR * SECOND, ..settings() });
         for (index, bytes) in sizes.into_iter().enumerate() {
             let now = 300 * (index as i64 + 1);
             table.flush(now, &[(now - 1, bytes)], false);
@@ -383,8 +389,8 @@ proptest! {
         min_blocks in 2usize..12, is_low_memory in any::<bool>(), min_slice_bytes in prop::sample::select(vec![0, 5 << 20, 20 << 20, u64::MAX]),
     ) {
         // A small fan-in needs more rewrites, but must still converge.
-        let max_runs = if is_low_memory { 3 } else { 32 };
-        let mut table = SimulatedTable::new(PlanSettings { min_blocks, max_runs, min_slice_bytes, ..settings() });
+        let max_sorted_runs = if is_low_memory { 3 } else { 32 };
+        let mut table = SimulatedTable::new(PlanSettings { min_blocks, max_sorted_runs, min_slice_bytes, ..settings() });
         let mut now = 0;
         for (delay, bytes, late, has_push_list) in flushes {
             now += delay;

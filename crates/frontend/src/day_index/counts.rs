@@ -94,9 +94,9 @@ fn earlier_overlaps(blocks: &[&Arc<BlockEntry>]) -> HashMap<String, Vec<Arc<Bloc
     for block in by_start {
         active.retain(|other| other.overlaps(block));
         for other in &active {
-            // The output parts of one compaction run share no entries. Run 0 stands for no run.
-            let is_same_compaction = block.origin.run != 0
-                && block.origin.run == other.origin.run
+            // The blocks of one sorted run share no entries. A flushed block has the ID 0.
+            let is_same_compaction = block.origin.sorted_run != 0
+                && block.origin.sorted_run == other.origin.sorted_run
                 && block.origin.part != other.origin.part;
             let [earlier, later] =
                 if arrival(block) < arrival(other) { [block, other] } else { [other, block] };

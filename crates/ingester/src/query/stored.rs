@@ -1,7 +1,7 @@
 //! Estimates the compressed size of unflushed entries, by encoding a sample of them as a block in memory.
 //!
 //! The *weight* of an entry is its uncompressed size. The rows of all streams are laid end to end, and divided
-//! into *runs* of equal weight. The sample takes one run in every `stride`. With a stride of 3:
+//! into *stripes* of equal weight. The sample takes one stripe in every `stride`. With a stride of 3:
 //!
 //! ```text
 //! streams   aaaaaaaaaabbccccccccccccccccdddddddd
@@ -15,8 +15,8 @@ use skald_storage::block::{self, BlockMeta, BlockOptions, BlockWriter, FetchedBy
 
 use crate::memtable::{Batches, Memtable, Row, StreamRows};
 
-/// The sample consists of runs of consecutive rows, because neighbors compress better than distant rows.
-const RUN_BYTES: u64 = 8 << 10;
+/// The sample consists of stripes of consecutive rows, because neighbors compress better than distant rows.
+const STRIPE_BYTES: u64 = 8 << 10;
 
 /// Returns the compressed size divided by the [`weight`] for each of `streams`, which must be sorted as in a
 /// block. The sample has about `budget` bytes. A stream without sampled rows gets the ratio of the stream before
@@ -57,7 +57,7 @@ fn write_sample(
 ) -> block::Result<Sample> {
     let all_rows = streams.iter().flat_map(|(_, rows)| rows.iter());
     let total: u64 = all_rows.map(|row| row_weight(batches, row)).sum();
-    let stride = total.div_ceil(budget.max(RUN_BYTES)).max(1);
+    let stride = total.div_ceil(budget.max(STRIPE_BYTES)).max(1);
 
     let mut writer = BlockWriter::new(&BlockOptions::default())?;
     let mut position = 0;
@@ -66,7 +66,7 @@ fn write_sample(
         writer.begin_stream(&stream.labels, stream.id)?;
         for row in rows.iter() {
             let weight = row_weight(batches, row);
-            if (position / RUN_BYTES).is_multiple_of(stride) {
+            if (position / STRIPE_BYTES).is_multiple_of(stride) {
                 writer.add_row(row.timestamp, batches.line(row), batches.metadata(row))?;
                 *sampled += weight;
             }

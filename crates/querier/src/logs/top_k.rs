@@ -24,7 +24,7 @@ use skald_model::{
     ColumnBatch, Direction, EntryHash, EntrySizer, Labels, LogEntry, Result, Step, TimeRange, Timestamp,
 };
 use skald_rpc::tasks::LogTask;
-use skald_storage::block::{BlockMeta, RowRun, RowSelection};
+use skald_storage::block::{BlockMeta, RowRange, RowSelection};
 use tokio::time::Instant;
 
 use crate::executor::{BlockTask, Operator, Queue, Reserved, ScanContext, Unit, plan_filters, total_bytes};
@@ -107,7 +107,7 @@ pub(super) async fn first_entries(
         && selected.delete_filter.is_none()
         && !query.pipeline.as_ref().is_some_and(|p| p.has_filters());
     if is_unfiltered {
-        let is_short = selected.rows.runs().len() <= MAX_INLINE_STREAMS;
+        let is_short = selected.rows.row_ranges().len() <= MAX_INLINE_STREAMS;
         selected =
             block_task.compute(is_short, move |_| narrow_to_first_rows(selected, direction, limit)).await?;
     }
@@ -139,8 +139,8 @@ fn narrow_to_first_rows(selected: SelectedRows, direction: Direction, limit: usi
     let SelectedRows { block, rows, range, delete_filter } = selected;
     let range = block.check(rows.range_of_first_rows(&block.meta, range, direction, limit))?;
 
-    let runs_by_stream = rows.runs().chunk_by(|a, b| a.stream == b.stream);
-    let streams: Vec<u32> = runs_by_stream.map(|runs| runs[0].stream).collect();
+    let row_ranges_by_stream = rows.row_ranges().chunk_by(|a, b| a.stream == b.stream);
+    let streams: Vec<u32> = row_ranges_by_stream.map(|row_ranges| row_ranges[0].stream).collect();
     let rows = block.check(RowSelection::for_streams(&block.meta, &streams, range))?;
     Ok(SelectedRows { block, rows, range, delete_filter })
 }
@@ -256,14 +256,15 @@ impl TopK {
         let bytes = total_bytes(rows.timestamp_ranges(&block.meta));
         block.check(scan.decoder.read_timestamps(&rows, base, &mut batch.timestamps))?;
         rows.retain_time_range(self.range, base, &batch.timestamps);
-        for run in rows.runs() {
-            self.record_first_ranks(run, base, &batch.timestamps);
+        for row_range in rows.row_ranges() {
+            self.record_first_ranks(row_range, base, &batch.timestamps);
         }
 
         for (page, rows) in rows.split_by_page(&block.meta) {
-            // Timestamps ascend, so the best row of a `RowRun` (consecutive rows of one stream) is its first
+            // Timestamps ascend, so the best row of a `RowRange` is its first
             // or its last.
-            let ends = rows.runs().iter().flat_map(|run| [run.rows.start, run.rows.end - 1]);
+            let ends =
+                rows.row_ranges().iter().flat_map(|row_range| [row_range.rows.start, row_range.rows.end - 1]);
             let ranks = ends.map(|row| self.rank(batch.timestamps[(row - base) as usize], row));
             let Some(best) = ranks.max() else { continue };
             self.bytes += rows.memory_bytes();
@@ -273,12 +274,12 @@ impl TopK {
         Ok(())
     }
 
-    /// Adds the rows of `run` to [`Self::first_ranks`]. `timestamps` starts at row `base`.
-    fn record_first_ranks(&mut self, run: &RowRun, base: u32, timestamps: &[Timestamp]) {
-        for offset in 0..run.rows.len() as u32 {
+    /// Adds the rows of `row_range` to [`Self::first_ranks`]. `timestamps` starts at row `base`.
+    fn record_first_ranks(&mut self, row_range: &RowRange, base: u32, timestamps: &[Timestamp]) {
+        for offset in 0..row_range.rows.len() as u32 {
             let row = match self.direction {
-                Direction::Backward => run.rows.end - 1 - offset,
-                Direction::Forward => run.rows.start + offset,
+                Direction::Backward => row_range.rows.end - 1 - offset,
+                Direction::Forward => row_range.rows.start + offset,
             };
             let rank = self.rank(timestamps[(row - base) as usize], row);
 
@@ -289,7 +290,7 @@ impl TopK {
             }
             match self.first_ranks.peek_mut() {
                 Some(mut worst) if rank > worst.0 => *worst = Reverse(rank),
-                // The rows are visited best first, so the rest of the run is worse still.
+                // The rows are visited best first, so the rest of the range is worse still.
                 _ => break,
             }
         }
@@ -334,7 +335,7 @@ impl TopK {
         let started = Instant::now();
         let block = scan.block;
 
-        let base = rows.runs()[0].rows.start;
+        let base = rows.row_ranges()[0].rows.start;
         let mut timestamps = Vec::new();
         block.check(scan.decoder.read_timestamps(&rows, base, &mut timestamps))?;
 
@@ -354,7 +355,7 @@ impl TopK {
 
         // Visiting the best rows first avoids copying rows that a later one would evict.
         let mut ranked = Vec::new();
-        for RowRun { stream, rows } in matches.runs() {
+        for RowRange { stream, rows } in matches.row_ranges() {
             for row in rows.clone() {
                 ranked.push((self.rank(timestamps[(row - base) as usize], row), *stream, row));
             }

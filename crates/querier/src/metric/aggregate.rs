@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use skald_logql::{PartialAggregate, RangeLeaf, RangeObserver, Steps};
 use skald_model::{ColumnBatch, ColumnProjection, ColumnSource, QueryStats, Result, Step, TimeRange};
-use skald_storage::block::{RowRun, RowSelection};
+use skald_storage::block::{RowRange, RowSelection};
 use tokio::time::Instant;
 
 use crate::Optimizations;
@@ -141,9 +141,9 @@ impl Aggregate {
     }
 
     fn applies_deletes(&self, rows: &RowSelection) -> bool {
-        self.delete_filter
-            .as_ref()
-            .is_some_and(|filter| rows.runs().iter().any(|run| filter.applies_to(run.stream)))
+        self.delete_filter.as_ref().is_some_and(|filter| {
+            rows.row_ranges().iter().any(|row_range| filter.applies_to(row_range.stream))
+        })
     }
 
     /// Returns `true` if a row cannot be aggregated before its line is checked.
@@ -182,8 +182,8 @@ impl Aggregate {
         let started = Instant::now();
         let mut matches = RowSelection::default();
         for (page, rows) in rows.split_by_page(&scan.block.meta) {
-            for run in self.filter_page(page, &rows, scan)?.runs() {
-                matches.push(run.stream, run.rows.clone());
+            for row_range in self.filter_page(page, &rows, scan)?.row_ranges() {
+                matches.push(row_range.stream, row_range.rows.clone());
             }
         }
 
@@ -264,7 +264,7 @@ impl Aggregate {
         let reads_all_metadata = self.reads_all_metadata(block, group, rows)?;
 
         let mut buffer = Vec::new();
-        for RowRun { stream, rows } in rows.runs().iter().cloned() {
+        for RowRange { stream, rows } in rows.row_ranges().iter().cloned() {
             let labels = scan.stream_labels(stream)?;
             for row in rows {
                 let (line, metadata) = if reads_all_metadata {
@@ -307,7 +307,7 @@ impl Aggregate {
     /// Returns those of `rows`, which are in the page searched last, that are neither deleted nor expired.
     fn retained_rows(&mut self, rows: &RowSelection, scan: &mut ScanContext<'_>) -> Result<RowSelection> {
         let mut retained = RowSelection::default();
-        for RowRun { stream, rows } in rows.runs().iter().cloned() {
+        for RowRange { stream, rows } in rows.row_ranges().iter().cloned() {
             let labels = scan.stream_labels(stream)?;
             for index in rows {
                 let row = scan.block.check(scan.decoder.row(stream, index))?;

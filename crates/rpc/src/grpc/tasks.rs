@@ -47,7 +47,7 @@ fn block_to_proto(block: &BlockRef) -> proto::BlockRef {
         min_ts: block.min_ts,
         max_ts: block.max_ts,
         sections: block.sections.to_string(),
-        run: block.run,
+        run: block.sorted_run,
         part: block.part,
         sequence: block.sequence,
     }
@@ -63,7 +63,7 @@ fn block_from_proto(block: &proto::BlockRef) -> BlockRef {
         size: block.size,
         tail_offset: block.footer_offset,
         sections: block.sections.as_str().into(),
-        run: block.run,
+        sorted_run: block.run,
         part: block.part,
         sequence: block.sequence,
         min_received: block.min_received,

@@ -419,7 +419,7 @@ fn blocks() -> Vec<BlockRef> {
         size: 9,
         tail_offset: 4,
         sections: "directory".into(),
-        run: u64::MAX,
+        sorted_run: u64::MAX,
         part: 2,
         sequence: 3,
         min_received: -3,

@@ -57,7 +57,7 @@ pub(crate) fn put_levels(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 
 /// Values that are encoded as a single run, which allows random access.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Run {
+pub(crate) enum HybridRun {
     Repeated(u32),
     /// Bit-packed values of `width` bits, which start at `offset` in the buffer.
     Packed {
@@ -66,7 +66,7 @@ pub(crate) enum Run {
     },
 }
 
-impl Run {
+impl HybridRun {
     /// Parses a run of `n` values of up to 16 bits at `start` in `buffer`. Returns `None` if it is shorter or malformed.
     pub(crate) fn parse(buffer: &[u8], start: usize, width: u32, n: usize) -> Option<Self> {
         let (header, data) = get_varint(buffer.get(start..)?)?;

@@ -5,7 +5,7 @@
 //! fetched bytes, one decoded page per input, and the indexes that the writer buffers until the block ends.
 //!
 //! Inputs are grouped into *sorted runs*: sequences of blocks in stream order, of which only one is open at a
-//! time. Runs are ordered oldest first, which breaks ties between rows with the same stream and timestamp.
+//! time. Sorted runs are ordered oldest first, which breaks ties between rows with the same stream and timestamp.
 //!
 //! [`Purge`] is a faster path that only removes rows from a single block.
 
@@ -167,26 +167,26 @@ struct StreamKey {
 /// The stream being written.
 struct CurrentStream {
     key: StreamKey,
-    /// The runs that have rows for it.
+    /// The sorted runs that have rows for it.
     active_runs: Vec<usize>,
 }
 
-/// The next row of a run. On equal timestamps, the older run sorts first.
+/// The next row of a sorted run. On equal timestamps, the older one sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct NextRow {
     timestamp: Timestamp,
-    run: usize,
+    sorted_run: usize,
 }
 
 impl NextRow {
-    /// Returns the last timestamp at which the rows of this run still sort before `other`.
+    /// Returns the last timestamp at which the rows of this sorted run still sort before `other`.
     fn last_timestamp_before(self, other: Self) -> Timestamp {
-        if self.run < other.run { other.timestamp } else { other.timestamp - 1 }
+        if self.sorted_run < other.sorted_run { other.timestamp } else { other.timestamp - 1 }
     }
 }
 
 /// Reads the blocks of one sorted run, one at a time.
-struct RunReader {
+struct SortedRunReader {
     /// The input indexes of the remaining blocks. `cursor` reads the first one, once it is open.
     blocks: VecDeque<usize>,
     cursor: Option<Cursor>,
@@ -218,13 +218,13 @@ pub trait Rewriter: Send {
 /// A k-way merge of sorted runs of blocks.
 pub struct Merge {
     options: MergeOptions,
-    /// One reader per run, oldest first.
-    readers: Vec<RunReader>,
+    /// One reader per sorted run, oldest first.
+    readers: Vec<SortedRunReader>,
     /// The stream filter of each input. It moves into the input's cursor when the input is opened.
     stream_filters: Vec<Option<StreamFilter>>,
-    /// The runs that must advance to their next stream before they can enter the heap.
+    /// The sorted runs that must advance to their next stream before they can enter the heap.
     unpositioned: Vec<usize>,
-    /// Min-heap of the other runs, keyed by their next stream.
+    /// Min-heap of the other sorted runs, keyed by their next stream.
     heap: BinaryHeap<Reverse<(StreamKey, usize)>>,
     current: Option<CurrentStream>,
     output: Output,
@@ -232,11 +232,17 @@ pub struct Merge {
 }
 
 impl Merge {
-    /// Creates a merge. `runs` lists the input indexes of each sorted run, oldest run first. `stream_filters`
+    /// Creates a merge. `sorted_runs` lists the input indexes of each sorted run, oldest first. `stream_filters`
     /// has one element per input.
-    pub fn new(runs: Vec<Vec<usize>>, stream_filters: Vec<StreamFilter>, options: MergeOptions) -> Self {
-        let readers: Vec<_> =
-            runs.into_iter().map(|blocks| RunReader { blocks: blocks.into(), cursor: None }).collect();
+    pub fn new(
+        sorted_runs: Vec<Vec<usize>>,
+        stream_filters: Vec<StreamFilter>,
+        options: MergeOptions,
+    ) -> Self {
+        let readers: Vec<_> = sorted_runs
+            .into_iter()
+            .map(|blocks| SortedRunReader { blocks: blocks.into(), cursor: None })
+            .collect();
         Self {
             unpositioned: (0..readers.len()).collect(),
             readers,
@@ -295,10 +301,10 @@ impl Rewriter for Merge {
 }
 
 impl Merge {
-    /// Advances each unpositioned run to its next stream. Returns a step if an input must be opened first.
+    /// Advances each unpositioned sorted run to its next stream. Returns a step if an input must be opened first.
     fn refill_heap(&mut self) -> Result<Option<MergeStep>> {
-        while let Some(&run) = self.unpositioned.last() {
-            let reader = &mut self.readers[run];
+        while let Some(&sorted_run) = self.unpositioned.last() {
+            let reader = &mut self.readers[sorted_run];
             let Some(cursor) = &mut reader.cursor else {
                 let Some(&input) = reader.blocks.front() else {
                     self.unpositioned.pop();
@@ -319,9 +325,9 @@ impl Merge {
             let key = StreamKey { labels: span.labels.clone(), id: span.id };
             self.unpositioned.pop();
             match &mut self.current {
-                // A stream may continue from one block of a run into the next.
-                Some(current) if current.key == key => current.active_runs.push(run),
-                _ => self.heap.push(Reverse((key, run))),
+                // A stream may continue from one block of a sorted run into the next.
+                Some(current) if current.key == key => current.active_runs.push(sorted_run),
+                _ => self.heap.push(Reverse((key, sorted_run))),
             }
         }
         Ok(None)
@@ -329,31 +335,32 @@ impl Merge {
 
     /// Pops the next stream from the heap. Returns `false` if there is none.
     fn start_next_stream(&mut self) -> bool {
-        let Some(Reverse((key, run))) = self.heap.pop() else { return false };
-        let mut active_runs = vec![run];
-        while let Some(Reverse((next, run))) = self.heap.peek()
+        let Some(Reverse((key, sorted_run))) = self.heap.pop() else { return false };
+        let mut active_runs = vec![sorted_run];
+        while let Some(Reverse((next, sorted_run))) = self.heap.peek()
             && *next == key
         {
-            active_runs.push(*run);
+            active_runs.push(*sorted_run);
             self.heap.pop();
         }
 
-        let cursors = active_runs.iter().filter_map(|run| self.readers[*run].cursor.as_ref());
+        let cursors = active_runs.iter().filter_map(|sorted_run| self.readers[*sorted_run].cursor.as_ref());
         self.output.start_stream(key.labels.clone(), key.id, cursors.map(Cursor::span_rows).sum());
         self.current = Some(CurrentStream { key, active_runs });
         true
     }
 
-    /// Advances the current stream. Finds the run with the earliest next row, and writes its rows until the runner-up
-    /// has an earlier one. Returns early if a run has finished the stream, or with a step if a run needs a fetch.
+    /// Advances the current stream. Finds the sorted run with the earliest next row, and writes its rows until the
+    /// runner-up has an earlier one. Returns early if a sorted run has finished the stream, or with a step if one
+    /// needs a fetch.
     fn merge_rows(&mut self) -> Result<Option<MergeStep>> {
         let Some(CurrentStream { active_runs, .. }) = &mut self.current else { return Ok(None) };
 
         let mut earliest: Option<NextRow> = None;
         let mut runner_up: Option<NextRow> = None;
         for i in 0..active_runs.len() {
-            let run = active_runs[i];
-            let Some(cursor) = &mut self.readers[run].cursor else { continue };
+            let sorted_run = active_runs[i];
+            let Some(cursor) = &mut self.readers[sorted_run].cursor else { continue };
             match cursor.peek()? {
                 Position::NeedsFetch => {
                     let ranges = cursor.plan_fetch()?;
@@ -362,11 +369,11 @@ impl Merge {
                 Position::End => {
                     cursor.next_span();
                     active_runs.swap_remove(i);
-                    self.unpositioned.push(run);
+                    self.unpositioned.push(sorted_run);
                     return Ok(None);
                 }
                 Position::At(timestamp) => {
-                    let row = NextRow { timestamp, run };
+                    let row = NextRow { timestamp, sorted_run };
                     if earliest.is_none_or(|earliest| row < earliest) {
                         runner_up = earliest.replace(row);
                     } else if runner_up.is_none_or(|runner_up| row < runner_up) {
@@ -381,7 +388,7 @@ impl Merge {
             return Ok(None);
         };
         let max_ts = runner_up.map_or(Timestamp::MAX, |runner_up| earliest.last_timestamp_before(runner_up));
-        if let Some(cursor) = &mut self.readers[earliest.run].cursor {
+        if let Some(cursor) = &mut self.readers[earliest.sorted_run].cursor {
             cursor.emit_rows(max_ts, &mut self.output, &mut self.stats)?;
         }
         Ok(None)

@@ -57,7 +57,7 @@ impl<'a> BlockDecoder<'a> {
         timestamps.resize(selection_end(selection, base), 0);
 
         let ScanBuffers { timestamps: page, decompressor, .. } = &mut *self.buffers;
-        for mut rows in selection.runs().iter().map(|run| run.rows.clone()) {
+        for mut rows in selection.row_ranges().iter().map(|row_range| row_range.rows.clone()) {
             while !rows.is_empty() {
                 let decoded = page.slice(self.meta, self.fetched, &rows, decompressor)?;
                 timestamps[(rows.start - base) as usize..][..decoded.len()].copy_from_slice(decoded);
@@ -77,8 +77,9 @@ impl<'a> BlockDecoder<'a> {
         lengths.resize(selection_end(selection, base), 0);
         for (page, part) in selection.split_by_page(self.meta) {
             self.buffers.lengths.load(self.meta, self.fetched, page, &mut self.buffers.decompressor)?;
-            for run in part.runs() {
-                lengths[relative(&run.rows, base)].copy_from_slice(self.buffers.lengths.get(&run.rows));
+            for row_range in part.row_ranges() {
+                lengths[relative(&row_range.rows, base)]
+                    .copy_from_slice(self.buffers.lengths.get(&row_range.rows));
             }
         }
         Ok(())
@@ -130,14 +131,14 @@ impl<'a> BlockDecoder<'a> {
         }
 
         let mut column = DictionaryColumn::default();
-        let streams = selection.runs().iter().map(|run| run.stream);
+        let streams = selection.row_ranges().iter().map(|row_range| row_range.stream);
         let codes = self.meta.streams().encode_labels(streams, label, &mut column)?;
 
         // Code 0 is null, so a label that no selected stream has gets no column.
         if column.code_count() > 1 {
             column.codes = vec![0; rows.len()];
-            for (run, code) in selection.runs().iter().zip(codes) {
-                column.codes[relative(&run.rows, rows.start)].fill(code);
+            for (row_range, code) in selection.row_ranges().iter().zip(codes) {
+                column.codes[relative(&row_range.rows, rows.start)].fill(code);
             }
             batch.insert(source, name, column);
         }
@@ -160,8 +161,10 @@ impl<'a> BlockDecoder<'a> {
     ) -> Result<RowSelection> {
         self.load_page(page, selection)?;
         let mut matches = RowSelection::default();
-        for run in selection.runs() {
-            predicate.search(&self.buffers.lines, run.rows.clone(), |rows| matches.push(run.stream, rows));
+        for row_range in selection.row_ranges() {
+            predicate.search(&self.buffers.lines, row_range.rows.clone(), |rows| {
+                matches.push(row_range.stream, rows);
+            });
         }
         Ok(matches)
     }
@@ -175,23 +178,23 @@ impl<'a> BlockDecoder<'a> {
         let value = Finder::new(&required.value);
 
         let ScanBuffers { lines, metadata, decompressor, .. } = &mut *self.buffers;
-        for run in std::mem::take(selection).runs() {
-            if self.meta.streams().label_value(run.stream, name)?.is_some() {
-                selection.push(run.stream, run.rows.clone());
+        for row_range in std::mem::take(selection).row_ranges() {
+            if self.meta.streams().label_value(row_range.stream, name)?.is_some() {
+                selection.push(row_range.stream, row_range.rows.clone());
                 continue;
             }
 
-            let is_in_lines = may_have_field(&value, &lines.data()[lines.data_range(&run.rows)]);
+            let is_in_lines = may_have_field(&value, &lines.data()[lines.data_range(&row_range.rows)]);
             let found = metadata.find_value(
                 self.meta,
                 self.fetched,
-                run.rows.clone(),
+                row_range.rows.clone(),
                 value.needle(),
                 decompressor,
             )?;
-            for (row, is_in_metadata) in run.rows.clone().zip(found) {
+            for (row, is_in_metadata) in row_range.rows.clone().zip(found) {
                 if is_in_metadata || (is_in_lines && may_have_field(&value, lines.line(row))) {
-                    selection.push(run.stream, row..row + 1);
+                    selection.push(row_range.stream, row..row + 1);
                 }
             }
         }
@@ -200,7 +203,11 @@ impl<'a> BlockDecoder<'a> {
 
     /// Returns the total length of the lines of `selection`, which must be in the page searched last.
     pub fn line_bytes(&self, selection: &RowSelection) -> u64 {
-        selection.runs().iter().map(|run| self.buffers.lines.data_range(&run.rows).len() as u64).sum()
+        selection
+            .row_ranges()
+            .iter()
+            .map(|row_range| self.buffers.lines.data_range(&row_range.rows).len() as u64)
+            .sum()
     }
 
     /// Returns a selected line of the page loaded last.
@@ -239,9 +246,9 @@ impl<'a> BlockDecoder<'a> {
     ) -> Result<()> {
         for (page, part) in selection.split_by_page(self.meta) {
             self.load_page(page, &part)?;
-            for run in part.runs() {
-                for row in run.rows.clone() {
-                    visit(self.row(run.stream, row)?)?;
+            for row_range in part.row_ranges() {
+                for row in row_range.rows.clone() {
+                    visit(self.row(row_range.stream, row)?)?;
                 }
             }
         }
@@ -260,7 +267,7 @@ fn relative(rows: &Range<u32>, base: u32) -> Range<usize> {
 }
 
 fn selection_end(selection: &RowSelection, base: u32) -> usize {
-    selection.runs().last().map_or(0, |run| (run.rows.end - base) as usize)
+    selection.row_ranges().last().map_or(0, |row_range| (row_range.rows.end - base) as usize)
 }
 
 /// Selects all rows of a block.

@@ -11,17 +11,17 @@ use super::meta::{BlockMeta, PageLocations};
 
 /// Consecutive rows of one stream. Their timestamps ascend.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowRun {
+pub struct RowRange {
     /// The ordinal of the stream in the block.
     pub stream: u32,
     /// Row indexes in the block. Never empty.
     pub rows: Range<u32>,
 }
 
-/// A set of rows of one block, as runs in storage order.
+/// A set of rows of one block, as row ranges in storage order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowSelection {
-    runs: Vec<RowRun>,
+    row_ranges: Vec<RowRange>,
 }
 
 /// The rows of one stream in one timestamp page.
@@ -67,32 +67,32 @@ impl RowSelection {
         if rows.is_empty() {
             return;
         }
-        match self.runs.last_mut() {
+        match self.row_ranges.last_mut() {
             Some(last) if last.stream == stream && last.rows.end == rows.start => last.rows.end = rows.end,
-            _ => self.runs.push(RowRun { stream, rows }),
+            _ => self.row_ranges.push(RowRange { stream, rows }),
         }
     }
 
-    /// Returns the runs.
-    pub fn runs(&self) -> &[RowRun] {
-        &self.runs
+    /// Returns the row ranges.
+    pub fn row_ranges(&self) -> &[RowRange] {
+        &self.row_ranges
     }
 
     /// Returns `true` if no row is selected.
     pub fn is_empty(&self) -> bool {
-        self.runs.is_empty()
+        self.row_ranges.is_empty()
     }
 
     /// Returns the number of rows.
     pub fn row_count(&self) -> u64 {
-        self.runs.iter().map(|run| run.rows.len() as u64).sum()
+        self.row_ranges.iter().map(|row_range| row_range.rows.len() as u64).sum()
     }
 
     /// Returns the selection vector for a batch that starts at row `base`.
     pub fn to_indexes(&self, base: u32) -> Vec<u32> {
         let mut indexes = Vec::with_capacity(self.row_count() as usize);
-        for run in &self.runs {
-            indexes.extend(run.rows.start - base..run.rows.end - base);
+        for row_range in &self.row_ranges {
+            indexes.extend(row_range.rows.start - base..row_range.rows.end - base);
         }
         indexes
     }
@@ -101,14 +101,14 @@ impl RowSelection {
     #[must_use]
     pub fn with_indexes(&self, base: u32, mut indexes: &[u32]) -> Self {
         let mut selection = Self::default();
-        for run in &self.runs {
-            let count = indexes.iter().take_while(|index| base + **index < run.rows.end).count();
-            let (in_run, rest) = indexes.split_at(count);
+        for row_range in &self.row_ranges {
+            let count = indexes.iter().take_while(|index| base + **index < row_range.rows.end).count();
+            let (in_range, rest) = indexes.split_at(count);
             indexes = rest;
 
-            for consecutive in in_run.chunk_by(|a, b| a + 1 == *b) {
+            for consecutive in in_range.chunk_by(|a, b| a + 1 == *b) {
                 let start = base + consecutive[0];
-                selection.push(run.stream, start..start + consecutive.len() as u32);
+                selection.push(row_range.stream, start..start + consecutive.len() as u32);
             }
         }
         selection
@@ -116,13 +116,13 @@ impl RowSelection {
 
     /// Removes the rows of `other`.
     pub fn subtract(&mut self, other: &Self) {
-        let mut removed = other.runs.iter().map(|run| &run.rows).peekable();
-        for RowRun { stream, mut rows } in std::mem::take(&mut self.runs) {
+        let mut removed = other.row_ranges.iter().map(|row_range| &row_range.rows).peekable();
+        for RowRange { stream, mut rows } in std::mem::take(&mut self.row_ranges) {
             while let Some(gap) = removed.peek().filter(|gap| gap.start < rows.end) {
                 self.push(stream, rows.start..gap.start);
                 rows.start = rows.start.max(gap.end);
                 if gap.end > rows.end {
-                    // The gap extends past this run, so it may also affect the next one.
+                    // The gap extends past this row range, so it may also affect the next one.
                     break;
                 }
                 removed.next();
@@ -138,9 +138,9 @@ impl RowSelection {
         pages: &PageSet,
         mut applies_to: impl FnMut(u32) -> bool,
     ) {
-        for RowRun { stream, rows } in std::mem::take(&mut self.runs) {
+        for RowRange { stream, rows } in std::mem::take(&mut self.row_ranges) {
             let kept = meta.pages.line.filter_rows(&rows, |page| pages.contains(page));
-            // Call `applies_to` only if the run would lose rows.
+            // Call `applies_to` only if the row range would lose rows.
             if kept.first() == Some(&rows) || applies_to(stream) {
                 for rows in kept {
                     self.push(stream, rows);
@@ -153,7 +153,7 @@ impl RowSelection {
 
     /// Removes the rows outside `range`. `timestamps` starts at row `base`, and must cover the selection.
     pub fn retain_time_range(&mut self, range: TimeRange, base: u32, timestamps: &[Timestamp]) {
-        self.runs.retain_mut(|RowRun { rows, .. }| {
+        self.row_ranges.retain_mut(|RowRange { rows, .. }| {
             let inside =
                 range.index_range(&timestamps[(rows.start - base) as usize..(rows.end - base) as usize]);
             *rows = rows.start + inside.start as u32..rows.start + inside.end as u32;
@@ -201,9 +201,9 @@ impl RowSelection {
         direction: Direction,
     ) -> Result<Vec<PageSpan>> {
         let mut spans = Vec::new();
-        for run in &self.runs {
-            let stream = meta.streams().extent(run.stream)?;
-            for (page, rows) in meta.pages.timestamp.split(&run.rows) {
+        for row_range in &self.row_ranges {
+            let stream = meta.streams().extent(row_range.stream)?;
+            for (page, rows) in meta.pages.timestamp.split(&row_range.rows) {
                 let bounds = meta.pages.time_bounds(page);
                 let min = bounds.min.max(stream.min_ts);
                 let max = bounds.max.min(stream.max_ts);
@@ -236,7 +236,7 @@ impl RowSelection {
     ) -> Vec<(usize, Self)> {
         let mut parts = Vec::<(usize, Self)>::new();
         let mut part_end = 0;
-        for RowRun { stream, mut rows } in self.runs.iter().cloned() {
+        for RowRange { stream, mut rows } in self.row_ranges.iter().cloned() {
             while !rows.is_empty() {
                 if rows.start >= part_end {
                     let part = part_for_row(rows.start);
@@ -300,14 +300,14 @@ impl RowSelection {
 
     /// Iterates over the pages of a column that have selected rows.
     fn pages<'a>(&'a self, column: &'a PageLocations) -> impl Iterator<Item = usize> + 'a {
-        // The end row of the last page that was returned. Runs may share a page, which must not be repeated.
+        // The end row of the last page that was returned. Row ranges may share a page, which must not be repeated.
         let mut covered_until = 0;
-        self.runs.iter().flat_map(move |run| {
-            if run.rows.end <= covered_until {
+        self.row_ranges.iter().flat_map(move |row_range| {
+            if row_range.rows.end <= covered_until {
                 return 0..0;
             }
-            let first = column.page_for_row(run.rows.start.max(covered_until));
-            let last = column.page_for_row(run.rows.end - 1);
+            let first = column.page_for_row(row_range.rows.start.max(covered_until));
+            let last = column.page_for_row(row_range.rows.end - 1);
             covered_until = column.rows(last).end;
             first..last + 1
         })
@@ -315,6 +315,6 @@ impl RowSelection {
 
     /// Returns the memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.runs.capacity() * size_of::<RowRun>()
+        self.row_ranges.capacity() * size_of::<RowRange>()
     }
 }

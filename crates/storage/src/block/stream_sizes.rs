@@ -5,8 +5,8 @@
 //! of the block, each stream's rows in it are compressed again to find their shares. Otherwise it is divided by
 //! uncompressed size. Other value columns, line indexes and the footer are spread in proportion to the pages.
 //!
-//! A *run* is the rows of one stream in a page. Its *weight* decides its share of the page's bytes. Weights are
-//! increased by one, so that their sum is never zero.
+//! A page has one [`RowRange`] per stream. The *weight* of a row range decides its share of the page's bytes.
+//! Weights are increased by one, so that their sum is never zero.
 
 use std::io::Write;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::fetched::FetchedBytes;
 use super::format::STREAMS;
 use super::meta::{BlockMeta, PageLocations};
 use super::scan::{BlockDecoder, select_all};
-use super::selection::{RowRun, RowSelection};
+use super::selection::{RowRange, RowSelection};
 use super::writer::FAST_ZSTD_LEVEL;
 
 /// A shared page is compressed again if it is at least this fraction (1/N) of the block. That bounds both the
@@ -85,7 +85,10 @@ impl StreamSizes {
             let weights = if page.is_measured(meta) {
                 compressed_weights(&mut BlockDecoder::new(meta, fetched, &mut buffers), rows)?
             } else {
-                rows.runs().iter().map(|run| raw_weights(meta, run)).collect::<Result<_>>()?
+                rows.row_ranges()
+                    .iter()
+                    .map(|row_range| raw_weights(meta, row_range))
+                    .collect::<Result<_>>()?
             };
             page.apportion(meta, &weights, &mut sizes);
         }
@@ -94,22 +97,22 @@ impl StreamSizes {
 }
 
 impl Page {
-    /// Returns `true` if the page is shared, and large enough that its runs are compressed again to weigh them.
+    /// Returns `true` if the page is shared, and large enough that its row ranges are compressed again to weigh them.
     fn is_measured(&self, meta: &BlockMeta) -> bool {
         let Sizes { lines, metadata } = self.bytes;
-        self.rows.runs().len() > 1 && (lines + metadata) as u64 * MAX_MEASURED_PAGES >= meta.file_size()
+        self.rows.row_ranges().len() > 1 && (lines + metadata) as u64 * MAX_MEASURED_PAGES >= meta.file_size()
     }
 
-    /// Adds each run's part of the page to the size of its stream. `weights` has one element per run.
+    /// Adds each row range's part of the page to the size of its stream. `weights` has one element per row range.
     fn apportion(&self, meta: &BlockMeta, weights: &[Sizes], sizes: &mut [f64]) {
         let total_lines: f64 = weights.iter().map(|weight| weight.lines).sum();
         let total_metadata: f64 = weights.iter().map(|weight| weight.metadata).sum();
 
-        for (run, weight) in self.rows.runs().iter().zip(weights) {
-            let size = &mut sizes[run.stream as usize];
+        for (row_range, weight) in self.rows.row_ranges().iter().zip(weights) {
+            let size = &mut sizes[row_range.stream as usize];
             *size += self.bytes.lines * weight.lines / total_lines;
             *size += self.bytes.metadata * weight.metadata / total_metadata;
-            *size += timestamp_bytes(meta, &run.rows);
+            *size += timestamp_bytes(meta, &row_range.rows);
         }
     }
 }
@@ -117,10 +120,10 @@ impl Page {
 /// Estimates the uncompressed size of the structured metadata of `rows`.
 fn raw_metadata_bytes(meta: &BlockMeta, rows: &RowSelection) -> Result<f64> {
     let mut bytes = 0.0;
-    for run in rows.runs() {
-        let stream_rows = meta.streams().extent(run.stream)?.rows.len();
-        let stream_bytes = meta.streams().metadata_bytes(run.stream, stream_rows as u64);
-        bytes += stream_bytes as f64 * run.rows.len() as f64 / stream_rows as f64;
+    for row_range in rows.row_ranges() {
+        let stream_rows = meta.streams().extent(row_range.stream)?.rows.len();
+        let stream_bytes = meta.streams().metadata_bytes(row_range.stream, stream_rows as u64);
+        bytes += stream_bytes as f64 * row_range.rows.len() as f64 / stream_rows as f64;
     }
     Ok(bytes)
 }
@@ -148,26 +151,26 @@ fn size(column: &PageLocations, page: usize) -> u64 {
     range.end - range.start
 }
 
-/// Estimates the uncompressed sizes of the lines and the metadata of `run`. Both are positive.
-fn raw_weights(meta: &BlockMeta, run: &RowRun) -> Result<Sizes> {
-    let stream = meta.streams().get(run.stream)?;
-    let fraction = run.rows.len() as f64 / stream.rows.len() as f64;
+/// Estimates the uncompressed sizes of the lines and the metadata of `row_range`. Both are positive.
+fn raw_weights(meta: &BlockMeta, row_range: &RowRange) -> Result<Sizes> {
+    let stream = meta.streams().get(row_range.stream)?;
+    let fraction = row_range.rows.len() as f64 / stream.rows.len() as f64;
     Ok(Sizes {
         lines: 1.0 + stream.bytes as f64 * fraction,
         metadata: 1.0 + stream.metadata_bytes as f64 * fraction,
     })
 }
 
-/// Returns the compressed sizes of the lines and the metadata of each run. Both are positive. As in the page, a
+/// Returns the compressed sizes of the lines and the metadata of each row range. Both are positive. As in the page, a
 /// stream can refer to text of the preceding ones.
 fn compressed_weights(decoder: &mut BlockDecoder<'_>, rows: &RowSelection) -> Result<Vec<Sizes>> {
     let mut lines = zstd::Encoder::new(Vec::new(), FAST_ZSTD_LEVEL)?;
     let mut metadata = zstd::Encoder::new(Vec::new(), FAST_ZSTD_LEVEL)?;
 
     let mut weights = Vec::new();
-    for run in rows.runs() {
+    for row_range in rows.row_ranges() {
         let mut selection = RowSelection::default();
-        selection.push(run.stream, run.rows.clone());
+        selection.push(row_range.stream, row_range.rows.clone());
         decoder.for_each_row(&selection, |row| {
             lines.write_all(row.line)?;
             Ok(metadata.write_all(row.metadata.packed())?)

@@ -109,15 +109,15 @@ impl OpenedBlock {
         for (page, mut part) in selection.split_by_page(&self.meta) {
             let fetched = fetch(&self.file, part.entry_ranges(&self.meta));
             let mut decoder = BlockDecoder::new(&self.meta, &fetched, &mut buffers);
-            let base = part.runs()[0].rows.start;
+            let base = part.row_ranges()[0].rows.start;
             decoder.read_timestamps(&part, base, &mut timestamps)?;
             part.retain_time_range(range, base, &timestamps);
-            for run in decoder.search_page(page, &part, &predicate)?.runs() {
-                for row in run.rows.clone() {
-                    let row = decoder.row(run.stream, row)?;
+            for row_range in decoder.search_page(page, &part, &predicate)?.row_ranges() {
+                for row in row_range.rows.clone() {
+                    let row = decoder.row(row_range.stream, row)?;
                     let line = String::from_utf8(row.line.to_vec()).unwrap();
                     rows.push((
-                        self.streams[run.stream as usize],
+                        self.streams[row_range.stream as usize],
                         row.timestamp,
                         line,
                         row.metadata.to_owned(),

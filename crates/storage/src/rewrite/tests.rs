@@ -1,6 +1,6 @@
 //! Tests of rewrites against an in-memory store, with and without fault injection.
 //!
-//! A rewrite merges *runs* (sorted sequences of blocks) and splits its output into *slices* (time windows of
+//! A rewrite merges *sorted runs* (sorted sequences of blocks) and splits its output into *slices* (time windows of
 //! a day). A block's *delete generation* is the version of the tenant's list of delete requests that has been
 //! applied to it. A *digest* is the count and hash sum of a block's rows.
 
@@ -73,18 +73,18 @@ impl Fixture {
     }
 
     /// Returns each block of the table as a sorted run of its own.
-    async fn runs(&self) -> Vec<Vec<Arc<BlockEntry>>> {
+    async fn sorted_runs(&self) -> Vec<Vec<Arc<BlockEntry>>> {
         let snapshot = self.catalog.snapshot(&self.tenant).await.unwrap();
         snapshot.blocks.iter().map(|b| vec![b.clone()]).collect()
     }
 
     async fn rewrite(
         &self,
-        runs: &[Vec<Arc<BlockEntry>>],
+        sorted_runs: &[Vec<Arc<BlockEntry>>],
         removal: &Arc<dyn Removal>,
         options: &RewriteOptions,
     ) -> RewriteResult {
-        rewrite(&self.catalog, &self.tenant, runs, removal, options).await.unwrap()
+        rewrite(&self.catalog, &self.tenant, sorted_runs, removal, options).await.unwrap()
     }
 
     async fn file(&self, path: &str) -> bytes::Bytes {
@@ -118,7 +118,7 @@ fn options() -> RewriteOptions {
         range: TimeRange::ALL,
         slice: skald_model::time::duration(4 * HOUR),
         level: 1,
-        run_position: None,
+        sorted_run_position: None,
         keep_pushes_since: i64::MIN,
         writer: "c".into(),
     }
@@ -135,7 +135,7 @@ async fn splits_output_by_slice_and_replaces_inputs() {
     fixture.flush(1, &[("a", HOUR), ("b", 2 * HOUR)]).await;
     fixture.flush(2, &[("a", HOUR), ("a", 4 * HOUR - 1), ("a", 4 * HOUR), ("c", 5 * HOUR)]).await;
     fixture.flush(3, &[("a", 7 * HOUR), ("b", 1)]).await;
-    let inputs = fixture.runs().await;
+    let inputs = fixture.sorted_runs().await;
     let written = fixture.rewrite(&inputs, &keep_all(), &options()).await;
     assert_eq!((written.stats.rows_written, written.stats.duplicates), (7, 1));
     let rows = |i: usize| fixture.rows(&written.blocks[i].path);
@@ -146,7 +146,7 @@ async fn splits_output_by_slice_and_replaces_inputs() {
     let origin = &written.blocks[1].origin;
     assert_eq!((origin.level, origin.part, origin.min_received, origin.max_received), (1, 1, 1, 4));
     assert_eq!(origin.delete_generation, 1, "minimum generation of the inputs");
-    assert_eq!(origin.run, written.blocks[0].origin.run);
+    assert_eq!(origin.sorted_run, written.blocks[0].origin.sorted_run);
 
     let base = fixture.catalog.snapshot(&fixture.tenant).await.unwrap();
     let removes = inputs.iter().flatten().map(|b| b.path.clone()).collect();
@@ -187,7 +187,7 @@ async fn drops_removed_rows() {
     let fixture = fixture();
     fixture.flush(1, &[("a", HOUR), ("b", 2), ("b", 3), ("c", 4)]).await;
     let removal: Arc<dyn Removal> = Arc::new(DropApp("a"));
-    let written = fixture.rewrite(&fixture.runs().await, &removal, &options()).await;
+    let written = fixture.rewrite(&fixture.sorted_runs().await, &removal, &options()).await;
     assert_eq!(fixture.rows(&written.blocks[0].path).await, [("b".to_owned(), 2)]);
     // 7 is the generation of `DropApp`. The two removed rows are those that the row filter rejects; the rows
     // of `a` are not counted, because their stream is dropped as a whole.
@@ -228,12 +228,13 @@ async fn resets_delete_generation_in_other_table() {
     let (fixture, other) = (fixture(), fixture());
     fixture.flush(1, &[("a", HOUR), ("b", 2)]).await;
     let removal: Arc<dyn Removal> = Arc::new(DropApp("a"));
-    let runs = fixture.runs().await;
-    let rows = rewrite_into(&fixture.catalog, &other.catalog, &fixture.tenant, &runs, &removal, &options())
-        .await
-        .unwrap();
+    let sorted_runs = fixture.sorted_runs().await;
+    let rows =
+        rewrite_into(&fixture.catalog, &other.catalog, &fixture.tenant, &sorted_runs, &removal, &options())
+            .await
+            .unwrap();
     assert_eq!(rows.blocks[0].origin.delete_generation, 0);
-    let applied = fixture.rewrite(&runs, &removal, &options()).await.blocks.remove(0);
+    let applied = fixture.rewrite(&sorted_runs, &removal, &options()).await.blocks.remove(0);
     assert_eq!(applied.origin.delete_generation, 7);
     let NewBlock { path, date, summary, origin, .. } = applied;
     let applied = BlockEntry { path, date, summary, origin };
@@ -249,7 +250,7 @@ async fn failed_rewrite_deletes_its_output() {
         let rows: Vec<_> = (0..24).map(|h| ("a", h * HOUR + n)).collect();
         fixture.flush(n, &rows).await;
     }
-    let inputs = fixture.runs().await;
+    let inputs = fixture.sorted_runs().await;
     let before = fixture.file_count();
     // The output has six blocks, one per four hours. All their names contain `-c1-`, and that of the third
     // contains `-0002-`. The first upload loses two responses and then succeeds; the third fails permanently.
@@ -318,7 +319,7 @@ async fn uploads_large_block_in_parts() {
 async fn reuses_file_if_no_row_is_removed() {
     let fixture = fixture();
     fixture.flush(1, &[("b", 2), ("b", 4), ("c", 6)]).await;
-    let inputs = fixture.runs().await;
+    let inputs = fixture.sorted_runs().await;
     let before = fixture.file_count();
     let block = &inputs[0][0];
     // The row-level check drops the row of `c`, so this block is rewritten.
@@ -354,7 +355,7 @@ async fn copy_aborts_its_upload_after_read_error() {
     fixture.flush(1, &[("a", HOUR)]).await;
 
     // Three parts start a multipart upload, and the fourth is missing.
-    let mut block = BlockEntry::clone(&fixture.runs().await[0][0]);
+    let mut block = BlockEntry::clone(&fixture.sorted_runs().await[0][0]);
     block.path = block_path(DATE, "truncated");
     block.summary.file_size = 4 * export::PART_BYTES as u64;
     block.summary.crc32 = None;

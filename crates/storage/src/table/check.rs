@@ -229,22 +229,22 @@ impl Catalog {
         depth: VerifyDepth,
     ) -> Result<Vec<CorruptBlock>> {
         let mut failures = Vec::new();
-        let mut runs = BTreeMap::<u64, Vec<_>>::new();
+        let mut sorted_runs = BTreeMap::<u64, Vec<_>>::new();
         for block in snapshot.blocks.iter() {
             let verified = self.verify_block(tenant, block, depth).await;
             let bounds = verified.and_then(|meta| {
                 BlockBounds::read(block, &meta).map_err(|e| Error::unreadable(tenant, &block.path, e))
             });
-            // The blocks of one rewrite share a run ID. Flushed blocks have ID 0, and no order to check.
+            // The blocks of one rewrite share a sorted run ID. Flushed blocks have ID 0, and no order to check.
             match split_corruption(bounds)? {
-                Checked::Intact(Some(bounds)) if block.origin.run != 0 => {
-                    runs.entry(block.origin.run).or_default().push(bounds);
+                Checked::Intact(Some(bounds)) if block.origin.sorted_run != 0 => {
+                    sorted_runs.entry(block.origin.sorted_run).or_default().push(bounds);
                 }
                 Checked::Intact(_) => {}
                 Checked::Corrupt(reason) => failures.push(Failure { block: block.clone(), reason }),
             }
         }
-        failures.extend(runs.into_values().flat_map(find_overlaps));
+        failures.extend(sorted_runs.into_values().flat_map(find_overlaps));
 
         let mut corrupt = Vec::new();
         for Failure { block, reason } in failures {
@@ -533,11 +533,12 @@ impl BlockBounds {
 
 /// Finds blocks that violate the ordering invariant: within a time slice, the blocks of one rewrite are
 /// sorted by stream and disjoint.
-fn find_overlaps(mut run: Vec<BlockBounds>) -> Vec<Failure> {
-    run.sort_by(|a, b| (a.block.origin.part, &a.block.path).cmp(&(b.block.origin.part, &b.block.path)));
+fn find_overlaps(mut sorted_run: Vec<BlockBounds>) -> Vec<Failure> {
+    sorted_run
+        .sort_by(|a, b| (a.block.origin.part, &a.block.path).cmp(&(b.block.origin.part, &b.block.path)));
 
     let mut failures = Vec::new();
-    for pair in run.windows(2) {
+    for pair in sorted_run.windows(2) {
         let [previous, next] = pair else { continue };
         let must_be_ordered =
             previous.block.overlaps(&next.block) && previous.block.origin.part != next.block.origin.part;

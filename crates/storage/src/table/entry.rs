@@ -46,8 +46,8 @@ pub struct BlockOrigin {
     pub delete_generation: u64,
     /// The ID of the rewrite that wrote the block; 0 for a flushed block. Within a time slice, the blocks of
     /// one rewrite are in stream order when sorted by `part`.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub run: u64,
+    #[serde(rename = "run", default, skip_serializing_if = "is_zero")]
+    pub sorted_run: u64,
 }
 
 impl BlockOrigin {
@@ -403,7 +403,7 @@ mod tests {
             writer: "i-\"1\"".into(),
             pushes: Some(PushListLocation { offset: 1, length: 2, crc: 3 }),
             delete_generation: 7,
-            run: u64::MAX,
+            sorted_run: u64::MAX,
         };
         let tag = BlockTag { summary, origin };
         let json = serde_json::to_string(&tag).unwrap();

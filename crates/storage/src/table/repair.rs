@@ -137,9 +137,9 @@ impl Catalog {
     ) -> Result<Vec<NewBlock>> {
         let fields = options.fields.clone();
         let defaults = RewriteOptions::for_single_block(file, fields, options.memory_bytes, WRITER.into());
-        // Without `run_position`, the rewrite decodes every row instead of copying whole row groups, so no
+        // Without `sorted_run_position`, the rewrite decodes every row instead of copying whole row groups, so no
         // corrupt bytes reach the new block.
-        let options = RewriteOptions { run_position: None, ..defaults };
+        let options = RewriteOptions { sorted_run_position: None, ..defaults };
 
         let keep_all: Arc<dyn Removal> = Arc::new(KeepAll::default());
         let rewritten = Box::pin(rewrite(self, tenant, &[vec![file.clone()]], &keep_all, &options)).await?;

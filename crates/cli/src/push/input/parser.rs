@@ -5,7 +5,7 @@
 //! source as a *sample*, to decide whether the timestamps in their text are usable.
 
 use skald_formats::lines::{Line, LineAssembler};
-use skald_formats::ties::TiedRun;
+use skald_formats::ties::ConsecutiveTies;
 use skald_model::{Labels, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,7 +33,7 @@ pub(super) struct Parser {
     labels: Labels,
     line_number: u64,
     /// Gives identical JSON records distinct timestamps, so that the server does not deduplicate them.
-    ties: TiedRun,
+    ties: ConsecutiveTies,
     assembler: LineAssembler,
     stamper: Stamper,
     /// The finished entries, which the caller takes.
@@ -60,7 +60,7 @@ impl Parser {
             source: Source::default(),
             labels: Labels::empty(),
             line_number: 0,
-            ties: TiedRun::default(),
+            ties: ConsecutiveTies::default(),
             assembler: LineAssembler::new(max_record_bytes),
             stamper: Stamper::new(settings),
             entries: Vec::new(),
@@ -98,7 +98,7 @@ impl Parser {
         self.source = source;
         self.labels = labels;
         self.line_number = 0;
-        self.ties = TiedRun::default();
+        self.ties = ConsecutiveTies::default();
     }
 
     /// Returns when to call [`Parser::handle_idle`] unless more input arrives.

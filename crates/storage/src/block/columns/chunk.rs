@@ -17,7 +17,7 @@ use skald_model::DictionaryColumn;
 use super::corrupt_columns;
 use crate::block::error::{Error, Result};
 use crate::block::format::Encoding;
-use crate::block::hybrid::{self, Run};
+use crate::block::hybrid::{self, HybridRun};
 use crate::block::page::{self, Compressor, Decompressor, PageType, Tuning};
 
 /// Definition levels, and the number of bits that each takes.
@@ -120,11 +120,11 @@ pub(crate) struct PackedColumn {
     /// The body of the data page.
     data: Vec<u8>,
     rows: usize,
-    levels: Run,
+    levels: HybridRun,
     /// For every 8 rows, the number of values before them. Empty if no row is null.
     ranks: Vec<u32>,
     value_count: usize,
-    indices: Run,
+    indices: HybridRun,
 }
 
 impl PackedColumn {
@@ -149,14 +149,14 @@ impl PackedColumn {
     fn parse(dictionary: DictionaryColumn, data: Vec<u8>, rows: usize) -> Option<Self> {
         let levels_start = size_of::<u32>();
         let levels_end = levels_start + u32::from_le_bytes(*data.first_chunk()?) as usize;
-        let levels = Run::parse(data.get(..levels_end)?, levels_start, LEVEL_BITS, rows)?;
+        let levels = HybridRun::parse(data.get(..levels_end)?, levels_start, LEVEL_BITS, rows)?;
 
         let mut ranks = Vec::new();
         let mut value_count = 0;
         match levels {
-            Run::Repeated(LEVEL_PRESENT) => value_count = rows,
-            Run::Repeated(_) => return None,
-            Run::Packed { offset, .. } => {
+            HybridRun::Repeated(LEVEL_PRESENT) => value_count = rows,
+            HybridRun::Repeated(_) => return None,
+            HybridRun::Packed { offset, .. } => {
                 for byte in &data[offset..][..rows.div_ceil(8)] {
                     ranks.push(value_count as u32);
                     value_count += byte.count_ones() as usize;
@@ -165,7 +165,7 @@ impl PackedColumn {
         }
 
         let width = u32::from(*data.get(levels_end)?);
-        let indices = Run::parse(&data, levels_end + 1, width, value_count)?;
+        let indices = HybridRun::parse(&data, levels_end + 1, width, value_count)?;
         Some(Self { dictionary, data, rows, levels, ranks, value_count, indices })
     }
 
@@ -173,7 +173,7 @@ impl PackedColumn {
     #[inline]
     pub(crate) fn get(&self, row: usize) -> Result<Option<&[u8]>> {
         let mut position = row;
-        if let Run::Packed { offset, .. } = self.levels {
+        if let HybridRun::Packed { offset, .. } = self.levels {
             let bits = self.data[offset + row / 8];
             let mask = 1 << (row % 8);
             if bits & mask == 0 {

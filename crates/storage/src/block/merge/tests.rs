@@ -1,6 +1,6 @@
 //! Model-based tests of merges. The model is the sorted, deduplicated list of all retained input rows.
 //!
-//! A merge reads *runs*, each a sequence of blocks (Parquet files) in stream order. A filter returns a
+//! A merge reads *sorted runs*, each a sequence of blocks (Parquet files) in stream order. A filter returns a
 //! `Verdict` for each stream: keep it, drop it, or check each row. A `Purge` is a faster rewrite of a single
 //! block that copies the row groups that lose no rows.
 
@@ -62,15 +62,15 @@ fn read_rows(file: &Bytes) -> Vec<Row> {
     rows
 }
 
-/// Merges `runs`, applying `keep` to every stream.
+/// Merges `sorted_runs`, applying `keep` to every stream.
 fn merge(
-    runs: &[Vec<Bytes>],
+    sorted_runs: &[Vec<Bytes>],
     keep: impl Fn(LabelsRef<'_>) -> Verdict<RowFilter> + Send + Clone + 'static,
     options: MergeOptions,
 ) -> Rewritten {
-    let files: Vec<Bytes> = runs.iter().flatten().cloned().collect();
+    let files: Vec<Bytes> = sorted_runs.iter().flatten().cloned().collect();
     let mut indexes = 0..files.len();
-    let input_runs = runs.iter().map(|r| indexes.by_ref().take(r.len()).collect()).collect();
+    let input_runs = sorted_runs.iter().map(|r| indexes.by_ref().take(r.len()).collect()).collect();
     let filters = files.iter().map(|_| {
         let keep = keep.clone();
         Box::new(move |labels: LabelsRef<'_>, first, last| {
@@ -221,10 +221,10 @@ proptest! {
     ) {
         let split_options = MergeOptions { target_bytes: target, range: TimeRange::ALL, ..options.clone() };
         let keep_all = |_: LabelsRef<'_>| Verdict::Keep;
-        let (run, ..) = merge(&[vec![write_block(&older_rows, &options.block).0]], keep_all, split_options);
+        let (sorted_run, ..) = merge(&[vec![write_block(&older_rows, &options.block).0]], keep_all, split_options);
         let newer = vec![write_block(&newer_rows, &options.block).0];
         let range = options.range;
-        let (files, ..) = merge(&[run, newer], keep_all, options);
+        let (files, ..) = merge(&[sorted_run, newer], keep_all, options);
         let merged: Vec<Row> = files.iter().flat_map(read_rows).collect();
         let mut expected = model(&[older_rows, newer_rows]);
         expected.retain(|r| range.contains(r.1));
@@ -260,15 +260,16 @@ fn reuses_only_pages_that_lose_no_row() {
     let strong = BlockOptions { compression: Compression::Strong, ..fast };
     let older: Vec<Row> = (0..30).map(row).collect();
     let newer: Vec<Row> = (29..1029).map(row).collect();
-    let runs = [&older, &newer].map(|rows| vec![write_block(rows, &strong).0]);
+    let sorted_runs = [&older, &newer].map(|rows| vec![write_block(rows, &strong).0]);
 
     let options = MergeOptions { block: fast, fields: Some(field_options()), ..MergeOptions::default() };
-    let (files, ..) = merge(&runs, |_| Verdict::Keep, options);
+    let (files, ..) = merge(&sorted_runs, |_| Verdict::Keep, options);
     assert_eq!(read_rows(&files[0]), model(&[older, newer]));
     assert_sections_match_rows(&files[0]);
 
     let merged = line_pages(&files[0]);
-    let is_copied: Vec<bool> = line_pages(&runs[1][0]).iter().map(|page| merged.contains(page)).collect();
+    let is_copied: Vec<bool> =
+        line_pages(&sorted_runs[1][0]).iter().map(|page| merged.contains(page)).collect();
     assert_eq!(is_copied[..4], [false, true, true, true], "the first page starts with a duplicate");
 }
 
@@ -305,7 +306,7 @@ fn fails_on_corrupt_input() {
     let corrupted = Bytes::from(corrupted);
     let meta = BlockMeta::parse(&corrupted, corrupted.len() as u64).unwrap();
     let mut merge =
-        // One run that consists of input 0, with a filter that keeps every stream.
+        // One sorted run that consists of input 0, with a filter that keeps every stream.
         Merge::new(vec![vec![0]], vec![Box::new(|_, _, _| Verdict::Keep)], MergeOptions::default());
     assert!(matches!(merge.step().unwrap(), MergeStep::Open { input: 0 }));
     merge.supply_meta(0, meta);

@@ -63,11 +63,11 @@ struct StreamDictionary {
     /// The current stream is already in the dictionaries.
     has_current: bool,
     /// The RLE runs of the current page.
-    runs: Vec<StreamRun>,
+    runs: Vec<RleRun>,
 }
 
 /// Consecutive rows of one stream.
-struct StreamRun {
+struct RleRun {
     /// The stream's dictionary index.
     index: u32,
     rows: u32,
@@ -84,7 +84,7 @@ impl StreamDictionary {
         let index = self.ids.len() as u32 - 1;
         match self.runs.last_mut() {
             Some(run) if run.index == index => run.rows += 1,
-            _ => self.runs.push(StreamRun { index, rows: 1 }),
+            _ => self.runs.push(RleRun { index, rows: 1 }),
         }
     }
 
