@@ -1,19 +1,19 @@
 //! The entries that set a selection apart from a baseline.
 //!
 //! The *selection* is the set of entries under investigation, and the *baseline* is the set that counts as normal.
-//! A *shape* is a line with its variable values masked. A *block* is a failure together with its related lines.
+//! A *shape* is a line with its variable values masked. A *passage* is a failure together with its related lines.
 //!
 //! 1. One summary of each side counts the shapes of its lines, and `grades` compares them.
-//! 2. `blocks` adds the lines that belong to a failure, such as a stack trace, from a bounded number of reads
+//! 2. `passages` adds the lines that belong to a failure, such as a stack trace, from a bounded number of reads
 //!    around the failures.
 //! 3. [`Distinctive::page`] reads the result. `plan` restricts the reads to the times and words of its lines.
 //!
 //! The first two steps depend on neither the direction nor the page, so neither does the result.
 
-mod blocks;
 mod free_text;
 mod grades;
 mod kinds;
+mod passages;
 mod plan;
 mod scale;
 mod words;
@@ -29,9 +29,9 @@ use skald_patterns::Shaper;
 use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData};
 use skald_rpc::memory::QueryReservation;
 
-use self::blocks::{Blocks, EntryKey};
 pub(crate) use self::free_text::find_free_text;
 use self::grades::{Grade, Grades};
+use self::passages::{EntryKey, Passages};
 use self::plan::Plan;
 pub(crate) use self::words::FIRST_IDEOGRAPH;
 use crate::compare::codes::{self, Samples};
@@ -44,9 +44,9 @@ const READ_ENTRIES: usize = 5000;
 const READ_BYTES: u64 = 4 << 20;
 /// The maximum number of forward reads in search of the lines that belong to failures.
 const MAX_CONTEXT_READS: usize = 24;
-/// The number of entries before a failure in which its block may start.
+/// The number of entries before a failure in which its passage may start.
 const LEAD_ENTRIES: usize = 500;
-/// A selection that fits in this many reads is searched for blocks from its first failure to its end.
+/// A selection that fits in this many reads is searched for passages from its first failure to its end.
 const SMALL_SELECTION_READS: u64 = 4;
 /// A page ends early when it holds this many bytes.
 const MAX_PAGE_BYTES: usize = 8 << 20;
@@ -114,7 +114,7 @@ impl Distinctive {
         memory.resize(grades.memory_bytes()).await?;
 
         let reader = Reader::new(analyzer, selection, &grades);
-        let FoundBlocks { blocks, is_complete } = find_blocks(&reader, &grades).await?;
+        let FoundPassages { passages, is_complete } = find_passages(&reader, &grades).await?;
         if !is_complete {
             warnings.push(
                 "there are too many failures to read the lines around all of them, so later stack traces may be \
@@ -123,13 +123,13 @@ impl Distinctive {
             );
         }
 
-        let plan = Plan::new(&grades.targets, blocks.windows);
-        let base_bytes = grades.memory_bytes() + blocks.context.capacity() * size_of::<EntryKey>();
+        let plan = Plan::new(&grades.targets, passages.windows);
+        let base_bytes = grades.memory_bytes() + passages.context.capacity() * size_of::<EntryKey>();
         memory.resize(base_bytes).await?;
         Ok(Some(Self {
             reader,
             grades,
-            context: Arc::new(blocks.context),
+            context: Arc::new(passages.context),
             plan,
             memory,
             base_bytes,
@@ -247,36 +247,36 @@ impl Comparison {
     }
 }
 
-struct FoundBlocks {
-    blocks: Blocks,
+struct FoundPassages {
+    passages: Passages,
     /// Whether [`MAX_CONTEXT_READS`] sufficed.
     is_complete: bool,
 }
 
 /// Reads the entries around the first and last line of each failure, oldest first.
-async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<FoundBlocks> {
+async fn find_passages(reader: &Reader, grades: &Arc<Grades>) -> Result<FoundPassages> {
     let failures = grades.targets.iter().filter(|target| target.is_failure);
     let mut anchors: Vec<_> = failures.flat_map(|target| [target.extent.first, target.extent.last]).collect();
     anchors.sort_unstable();
     let is_small = grades.lines <= SMALL_SELECTION_READS * reader.batch_entries as u64;
 
-    let mut blocks = Blocks::default();
+    let mut passages = Passages::default();
     let mut rest = reader.selection.range;
     let mut reads = 0;
     while !rest.is_empty() {
-        // Read on if a block may be unfinished. Otherwise, jump to the next anchor: the first or last line of a
+        // Read on if a passage may be unfinished. Otherwise, jump to the next anchor: the first or last line of a
         // failure.
-        let continues = reads > 0 && (is_small || blocks.is_open_at(rest.start));
+        let continues = reads > 0 && (is_small || passages.is_open_at(rest.start));
         let next_anchor = anchors.get(anchors.partition_point(|anchor| *anchor < rest.start)).copied();
         let start = if continues { Some(rest.start) } else { next_anchor };
         let Some(start) = start else { break };
         if reads == MAX_CONTEXT_READS {
-            return Ok(FoundBlocks { blocks, is_complete: false });
+            return Ok(FoundPassages { passages, is_complete: false });
         }
 
         let before = TimeRange::new(rest.start, start);
         let after = TimeRange::new(start, rest.end);
-        // No filter stages are added, because the lines of a block can have any text.
+        // No filter stages are added, because the lines of a passage can have any text.
         let (lead, batch) = try_join(
             reader.read("", before, Direction::Backward, LEAD_ENTRIES.min(reader.batch_entries)),
             reader.read("", after, Direction::Forward, reader.batch_entries),
@@ -286,19 +286,20 @@ async fn find_blocks(reader: &Reader, grades: &Arc<Grades>) -> Result<FoundBlock
         reads += 1;
 
         let grades = grades.clone();
-        blocks = reader.analyzer.compute(move |_| Ok(scan_batches(blocks, &lead, &batch, &grades))).await?;
+        passages =
+            reader.analyzer.compute(move |_| Ok(scan_batches(passages, &lead, &batch, &grades))).await?;
     }
-    Ok(FoundBlocks { blocks, is_complete: true })
+    Ok(FoundPassages { passages, is_complete: true })
 }
 
 /// Scans `lead`, which was read backward from the start of `batch`, and then `batch`.
-fn scan_batches(mut blocks: Blocks, lead: &Batch, batch: &Batch, grades: &Grades) -> Blocks {
-    // Entries before `lead` were not read, so no earlier block can continue into it.
+fn scan_batches(mut passages: Passages, lead: &Batch, batch: &Batch, grades: &Grades) -> Passages {
+    // Entries before `lead` were not read, so no earlier passage can continue into it.
     if !lead.rest.is_empty() {
-        blocks.skip();
+        passages.skip();
     }
-    blocks.scan(lead.entries.iter().rev().chain(&batch.entries), grades);
-    blocks
+    passages.scan(lead.entries.iter().rev().chain(&batch.entries), grades);
+    passages
 }
 
 impl Batch {

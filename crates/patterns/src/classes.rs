@@ -11,8 +11,8 @@
 //! glue    00100100
 //! ```
 
-/// The bytes that one [`Block`] describes.
-pub(crate) const BLOCK_BYTES: usize = 64;
+/// The bytes that one [`Tile`] describes.
+pub(crate) const TILE_BYTES: usize = 64;
 
 // The indexes of the classes.
 const WORD: usize = 0;
@@ -42,7 +42,7 @@ const CLASSES: [u64; 256] = {
 
 /// Bitmaps of 64 bytes of a line. The lowest bit is the first byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Block {
+pub(crate) struct Tile {
     /// Letters, digits and `_-./+`.
     pub(crate) word: u64,
     /// [`classify`] sets the bits of digits. The caller then extends them to the whole words that contain a digit.
@@ -55,51 +55,47 @@ pub(crate) struct Block {
     pub(crate) masked: u64,
 }
 
-/// Appends the blocks of `line`, of which the last is never full. Returns `true` if any byte is unusual.
+/// Appends the tiles of `line`, of which the last is never full. Returns `true` if any byte is unusual.
 #[inline]
-pub(crate) fn classify(line: &[u8], blocks: &mut Vec<Block>) -> bool {
+pub(crate) fn classify(line: &[u8], tiles: &mut Vec<Tile>) -> bool {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         #[expect(unsafe_code, reason = "the standard library has no safe dispatch on CPU features")]
         // SAFETY: the function's only requirement is that the CPU supports AVX2.
-        return unsafe { avx2::classify(line, blocks) };
+        return unsafe { avx2::classify(line, tiles) };
     }
-    classify_with(line, blocks, portable)
+    classify_with(line, tiles, portable)
 }
 
 #[inline(always)]
-fn classify_with(
-    line: &[u8],
-    blocks: &mut Vec<Block>,
-    classify: impl Fn(&[u8; BLOCK_BYTES]) -> Block,
-) -> bool {
-    let (full, rest) = line.as_chunks::<BLOCK_BYTES>();
+fn classify_with(line: &[u8], tiles: &mut Vec<Tile>, classify: impl Fn(&[u8; TILE_BYTES]) -> Tile) -> bool {
+    let (full, rest) = line.as_chunks::<TILE_BYTES>();
     // Pad with quotes, which belong to no class and so set no bits.
-    let mut padded = [b'"'; BLOCK_BYTES];
+    let mut padded = [b'"'; TILE_BYTES];
     padded[..rest.len()].copy_from_slice(rest);
 
     let mut unusual = 0;
     for bytes in full.iter().chain([&padded]) {
-        let block = classify(bytes);
-        unusual |= block.unusual;
-        blocks.push(block);
+        let tile = classify(bytes);
+        unusual |= tile.unusual;
+        tiles.push(tile);
     }
     unusual != 0
 }
 
 #[inline(always)]
-fn portable(bytes: &[u8; BLOCK_BYTES]) -> Block {
-    let mut block = Block::default();
+fn portable(bytes: &[u8; TILE_BYTES]) -> Tile {
+    let mut tile = Tile::default();
     let (chunks, _) = bytes.as_chunks::<16>();
     for (index, chunk) in chunks.iter().enumerate() {
         let classes = chunk.iter().rev().fold(0, |classes, byte| classes * 2 + CLASSES[usize::from(*byte)]);
         let offset = 16 * index;
-        block.word |= bitmap(classes, WORD) << offset;
-        block.value |= bitmap(classes, DIGIT) << offset;
-        block.glue |= bitmap(classes, GLUE) << offset;
-        block.unusual |= bitmap(classes, UNUSUAL) << offset;
+        tile.word |= bitmap(classes, WORD) << offset;
+        tile.value |= bitmap(classes, DIGIT) << offset;
+        tile.glue |= bitmap(classes, GLUE) << offset;
+        tile.unusual |= bitmap(classes, UNUSUAL) << offset;
     }
-    block
+    tile
 }
 
 /// Extracts the 16 bits of one `class`.
@@ -120,7 +116,7 @@ mod avx2 {
         _mm256_setr_epi64x, _mm256_setzero_si256, _mm256_shuffle_epi8, _mm256_srli_epi16,
     };
 
-    use super::{Block, CLASSES, DIGIT, GLUE, UNUSUAL, WORD, bitmap};
+    use super::{CLASSES, DIGIT, GLUE, Tile, UNUSUAL, WORD, bitmap};
 
     /// Bit `high` of `TABLES[class][low]` is set if the ASCII byte with those nibbles differs from non-ASCII
     /// bytes, such as 128, in its membership of `class`.
@@ -138,10 +134,10 @@ mod avx2 {
     };
 
     #[target_feature(enable = "avx2")]
-    pub(super) fn classify(line: &[u8], blocks: &mut Vec<Block>) -> bool {
-        super::classify_with(line, blocks, |bytes| {
+    pub(super) fn classify(line: &[u8], tiles: &mut Vec<Tile>) -> bool {
+        super::classify_with(line, tiles, |bytes| {
             let halves = [load(&bytes[..32]), load(&bytes[32..])];
-            Block {
+            Tile {
                 word: !like_non_ascii(halves, WORD),
                 value: !like_non_ascii(halves, DIGIT),
                 glue: !like_non_ascii(halves, GLUE),

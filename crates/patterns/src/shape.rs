@@ -19,7 +19,7 @@
 
 use std::ops::Range;
 
-use crate::classes::{BLOCK_BYTES, Block, classify};
+use crate::classes::{TILE_BYTES, Tile, classify};
 
 /// In a shape or pattern, a masked value.
 pub(crate) const MASK: u8 = 1;
@@ -41,7 +41,7 @@ const MAX_CHARACTER_BYTES: usize = 4;
 #[derive(Clone, Debug, Default)]
 pub struct Shaper {
     shape: Vec<u8>,
-    blocks: Vec<Block>,
+    tiles: Vec<Tile>,
 }
 
 impl Shaper {
@@ -51,7 +51,7 @@ impl Shaper {
         if line.len() <= MAX_LINE_BYTES {
             self.append(line);
             // A plain ASCII line has no carriage return, so it cannot be a redrawn line.
-            if self.blocks.iter().all(|block| block.unusual == 0) {
+            if self.tiles.iter().all(|tile| tile.unusual == 0) {
                 return &self.shape;
             }
         }
@@ -95,15 +95,15 @@ impl Shaper {
         let mut in_mask = 0;
         let mut carry = 0;
 
-        for (index, block) in self.blocks.iter().enumerate() {
+        for (index, tile) in self.tiles.iter().enumerate() {
             // Only glue that precedes a value remains. Filling forward keeps the part that also follows one.
-            let joined = fill_forward(block.value, block.value | block.glue, &mut carry);
-            let masked = joined | block.masked;
+            let joined = fill_forward(tile.value, tile.value | tile.glue, &mut carry);
+            let masked = joined | tile.masked;
             // The bits at which a mask starts or ends.
             let mut edges = masked ^ (masked << 1 | in_mask);
 
             while edges != 0 {
-                let mut position = index * BLOCK_BYTES + edges.trailing_zeros() as usize;
+                let mut position = index * TILE_BYTES + edges.trailing_zeros() as usize;
                 edges &= edges - 1;
                 if in_mask == 0 {
                     self.shape.extend_from_slice(&line[literal_start..position]);
@@ -121,26 +121,26 @@ impl Shaper {
         self.shape.extend_from_slice(&line[literal_start..]);
     }
 
-    /// Fills `blocks`, leaving only the glue that a value follows. The last block is never full, so every
-    /// mask ends within a block.
+    /// Fills `tiles`, leaving only the glue that a value follows. The last tile is never full, so every
+    /// mask ends within a tile.
     fn find_values(&mut self, line: &[u8]) {
-        self.blocks.clear();
-        if classify(line, &mut self.blocks) {
+        self.tiles.clear();
+        if classify(line, &mut self.tiles) {
             self.classify_unusual(line);
         }
 
         // Extend each digit to the end of its word.
         let mut carry = 0;
-        for block in &mut self.blocks {
-            block.value = fill_forward(block.value, block.word, &mut carry);
+        for tile in &mut self.tiles {
+            tile.value = fill_forward(tile.value, tile.word, &mut carry);
         }
 
         // Extend each value to the start of its word, and keep the glue that leads up to a value.
         let mut word_carry = 0;
         let mut glue_carry = 0;
-        for block in self.blocks.iter_mut().rev() {
-            block.value = fill_backward(block.value, block.word, &mut word_carry);
-            block.glue = fill_backward(block.value, block.value | block.glue, &mut glue_carry);
+        for tile in self.tiles.iter_mut().rev() {
+            tile.value = fill_backward(tile.value, tile.word, &mut word_carry);
+            tile.glue = fill_backward(tile.value, tile.value | tile.glue, &mut glue_carry);
         }
     }
 
@@ -148,12 +148,12 @@ impl Shaper {
     #[inline(never)]
     fn classify_unusual(&mut self, line: &[u8]) {
         let mut end = 0;
-        for index in 0..self.blocks.len() {
-            let block_start = index * BLOCK_BYTES;
-            let mut pending = self.blocks[index].unusual & bits_from(end, block_start);
+        for index in 0..self.tiles.len() {
+            let tile_start = index * TILE_BYTES;
+            let mut pending = self.tiles[index].unusual & bits_from(end, tile_start);
             while pending != 0 {
-                end = self.classify_character(line, block_start + pending.trailing_zeros() as usize);
-                pending &= bits_from(end, block_start);
+                end = self.classify_character(line, tile_start + pending.trailing_zeros() as usize);
+                pending &= bits_from(end, tile_start);
             }
         }
     }
@@ -169,27 +169,27 @@ impl Shaper {
         };
 
         match character {
-            // The blocks of a progress bar.
-            Some('\u{2580}'..='\u{259f}') => self.mark(start..end, |block| &mut block.glue),
+            // The block characters of a progress bar.
+            Some('\u{2580}'..='\u{259f}') => self.mark(start..end, |tile| &mut tile.glue),
             // The unit in `5µs` belongs to the number.
             Some('µ') if line[..start].last().is_some_and(u8::is_ascii_digit) => {
-                self.mark(start..end, |block| &mut block.word);
+                self.mark(start..end, |tile| &mut tile.word);
             }
             Some(character) if !is_unprintable(character) => {}
-            _ => self.mark(start..end, |block| &mut block.masked),
+            _ => self.mark(start..end, |tile| &mut tile.masked),
         }
         end
     }
 
     /// Puts the bytes in `range` into `class` alone.
-    fn mark(&mut self, range: Range<usize>, class: impl Fn(&mut Block) -> &mut u64) {
+    fn mark(&mut self, range: Range<usize>, class: impl Fn(&mut Tile) -> &mut u64) {
         for position in range {
-            let block = &mut self.blocks[position / BLOCK_BYTES];
-            let bit = 1 << (position % BLOCK_BYTES);
-            block.word &= !bit;
-            block.value &= !bit;
-            block.glue &= !bit;
-            *class(block) |= bit;
+            let tile = &mut self.tiles[position / TILE_BYTES];
+            let bit = 1 << (position % TILE_BYTES);
+            tile.word &= !bit;
+            tile.value &= !bit;
+            tile.glue &= !bit;
+            *class(tile) |= bit;
         }
     }
 }
@@ -208,10 +208,10 @@ fn push_mask(shape: &mut Vec<u8>, rest: &[u8]) {
     }
 }
 
-/// Returns the bits of the block at `block_start` whose bytes are at or after `offset`.
+/// Returns the bits of the tile at `tile_start` whose bytes are at or after `offset`.
 #[inline]
-fn bits_from(offset: usize, block_start: usize) -> u64 {
-    u64::MAX.unbounded_shl(offset.saturating_sub(block_start) as u32)
+fn bits_from(offset: usize, tile_start: usize) -> u64 {
+    u64::MAX.unbounded_shl(offset.saturating_sub(tile_start) as u32)
 }
 
 /// Returns the character at the start of `text`, unless it is invalid UTF-8.
@@ -252,7 +252,7 @@ fn is_continuation_byte(byte: u8) -> bool {
 }
 
 /// Extends each bit of `seeds` to the end of its run of bits in `runs`. `carry` continues a run in the next
-/// block.
+/// tile.
 #[inline]
 fn fill_forward(seeds: u64, runs: u64, carry: &mut u64) -> u64 {
     let seeds = (seeds | *carry) & runs;

@@ -1,11 +1,12 @@
 //! Finds the lines that belong to a failure, although they do not stand out by themselves.
 //!
-//! A *block* is a run of lines of one stream around a [`Grade::Failure`]: indented lines such as stack frames,
+//! A *passage* is a sequence of lines of one stream around a [`Grade::Failure`]: indented lines such as stack frames,
 //! variants, rare errors, and the blank lines between them. Any other line ends it, so ordinary traffic between
 //! two failures stays out.
 //!
-//! The scan keeps one *run* of related lines for each stream. The lines of a run are pending until the run contains
-//! a failure, which turns it into a block. A *variant* is a slight change of a line that the baseline has.
+//! The scan keeps one *chain* of related lines for each stream. The lines of a chain are pending until the chain
+//! contains a failure, which turns it into a passage. A *variant* is a slight change of a line that the baseline
+//! has.
 
 use std::time::Duration;
 
@@ -18,11 +19,11 @@ use super::grades::{Grade, Grades};
 use super::kinds::Severity;
 use super::words::Words;
 
-/// A longer pause ends a block.
+/// A longer pause ends a passage.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// An error that also occurs in the baseline joins a block only within this time, as part of the same message.
+/// An error that also occurs in the baseline joins a passage only within this time, as part of the same message.
 const MAX_ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// More consecutive lines without words end a block.
+/// More consecutive lines without words end a passage.
 const MAX_BLANK_LINES: usize = 3;
 
 /// Identifies an entry.
@@ -32,21 +33,21 @@ pub(super) struct EntryKey {
     identity: EntryHash,
 }
 
-/// The blocks among the entries scanned so far.
+/// The passages among the entries scanned so far.
 #[derive(Default)]
-pub(super) struct Blocks {
-    /// The entries of blocks that are below [`Grade::Notable`].
+pub(super) struct Passages {
+    /// The entries of passages that are below [`Grade::Notable`].
     pub(super) context: FxHashSet<EntryKey>,
     /// Time ranges that cover `context`, at most one per scan. They may overlap.
     pub(super) windows: Vec<TimeRange>,
-    streams: FxHashMap<StreamId, Run>,
+    streams: FxHashMap<StreamId, Chain>,
 }
 
-/// The latest lines of a stream, if they are or may become a block.
+/// The latest lines of a stream, if they are or may become a passage.
 #[derive(Default)]
-struct Run {
-    /// Whether the run has a failure, which makes it a block.
-    is_block: bool,
+struct Chain {
+    /// Whether the chain has a failure, which makes it a passage.
+    is_passage: bool,
     /// Whether it started with a failure that the baseline has too.
     has_known_head: bool,
     /// Whether it is in a Python traceback, which ends with the exception on an unindented line.
@@ -56,7 +57,7 @@ struct Run {
     indent: usize,
     blank_lines: usize,
     last: Timestamp,
-    /// The lines that are added if a line of a block follows.
+    /// The lines that are added if a line of a passage follows.
     pending: Vec<PendingLine>,
 }
 
@@ -65,7 +66,7 @@ struct PendingLine {
     key: EntryKey,
 }
 
-/// What decides whether an entry belongs to a run.
+/// What decides whether an entry belongs to a chain.
 struct Line {
     key: EntryKey,
     timestamp: Timestamp,
@@ -84,7 +85,7 @@ impl EntryKey {
     }
 }
 
-impl Blocks {
+impl Passages {
     /// Scans the next entries, oldest first.
     pub(super) fn scan<'a>(&mut self, entries: impl Iterator<Item = &'a LogEntry>, grades: &Grades) {
         let mut shaper = Shaper::default();
@@ -92,61 +93,61 @@ impl Blocks {
         for entry in entries {
             let line = Line::new(entry, grades.get(&mut shaper, entry));
             let previous = self.streams.remove(&entry.stream);
-            let Some(mut run) = Run::advance(previous, &line) else { continue };
+            let Some(mut chain) = Chain::advance(previous, &line) else { continue };
 
-            if run.is_block && run.blank_lines == 0 {
-                for PendingLine { timestamp, key } in run.pending.drain(..) {
+            if chain.is_passage && chain.blank_lines == 0 {
+                for PendingLine { timestamp, key } in chain.pending.drain(..) {
                     let instant = TimeRange::new(timestamp, timestamp + 1);
                     window = Some(window.map_or(instant, |window| window.hull(&instant)));
                     self.context.insert(key);
                 }
             }
-            self.streams.insert(entry.stream, run);
+            self.streams.insert(entry.stream, chain);
         }
         self.windows.extend(window);
     }
 
-    /// Ends all runs, because the next entries do not follow the previous ones.
+    /// Ends all chains, because the next entries do not follow the previous ones.
     pub(super) fn skip(&mut self) {
         self.streams.clear();
     }
 
-    /// Returns `true` if an entry at `timestamp` could continue a block.
+    /// Returns `true` if an entry at `timestamp` could continue a passage.
     pub(super) fn is_open_at(&self, timestamp: Timestamp) -> bool {
-        self.streams.values().any(|run| run.is_block && run.reaches(timestamp))
+        self.streams.values().any(|chain| chain.is_passage && chain.reaches(timestamp))
     }
 }
 
-impl Run {
-    /// Returns the run that ends with `line`: the stream's `previous` one, a new one, or none.
+impl Chain {
+    /// Returns the chain that ends with `line`: the stream's `previous` one, a new one, or none.
     fn advance(previous: Option<Self>, line: &Line) -> Option<Self> {
-        let previous = previous.filter(|run| run.reaches(line.timestamp));
-        let is_continuation = previous.as_ref().is_some_and(|run| run.is_continued_by(line));
-        let mut run = match previous {
-            Some(run) if is_continuation || run.accepts(line) => run,
+        let previous = previous.filter(|chain| chain.reaches(line.timestamp));
+        let is_continuation = previous.as_ref().is_some_and(|chain| chain.is_continued_by(line));
+        let mut chain = match previous {
+            Some(chain) if is_continuation || chain.accepts(line) => chain,
             _ => Self::start(line)?,
         };
 
         if is_continuation {
-            run.blank_lines = 0;
+            chain.blank_lines = 0;
         } else if line.is_blank {
-            run.blank_lines += 1;
+            chain.blank_lines += 1;
         } else {
-            run.blank_lines = 0;
-            run.severity = line.severity;
-            run.indent = line.indent;
-            run.is_in_traceback = line.is_traceback_header;
+            chain.blank_lines = 0;
+            chain.severity = line.severity;
+            chain.indent = line.indent;
+            chain.is_in_traceback = line.is_traceback_header;
         }
 
-        run.is_block |= line.grade == Grade::Failure;
-        run.last = line.timestamp;
+        chain.is_passage |= line.grade == Grade::Failure;
+        chain.last = line.timestamp;
         if line.grade < Grade::Notable {
-            run.pending.push(PendingLine { timestamp: line.timestamp, key: line.key });
+            chain.pending.push(PendingLine { timestamp: line.timestamp, key: line.key });
         }
-        Some(run)
+        Some(chain)
     }
 
-    /// Returns an empty run, if one can start with `line`.
+    /// Returns an empty chain, if one can start with `line`.
     fn start(line: &Line) -> Option<Self> {
         if line.is_blank {
             None
@@ -161,11 +162,11 @@ impl Run {
 
     /// Returns `true` if `line` is indented below a failure, as a stack frame is.
     fn is_continued_by(&self, line: &Line) -> bool {
-        let has_head = self.is_block || self.has_known_head;
+        let has_head = self.is_passage || self.has_known_head;
         has_head && self.may_share_record(line) && line.indent > self.indent
     }
 
-    /// Returns `true` if `line` belongs to the run although it is not a continuation.
+    /// Returns `true` if `line` belongs to the chain although it is not a continuation.
     fn accepts(&self, line: &Line) -> bool {
         if line.is_blank {
             return self.may_share_record(line) && self.blank_lines < MAX_BLANK_LINES;
@@ -173,7 +174,7 @@ impl Run {
         if self.is_in_traceback && self.may_share_record(line) {
             return true;
         }
-        if !self.is_block {
+        if !self.is_passage {
             return !self.has_known_head && line.may_be_error() && line.grade >= Grade::Variant;
         }
 
@@ -183,7 +184,7 @@ impl Run {
         line.grade == Grade::Failure || (line.may_be_error() && is_related)
     }
 
-    /// Returns `true` if the level of `line` allows it to be part of the same multi-line message as the run.
+    /// Returns `true` if the level of `line` allows it to be part of the same multi-line message as the chain.
     fn may_share_record(&self, line: &Line) -> bool {
         line.may_be_error() || line.severity == self.severity
     }
