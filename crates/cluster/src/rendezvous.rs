@@ -11,10 +11,13 @@ pub fn choose<'a>(key: &str, members: impl Iterator<Item = &'a str>) -> Option<u
 }
 
 /// Returns the indices of all members by descending score for `key`.
-pub fn rank<'a>(key: &str, members: impl Iterator<Item = &'a str>) -> impl Iterator<Item = usize> {
-    let mut ranked: Vec<_> = scores(key, members).enumerate().collect();
-    ranked.sort_unstable_by_key(|&(index, score)| Reverse((score, index)));
-    ranked.into_iter().map(|(index, _)| index)
+pub fn preference_order<'a>(
+    key: &str,
+    members: impl Iterator<Item = &'a str>,
+) -> impl Iterator<Item = usize> {
+    let mut scored: Vec<_> = scores(key, members).enumerate().collect();
+    scored.sort_unstable_by_key(|&(index, score)| Reverse((score, index)));
+    scored.into_iter().map(|(index, _)| index)
 }
 
 fn scores<'a>(key: &str, members: impl Iterator<Item = &'a str>) -> impl Iterator<Item = u64> {
@@ -33,7 +36,7 @@ mod tests {
         for i in 0..4000 {
             let key = format!("block-{i}");
             let owner = choose(&key, members.into_iter()).unwrap();
-            assert_eq!(rank(&key, members.into_iter()).next(), Some(owner));
+            assert_eq!(preference_order(&key, members.into_iter()).next(), Some(owner));
             count[owner] += 1;
             let owner_after_removal = choose(&key, ["a", "b", "c"].into_iter()).unwrap();
             assert!(owner == 3 || owner == owner_after_removal);

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use skald_model::{StreamId, TenantId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::rendezvous::rank;
+use crate::rendezvous::preference_order;
 
 /// The number of positions on the ring.
 const RING_SIZE: u64 = 1 << 32;
@@ -159,7 +159,7 @@ impl Ring {
             let zone_members: Vec<usize> =
                 candidates.iter().copied().filter(|index| self.members[*index].zone == zone).collect();
             let names = zone_members.iter().map(|index| &*self.members[*index].name);
-            for index in rank(tenant.as_str(), names).take(per_zone) {
+            for index in preference_order(tenant.as_str(), names).take(per_zone) {
                 chosen[zone_members[index]] = true;
             }
         }

@@ -13,7 +13,7 @@ use skald_rpc::{Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
 
 use crate::member::Role;
-use crate::rendezvous::{choose, rank};
+use crate::rendezvous::{choose, preference_order};
 use crate::ring::{Ring, RingMember, ShuffleShard};
 
 /// A member that provides the service `S`.
@@ -284,9 +284,9 @@ impl View {
 
     /// Returns all queriers in order of preference for `key`. Later ones are fallbacks if the first is busy
     /// or unavailable.
-    pub fn ranked_queriers(&self, key: &str) -> Vec<&Member<dyn Querier>> {
+    pub fn queriers_by_preference(&self, key: &str) -> Vec<&Member<dyn Querier>> {
         let names = self.queriers.iter().map(|querier| querier.name.as_str());
-        rank(key, names).map(|index| &self.queriers[index]).collect()
+        preference_order(key, names).map(|index| &self.queriers[index]).collect()
     }
 
     /// Returns the preferred querier for `key`. Rendezvous hashing gives cache affinity: each block is cached

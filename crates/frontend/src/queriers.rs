@@ -64,7 +64,7 @@ impl QuerierPool {
     where
         F: Future<Output = Result<T>>,
     {
-        let mut untried = view.ranked_queriers(route.key);
+        let mut untried = view.queriers_by_preference(route.key);
         if untried.is_empty() {
             return Err(Error::unavailable("no querier is available yet; retry the query"));
         }

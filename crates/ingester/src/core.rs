@@ -33,7 +33,7 @@ use crate::optional_wal::{AdmittedRecord, AppendedRecord, OptionalWal};
 use crate::stalled::{self, StalledUsage};
 use crate::table::{Table, TableWatermark};
 use crate::tail::TailRegistry;
-use crate::takeover::{RankFn, ReplicaRanker};
+use crate::takeover::{PositionFn, ReplicaOrder};
 use crate::tenant::rejection::RejectedEntries;
 use crate::tenant::{PushContext, ReleasedMemtables, SealReason, Tenant, TenantState};
 use crate::unusable::UnusableTables;
@@ -69,7 +69,7 @@ pub(crate) struct Core {
     /// Bounds the state of the active streams of all tenants.
     stream_memory: MemoryBudget,
     /// Decides which replica flushes a stream. `None` without replication.
-    ranker: Option<Arc<dyn ReplicaRanker>>,
+    replica_order: Option<Arc<dyn ReplicaOrder>>,
     tenants: RwLock<FxHashMap<TenantId, Arc<Tenant>>>,
     /// Total size of the sealed memtables still in memory.
     sealed_bytes: AtomicUsize,
@@ -112,7 +112,7 @@ impl Core {
         metrics: Metrics,
         wal: OptionalWal,
         table: Arc<dyn Table>,
-        ranker: Option<Arc<dyn ReplicaRanker>>,
+        replica_order: Option<Arc<dyn ReplicaOrder>>,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Arc<Tenant>>) {
         #[expect(
             clippy::disallowed_methods,
@@ -139,7 +139,7 @@ impl Core {
             flush_error_throttle: LogThrottle::default(),
             membership: OnceLock::new(),
             stream_memory: MemoryBudget::new(ACTIVE_STREAMS_BYTES),
-            ranker,
+            replica_order,
             tenants: RwLock::default(),
             sealed_bytes: AtomicUsize::new(0),
             reclaim_lock: Mutex::new(()),
@@ -527,15 +527,15 @@ impl Core {
 
     /// Returns `true` if streams are replicated to other ingesters.
     pub(crate) fn is_replicated(&self) -> bool {
-        self.ranker.is_some()
+        self.replica_order.is_some()
     }
 
-    /// Returns a function that gives this ingester's position (*rank*) among the replicas of each of the
-    /// tenant's streams. The replica with rank 0 flushes the stream, and the others take over if it does not.
-    /// Without replication, the rank is always 0.
-    pub(crate) fn rank_fn(&self, id: &TenantId) -> RankFn {
-        match &self.ranker {
-            Some(ranker) => ranker.rank_fn(id),
+    /// Returns a function that gives this ingester's position among the replicas of each of the
+    /// tenant's streams. The replica at position 0 flushes the stream, and the others take over if it does not.
+    /// Without replication, the position is always 0.
+    pub(crate) fn position_fn(&self, id: &TenantId) -> PositionFn {
+        match &self.replica_order {
+            Some(replica_order) => replica_order.position_fn(id),
             None => Box::new(|_| 0),
         }
     }

@@ -140,8 +140,8 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
     let takeover =
         TakeoverDelay::new(core.config.takeover_after, under_memory_pressure || core.is_shutting_down());
     let due = {
-        let rank = core.rank_fn(&tenant.id);
-        tenant.lock().sealed.next_part(now, &*rank, takeover, core.config.flush_abandon_after)
+        let position = core.position_fn(&tenant.id);
+        tenant.lock().sealed.next_part(now, &*position, takeover, core.config.flush_abandon_after)
     };
     let Some(due) = due else {
         // No stream is due on this replica yet. Poll less often as the oldest memtable ages.

@@ -40,7 +40,7 @@ use crate::optional_wal::OptionalWal;
 use crate::query::Compiled;
 use crate::table::Table;
 use crate::tail::TailExecutor;
-use crate::takeover::ReplicaRanker;
+use crate::takeover::ReplicaOrder;
 use crate::tenant::Tenant;
 use crate::wal::{self, Wal};
 use crate::{fence, flush, housekeeping, query, replay, tail, write_through};
@@ -91,9 +91,9 @@ pub struct Status {
 impl Ingester {
     /// Opens and replays the WAL, and starts the background tasks.
     ///
-    /// Queries reserve their memory from `query_memory`. `open_table` and `make_ranker` receive the
-    /// [`Instance`] under which this ingester commits. The ranker orders the replicas of each stream, to
-    /// decide which of them flushes it first. `make_ranker` returns `None` if streams are not replicated.
+    /// Queries reserve their memory from `query_memory`. `open_table` and `make_replica_order` receive the
+    /// [`Instance`] under which this ingester commits. The order of the replicas of a stream decides which of them
+    /// flushes it first. `make_replica_order` returns `None` if streams are not replicated.
     ///
     /// # Errors
     /// Fails if the WAL cannot be opened or replayed, or if the metrics are already registered.
@@ -104,12 +104,13 @@ impl Ingester {
         limits: Arc<dyn TenantLimits>,
         registry: &Registry,
         open_table: impl FnOnce(&Instance) -> Arc<dyn Table>,
-        make_ranker: impl FnOnce(&Instance) -> Option<Arc<dyn ReplicaRanker>>,
+        make_replica_order: impl FnOnce(&Instance) -> Option<Arc<dyn ReplicaOrder>>,
     ) -> std::result::Result<Arc<Self>, StartError> {
         let metrics = Metrics::new(registry)?;
         let OpenedWal { instance, wal, replay } = open_wal(&config, &metrics)?;
         let table = open_table(&instance);
-        let (core, flush_rx) = Core::new(config, clock, limits, metrics, wal, table, make_ranker(&instance));
+        let (core, flush_rx) =
+            Core::new(config, clock, limits, metrics, wal, table, make_replica_order(&instance));
 
         let tasks = Tasks::new();
         spawn_flush_tasks(&tasks, &core, flush_rx);

@@ -29,7 +29,7 @@ pub struct TableWatermark {
 
 /// The part of a sealed memtable that one commit writes. Without replication, it is the whole memtable. With
 /// replication, a memtable can take several commits, because each stream becomes due according to this
-/// ingester's rank among the replicas of that stream.
+/// ingester's position among the replicas of that stream.
 #[derive(Clone, Debug)]
 pub struct FlushPart {
     /// The entries to write.

@@ -1,8 +1,8 @@
-//! Replica ranking and takeover: decides which replica flushes a stream, and when.
+//! Replica order and takeover: decides which replica flushes a stream, and when.
 //!
-//! The replicas of a stream are ranked; see [`RingRanker`]. The primary (rank 0) flushes the stream as soon as its
-//! memtable is sealed. The replica of rank `n` waits `n` times the takeover delay, and then flushes the pushes
-//! that no block lists as flushed (see [`crate::push_lists`]). An unreplicated ingester has rank 0 for all
+//! The replicas of a stream are ordered; see [`RingOrder`]. The primary (position 0) flushes the stream as soon as its
+//! memtable is sealed. The replica at position `n` waits `n` times the takeover delay, and then flushes the pushes
+//! that no block lists as flushed (see [`crate::push_lists`]). An unreplicated ingester has position 0 for all
 //! streams, so never waits.
 
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use skald_model::{StreamId, TenantId, TenantLimits};
 /// Caps the takeover delay during a forced flush, during shutdown, and under memory pressure.
 const MAX_URGENT_DELAY: Duration = Duration::from_secs(5);
 
-/// Determines an ingester's rank among the replicas of each stream.
-pub trait ReplicaRanker: Send + Sync + 'static {
-    /// Returns the ranking of the tenant's streams under the current ring. The primary has rank 0. If this
-    /// ingester is no longer a replica of a stream, its rank is the number of replicas.
-    fn rank_fn(&self, tenant: &TenantId) -> RankFn;
+/// Determines an ingester's position among the replicas of each stream.
+pub trait ReplicaOrder: Send + Sync + 'static {
+    /// Returns this ingester's positions for the tenant's streams under the current ring. The primary has position
+    /// 0. If this ingester is no longer a replica of a stream, its position is the number of replicas.
+    fn position_fn(&self, tenant: &TenantId) -> PositionFn;
 }
 
-/// Maps a stream to this ingester's rank among its replicas.
-pub type RankFn = Box<dyn Fn(StreamId) -> usize + Send>;
+/// Maps a stream to this ingester's position among its replicas.
+pub type PositionFn = Box<dyn Fn(StreamId) -> usize + Send>;
 
-/// Ranks the replicas that the ring assigns, in an order that depends only on the tenant.
+/// Orders the replicas that the ring assigns, in an order that depends only on the tenant.
 ///
 /// In ring order, every ingester would be the primary of a third of its streams, and would write a small block
 /// for each memtable. With one order for all streams, a few ingesters write large blocks, and the others none.
-pub struct RingRanker {
+pub struct RingOrder {
     /// The cluster membership.
     pub topology: Arc<Topology>,
     /// Provides each tenant's shuffle shard size.
@@ -37,8 +37,8 @@ pub struct RingRanker {
     pub name: String,
 }
 
-impl ReplicaRanker for RingRanker {
-    fn rank_fn(&self, tenant: &TenantId) -> RankFn {
+impl ReplicaOrder for RingOrder {
+    fn position_fn(&self, tenant: &TenantId) -> PositionFn {
         let view = self.topology.view();
         if view.replication_factor() == 1 {
             return Box::new(|_| 0);
@@ -50,7 +50,9 @@ impl ReplicaRanker for RingRanker {
 
         let mut priorities = vec![0; view.ingesters().len()];
         let names = view.ingesters().iter().map(|member| member.name.as_str());
-        for (priority, index) in skald_cluster::rendezvous::rank(tenant.as_str(), names).enumerate() {
+        for (priority, index) in
+            skald_cluster::rendezvous::preference_order(tenant.as_str(), names).enumerate()
+        {
             priorities[index] = priority;
         }
 
@@ -64,7 +66,7 @@ impl ReplicaRanker for RingRanker {
     }
 }
 
-/// How long a replica waits per rank before flushing, measured from when the memtable was sealed.
+/// How long a replica waits per position before flushing, measured from when the memtable was sealed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TakeoverDelay {
     normal: Duration,
@@ -78,11 +80,11 @@ impl TakeoverDelay {
         Self { normal: if is_urgent { urgent } else { configured }, urgent }
     }
 
-    /// Returns `true` if the replica of `rank` should flush a memtable that was sealed `age` ago. `is_urgent`
+    /// Returns `true` if the replica at `position` should flush a memtable that was sealed `age` ago. `is_urgent`
     /// selects the capped delay, for a memtable that a caller is waiting for.
-    pub(crate) fn has_elapsed(&self, age: Duration, rank: usize, is_urgent: bool) -> bool {
+    pub(crate) fn has_elapsed(&self, age: Duration, position: usize, is_urgent: bool) -> bool {
         let delay = if is_urgent { self.urgent } else { self.normal };
-        age >= delay.saturating_mul(u32::try_from(rank).unwrap_or(u32::MAX))
+        age >= delay.saturating_mul(u32::try_from(position).unwrap_or(u32::MAX))
     }
 }
 
@@ -91,10 +93,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delay_scales_with_rank() {
+    fn delay_scales_with_position() {
         let second = Duration::from_secs(1);
         let takeover = TakeoverDelay::new(30 * second, false);
-        // The arguments are the age of the memtable, the rank, and whether the flush is urgent.
+        // The arguments are the age of the memtable, the position, and whether the flush is urgent.
         assert!(takeover.has_elapsed(Duration::ZERO, 0, false), "the primary never waits");
         assert!(!takeover.has_elapsed(29 * second, 1, false) && takeover.has_elapsed(30 * second, 1, false));
         assert!(!takeover.has_elapsed(59 * second, 2, false) && takeover.has_elapsed(60 * second, 2, false));

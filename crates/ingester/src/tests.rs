@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 
 use crate::push_lists::PushListCache;
 use crate::table::{FlushPart, PartCommit, PartWatermark, Table, TableWatermark};
-use crate::takeover::ReplicaRanker;
+use crate::takeover::ReplicaOrder;
 use crate::test_util::{TestEntry, batch, tenant};
 use crate::wal::{Lsn, WalConfig};
 use crate::{Config, Ingester};
@@ -217,16 +217,16 @@ impl Node {
     }
 
     async fn start_with_limits(config: Config, table: &Arc<MemoryTable>, limits: Limits) -> Self {
-        Self::start_with_ranker(config, table, limits, ManualClock::new(START), None).await
+        Self::start_with_replica_order(config, table, limits, ManualClock::new(START), None).await
     }
 
-    /// Starts a node, which is a replica if `ranker` is set.
-    pub(crate) async fn start_with_ranker(
+    /// Starts a node, which is a replica if `replica_order` is set.
+    pub(crate) async fn start_with_replica_order(
         config: Config,
         table: &Arc<MemoryTable>,
         limits: Limits,
         clock: ManualClock,
-        ranker: Option<Arc<dyn ReplicaRanker>>,
+        replica_order: Option<Arc<dyn ReplicaOrder>>,
     ) -> Self {
         let shared_table = table.clone();
         let ingester = Ingester::start(
@@ -236,7 +236,7 @@ impl Node {
             Arc::new(Arc::new(limits)),
             &prometheus::Registry::new(),
             |instance| Arc::new(TableHandle { table: shared_table, writer: instance.id.clone() }),
-            |_| ranker,
+            |_| replica_order,
         )
         .await
         .unwrap();

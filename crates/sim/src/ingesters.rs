@@ -10,7 +10,7 @@ use std::time::Duration;
 use prometheus::Registry;
 use skald_cluster::Topology;
 use skald_ingester::delta::{DeltaTable, FlushDeletes};
-use skald_ingester::takeover::{ReplicaRanker, RingRanker};
+use skald_ingester::takeover::{ReplicaOrder, RingOrder};
 use skald_ingester::wal::WalConfig;
 use skald_ingester::{Ingester, Instance, Lineage};
 use skald_model::{Error, Result, TenantLimits};
@@ -310,14 +310,15 @@ impl Cluster {
                 Arc::new(table.with_deletes(deletes).with_fields(fields))
             };
 
-            let ranker =
-                RingRanker { topology: topology.clone(), limits: limits.clone(), name: name.to_owned() };
+            let replica_order =
+                RingOrder { topology: topology.clone(), limits: limits.clone(), name: name.to_owned() };
             let is_standalone = self.0.config.ingesters.len() == 1 && self.0.config.replication_factor == 1;
-            let ranker = (!is_standalone).then(|| Arc::new(ranker) as Arc<dyn ReplicaRanker>);
+            let replica_order = (!is_standalone).then(|| Arc::new(replica_order) as Arc<dyn ReplicaOrder>);
 
             let config = self.ingester_config(name, &dir);
             let memory = QueryMemory::default();
-            let start = Ingester::start(config, memory, clock, limits, &registry, open_table, |_| ranker);
+            let start =
+                Ingester::start(config, memory, clock, limits, &registry, open_table, |_| replica_order);
             match Box::pin(start).await {
                 Ok(ingester) => {
                     self.bring_online(name, ingester, registry, topology).await;

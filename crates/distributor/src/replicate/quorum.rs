@@ -132,9 +132,9 @@ impl Quorum {
             // If a stream has fewer replicas than a quorum needs, there is no other ingester to try. Its
             // first replica therefore receives a write-through request right away.
             let below_quorum = write_through_enabled && replicas.len() < quorum;
-            replicas.into_iter().enumerate().map(move |(rank, ingester)| Destination {
+            replicas.into_iter().enumerate().map(move |(position, ingester)| Destination {
                 ingester,
-                write_through: below_quorum && rank == 0,
+                write_through: below_quorum && position == 0,
             })
         });
         self.create_deliveries(destinations.enumerate())

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use skald_cluster::rendezvous::rank;
+use skald_cluster::rendezvous::preference_order;
 use skald_model::time::epoch_day;
 use skald_model::{QueryStats, Result, StreamId, TimeRange, Timestamp};
 use skald_rpc::ingester::MemorySource;
@@ -113,7 +113,7 @@ impl Attempt<'_> {
 
         // Rendezvous hashing on the query text spreads different queries across the ingesters.
         let names = listings.iter().map(|(position, _)| &*view.ingesters()[*position].name);
-        let preference: Vec<usize> = rank(&self.task.query, names).collect();
+        let preference: Vec<usize> = preference_order(&self.task.query, names).collect();
 
         replicas::plan(
             &streams,

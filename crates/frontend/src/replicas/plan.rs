@@ -84,12 +84,12 @@ impl Holder<'_> {
     }
 }
 
-/// The rank of each ingester. The lowest is preferred.
-struct Ranks(HashMap<usize, usize>);
+/// The position of each ingester in an order of preference. The lowest is preferred.
+struct Positions(HashMap<usize, usize>);
 
-impl Ranks {
+impl Positions {
     fn new(preference: &[usize]) -> Self {
-        Self(preference.iter().enumerate().map(|(rank, ingester)| (*ingester, rank)).collect())
+        Self(preference.iter().enumerate().map(|(position, ingester)| (*ingester, position)).collect())
     }
 
     fn get(&self, ingester: usize) -> usize {
@@ -113,7 +113,7 @@ pub(crate) fn plan(
         return plan_single(only, table_bounds);
     }
 
-    let ranks = Ranks::new(preference);
+    let positions = Positions::new(preference);
     let mut plan = Plan::default();
     let mut evaluators: HashMap<StreamId, Vec<Holder<'_>>> = HashMap::new();
     // Streams that any one of several ingesters can evaluate.
@@ -125,7 +125,7 @@ pub(crate) fn plan(
                 evaluators.insert(stream, only);
             }
             Choice::All(divergent) => {
-                let distinct = distinct_replicas(divergent, &ranks);
+                let distinct = distinct_replicas(divergent, &positions);
                 plan.divergent_entries += distinct.iter().map(|holder| holder.stats.entries).sum::<u64>();
                 evaluators.insert(stream, distinct);
             }
@@ -136,10 +136,10 @@ pub(crate) fn plan(
     // in order of preference.
     let mut selected: HashSet<usize> = evaluators.values().flatten().map(|holder| holder.ingester).collect();
     let mut order: Vec<usize> = (0..listings.len()).collect();
-    order.sort_by_key(|ingester| (!selected.contains(ingester), ranks.get(*ingester)));
-    let final_ranks = Ranks::new(&order);
+    order.sort_by_key(|ingester| (!selected.contains(ingester), positions.get(*ingester)));
+    let final_positions = Positions::new(&order);
     for (stream, matching) in unassigned {
-        if let Some(holder) = matching.into_iter().min_by_key(|holder| final_ranks.get(holder.ingester)) {
+        if let Some(holder) = matching.into_iter().min_by_key(|holder| final_positions.get(holder.ingester)) {
             evaluators.insert(stream, vec![holder]);
             selected.insert(holder.ingester);
         }
@@ -215,8 +215,8 @@ fn choose_evaluators<'a>(
 }
 
 /// Keeps only the most preferred replica of each digest.
-fn distinct_replicas<'a>(mut holders: Vec<Holder<'a>>, ranks: &Ranks) -> Vec<Holder<'a>> {
-    holders.sort_by_key(|holder| ranks.get(holder.ingester));
+fn distinct_replicas<'a>(mut holders: Vec<Holder<'a>>, positions: &Positions) -> Vec<Holder<'a>> {
+    holders.sort_by_key(|holder| positions.get(holder.ingester));
 
     let mut distinct = Vec::new();
     for holder in holders {

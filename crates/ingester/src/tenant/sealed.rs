@@ -1,8 +1,8 @@
 //! Flush queue: a tenant's sealed memtables and their visibility to queries.
 //!
 //! A sealed memtable is immutable. It covers a range of log sequence numbers (LSNs) in the
-//! write-ahead log (WAL). With replication, the replicas of each stream are ranked. Rank 0 flushes the stream
-//! at once, and the others wait a *takeover delay* per rank before they flush whatever is still missing. One
+//! write-ahead log (WAL). With replication, the replicas of each stream are ordered. The first flushes the stream
+//! at once, and the others wait a *takeover delay* per position before they flush whatever is still missing. One
 //! commit thus writes only a *part* of a memtable: the streams that are due.
 //!
 //! Flushing takes the same steps with and without replication:
@@ -111,7 +111,7 @@ pub(crate) struct SealedMemtable {
     /// Whether a caller is waiting for the flush, which shortens the wait for other replicas
     /// ([`TakeoverDelay`]).
     is_expedited: bool,
-    /// Whether the memtable is due immediately, regardless of replica rank.
+    /// Whether the memtable is due immediately, regardless of replica position.
     is_written_through: bool,
     /// When the first attempt to flush the current part started.
     first_attempt_at: Option<Timestamp>,
@@ -187,7 +187,7 @@ impl SealedMemtables {
         }
     }
 
-    /// Makes all sealed memtables due immediately, regardless of replica rank.
+    /// Makes all sealed memtables due immediately, regardless of replica position.
     pub(super) fn write_through(&mut self) {
         for sealed in &mut self.queue {
             sealed.is_written_through = true;
@@ -250,25 +250,25 @@ impl SealedMemtables {
         self.release(table)
     }
 
-    /// Selects the next part to flush. `rank_of` returns this ingester's position among a stream's replicas,
+    /// Selects the next part to flush. `position_of` returns this ingester's position among a stream's replicas,
     /// starting at 0.
     pub(crate) fn next_part(
         &mut self,
         now: Timestamp,
-        rank_of: &dyn Fn(StreamId) -> usize,
+        position_of: &dyn Fn(StreamId) -> usize,
         takeover: TakeoverDelay,
         abandon_after: Duration,
     ) -> Option<DuePart> {
-        for (position, sealed) in self.queue.iter_mut().enumerate() {
+        for (queue_index, sealed) in self.queue.iter_mut().enumerate() {
             let age = sealed.age(now);
             let mut taken_over = 0;
             let selection = sealed.pending.select(|index| {
                 if sealed.is_written_through {
                     return true;
                 }
-                let rank = rank_of(sealed.memtable.streams()[index as usize].id);
-                let is_due = takeover.has_elapsed(age, rank, sealed.is_expedited);
-                if is_due && rank > 0 {
+                let position = position_of(sealed.memtable.streams()[index as usize].id);
+                let is_due = takeover.has_elapsed(age, position, sealed.is_expedited);
+                if is_due && position > 0 {
                     taken_over += 1;
                 }
                 is_due
@@ -280,7 +280,7 @@ impl SealedMemtables {
             let is_last_part = selection.len() == sealed.pending.stream_count();
             // The flushed LSN covers all earlier records, so only the last part of the oldest memtable can
             // advance it.
-            let watermark = if position == 0 && is_last_part {
+            let watermark = if queue_index == 0 && is_last_part {
                 PartWatermark::Complete(sealed.lsn_range.max)
             } else {
                 PartWatermark::Partial(self.flushed_lsn)

@@ -1,8 +1,8 @@
 //! Replication tests: several ingesters share one in-memory table. No entry may be lost or released before it
 //! is flushed, and without failures the table stores each entry exactly once.
 //!
-//! The replicas of each stream are ranked. The *primary* (rank 0) flushes the stream at once. The others wait
-//! a delay per rank, and then *take over*: they flush the pushes that no block contains yet.
+//! The replicas of each stream are ordered. The *primary* (position 0) flushes the stream at once. The others wait
+//! a delay per position, and then *take over*: they flush the pushes that no block contains yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,17 +20,17 @@ use tokio::sync::Notify;
 
 use super::{Entry, Fault, MemoryTable, Node, START, config};
 use crate::Config;
-use crate::takeover::{RankFn, ReplicaRanker};
+use crate::takeover::{PositionFn, ReplicaOrder};
 use crate::test_util::{TestEntry, batch, entries, tenant};
 
 /// Replicates every stream to all members. The primary is the stream ID modulo the member count.
-struct ModuloRanker {
+struct ModuloOrder {
     own_index: usize,
     members: usize,
 }
 
-impl ReplicaRanker for ModuloRanker {
-    fn rank_fn(&self, _: &TenantId) -> RankFn {
+impl ReplicaOrder for ModuloOrder {
+    fn position_fn(&self, _: &TenantId) -> PositionFn {
         let own_index = self.own_index;
         let members = self.members;
         Box::new(move |stream| (own_index + members - stream.0 as usize % members) % members)
@@ -51,13 +51,13 @@ struct Cluster {
 struct ClockPace {
     /// The advance per 5 ms of real time.
     step: i64,
-    /// The maximum advance per flush. The takeover delay is 5 s per rank.
+    /// The maximum advance per flush. The takeover delay is 5 s per position.
     max_advance: i64,
 }
 
 /// Fast enough that a briefly delayed replica may have its streams taken over.
 const FAST_CLOCK: ClockPace = ClockPace { step: SECOND / 4, max_advance: i64::MAX };
-/// Gives primaries over a second to flush, and stops before rank 2 can compete with rank 1 for a takeover.
+/// Gives primaries over a second to flush, and stops before position 2 can compete with position 1 for a takeover.
 const SLOW_CLOCK: ClockPace = ClockPace { step: SECOND / 50, max_advance: 9 * SECOND };
 /// No takeover occurs.
 const FROZEN_CLOCK: ClockPace = ClockPace { step: 0, max_advance: 0 };
@@ -85,12 +85,13 @@ impl Cluster {
             flush_interval: Duration::from_secs(1),
             ..config(self.dirs[member].path())
         };
-        let ranker: Arc<dyn ReplicaRanker> =
-            Arc::new(ModuloRanker { own_index: member, members: self.nodes.len() });
+        let replica_order: Arc<dyn ReplicaOrder> =
+            Arc::new(ModuloOrder { own_index: member, members: self.nodes.len() });
         let clock = self.clock.clone();
         let limits = Limits::default();
-        self.nodes[member] =
-            Some(Node::start_with_ranker(config, &self.table, limits, clock, Some(ranker)).await);
+        self.nodes[member] = Some(
+            Node::start_with_replica_order(config, &self.table, limits, clock, Some(replica_order)).await,
+        );
     }
 
     async fn crash(&mut self, member: usize) {

@@ -2,7 +2,7 @@
 //!
 //! Rows are sorted by stream, so the newest rows are spread across the pages. The operator first applies the
 //! column filters (label filters that need no lines) and reads the timestamps, which ranks each line page by
-//! its best candidate. It then visits the pages in *rounds* of descending rank, keeping the best rows in a heap,
+//! its best candidate. It then visits the pages in *rounds* of descending sort key, keeping the best rows in a heap,
 //! until the next round cannot beat the worst of them.
 //!
 //! The first round has the pages of the first `limit` candidates, which are the result unless a filter drops some.
@@ -49,8 +49,8 @@ struct TopK {
     pipeline: Option<PipelineTask>,
     /// The ranked pages, until all row groups are ranked.
     pages: Vec<RankedPage>,
-    /// The ranks of the first `limit` candidates, worst on top, until all row groups are ranked.
-    first_ranks: BinaryHeap<Reverse<Rank>>,
+    /// The sort keys of the first `limit` candidates, worst on top, until all row groups are ranked.
+    first_sort_keys: BinaryHeap<Reverse<SortKey>>,
     /// Whether every candidate is a result.
     is_unfiltered: bool,
     /// The best rows so far, worst on top.
@@ -64,8 +64,8 @@ struct TopK {
 enum Stage {
     /// Apply these column filters to a row group, and rank its pages.
     Rank { filters: Vec<usize> },
-    /// Search a page of lines. `round_best` is the highest rank among the candidate rows of its round.
-    Search { page: usize, round_best: Rank },
+    /// Search a page of lines. `round_best` is the highest sort key among the candidate rows of its round.
+    Search { page: usize, round_best: SortKey },
 }
 
 /// The candidate rows of a line page.
@@ -73,20 +73,20 @@ struct RankedPage {
     group: usize,
     page: usize,
     rows: RowSelection,
-    best: Rank,
+    best: SortKey,
 }
 
 /// The sort key of a row, from its timestamp and row number; greater is better. Ties follow storage order,
 /// reversed for backward queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct SortKey {
     time: i64,
     row: u32,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    rank: Rank,
+    sort_key: SortKey,
     stream: u32,
     timestamp: Timestamp,
     line: Bytes,
@@ -123,7 +123,7 @@ pub(super) async fn first_entries(
         delete_filter,
         pipeline: query.pipeline.as_ref().map(|pipeline| pipeline.task()),
         pages: Vec::new(),
-        first_ranks: BinaryHeap::new(),
+        first_sort_keys: BinaryHeap::new(),
         is_unfiltered,
         heap: BinaryHeap::new(),
         entries: Vec::new(),
@@ -215,16 +215,16 @@ impl Candidate {
 }
 
 impl TopK {
-    fn rank(&self, timestamp: Timestamp, row: u32) -> Rank {
+    fn sort_key(&self, timestamp: Timestamp, row: u32) -> SortKey {
         match self.direction {
-            Direction::Backward => Rank { time: timestamp, row },
+            Direction::Backward => SortKey { time: timestamp, row },
             // Bitwise negation reverses the order.
-            Direction::Forward => Rank { time: !timestamp, row: !row },
+            Direction::Forward => SortKey { time: !timestamp, row: !row },
         }
     }
 
-    fn timestamp(&self, rank: Rank) -> Timestamp {
-        if self.direction == Direction::Backward { rank.time } else { !rank.time }
+    fn timestamp(&self, sort_key: SortKey) -> Timestamp {
+        if self.direction == Direction::Backward { sort_key.time } else { !sort_key.time }
     }
 
     /// Returns the row that a better one would evict, or `None` while the heap has fewer than `limit` rows.
@@ -235,8 +235,8 @@ impl TopK {
         self.heap.peek().map(|Reverse(worst)| worst)
     }
 
-    fn qualifies(&self, rank: Rank) -> bool {
-        self.worst().is_none_or(|worst| rank > worst.rank)
+    fn qualifies(&self, sort_key: SortKey) -> bool {
+        self.worst().is_none_or(|worst| sort_key > worst.sort_key)
     }
 
     fn rank_pages(
@@ -257,7 +257,7 @@ impl TopK {
         block.check(scan.decoder.read_timestamps(&rows, base, &mut batch.timestamps))?;
         rows.retain_time_range(self.range, base, &batch.timestamps);
         for row_range in rows.row_ranges() {
-            self.record_first_ranks(row_range, base, &batch.timestamps);
+            self.record_first_sort_keys(row_range, base, &batch.timestamps);
         }
 
         for (page, rows) in rows.split_by_page(&block.meta) {
@@ -265,8 +265,8 @@ impl TopK {
             // or its last.
             let ends =
                 rows.row_ranges().iter().flat_map(|row_range| [row_range.rows.start, row_range.rows.end - 1]);
-            let ranks = ends.map(|row| self.rank(batch.timestamps[(row - base) as usize], row));
-            let Some(best) = ranks.max() else { continue };
+            let sort_keys = ends.map(|row| self.sort_key(batch.timestamps[(row - base) as usize], row));
+            let Some(best) = sort_keys.max() else { continue };
             self.bytes += rows.memory_bytes();
             self.pages.push(RankedPage { group, page, rows, best });
         }
@@ -274,22 +274,22 @@ impl TopK {
         Ok(())
     }
 
-    /// Adds the rows of `row_range` to [`Self::first_ranks`]. `timestamps` starts at row `base`.
-    fn record_first_ranks(&mut self, row_range: &RowRange, base: u32, timestamps: &[Timestamp]) {
+    /// Adds the rows of `row_range` to [`Self::first_sort_keys`]. `timestamps` starts at row `base`.
+    fn record_first_sort_keys(&mut self, row_range: &RowRange, base: u32, timestamps: &[Timestamp]) {
         for offset in 0..row_range.rows.len() as u32 {
             let row = match self.direction {
                 Direction::Backward => row_range.rows.end - 1 - offset,
                 Direction::Forward => row_range.rows.start + offset,
             };
-            let rank = self.rank(timestamps[(row - base) as usize], row);
+            let sort_key = self.sort_key(timestamps[(row - base) as usize], row);
 
-            if self.first_ranks.len() < self.limit {
-                self.first_ranks.push(Reverse(rank));
-                self.bytes += size_of::<Rank>();
+            if self.first_sort_keys.len() < self.limit {
+                self.first_sort_keys.push(Reverse(sort_key));
+                self.bytes += size_of::<SortKey>();
                 continue;
             }
-            match self.first_ranks.peek_mut() {
-                Some(mut worst) if rank > worst.0 => *worst = Reverse(rank),
+            match self.first_sort_keys.peek_mut() {
+                Some(mut worst) if sort_key > worst.0 => *worst = Reverse(sort_key),
                 // The rows are visited best first, so the rest of the range is worse still.
                 _ => break,
             }
@@ -299,7 +299,7 @@ impl TopK {
     /// Divides the ranked pages into rounds, and queues them with the best round first.
     fn queue_rounds(&mut self, meta: &BlockMeta, queue: &mut Queue<Stage>) {
         let mut pages = std::mem::take(&mut self.pages);
-        let Some(Reverse(cutoff)) = std::mem::take(&mut self.first_ranks).pop() else { return };
+        let Some(Reverse(cutoff)) = std::mem::take(&mut self.first_sort_keys).pop() else { return };
         // From here on, the executor accounts for the pages as part of the queue.
         self.bytes = 0;
 
@@ -323,11 +323,11 @@ impl TopK {
         }
     }
 
-    /// Returns the time range of the rows that may be at least as good as `rank`.
-    fn range_until(&self, rank: Rank) -> TimeRange {
+    /// Returns the time range of the rows that may be at least as good as `sort_key`.
+    fn range_until(&self, sort_key: SortKey) -> TimeRange {
         match self.direction {
-            Direction::Backward => TimeRange::new(rank.time, self.range.end),
-            Direction::Forward => TimeRange::inclusive(self.range.start, !rank.time),
+            Direction::Backward => TimeRange::new(sort_key.time, self.range.end),
+            Direction::Forward => TimeRange::inclusive(self.range.start, !sort_key.time),
         }
     }
 
@@ -340,7 +340,7 @@ impl TopK {
         block.check(scan.decoder.read_timestamps(&rows, base, &mut timestamps))?;
 
         // Skip the rows that are known to be worse than `limit` results.
-        let range = self.worst().map_or(self.range, |worst| self.range_until(worst.rank));
+        let range = self.worst().map_or(self.range, |worst| self.range_until(worst.sort_key));
         rows.retain_time_range(range, base, &timestamps);
         if rows.is_empty() {
             return Ok(());
@@ -357,25 +357,34 @@ impl TopK {
         let mut ranked = Vec::new();
         for RowRange { stream, rows } in matches.row_ranges() {
             for row in rows.clone() {
-                ranked.push((self.rank(timestamps[(row - base) as usize], row), *stream, row));
+                ranked.push((self.sort_key(timestamps[(row - base) as usize], row), *stream, row));
             }
         }
         ranked.sort_unstable();
-        while let Some((rank, stream, row)) = ranked.pop()
-            && self.qualifies(rank)
+        while let Some((sort_key, stream, row)) = ranked.pop()
+            && self.qualifies(sort_key)
         {
-            self.offer(rank, stream, row, scan)?;
+            self.offer(sort_key, stream, row, scan)?;
         }
         scan.record(Step::Lines, started, match_count, bytes);
         Ok(())
     }
 
     /// Adds a row to the heap if it passes the delete filter and the pipeline's filters.
-    fn offer(&mut self, rank: Rank, stream: u32, row_number: u32, scan: &mut ScanContext<'_>) -> Result<()> {
+    fn offer(
+        &mut self,
+        sort_key: SortKey,
+        stream: u32,
+        row_number: u32,
+        scan: &mut ScanContext<'_>,
+    ) -> Result<()> {
         let is_filtered = self.pipeline.is_some() || self.delete_filter.is_some();
         let labels = if is_filtered { Some(scan.stream_labels(stream)?) } else { None };
-        let row =
-            scan.block.check(scan.decoder.row_with_timestamp(stream, row_number, self.timestamp(rank)))?;
+        let row = scan.block.check(scan.decoder.row_with_timestamp(
+            stream,
+            row_number,
+            self.timestamp(sort_key),
+        ))?;
         if let Some(labels) = &labels {
             if self.delete_filter.as_mut().is_some_and(|filter| !filter.keeps(labels, &row)) {
                 return Ok(());
@@ -389,7 +398,7 @@ impl TopK {
 
         let line = Bytes::copy_from_slice(row.line);
         let metadata = row.metadata.to_owned();
-        let candidate = Candidate { rank, stream, timestamp: row.timestamp, line, metadata };
+        let candidate = Candidate { sort_key, stream, timestamp: row.timestamp, line, metadata };
         self.bytes += candidate.memory_bytes();
         self.heap.push(Reverse(candidate));
         if self.heap.len() > self.limit
@@ -413,7 +422,7 @@ impl TopK {
         let mut sizer = EntrySizer::default();
         for candidate in candidates {
             self.bytes -= candidate.memory_bytes();
-            let Candidate { rank, stream, timestamp, line, metadata } = candidate;
+            let Candidate { sort_key, stream, timestamp, line, metadata } = candidate;
 
             let labels = scan.stream_labels(stream)?;
             let identity = EntryHash::new(timestamp, &line, metadata.as_ref());
@@ -427,10 +436,10 @@ impl TopK {
             let entry = LogEntry { timestamp, line, labels, stream, identity, sequence: self.sequence };
             self.bytes += sizer.add(&entry);
             scan.reserve(self.bytes)?;
-            entries.push((rank, entry));
+            entries.push((sort_key, entry));
         }
 
-        entries.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+        entries.sort_unstable_by_key(|(sort_key, _)| Reverse(*sort_key));
         self.entries = entries.into_iter().map(|(_, entry)| entry).collect();
         if !self.entries.is_empty() {
             scan.record(Step::Lines, started, 0, 0);

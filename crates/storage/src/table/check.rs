@@ -492,12 +492,12 @@ struct Failure {
 /// Returns `true` if `other` may be an output of a rewrite of `block`.
 fn may_be_rewrite(other: &BlockEntry, block: &BlockEntry) -> bool {
     other.overlaps(block)
-        && rank(other) > rank(block)
+        && precedence(other) > precedence(block)
         && other.origin.min_received <= block.origin.min_received
 }
 
-/// Only higher-ranked blocks can supersede a block, so two blocks never supersede each other.
-fn rank(block: &BlockEntry) -> impl Ord + use<> {
+/// Only blocks of higher precedence can supersede a block, so two blocks never supersede each other.
+fn precedence(block: &BlockEntry) -> impl Ord + use<> {
     (block.origin.delete_generation, block.origin.level, block.summary.rows)
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use async_trait::async_trait;
 use skald_ingester::delta::{DeltaTable, FlushDeletes};
-use skald_ingester::takeover::{ReplicaRanker, RingRanker};
+use skald_ingester::takeover::{ReplicaOrder, RingOrder};
 use skald_ingester::{Config, Ingester, Instance};
 use skald_storage::block::BlockOptions;
 
@@ -42,7 +42,7 @@ pub(super) async fn create(
         context.limits.clone(),
         &context.registry,
         |instance| Arc::new(open_table(instance, compactor, context).with_fields(fields.clone())),
-        |instance| replica_ranker(instance, context),
+        |instance| replica_order(instance, context),
     );
     // The future is boxed because it is large.
     let ingester = Box::pin(starting).await?;
@@ -74,14 +74,14 @@ fn open_table(instance: &Instance, compactor: &CompactorSection, context: &NodeC
         .with_topology(context.topology.clone())
 }
 
-/// With replication, several ingesters hold each stream. The ranker orders them by the hash ring: the first
+/// With replication, several ingesters hold each stream. They are ordered by the hash ring: the first
 /// one flushes the stream, and the others take over if it does not.
 ///
 /// Every member of a cluster must expect replicas, because a distributor's replication factor may be higher
 /// than its own.
-fn replica_ranker(instance: &Instance, context: &NodeContext) -> Option<Arc<dyn ReplicaRanker>> {
+fn replica_order(instance: &Instance, context: &NodeContext) -> Option<Arc<dyn ReplicaOrder>> {
     let cluster = context.cluster.as_ref()?;
-    Some(Arc::new(RingRanker {
+    Some(Arc::new(RingOrder {
         topology: cluster.topology.clone(),
         limits: context.limits.clone(),
         name: instance.id.clone(),

@@ -171,7 +171,7 @@ fn placement() -> Vec<String> {
 
         let shard: Vec<_> = ring.shuffle_shard(&tenant, 3).unwrap().indices().collect();
         lines.push(format!("shuffle shard of {name}: {shard:?}"));
-        let ranks: Vec<_> = rendezvous::rank(name, names.into_iter()).collect();
+        let ranks: Vec<_> = rendezvous::preference_order(name, names.into_iter()).collect();
         lines.push(format!("rendezvous order of {name}: {ranks:?}"));
     }
     lines
