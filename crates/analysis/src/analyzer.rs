@@ -1,8 +1,7 @@
 //! Runs the queries of an analysis on behalf of its caller.
 //!
-//! Most analyses work on *summaries* instead of entries. A summary counts lines by *shape*, which is a line with
-//! its variable values masked. *Mining* merges similar shapes into patterns. *Generalizing* a table of shapes makes
-//! it smaller and less precise.
+//! Most analyses work on *summaries* instead of entries. A summary counts lines by [shape](skald_patterns).
+//! *Mining* merges similar shapes into patterns.
 
 use std::sync::Arc;
 

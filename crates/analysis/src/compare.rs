@@ -1,8 +1,7 @@
 //! Compares a selection with a baseline.
 //!
-//! The *selection* is the set of entries under investigation, and the *baseline* is the set that counts as normal.
-//! They are the two *sides*, and an array `[T; 2]` holds a value for each. A *shape* is a line with its variable
-//! values masked, and *mining* merges similar shapes into *patterns*.
+//! The *selection* is the set of entries under investigation, and the *baseline* is the set that counts as
+//! normal. They are the two *sides*, and an array `[T; 2]` holds a value for each.
 //!
 //! One scan summarizes each side. Patterns and stream labels are counted exactly. Structured metadata and fields
 //! are counted in a sample, which is stratified by level so that rare errors are well represented.

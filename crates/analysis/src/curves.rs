@@ -1,6 +1,6 @@
 //! Curves of a numeric field of several runs, against step or time.
 //!
-//! A *run* is one execution of a job, such as a model training, and a typical field is its loss.
+//! A typical field is the loss of a training run.
 //!
 //! Each run is read twice. A survey finds its numeric fields in a uniform sample and in the examples of its
 //! patterns, which include rare kinds of lines. A scan then pages through all lines that have the chosen field,

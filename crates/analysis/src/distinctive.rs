@@ -1,7 +1,6 @@
 //! The entries that set a selection apart from a baseline.
 //!
-//! The *selection* is the set of entries under investigation, and the *baseline* is the set that counts as normal.
-//! A *shape* is a line with its variable values masked. A *passage* is a failure together with its related lines.
+//! The selection and the baseline are the two sides of a [comparison](crate::compare).
 //!
 //! 1. One summary of each side counts the shapes of its lines, and `grades` compares them.
 //! 2. `passages` adds the lines that belong to a failure, such as a stack trace, from a bounded number of reads

@@ -1,7 +1,7 @@
 //! Finds the patterns among the lines of a log query.
 //!
-//! A scan counts the lines by level and *shape*, which is a line with its variable values masked. *Mining* then
-//! merges similar shapes into patterns with wildcards.
+//! A scan counts the lines by level and [shape](skald_patterns). Mining then merges similar shapes into
+//! patterns with wildcards.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! `skald compare`: prints how the lines of a query differ from a baseline.
 //!
-//! The server compares two sets of lines: the *selection*, which the user asks about, and the *baseline*.
+//! The server compares the selection, which the user asks about, with a baseline.
 
 use std::io::{self, Write};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! `skald cost`: prints stored bytes by service and pattern, and the rules that would save them.
 //!
-//! A *group* consists of the streams that have the same value of the `--by` label.
+//! Streams are grouped by the value of the `--by` label.
 
 use std::io::{self, Write};
 

@@ -1,6 +1,6 @@
 //! The executed plan that `skald query --explain` prints.
 //!
-//! A step is one stage of query execution, such as an index lookup, with the blocks (Parquet files), Parquet
+//! A step is one stage of query execution, such as an index lookup, with the blocks, Parquet
 //! pages and rows that it processed. A rejection says why a cheaper step was not used.
 
 use std::io::{self, Write};

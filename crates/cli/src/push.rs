@@ -1,8 +1,8 @@
 //! `skald push`: sends log lines from stdin or files to the server.
 //!
-//! A reader thread feeds a bounded channel, the main task builds batches, and a [`skald_sender::Sender`] delivers
-//! them. Every stage is bounded. A slow server applies backpressure to the reader, but an outage never blocks
-//! or breaks a pipe: its entries then go to a *spool*, a directory on disk that `--resume` can send later.
+//! A reader thread feeds a bounded channel, the main task builds batches, and a [`skald_sender::Sender`]
+//! delivers them. Every stage is bounded. A slow server applies backpressure to the reader, but an outage never
+//! blocks or breaks a pipe: its entries then go to a spool, which `--resume` can send later.
 
 mod counts;
 mod delivery;

@@ -1,6 +1,6 @@
 //! `skald runs`: lists runs, or prints the diagnosis of one, from files or from the server.
 //!
-//! A *run* is one execution of a job, such as a training job. Its *diagnosis* says how it ended and why.
+//! The *diagnosis* of a run says how it ended and why.
 
 mod local;
 mod print;

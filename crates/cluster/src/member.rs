@@ -1,7 +1,7 @@
 //! The metadata that each member publishes by gossip.
 //!
 //! A *member* is a process in the cluster. Its name may survive a restart, so the name and the generation
-//! together identify one *incarnation*: one run of that process.
+//! together identify one *incarnation*: one start of that process.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ pub enum Role {
     Distributor,
     /// Buffers and serves unflushed entries.
     Ingester,
-    /// Executes the parts of a query that read blocks, the Parquet files in the object store.
+    /// Executes the parts of a query that read blocks.
     Querier,
     /// Plans queries and merges their results.
     QueryFrontend,

@@ -1,5 +1,5 @@
-//! Derives the list of live members from the gossip state. A restarted member appears there once per run
-//! (*incarnation*), and only the latest counts. Failures are debounced with a grace period.
+//! Derives the list of live members from the gossip state. A restarted member appears there once per
+//! [incarnation](crate::member), and only the latest counts. Failures are debounced with a grace period.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

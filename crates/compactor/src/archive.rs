@@ -61,8 +61,7 @@ impl Removal for ExpiredRows {
 }
 
 impl Compactor {
-    /// Uploads the expired entries of `blocks` to the archive, if there is one, and writes a *manifest*,
-    /// which lists the uploaded files.
+    /// Uploads the expired entries of `blocks` to the archive, if there is one, and writes a manifest.
     ///
     /// Returns the ID of the manifest, which the caller must add as a `txn` action to the commit that
     /// drops or rewrites `blocks` on top of `snapshot`. [`publish_to_archive`](Self::publish_to_archive) then

@@ -1,6 +1,6 @@
 //! Decides which [day indexes](skald_storage::day_index) to write and to delete.
 //!
-//! A day index describes (*covers*) many blocks of one day, so that queries need not open each. A day is *open* until
+//! A day index covers many blocks of one day, so that queries need not open each. A day is *open* until
 //! `close_after` has passed since its end, and *closed* from then on.
 //!
 //! New blocks get a new index, which absorbs the day's indexes of similar size. An open day therefore has a

@@ -3,8 +3,7 @@
 //! A pass has one *worker* per unit of parallelism. Each plans the [tasks] that are due, claims the first that
 //! shares no block with a running one, and [executes](execute) it. Planning and each task take a [turn](crate::turns).
 //!
-//! *Removals* are the deleted and expired entries, which a [`RemovalPlan`] selects. A tenant's delete requests are
-//! stored in a list, whose version number is its *generation*.
+//! A [`RemovalPlan`] selects the deleted and expired entries.
 //!
 //! One compactor *owns* the table. The others *assist* it with the *shared* tasks: large merges, which are assigned to
 //! compactors by the path of their first input. The futures of tasks and of vacuum are large, and therefore boxed.

@@ -2,8 +2,8 @@
 //!
 //! Vacuum deletes an unreferenced file in two cases:
 //!
-//! - It has a *tombstone*: one of Skald's commits removed it.
-//! - It is an *orphan* (a block that the Delta log does not mention) and the table contains all its entries.
+//! - It has a tombstone from one of Skald's commits.
+//! - It is an orphan, and the table contains all its entries.
 //!
 //! Any other orphan is *quarantined*: it stays in place until `skald table repair` adds it to the table.
 //! Files whose names Skald did not generate are ignored.

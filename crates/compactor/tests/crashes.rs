@@ -4,9 +4,7 @@
 //! are flushed, and both the latest and older snapshots are read. Time is simulated, and all randomness
 //! derives from the seed.
 //!
-//! An *orphan* is a block file that the Delta log does not mention. Vacuum deletes it only if the table has
-//! all of its entries. Otherwise vacuum *quarantines* it: the file stays in place until a repair adds it to
-//! the table.
+//! Vacuum deletes an orphan only if the table has all of its entries, and quarantines it otherwise.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 #![expect(clippy::disallowed_methods, reason = "tests may read the system clock and the environment")]

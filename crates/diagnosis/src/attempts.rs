@@ -2,8 +2,6 @@
 //!
 //! A *run* is one execution of a job or workflow. A workflow has several *tasks*, and each restart of a task begins
 //! a new *attempt*. A task has the outcome of its last attempt, and a run has the outcome of its worst task.
-//!
-//! A *source* is a log file, or other lines whose order is known. A *verdict* is a scheduler's report of a state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,10 +3,10 @@
 //! When one rank fails, the others fail too, and often more loudly. Time alone does not identify the cause: clocks
 //! differ between hosts, and a rank that is killed or hangs logs nothing.
 //!
-//! - A *worker* or *rank* is one of a job's parallel processes. Its *peers* are the other ranks, and a *collective*
-//!   is an operation in which they all wait for each other. The *launcher* starts them and reports their exits.
-//! - A *fault* is an error line, an exception or an exit. It is *overtaken* if the work went on after it, and
-//!   otherwise *standing*. A *complaint* is an ordinary line with a word such as `failed`.
+//! - The *peers* of a [worker](crate::workers) are the other ranks, and a *collective* is an operation in which
+//!   they all wait for each other. The *launcher* starts them and reports their exits.
+//! - A [fault](crate::recovery) is either [overtaken or standing](crate::outcome). A *complaint* is an ordinary
+//!   line with a word such as `failed`.
 //! - The *distance* between two events is the number of routine lines between them.
 //! - A *local* category, such as out of memory, cannot have been caused by another process.
 

@@ -1,8 +1,6 @@
 //! The events of a run, which `extract` produces and the later stages read.
 //!
-//! A *run* is one execution of a job, and an *attempt* lasts until a restart. A *row* is one line of text without
-//! its prefixes. A *source* is a log file, or other lines whose order is known. A *worker* or *rank* is one of the
-//! job's parallel processes.
+//! A *source* is a log file, or other lines whose order is known.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Stage 3: turns rows into events.
 //!
-//! A *row* is one line of text without its prefixes. Its *meanings* are the sections of `messages.txt` that match
-//! it. Most rows become one event each. A row that reports an error also opens a *trace* for its process, which
-//! absorbs the following stack frames and details into the same event.
+//! The *meanings* of a [row](crate::normalize) are the sections of `messages.txt` that match it. Most rows
+//! become one event each. A row that reports an error also opens a *trace* for its process, which absorbs the
+//! following stack frames and details into the same event.
 
 mod exits;
 pub(crate) mod progress;

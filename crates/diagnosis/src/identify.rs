@@ -3,8 +3,7 @@
 //! The server applies this to the label `filename` when it is queried, so runs are the same whichever program sent
 //! the files.
 //!
-//! A *run* is one execution of a job. Its files differ only in the output stream, the *rank* (the number of a
-//! parallel worker), the task or the attempt:
+//! The files of a run differ only in the output stream, the rank, the task or the attempt:
 //!
 //! ```text
 //! logs/train-4711.out, logs/train-4711.err   run logs/train-4711

@@ -1,6 +1,6 @@
 //! Stage 4: decides how an attempt ended, from the strongest evidence that it has.
 //!
-//! An *attempt* is the part of a run between two restarts. The evidence is, from strongest to weakest:
+//! The evidence is, from strongest to weakest:
 //!
 //! 1. A *verdict*: the state that a scheduler reports.
 //! 2. A *decisive fault*: an error, exception or exit that the run does not seem to have survived.

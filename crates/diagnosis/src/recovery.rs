@@ -9,8 +9,8 @@
 //!   decisive   The fault shows that the run failed.
 //! ```
 //!
-//! The rules look at what follows a fault in its *source* (its log file), and in its *process*, which is the lines
-//! of the same worker in that source.
+//! The rules look at what follows a fault in its source, and in its *process*, which is the lines of the same
+//! worker in that source.
 
 use std::collections::BTreeSet;
 

@@ -1,13 +1,12 @@
 //! Finds the workers that stopped without an error.
 //!
-//! A *worker* or *rank* is one of a job's parallel processes. A worker that hangs or is killed logs no error, so it
-//! is recognized by comparison with the others:
+//! A worker that hangs or is killed logs no error, so it is recognized by comparison with the others:
 //!
 //! - A *lagging* worker has missed several of its usual progress lines while the others went on.
 //! - The *straggler* is the one worker whose last step is lower than that of all others, by any amount.
 //! - Without steps, the rank whose lines end long before those of all others is the *earliest to stop*.
 //!
-//! *Heartbeats* are lines that a process keeps repeating without making progress, and so can hide a hang.
+//! [Heartbeats](crate::heartbeats) can hide a hang.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

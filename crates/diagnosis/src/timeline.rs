@@ -1,7 +1,6 @@
 //! Indexes the events of an attempt, to tell what came after an event.
 //!
-//! An *attempt* is the part of a job's run between two restarts. A *worker* is one of its parallel processes, and a
-//! *source* is a log file, or other lines whose order is known. A *routine* line shows only that a process was at work.
+//! A *routine* line shows only that a process was at work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

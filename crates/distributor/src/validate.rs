@@ -1,7 +1,7 @@
 //! Validates streams and entries against the tenant's limits. Error messages match Loki's.
 //!
 //! The lines of a push share one buffer, its *body*, and each [`EntryRef`] holds offsets into it. Rejecting an
-//! entry only removes its reference. A *policy* is a named group of streams that an operator can block.
+//! entry only removes its reference.
 
 use std::ops::Range;
 use std::sync::Arc;

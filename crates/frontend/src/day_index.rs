@@ -1,7 +1,7 @@
 //! Evaluates parts of a query from [day indexes](skald_storage::day_index), without opening blocks.
 //!
-//! A day index describes many blocks (Parquet files) of one day: their streams, counts and search terms. It *covers*
-//! those blocks, and identifies each by a number, its *ordinal*.
+//! A day index describes the blocks of one day that it covers: their streams, counts and search terms. It
+//! identifies each by its ordinal.
 //!
 //! An [`Operator`] *resolves* those of a query's blocks for which an index has the exact answer. The other blocks
 //! go to the queriers as if there were no index, so a missing, outdated or corrupt index changes no result.

@@ -155,8 +155,7 @@ pub(crate) struct TaskRecord {
 }
 
 impl TaskRecord {
-    /// Returns the number of blocks in the task, and one number for each of its delete requests. That number
-    /// is the request's *generation*: the version of the tenant's list of delete requests that added it.
+    /// Returns the number of blocks in the task, and the generation of each of its delete requests.
     pub(crate) fn summary(&self) -> (usize, Vec<u64>) {
         let deletes = self.removals.iter().flat_map(|r| &r.deletes);
         (self.blocks, deletes.map(|d| d.generation).collect())

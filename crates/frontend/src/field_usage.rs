@@ -1,8 +1,5 @@
 //! Field usage statistics: counts how often queries reference each field. The compactor prefers the most used
 //! fields when it chooses field columns.
-//!
-//! A *field* is a label that `json` or `logfmt` extracts from a line. A *field column* stores its values in a
-//! block, so that queries need not parse the lines.
 
 use std::collections::HashMap;
 use std::time::Duration;

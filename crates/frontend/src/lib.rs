@@ -1,11 +1,8 @@
 //! Query frontend: splits queries into tasks for queriers and ingesters, and merges the results.
 //!
 //! Queriers read blocks, and ingesters read the entries in their memory. The frontend plans from the table
-//! snapshot and its day indexes, and never reads a block itself.
-//! The entry point is [`Frontend`], which implements
-//! [`skald_rpc::QueryFrontend`] and is configured by [`Config`]. The HTTP API is in `skald_api`. A *block* is
-//! one Parquet file of a tenant's Delta table, and a *task* is the part of a query that one querier or
-//! ingester executes.
+//! snapshot and its day indexes, and never reads a block itself. The entry point is [`Frontend`], which
+//! implements [`skald_rpc::QueryFrontend`] and is configured by [`Config`]. The HTTP API is in `skald_api`.
 //!
 //! # Guarantees
 //!

@@ -1,8 +1,8 @@
-//! Log query execution: queries the ingesters first, then reads blocks in time order until no further block
-//! can change the result. Blocks are read in *waves*: sets that are read concurrently, and that grow in size.
+//! Log query execution: queries the ingesters first, then reads blocks in time order until no further block can
+//! change the result.
 //!
-//! A *page* is the result of one such search. Most queries need one page. A query may need more if it samples entries
-//! (`interval`), or if it must return all *ties*: the entries that share the timestamp of the last result.
+//! A *page* is the result of one such search. Most queries need one page. A query may need more if it samples
+//! entries (`interval`), or if it must return all entries that share the timestamp of the last result.
 
 mod dedup;
 mod search;

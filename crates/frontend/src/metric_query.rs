@@ -2,10 +2,9 @@
 //! frontend merges them and evaluates the rest of the expression.
 //!
 //! Each entry must count once, although several ingesters and the table may hold it. Each ingester therefore
-//! first returns a *listing*: its matching streams, each with a checksum of its entries, and the WAL position
-//! (`read_lsn`) that later requests read up to. From the listings, `replicas::plan` assigns each stream to an
-//! ingester. Where replicas *diverge* (their checksums differ) or overlap the table in time, single entries
-//! are compared by key, and the duplicates are excluded; see [`unflushed`].
+//! first returns a listing of its streams, and the WAL position (`read_lsn`) that later requests read up to.
+//! From the listings, `replicas::plan` assigns each stream to an ingester. Where replicas diverge or overlap
+//! the table in time, single entries are compared by key, and the duplicates are excluded; see [`unflushed`].
 
 mod blocks;
 mod merge;

@@ -1,7 +1,7 @@
 //! Ingester configuration.
 //!
-//! An *epoch* is one `flush_interval`. A tenant's pushes of an epoch are buffered in a *memtable* (a
-//! memtable), which is then sealed and flushed as Parquet blocks.
+//! An *epoch* is one `flush_interval`. A tenant's pushes of an epoch are buffered in a memtable, which is then
+//! sealed and flushed as Parquet blocks.
 //!
 //! `memory_budget` is split between the flushes and the entries. With the defaults:
 //!

@@ -4,12 +4,11 @@
 //! ([`Core::append`]), and enters the tenant's active [`Memtable`] ([`Core::apply_logged`]). Sealed memtables go to
 //! the workers in [`crate::flush`].
 //!
-//! A tenant's flush *watermark* is the LSN up to which its WAL records are in its Delta table, together with
-//! the table version that shows this. The ingester releases memtables from memory once the watermark covers
-//! them.
+//! The ingester releases memtables from memory once the tenant's [watermark](crate::wal) covers them. It keeps
+//! the watermark together with the table version that shows it.
 //!
-//! A tenant is *stalled* if its last flush failed or its current flush hangs. Its memory will not be freed
-//! soon, so the decision to flush other tenants early disregards that memory.
+//! The memory of a [stalled](crate::stalled) tenant will not be freed soon, so the decision to flush other
+//! tenants early disregards it.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -377,8 +376,7 @@ impl Core {
         self.schedule_flush(tenant);
     }
 
-    /// Starts a *write-through*, which commits a push to the table before it is acknowledged because no
-    /// quorum of ingesters is available.
+    /// Starts a [write-through](crate::write_through).
     ///
     /// Seals the tenant's active memtable and schedules an immediate flush of all sealed memtables, including
     /// the streams that another replica would normally flush. Returns their last LSN, or `None` if there is

@@ -1,8 +1,7 @@
 //! Applies delete requests to memtables at flush time.
 //!
-//! A request is *pending* while it can be canceled, and *final* afterwards. A flush omits only the entries of
-//! final requests. Each block records a *delete generation*: the version of the tenant's request list up to
-//! which requests have been applied to it.
+//! A flush omits only the entries of final requests, which can no longer be canceled. Each block records its
+//! delete generation.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,7 @@
 //! The Delta Lake implementation of [`Table`]: encodes memtables as Parquet blocks and commits them.
 //!
 //! Commits record how far the WAL is flushed as a Delta transaction (`txn`) version. The application ID
-//! includes the *incarnation*, a random ID per process start ([`Lineage`]). With replication, a commit also
-//! carries a [`PushList`], which names its pushes so that other replicas can skip them.
-//!
-//! A *part* is the share of a memtable's streams that one commit writes.
-//! Without replication, a part is the whole memtable.
+//! includes the incarnation ([`Lineage`]). With replication, a commit also carries a [`PushList`].
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
 //! Orders pushes after the delete requests that precede them, whatever the distributors' clocks say.
 //!
-//! A distributor gives each push a *stamp*: its receive time in Unix seconds. A delete request applies to the
-//! pushes that are stamped up to the second in which the request was accepted. A tenant's *fence* is that second
-//! for its latest request.
+//! A delete request applies to the pushes whose stamps are not after the second in which it was accepted. A
+//! tenant's fence is that second for its latest request.
 //!
 //! For example, after a request at second 100, a distributor with a slow clock may stamp a new push with 99, and
 //! the request would wrongly delete that push. The ingester therefore rejects stamps up to the fence, and the

@@ -5,9 +5,8 @@
 //! [`FlushPart`]: the streams of a memtable that are *due*, meaning that it is this replica's turn to flush
 //! them.
 //!
-//! Before it writes, the worker checks what the table already has. The *watermark* is the LSN up to which
-//! this ingester's own WAL is flushed. A *push list*, stored in a block, names the pushes that a replica has
-//! flushed, so that the other replicas can skip them.
+//! Before it writes, the worker checks what the table already has: this ingester's own [watermark](crate::wal),
+//! and the [push lists](crate::push_lists) of other replicas.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Periodic maintenance: seals memtables at the end of their epoch, evicts idle streams and tenants,
 //! reschedules failed flushes, measures what stalled tenants hold, and truncates the WAL.
 //!
-//! Sealing a memtable makes it ready to flush. An *epoch* is one
-//! `flush_interval`. Epochs are aligned to Unix time zero, so that replicas seal at the same time.
+//! Sealing a memtable makes it ready to flush. Epochs are aligned to Unix time zero, so that replicas seal at
+//! the same time.
 
 use std::hash::Hasher;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ const FILE_NAME: &str = "instance";
 pub struct Instance {
     /// The instance ID, configured or random.
     pub id: String,
-    /// The process starts (*incarnations*) that wrote to the instance's WAL.
+    /// The incarnations that wrote to the instance's WAL.
     pub lineage: Lineage,
     lock: Option<File>,
 }

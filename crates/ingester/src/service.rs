@@ -6,9 +6,9 @@
 //!
 //! Two more rules apply to pushes:
 //!
-//! - A *write-through* push has too few replicas, so it is acknowledged only once it is in the table.
-//! - A push's *stamp*, its receive time, must be after the tenant's *fence*, the time of its latest delete
-//!   request. The request would otherwise delete entries that were pushed after it.
+//! - A write-through push has too few replicas, so it is acknowledged only once it is in the table.
+//! - A push's stamp must be after the tenant's fence, the time of its latest delete request. The request would
+//!   otherwise delete entries that were pushed after it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -136,8 +136,7 @@ impl Ingester {
         Ok(ingester)
     }
 
-    /// Returns the identity that the ingester uses in commits and block names: its instance ID and its
-    /// *lineage*, the list of process starts that have written to its WAL.
+    /// Returns the identity that the ingester uses in commits and block names: its instance ID and its lineage.
     pub fn instance(&self) -> &Instance {
         &self.instance
     }

@@ -1,11 +1,7 @@
 //! The [`Table`] trait: the storage interface that the ingester flushes to.
 //!
 //! [`DeltaTable`](crate::delta::DeltaTable) is the production implementation. With replication, each commit
-//! carries a *push list*: the IDs of the pushes that it contains, per stream.
-//!
-//! The ingester buffers the records of its write-ahead log (WAL) in memtables, and seals a memtable
-//! before flushing it. A tenant's *flush watermark* is the log sequence number (LSN) up to which all of its
-//! records are in the table.
+//! carries a push list. The table also records the tenant's flush [watermark](crate::wal).
 
 use std::sync::Arc;
 

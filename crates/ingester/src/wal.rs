@@ -244,9 +244,9 @@ impl WriteOutcome {
 impl Wal {
     /// Opens the WAL in `config.dir` for appending, and returns a reader of earlier processes' records.
     ///
-    /// Do not append until the replay has finished. A crash can leave an incomplete write (a *torn tail*) in
-    /// the last file with records, and replay must truncate it before a later file has records. Otherwise the
-    /// next startup would report it as corruption.
+    /// Do not append until the replay has finished. A crash can leave a torn tail in the last file with
+    /// records, and replay must truncate it before a later file has records. Otherwise the next startup would
+    /// report it as corruption.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or a new segment file or the writer thread cannot be created.

@@ -1,7 +1,7 @@
 //! Columnar batches of entries, and the projections that queries read them with.
 //!
-//! A *field* is a name and value that the `json` or `logfmt` stage extracts from a line. Blocks store some
-//! fields as columns, so that a query can filter and aggregate on them without decompressing lines.
+//! Blocks store some [fields](crate::line_fields) as columns, so that a query can filter and aggregate on them
+//! without decompressing lines.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The executed plan of a query: the steps that ran, and the cheaper ones that could not be used.
 //!
 //! A *step* here is a part of execution, such as an index lookup. It is unrelated to the `step` of a range
-//! query. A *block* is one Parquet file of the table.
+//! query.
 
 use serde::{Deserialize, Serialize};
 

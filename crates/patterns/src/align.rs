@@ -1,7 +1,7 @@
 //! Derives the pattern of a cluster by aligning its shapes.
 //!
-//! A *shape* is a log line with its values masked. A *cluster* is a set of shapes, its *members*, that have the same
-//! *keywords*: the tokens that identify a kind of message. The text before, between or after keywords is a *gap*.
+//! The shapes of a [cluster](crate::cluster), its *members*, have the same keywords. The text before, between
+//! or after keywords is a *gap*.
 //!
 //! A shape is a sequence of *pieces*: punctuation, a token, punctuation, and so on. Within a gap, the members' pieces
 //! are paired into *columns* from both ends, for as long as the punctuation and field names agree. One wildcard

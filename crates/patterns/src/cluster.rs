@@ -1,7 +1,7 @@
 //! Groups shapes that have the same keywords, after finding the keywords that are variables.
 //!
-//! A *shape* is a log line with its numbers and IDs masked. Its *keywords* are the tokens that may identify the kind
-//! of message. A keyword turns out to be a *variable* if enough different words occur in its position:
+//! The *keywords* of a shape are the tokens that may identify the kind of message. A keyword turns out to be a
+//! *variable* if enough different words occur in its position:
 //!
 //! ```text
 //! queue red is full

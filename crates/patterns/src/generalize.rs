@@ -1,13 +1,13 @@
 //! Shrinks a [`ShapeTable`] by merging shapes where they are most varied.
 //!
-//! The table counts log lines by *shape*: the line with its values masked. Random text can produce unboundedly many
-//! shapes, so a full table is *generalized* in up to two phases:
+//! The table counts log lines by shape. Random text can produce unboundedly many shapes, so a full table is
+//! *generalized* in up to two phases:
 //!
-//! 1. A *cluster*, whose shapes differ only in variable words, is replaced with a pattern such as `user <_> left`.
+//! 1. A [cluster](crate::cluster) is replaced with a pattern such as `user <_> left`.
 //! 2. A *family*, whose shapes start with the same tokens, is truncated to a pattern such as `request body: <*>`.
 //!
-//! A pattern that replaced many shapes becomes a *rule*, under which later matching shapes are counted directly.
-//! Frequent shapes and shapes with an *outcome*, a word such as `failed`, are truncated last.
+//! A pattern that replaced many shapes becomes a *rule*, under which later matching shapes are counted
+//! directly. Frequent shapes and shapes with an outcome, such as `failed`, are truncated last.
 
 use std::cmp::Reverse;
 

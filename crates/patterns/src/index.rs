@@ -1,8 +1,8 @@
 //! Finds the patterns that match a shape without trying all of them.
 //!
-//! A *shape* is a log line with its values masked, and a pattern is a shape with wildcards. The pattern
-//! `user <_> left` is filed under either `user` or `left`. A lookup collects the patterns filed under each word of the
-//! shape, discards those whose other words are missing according to a Bloom filter, and matches the rest in full.
+//! The pattern `user <_> left` is filed under either `user` or `left`. A lookup collects the patterns filed
+//! under each word of the shape, discards those whose other words are missing according to a Bloom filter, and
+//! matches the rest in full.
 
 use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::xxh3_64;

@@ -1,7 +1,7 @@
 //! Groups shapes into patterns.
 //!
-//! A *shape* is a log line with its values masked, and a pattern is a shape that may have wildcards. A table that ran
-//! out of memory also holds *generalized* shapes, which already contain wildcards.
+//! A pattern is a shape that may have wildcards. A table that ran out of memory also holds
+//! [generalized](crate::generalize) shapes, which already contain wildcards.
 //!
 //! # Exactness
 //! A query for a pattern must return exactly the lines counted for it, although patterns can overlap. Patterns are

@@ -1,8 +1,8 @@
 //! Patterns: their syntax, and the lines that they match.
 //!
-//! A pattern matches the *shape* of a line: the line with each value, such as a number, masked. In memory, each
-//! placeholder is one control character, called a *marker*. `MASK` (`<#>`) and `CUT` (`<...>`) also occur in shapes
-//! and match only themselves. `WORD` (`<_>`) and `ANY` (`<*>`) are the wildcards.
+//! A pattern matches the shape of a line. In memory, each placeholder is one control character, called a
+//! *marker*. `MASK` (`<#>`) and `CUT` (`<...>`) also occur in shapes and match only themselves. `WORD` (`<_>`)
+//! and `ANY` (`<*>`) are the wildcards.
 //!
 //! ```text
 //! line      read 512 bytes from /etc/hosts

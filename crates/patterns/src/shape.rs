@@ -7,7 +7,7 @@
 //! mistaken for a marker.
 //!
 //! Every line of a query is shaped, so the line is classified into bitmaps of 64 bytes, and words are found
-//! with arithmetic on those instead of a branch per byte. *Glue* is the blanks and punctuation that can join values.
+//! with arithmetic on those instead of a branch per byte.
 //!
 //! ```text
 //! line                             at 10:5s ok

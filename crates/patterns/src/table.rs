@@ -1,7 +1,7 @@
 //! Counts of lines by shape.
 //!
-//! A *shape* is a line with its values masked, such as `took <#>`. A table that exceeds its memory limit is
-//! *generalized*: similar shapes are merged into one that has wildcards. A *step* is one interval of a histogram.
+//! A table that exceeds its memory limit is [generalized](crate::generalize). A *step* is one interval of a
+//! histogram.
 
 use rustc_hash::FxHashMap;
 use skald_model::Timestamp;

@@ -1,7 +1,7 @@
 //! Splits a shape into tokens, and decides from syntax alone how likely each one is to be a variable.
 //!
-//! A *shape* is a log line in which control characters, called *markers*, stand for masked values (`MASK`), omitted
-//! text (`CUT`) and wildcards (`WORD` and `ANY`). Each token gets a [`Role`]:
+//! In a shape, [markers](crate::pattern) stand for masked values (`MASK`), omitted text (`CUT`) and wildcards
+//! (`WORD` and `ANY`). Each token gets a [`Role`]:
 //!
 //! ```text
 //! upload  failed   user  alice  /tmp/x
@@ -37,7 +37,7 @@ pub(crate) struct Token {
     pub(crate) role: Role,
 }
 
-/// The role of a token. From `Name` on, tokens are *keywords*: they tell patterns apart.
+/// The role of a token. From `Name` on, tokens are keywords: they tell patterns apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Role {
     /// A masked value, a path, a quoted name, or the value of a field.

@@ -1,5 +1,5 @@
 //! Block loading: opens blocks and their indexes through the section cache, and fetches pages from the object
-//! store. A *section* is a part that Skald adds to a block's Parquet file, such as an index.
+//! store.
 
 use std::any::Any;
 use std::ops::Range;

@@ -3,9 +3,8 @@
 //! Each block yields its own partial aggregate, which is [cached](cache) and merged into the task's result. Rows that
 //! an earlier block also has are [excluded](crate::dedup) first, so blocks are independent and run concurrently.
 //!
-//! A range aggregation, such as `rate({app="a"}[5m])`, is called a *leaf* of the query. A block's *rollup* has
-//! pre-aggregated counts, which can answer a leaf without reading rows. The futures that read blocks are large, so
-//! they are boxed to keep those of their callers small.
+//! A block's rollup can answer a leaf of the query without reading rows. The futures that read blocks are
+//! large, so they are boxed to keep those of their callers small.
 
 mod aggregate;
 mod cache;

@@ -99,8 +99,7 @@ impl Optimizations {
         SectionDirectory::from(block.sections.clone()).get(ROLLUP).ok_or(Unusable::MissingSection)
     }
 
-    /// Locates a line index of a block. Indexes and the rollup are *sections*, parts that Skald adds to the
-    /// Parquet file, and `block.sections` lists their positions.
+    /// Locates a line index of a block. `block.sections` lists the positions of the indexes and the rollup.
     pub(crate) fn plan_index(self, kind: &'static IndexKind, block: &BlockRef) -> Decision<IndexLocation> {
         require(self.line_indexes, Unusable::Disabled)?;
         kind.locate(&block.sections.clone().into()).ok_or(Unusable::MissingSection)

@@ -112,8 +112,8 @@ impl Table {
 
     /// Writes a block. Entries of a stream with equal timestamps keep their order.
     ///
-    /// `fields` selects the `json` and `logfmt` fields that are stored as columns. Delete requests are
-    /// numbered by *generation*, and those up to `delete_generation` count as already applied to the block.
+    /// `fields` selects the `json` and `logfmt` fields that are stored as columns. The delete requests up to
+    /// `delete_generation` count as already applied to the block.
     pub async fn flush_with(
         &mut self,
         entries: impl IntoIterator<Item = Entry>,
@@ -356,8 +356,7 @@ pub fn compile_metric(query: &str) -> MetricQuery {
     MetricQuery::compile(&expr).unwrap()
 }
 
-/// Evaluates a metric query on the lines of `entries`. Each *leaf* is one of the query's range aggregations,
-/// and its *observer* accumulates the entries.
+/// Evaluates a metric query on the lines of `entries`.
 pub fn scan_metric(entries: &[&Entry], query: &MetricQuery, steps: Steps) -> Result<Samples> {
     let mut partials = Vec::new();
     for leaf in query.leaves() {

@@ -1,9 +1,8 @@
 //! Block-level verdicts, computed from the block summaries in the Delta log.
 //!
-//! A *summary* holds a block's time range and label values. A *verdict* says whether retention and delete
-//! requests keep all of the block's entries, drop all, or require a closer check.
+//! The verdict on a block is derived from its summary: its time range and label values.
 //!
-//! A retention *cutoff* is the time before which a stream's entries have expired. It can differ between streams.
+//! The retention [cutoff](crate::rules) can differ between streams.
 
 use std::hash::{Hash as _, Hasher};
 
@@ -143,8 +142,7 @@ fn size_cutoff<'a>(blocks: impl Iterator<Item = &'a BlockEntry>, max_bytes: u64)
 }
 
 impl CompiledDelete {
-    /// Returns whether the request may match entries of the block and has not been applied to it yet. A block
-    /// records the version (*generation*) of the request list up to which requests have been applied.
+    /// Returns whether the request may match entries of the block and has not been applied to it yet.
     pub fn is_due(&self, block: &BlockEntry) -> bool {
         block.origin.delete_generation < self.rule.generation && self.may_match_block(block)
     }

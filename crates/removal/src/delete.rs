@@ -1,7 +1,7 @@
 //! Compiled delete requests, and the checks of which entries they apply to.
 //!
-//! A request has the *generation* (version) of the tenant's delete list that added it. A block records the
-//! generation up to which requests have been applied to it, so that none is applied twice.
+//! A request has the generation that added it. A block records its delete generation, so that no request is
+//! applied twice.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Row-level filtering of deleted and expired entries, shared by queries, flushes and rewrites.
 //!
-//! Callers first ask `RemovalRules`, a tenant's retention rules and delete requests, for a *verdict* on a
-//! whole stream. If the stream can be neither kept nor dropped entirely, the verdict contains `RowRules`: the
-//! time ranges to keep, and the delete requests to evaluate on each row.
+//! Callers first ask `RemovalRules`, a tenant's retention rules and delete requests, for a verdict on a whole
+//! stream. If the stream can be neither kept nor dropped entirely, the verdict contains `RowRules`: the time
+//! ranges to keep, and the delete requests to evaluate on each row.
 
 use skald_logql::PipelineTask;
 use skald_model::{Cancellation, Labels, LabelsRef, Timestamp};

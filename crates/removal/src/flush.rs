@@ -21,7 +21,7 @@ use crate::rules::RemovalRules;
 /// The delete requests of a tenant, for one flush.
 #[derive(Clone, Debug)]
 pub struct FlushRules {
-    /// The version (*generation*) of the tenant's list of delete requests.
+    /// The generation of the tenant's list of delete requests.
     pub generation: u64,
     /// The requests that the flush applies. They include all requests up to `applied.generation()`.
     pub applied: RemovalRules,

@@ -1,9 +1,9 @@
 //! Persistence of delete requests: `<tenant>/_skald/deletes/<generation>.json`, each file a complete list.
 //!
-//! A *generation* is a list's version number. Updates use optimistic concurrency control. The writer creates
-//! the new list under an unused generation, then commits that generation to the tenant's Delta log. If
-//! another list was committed in the meantime, it retries. Every query takes a snapshot anyway and finds the
-//! current generation there, so a process reads each list only once.
+//! Updates use optimistic concurrency control. The writer creates the new list under an unused generation, then
+//! commits that generation to the tenant's Delta log. If another list was committed in the meantime, it
+//! retries. Every query takes a snapshot anyway and finds the current generation there, so a process reads each
+//! list only once.
 //!
 //! A crash between the two steps leaves an unacknowledged list that never takes effect. No other process may
 //! commit it later. Flushes and merges do not know about its new request, so they may put entries from before
@@ -84,8 +84,7 @@ impl DeleteLists {
         }
     }
 
-    /// Returns the counter of stored requests that are ignored (*quarantined*) because they are invalid or
-    /// over a limit, for the caller to register.
+    /// Returns the counter of stored requests that are quarantined, for the caller to register.
     pub fn quarantined_counter(&self) -> &prometheus::IntCounterVec {
         self.queries.quarantined()
     }

@@ -1,5 +1,5 @@
 //! A tenant's list of delete requests. Lists are immutable: each change produces a new list with the next
-//! version number, its *generation*.
+//! [generation](skald_model::removal).
 //!
 //! A request can be cancelled during its cancel period, and is *final* afterwards. It is *processed* once its entries
 //! have been removed from all blocks, and is *purged* from the list [`PROCESSED_RETENTION`] later.

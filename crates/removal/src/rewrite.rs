@@ -1,8 +1,6 @@
 //! The retention rules and delete requests that block rewrites apply.
 //!
-//! A *rewrite* replaces blocks (Parquet files) with new ones, either to merge them or only to remove entries.
-//! A tenant's delete requests are kept in its *delete list*. A block records the version (*generation*) of
-//! that list up to which requests have been applied to it.
+//! A rewrite either merges blocks, or only removes entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,10 +70,9 @@ impl MergeClass {
 impl RewriteRules {
     /// Returns whether to keep, drop or rewrite a block for which no merge is due.
     ///
-    /// A stream's *cutoff* is the time before which its entries have expired. Expired entries stay in a block
-    /// until the cutoff has passed the block's newest entry, so that the block is rewritten at most once per
-    /// retention rule instead of every time that the cutoff advances. Queries hide the expired entries until
-    /// then.
+    /// Expired entries stay in a block until the stream's cutoff has passed the block's newest entry, so that
+    /// the block is rewritten at most once per retention rule instead of every time that the cutoff advances.
+    /// Queries hide the expired entries until then.
     pub fn block_verdict(&self, block: &BlockEntry) -> Verdict<RewriteReason> {
         if self.applied.block_verdict(block) == Verdict::Drop {
             Verdict::Drop

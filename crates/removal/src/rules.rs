@@ -1,8 +1,8 @@
 //! A tenant's compiled retention rules and delete requests, and their [`Verdict`] for each stream.
 //!
-//! A verdict says whether to keep all of a stream's entries, to drop them all, or to check each row.
-//! Retention is expressed as a *cutoff*, the time before which entries have expired. The cutoff `NEVER`
-//! expires nothing.
+//! A *verdict* says whether to keep all of a stream's entries, to drop them all, or to check each row.
+//! Retention is expressed as a *cutoff*, the time before which entries have expired. The cutoff `NEVER` expires
+//! nothing.
 
 use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const MAX_SEARCHED_DELETES: usize = 64;
 /// clone.
 #[derive(Clone, Debug)]
 pub struct RemovalRules {
-    /// The version of the tenant's list of delete requests (its *delete list*) that `deletes` is from.
+    /// The generation that `deletes` is from.
     pub(crate) generation: u64,
     pub(crate) deletes: Arc<[Arc<CompiledDelete>]>,
     /// Per-stream retention: entries before the cutoff have expired. The first matching selector wins.
@@ -91,8 +91,7 @@ impl RemovalRules {
     }
 
     /// Returns the uncompiled form for sending to another process. It omits the size limit, and also
-    /// *quarantined* requests, which failed to compile or exceeded a limit and match no entry. Returns `None`
-    /// if there are no delete requests and no cutoffs.
+    /// quarantined requests. Returns `None` if there are no delete requests and no cutoffs.
     pub fn to_spec(&self) -> Option<Arc<RemovalSpec>> {
         if self.deletes.is_empty() && self.latest_cutoff() == NEVER {
             return None;

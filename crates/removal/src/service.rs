@@ -1,14 +1,12 @@
 //! The service that accepts, lists and cancels delete requests.
 //!
-//! A request is *final* once its cancel period has ended. It is *due* on a block (Parquet file) that may have
-//! matching entries and has not been rewritten for it yet. A request that fails to compile or exceeds a limit
-//! when it is loaded is *quarantined*: it matches no entry and makes no progress.
+//! A request is *due* on a block that may have matching entries and has not been rewritten for it yet. A
+//! request that fails to compile or exceeds a limit when it is loaded is *quarantined*: it matches no entry and
+//! makes no progress.
 //!
-//! A tenant's requests are stored in one list. The version of that list is its *generation*.
-//!
-//! A request must delete only entries that were received before it, although the clocks of the servers differ. Each
-//! push is *stamped* with the second of its receipt, and a request applies to the stamps up to its *fence*. The fence
-//! is chosen to cover every acknowledged push. Ingesters then accept only pushes that are stamped after it.
+//! A request must delete only entries that were received before it, although the clocks of the servers differ.
+//! It therefore applies to the pushes that are stamped up to its fence. The fence is chosen to cover
+//! every acknowledged push. Ingesters then accept only pushes that are stamped after it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,8 +8,7 @@ use skald_storage::table::BlockOrigin;
 pub enum EntrySource {
     /// A block. Receive time is checked for the block as a whole.
     Block {
-        /// The version (*generation*) of the tenant's delete list up to which all requests have been applied
-        /// to the block.
+        /// The generation up to which all delete requests have been applied to the block.
         delete_generation: u64,
         /// The Unix second at which the first entry was received; 0 if unknown.
         min_received: i64,

@@ -182,7 +182,7 @@ pub struct MetadataRequest {
 pub struct IndexStats {
     /// Number of streams.
     pub streams: u64,
-    /// Number of chunks. A chunk is one stream's entries within one block (Parquet file) or one of an
+    /// Number of chunks. A chunk is one stream's entries within one block or one of an
     /// ingester's memtables.
     pub chunks: u64,
     /// Bytes of lines and structured metadata.

@@ -129,7 +129,7 @@ pub trait Ingester: Send + Sync + 'static {
     /// Returns how far the ingester has flushed its entries.
     async fn flush_progress(&self) -> Result<FlushProgress>;
 
-    /// Raises the tenant's *fence* to the Unix `second` of a committed delete request, if one is given. Later
+    /// Raises the tenant's fence to the Unix `second` of a committed delete request, if one is given. Later
     /// pushes must be stamped after the fence, so that the request does not apply to them.
     async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes>;
 

@@ -1,4 +1,4 @@
-//! The querier service, which runs query tasks over blocks, the Parquet files of a tenant's table.
+//! The querier service, which runs query tasks over blocks.
 
 use std::sync::Arc;
 
@@ -34,8 +34,7 @@ pub struct BlockRef {
     pub min_received: i64,
     /// When the latest entry was received, in seconds since the Unix epoch; 0 if unknown.
     pub max_received: i64,
-    /// Which delete requests have already been applied to the block: all those in the tenant's list of
-    /// requests up to this version (*generation*) of the list.
+    /// The [generation](skald_model::removal) up to which all delete requests have been applied to the block.
     pub delete_generation: u64,
     /// Timestamp of the oldest entry.
     pub min_ts: Timestamp,

@@ -1,7 +1,7 @@
 //! Query tasks: the units of work that queriers and ingesters execute.
 //!
 //! Both services accept the same tasks. A separate argument says which data to read: a [`crate::Querier`]
-//! gets a list of blocks (Parquet files), and an [`crate::Ingester`] gets the version of the Delta Lake table
+//! gets a list of blocks, and an [`crate::Ingester`] gets the version of the Delta Lake table
 //! that the query reads and the streams or entries to skip.
 //!
 //! Queries are in the canonical form of `skald-logql`. Like selectors, they carry the caller's label policy.

@@ -1,7 +1,7 @@
 //! The rules API: implements the [`Rules`] service for [`Ruler`].
 //!
-//! A *label policy* restricts the streams that a caller may read. Each group stores the policy of its creator,
-//! and a caller can see and change only the groups whose policy is contained in the caller's own.
+//! Each group stores the [label policy](skald_model::label_policy) of its creator, and a caller can see and
+//! change only the groups whose policy is contained in the caller's own.
 //!
 //! While the store is unavailable, reads fall back to the groups that this ruler has already loaded.
 

@@ -1,8 +1,7 @@
 //! The simulated cluster: wires the services to the simulated network and object store, and injects faults.
 //!
-//! Each process has its own *view*: its possibly outdated snapshot of the cluster's members. A `Topology`
-//! holds the current view of one process. The *history* records the clients' pushes and delete requests, and
-//! query results are checked against it.
+//! Each process has its own view of the cluster, which may be outdated. A `Topology` holds the current one. The
+//! *history* records the clients' pushes and delete requests, and query results are checked against it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

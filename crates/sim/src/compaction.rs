@@ -12,9 +12,8 @@ use skald_runtime::Clock;
 use crate::cluster::{CANCEL_PERIOD, Cluster};
 use crate::trace::trace_event;
 
-/// Returns how long compactors preserve the *push list* of a block (a Parquet file). The list holds the IDs
-/// of the pushes in the block, and a lagging ingester replica reads it to avoid flushing those pushes again.
-/// The duration is therefore derived from the ingesters' flush timing.
+/// Returns how long compactors preserve the push list of a block. A lagging ingester replica reads it to avoid
+/// flushing the block's pushes again. The duration is therefore derived from the ingesters' flush timing.
 pub fn push_list_retention() -> Duration {
     let config = crate::cluster::ingester_flush_config();
     skald_compactor::push_list_retention(
@@ -25,7 +24,7 @@ pub fn push_list_retention() -> Duration {
     )
 }
 
-/// Length of a *slice*: a time window whose boundaries no compacted block crosses.
+/// Length of a compaction slice.
 pub const SLICE_DURATION: Duration = Duration::from_secs(600);
 
 impl Cluster {

@@ -1,7 +1,7 @@
 //! Ingester lifecycle in the simulation: start, flush, crash, disk loss, join and leave.
 //!
-//! Each change reaches a process's *view*, its snapshot of the cluster's members, after a random delay. An
-//! *incarnation* is one start of an ingester's process, and a [`Lineage`] lists those that wrote to its WAL.
+//! Each change reaches a process's view after a random delay. A [`Lineage`] lists the incarnations that wrote
+//! to an ingester's WAL.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

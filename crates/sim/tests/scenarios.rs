@@ -6,14 +6,11 @@
 //! creates 6 entries, one per stream. A crash becomes known to every process within 6 seconds, and a delete
 //! request can be cancelled for 30 seconds. The sleeps of 7 and 31 seconds wait for these.
 //!
-//! The distributor gives each push a *stamp*: an ID and the receive time. One replica of a stream, its
-//! *writer* (the primary), flushes first, and the others take over after a delay. Each block has a *push
-//! list* with the stamps that it contains, so that the other replicas can skip those pushes. See
-//! `docs/internals/replication.md`.
+//! One replica of a stream, its *writer* (the primary), flushes first, and the others take over after a delay.
+//! See `docs/internals/replication.md`.
 //!
-//! A *block* is a Parquet file of the tenant's Delta table, and a *memtable* is a set of entries that an
-//! ingester holds in memory until they are flushed. The cluster keeps a *history* of pushes and delete
-//! requests, and records a violation when a query result contradicts it.
+//! The cluster keeps a history of pushes and delete requests, and records a violation when a query result
+//! contradicts it.
 //!
 //! The first argument of `scenario` is an arbitrary random seed. That of `push` is the index of a
 //! distributor, and that of `new_entries` and `delete_app` is the index of a stream.
@@ -683,8 +680,8 @@ async fn push_and_flush(cluster: &Cluster, pushes: usize) {
 }
 
 /// An ingester whose volume is restored from a snapshot reuses WAL sequence numbers that the table already
-/// records as flushed. Each process start (*incarnation*) has a random ID that distinguishes its numbers from
-/// earlier ones, so that new pushes are not mistaken for flushed ones.
+/// records as flushed. Each incarnation has a random ID that distinguishes its numbers from earlier ones, so
+/// that new pushes are not mistaken for flushed ones.
 ///
 /// Mutation: give all incarnations the same ID (`Lineage::start_incarnation` in `ingester/src/lineage.rs`).
 #[test]

@@ -2,9 +2,8 @@
 //!
 //! The generated lines are deterministic and rich in IDs. `SKALD_BENCH_LINES` names a file to use instead.
 //!
-//! A *block* is a Parquet file of log entries. Its *line indexes* tell which pages cannot contain a search
-//! string. A `Merge` rewrites a block by re-encoding every row, whereas a `Purge` copies the row groups that
-//! lose no rows.
+//! A `Merge` rewrites a block by re-encoding every row, whereas a `Purge` copies the row groups that lose no
+//! rows.
 #![expect(clippy::disallowed_methods, reason = "benchmarks may spawn threads and read the system clock")]
 
 use std::hint::black_box;

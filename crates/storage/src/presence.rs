@@ -1,9 +1,9 @@
 //! Detects processes that claim the same identity on one store: two standalone servers, or two ingesters with
 //! one name. Also tells commands whether any server uses the store.
 //!
-//! Each process refreshes a heartbeat object, `_skald/processes/<identity>/<incarnation>.alive`. The
-//! *identity* is the name that must be unique, and the *incarnation* is a random ID of one process start.
-//! Only modification times set by the store are compared, so the clocks of the processes do not matter.
+//! Each process refreshes a heartbeat object, `_skald/processes/<identity>/<incarnation>.alive`. The *identity*
+//! is the name that must be unique. Only modification times set by the store are compared, so the clocks of the
+//! processes do not matter.
 
 use std::sync::Arc;
 use std::time::Duration;

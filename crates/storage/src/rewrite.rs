@@ -5,8 +5,8 @@
 //! local disk is needed. If a part still fails after the client's retries, the whole rewrite fails and the
 //! caller must restart it. Committing the result is up to the caller.
 //!
-//! The inputs are *sorted runs*: sequences of blocks in stream order. The output is split into *slices*, the fixed
-//! time windows of a day; see [`slices()`].
+//! The inputs are *sorted runs*: sequences of blocks in stream order. The output is split into slices; see
+//! [`slices()`].
 //!
 //! A block's *delete generation* is the version of the tenant's list of delete requests up to which all
 //! requests have been applied to the block.
@@ -80,8 +80,7 @@ pub struct RewriteOptions {
     pub level: u8,
     /// The position of the block that the output replaces. With `None`, the output blocks form a new sorted run.
     pub sorted_run_position: Option<SortedRunPosition>,
-    /// The output inherits the *push lists* of the inputs with entries received in or after this Unix second. A
-    /// list names the pushes in a block, so that other replicas do not flush them again.
+    /// The output inherits the push lists of the inputs with entries received in or after this Unix second.
     pub keep_pushes_since: i64,
     /// Name of the writing process.
     pub writer: String,

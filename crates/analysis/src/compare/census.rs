@@ -1,8 +1,8 @@
 //! Counts the values of labels, structured metadata and fields on both sides of a comparison.
 //!
-//! The sides are the selection and the baseline, and an array `[T; 2]` holds a value for each. Stream labels are
-//! counted exactly. All else is counted in a sample, in which an entry's *weight* is the number of lines that it
-//! stands for. The *origin* of a pattern is the values that are typical of its lines, such as `app="checkout"`.
+//! An array `[T; 2]` holds a value for each [side](super). Stream labels are counted exactly. All else is
+//! counted in a sample, in which an entry's *weight* is the number of lines that it stands for. The *origin* of
+//! a pattern is the values that are typical of its lines, such as `app="checkout"`.
 //!
 //! Sampled entries run through their side's query with `| json | logfmt` appended. The names and values are
 //! therefore those that a label filter at the end of that query sees.

@@ -1,8 +1,7 @@
 //! Ranks the values and numeric ranges of labels and fields that set the selection apart.
 //!
-//! A *finding* is a condition, such as `status = 500` or `duration > 200ms`, that is significantly more frequent
-//! on one side of the comparison. An array `[T; 2]` holds a value for each side: the selection, then the baseline.
-//! The *hits* of a condition are the lines that satisfy it.
+//! A *finding* is a condition, such as `status = 500` or `duration > 200ms`, that is significantly more
+//! frequent on one side of the comparison. The *hits* of a condition are the lines that satisfy it.
 
 use std::collections::BTreeMap;
 

@@ -4,10 +4,8 @@
 //! ranges of one query, or two queries, such as those of two runs of a job.
 //!
 //! 1. [`Growth`] estimates how the line count of an unchanged pattern scales from the baseline to the selection.
-//! 2. [`Judge`] tests each pattern against that expectation. The *surprise* of a test is its log-likelihood ratio.
+//! 2. [`Judge`] tests each pattern against that expectation.
 //! 3. The score of a pattern combines its surprise, its kind of change and its log level.
-//!
-//! A *shape* is a line with its variable values masked. A pattern covers one or more similar shapes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

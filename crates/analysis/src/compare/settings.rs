@@ -1,7 +1,7 @@
 //! Finds the settings and versions in which two runs differ, such as `lr=0.1` and `lr=0.01`.
 //!
-//! Both lines have the same *shape* (the line with its values masked), so comparing counts misses the change. This
-//! module collects the assignments in the rare lines of each run, and reports names whose single value differs.
+//! Both lines have the same shape, so comparing counts misses the change. This module collects the assignments
+//! in the rare lines of each run, and reports names whose single value differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

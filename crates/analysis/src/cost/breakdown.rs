@@ -1,6 +1,6 @@
 //! Divides the stored bytes of a group among its patterns and levels.
 //!
-//! A group is a set of streams. Blocks (the stored files) mix all patterns of a stream, so the size of a pattern
+//! Blocks mix all patterns of a stream, so the size of a pattern
 //! cannot be read from metadata. Instead, each pattern's sampled entries are compressed, the result is extrapolated
 //! to the pattern's exact raw size, and all estimates are scaled to add up to the group's stored bytes.
 

@@ -1,8 +1,8 @@
 //! Rules that save stored bytes, as configuration that is ready to copy.
 //!
-//! Rules apply to a *group* of streams. A rule is either a shorter retention period, or a pipeline stage with which
-//! the collector drops or samples lines. To estimate what a stage saves and what it loses by mistake, its condition
-//! is run on the sampled lines of each *part* of the group: the lines of one pattern and level.
+//! Rules apply to a group of streams. A rule is either a shorter retention period, or a pipeline stage with
+//! which the collector drops or samples lines. To estimate what a stage saves and what it loses by mistake, its
+//! condition is run on the sampled lines of each *part* of the group: the lines of one pattern and level.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Scans one group, to find the cost of its patterns and the rules that would reduce it.
 //!
-//! A *group* is the streams that share one value of a label. The collector does not see labels that the server
-//! derives, so a rule for the collector needs selectors of its own. These start as *candidates*, and are then
-//! narrowed to exclude the *overlapping* streams of other groups that they also match.
+//! The collector does not see labels that the server derives, so a rule for the collector needs selectors of
+//! its own. These start as *candidates*, and are then narrowed to exclude the *overlapping* streams of other
+//! groups that they also match.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

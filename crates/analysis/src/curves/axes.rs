@@ -1,7 +1,7 @@
 //! Positions the values of one field of one run on horizontal axes.
 //!
-//! A *run* is one execution of a training job, and a *rank* is one of its parallel workers. Whether an axis suits a
-//! run is known only after reading all of it, so a curve, called a *track*, is built on each candidate axis.
+//! Whether an axis suits a run is known only after reading all of it, so a curve, called a *track*, is built on
+//! each candidate axis.
 
 use rustc_hash::FxHashMap;
 use skald_diagnosis::metrics::{Extractor, Field, Number, PROGRESS, find_epoch, find_step};

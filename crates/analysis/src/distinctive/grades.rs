@@ -2,11 +2,12 @@
 //!
 //! Lines are grouped in three ways:
 //!
-//! - A *shape* is a line with its variable values masked. A *generalized* shape has also lost words, to save memory.
-//! - A *kind* is the words of a shape, without those that vary within the baseline.
-//! - A *pattern* covers similar shapes with wildcards.
+//! - A [shape](skald_patterns) may be generalized: it has then also lost words, to save memory.
+//! - A [kind](super::kinds) ignores the words of a shape that vary within the baseline.
+//! - A pattern covers similar shapes.
 //!
-//! A line stands out if the baseline lacks its kind, or if its kind or shape is much more frequent (a *spike*).
+//! A line stands out if the baseline lacks its kind, or if its kind or shape is much more frequent (a
+//! [spike](super::scale)).
 
 use rustc_hash::FxHashMap;
 use skald_model::{Cancellation, Labels, LogEntry, Result, TimeRange};

@@ -1,8 +1,5 @@
 //! The kind of a line: its shape without the parts that also vary within the baseline.
 //!
-//! A *shape* is a line with its numbers and similar values masked, and a *pattern* covers similar shapes with
-//! wildcards. The *baseline* is the set of lines that counts as normal.
-//!
 //! Shapes are too fine to compare, because a changed path makes a new one. Patterns are too coarse, because a
 //! wildcard may cover the one message that matters. A *kind* is the sequence of a line's [`Words`], without those
 //! in positions where the baseline has many different words. For example, if the baseline has many names in

@@ -1,8 +1,7 @@
 //! A run before its diagnosis, and the queries for its lines.
 //!
-//! A *run* is one execution of a batch or training job. A *key* is a label or field that identifies runs, such as
-//! `run_id`, and each value of a key is a [`Candidate`] for a run. A run is executed by *processes*, such as pods,
-//! and a *rank* is the number of one of its parallel workers.
+//! A *key* is a label or field that identifies runs, such as `run_id`, and each value of a key is a
+//! [`Candidate`] for a run. A run is executed by *processes*, such as pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

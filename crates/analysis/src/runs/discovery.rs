@@ -1,10 +1,10 @@
-//! Finds the runs (executions of batch or training jobs) among the entries of a log query.
+//! Finds the runs among the entries of a log query.
 //!
-//! A *key* is a label or field that may identify runs, such as `run_id`, `job_name` or `filename`.
+//! A run is identified by a [key](super::candidate), such as `run_id`, `job_name` or `filename`.
 //!
-//! 1. Lines are counted by the values of all keys. Each value of each key becomes a *candidate*.
-//! 2. The lines of one *process* (a pod or a log file) usually belong to several candidates, such as `run_id=7` and
-//!    `pod=train-0`. For a list, [`choose`] keeps the candidates of the key with the best [`Reason`].
+//! 1. Lines are counted by the values of all keys. Each value of each key becomes a candidate.
+//! 2. The lines of one process usually belong to several candidates, such as `run_id=7` and `pod=train-0`. For
+//!    a list, [`choose`] keeps the candidates of the key with the best [`Reason`].
 
 mod labels;
 

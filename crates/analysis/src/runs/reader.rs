@@ -3,10 +3,8 @@
 //! A run can be too large to read, so it is read in up to three rounds:
 //!
 //! 1. The *tail*, which is the last lines of the run. For a small run, this is everything.
-//! 2. The first and last lines of its *sources* (log files or tasks), its errors, and the first NaN loss.
+//! 2. The first and last lines of its sources, its errors, and the first NaN loss.
 //! 3. The lines that a preliminary diagnosis points to, such as those before the suspected cause.
-//!
-//! A *rank* is one of the run's parallel workers. *Heartbeats* are lines that keep coming although no work is done.
 
 mod collected;
 

@@ -1,7 +1,7 @@
 //! Loki-compatible log deletion API: `/loki/api/v1/delete` and `/loki/api/v1/cache/generation_numbers`.
 //!
-//! A caller's *label policy* restricts the streams that the caller may access. A delete request is *confined* to
-//! the policy by adding the policy's matchers to its query, which can turn one request into several.
+//! A delete request is *confined* to the caller's label policy by adding the policy's matchers to its query,
+//! which can turn one request into several.
 
 mod policy;
 

@@ -3,8 +3,8 @@
 //! With `limit`, the response is one page and a cursor. Without it, all entries are streamed, with only one
 //! page in memory at a time.
 //!
-//! A request may name a *baseline*: another query or time range to compare with. Only the *distinctive* entries
-//! are then exported, which are those that set the query's result apart from the baseline.
+//! A request may name a baseline. Only the *distinctive* entries are then exported, which are those that set
+//! the query's result apart from the baseline.
 
 pub(crate) mod format;
 mod pagination;

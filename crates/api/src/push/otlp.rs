@@ -1,7 +1,7 @@
 //! OpenTelemetry log ingestion over OTLP/HTTP and OTLP/gRPC.
 //!
 //! By default, responses follow the OTLP specification: invalid records are reported as a *partial success*. A
-//! tenant with *strict* decoding gets Loki's responses over HTTP instead.
+//! tenant with strict decoding gets Loki's responses over HTTP instead.
 
 mod format;
 mod grpc;

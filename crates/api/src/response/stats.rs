@@ -1,6 +1,6 @@
 //! Encodes query statistics in Loki's format. Statistics that Skald does not track are reported as 0.
 //!
-//! Skald's blocks (Parquet files) are reported as Loki's chunks, and entries in ingester memory as head
+//! Skald's blocks are reported as Loki's chunks, and entries in ingester memory as head
 //! chunks.
 
 use std::io::{self, Write as _};

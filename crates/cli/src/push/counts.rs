@@ -1,6 +1,4 @@
 //! Tallies push outcomes for the final summary.
-//!
-//! The *spool* is the directory in which the entries of a pipe wait while the server is unavailable.
 
 use std::fmt;
 

@@ -2,8 +2,8 @@
 //!
 //! - Files can be read again, so reading waits for the server. The push fails once the server has *stalled*,
 //!   which means that it has made no progress for `--retry-timeout`, or that the retries are exhausted.
-//! - A pipe must not block its writer, so its batches overflow into a *spool*, a temporary directory. The push
-//!   gives up only after the pipe has ended, and leaves the spool for `--resume`.
+//! - A pipe must not block its writer, so its batches overflow into a temporary spool. The push gives up only
+//!   after the pipe has ended, and leaves the spool for `--resume`.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Builds the `skald push --resume` command for a *spool*: the directory of entries that a push failed to send.
+//! Builds the `skald push --resume` command for the spool with the entries that a push failed to send.
 
 use std::path::Path;
 

@@ -1,8 +1,7 @@
 //! Diagnoses log files without a server.
 //!
-//! A *run* is one execution of a job, and may have several files, such as `7.out` and `7.err`. An *accounting* file
-//! holds the scheduler's records of how jobs ended. Runs are read one at a time, and only an excerpt of each file
-//! is kept in memory:
+//! A run may have several files, such as `7.out` and `7.err`. An *accounting* file holds the scheduler's
+//! records of how jobs ended. Runs are read one at a time, and only an excerpt of each file is kept in memory:
 //!
 //! ```text
 //! file:     first lines ... error and the lines after it ... last lines

@@ -1,4 +1,4 @@
-//! Prints runs (executions of jobs) as text: a list, a table of causes, or the diagnosis of one run.
+//! Prints runs as text: a list, a table of causes, or the diagnosis of one run.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

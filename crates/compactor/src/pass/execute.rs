@@ -1,6 +1,6 @@
 //! Runs and commits the tasks of a compaction pass: dropping blocks, rewriting them, or writing a day index.
 //!
-//! With archiving, a task first uploads its expired entries and a *manifest* that lists those files. The commit that
+//! With archiving, a task first uploads its expired entries and a [manifest](crate::outbox). The commit that
 //! removes the entries from the table records the manifest's ID, so that they reach the archive exactly once.
 
 use std::sync::Arc;

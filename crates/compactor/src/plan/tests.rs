@@ -3,9 +3,7 @@
 //! All entries are on one day, which has six slices (compaction time windows) of four hours. Times are in
 //! seconds unless they are multiplied by `SECOND`.
 //!
-//! A flushed block has level 0, and a slice *closes* when its blocks are merged into *final* blocks. A *sorted run*
-//! is the output of one merge for one slice. A *push list* tells other ingesters which pushes a flushed block
-//! contains.
+//! A flushed block has level 0, and a slice *closes* when its blocks are merged into final blocks.
 
 use std::collections::BTreeMap;
 

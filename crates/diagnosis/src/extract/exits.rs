@@ -1,6 +1,4 @@
 //! Reads the lines in which a launcher, such as `torchrun` or `srun`, reports that a process has ended.
-//!
-//! A *rank* is the number of a process within the whole job, and a *local rank* is its number on its host.
 
 use crate::event::{Fault, Role, Severity};
 use crate::messages::{self, Meaning, Meanings};

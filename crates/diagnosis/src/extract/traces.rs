@@ -3,7 +3,7 @@
 //! Processes without a prefix write their tracebacks into each other. So nothing here relies on exact structure: a
 //! trace collects every row that names an exception, and chooses among them at its end.
 //!
-//! A *row* is one line of text, and each row of a trace is one [`Part`]:
+//! Each row of a trace is one [`Part`]:
 //!
 //! ```text
 //! Traceback (most recent call last):          Header

@@ -5,8 +5,8 @@
 //! not zone-aware. A commit to the table is equally durable. So if too few ingesters are available, one of
 //! them receives a *write-through* request, to which it responds only after flushing the stream to the table.
 //!
-//! A *delivery* is one request to one ingester. A *hedged* request is an additional delivery to an ingester that
-//! stands in for a slow or failed replica. For a stream with the replicas A, B and C, and a quorum of 2:
+//! A *hedged* request is an additional delivery to an ingester that stands in for a slow or failed replica. For
+//! a stream with the replicas A, B and C, and a quorum of 2:
 //!
 //! ```text
 //! A stored, B pending, C failed    wait, because A and B can still form a quorum

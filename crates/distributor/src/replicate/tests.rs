@@ -1,8 +1,5 @@
 //! Tests for quorum replication, hedging and write-through, using fake ingesters.
 //!
-//! *Write-through* is the fallback without a quorum: one ingester commits the push to the table before it
-//! responds.
-//!
 //! The replication factor is 3 unless a test builds its own view of the cluster, so a quorum is 2. The number
 //! passed to `Cluster::new` is the number of zones, and the number passed to `push` is the number of streams,
 //! each of which has one line.

@@ -1,9 +1,7 @@
 //! Answers metric queries that only count lines or bytes from the precomputed counts in a day index.
 //!
-//! - A *leaf* is a range aggregation of the query, such as `count_over_time({app="a"}[5m])`.
-//! - A block's *rollup* has its counts over time for each *class*: the rows that have the same labels, apart from
-//!   high-cardinality labels, which the rollup omits.
-//! - A *chunk* is the part of one stream in one block. The index's stream table has one total for each.
+//! For each leaf of the query, the counts come from the classes of a block's rollup, or from the totals of its
+//! [chunks](skald_model::volume) in the index's stream table.
 //!
 //! A block is *resolved*, and need not be read, only if its counts are exact. No block that arrived earlier may
 //! duplicate one of its entries, and its classes or chunks must be a [`Source`] for every leaf.

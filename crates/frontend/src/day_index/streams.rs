@@ -1,7 +1,7 @@
 //! Lists streams and sums their volumes from a day index, with the same results as a querier gets from the blocks.
 //!
-//! The index has the time bounds, entry count and size of each *chunk*: the part of one stream in one block. If the
-//! query's time range or a step boundary splits a chunk, its totals are either *prorated* (divided in proportion to
+//! The index has the time bounds, entry count and size of each [chunk](skald_model::volume). If the query's
+//! time range or a step boundary splits a chunk, its totals are either *prorated* (divided in proportion to
 //! time), or the block is left to a querier, which reads its Parquet pages.
 
 use std::ops::Range;

@@ -42,7 +42,7 @@ impl DayStreams {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct BlockVersion {
     path: String,
-    /// The version of the tenant's list of delete requests that the compactor last applied to the block.
+    /// The generation of the delete requests that the compactor last applied to the block.
     delete_generation: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Label name and label value queries.
 //!
-//! The Delta log stores a *summary* of each block, which includes its label values, except for
-//! high-cardinality labels. Day indexes have the rest, so most queries read no blocks.
+//! The Delta log stores a summary of each block, which includes its label values, except for high-cardinality
+//! labels. Day indexes have the rest, so most queries read no blocks.
 
 use std::collections::HashSet;
 use std::sync::Arc;

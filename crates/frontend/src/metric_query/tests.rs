@@ -1,9 +1,9 @@
 //! Tests that metric queries count each entry exactly once, however many replicas and blocks contain it.
 //!
-//! The frontend first asks each ingester for its streams and their checksums, or *digests* (the `streams`
-//! call). If replicas differ, or overlap the table in time, it fetches the keys of their entries
-//! (`entry_keys`) and looks them up in the table (`find_entries`). It does so in time *windows* of at most
-//! `MAX_WINDOW_KEYS` keys. Finally, the ingesters aggregate their entries without the duplicates (`metric`).
+//! The frontend first asks each ingester for its streams and their digests (the `streams` call). If replicas
+//! differ, or overlap the table in time, it fetches the keys of their entries (`entry_keys`) and looks them up
+//! in the table (`find_entries`). It does so in time windows of at most `MAX_WINDOW_KEYS` keys. Finally, the
+//! ingesters aggregate their entries without the duplicates (`metric`).
 //!
 //! A lone ingester also aggregates *speculatively*, before the duplicates are known.
 //!

@@ -4,9 +4,9 @@
 //! number. Duplicates have equal timestamps and thus share a window. The first window is all time. A window
 //! with too many keys is split in two.
 //!
-//! The input is one *listing* per ingester, which has its matching streams and a checksum of each. The
-//! replicas of a stream *diverge* if their checksums differ. Only streams that diverge, or that overlap the
-//! table in time, need their entries compared. An entry's *key* consists of its stream, timestamp and hash.
+//! The input is one [listing](crate::replicas::plan) per ingester. The replicas of a stream *diverge* if their
+//! digests differ. Only streams that diverge, or that overlap the table in time, need their entries compared.
+//! An entry's *key* consists of its stream, timestamp and hash.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 //! Tests that queries apply the current delete requests, and that tasks carry only the relevant ones.
 //!
-//! Assertions identify a delete request by its *generation*: the version of the tenant's request list that
-//! added it, starting at 1.
+//! Assertions identify a delete request by the generation that added it, starting at 1.
 
 use skald_cluster::Topology;
 use skald_model::limits::DeletionMode;

@@ -4,7 +4,7 @@
 //! point into the batches, sorted by timestamp. A *duplicate* has the same timestamp, line and metadata as an
 //! existing row. It gets no row of its own, but can advance the time at which the entry was last received.
 //!
-//! Only *ties*, rows with equal timestamps, can be duplicates. A new row takes one of three paths:
+//! Only rows with equal timestamps can be duplicates. A new row takes one of three paths:
 //!
 //! ```text
 //! newer than the last row    appended without a check

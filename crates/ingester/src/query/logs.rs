@@ -1,7 +1,6 @@
 //! Log queries over memtables.
 //!
-//! The scan merges its *sources* by timestamp,
-//! where a source is the rows of one stream in one memtable.
+//! The scan merges its [sources](super::sources) by timestamp.
 
 use std::sync::Arc;
 

@@ -4,8 +4,7 @@
 //! entry is counted twice, its [`MemorySource`] names the streams and entries to skip, and the time range
 //! and WAL position to read.
 //!
-//! A *leaf* is one range aggregation of the query, such as `rate({app="api"}[5m])`, and its *observer* accumulates
-//! entries into a partial aggregate. A [`Source`] is the rows of one stream in one memtable.
+//! The observer of each leaf of the query accumulates entries into a partial aggregate.
 
 use std::sync::Arc;
 

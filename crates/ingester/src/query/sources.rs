@@ -1,7 +1,6 @@
 //! Row selection for in-memory queries: stream matching, batch pruning and deduplication.
 //!
-//! A memtable stores each push as a *batch*,
-//! whose *body* is one buffer with all of its lines. A row points to one entry of a batch.
+//! The *body* of a batch is one buffer with all of its lines. A row points to one entry of a batch.
 
 use std::sync::Arc;
 

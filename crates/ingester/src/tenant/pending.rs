@@ -5,8 +5,7 @@
 //! replication, each block carries a push list that names the pairs it contains. A replica can thus detect
 //! that its copy is flushed without comparing entries.
 //!
-//! A sealed memtable is immutable, and awaits a flush. It stores each push as a *batch*, and this
-//! module refers to batches and streams by their indexes in the memtable.
+//! This module refers to batches and streams by their indexes in the memtable.
 
 use rustc_hash::FxHashMap;
 use skald_model::{PushId, StreamId};

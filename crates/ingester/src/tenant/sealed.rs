@@ -1,14 +1,13 @@
 //! Flush queue: a tenant's sealed memtables and their visibility to queries.
 //!
-//! A sealed memtable is immutable. It covers a range of log sequence numbers (LSNs) in the
-//! write-ahead log (WAL). With replication, the replicas of each stream are ordered. The first flushes the stream
-//! at once, and the others wait a *takeover delay* per position before they flush whatever is still missing. One
-//! commit thus writes only a *part* of a memtable: the streams that are due.
+//! A sealed memtable is immutable. It covers a range of log sequence numbers (LSNs) in the write-ahead log
+//! (WAL). With replication, the replicas of each stream flush it [in turn](crate::takeover). One commit thus
+//! writes only a *part* of a memtable: the streams that are due.
 //!
 //! Flushing takes the same steps with and without replication:
 //!
 //! 1. A table refresh determines what is already flushed ([`SealedMemtables::release_flushed`]): the records
-//!    that this ingester committed, and the pushes named in other replicas' blocks (their *push lists*).
+//!    that this ingester committed, and the pushes named in other replicas' push lists.
 //! 2. The rest is written when it becomes due for this replica ([`SealedMemtables::next_part`]). Without
 //!    replication, the entire memtable is due immediately.
 //! 3. Flushed streams are hidden from queries. Fully flushed memtables are released from memory, oldest first.
@@ -37,7 +36,7 @@ use crate::wal::Lsn;
 /// Why a memtable was sealed. Used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SealReason {
-    /// The `flush_interval` during which it collects pushes (its *epoch*) ended.
+    /// Its epoch ended.
     Epoch,
     /// It reached the size limit.
     Full,

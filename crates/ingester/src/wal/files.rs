@@ -1,7 +1,6 @@
 //! Tracks WAL segment files and deletes them once no tenant's unflushed records pin them.
 //!
-//! A tenant's *watermark* is the LSN up to which its records are flushed. Watermarks are persisted together
-//! with the WAL's end position (see [`watermarks`]).
+//! Watermarks are persisted together with the WAL's end position (see [`watermarks`]).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

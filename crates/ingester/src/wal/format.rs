@@ -7,8 +7,8 @@
 //! payload u8 tenant length · tenant · stamp (u64 origin · u64 sequence · i64 second) · encoded batch (head, body)
 //! ```
 //!
-//! The *stamp* is the push's ID and receive time ([`PushStamp`]). All integers are little-endian. A record
-//! header's checksum is verified before its length is trusted.
+//! The stamp is a [`PushStamp`]. All integers are little-endian. A record header's checksum is verified before
+//! its length is trusted.
 //!
 //! `synced` is the file length that was durable when the record was written. It distinguishes corruption from
 //! a torn write: invalid bytes below a later valid record's `synced` offset had been acknowledged, while

@@ -1,8 +1,4 @@
 //! Tests of the WAL: replay, torn tails, corruption, rotation and I/O failures.
-//!
-//! Each record of the write-ahead log (WAL) has a log sequence number (LSN). A *torn tail* is an incomplete,
-//! unsynced write that a crash leaves at the end of the WAL. A tenant's *watermark* is the LSN up to which
-//! its records are flushed to its table. An unflushed record *pins* its file, which prevents its deletion.
 
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};

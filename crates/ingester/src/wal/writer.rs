@@ -1,7 +1,6 @@
 //! WAL writer with group commit: one sync for all queued records.
 //!
-//! The WAL consists of numbered segment files, and *rotation* starts the next one. A record *pins* its file,
-//! which prevents the file's deletion, until the record is flushed to its tenant's table.
+//! *Rotation* starts the next segment file.
 
 use std::fs::File;
 use std::io::{IoSlice, Seek, SeekFrom, Write};

@@ -1,7 +1,6 @@
 //! The tool `compare`, which formats the report of `/api/v1/compare`.
 //!
-//! A comparison has two *sides*: the *selection*, which the caller asks about, and the *baseline*. A *pattern* is a
-//! message template that stands for many similar lines.
+//! A comparison sets the selection, which the caller asks about, against a baseline.
 
 use std::fmt::Write as _;
 

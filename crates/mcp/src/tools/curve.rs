@@ -1,4 +1,4 @@
-//! The tool `curve`, which summarizes the report of `/api/v1/curves`. A *run* is one training or batch job.
+//! The tool `curve`, which summarizes the report of `/api/v1/curves`.
 
 use schemars::JsonSchema;
 use serde::Deserialize;

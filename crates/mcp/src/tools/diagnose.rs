@@ -1,7 +1,7 @@
 //! The tool `diagnose_run`, which formats the report of `/api/v1/runs/diagnosis`.
 //!
-//! A *run* is one training or batch job, and a *worker* is one of its processes. A *finding* is a problem in its
-//! logs. A *follow-up* is a finding that came after the root cause, usually as its consequence.
+//! A *finding* is a problem in a run's logs. A *follow-up* is a finding that came after the root cause, usually as
+//! its consequence.
 
 use std::fmt::Write as _;
 

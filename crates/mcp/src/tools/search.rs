@@ -1,4 +1,4 @@
-//! The tool `search`. A *pattern* is a message template that stands for many similar lines.
+//! The tool `search`.
 
 use std::fmt;
 

@@ -65,7 +65,6 @@ fn drops_block_only_if_delete_covers_it() {
     assert_eq!(verdict("{}", (21, 30)), Verdict::Keep);
 }
 
-/// A request is *due* on a block if it may match the block's entries and has not been applied to it yet.
 #[test]
 fn delete_is_not_due_on_processed_or_later_blocks() {
     let removals = rules_with(vec![delete(3, 100, (0, 30), "{}"), delete(5, 40, (0, 30), "{}")]);

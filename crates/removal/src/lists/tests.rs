@@ -1,7 +1,6 @@
 //! Tests of delete lists under concurrent updates and crashes.
 //!
-//! A delete list holds a tenant's delete requests. A writer stores each version (*generation*) as a new file,
-//! and then commits the generation to the Delta log.
+//! A writer stores each generation of a delete list as a new file, and then commits it to the Delta log.
 
 use object_store::memory::InMemory;
 use object_store::path::Path;

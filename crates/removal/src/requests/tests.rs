@@ -1,8 +1,6 @@
 //! Tests of changes to a delete list, which holds a tenant's delete requests.
 //!
-//! Each change produces a new list with the next version number, its *generation*. A request records the
-//! generation that added it, and becomes *final* once it can no longer be cancelled. The last argument of
-//! `with_request` and `with_processed` is the current time.
+//! The last argument of `with_request` and `with_processed` is the current time.
 
 use super::*;
 

@@ -1,9 +1,7 @@
 //! Tests of stream and row verdicts, by example and against a naive per-row model.
 //!
-//! A verdict says whether to keep all entries of a stream, to drop them all, or to check each row. The last
-//! two arguments of `stream_verdict` are the stream's oldest and newest timestamps. A delete request only
-//! applies to entries that were received no later than the second in which it was accepted. A *cutoff* is the
-//! time before which entries have expired under retention.
+//! The last two arguments of `stream_verdict` are the stream's oldest and newest timestamps. A delete request
+//! only applies to entries that were received no later than the second in which it was accepted.
 
 use proptest::prelude::*;
 use skald_model::limits::StreamRetention;

@@ -1,7 +1,4 @@
 //! Tests of the delete request service on an in-memory object store.
-//!
-//! The *generation* is the version of a tenant's list of delete requests, and increases with every change. A
-//! block's `delete_generation` is the generation up to which requests have been applied to it.
 
 use object_store::ObjectStore;
 use object_store::memory::InMemory;

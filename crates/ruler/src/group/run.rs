@@ -1,8 +1,7 @@
 //! The evaluation loop of a rule group, including backfill and query retries.
 //!
-//! To *backfill* is to run the evaluations that were missed during an outage, at their original timestamps.
-//! To *look back* is to query the past when a rule is new, so that the time for which its condition has
-//! already held counts toward `for`.
+//! To *look back* is to query the past when a rule is new, so that the time for which its condition has already
+//! held counts toward `for`.
 //!
 //! Annotations can quote log lines, so each evaluation notes the tenant's newest delete request. If a newer request
 //! appears, the annotations are redacted. A *watchdog* runs beside the loop to report queries that hang.

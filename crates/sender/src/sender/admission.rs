@@ -1,11 +1,11 @@
 //! Decides between backpressure, overflow and eviction, across all destinations.
 //!
 //! A *producer* is one input, and a *submission* is its next group of batches. Each destination has a
-//! [`Dispatcher`], which queues batches in *lanes*: one per producer and tenant, and one per throttled
-//! stream. When a lane does not drain, there are three responses, in order of preference:
+//! [`Dispatcher`], which queues batches in [lanes](super). When a lane does not drain, there are three
+//! responses, in order of preference:
 //!
 //! 1. *Backpressure*: the producer's next submission waits instead of being *admitted* to the lanes.
-//! 2. *Overflow*: the lane keeps growing, into the disk spool. This applies if backpressure would also hold back
+//! 2. Overflow: the lane keeps growing, into the disk spool. This applies if backpressure would also hold back
 //!    other streams, tenants or destinations, or input that cannot be read again.
 //! 3. *Eviction*: if there is no room left to overflow, the oldest batches of a stuck lane are dropped.
 //!
@@ -28,7 +28,7 @@ use crate::response::Scope;
 /// The number of batches, beyond those in flight, at which a lane applies backpressure.
 const MAX_QUEUED_BATCHES: usize = 2;
 
-/// A lane *lags* once its oldest batch has waited this long.
+/// A lane lags once its oldest batch has waited this long.
 const LAG_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// A tenant without progress for this long overflows, because the input may hold other tenants further on.

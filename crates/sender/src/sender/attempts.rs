@@ -1,6 +1,6 @@
 //! Chooses the next requests to one destination, and applies their responses to its backlog.
 //!
-//! The backlog queues batches, called *items*, in *lanes* that back off independently. Each producer and
+//! The backlog queues batches, called *items*, in [lanes](super) that back off independently. Each producer and
 //! tenant has a *main* lane. A stream that the server throttles is *deferred*: it is cut out of its batch and
 //! gets a lane of its own, so that it does not delay the others. While that lane exists, the stream's later
 //! entries are *diverted* to it before they are sent. A batch that is too large is halved until it fits.

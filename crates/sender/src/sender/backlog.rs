@@ -1,9 +1,7 @@
 //! The unsent batches of one destination, in memory and in the spool.
 //!
-//! Each batch is an [`Item`] in a [`Lane`]. A producer has one *main* lane per tenant, and a further lane for
-//! each stream that the server throttles. An item's body is either in memory or a *record* in the disk spool;
-//! *spilling* moves it there. The spool frees space only in whole *segments*, which are files of many
-//! records.
+//! Each batch is an [`Item`] in a [`Lane`]. An item's body is either in memory or a *record* in the disk spool;
+//! *spilling* moves it there. The spool frees space only in whole segments.
 //!
 //! A body in memory holds a reference to its [`Origin`], from which it could be recovered after a crash. The
 //! parts of a split batch share that reference, and the last part to be sent, dropped or spilled releases the

@@ -2,7 +2,7 @@
 //! entries are in memory, partly flushed, re-sent or partly deleted.
 //!
 //! A *plain scan* is the reference implementation in `skald-query-oracle`, which evaluates a query row by row.
-//! A *layout* is the way the entries are spread over ingester memory and blocks (Parquet files). It is
+//! A *layout* is the way the entries are spread over ingester memory and blocks. It is
 //! described by the operations that led to it.
 //!
 //! `SKALD_SEEDS=N` runs N clusters per test. A failure shows its seed, query, layout and both results.

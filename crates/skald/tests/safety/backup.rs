@@ -3,7 +3,7 @@
 //! The helpers come from the crate root. `push_aged(app, days_ago, lines)` pushes to the stream of `app`,
 //! with timestamps that many days in the past. `assert_succeeds` and `assert_fails` run a `skald` command on
 //! a data directory, and the latter also expects a fragment of the error message. `fake` is the default
-//! tenant, and a block is a Parquet data file.
+//! tenant.
 
 use super::*;
 

@@ -3,7 +3,7 @@
 //!
 //! `push_aged(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
 //! default tenant, `fake`. `backdate` makes the table files look old enough for the vacuum and the Delta log
-//! cleanup to delete them. A *block* is a Parquet file of the table.
+//! cleanup to delete them.
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Operational hazards: shared stores, duplicate processes and clock jumps.
 //!
 //! `push_aged(app, days_ago, lines)` pushes to the stream with that `app` label. The entries belong to the
-//! default tenant, `fake`. `live_blocks` lists the Parquet files (*blocks*) of that tenant's table.
+//! default tenant, `fake`. `live_blocks` lists the blocks of that tenant's table.
 
 use super::*;
 

@@ -1,11 +1,10 @@
 //! Value columns: structured metadata and the fields of lines, stored one column per name so that queries can
 //! filter and aggregate without reading lines or the `metadata` map.
 //!
-//! The first [`METADATA_SLOTS`] metadata names of a row group get a *slot*: a column that holds their values instead
-//! of the map. Any other column is a *copy*, and may be omitted. For each row group, the *column
+//! The first [`METADATA_SLOTS`] metadata names of a row group get a *slot*: a column that holds their values
+//! instead of the map. Any other column is a *copy*, and may be omitted. For each row group, the *column
 //! directory* lists every metadata name and field that occurs, and locates those that have a column. A name
-//! that is not listed is therefore null in all rows. A *field* is a value that the `json` or `logfmt` stage
-//! extracts. The *format* column records how each line was parsed.
+//! that is not listed is therefore null in all rows. The *format* column records how each line was parsed.
 //!
 //! ```text
 //! one part per row group (see `row_group_parts`), as u32 raw length · u32 compressed length · zstd:

@@ -107,7 +107,7 @@ fn read_row(row: Row) -> Result<ForeignRow> {
         }
     }
 
-    // Structured metadata may also be in numbered columns (*slots*). One more column lists the name of each.
+    // Structured metadata may also be in slots. One more column lists the name of each.
     if let Some(names) = strings.get(SLOT_NAMES_COLUMN) {
         let slots = names.split(',').enumerate();
         let pairs =

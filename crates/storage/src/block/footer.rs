@@ -6,9 +6,8 @@
 //!
 //! Field IDs and enum values are those of `parquet.thrift` in the Parquet format specification.
 //!
-//! Every block has the same *fixed columns*. They are followed by *value columns*: metadata slots and parsed
-//! fields. The footer also locates the *sections*, which are the indexes that Skald adds to the file.
-//! One of them, the *column directory*, is Skald's own list of the value columns.
+//! The [fixed columns](super::writer) are followed by the [value columns](super::columns). The footer also
+//! locates the sections, including the column directory.
 
 mod field_ids;
 

@@ -17,9 +17,9 @@
 //!
 //! The *tail* extends from `tail_offset` to the end of the file. Opening a block reads it in one request.
 //!
-//! Plain Parquet readers see six fixed columns, the metadata slots, and one column for each of the most frequent
-//! fields. Skald locates its own *sections* through the [`SectionDirectory`](super::SectionDirectory).
-//! Pages carry the standard Parquet CRC.
+//! Plain Parquet readers see six fixed columns, the metadata slots, and one column for each of the most
+//! frequent fields. The *sections* are the byte ranges that Skald adds to the file, such as indexes. Skald locates
+//! them through the [`SectionDirectory`](super::SectionDirectory). Pages carry the standard Parquet CRC.
 //!
 //! # Compatibility
 //! Version 2 has no metadata slots, and its `timestamp` and `nanos` pages are uncompressed.

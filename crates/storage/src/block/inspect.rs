@@ -1,7 +1,6 @@
 //! Human-readable description of a block, for `skald block inspect`.
 //!
-//! Besides the Parquet columns that every block has, it lists the *sections*, which are the indexes that Skald adds to
-//! the file, and the *value columns*, which each hold one structured metadata name or one field of the lines.
+//! Besides the Parquet columns that every block has, it lists the sections and the value columns.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

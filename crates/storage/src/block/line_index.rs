@@ -5,8 +5,7 @@
 //! optionally *data*, of which a lookup reads only parts. A *line page* is a data page of the `line` column.
 //!
 //! There are two indexes: the *ID filter* finds long IDs such as trace IDs, and the *term index* finds words,
-//! IP addresses and short IDs. The header and the data are each stored as a *section*, a checksummed byte
-//! range that Skald adds to the Parquet file.
+//! IP addresses and short IDs. The header and the data are each stored as a section.
 //!
 //! The indexes of a large block do not fit into the writer's memory. They are written in *parts*, each of which
 //! is a complete index of consecutive row groups.

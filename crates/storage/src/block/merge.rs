@@ -4,8 +4,8 @@
 //! byte ranges or write output. Memory usage is therefore independent of block size. It consists of the
 //! fetched bytes, one decoded page per input, and the indexes that the writer buffers until the block ends.
 //!
-//! Inputs are grouped into *sorted runs*: sequences of blocks in stream order, of which only one is open at a
-//! time. Sorted runs are ordered oldest first, which breaks ties between rows with the same stream and timestamp.
+//! Only one block of each sorted run is open at a time. Sorted runs are ordered oldest first, which breaks ties
+//! between rows with the same stream and timestamp.
 //!
 //! [`Purge`] is a faster path that only removes rows from a single block.
 

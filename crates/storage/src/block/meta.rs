@@ -1,12 +1,9 @@
 //! Block metadata: the page locations and indexes that are parsed from the tail of the file.
 //!
-//! The *tail* starts at the stream index and includes the Parquet footer. *Sections* are the parts that Skald
-//! adds to a Parquet file. See [`super::format`] for the layout.
+//! See [`super::format`] for the layout of the tail and the sections.
 //!
-//! The *stream index* maps labels to streams and their rows. The *line indexes* tell which pages cannot
-//! contain a search string. The *column directory* locates the *value columns*, which hold single
-//! structured metadata names, and fields parsed from the lines. The `timestamp` column has microseconds,
-//! and the `nanos` column has the remaining nanoseconds.
+//! The *stream index* maps labels to streams and their rows. The `timestamp` column has microseconds, and the
+//! `nanos` column has the remaining nanoseconds.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -331,8 +328,8 @@ impl BlockMeta {
         self.columns.row_group(group)
     }
 
-    /// Returns the byte ranges of a row group's *slots*, the columns that store one structured metadata name each.
-    /// Returns nothing if the column directory is corrupt; decoding the rows then reports the error.
+    /// Returns the byte ranges of a row group's metadata slots. Returns nothing if the column directory is
+    /// corrupt; decoding the rows then reports the error.
     pub(crate) fn slot_ranges(&self, group: usize) -> impl Iterator<Item = Range<u64>> {
         let slots = self.row_group_columns(group).map(RowGroupColumns::slots).unwrap_or_default();
         slots.iter().map(|slot| slot.range.clone())

@@ -246,8 +246,9 @@ impl StreamIndex {
         Ok(page.extent(ordinal))
     }
 
-    /// Adds the values of label `name` in `streams` to the dictionary of `column`. Returns for each stream the *code*
-    /// that identifies its value in that dictionary. If `name` is `None`, each value is a stream's entire label set.
+    /// Adds the values of label `name` in `streams` to the dictionary of `column`. Returns for each stream the
+    /// code that identifies its value in that dictionary. If `name` is `None`, each value is a stream's entire
+    /// label set.
     pub(crate) fn encode_labels(
         &self,
         streams: impl Iterator<Item = u32>,

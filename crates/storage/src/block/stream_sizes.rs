@@ -50,7 +50,7 @@ impl StreamSizes {
     pub fn plan(meta: &BlockMeta) -> Result<Self> {
         let mut pages = Vec::new();
         for (group, rows) in select_all(meta)?.split_by_row_group(meta) {
-            // Metadata columns (*slots*) span the row group, so its pages share them by uncompressed size.
+            // Metadata slots span the row group, so its pages share them by uncompressed size.
             let slot_bytes: f64 = meta.slot_ranges(group).map(|range| (range.end - range.start) as f64).sum();
             let group_weight = raw_metadata_bytes(meta, &rows)?.max(1.0);
 

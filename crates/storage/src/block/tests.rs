@@ -1,8 +1,4 @@
 //! Round-trip, scan and corruption tests on complete blocks.
-//!
-//! A *block* is a Parquet file of log entries to which Skald adds *sections*, such as the stream index, the
-//! *line indexes* (which prune pages by search string) and the *rollup* (pre-aggregated row counts). The
-//! *tail* is the end of the file from the stream index onward, which suffices to open the block.
 
 pub(crate) mod fixtures;
 pub(super) mod golden;

@@ -1,10 +1,10 @@
 //! Streaming block writer.
 //!
-//! Each row goes to the Parquet columns and to the builders of the *sections*, the indexes that Skald adds to
-//! the file. See [`super::format`] for the layout and the purpose of each section.
+//! Each row goes to the Parquet columns and to the builders of the sections. See [`super::format`] for the
+//! layout and the purpose of each section.
 //!
-//! The *fixed* columns are those that every block has. In addition, a row group may store a structured
-//! metadata name or a *field* (a value parsed from the lines) in a column of its own.
+//! Besides the fixed columns, a row group may store a structured metadata name or a field in a column of its
+//! own.
 
 mod copy;
 mod fixed;
@@ -240,8 +240,7 @@ impl<W: Write> BlockWriter<W> {
         })
     }
 
-    /// Sets the block's *push list*, which names the push requests that its rows came from. Other replicas
-    /// read the list so that they do not flush the same pushes again.
+    /// Sets the block's push list.
     pub fn set_pushes(&mut self, pushes: PushList) {
         self.pushes = pushes;
     }
@@ -386,7 +385,7 @@ impl<W: Write> BlockWriter<W> {
             output.write_section(ROLLUP, &rollup)?;
         }
 
-        // The *tail* is the rest of the file. A reader fetches it in one request when it opens the block.
+        // The tail is the rest of the file. A reader fetches it in one request when it opens the block.
         let tail_offset = output.position;
         let FinishedStreamIndex { section, totals } = self.stream_index.finish(self.metadata_bytes)?;
         output.write_section(STREAMS, &section)?;

@@ -4,13 +4,12 @@
 //! header · streams · counts · term dictionaries · ID filters
 //! ```
 //!
-//! A block's *ordinal* is its position in the index. Streams, counts and terms are merged from sections that each
-//! block already has. Decoding runs on blocking threads, which cannot borrow, so a builder moves into each
-//! blocking call and is returned by it.
+//! Streams, counts and terms are merged from sections that each block already has. Decoding runs on blocking
+//! threads, which cannot borrow, so a builder moves into each blocking call and is returned by it.
 //!
-//! A block's *ID filter* is a Bloom filter of the IDs in its lines, split into *partitions* of equal size. Building
-//! the filter takes a scan of the block, so it is copied from a previous index where possible. The filters with the
-//! same number of partitions are stored as one *matrix*, which has a column per block:
+//! A block's ID filter is split into partitions of equal size. Building the filter takes a scan of the block,
+//! so it is copied from a previous index where possible. The filters with the same number of partitions are
+//! stored as one *matrix*, which has a column per block:
 //!
 //! ```text
 //!          block A       block B
@@ -246,8 +245,8 @@ impl IndexWriter<'_> {
         Ok(())
     }
 
-    /// Merges the blocks' term indexes into one dictionary per class of terms, such as words. A block *overflows* for
-    /// a class if the dictionary lacks some of its terms. A search then cannot skip the block.
+    /// Merges the blocks' term indexes into one dictionary per class of terms, such as words. A search cannot
+    /// skip a block that overflows for a class.
     async fn add_terms(&self, header: &mut Header, body: &mut Body) -> Result<()> {
         let mut parts = Vec::new();
         for (ordinal, block) in self.blocks.iter().enumerate() {

@@ -1,8 +1,7 @@
 //! The counts of a day index: the [rollups](Rollup) of its blocks, as [records](super::records).
 //!
-//! A rollup holds a block's precomputed row counts and byte sums over time. It groups the rows into *classes* with
-//! equal labels and structured metadata, ignoring the rollup's *excluded names*. The section stores each distinct
-//! class once, as a key, and has one record per block that refers to the keys by number.
+//! The section stores each distinct class of the blocks' rollups once, as a key, and has one record per block
+//! that refers to the keys by number.
 //!
 //! ```text
 //! key:    varint length, packed labels · packed metadata

@@ -1,7 +1,7 @@
 //! The streams of a day index, as [records](super::records).
 //!
-//! Each distinct stream is stored once, as a key. Each block has one record, which refers to the keys by number.
-//! The totals of one stream in one block are called a *chunk*.
+//! Each distinct stream is stored once, as a key. Each block has one record, which refers to the keys by
+//! number. A record has the totals of each of the block's chunks.
 //!
 //! ```text
 //! key:    u64 stream ID · packed labels

@@ -17,11 +17,10 @@ pub trait Removal: Send + Sync {
         max_ts: Timestamp,
     ) -> Verdict<RowFilter>;
 
-    /// Returns the *generation* that this filter has caught up with.
+    /// Returns the generation that this filter has caught up with.
     ///
-    /// Every change to a tenant's list of delete requests increments the list's generation. The filter
-    /// applies all requests up to the returned one. The output blocks record it, so that those requests are
-    /// not applied to them again.
+    /// The filter applies all delete requests up to this generation. The output blocks record it, so that those
+    /// requests are not applied to them again.
     fn generation(&self) -> u64;
 }
 

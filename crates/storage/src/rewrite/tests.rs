@@ -1,8 +1,4 @@
 //! Tests of rewrites against an in-memory store, with and without fault injection.
-//!
-//! A rewrite merges *sorted runs* (sorted sequences of blocks) and splits its output into *slices* (time windows of
-//! a day). A block's *delete generation* is the version of the tenant's list of delete requests that has been
-//! applied to it. A *digest* is the count and hash sum of a block's rows.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,7 @@
 //! Read-only integrity check of a table. The report also serves as the plan for `repair`.
 //!
-//! A *generation* is the version number of a tenant's list of delete requests. A *digest* is the count and
-//! hash sum of a set of entries, and does not depend on their order.
-//!
-//! An *orphan* is a block file that the Delta log does not reference. The *head file* records the table's
-//! latest version outside the log. The log is *broken* if one of its commits is missing or cannot be applied.
-//! A *tombstone* records that a commit removed a file. A block is *lost* if its rows can no longer be read.
+//! The log is *broken* if one of its commits is missing or cannot be applied. A block is *lost* if its rows can
+//! no longer be read.
 //!
 //! The steps of a check are boxed, because their nested futures would otherwise be very large.
 

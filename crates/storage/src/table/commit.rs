@@ -174,8 +174,8 @@ impl Commit for FlushCommit {
     }
 }
 
-/// An empty commit that upgrades the schema of an idle table. The commit loop adds the *metadata slots*, the columns
-/// for structured metadata, with any commit to a table that lacks them.
+/// An empty commit that upgrades the schema of an idle table. The commit loop adds the metadata slots with any
+/// commit to a table that lacks them.
 pub(super) struct SchemaCommit;
 
 impl Commit for SchemaCommit {

@@ -1,6 +1,6 @@
 //! Storage of a tenant's delete request lists. The file content is defined by `skald-removal`.
 //!
-//! Every change creates a new *generation* (version) of the list. Each is stored twice, as
+//! Every change creates a new [generation](skald_model::removal) of the list. Each is stored twice, as
 //! `_skald/deletes/<generation>.json` and `.copy`. Unlike a commit, a list cannot be reconstructed from the
 //! blocks, and losing it would make deleted entries visible again.
 

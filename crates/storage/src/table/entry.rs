@@ -36,8 +36,7 @@ pub struct BlockOrigin {
     /// The ingester or compactor that wrote the block.
     #[serde(default)]
     pub writer: String,
-    /// The location of the block's *push list*, if it has one. The list names the pushes in the block, so
-    /// that other replicas do not flush them again.
+    /// The location of the block's push list, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pushes: Option<PushListLocation>,
     /// The generation (version number) of the tenant's list of delete requests up to which all requests have

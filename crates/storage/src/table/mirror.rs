@@ -4,9 +4,9 @@
 //! original table can be replayed onto it. Blocks are copied first and the Delta log last, so an interrupted
 //! run leaves the previous copy intact.
 //!
-//! A table's history *forks* when the table is restored or loses data, and a *fork marker* is a transaction
-//! identifier that records this event. If the fork lies before the version that a backup holds, the backup
-//! may have entries that the table lacks, so it is never overwritten.
+//! A *fork marker* is a transaction identifier that records a fork of a table's history. If the fork lies
+//! before the version that a backup holds, the backup may have entries that the table lacks, so it is never
+//! overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

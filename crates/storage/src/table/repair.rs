@@ -1,8 +1,7 @@
 //! Repairs the problems found by a table check. Corrupt files are quarantined, not deleted.
 //!
-//! A repair that may lose entries records a *fork* in the table's history, as a transaction identifier. An
-//! existing backup may still have those entries, and the fork prevents the next backup run from overwriting
-//! it.
+//! A repair that may lose entries records a fork in the table's history, as a transaction identifier. An
+//! existing backup may still have those entries, and the fork prevents the next backup run from overwriting it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The Delta protocol versions, schema and properties of a Skald table. They are written at table creation
 //! and validated on read.
 //!
-//! *Metadata slots* are the columns `metadata_1`, `metadata_2` and so on. Each holds one structured metadata value,
-//! and `metadata_names` lists their names.
+//! The metadata slots are the columns `metadata_1`, `metadata_2` and so on. Each holds one structured metadata
+//! value, and `metadata_names` lists their names.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Table snapshots: the state of a Delta table at one version, used to plan queries and rewrites.
 //!
-//! Besides its blocks, a table has *transactions*: version numbers that commits store under an *application ID*.
+//! Besides its blocks, a table has *transactions*: version numbers that commits store under an application ID.
 //! Skald uses them as named counters and markers.
 
 use std::cmp::Ordering;

@@ -1,8 +1,7 @@
 //! Verifies one block against its entry in the Delta log.
 //!
-//! A block is a Parquet file to which Skald adds *sections*, such as indexes, each with its own checksum. The
-//! *tail* is the end of the file. It holds the Parquet footer and the sections that are needed to open the
-//! block.
+//! Each section of a block has its own checksum. The tail holds the Parquet footer and the sections that are
+//! needed to open the block.
 
 use skald_model::{Digest, EntryHash, FieldReaderFactory, TenantId};
 
@@ -23,7 +22,7 @@ pub enum VerifyDepth {
     Footer,
     /// Every byte, using the file's CRC-32. A block without one is decoded instead.
     Checksum,
-    /// Every row. The number of rows and the sum of their hashes must equal the *digest* in the footer. The
+    /// Every row. The number of rows and the sum of their hashes must equal the digest in the footer. The
     /// columns that hold copies of extracted fields and of structured metadata must agree with the rows.
     Rows(FieldReaderFactory),
 }

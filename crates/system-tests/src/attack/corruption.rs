@@ -3,8 +3,7 @@
 //! The server must restart and serve other tenants. The affected tenant must get either all of its entries or
 //! a descriptive error, never a silently partial result.
 //!
-//! The affected tenant is `ATTACKER`, and `Bystander` is a second tenant that checks its own entries. A
-//! *finding* is a message that describes a violation and fails the test.
+//! The affected tenant is `ATTACKER`, and `Bystander` is a second tenant that checks its own entries.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -61,7 +60,7 @@ pub(super) const CASES: &[Case] = &[
     case("corrupt-checkpoint-garbage", CHECKPOINT, Corruption::Garbage, Expected::AllEntries),
     case("corrupt-checkpoint-missing", CHECKPOINT, Corruption::Remove, Expected::AllEntries),
     case("corrupt-checkpoint-hint", HINT, Corruption::Garbage, Expected::AllEntries),
-    // The error must name the block (a Parquet file), whose path starts with its `date=` partition.
+    // The error must name the block, whose path starts with its `date=` partition.
     case("corrupt-block-missing", BLOCK, Corruption::Remove, Expected::Error("date=")),
     case("corrupt-block-garbage", BLOCK, Corruption::Garbage, Expected::Error("date=")),
     case("corrupt-block-truncated", BLOCK, Corruption::Truncate, Expected::Error("date=")),

@@ -3,9 +3,7 @@
 //! Pushes continue meanwhile, so a result must include every entry that was acknowledged before the query,
 //! and may include any that was sent before it returned.
 //!
-//! The entries come from *pushers*, which are test threads that each push their own numbered sequence. A
-//! *gateway* is a cluster member that serves pushes and queries. A *finding* is a message that describes a
-//! wrong result and fails the test.
+//! The entries come from *pushers*, which are test threads that each push their own numbered sequence.
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;

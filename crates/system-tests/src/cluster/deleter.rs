@@ -3,9 +3,6 @@
 //! Each round pushes entries, deletes them, and then pushes one more entry to the same stream: either a new
 //! one or a copy of a deleted one. Once the delete request is accepted, no query may return the deleted
 //! entries. The entry pushed afterwards must be returned.
-//!
-//! A *gateway* is a cluster member that serves pushes and queries. A *finding* is a message that describes a
-//! wrong result and fails the test.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::Mutex;

@@ -3,9 +3,6 @@
 //! Some entries have expired on arrival, some expire during the test, and some are retained. Queries must
 //! return no expired entry, and every other entry exactly once. The same entries also go to streams without a
 //! retention rule, so that blocks must be rewritten rather than dropped.
-//!
-//! A *gateway* is a cluster member that serves pushes and queries. A *finding* is a message that describes a
-//! wrong result and fails the test.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -1,6 +1,4 @@
-//! A thread that pushes numbered entries and retries each push until it is acknowledged.
-//!
-//! Pushes go to the *gateways*, which are the cluster members that serve the HTTP API.
+//! A thread that pushes numbered entries to the gateways, and retries each push until it is acknowledged.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};

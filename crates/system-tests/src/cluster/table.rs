@@ -1,7 +1,4 @@
 //! After writes have stopped, compaction, retention and vacuum must converge and leave a valid table.
-//!
-//! The *archive* is a second store, with tables of its own, that receives expired entries. An *orphan* is a
-//! data file that its table does not refer to, and that vacuum has yet to delete.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

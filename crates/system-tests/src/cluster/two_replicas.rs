@@ -1,8 +1,8 @@
 //! Tests that a cluster with a replication factor of two keeps accepting pushes when it has lost its quorum.
 //!
-//! After one replica is killed, every push must still be acknowledged. The survivor cannot replicate the
-//! push, so it commits it to the Delta table before it responds, which is called *write-through*. Then the
-//! survivor is killed too and loses its disk. No acknowledged entry may be missing.
+//! After one replica is killed, every push must still be acknowledged. The survivor cannot replicate the push,
+//! so it commits it to the Delta table before it responds (write-through). Then the survivor is killed too and
+//! loses its disk. No acknowledged entry may be missing.
 
 use std::collections::BTreeSet;
 use std::path::Path;

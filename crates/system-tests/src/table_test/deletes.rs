@@ -34,9 +34,9 @@ const REQUESTS: [DeleteRequest; 3] = [
     DeleteRequest { query: "{app=\"gateway\"}", matches: |row| row.labels.contains("gateway") },
 ];
 
-/// Length of a *slice*, in nanoseconds. The compactor divides each day into slices, and never writes a block
-/// that spans two of them. This data set is so small that each slice becomes exactly one block, so a row's
-/// slice identifies its block.
+/// Length of a slice, in nanoseconds. The compactor divides each day into slices, and never writes a block that
+/// spans two of them. This data set is so small that each slice becomes exactly one block, so a row's slice
+/// identifies its block.
 const SLICE_DURATION: i64 = 2 * 3600 * SECOND;
 
 /// A row in comparable form.

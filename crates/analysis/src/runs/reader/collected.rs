@@ -1,7 +1,7 @@
 //! Converts the entries and summaries of a run into evidence, and workers back into queries.
 //!
-//! A *run* is one execution of a job, and its *evidence* is the lines and counts that its diagnosis uses. Each line
-//! has a *source* (its log file or task) and an *origin* (its host, and its *rank* among the parallel workers).
+//! The *evidence* of a run is the lines and counts that its diagnosis uses. Each line has a source and an
+//! origin: its host and its rank.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Chooses which precomputed counts of a day index answer a range aggregation (a *leaf*) exactly for a block.
+//! Chooses which precomputed counts of a day index answer a leaf exactly for a block.
 //!
 //! The index counts the rows of each block in two ways:
 //!
@@ -7,8 +7,8 @@
 //! chunk  {app="a", pod="a-1"}  9                        one stream with all its labels, but only a total
 //! ```
 //!
-//! The classes of a block form its *rollup*. Classes are preferred, and chunks are the fallback. If neither is exact,
-//! for example because a delete request removes part of a chunk, a querier must read the block.
+//! The classes of a block's rollup are preferred, and chunks are the fallback. If neither is exact, for example
+//! because a delete request removes part of a chunk, a querier must read the block.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,10 +2,10 @@
 //!
 //! A value column holds one structured metadata name or one parsed field of a row group. There are two kinds:
 //!
-//! * A *slot* stores a metadata name in place of the block's `metadata` map, so it is always written. If its values
-//!   turn out to be mostly unique, it becomes a *partial slot*, and further values go to the map.
-//! * A *copy* repeats values of the lines or the map, and is optional. It is *abandoned* if it is excluded or its
-//!   dictionary grows too large: the column directory still lists its name, but its values are not stored.
+//! - A slot replaces the block's `metadata` map for its name, so it is always written. If its values turn out to be
+//!   mostly unique, it becomes a *partial slot*, and further values go to the map.
+//! - A copy is optional. It is *abandoned* if it is excluded or its dictionary grows too large: the column
+//!   directory still lists its name, but its values are not stored.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -7,8 +7,8 @@
 //!
 //! Both pages are compressed. The levels and the indices are one run each, so a row can be read on its own.
 //!
-//! A row's *definition level* is 1 if it has a value, and 0 if it is null. Only rows with a value have an index.
-//! In memory, every row has a *code* instead: 0 for null, and otherwise the dictionary index plus one.
+//! A row's *definition level* is 1 if it has a value, and 0 if it is null. Only rows with a value have an
+//! index. In memory, every row has a code instead: 0 for null, and otherwise the dictionary index plus one.
 
 use std::cmp::Ordering;
 

@@ -1,8 +1,7 @@
 //! The value columns that a block *exposes* to other engines in its Parquet schema.
 //!
-//! A *slot* is a column that holds one structured metadata name, which may differ between row groups. Slots are
-//! exposed by position, so that the table's schema does not depend on the names that occur. The most frequent
-//! *fields*, which are values parsed from the lines, are exposed by name:
+//! The name in a [slot](super) may differ between row groups. Slots are exposed by position, so that the
+//! table's schema does not depend on the names that occur. The most frequent fields are exposed by name:
 //!
 //! ```text
 //! metadata_names   metadata_1   metadata_2   field_status

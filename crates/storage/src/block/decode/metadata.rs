@@ -1,6 +1,6 @@
 //! Reassembles the structured metadata of rows from the metadata slots and the `metadata` map.
 //!
-//! A *slot* is a column that holds the values of one name in a row group. All other pairs are in the Parquet map.
+//! Metadata pairs are either in [slots](crate::block::columns) or in the Parquet map.
 //!
 //! The result has the *packed* encoding of labels: pairs in name order, each name and value after its length.
 

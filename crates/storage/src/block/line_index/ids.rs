@@ -85,7 +85,7 @@ const MAX_WINDOW_PAGES: usize = 4096;
 const SLICE_CAPACITY: u32 = 32_768;
 const MAX_RICE_BITS: u32 = 16;
 
-/// Tokens above this length count as *long*, and get sampled anchors. Trace IDs have exactly this length.
+/// Tokens above this length count as long, and get sampled anchors. Trace IDs have exactly this length.
 const MAX_SHORT_TOKEN_LEN: usize = 32;
 /// Longer tokens are blobs, such as encoded binary data. A SHA-512 hash has this length.
 const MAX_HASH_LEN: usize = 128;

@@ -1,8 +1,8 @@
 //! Line index lookup keys, extracted once per query and evaluated against each block.
 //!
-//! A *line index* tells which pages of a block may contain a search string. For example, the filters
-//! `|= "timeout" |= "disk" or "socket"` yield the clauses `[timeout]` and `[disk, socket]`. The candidates are then
-//! `pages(timeout) ∩ (pages(disk) ∪ pages(socket))`.
+//! Line indexes are probed with the literals that a matching line must contain. For example, the filters
+//! `|= "timeout" |= "disk" or "socket"` yield the clauses `[timeout]` and `[disk, socket]`. The candidates are
+//! then `pages(timeout) ∩ (pages(disk) ∪ pages(socket))`.
 
 use std::convert::Infallible;
 use std::ops::BitAnd;

@@ -1,12 +1,5 @@
 //! Tests of the ID filter and the term index: they never prune a page with a match, and prune most others.
 //!
-//! The *ID filter* indexes tokens of eight or more letters and digits by their *anchors*: their first and
-//! last eight bytes, plus a sample of the substrings of long tokens. It groups up to 4,096 pages into a
-//! *window*, and a lookup reads one *slice* of a window's posting lists per anchor.
-//!
-//! The *term index* has three *classes* of terms: words, dotted numbers and short IDs. A page with too many
-//! terms of a class is an *overflow page*, which lookups of that class never prune.
-//!
 //! A search returns the pages that may match, so `[0; 0]`, the empty array, means that all are pruned.
 
 use proptest::prelude::*;

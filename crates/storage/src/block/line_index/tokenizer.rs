@@ -1,7 +1,6 @@
 //! Bit-parallel tokenizer: finds the ID-like tokens and the terms of a page, 64 bytes at a time.
 //!
-//! A *token* is a run of ASCII letters and digits. It is *ID-like* if it has at least eight bytes, including
-//! a digit. A *term* is a word, a dotted number such as an IP address, or a short ID.
+//! A *term* is a word, a dotted number such as an IP address, or a short ID.
 //!
 //! The tokenizer computes three bitmasks with one bit per byte. The first marks digits. The second marks
 //! bytes that *continue* a token: the byte and its predecessor are letters or digits in the same line. The

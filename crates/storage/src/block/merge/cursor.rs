@@ -3,9 +3,9 @@
 //! The cursor reads a [`Window`] of rows: the whole block for a merge, or one row group for a purge, which
 //! only removes rows.
 //!
-//! For each stream, the caller's filter returns a *verdict*: keep all rows, drop all rows, or check each row
-//! with a row filter. A row filter may have *removal keys*, which are search strings that every removed line
-//! contains. The cursor looks them up in the block's *line index* to rule out pages without reading them.
+//! For each stream, the caller's filter returns a verdict, which may include a row filter. A row filter may
+//! have *removal keys*, which are search strings that every removed line contains. The cursor looks them up in
+//! the block's line index to rule out pages without reading them.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -24,7 +24,7 @@ pub(super) struct FetchPlan {
 impl FetchPlan {
     /// Creates a plan that is full after about `max_bytes` of compressed lines and structured metadata.
     ///
-    /// *Slots* are metadata columns that span a whole row group. The caller already has those of `decoded_group`.
+    /// Slots span a whole row group. The caller already has those of `decoded_group`.
     pub(super) fn new(max_bytes: u64, decoded_group: Option<usize>) -> Self {
         Self { max_bytes, last_slot_group: decoded_group, ..Self::default() }
     }

@@ -7,8 +7,8 @@
 //! A purge therefore costs reading, decompressing and writing the file, plus re-encoding the row groups that
 //! lose rows. If no row is removed, it can skip all of that.
 //!
-//! The caller's filter gives each stream a *verdict*: keep it, drop it, or check its rows with a row filter.
-//! The *line index* tells which pages cannot contain the text that a row filter removes.
+//! The caller's filter gives each stream a verdict, which may include a row filter. The line index tells which
+//! pages cannot contain the text that a row filter removes.
 //!
 //! The stream index and the rollup describe the whole block, so they are built anew from all retained rows.
 //!

@@ -1,8 +1,6 @@
 //! Model-based tests of merges. The model is the sorted, deduplicated list of all retained input rows.
 //!
-//! A merge reads *sorted runs*, each a sequence of blocks (Parquet files) in stream order. A filter returns a
-//! `Verdict` for each stream: keep it, drop it, or check each row. A `Purge` is a faster rewrite of a single
-//! block that copies the row groups that lose no rows.
+//! A `Purge` is a faster rewrite of a single block that copies the row groups that lose no rows.
 
 mod purge;
 

@@ -1,8 +1,4 @@
 //! Scan windows: the rows of a merge input that a cursor reads in one pass.
-//!
-//! A *merge* combines several blocks (Parquet files), and a *purge* removes rows from a single block, copying
-//! the row groups that lose none. Each stream has a *verdict*: keep it, drop it, or check each row. A
-//! stream's *ordinal* is its position in the block's stream index.
 
 use std::ops::Range;
 

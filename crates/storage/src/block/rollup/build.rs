@@ -1,8 +1,7 @@
 //! Builds the rollup while a block is written.
 //!
-//! The rollup holds row counts per minute and line bytes per five minutes for each *class*: the rows with
-//! equal labels and log level. To bound the number of classes, the names with the most values are *excluded*,
-//! that is, ignored.
+//! The rollup holds row counts per minute and line bytes per five minutes for each [class](super). To bound the
+//! number of classes, the names with the most values are excluded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

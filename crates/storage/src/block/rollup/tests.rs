@@ -1,5 +1,4 @@
-//! Tests of the rollup, a block's row counts and line bytes by time and *class* (rows with equal labels and
-//! level). Names with too many values are *excluded* from classes.
+//! Tests of the rollup.
 
 use std::collections::BTreeSet;
 

@@ -6,7 +6,7 @@
 //! inverted index   pair 0: [0]        pair 1: [1]        pair 2: [0, 1]
 //! ```
 //!
-//! A stream's *ordinal* is its position in the block, and its *index* is its position in this page.
+//! A stream's *index* is its position in this page, as opposed to its ordinal in the block.
 
 use std::ops::Range;
 

@@ -1,8 +1,4 @@
 //! Test inputs, and assertions that compare a block's columns and indexes with its rows.
-//!
-//! A block is a Parquet file to which Skald adds *sections*, such as indexes. Its *line indexes* tell a
-//! search which pages may contain a string, and are probed with *keys* that are derived from that string. A
-//! *field* is a name and value that is parsed from a line, and that the writer may also store in a column.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -210,9 +206,7 @@ pub(crate) fn check_columns(file: &Bytes) -> Vec<String> {
     unavailable.into_iter().map(str::to_owned).collect()
 }
 
-/// Asserts that the rollup has the row counts and line bytes of `entries` for each time bucket and class. A
-/// *class* is the rows that have equal labels and structured metadata, apart from the names that the rollup
-/// excludes.
+/// Asserts that the rollup has the row counts and line bytes of `entries` for each time bucket and class.
 pub(crate) fn assert_rollup_matches(rollup: &Rollup, entries: &[Entry]) {
     let included = |labels: &Labels| {
         Labels::from_pairs(

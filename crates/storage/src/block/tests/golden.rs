@@ -1,7 +1,7 @@
 //! Compatibility tests against files of each format version. Deployed tables contain such files.
 //!
-//! The versions differ in their *sections*, the indexes that Skald adds to a Parquet file. `probe` looks a string up
-//! in those, and returns the pages that may contain it, or `None` if no index applies.
+//! The versions differ in their sections. `probe` looks a string up in those, and returns the pages that may
+//! contain it, or `None` if no index applies.
 
 use skald_model::time::SECOND;
 

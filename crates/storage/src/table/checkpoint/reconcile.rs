@@ -1,8 +1,8 @@
 //! Action reconciliation: builds a checkpoint from the previous checkpoint and the commits after it.
 //!
-//! A checkpoint consists of separately encoded *subfiles*. A large day has one subfile for its blocks (`add`
-//! actions) and one for its *tombstones* (`remove` actions). All other actions are in the *first subfile*. A
-//! *directory* locates the subfiles. Days are keyed by their number since the Unix epoch.
+//! A checkpoint consists of separately encoded [subfiles](super::subfiles). A large day has one subfile for its
+//! blocks (`add` actions) and one for its tombstones (`remove` actions). All other actions are in the first
+//! subfile. Days are keyed by their number since the Unix epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

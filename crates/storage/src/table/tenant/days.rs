@@ -1,6 +1,6 @@
 //! Reads checkpoints by day, and moves the cached state on to newer checkpoints.
 //!
-//! A checkpoint is split into *subfiles*, each a complete Parquet file, which a *directory* locates:
+//! A checkpoint is split into subfiles, which a directory locates:
 //!
 //! ```text
 //! directory (JSON) · first subfile · subfiles of the days with many blocks … · footer

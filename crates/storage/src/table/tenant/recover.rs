@@ -1,7 +1,4 @@
 //! Log recovery: detects lost commits, scans a partially corrupt log, and supersedes it with a checkpoint.
-//!
-//! The *head file* records the latest committed version outside the log. A *reset commit* tells readers to
-//! load its version from the checkpoint and to ignore earlier commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

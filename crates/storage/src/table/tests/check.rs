@@ -1,7 +1,6 @@
 //! Tests that the table check detects inconsistent field columns.
 //!
-//! A *field column* stores a copy of one field, such as `level`, that the block writer extracts from each log
-//! line. These tests write a block with a faulty extractor, and then check the table with a correct one.
+//! These tests write a block with a faulty field extractor, and then check the table with a correct one.
 
 use std::sync::LazyLock;
 

@@ -1,6 +1,6 @@
 //! Fault injection tests: every acknowledged commit is applied exactly once, and nothing else is committed.
 //!
-//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
+//! `flush("i", 1)` builds a commit that adds the block `i-1` and records version 1 for the
 //! writer `i` in a Delta `txn` action.
 //!
 //! Both `Fault::Error` and `Fault::Lost` make a request report an error. With `Lost`, the store has

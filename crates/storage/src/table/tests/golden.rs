@@ -1,7 +1,7 @@
 //! Compatibility tests against a golden Delta log that Skald 0.1 wrote with delta-rs (`deltalake-core`).
 //! Deployed tables contain such logs.
 //!
-//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
+//! `flush("i", 1)` builds a commit that adds the block `i-1` and records version 1 for the
 //! writer `i` in a Delta `txn` action.
 
 use object_store::ObjectStoreExt as _;

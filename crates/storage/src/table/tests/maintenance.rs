@@ -1,6 +1,6 @@
 //! Checkpoint and log cleanup tests. `cargo system-test table` verifies that other engines read the results.
 //!
-//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
+//! `flush("i", 1)` builds a commit that adds the block `i-1` and records version 1 for the
 //! writer `i` in a Delta `txn` action.
 
 use std::time::SystemTime;

@@ -1,9 +1,7 @@
 //! Snapshot tests: request cost, freshness, and rejection of foreign or corrupt tables.
 //!
-//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
-//! writer `i` in a Delta `txn` action. A *foreign* table is a Delta table that Skald did not create. A
-//! *standalone* catalog assumes that its process is the only writer, so it serves queries from its cached
-//! snapshot.
+//! `flush("i", 1)` builds a commit that adds the block `i-1` and records version 1 for the writer `i` in a
+//! Delta `txn` action.
 
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};

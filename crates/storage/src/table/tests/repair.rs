@@ -1,8 +1,6 @@
 //! Tests of recovery from missing or corrupt Delta log files.
 //!
-//! A *standalone* catalog assumes that its process is the only writer, so it repairs a corrupt log when it
-//! first reads it. Any other catalog reports an error. The *delete generation* of a table is the version
-//! number of the tenant's list of delete requests.
+//! A standalone catalog repairs a corrupt log when it first reads it. Any other catalog reports an error.
 
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
@@ -23,7 +21,7 @@ fn standalone_catalog(fixture: &Fixture) -> Catalog {
     fixture.catalog().into_standalone(CODEC)
 }
 
-/// Uploads a block (a Parquet file) with one row, and commits it as `txn` version `number` of the writer `i`.
+/// Uploads a block with one row, and commits it as `txn` version `number` of the writer `i`.
 /// The block has a name like those that ingesters generate, so that a repair can recover it.
 async fn flush_row(catalog: &Catalog, number: i64) {
     let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();

@@ -1,9 +1,7 @@
 //! Tests of flush commits, rewrite commits and block uploads.
 //!
-//! `flush("i", 1)` builds a commit that adds the block (Parquet file) `i-1` and records version 1 for the
-//! writer `i` in a Delta `txn` action. A *rewrite* is a commit that replaces blocks, as compaction does.
-//! Every commit also updates the *head file*, in which Skald records the latest version so that it can detect
-//! lost commits.
+//! `flush("i", 1)` builds a commit that adds the block `i-1` and records version 1 for the writer `i` in a
+//! Delta `txn` action.
 
 use bytes::Bytes;
 use object_store::ObjectStoreExt;

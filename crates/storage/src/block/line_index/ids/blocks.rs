@@ -1,8 +1,8 @@
 //! The ID filters of a [day index](crate::day_index), which prune entire blocks.
 //!
-//! Each block has one Bloom filter of *anchors*, which are eight-byte substrings of the IDs in its lines. The anchors
-//! differ from those of the parent module's page-level filter only in their [`Sampling`], so there are no false
-//! negatives here either. The lookup code is shared too, which is why a [`PageSet`] here holds block numbers.
+//! Each block has one Bloom filter of the [anchors](super) of the IDs in its lines. The anchors differ from
+//! those of the parent module's page-level filter only in their [`Sampling`], so there are no false negatives
+//! here either. The lookup code is shared too, which is why a [`PageSet`] here holds block numbers.
 //!
 //! A filter has *partitions* of equal width, and an anchor sets bits in
 //! only one. A day index stores the same partition of all its blocks side by side, as one *row* of a matrix. A
@@ -83,7 +83,7 @@ fn may_contain(partition: &[u8], hash: u64) -> bool {
 pub(crate) struct BlockFilter {
     pub(crate) shape: FilterShape,
     bits: Vec<u8>,
-    /// How many more bytes of *blobs*, which are very long tokens such as Base64 data, may be indexed.
+    /// How many more bytes of blobs may be indexed.
     blob_budget: usize,
 }
 

@@ -1,12 +1,9 @@
 //! ID filter builder. Buffers and encodes one window at a time.
 //!
-//! The ID filter maps IDs, such as trace IDs, to the pages of log lines that may contain them. It indexes
-//! *anchors*, which are eight-byte substrings: the first and the last of each ID, and a sample of the others
-//! if the ID is long. A *key* is the 32 bits of an anchor's hash that select its bucket, and each bucket has
-//! a posting list of pages.
+//! A *key* is the 32 bits of an anchor's hash that select its bucket, and each bucket has a posting list of
+//! pages.
 //!
-//! A *window* is a group of consecutive pages that share a set of buckets, and a *slice* is about 1 KB of the
-//! window's posting lists. The parent module describes the format.
+//! The [parent module](super) describes the format, with its anchors, windows and slices.
 
 use std::ops::Range;
 
@@ -117,9 +114,8 @@ impl PageAnchors {
                     self.hashes.push(anchor_hash(load_u64_le(text, end - MIN_ID_LEN)));
                 }
 
-                // Sampling a very long token (a *blob*) is expensive. Once the budget is used up,
-                // the page records an unbounded token length instead, which tells lookups that any
-                // string may occur inside a token.
+                // Sampling a blob is expensive. Once the budget is used up, the page records an unbounded token
+                // length instead, which tells lookups that any string may occur inside a token.
                 let blob_bytes = if len > MAX_HASH_LEN { len } else { 0 };
                 if blob_bytes > *blob_budget {
                     *blob_budget = 0;

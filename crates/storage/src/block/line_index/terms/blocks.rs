@@ -1,7 +1,7 @@
 //! The term dictionaries of a [day index](crate::day_index), which prune entire blocks.
 //!
-//! They are the union of the blocks' own dictionaries. Each *class* of terms (words, dotted numbers, short IDs) has
-//! its own section, so that a search for a word reads no IP addresses.
+//! They are the union of the blocks' own dictionaries. Each class of terms (words, dotted numbers, short IDs)
+//! has its own section, so that a search for a word reads no IP addresses.
 //!
 //! A block *overflows* for a class if the dictionary lacks some of its terms, because the block's own index lacked
 //! them or because memory ran out. A lookup in that class always returns the block. The lookup code is shared with

@@ -1,8 +1,8 @@
 //! Term index builder. Processes one line page at a time.
 //!
-//! The parent module defines the *classes* of terms: words, dotted numbers and short IDs. Each class has a
-//! size budget. A page that exceeds it becomes an *overflow page* for that class, and its terms of the class
-//! are not indexed.
+//! The parent module defines the classes of terms: words, dotted numbers and short IDs. Each class has a size
+//! budget. A page that exceeds it becomes an overflow page for that class, and its terms of the class are not
+//! indexed.
 //!
 //! The terms of a page are therefore first *staged*: collected per class, with an estimate of their encoded size.
 //! At the end of the page, the staged terms of each class are either all committed to the index or all discarded.

@@ -2,10 +2,8 @@
 //!
 //! A purge removes rows from one block, and copies the unaffected row groups without re-encoding them.
 //!
-//! The *line indexes* tell which pages cannot contain a string, and the *rollup* holds pre-aggregated row
-//! counts. A row is `(stream, timestamp, line, metadata)`. A rewrite returns `(files, their descriptions,
-//! statistics)`. The boolean argument of `new_purge` and `Purge::new` lets a purge write nothing if it
-//! removes no rows.
+//! A row is `(stream, timestamp, line, metadata)`. A rewrite returns `(files, their descriptions, statistics)`.
+//! The boolean argument of `new_purge` and `Purge::new` lets a purge write nothing if it removes no rows.
 
 use std::sync::Arc;
 
