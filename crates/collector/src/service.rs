@@ -5,7 +5,6 @@
 
 mod receivers;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -151,9 +150,6 @@ impl ServicePlan {
         let metrics = process.metrics.clone();
         let mut service =
             Service::new(self.clients, positions, metrics, spool_dir.clone(), max_spool_bytes).await?;
-        if let Some(dir) = &spool_dir {
-            warn_about_legacy_spools(dir);
-        }
 
         let receiver_dir = spool_dir.map(|dir| dir.join("receivers"));
         let mut spooling_jobs = vec![];
@@ -370,30 +366,6 @@ impl Service {
         }
         let _ = blocking(move || positions.save_final()).await;
     }
-}
-
-fn warn_about_legacy_spools(root: &Path) {
-    for dir in legacy_spools(root) {
-        tracing::warn!(
-            dir = %dir.display(),
-            "ignoring spool in an earlier format; send its lines with the previous build, or delete it"
-        );
-    }
-}
-
-/// Returns the directories in `root` that hold data of the earlier spool format, which had one directory of
-/// numbered files per job.
-fn legacy_spools(root: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = fs::read_dir(root) else { return vec![] };
-    entries.flatten().map(|entry| entry.path()).filter(|dir| has_legacy_data(dir)).collect()
-}
-
-fn has_legacy_data(dir: &Path) -> bool {
-    let Ok(files) = fs::read_dir(dir) else { return false };
-    files.flatten().any(|file| {
-        let is_numbered = file.file_name().to_str().is_some_and(|name| name.parse::<u64>().is_ok());
-        is_numbered && file.metadata().is_ok_and(|metadata| metadata.len() > 0)
-    })
 }
 
 #[cfg(test)]

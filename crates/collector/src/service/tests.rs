@@ -199,15 +199,6 @@ async fn spooled_batches_survive_new_url_and_removed_job() {
     assert_eq!(received.lock().as_slice(), [(format!("{{filename=\"{}\"}}", log.display()), "one".into())]);
 }
 
-#[test]
-fn finds_spools_of_earlier_format() {
-    let dir = tempfile::tempdir().unwrap();
-    for (file, text) in [("a.0/0001", "x"), ("empty/0001", ""), ("receivers/a-1/0001", "x")] {
-        append(&dir.path().join(file), text);
-    }
-    assert_eq!(legacy_spools(dir.path()), [dir.path().join("a.0")]);
-}
-
 fn has_spooled_batches(base_dir: &Path) -> bool {
     let mut dirs = fs::read_dir(base_dir.join("positions.yaml.spool/clients")).unwrap();
     dirs.any(|dir| skald_sender::Spool::exists(&dir.unwrap().path()))
