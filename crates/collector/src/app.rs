@@ -2,6 +2,8 @@
 //!
 //! The futures that start a service hold whole configurations. They are wrapped in `Box::pin` so that their
 //! size does not add up in every caller.
+//!
+//! Errors are only printed, with their contexts (`{:#}`). Their messages follow Promtail.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,6 +11,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use prometheus::Registry;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skald_config::expand::{Dialect, Expanded, expand};
@@ -21,8 +24,7 @@ use tokio::sync::mpsc;
 
 use crate::cli::{Arguments, usage};
 use crate::clients::Clients;
-use crate::config::{Config, ConfigError, ServerConfig, explain_foreign_file, unexpanded_warnings};
-use crate::error::Error;
+use crate::config::{Config, ServerConfig, explain_foreign_file, unexpanded_warnings};
 use crate::http_server::{ActiveConfig, ReloadRequest, StatusPages, router};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline};
@@ -56,7 +58,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
     let arguments = match Arguments::parse(arguments) {
         Ok(arguments) => arguments,
         Err(error) => {
-            eprintln!("{error}\n{}", usage());
+            eprintln!("{error:#}\n{}", usage());
             return ExitCode::from(2);
         }
     };
@@ -74,7 +76,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) 
 }
 
 /// Validates the clients and pipelines, which a normal start does while it creates them.
-fn validate_components(config: &Config) -> Result<(), Error> {
+fn validate_components(config: &Config) -> Result<()> {
     for client in &config.clients {
         client.validate()?;
     }
@@ -83,7 +85,7 @@ fn validate_components(config: &Config) -> Result<(), Error> {
     let inspect = false;
     for scrape in &config.scrape_configs {
         Pipeline::compile(&scrape.pipeline_stages, &NameInterner::default(), &metrics, inspect)
-            .map_err(|error| ConfigError::Pipeline { job: scrape.job_name.clone(), error })?;
+            .with_context(|| format!("pipeline_stages of job {:?}", scrape.job_name))?;
     }
     Ok(())
 }
@@ -114,7 +116,7 @@ impl App {
         let loaded = match self.load_config() {
             Ok(loaded) => loaded,
             Err(error) => {
-                println!("{error}");
+                println!("{error:#}");
                 return ExitCode::FAILURE;
             }
         };
@@ -123,7 +125,7 @@ impl App {
         }
 
         if let Err(error) = self.validate(&loaded.config) {
-            println!("Unable to parse config: {}: {error}", self.arguments.config_files.join(","));
+            println!("Unable to parse config: {}: {error:#}", self.arguments.config_files.join(","));
             return ExitCode::FAILURE;
         }
         if self.arguments.check_syntax {
@@ -132,26 +134,25 @@ impl App {
         }
 
         if let Err(error) = self.serve_blocking(loaded) {
-            eprintln!("error creating promtail: {error}");
+            eprintln!("error creating promtail: {error:#}");
             return ExitCode::FAILURE;
         }
         ExitCode::SUCCESS
     }
 
     /// Loads the first configuration file that exists.
-    fn load_config(&self) -> Result<LoadedConfig, Error> {
+    fn load_config(&self) -> Result<LoadedConfig> {
         let files = &self.arguments.config_files;
         let Some(file) = files.iter().find(|file| fs::metadata(file).is_ok()) else {
-            return Err(Error::NoConfigFile(files.clone()));
+            bail!("{} does not exist, set config.file for custom config path", files.join(","));
         };
-        self.read_config(file)
-            .map_err(|error| Error::ConfigFile { file: file.clone(), error: Box::new(error) })
+        self.read_config(file).with_context(|| format!("Unable to parse config: {file}"))
     }
 
-    fn read_config(&self, file: &str) -> Result<LoadedConfig, ConfigError> {
+    fn read_config(&self, file: &str) -> Result<LoadedConfig> {
         let config_text = fs::read_to_string(file)?;
         if let Some(explanation) = explain_foreign_file(&config_text) {
-            return Err(ConfigError::Foreign(explanation));
+            bail!(explanation);
         }
 
         let Expanded { text, warnings } = if self.arguments.expand_env {
@@ -172,7 +173,7 @@ impl App {
         Ok(LoadedConfig { config, text: config_text })
     }
 
-    fn validate(&self, config: &Config) -> Result<(), Error> {
+    fn validate(&self, config: &Config) -> Result<()> {
         config.validate()?;
         if self.arguments.check_syntax {
             validate_components(config)?;
@@ -180,13 +181,13 @@ impl App {
         Ok(())
     }
 
-    fn serve_blocking(&self, loaded: LoadedConfig) -> Result<(), Error> {
+    fn serve_blocking(&self, loaded: LoadedConfig) -> Result<()> {
         raise_file_limit();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
-            .map_err(Error::Runtime)?;
+            .context("failed to start the runtime")?;
 
         let result = runtime.block_on(self.serve(loaded.config, loaded.text));
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
@@ -194,7 +195,7 @@ impl App {
     }
 
     /// Runs until a shutdown signal arrives or standard input ends.
-    async fn serve(&self, config: Config, config_text: String) -> Result<(), Error> {
+    async fn serve(&self, config: Config, config_text: String) -> Result<()> {
         let registry = Registry::new();
         let format = if config.server.log_format == "json" { Format::Json } else { Format::Logfmt };
         let log = LogConfig { level: config.server.log_level.clone(), format };
@@ -220,11 +221,11 @@ impl App {
         Box::pin(self.serve_jobs(config, config_text, clients, process)).await
     }
 
-    fn build_clients(&self, config: &Config, metrics: &Metrics) -> Result<Clients, Error> {
+    fn build_clients(&self, config: &Config, metrics: &Metrics) -> Result<Clients> {
         if self.arguments.dry_run {
             Clients::dry_run(&config.clients)
         } else {
-            Ok(Clients::new(&config.clients, &metrics.clients)?)
+            Clients::new(&config.clients, &metrics.clients)
         }
     }
 
@@ -235,7 +236,7 @@ impl App {
         clients: Clients,
         metrics: &Metrics,
         host_name: String,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         config.scrape_configs.truncate(1);
         let options = RunOptions { keep_internal_labels: true, inspect: self.arguments.inspect };
         let labels = match config.scrape_configs.first() {
@@ -253,10 +254,11 @@ impl App {
         config_text: String,
         clients: Clients,
         process: ProcessContext,
-    ) -> Result<(), Error> {
-        let mut terminate = signal(SignalKind::terminate()).map_err(Error::SignalHandler)?;
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::SignalHandler)?;
-        let mut hang_up = signal(SignalKind::hangup()).map_err(Error::SignalHandler)?;
+    ) -> Result<()> {
+        let listen = |kind| signal(kind).context("failed to install signal handler");
+        let mut terminate = listen(SignalKind::terminate())?;
+        let mut interrupt = listen(SignalKind::interrupt())?;
+        let mut hang_up = listen(SignalKind::hangup())?;
 
         let server = config.server.clone();
         let (reloads, mut reload_requests) = mpsc::channel::<ReloadRequest>(1);
@@ -312,7 +314,7 @@ impl App {
 }
 
 /// Binds the collector's own HTTP server, unless it is disabled.
-async fn bind_server(config: &ServerConfig) -> Result<Option<Server>, Error> {
+async fn bind_server(config: &ServerConfig) -> Result<Option<Server>> {
     if config.disable {
         return Ok(None);
     }
@@ -348,7 +350,7 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    async fn start(&mut self, config: Config, clients: Clients) -> Result<(), Error> {
+    async fn start(&mut self, config: Config, clients: Clients) -> Result<()> {
         let yaml = config.to_yaml();
         let options = RunOptions { inspect: self.inspect, ..RunOptions::default() };
         let plan = ServicePlan::new(config, clients, &self.process.metrics, options)?;
@@ -367,7 +369,7 @@ impl Supervisor {
     }
 
     /// Reloads the configuration. If the new one is invalid or fails to start, the old one stays active.
-    async fn reload(&mut self, app: &App) -> Result<(), Error> {
+    async fn reload(&mut self, app: &App) -> Result<()> {
         let result = Box::pin(self.try_reload(app)).await;
         match &result {
             Ok(()) => {
@@ -376,16 +378,16 @@ impl Supervisor {
             }
             Err(error) => {
                 self.process.metrics.reload_failures.inc();
-                tracing::error!(%error, "failed to reload configuration");
+                tracing::error!(error = format!("{error:#}"), "failed to reload configuration");
             }
         }
         result
     }
 
-    async fn try_reload(&mut self, app: &App) -> Result<(), Error> {
+    async fn try_reload(&mut self, app: &App) -> Result<()> {
         let LoadedConfig { config, text: config_text } = app.load_config()?;
         if config_text == self.config_text && self.service.is_some() {
-            return Err(Error::ConfigUnchanged);
+            bail!("config has not changed");
         }
 
         config.validate()?;
@@ -395,7 +397,7 @@ impl Supervisor {
             if self.service.is_none()
                 && let Err(restore) = Box::pin(self.restore(app)).await
             {
-                return Err(Error::RestoreFailed { reload: Box::new(error), restore: Box::new(restore) });
+                bail!("{error:#}; failed to restore the previous configuration: {restore:#}");
             }
             return Err(error);
         }
@@ -405,7 +407,7 @@ impl Supervisor {
         Ok(())
     }
 
-    async fn restore(&mut self, app: &App) -> Result<(), Error> {
+    async fn restore(&mut self, app: &App) -> Result<()> {
         let clients = app.build_clients(&self.config, &self.process.metrics)?;
         Box::pin(self.start(self.config.clone(), clients)).await
     }

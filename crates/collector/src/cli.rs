@@ -1,40 +1,13 @@
 //! Command-line parsing with the syntax of Go's `flag` package: `-x`, `--x`, `-x=v` and `-x v`.
+//! The error messages are that package's, too.
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context as _, Result, bail};
 use skald_config::flags::{Flag, parse_bool};
-use skald_config::units::ParseError;
 use skald_secret::SecretUrl;
 
 use crate::config::{Overrides, Period};
-
-/// Invalid command-line arguments. The messages are those of Go's `flag` package.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ArgumentError {
-    #[error("unexpected argument {0:?}")]
-    Unexpected(SecretUrl),
-    #[error("flag provided but not defined: -{0}")]
-    UnknownFlag(String),
-    #[error("flag needs an argument: -{0}")]
-    MissingValue(String),
-    #[error("invalid value {value:?} for flag -{name}: {reason}")]
-    InvalidValue { name: String, value: String, reason: ValueError },
-}
-
-/// What is wrong with the value of a flag.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ValueError {
-    #[error("parse error")]
-    Syntax,
-    #[error("expected a=b,c=d")]
-    Labels,
-    #[error(transparent)]
-    Duration(#[from] ParseError),
-    #[error("unrecognized log level {0:?}")]
-    LogLevel(String),
-    #[error("unrecognized log format {0:?}")]
-    LogFormat(String),
-}
 
 /// Parsed command-line arguments.
 #[derive(Clone, Debug, Default)]
@@ -115,12 +88,12 @@ const OTHER_FLAGS: &[(&str, &str)] = &[
 
 impl Arguments {
     /// Parses `arguments`, which must not include the binary name.
-    pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Self, ArgumentError> {
+    pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Self> {
         let mut parsed = Self::default();
         let mut arguments = arguments.into_iter();
         while let Some(argument) = arguments.next() {
             let Some(flag) = Flag::parse(&argument) else {
-                return Err(ArgumentError::Unexpected(SecretUrl::new(argument.as_str())));
+                bail!("unexpected argument {:?}", SecretUrl::new(argument.as_str()));
             };
             // `--` ends the flags.
             if flag.name.is_empty() {
@@ -130,7 +103,7 @@ impl Arguments {
             let value = match flag.value {
                 Some(value) => value.to_owned(),
                 None if needs_value(flag.name) => {
-                    arguments.next().ok_or_else(|| ArgumentError::MissingValue(flag.name.to_owned()))?
+                    arguments.next().with_context(|| format!("flag needs an argument: -{}", flag.name))?
                 }
                 None => "true".to_owned(),
             };
@@ -143,22 +116,21 @@ impl Arguments {
         Ok(parsed)
     }
 
-    fn set_flag(&mut self, name: &str, value: &str) -> Result<(), ArgumentError> {
-        let invalid =
-            |reason| ArgumentError::InvalidValue { name: name.to_owned(), value: value.to_owned(), reason };
+    fn set_flag(&mut self, name: &str, value: &str) -> Result<()> {
+        let invalid = || format!("invalid value {value:?} for flag -{name}");
 
         if name == "config.file" {
             self.config_files = value.split(',').map(str::to_owned).collect();
         } else if name == "client.external-labels" {
             self.overrides.external_labels =
-                parse_labels(value).ok_or_else(|| invalid(ValueError::Labels))?;
+                parse_labels(value).context("expected a=b,c=d").with_context(invalid)?;
         } else if let Some((_, flag_type, path)) = CONFIG_FLAGS.iter().find(|(flag, ..)| *flag == name) {
-            validate(*flag_type, value).map_err(invalid)?;
+            validate(*flag_type, value).with_context(invalid)?;
             self.overrides.values.push((*path, value.to_owned()));
         } else if let Some(switch) = self.switch(name) {
-            *switch = parse_bool(value).ok_or_else(|| invalid(ValueError::Syntax))?;
+            *switch = parse_bool(value).context("parse error").with_context(invalid)?;
         } else {
-            return Err(ArgumentError::UnknownFlag(name.to_owned()));
+            bail!("flag provided but not defined: -{name}");
         }
         Ok(())
     }
@@ -187,15 +159,15 @@ fn needs_value(name: &str) -> bool {
         || CONFIG_FLAGS.iter().any(|(flag, flag_type, _)| *flag == name && *flag_type != FlagType::Bool)
 }
 
-fn validate(flag_type: FlagType, value: &str) -> Result<(), ValueError> {
+fn validate(flag_type: FlagType, value: &str) -> Result<()> {
     match flag_type {
-        FlagType::Bool if parse_bool(value).is_none() => Err(ValueError::Syntax),
-        FlagType::Number if value.parse::<f64>().is_err() => Err(ValueError::Syntax),
+        FlagType::Bool if parse_bool(value).is_none() => bail!("parse error"),
+        FlagType::Number if value.parse::<f64>().is_err() => bail!("parse error"),
         FlagType::LogLevel if !matches!(value, "debug" | "info" | "warn" | "error") => {
-            Err(ValueError::LogLevel(value.to_owned()))
+            bail!("unrecognized log level {value:?}")
         }
         FlagType::LogFormat if !matches!(value, "logfmt" | "json") => {
-            Err(ValueError::LogFormat(value.to_owned()))
+            bail!("unrecognized log format {value:?}")
         }
         FlagType::Duration => {
             Period::parse(value)?;
@@ -229,7 +201,7 @@ mod tests {
     use super::*;
 
     fn parse(arguments: &[&str]) -> Result<Arguments, String> {
-        Arguments::parse(arguments.iter().map(|a| (*a).to_owned())).map_err(|e| e.to_string())
+        Arguments::parse(arguments.iter().map(|a| (*a).to_owned())).map_err(|e| format!("{e:#}"))
     }
 
     #[test]

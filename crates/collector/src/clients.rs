@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
@@ -19,8 +20,7 @@ use skald_sender::{
 };
 use tokio::time::Instant;
 
-use crate::config::{ClientConfig, ClientConfigError};
-use crate::error::Error;
+use crate::config::ClientConfig;
 use crate::feed::ClientLabels;
 use crate::metrics::{ClientMetrics, DROP_REASONS, LastError, Metrics};
 
@@ -54,13 +54,16 @@ struct Backlog {
 
 impl Clients {
     /// Creates one client per configuration. Fails if there is none, or if one is invalid or a duplicate.
-    pub(crate) fn new(configs: &[ClientConfig], metrics: &ClientMetrics) -> Result<Self, ClientConfigError> {
+    pub(crate) fn new(configs: &[ClientConfig], metrics: &ClientMetrics) -> Result<Self> {
         if configs.is_empty() {
-            return Err(ClientConfigError::NoClients);
+            bail!("at least one client config should be provided");
         }
         for (index, config) in configs.iter().enumerate() {
             if configs[..index].contains(config) {
-                return Err(ClientConfigError::Duplicate(config.url.clone()));
+                let url = &config.url;
+                bail!(
+                    "duplicate client configs are not allowed, found duplicate for the client with the URL {url}"
+                );
             }
         }
 
@@ -72,7 +75,7 @@ impl Clients {
     }
 
     /// Creates clients that print entries instead of sending them, and prints their configuration.
-    pub(crate) fn dry_run(configs: &[ClientConfig]) -> Result<Self, Error> {
+    pub(crate) fn dry_run(configs: &[ClientConfig]) -> Result<Self> {
         let metrics = Metrics::new()?;
         let clients = Self::new(configs, &metrics.clients)?;
         dry_run::print_clients(configs);
@@ -136,15 +139,15 @@ impl Clients {
 }
 
 impl Client {
-    fn new(config: &ClientConfig, metrics: &ClientMetrics) -> Result<Self, ClientConfigError> {
-        let mut url = config.validate()?.ok_or(ClientConfigError::MissingUrl)?;
+    fn new(config: &ClientConfig, metrics: &ClientMetrics) -> Result<Self> {
+        let mut url = config.validate()?.context("client needs target URL")?;
         let http = config.http();
         let host = printable_host(&url).to_owned();
         let authorization = http.authorization(&url, config.timeout.0)?;
         // The credentials are sent in a header, and those of the configuration take precedence.
         let _ = url.set_username("").and_then(|()| url.set_password(None));
 
-        let mut headers = parse_headers(&config.headers).map_err(ClientConfigError::Headers)?;
+        let mut headers = parse_headers(&config.headers).map_err(|error| anyhow!("client {error:#}"))?;
         if !config.tenant_id.is_empty() {
             headers.remove("x-scope-orgid");
         }

@@ -11,56 +11,22 @@ mod server;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
-use skald_config::expand::{self, Reference, find_references};
+use skald_config::expand::{Reference, find_references};
 use skald_config::yaml::{self, Options, Schema};
-use skald_relabel::RelabelError;
 
-use crate::pipeline::PipelineError;
-use discovery::{DnsConfigError, KubernetesConfigError};
 use ignored::Ignored;
 
-pub(crate) use client::{ClientConfig, ClientConfigError};
+pub(crate) use client::ClientConfig;
 pub(crate) use discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents, KubernetesRole,
 };
 pub(crate) use foreign::explain_foreign_file;
 pub(crate) use http::{HttpConfig, TlsConfig};
-pub(crate) use scrape::{
-    FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup, Unsupported,
-};
+pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup};
 pub(crate) use server::ServerConfig;
 pub(crate) use skald_config::units::{Period, Size};
-
-/// A configuration file is unreadable or invalid.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
-    #[error(transparent)]
-    Unreadable(#[from] std::io::Error),
-    /// Holds the result of [`explain_foreign_file`].
-    #[error("{0}")]
-    Foreign(String),
-    #[error(transparent)]
-    Expansion(#[from] expand::Error),
-    #[error(transparent)]
-    Yaml(#[from] yaml::Error),
-    #[error("client headers: invalid header name; is a space missing after a colon?")]
-    InvalidHeaderName,
-    #[error("scrape config is missing job_name")]
-    MissingJobName,
-    #[error("found multiple scrape configs with job name {0:?}")]
-    DuplicateJobName(String),
-    #[error("relabel_configs of job {job:?}: {error}")]
-    Relabeling { job: String, error: RelabelError },
-    #[error("pipeline_stages of job {job:?}: {error}")]
-    Pipeline { job: String, error: PipelineError },
-    #[error("dns_sd_configs of job {job:?}: {error}")]
-    Dns { job: String, error: DnsConfigError },
-    #[error("kubernetes_sd_configs of job {job:?}: {error}")]
-    Kubernetes { job: String, error: KubernetesConfigError },
-    #[error("path name {0:?} is not valid for file discovery")]
-    InvalidDiscoveryPath(String),
-}
 
 /// The root of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -226,7 +192,7 @@ impl Config {
     }
 
     /// Parses a YAML configuration and applies `overrides`.
-    pub(crate) fn parse(text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
+    pub(crate) fn parse(text: &str, overrides: &Overrides) -> Result<Self> {
         let mut node = yaml::parse_first(text, Options { schema: Schema::Legacy, ..Options::default() })?;
         for (path, value) in &overrides.values {
             node.set(path, value);
@@ -240,7 +206,7 @@ impl Config {
         for client in &mut config.clients {
             // In YAML, `{name:secret}` is a name without a value. Refuse it before anything can print it.
             if client.headers.keys().any(|name| ::http::HeaderName::try_from(name).is_err()) {
-                return Err(ConfigError::InvalidHeaderName);
+                bail!("client headers: invalid header name; is a space missing after a colon?");
             }
             for (name, value) in &overrides.external_labels {
                 client.external_labels.entry(name.clone()).or_insert_with(|| value.clone());
@@ -250,15 +216,15 @@ impl Config {
     }
 
     /// Validates the scrape configs. Pipeline stages are validated later, when they are compiled.
-    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+    pub(crate) fn validate(&self) -> Result<()> {
         let mut names = BTreeSet::new();
         for scrape in &self.scrape_configs {
             let name = &scrape.job_name;
             if name.is_empty() {
-                return Err(ConfigError::MissingJobName);
+                bail!("scrape config is missing job_name");
             }
             if !names.insert(name) {
-                return Err(ConfigError::DuplicateJobName(name.clone()));
+                bail!("found multiple scrape configs with job name {name:?}");
             }
             scrape.validate()?;
         }
@@ -309,8 +275,8 @@ mod tests {
     use super::*;
 
     fn parse_and_validate(text: &str) -> Result<Config, String> {
-        let config = Config::parse(text, &Overrides::default()).map_err(|e| e.to_string())?;
-        config.validate().map(|()| config).map_err(|e| e.to_string())
+        let config = Config::parse(text, &Overrides::default()).map_err(|e| format!("{e:#}"))?;
+        config.validate().map(|()| config).map_err(|e| format!("{e:#}"))
     }
 
     #[test]
@@ -326,7 +292,7 @@ mod tests {
 
     #[test]
     fn refuses_invalid_header_name_without_printing_it() {
-        let parse = |text| Config::parse(text, &Overrides::default()).map(drop).map_err(|e| e.to_string());
+        let parse = |text| Config::parse(text, &Overrides::default()).map(drop).map_err(|e| format!("{e:#}"));
         assert_eq!(parse("clients: [{headers: {X-Key: hush}}]"), Ok(()));
         for text in ["clients: [{headers: {X-Key:hush}}]", "client: {headers: {X-Key:hush}}"] {
             let error = parse(text).unwrap_err();

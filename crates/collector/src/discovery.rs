@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
@@ -20,9 +21,8 @@ use skald_runtime::{CancellationToken, blocking};
 use tokio::sync::Notify;
 
 use crate::config::{ScrapeConfig, TargetGroup};
-use crate::kubernetes::ApiServerError;
 use crate::targets::TargetRegistry;
-use consul::{ConsulDiscoverer, ConsulError};
+use consul::ConsulDiscoverer;
 use dns::DnsDiscoverer;
 use files::FileDiscoverer;
 use kubernetes::KubernetesDiscoverer;
@@ -33,15 +33,6 @@ const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The lower bound of `refresh_interval` for discoverers that query a server.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A discoverer cannot be created.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DiscoveryError {
-    #[error("kubernetes_sd_configs: {0}")]
-    Kubernetes(#[from] ApiServerError),
-    #[error("consul_sd_configs: {0}")]
-    Consul(#[from] ConsulError),
-}
 
 /// Discovers the targets of one job and publishes them to its [`TargetRegistry`].
 pub(crate) struct Discovery {
@@ -99,14 +90,15 @@ impl Discovery {
         host: &str,
         registry: Arc<TargetRegistry>,
         active_targets: IntGauge,
-    ) -> Result<Self, DiscoveryError> {
+    ) -> Result<Self> {
         let kubernetes =
             scrape.kubernetes_sd_configs.iter().map(|config| KubernetesDiscoverer::new(config, host));
+        let consul = scrape.consul_sd_configs.iter().map(ConsulDiscoverer::new);
         Ok(Self {
             static_groups: scrape.static_configs.iter().cloned().map(Arc::new).collect(),
             files: FileDiscoverer::new(scrape.file_sd_configs.clone()),
-            kubernetes: kubernetes.collect::<Result<_, _>>()?,
-            consul: scrape.consul_sd_configs.iter().map(ConsulDiscoverer::new).collect::<Result<_, _>>()?,
+            kubernetes: kubernetes.collect::<Result<_>>().context("kubernetes_sd_configs")?,
+            consul: consul.collect::<Result<_>>().context("consul_sd_configs")?,
             dns: scrape.dns_sd_configs.iter().cloned().map(DnsDiscoverer::new).collect(),
             publisher: Publisher { relabeling, host: host.to_owned(), registry, active_targets },
         })

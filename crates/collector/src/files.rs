@@ -39,6 +39,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use anyhow::Result;
 use rustc_hash::FxHashSet;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
@@ -60,7 +61,7 @@ pub(crate) use dir_cache::DirCache;
 pub(crate) use encoding::LineEncoding;
 pub(crate) use glob::{ExcludePattern, GlobPattern};
 pub(crate) use identity::{FileId, Selection};
-pub(crate) use positions::{Positions, PositionsError};
+pub(crate) use positions::Positions;
 
 /// A poll of the source yields after this many lines, so that other work is not starved.
 const MAX_LINES_PER_POLL: u64 = 20_000;
@@ -89,15 +90,6 @@ const MAX_POLL_DELAY: Duration = Duration::from_millis(750);
 
 /// Caps `decompression.initial_delay`, so that adding it to the uptime cannot overflow.
 const MAX_INITIAL_DELAY: Duration = Duration::from_nanos(i64::MAX as u64 / 2);
-
-/// A job names a file format that the collector cannot read.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum FileFormatError {
-    #[error("failed to get encoding {0:?}: unknown encoding")]
-    UnknownEncoding(String),
-    #[error("unsupported compression {0:?}: use one of gz, z, bz2 or zst")]
-    UnsupportedCompression(String),
-}
 
 /// Reads the files of one job.
 pub(crate) struct FileSource {
@@ -135,7 +127,7 @@ impl FileSource {
         positions: Arc<Positions>,
         metrics: FileMetrics,
         files_at_risk: Arc<AtomicBool>,
-    ) -> Result<Self, FileFormatError> {
+    ) -> Result<Self> {
         let encoding = match scrape.encoding.as_str() {
             "" => None,
             name => LineEncoding::from_name(name)?,

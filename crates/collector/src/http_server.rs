@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use anyhow::Result;
 use axum::Router;
 use axum::extract::State;
 use axum::response::{Html, IntoResponse, Redirect, Response};
@@ -17,13 +18,12 @@ use skald_runtime::{Clock as _, SystemClock};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::ServerConfig;
-use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::status::{ClientError, FileStatus, Status};
 use crate::targets::{TailedFile, TargetRegistry};
 
 /// A request to reload the configuration. The result is sent back through the channel.
-pub(crate) type ReloadRequest = oneshot::Sender<Result<(), Error>>;
+pub(crate) type ReloadRequest = oneshot::Sender<Result<()>>;
 
 /// The active configuration and the target registries of its jobs, by job name. Replaced on reload.
 #[derive(Default)]
@@ -151,7 +151,7 @@ async fn reload(State(pages): State<Arc<StatusPages>>) -> Response {
     match result.await {
         Ok(Ok(())) => StatusCode::OK.into_response(),
         Ok(Err(error)) => {
-            (StatusCode::INTERNAL_SERVER_ERROR, format!("failed to reload config: {error}")).into_response()
+            (StatusCode::INTERNAL_SERVER_ERROR, format!("failed to reload config: {error:#}")).into_response()
         }
         Err(_stopped) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }

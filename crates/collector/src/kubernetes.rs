@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Result;
 use axum::body::HttpBody;
 use bytes::Bytes;
 use http::HeaderMap;
@@ -15,7 +16,7 @@ use http::header::AUTHORIZATION;
 use http_body_util::BodyExt as _;
 use kube::Client;
 use kube::client::Body;
-use skald_http_client::settings::{SettingsError, parse_url};
+use skald_http_client::settings::parse_url;
 use skald_http_client::{Authorization, HttpClient};
 use skald_secret::SecretUrl;
 use tower::BoxError;
@@ -24,15 +25,6 @@ use crate::config::HttpConfig;
 
 /// Read timeout for an explicit `api_server`. Longer than the five minutes for which a watch can be idle.
 const READ_TIMEOUT: Duration = Duration::from_secs(660);
-
-/// The client for an API server cannot be created.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ApiServerError {
-    #[error(transparent)]
-    Kubeconfig(#[from] skald_kubernetes::Error),
-    #[error(transparent)]
-    Settings(#[from] SettingsError),
-}
 
 /// The settings for connecting to an API server.
 pub(crate) struct ApiServerConfig<'c> {
@@ -43,7 +35,7 @@ pub(crate) struct ApiServerConfig<'c> {
 
 impl ApiServerConfig<'_> {
     /// Creates a client from `kubeconfig_file`, or else `api_server`, or else the in-cluster configuration.
-    pub(crate) fn client(&self) -> Result<Client, ApiServerError> {
+    pub(crate) fn client(&self) -> Result<Client> {
         let kubeconfig = match (self.kubeconfig_file, self.api_server.expose()) {
             ("", "") => None,
             ("", _) => return self.explicit_client(),
@@ -54,7 +46,7 @@ impl ApiServerConfig<'_> {
 
     /// Runs `kube` over our own HTTP client, because Promtail's settings (OAuth 2.0, password files) have no
     /// equivalent in a kubeconfig.
-    fn explicit_client(&self) -> Result<Client, ApiServerError> {
+    fn explicit_client(&self) -> Result<Client> {
         let server = parse_url("api_server", self.api_server)?;
         let transport = Arc::new(Transport {
             authorization: self.http.authorization(&server, READ_TIMEOUT)?,

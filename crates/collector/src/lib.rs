@@ -34,7 +34,6 @@ mod clients;
 mod config;
 mod dirty;
 mod discovery;
-mod error;
 mod feed;
 mod files;
 mod http_client;

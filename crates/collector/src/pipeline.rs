@@ -12,7 +12,6 @@ mod buffer;
 mod capture;
 mod cri;
 mod entry;
-mod error;
 mod extent;
 mod filter;
 mod fragments;
@@ -29,6 +28,7 @@ mod template;
 mod timestamp;
 mod traceback;
 
+use anyhow::{Context as _, Result, bail};
 use rustc_hash::FxHashSet;
 use serde_json::Value as Yaml;
 
@@ -41,7 +41,6 @@ use stage::{Flow, Inputs, Stage};
 
 pub(crate) use buffer::{ClockTime, Release};
 pub(crate) use entry::{Buffers, Entry, EntryTime, LabelSet, NameId, NameInterner, TimeSource};
-pub(crate) use error::PipelineError;
 pub(crate) use extent::{Extent, Offsets, Origin};
 pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
@@ -64,7 +63,7 @@ impl Pipeline {
         names: &NameInterner,
         metrics: &Metrics,
         inspect: bool,
-    ) -> Result<Self, PipelineError> {
+    ) -> Result<Self> {
         let mut compiler = Compiler { stages: vec![], names, metrics, inspect };
         compiler.add_all(stages, 0)?;
 
@@ -209,27 +208,26 @@ struct Compiler<'c> {
 }
 
 impl Compiler<'_> {
-    fn add_all(&mut self, stages: &[Yaml], depth: usize) -> Result<(), PipelineError> {
+    fn add_all(&mut self, stages: &[Yaml], depth: usize) -> Result<()> {
         if depth > MAX_DEPTH {
-            return Err(PipelineError::TooDeep);
+            bail!("match stages are nested deeper than {MAX_DEPTH} levels");
         }
 
         for stage in stages {
             let Yaml::Object(stage) = stage else {
-                return Err(PipelineError::NotAMap);
+                bail!("pipeline stage must be a map with the stage name as its only key");
             };
             let (name, value) = match stage.iter().next() {
                 Some(pair) if stage.len() == 1 => pair,
-                _ => return Err(PipelineError::NotOneKey),
+                _ => bail!("pipeline stage must contain only one key"),
             };
 
-            self.add(name, value.clone(), depth)
-                .map_err(|error| PipelineError::InStage { name: name.clone(), error: Box::new(error) })?;
+            self.add(name, value.clone(), depth).with_context(|| format!("invalid {name} stage config"))?;
         }
         Ok(())
     }
 
-    fn add(&mut self, name: &str, value: Yaml, depth: usize) -> Result<(), PipelineError> {
+    fn add(&mut self, name: &str, value: Yaml, depth: usize) -> Result<()> {
         let names = self.names;
         let stage: Box<dyn Stage> = match name {
             "docker" => {
@@ -272,7 +270,7 @@ impl Compiler<'_> {
             "traceback" => Box::new(traceback::TracebackStage::new(value, names)?),
             "sampling" => Box::new(filter::SamplingStage::new(value)?),
             "geoip" => Box::new(geoip::GeoipStage::new(value, names)?),
-            other => return Err(PipelineError::UnknownStage(other.to_owned())),
+            other => bail!("unknown stage type: {other}"),
         };
 
         self.push(name, stage);
@@ -288,7 +286,7 @@ impl Compiler<'_> {
     }
 
     /// Adds a `match` stage followed by its nested stages, which non-matching entries skip.
-    fn add_match(&mut self, config: &filter::MatchConfig, depth: usize) -> Result<(), PipelineError> {
+    fn add_match(&mut self, config: &filter::MatchConfig, depth: usize) -> Result<()> {
         let mut stage = filter::MatchStage::new(config, self.names)?;
 
         // Compile the nested stages into a separate list, because the `match` stage needs their number.

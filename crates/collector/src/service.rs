@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use parking_lot::Mutex;
 use skald_relabel::Relabeling;
 use skald_runtime::http::ServerMetrics;
@@ -20,7 +21,6 @@ use tokio::sync::Notify;
 use crate::clients::Clients;
 use crate::config::{Config, ScrapeConfig};
 use crate::discovery::Discovery;
-use crate::error::Error;
 use crate::feed::{BatchConfig, Feed, LineLimit};
 use crate::files::{FileSource, Positions};
 use crate::job::{Job, JobContext, Source};
@@ -96,7 +96,7 @@ impl ServicePlan {
         clients: Clients,
         metrics: &Metrics,
         options: RunOptions,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let limits = &config.limits_config;
         // All clients receive the same batches, so the smallest size and wait apply.
         let batch_config = Arc::new(BatchConfig {
@@ -121,16 +121,15 @@ impl ServicePlan {
 
         let mut jobs = vec![];
         for scrape in &config.scrape_configs {
-            let job = &scrape.job_name;
+            let failure = || format!("failed to create job {:?}", scrape.job_name);
             if let Some(unsupported) = scrape.unsupported().next() {
-                return Err(Error::create_job(job, unsupported));
+                return Err(unsupported).with_context(failure);
             }
 
-            let relabeling =
-                Relabeling::compile(&scrape.relabel_configs).map_err(|e| Error::create_job(job, e))?;
+            let relabeling = Relabeling::compile(&scrape.relabel_configs).with_context(failure)?;
             let names = NameInterner::default();
             let pipeline = Pipeline::compile(&scrape.pipeline_stages, &names, metrics, options.inspect)
-                .map_err(|e| Error::create_job(job, e))?;
+                .with_context(failure)?;
             let feed = Feed::new(pipeline, names, batch_config.clone(), line_limit.clone(), metrics.clone());
             jobs.push(JobPlan { scrape: scrape.clone(), relabeling, feed });
         }
@@ -139,9 +138,9 @@ impl ServicePlan {
     }
 
     /// Starts all jobs.
-    pub(crate) async fn start(self, process: &ProcessContext) -> Result<Service, Error> {
+    pub(crate) async fn start(self, process: &ProcessContext) -> Result<Service> {
         if let Some(job) = self.jobs.iter().find(|job| !job.scrape.has_source()) {
-            return Err(Error::NoSource { job: job.scrape.job_name.clone() });
+            bail!("no valid target scrape config defined for {:?}", job.scrape.job_name);
         }
 
         let positions = Positions::load(&self.config.positions, self.clients.is_dry_run())?;
@@ -180,7 +179,7 @@ impl ServicePlan {
     }
 
     /// Ships standard input through the first job's pipeline until EOF.
-    pub(crate) async fn run_stdin(self, labels: Vec<(String, String)>) -> Result<(), Error> {
+    pub(crate) async fn run_stdin(self, labels: Vec<(String, String)>) -> Result<()> {
         let Self { clients, batch_config, jobs, .. } = self;
         let feed = match jobs.into_iter().next() {
             Some(job) => job.feed,
@@ -211,7 +210,7 @@ impl ServicePlan {
             crate::job::run(job, service.job_context(wake), producer, CancellationToken::new())
         );
         service.stop().await;
-        read?.map_err(Error::Stdin)
+        read?.context("failed to read standard input")
     }
 }
 
@@ -223,10 +222,10 @@ impl Service {
         metrics: Metrics,
         spool_dir: Option<PathBuf>,
         max_spool_bytes: u64,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let destinations = clients.clone();
         let opened = blocking(move || destinations.open_sender(spool_dir.as_deref(), max_spool_bytes));
-        let (sender, worker) = opened.await.map_err(Error::OpenSpool)?;
+        let (sender, worker) = opened.await.context("failed to open the spool")?;
 
         let sender_task = Tasks::new();
         sender_task.spawn("sender", async move |stop| match worker.run(stop).await {
@@ -255,7 +254,7 @@ impl Service {
         job: JobPlan,
         spool: Option<Arc<ReceiverSpool>>,
         process: &ProcessContext,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let JobPlan { scrape, relabeling, feed } = job;
         let name = scrape.job_name.clone();
         let wake = Arc::new(Notify::new());
@@ -283,7 +282,7 @@ impl Service {
 
         let active = process.metrics.targets_active.clone();
         let discovery = Discovery::new(&scrape, relabeling, &process.host_name, registry.clone(), active);
-        let discovery = discovery.map_err(|e| Error::start_job(&name, e))?;
+        let discovery = discovery.with_context(|| format!("job {name:?}"))?;
 
         self.registries.push((name.clone(), registry));
         self.spawn_job(&name, Job { source, feed }, wake.clone(), files_at_risk);
@@ -305,6 +304,7 @@ impl Service {
     fn drain_orphans(&self, root: &Path, jobs: &[String], batch_config: &Arc<BatchConfig>) {
         for dir in spool::orphans(root, jobs) {
             if let Err(error) = self.drain_orphan(&dir, batch_config) {
+                let error = format!("{error:#}");
                 let dir = dir.display();
                 tracing::error!(%error, %dir, "failed to send spooled lines of a removed job, keeping them");
             }
@@ -312,7 +312,7 @@ impl Service {
     }
 
     /// Sends the lines that a renamed or removed job received, through the pipeline that the job had.
-    fn drain_orphan(&self, dir: &Path, batch_config: &Arc<BatchConfig>) -> Result<(), Error> {
+    fn drain_orphan(&self, dir: &Path, batch_config: &Arc<BatchConfig>) -> Result<()> {
         let Orphan { spool, job } = ReceiverSpool::open_orphan(dir)?;
         let names = NameInterner::default();
         let inspect = false;

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
-use skald_http_client::settings::SettingsError;
 use skald_http_client::{Request, RetryPolicy};
 use skald_secret::SecretUrl;
 use url::Url;
@@ -44,20 +44,6 @@ pub(crate) struct ClientError {
     pub(crate) error: String,
 }
 
-#[derive(Debug, thiserror::Error)]
-enum FetchError {
-    #[error(transparent)]
-    InvalidAddress(#[from] url::ParseError),
-    #[error(transparent)]
-    Runtime(#[from] std::io::Error),
-    #[error(transparent)]
-    Client(#[from] SettingsError),
-    #[error(transparent)]
-    Request(#[from] skald_http_client::Error),
-    #[error("unexpected response, expected a collector status: {0}")]
-    InvalidResponse(serde_json::Error),
-}
-
 /// Fetches and prints a collector's status. The optional first argument is its base URL.
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "command output")]
 pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> ExitCode {
@@ -68,21 +54,23 @@ pub(crate) fn run(mut arguments: impl Iterator<Item = String>) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("failed to get collector status from {}: {error}", SecretUrl::new(address));
+            eprintln!("failed to get collector status from {}: {error:#}", SecretUrl::new(address));
             ExitCode::FAILURE
         }
     }
 }
 
-fn fetch_status(address: &str) -> Result<Status, FetchError> {
+fn fetch_status(address: &str) -> Result<Status> {
     let url: Url = format!("{}/status", address.trim_end_matches('/')).parse()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 
     runtime.block_on(async {
         let client = HttpConfig::default().client(HeaderMap::new(), REQUEST_TIMEOUT)?;
         let request = Request { method: Method::GET, url, headers: HeaderMap::new(), body: Bytes::new() };
-        let body = client.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
-        serde_json::from_slice(&body).map_err(FetchError::InvalidResponse)
+        let body = client.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await;
+        // The message of the error already includes its sources.
+        let body = body.map_err(anyhow::Error::msg)?;
+        serde_json::from_slice(&body).context("unexpected response, expected a collector status")
     })
 }
 

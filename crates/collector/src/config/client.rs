@@ -2,30 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
-use skald_http_client::settings::{SettingsError, parse_url, tls_versions};
+use skald_http_client::settings::{parse_url, tls_versions};
 use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
 use super::Period;
 use super::http::with_http;
-
-/// The `clients` section is invalid.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ClientConfigError {
-    #[error("at least one client config should be provided")]
-    NoClients,
-    #[error("duplicate client configs are not allowed, found duplicate for the client with the URL {0}")]
-    Duplicate(SecretUrl),
-    #[error("client needs target URL")]
-    MissingUrl,
-    #[error("invalid client URL {0}: expected http:// or https://")]
-    UnsupportedScheme(SecretUrl),
-    #[error("client {0}")]
-    Headers(SettingsError),
-    #[error(transparent)]
-    Http(#[from] SettingsError),
-}
 
 with_http! {
     /// One element of `clients`: a push endpoint and its batching and retry settings.
@@ -51,7 +35,7 @@ with_http! {
 
 impl ClientConfig {
     /// Checks the settings without reading any file. Returns the URL, or `None` if it is not set.
-    pub(crate) fn validate(&self) -> Result<Option<Url>, ClientConfigError> {
+    pub(crate) fn validate(&self) -> Result<Option<Url>> {
         self.http().credentials().validate()?;
         tls_versions(&self.tls_config.min_version, &self.tls_config.max_version)?;
         if self.url.is_empty() {
@@ -60,7 +44,7 @@ impl ClientConfig {
 
         let url = parse_url("client URL", &self.url)?;
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(ClientConfigError::UnsupportedScheme(self.url.clone()));
+            bail!("invalid client URL {}: expected http:// or https://", self.url);
         }
         Ok(Some(url))
     }

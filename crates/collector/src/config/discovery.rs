@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use skald_secret::{Secret, SecretUrl};
 
@@ -116,27 +117,16 @@ impl Default for DnsDiscovery {
     }
 }
 
-/// An invalid [`DnsDiscovery`].
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DnsConfigError {
-    #[error("must contain at least one SRV record name")]
-    NoNames,
-    #[error("a port is required for this record type")]
-    MissingPort,
-    #[error("invalid DNS-SD records type {0:?}: use SRV, A or AAAA")]
-    UnknownRecordType(String),
-}
-
 impl DnsDiscovery {
     /// Validates the names, the record type and the port.
-    pub(crate) fn validate(&self) -> Result<(), DnsConfigError> {
+    pub(crate) fn validate(&self) -> Result<()> {
         if self.names.is_empty() {
-            return Err(DnsConfigError::NoNames);
+            bail!("must contain at least one SRV record name");
         }
         match self.kind.as_str() {
-            "A" | "AAAA" if self.port == 0 => Err(DnsConfigError::MissingPort),
+            "A" | "AAAA" if self.port == 0 => bail!("a port is required for this record type"),
             "SRV" | "A" | "AAAA" => Ok(()),
-            other => Err(DnsConfigError::UnknownRecordType(other.to_owned())),
+            other => bail!("invalid DNS-SD records type {other:?}: use SRV, A or AAAA"),
         }
     }
 }
@@ -182,35 +172,22 @@ pub(crate) struct AttachedMetadata {
     pub(crate) namespace: bool,
 }
 
-/// An invalid [`KubernetesDiscovery`].
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum KubernetesConfigError {
-    #[error("role missing (one of: pod, service, endpoints, endpointslice, node, ingress)")]
-    MissingRole,
-    #[error("cannot use 'kubeconfig_file' and 'api_server' simultaneously")]
-    KubeconfigWithApiServer,
-    #[error("to use custom HTTP client configuration please provide the 'api_server' URL explicitly")]
-    HttpSettingsWithoutApiServer,
-    #[error("selectors: at most one selector per role is allowed")]
-    DuplicateSelector,
-}
-
 impl KubernetesDiscovery {
     /// Validates the settings without contacting the API server.
-    pub(crate) fn validate(&self) -> Result<(), KubernetesConfigError> {
+    pub(crate) fn validate(&self) -> Result<()> {
         if self.role == KubernetesRole::Unset {
-            return Err(KubernetesConfigError::MissingRole);
+            bail!("role missing (one of: pod, service, endpoints, endpointslice, node, ingress)");
         }
         if !self.api_server.is_empty() && !self.kubeconfig_file.is_empty() {
-            return Err(KubernetesConfigError::KubeconfigWithApiServer);
+            bail!("cannot use 'kubeconfig_file' and 'api_server' simultaneously");
         }
         if self.api_server.is_empty() && self.http() != super::HttpConfig::default() {
-            return Err(KubernetesConfigError::HttpSettingsWithoutApiServer);
+            bail!("to use custom HTTP client configuration please provide the 'api_server' URL explicitly");
         }
 
         for (index, selector) in self.selectors.iter().enumerate() {
             if self.selectors[..index].iter().any(|other| other.role == selector.role) {
-                return Err(KubernetesConfigError::DuplicateSelector);
+                bail!("selectors: at most one selector per role is allowed");
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skald_relabel::{RelabelConfig, Relabeling};
@@ -11,7 +12,7 @@ use super::discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents,
 };
 use super::server::ServerConfig;
-use super::{ConfigError, Ignored, Period, Size};
+use super::{Ignored, Period, Size};
 
 /// One element of `scrape_configs`: a job's targets and the pipeline that processes their lines.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -96,20 +97,20 @@ pub(crate) struct Unsupported {
 
 impl ScrapeConfig {
     /// Validates the relabeling rules and the service discoveries.
-    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+    pub(super) fn validate(&self) -> Result<()> {
         let job = &self.job_name;
         Relabeling::compile(&self.relabel_configs)
-            .map_err(|error| ConfigError::Relabeling { job: job.clone(), error })?;
+            .with_context(|| format!("relabel_configs of job {job:?}"))?;
 
         for dns in &self.dns_sd_configs {
-            dns.validate().map_err(|error| ConfigError::Dns { job: job.clone(), error })?;
+            dns.validate().with_context(|| format!("dns_sd_configs of job {job:?}"))?;
         }
         for kubernetes in &self.kubernetes_sd_configs {
-            kubernetes.validate().map_err(|error| ConfigError::Kubernetes { job: job.clone(), error })?;
+            kubernetes.validate().with_context(|| format!("kubernetes_sd_configs of job {job:?}"))?;
         }
         for file in self.file_sd_configs.iter().flat_map(|discovery| &discovery.files) {
             if ![".json", ".yml", ".yaml"].iter().any(|extension| file.ends_with(extension)) {
-                return Err(ConfigError::InvalidDiscoveryPath(file.clone()));
+                bail!("path name {file:?} is not valid for file discovery");
             }
         }
         Ok(())

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use skald_http_client::settings::{SettingsError, parse_url};
+use skald_http_client::settings::parse_url;
 use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy, SecretSource};
 use skald_kubernetes::or_default;
 use skald_relabel::TargetLabels;
@@ -18,15 +19,6 @@ use super::{GroupSink, MIN_REFRESH_INTERVAL, MetaLabels};
 use crate::config::{ConsulDiscovery, TargetGroup};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The client for a Consul server cannot be created.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ConsulError {
-    #[error("token: {0}")]
-    InvalidToken(http::header::InvalidHeaderValue),
-    #[error(transparent)]
-    Settings(#[from] SettingsError),
-}
 
 /// Polls the Consul catalog for services.
 pub(super) struct ConsulDiscoverer {
@@ -79,14 +71,13 @@ struct HealthCheck {
 }
 
 impl ConsulDiscoverer {
-    pub(super) fn new(config: &ConsulDiscovery) -> Result<Self, ConsulError> {
+    pub(super) fn new(config: &ConsulDiscovery) -> Result<Self> {
         let address = format!("{}://{}", config.scheme, config.server.expose());
         let server = parse_url("server", &address.into())?;
 
         let mut headers = HeaderMap::new();
         if !config.token.is_empty() {
-            let mut token =
-                HeaderValue::from_str(config.token.expose()).map_err(ConsulError::InvalidToken)?;
+            let mut token = HeaderValue::from_str(config.token.expose()).context("token")?;
             token.set_sensitive(true);
             headers.insert("x-consul-token", token);
         }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use skald_config::yaml;
 use skald_runtime::blocking;
 
@@ -29,15 +30,6 @@ struct CachedFile {
     name: String,
     content: String,
     groups: Vec<Arc<TargetGroup>>,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum TargetFileError {
-    /// The file is probably being rewritten, which must not remove its targets.
-    #[error("file is empty")]
-    Empty,
-    #[error(transparent)]
-    Yaml(#[from] yaml::Error),
 }
 
 impl FileDiscoverer {
@@ -112,9 +104,10 @@ impl FileDiscoverer {
     }
 }
 
-fn parse_groups(content: &str) -> Result<Vec<TargetGroup>, TargetFileError> {
+fn parse_groups(content: &str) -> Result<Vec<TargetGroup>> {
     let groups: Option<_> = yaml::from_str(content)?;
-    groups.ok_or(TargetFileError::Empty)
+    // An empty file is probably being rewritten, which must not remove its targets.
+    groups.context("file is empty")
 }
 
 fn with_filepath_label(mut group: TargetGroup, file: &str) -> TargetGroup {

@@ -10,15 +10,16 @@ mod roles;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use anyhow::Result;
 use kube::Client;
 use skald_kubernetes::{Metadata, Object, Selection, Watch};
 use skald_relabel::TargetLabels;
 
 use super::{GroupSink, join_host_port, sanitize_label_name};
 use crate::config::{KubernetesDiscovery, KubernetesRole as Role, TargetGroup};
+use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::informer::Informer;
 use crate::kubernetes::objects::{EndpointSlice, Endpoints, Namespace, Node, Pod, Service};
-use crate::kubernetes::{ApiServerConfig, ApiServerError};
 use pod::PodTargets;
 pub(crate) use pod::pod_labels;
 
@@ -31,7 +32,7 @@ pub(super) struct KubernetesDiscoverer {
 }
 
 impl KubernetesDiscoverer {
-    pub(super) fn new(config: &KubernetesDiscovery, node: &str) -> Result<Self, ApiServerError> {
+    pub(super) fn new(config: &KubernetesDiscovery, node: &str) -> Result<Self> {
         let KubernetesDiscovery { api_server, kubeconfig_file, .. } = config;
         let client = ApiServerConfig { api_server, kubeconfig_file, http: config.http() }.client()?;
         Ok(Self { config: config.clone(), client, node: node.to_owned() })

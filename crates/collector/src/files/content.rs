@@ -6,24 +6,24 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::{Result, bail};
 use memchr::memchr_iter;
 use rustix::fs::OFlags;
 use skald_formats::compression::{self, Compression, MAX_LAYERS};
 
-use super::FileFormatError;
 use super::identity::{Comparison, FileId, Fingerprint, Prefix, WINDOW_BYTES};
 
 /// Size of the blocks in which content is skipped.
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// Parses the `decompression.format` setting.
-pub(super) fn parse_format(name: &str) -> Result<Compression, FileFormatError> {
+pub(super) fn parse_format(name: &str) -> Result<Compression> {
     match name {
         "gz" => Ok(Compression::Gzip),
         "z" => Ok(Compression::Zlib),
         "bz2" => Ok(Compression::Bzip2),
         "zst" => Ok(Compression::Zstd),
-        _ => Err(FileFormatError::UnsupportedCompression(name.to_owned())),
+        _ => bail!("unsupported compression {name:?}: use one of gz, z, bz2 or zst"),
     }
 }
 

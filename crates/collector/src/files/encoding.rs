@@ -2,9 +2,8 @@
 
 use std::borrow::Cow;
 
+use anyhow::{Context as _, Result};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
-
-use super::FileFormatError;
 
 /// The character encoding of a tailed file.
 #[derive(Clone, Debug)]
@@ -26,9 +25,9 @@ pub(super) struct LineSpan {
 
 impl LineEncoding {
     /// Looks up an encoding by its WHATWG label. Returns `None` for UTF-8, which needs no decoding.
-    pub(crate) fn from_name(name: &str) -> Result<Option<Self>, FileFormatError> {
+    pub(crate) fn from_name(name: &str) -> Result<Option<Self>> {
         let encoding = Encoding::for_label(name.to_lowercase().as_bytes())
-            .ok_or_else(|| FileFormatError::UnknownEncoding(name.to_owned()))?;
+            .with_context(|| format!("failed to get encoding {name:?}: unknown encoding"))?;
         if encoding == UTF_8 {
             return Ok(None);
         }

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use anyhow::{Result, bail};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::Deserialize;
@@ -50,18 +51,9 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(60);
 /// Minimum interval between warnings about failed saves.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The positions file cannot be loaded.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum PositionsError {
-    #[error("failed to read positions file {filename}: {error}")]
-    Unreadable { filename: String, error: io::Error },
-    #[error("invalid yaml positions file [{filename}]: {error}")]
-    Invalid { filename: String, error: ParseError },
-}
-
 /// What is wrong with the content of a positions file.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ParseError {
+enum ParseError {
     /// The typical state of a file that was not synced before a power failure.
     #[error("the file is empty or contains NUL bytes")]
     Zeroed,
@@ -144,7 +136,7 @@ impl Positions {
     ///
     /// # Errors
     /// Fails if the positions file is unreadable or invalid, and there is no sidecar to recover from.
-    pub(crate) fn load(config: &PositionsConfig, is_read_only: bool) -> Result<Arc<Self>, PositionsError> {
+    pub(crate) fn load(config: &PositionsConfig, is_read_only: bool) -> Result<Arc<Self>> {
         let path = PathBuf::from(&config.filename);
         let filename = &config.filename;
         let LoadedSidecar { sidecar, saved } = Sidecar::load(&path);
@@ -153,7 +145,7 @@ impl Positions {
         let bytes = match fs::read(&path) {
             Ok(bytes) => Some(bytes),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
-            Err(error) => return Err(PositionsError::Unreadable { filename: filename.clone(), error }),
+            Err(error) => bail!("failed to read positions file {filename}: {error}"),
         };
         let entries = match &bytes {
             Some(bytes) => parse_positions(bytes),
@@ -177,13 +169,13 @@ impl Positions {
             {
                 let records = saved.records.len();
                 tracing::warn!(
-                                    path = filename,
-                %error,
-                                    records,
-                                    "invalid positions file, using the sidecar's records"
-                                );
+                    path = filename,
+                    %error,
+                    records,
+                    "invalid positions file, using the sidecar's records"
+                );
             }
-            Err(error) => return Err(PositionsError::Invalid { filename: filename.clone(), error }),
+            Err(error) => bail!("invalid yaml positions file [{filename}]: {error}"),
         }
 
         let last_key = saved.records.keys().chain(&unsaved).max();

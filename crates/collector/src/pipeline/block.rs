@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use skald_literals::units;
 use skald_model::time::{TimestampExt as _, duration};
 
 use super::buffer::{Buffer, ClockTime, Pending, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime};
-use super::error::PipelineError;
 use super::stage::WeakString;
 
 /// A block is flushed when it reaches this size.
@@ -31,9 +31,9 @@ pub(super) struct Block<S> {
 }
 
 /// Parses the `max_wait_time` setting.
-pub(super) fn parse_max_wait(setting: Option<WeakString>) -> Result<Duration, PipelineError> {
+pub(super) fn parse_max_wait(setting: Option<WeakString>) -> Result<Duration> {
     let Some(WeakString(text)) = setting else { return Ok(DEFAULT_MAX_WAIT) };
-    units::parse_go_duration(&text).map(duration).map_err(PipelineError::InvalidMaxWait)
+    units::parse_go_duration(&text).map(duration).context("invalid max_wait_time")
 }
 
 impl<S> Block<S> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use anyhow::{Context as _, Result, bail};
 use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
@@ -13,7 +14,6 @@ use serde_json::Value as Yaml;
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value, ValueRef};
-use super::error::PipelineError;
 use super::json::repair_surrogates;
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 use super::template::StageTemplate;
@@ -28,14 +28,14 @@ struct RegexConfig {
 
 impl RegexConfig {
     /// Validates the settings and compiles the expression.
-    fn compile(&self) -> Result<Regex, PipelineError> {
+    fn compile(&self) -> Result<Regex> {
         if self.expression.is_empty() {
-            return Err(PipelineError::MissingRegex);
+            bail!("expression is required");
         }
         if self.source.as_deref() == Some("") {
-            return Err(PipelineError::EmptySource);
+            bail!("empty source");
         }
-        Regex::new(&self.expression, Mode::Search).map_err(PipelineError::InvalidRegex)
+        Regex::new(&self.expression, Mode::Search).context("could not compile regular expression")
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) struct RegexStage {
 }
 
 impl RegexStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: RegexConfig = parse_config(value)?;
         let regex = config.compile()?;
         let source = config.source.map(|name| names.intern(&name));
@@ -123,7 +123,7 @@ pub(super) struct ReplaceStage {
 }
 
 impl ReplaceStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: RegexConfig = parse_config(value)?;
         let regex = config.compile()?;
         let source = config.source.map(|name| names.intern(&name));
@@ -209,13 +209,13 @@ pub(super) struct LogfmtStage {
 }
 
 impl LogfmtStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: LogfmtConfig = parse_config(value)?;
         if config.mapping.is_empty() {
-            return Err(PipelineError::MissingLogfmtMapping);
+            bail!("logfmt mapping is required");
         }
         if config.source.as_deref() == Some("") {
-            return Err(PipelineError::EmptySource);
+            bail!("empty source");
         }
 
         let mapping = config.mapping.into_iter().map(|(name, key)| {

@@ -4,6 +4,7 @@
 //! all but the last have the flag `P` (partial). Docker writes JSON, and only the last fragment ends with a
 //! line feed.
 
+use anyhow::Result;
 use memchr::memchr;
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
@@ -12,7 +13,6 @@ use skald_model::rfc3339;
 
 use super::buffer::{BufferView, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner, Value, ValueRef};
-use super::error::PipelineError;
 use super::fragments::Joiner;
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 use super::timestamp::LastTimestamps;
@@ -48,7 +48,7 @@ pub(super) struct DockerJoinStage {
 }
 
 impl CriStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: CriConfig = parse_config(value)?;
 
         let mut joiner = Joiner::new();

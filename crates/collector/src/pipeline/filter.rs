@@ -1,5 +1,6 @@
 //! Filtering stages: `drop`, `limit`, `sampling` and `match`.
 
+use anyhow::{Context as _, Result, bail};
 use memchr::memmem::Finder;
 use rustc_hash::FxHashMap;
 use serde::Deserialize;
@@ -9,12 +10,13 @@ use skald_model::{Timestamp, label_text};
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner};
-use super::error::{MatchSelectorError, PipelineError};
 use super::stage::{Context, Flow, Inputs, Stage, WeakString, parse_config};
 use crate::config::Size;
 
 /// The `reason` label of the entries that a `limit` stage drops.
 const RATE_LIMIT_REASON: &str = "ratelimit_drop_stage";
+
+const INVALID_SELECTOR: &str = "invalid selector syntax for match stage";
 
 const DEFAULT_MAX_DISTINCT_LABELS: usize = 10_000;
 
@@ -59,7 +61,7 @@ fn non_empty_or(configured: Option<WeakString>, default: &str) -> String {
 }
 
 impl DropStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: DropConfig = parse_config(value)?;
         let sources: Vec<String> = match config.source {
             None => vec![],
@@ -73,13 +75,15 @@ impl DropStage {
             && config.older_than.is_none()
             && config.longer_than.is_none();
         if has_no_criteria {
-            return Err(PipelineError::NoDropCriteria);
+            bail!(
+                "drop stage config must contain at least one of `source`, `expression`, `older_than` or `longer_than`"
+            );
         }
         if config.value.is_some() && config.expression.is_some() {
-            return Err(PipelineError::DropValueWithExpression);
+            bail!("drop stage: `value` and `expression` cannot be used together");
         }
         if config.value.is_some() && sources.is_empty() {
-            return Err(PipelineError::DropValueWithoutSource);
+            bail!("drop stage: `value` requires `source`");
         }
 
         let regex = config.expression.map(|text| Regex::new(&text.0, Mode::Search)).transpose();
@@ -89,10 +93,10 @@ impl DropStage {
             reason: non_empty_or(config.drop_counter_reason, "drop_stage"),
             sources: sources.iter().map(|name| names.intern(name)).collect(),
             separator: non_empty_or(config.separator, ";"),
-            regex: regex.map_err(PipelineError::InvalidDropRegex)?,
+            regex: regex.context("drop stage regex compilation error")?,
             value: config.value.map(|text| text.0),
-            older_than_nanos: older_than.map_err(PipelineError::InvalidOlderThan)?,
-            longer_than: longer_than.map_err(PipelineError::InvalidLongerThan)?,
+            older_than_nanos: older_than.context("drop stage: invalid `older_than`")?,
+            longer_than: longer_than.context("drop stage: invalid `longer_than`")?,
             joined: vec![],
         })
     }
@@ -212,18 +216,18 @@ struct LimitLabel {
 }
 
 impl LimitStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: LimitConfig = parse_config(value)?;
         let rate: f64 = config.rate.parse("rate")?;
         let burst: u32 = config.burst.parse("burst")?;
         if rate <= 0.0 || burst == 0 {
-            return Err(PipelineError::InvalidRateLimit);
+            bail!("limit stage failed to parse rate or burst: both must be greater than 0");
         }
 
         let drop_excess = config.drop.is_true();
         let label = config.by_label_name.0;
         if !label.is_empty() && !drop_excess {
-            return Err(PipelineError::LimitByLabelWithoutDrop);
+            bail!("limit stage: `by_label_name` can only be used with `drop`");
         }
 
         let max_distinct_labels: usize = config.max_distinct_labels.parse("max_distinct_labels")?;
@@ -292,11 +296,11 @@ pub(super) struct SamplingStage {
 }
 
 impl SamplingStage {
-    pub(super) fn new(value: Yaml) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml) -> Result<Self> {
         let config: SamplingConfig = parse_config(value)?;
         let rate = config.rate.parse("rate")?;
         if !(0.0..=1.0).contains(&rate) {
-            return Err(PipelineError::InvalidSamplingRate);
+            bail!("sampling stage failed to parse rate: it must be between 0.0 and 1.0");
         }
         Ok(Self { rate, reason: non_empty_or(config.drop_counter_reason, "sampling_stage") })
     }
@@ -343,11 +347,11 @@ enum LinePattern {
 }
 
 impl LineFilter {
-    fn new(operator: &str, value: &str) -> Result<Self, MatchSelectorError> {
+    fn new(operator: &str, value: &str) -> Result<Self> {
         let pattern = match operator {
             "|=" | "!=" => LinePattern::Substring(Box::new(Finder::new(value).into_owned())),
             "|~" | "!~" => LinePattern::Regex(Regex::new(value, Mode::Search)?),
-            _ => return Err(MatchSelectorError::UnknownOperator(operator.to_owned())),
+            _ => bail!("unexpected {operator:?}; only line filters may follow the stream selector"),
         };
         Ok(Self { pattern, is_negated: operator.starts_with('!') })
     }
@@ -363,32 +367,33 @@ impl LineFilter {
 }
 
 impl MatchStage {
-    pub(super) fn new(config: &MatchConfig, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(config: &MatchConfig, names: &NameInterner) -> Result<Self> {
         if config.selector.trim().is_empty() {
-            return Err(PipelineError::MissingSelector);
+            bail!("selector statement required for match stage");
         }
 
         let drop_reason_label = match config.action.as_str() {
             "" | "keep" => None,
             "drop" => Some(non_empty_or(config.drop_counter_reason.clone(), "match_stage")),
-            _ => return Err(PipelineError::InvalidMatchAction),
+            _ => bail!("match stage action should be 'keep' or 'drop'"),
         };
 
         let has_stages = config.stages.as_ref().is_some_and(|stages| !stages.is_empty());
         if drop_reason_label.is_some() && has_stages {
-            return Err(PipelineError::DropWithNestedStages);
+            bail!("match stage configured to drop entries cannot contains stages");
         }
         if drop_reason_label.is_none() && !has_stages {
-            return Err(PipelineError::MissingNestedStages);
+            bail!("match stage requires at least one additional stage to be defined in '- stages'");
         }
 
-        let end = find_selector_end(&config.selector)
-            .ok_or_else(|| MatchSelectorError::Unclosed(config.selector.clone()))?;
+        let Some(end) = find_selector_end(&config.selector) else {
+            bail!("{INVALID_SELECTOR}: {}", config.selector);
+        };
         let (selector, filters) = config.selector.split_at(end);
-        let selector = label_text::parse_selector(selector).map_err(MatchSelectorError::Matchers)?;
+        let selector = label_text::parse_selector(selector).context(INVALID_SELECTOR)?;
         let matchers =
             selector.matchers.into_iter().map(|matcher| (names.intern(&matcher.name), matcher)).collect();
-        let filters = parse_line_filters(filters)?;
+        let filters = parse_line_filters(filters).context(INVALID_SELECTOR)?;
         Ok(Self { matchers, filters, drop_reason_label, nested_stages: 0 })
     }
 
@@ -433,17 +438,15 @@ fn find_selector_end(text: &str) -> Option<usize> {
 }
 
 /// Parses the line filters that follow a selector.
-fn parse_line_filters(text: &str) -> Result<Vec<LineFilter>, MatchSelectorError> {
+fn parse_line_filters(text: &str) -> Result<Vec<LineFilter>> {
     let mut filters = vec![];
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         // All four operators are two bytes long.
-        let (operator, operand) =
-            rest.split_at_checked(2).ok_or_else(|| MatchSelectorError::Unexpected(rest.to_owned()))?;
+        let (operator, operand) = rest.split_at_checked(2).with_context(|| format!("unexpected {rest:?}"))?;
         let (literal, after) = split_string_literal(operand.trim_start())
-            .ok_or_else(|| MatchSelectorError::MissingString(operator.to_owned()))?;
-        let value =
-            strings::unquote(literal).ok_or_else(|| MatchSelectorError::InvalidString(literal.to_owned()))?;
+            .with_context(|| format!("expected a double-quoted string after {operator}"))?;
+        let value = strings::unquote(literal).with_context(|| format!("invalid string literal {literal}"))?;
 
         filters.push(LineFilter::new(operator, &value)?);
         rest = after.trim_start();

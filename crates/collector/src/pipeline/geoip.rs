@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use anyhow::{Result, anyhow, bail};
 use maxminddb::PathElement::{self, Index, Key};
 use maxminddb::{LookupResult, Mmap, Reader};
 use serde::Deserialize;
@@ -10,7 +11,6 @@ use serde_json::{Value as Json, Value as Yaml};
 use skald_model::label_text::is_label_name;
 
 use super::entry::{Entry, NameId, NameInterner, format_number};
-use super::error::PipelineError;
 use super::json::compile_expression;
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
@@ -58,26 +58,26 @@ pub(super) struct GeoipStage {
 }
 
 impl GeoipStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: GeoipConfig = parse_config(value)?;
         if config.db.is_empty() {
-            return Err(PipelineError::MissingGeoipDatabase);
+            bail!("db path cannot be empty");
         }
         if config.source.is_empty() {
-            return Err(PipelineError::MissingGeoipSource);
+            bail!("source cannot be empty");
         }
 
         let label_paths = match config.db_type.as_str() {
             "city" => [&CITY[..], &COUNTRY].concat(),
             "country" => COUNTRY.to_vec(),
             "asn" => ASN.to_vec(),
-            other => return Err(PipelineError::InvalidGeoipType(other.to_owned())),
+            other => bail!("db_type {other:?} must be one of city, country or asn"),
         };
 
         let mut lookups = vec![];
         for (name, text) in config.custom_lookups {
             if !is_label_name(&name) {
-                return Err(PipelineError::InvalidLabelName(name));
+                bail!("invalid label name: {name}");
             }
             lookups.push((names.intern(&name), compile_expression(&text)?));
         }
@@ -91,7 +91,7 @@ impl GeoipStage {
         let database = unsafe { Reader::open_mmap(&config.db) };
         Ok(Self {
             database: database
-                .map_err(|error| PipelineError::GeoipDatabase { path: config.db, error: Box::new(error) })?,
+                .map_err(|error| anyhow!("failed to open GeoIP database {}: {error}", config.db))?,
             source: names.intern(&config.source),
             label_paths: label_paths.into_iter().map(|(label, path)| (names.intern(label), path)).collect(),
             lookups,

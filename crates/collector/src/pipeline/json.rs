@@ -8,13 +8,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
+use anyhow::{Result, anyhow, bail};
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Value as Json, Value as Yaml};
 
 use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
-use super::error::PipelineError;
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
 /// The length of `\uXXXX`.
@@ -54,10 +54,10 @@ enum ExtractedValue {
 }
 
 impl JsonStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: JsonConfig = parse_config(value)?;
         if config.expressions.is_empty() {
-            return Err(PipelineError::MissingJmesExpression);
+            bail!("JMES expression is required");
         }
 
         let mut paths = PathTrie::default();
@@ -73,7 +73,7 @@ impl JsonStage {
         }
 
         if config.source.as_deref() == Some("") {
-            return Err(PipelineError::EmptySource);
+            bail!("empty source");
         }
         let source = config.source.map(|name| names.intern(&name));
         Ok(Self { source, drop_malformed: config.drop_malformed, paths, expressions, extracted: vec![] })
@@ -150,11 +150,9 @@ impl Stage for JsonStage {
     }
 }
 
-pub(super) fn compile_expression(text: &str) -> Result<jmespath::Expression<'static>, PipelineError> {
-    jmespath::compile(text).map_err(|error| PipelineError::InvalidJmesExpression {
-        text: text.to_owned(),
-        reason: Box::new(error.reason),
-    })
+pub(super) fn compile_expression(text: &str) -> Result<jmespath::Expression<'static>> {
+    jmespath::compile(text)
+        .map_err(|error| anyhow!("could not compile JMES expression {text:?}: {}", error.reason))
 }
 
 /// Returns the keys of a simple path, or `None` for any other expression.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Result, bail};
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
@@ -15,7 +16,6 @@ use skald_regex::{Mode, Regex};
 use super::entry::{
     Entry, EntryTime, NameId, NameInterner, Span, TimeSource, Value, ValueRef, format_number,
 };
-use super::error::PipelineError;
 use super::json;
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
@@ -25,20 +25,16 @@ pub(crate) const TENANT_LABEL: &str = "__tenant_id__";
 /// Pairs of a target name and its source key in the extracted map. The key defaults to the name.
 type Sources = Vec<(NameId, NameId)>;
 
-fn parse_sources(
-    value: Yaml,
-    names: &NameInterner,
-    stage_name: &'static str,
-) -> Result<Sources, PipelineError> {
+fn parse_sources(value: Yaml, names: &NameInterner, stage_name: &'static str) -> Result<Sources> {
     let pairs: BTreeMap<String, Option<String>> = parse_config(value)?;
     if pairs.is_empty() {
-        return Err(PipelineError::EmptyConfig(stage_name));
+        bail!("{stage_name} stage config cannot be empty");
     }
 
     let mut sources = vec![];
     for (name, source) in pairs {
         if !is_label_name(&name) {
-            return Err(PipelineError::InvalidLabelName(name));
+            bail!("invalid label name: {name}");
         }
         let source = non_empty(source).unwrap_or_else(|| name.clone());
         sources.push((names.intern(&name), names.intern(&source)));
@@ -66,7 +62,7 @@ fn text_value(entry: &mut Entry<'_>, name: NameId) -> Option<Span> {
 pub(super) struct LabelsStage(Sources);
 
 impl LabelsStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         parse_sources(value, names, "label").map(Self)
     }
 }
@@ -91,7 +87,7 @@ impl Stage for LabelsStage {
 pub(super) struct StructuredMetadataStage(Sources);
 
 impl StructuredMetadataStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         parse_sources(value, names, "structured_metadata").map(Self)
     }
 }
@@ -120,16 +116,16 @@ impl Stage for StructuredMetadataStage {
 pub(super) struct StaticLabelsStage(Vec<(NameId, Vec<u8>)>);
 
 impl StaticLabelsStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let pairs: BTreeMap<String, Option<Yaml>> = parse_config(value)?;
         if pairs.is_empty() {
-            return Err(PipelineError::EmptyConfig("static_labels"));
+            bail!("static_labels stage config cannot be empty");
         }
 
         let mut labels = vec![];
         for (name, value) in pairs {
             if !is_label_name(&name) {
-                return Err(PipelineError::InvalidLabelName(name));
+                bail!("invalid label name: {name}");
             }
             let value = match value {
                 None | Some(Yaml::Null) => continue,
@@ -139,7 +135,7 @@ impl StaticLabelsStage {
                     number.as_f64().map_or_else(|| number.to_string(), format_number)
                 }
                 Some(Yaml::Array(_) | Yaml::Object(_)) => {
-                    return Err(PipelineError::InvalidStaticLabel(name));
+                    bail!("invalid value for static label {name}: expected a string");
                 }
             };
             if !value.is_empty() {
@@ -174,14 +170,14 @@ pub(super) enum LabelFilter {
 }
 
 impl LabelFilterStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner, filter: LabelFilter) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner, filter: LabelFilter) -> Result<Self> {
         let listed: Vec<String> = parse_config(value)?;
         if listed.is_empty() {
             let stage = match filter {
                 LabelFilter::Drop => "labeldrop",
                 LabelFilter::Allow => "labelallow",
             };
-            return Err(PipelineError::EmptyConfig(stage));
+            bail!("{stage} stage config cannot be empty");
         }
         Ok(Self { names: listed.iter().map(|name| names.intern(name)).collect(), filter })
     }
@@ -230,14 +226,16 @@ pub(super) struct TenantStage {
 }
 
 impl TenantStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: TenantConfig = parse_config(value)?;
         let source = match (non_empty(config.label), non_empty(config.source), non_empty(config.value)) {
             (Some(label), None, None) => TenantSource::Label(names.intern(&label)),
             (None, Some(source), None) => TenantSource::Source(names.intern(&source)),
             (None, None, Some(value)) => TenantSource::Value(value),
-            (None, None, None) => return Err(PipelineError::MissingTenant),
-            _ => return Err(PipelineError::AmbiguousTenant),
+            (None, None, None) => bail!("label, source or value config are required"),
+            _ => bail!(
+                "label, source and value are mutually exclusive: you should set source, value or label but not all"
+            ),
         };
         Ok(Self { label: names.intern(TENANT_LABEL), source })
     }
@@ -278,10 +276,10 @@ struct OutputConfig {
 pub(super) struct OutputStage(NameId);
 
 impl OutputStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: OutputConfig = parse_config(value)?;
         if config.source.is_empty() {
-            return Err(PipelineError::MissingOutputSource);
+            bail!("output source value is required if output is specified");
         }
         Ok(Self(names.intern(&config.source)))
     }
@@ -316,7 +314,7 @@ pub(super) struct PackStage {
 }
 
 impl PackStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let mut config: PackConfig = parse_config(value)?;
         config.labels.sort();
         config.labels.dedup();
@@ -403,7 +401,7 @@ struct EventLogMessageConfig {
 const MAX_INTERNED_NAMES: usize = 10_000;
 
 impl EventLogMessageStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: EventLogMessageConfig = parse_config(value)?;
         let source = config.source.unwrap_or_else(|| "message".into());
         Ok(Self {

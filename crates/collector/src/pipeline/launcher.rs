@@ -5,13 +5,13 @@
 
 use std::ops::Range;
 
+use anyhow::Result;
 use memchr::memchr;
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value};
-use super::error::PipelineError;
 use super::stage::{Context, Flow, Stage, parse_config};
 
 /// The name of the structured metadata that holds the rank.
@@ -59,7 +59,7 @@ pub(super) struct Prefix {
 }
 
 impl LauncherStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let LauncherConfig { strip } = parse_config(value)?;
         let rank_name = names.intern(RANK);
         let run_id_name = names.intern("run_id");

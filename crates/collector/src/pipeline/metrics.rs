@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 use serde_json::Value as Yaml;
 use skald_literals::units;
 use skald_model::time::duration;
 
 use super::entry::{Entry, NameId, NameInterner, ValueRef, format_number};
-use super::error::PipelineError;
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 use crate::metrics::{CustomKind, CustomMetric, CustomMetrics, DEFAULT_BUCKETS, escape_label_value};
 
@@ -65,14 +65,10 @@ pub(super) struct MetricsStage {
 }
 
 impl MetricsStage {
-    pub(super) fn new(
-        value: Yaml,
-        names: &NameInterner,
-        custom: &CustomMetrics,
-    ) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner, custom: &CustomMetrics) -> Result<Self> {
         let metrics: BTreeMap<String, MetricDefinition> = parse_config(value)?;
         if metrics.is_empty() {
-            return Err(PipelineError::NoMetrics);
+            bail!("empty metric stage configuration");
         }
 
         let rules =
@@ -86,33 +82,33 @@ fn compile_rule(
     definition: MetricDefinition,
     names: &NameInterner,
     custom: &CustomMetrics,
-) -> Result<MetricRule, PipelineError> {
+) -> Result<MetricRule> {
     let config = definition.config.unwrap_or_default();
     let kind = match definition.kind.to_lowercase().as_str() {
         "counter" => CustomKind::Counter,
         "gauge" => CustomKind::Gauge,
         "histogram" if config.buckets.is_empty() => CustomKind::Histogram(DEFAULT_BUCKETS.to_vec()),
         "histogram" => CustomKind::Histogram(config.buckets),
-        other => return Err(PipelineError::InvalidMetricType(other.to_owned())),
+        other => bail!("metric type {other:?} must be one of 'counter', 'gauge' or 'histogram'"),
     };
     let action_name = config.action.to_lowercase();
     let Some(action) = parse_action(&kind, &action_name) else {
-        return Err(PipelineError::InvalidMetricAction { metric: name.to_owned(), action: action_name });
+        bail!("action {action_name:?} is not valid for metric {name}");
     };
 
     let match_all = config.match_all.unwrap_or(false);
     let count_entry_bytes = config.count_entry_bytes.unwrap_or(false);
     if match_all && config.value.is_some() {
-        return Err(PipelineError::MatchAllWithValue(name.to_owned()));
+        bail!("metric {name}: `match_all` cannot be combined with `value`");
     }
     if count_entry_bytes && (!match_all || action != Action::Add) {
-        return Err(PipelineError::InvalidCountEntryBytes(name.to_owned()));
+        bail!("metric {name}: `count_entry_bytes` requires `match_all` and action `add`");
     }
 
     let max_idle = match definition.max_idle_duration {
         Some(text) => units::parse_go_duration(&text)
             .map(duration)
-            .map_err(|error| PipelineError::InvalidMaxIdle { metric: name.to_owned(), error })?,
+            .with_context(|| format!("metric {name}: invalid max_idle_duration"))?,
         None => DEFAULT_MAX_IDLE,
     };
 

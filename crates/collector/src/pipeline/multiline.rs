@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::Deserialize;
 use serde_json::Value as Yaml;
@@ -18,7 +19,6 @@ use skald_regex::{Mode, Regex};
 use super::block::{Block, parse_max_wait};
 use super::buffer::{Buffer, BufferView, ClockTime, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
-use super::error::PipelineError;
 use super::launcher::RANK;
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
@@ -76,14 +76,14 @@ struct FirstLine {
 }
 
 impl MultilineStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: MultilineConfig = parse_config(value)?;
         if config.firstline.0.is_empty() {
-            return Err(PipelineError::MissingFirstLine);
+            bail!("multiline stage: firstline is required");
         }
 
-        let first_line =
-            Regex::new(&config.firstline.0, Mode::Search).map_err(PipelineError::InvalidFirstLine)?;
+        let first_line = Regex::new(&config.firstline.0, Mode::Search)
+            .context("multiline stage first line regex compilation error")?;
         let max_lines = match config.max_lines {
             Some(text) => text.parse("max_lines")?,
             None => DEFAULT_MAX_LINES,

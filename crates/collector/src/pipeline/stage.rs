@@ -3,6 +3,7 @@
 //! Stages exchange values through the entry's *extracted map*: parsing stages store keys in it, and later
 //! stages read them.
 
+use anyhow::{Result, anyhow};
 use rustc_hash::FxHashSet;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
@@ -12,7 +13,6 @@ use skald_model::Timestamp;
 
 use super::buffer::{BufferView, ClockTime, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime, NameId};
-use super::error::PipelineError;
 use crate::metrics::LineMetrics;
 
 /// A pipeline stage, which transforms, buffers or drops entries.
@@ -95,10 +95,10 @@ impl<'c> Context<'c> {
 }
 
 /// Deserializes a stage config. Unknown fields are ignored, as in Promtail.
-pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T, PipelineError> {
+pub(super) fn parse_config<T: DeserializeOwned + Default>(value: Yaml) -> Result<T> {
     match value {
         Yaml::Null => Ok(T::default()),
-        value => T::deserialize(&Node::from_json(&value)).map_err(PipelineError::Yaml),
+        value => Ok(T::deserialize(&Node::from_json(&value))?),
     }
 }
 
@@ -123,14 +123,11 @@ impl<'de> Deserialize<'de> for WeakString {
 
 impl WeakString {
     /// Parses the value of the setting `name`. An empty string yields the default.
-    pub(super) fn parse<T: std::str::FromStr + Default>(
-        &self,
-        name: &'static str,
-    ) -> Result<T, PipelineError> {
+    pub(super) fn parse<T: std::str::FromStr + Default>(&self, name: &'static str) -> Result<T> {
         if self.0.is_empty() {
             return Ok(T::default());
         }
-        self.0.parse().map_err(|_| PipelineError::InvalidValue { name, value: self.0.clone() })
+        self.0.parse().map_err(|_| anyhow!("invalid value for '{name}': {:?}", self.0))
     }
 
     pub(super) fn is_true(&self) -> bool {

@@ -7,6 +7,7 @@ mod sprig;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use anyhow::{Result, bail};
 use aws_lc_rs::digest;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
@@ -18,7 +19,6 @@ use skald_gotext::{
 use skald_logql::template::REGEX_FUNCTIONS;
 
 use super::entry::{Entry, NameId, NameInterner, Value, ValueRef, format_number};
-use super::error::PipelineError;
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
 /// Template functions that are specific to Promtail.
@@ -64,9 +64,8 @@ pub(super) struct StageTemplate {
 }
 
 impl StageTemplate {
-    pub(super) fn new(text: &str, names: &NameInterner) -> Result<Self, PipelineError> {
-        let template =
-            Template::parse("pipeline_template", text, FUNCTIONS).map_err(PipelineError::Template)?;
+    pub(super) fn new(text: &str, names: &NameInterner) -> Result<Self> {
+        let template = Template::parse("pipeline_template", text, FUNCTIONS)?;
         let fields = template
             .fields()
             .map(|fields| fields.iter().map(|field| (field.clone(), names.intern(field))).collect());
@@ -194,10 +193,10 @@ pub(super) struct TemplateStage {
 }
 
 impl TemplateStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: TemplateConfig = parse_config(value)?;
         if config.source.is_empty() {
-            return Err(PipelineError::MissingTemplateSource);
+            bail!("template source value is required");
         }
         let template = StageTemplate::new(&config.template, names)?;
         Ok(Self { source: names.intern(&config.source), template, output: vec![] })

@@ -265,6 +265,6 @@ fn rejects_invalid_stage_configs() {
     ] {
         let stages: Vec<Yaml> = skald_config::yaml::from_str(stages).unwrap();
         let error = Pipeline::compile(&stages, &names, &metrics, false).err().unwrap();
-        assert!(error.to_string().contains(expected), "{error}");
+        assert!(format!("{error:#}").contains(expected), "{error:#}");
     }
 }

@@ -3,6 +3,7 @@
 //! To *fudge* a timestamp is to give the line the timestamp of the previous line with the same labels, plus
 //! 1 ns, which keeps the lines in order.
 
+use anyhow::{Context as _, Result, bail};
 use chrono_tz::Tz;
 use rustc_hash::FxHashMap;
 use serde::Deserialize;
@@ -13,7 +14,6 @@ use skald_model::rfc3339;
 use skald_model::time::SECOND;
 
 use super::entry::{Entry, EntryTime, NameId, NameInterner, TimeSource, ValueRef, format_number};
-use super::error::PipelineError;
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 
 /// Elements of a Go time layout.
@@ -201,21 +201,22 @@ pub(super) struct TimestampStage {
 }
 
 impl TimestampStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: TimestampConfig = parse_config(value)?;
         if config.source.is_empty() {
-            return Err(PipelineError::MissingTimestampSource);
+            bail!("timestamp source value is required if timestamp is specified");
         }
         if config.format.is_empty() {
-            return Err(PipelineError::MissingTimestampFormat);
+            bail!("timestamp format is required");
         }
 
         let location = config.location.unwrap_or_default();
-        let zone = layout::load_zone(&location).ok_or(PipelineError::InvalidLocation(location))?;
+        let zone = layout::load_zone(&location)
+            .with_context(|| format!("invalid location specified: {location}"))?;
         let action_on_failure = match config.action_on_failure.as_deref() {
             None | Some("fudge") => ActionOnFailure::Fudge,
             Some("skip") => ActionOnFailure::Skip,
-            Some(other) => return Err(PipelineError::InvalidActionOnFailure(other.to_owned())),
+            Some(other) => bail!("invalid action on failure: {other}; use skip or fudge"),
         };
 
         let formats = std::iter::once(&config.format).chain(&config.fallback_formats);

@@ -24,6 +24,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use anyhow::Result;
 use memchr::{memchr, memmem};
 use serde::Deserialize;
 use serde_json::Value as Yaml;
@@ -31,7 +32,6 @@ use serde_json::Value as Yaml;
 use super::block::{Block, parse_max_wait};
 use super::buffer::{Buffer, BufferView, ClockTime, Keyed, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
-use super::error::PipelineError;
 use super::launcher::{Prefix, RANK};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
@@ -135,7 +135,7 @@ enum Step {
 }
 
 impl TracebackStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self, PipelineError> {
+    pub(super) fn new(value: Yaml, names: &NameInterner) -> Result<Self> {
         let config: TracebackConfig = parse_config(value)?;
         let max_wait = parse_max_wait(config.max_wait_time)?;
         let rank = names.intern(RANK);

@@ -3,6 +3,7 @@
 
 use std::future::Future;
 
+use anyhow::{Context as _, Result};
 use skald_relabel::Relabeling;
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server};
@@ -10,7 +11,6 @@ use skald_runtime::http::{ConnectionLimits, Server};
 use super::{ProcessContext, Service};
 use crate::app::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
 use crate::config::{DockerDiscovery, Gelf, Journal, KubernetesEvents, PushApi, ScrapeConfig, Syslog};
-use crate::error::{Error, JobError};
 use crate::sources::Outbox;
 use crate::sources::docker::DockerSource;
 use crate::sources::gelf::GelfServer;
@@ -30,7 +30,7 @@ pub(super) struct Receivers<'s> {
 
 impl Receivers<'_> {
     /// Starts every receiver that `scrape` configures.
-    pub(super) async fn start(self, scrape: ScrapeConfig) -> Result<(), Error> {
+    pub(super) async fn start(self, scrape: ScrapeConfig) -> Result<()> {
         if let Some(api) = scrape.loki_push_api {
             self.start_push(api).await?;
         }
@@ -53,7 +53,7 @@ impl Receivers<'_> {
         Ok(())
     }
 
-    async fn start_push(&self, api: PushApi) -> Result<(), Error> {
+    async fn start_push(&self, api: PushApi) -> Result<()> {
         let address = api.server.http_listen_address.clone();
         let port = api.server.http_listen_port;
         let server = Server::bind("http", &address, port, "loki_push_api.server.http_listen_port").await;
@@ -62,7 +62,7 @@ impl Receivers<'_> {
             api.server.http_tls_config.as_ref(),
             api.server.tls_min_version,
         );
-        let server = server.map_err(|e| self.job_error(e))?.with_tls(tls?);
+        let server = server.with_context(|| self.job())?.with_tls(tls?);
 
         let push = PushServer::new(api, self.relabeling.clone(), self.outbox.clone());
         let router = push.router();
@@ -73,8 +73,8 @@ impl Receivers<'_> {
         Ok(())
     }
 
-    async fn start_syslog(&self, config: Syslog) -> Result<(), Error> {
-        let socket = Socket::bind(&config).await.map_err(|e| self.job_error(e))?;
+    async fn start_syslog(&self, config: Syslog) -> Result<()> {
+        let socket = Socket::bind(&config).await.with_context(|| self.job())?;
         let relabeling = self.relabeling.clone();
         let outbox = self.outbox.clone();
         let server = SyslogServer::new(config, relabeling, outbox, self.process.metrics.clone());
@@ -83,14 +83,14 @@ impl Receivers<'_> {
         Ok(())
     }
 
-    async fn start_gelf(&self, config: Gelf) -> Result<(), Error> {
+    async fn start_gelf(&self, config: Gelf) -> Result<()> {
         let server = GelfServer {
             config,
             relabeling: self.relabeling.clone(),
             outbox: self.outbox.clone(),
             metrics: self.process.metrics.clone(),
         };
-        let socket = server.bind().await.map_err(|e| self.job_error(e))?;
+        let socket = server.bind().await.with_context(|| self.job())?;
 
         self.spawn("gelf server", move |stop| server.serve(socket, stop));
         Ok(())
@@ -109,7 +109,7 @@ impl Receivers<'_> {
         self.spawn("journal", move |stop| journal.run(outbox, stop));
     }
 
-    fn start_docker(&self, config: DockerDiscovery) -> Result<(), Error> {
+    fn start_docker(&self, config: DockerDiscovery) -> Result<()> {
         let docker = DockerSource::new(
             config,
             self.relabeling.clone(),
@@ -117,13 +117,13 @@ impl Receivers<'_> {
             self.service.positions.clone(),
             self.process.metrics.clone(),
         )
-        .map_err(|e| self.job_error(e))?;
+        .with_context(|| self.job())?;
 
         self.spawn("containers", move |stop| docker.run(stop));
         Ok(())
     }
 
-    fn start_kubernetes_events(&self, config: KubernetesEvents) -> Result<(), Error> {
+    fn start_kubernetes_events(&self, config: KubernetesEvents) -> Result<()> {
         let events = EventSource::new(
             self.job_name,
             config,
@@ -132,7 +132,8 @@ impl Receivers<'_> {
             self.outbox.clone(),
             self.service.positions.clone(),
         )
-        .map_err(|e| self.job_error(JobError::KubernetesEvents(e)))?;
+        .context("kubernetes_events")
+        .with_context(|| self.job())?;
 
         self.spawn("events", move |stop| events.run(stop));
         Ok(())
@@ -146,7 +147,8 @@ impl Receivers<'_> {
         self.service.tasks.spawn(format!("{kind} for {}", self.job_name), task);
     }
 
-    fn job_error(&self, error: impl Into<JobError>) -> Error {
-        Error::start_job(self.job_name, error)
+    /// Names the job in an error message.
+    fn job(&self) -> String {
+        format!("job {:?}", self.job_name)
     }
 }

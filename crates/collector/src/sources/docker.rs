@@ -11,15 +11,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
-use skald_http_client::settings::{SettingsError, parse_url};
+use skald_http_client::settings::parse_url;
 use skald_http_client::{Error, HttpClient, HttpResponse, HttpSettings, Request, RetryPolicy};
 use skald_model::time::SECOND;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::CancellationToken;
-use skald_runtime::tls::{TlsError, Trust, client_config};
+use skald_runtime::tls::{Trust, client_config};
 use tokio::task::JoinSet;
 use url::Url;
 
@@ -46,19 +47,6 @@ const ACK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of containers tailed concurrently.
 const MAX_CONTAINERS: usize = 10_000;
 
-/// The client for a Docker daemon cannot be created.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DockerError {
-    #[error("docker_sd_configs: {0}")]
-    InvalidHost(SettingsError),
-    #[error("docker_sd_configs: {0}")]
-    Socket(tower::BoxError),
-    #[error(transparent)]
-    Settings(#[from] SettingsError),
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-}
-
 /// The labels of a container's output streams. `None` if relabeling drops the stream.
 struct OutputLabels {
     stdout: Option<Vec<(String, String)>>,
@@ -83,9 +71,9 @@ impl DockerSource {
         outbox: Outbox,
         positions: Arc<Positions>,
         metrics: Metrics,
-    ) -> Result<Self, DockerError> {
+    ) -> Result<Self> {
         let http = build_client(&config)?;
-        let server = parse_url("host", &daemon_address(&config).into()).map_err(DockerError::InvalidHost)?;
+        let server = parse_url("host", &daemon_address(&config).into()).context("docker_sd_configs")?;
         Ok(Self { config, http: http.with_base_url(&server), server, relabeling, outbox, positions, metrics })
     }
 
@@ -269,7 +257,7 @@ impl DockerSource {
     }
 }
 
-fn build_client(config: &DockerDiscovery) -> Result<HttpClient, DockerError> {
+fn build_client(config: &DockerDiscovery) -> Result<HttpClient> {
     let Some(socket) = config.host.expose().strip_prefix("unix://") else {
         return Ok(config.http().client(HeaderMap::new(), READ_TIMEOUT)?);
     };
@@ -277,7 +265,8 @@ fn build_client(config: &DockerDiscovery) -> Result<HttpClient, DockerError> {
     // A Unix socket carries plain HTTP. The client requires a TLS configuration, but never uses it.
     let tls = client_config(Trust::SkipVerification, None)?;
     let settings = HttpSettings { headers: HeaderMap::new(), tls, accept_gzip: false, timeout: READ_TIMEOUT };
-    HttpClient::with_unix_socket(settings, Path::new(socket)).map_err(|e| DockerError::Socket(e.into()))
+    HttpClient::with_unix_socket(settings, Path::new(socket))
+        .map_err(|error| anyhow!("docker_sd_configs: {error}"))
 }
 
 /// Returns the base URL of requests to the daemon.

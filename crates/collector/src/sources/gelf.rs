@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use serde_json::Value;
 use skald_formats::budget::SizeLimit;
@@ -13,7 +14,6 @@ use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, blocking};
 use tokio::net::UdpSocket;
-use tokio::task::JoinError;
 use tokio::time::Instant;
 
 use super::{IncomingLine, LineBatch, MAX_DATAGRAM_BYTES, Outbox, bind_udp};
@@ -38,26 +38,6 @@ const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of a decompressed message.
 const MESSAGE_LIMIT: SizeLimit = SizeLimit::fixed(8 << 20);
-
-/// The configured address cannot be bound.
-#[derive(Debug, thiserror::Error)]
-#[error("error setting up gelf target on {address}: {error}")]
-pub(crate) struct GelfBindError {
-    address: String,
-    error: std::io::Error,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum DecodeError {
-    #[error("{}", .0.message)]
-    Decompression(#[from] skald_model::Error),
-    #[error(transparent)]
-    Json(#[from] serde_json::Error),
-    #[error("expected a JSON object")]
-    NotAnObject,
-    #[error(transparent)]
-    Task(#[from] JoinError),
-}
 
 /// A decompressed message.
 #[derive(Debug)]
@@ -86,9 +66,9 @@ struct PartialMessage {
 
 impl GelfServer {
     /// Binds the configured address.
-    pub(crate) async fn bind(&self) -> Result<UdpSocket, GelfBindError> {
+    pub(crate) async fn bind(&self) -> Result<UdpSocket> {
         let address = &self.config.listen_address;
-        bind_udp(address).await.map_err(|error| GelfBindError { address: address.clone(), error })
+        bind_udp(address).await.with_context(|| format!("error setting up gelf target on {address}"))
     }
 
     /// Receives messages until `stop` is cancelled.
@@ -193,7 +173,7 @@ impl Reassembler {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
+fn decode(bytes: &[u8]) -> Result<Message> {
     let compression = if bytes.starts_with(&[ZLIB_FIRST_BYTE]) {
         Some(Compression::Zlib)
     } else {
@@ -202,13 +182,15 @@ fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
 
     let mut bytes = Bytes::copy_from_slice(bytes);
     if let Some(compression) = compression {
-        bytes = Decompressor::new(bytes, compression, MESSAGE_LIMIT)?.finish()?;
+        let decompressed =
+            Decompressor::new(bytes, compression, MESSAGE_LIMIT).and_then(Decompressor::finish);
+        bytes = decompressed.map_err(|error| anyhow!(error.message))?;
     }
 
     let text = utf8::repair(&bytes).trim_end_matches('\0').trim().to_owned();
     let fields: Value = serde_json::from_str(&text)?;
     if !fields.is_object() {
-        return Err(DecodeError::NotAnObject);
+        bail!("expected a JSON object");
     }
     Ok(Message { text, fields })
 }

@@ -14,6 +14,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Result;
 use kube::{Api, Client};
 use skald_kubernetes::{Change, Metadata, Selection, Watch};
 use skald_model::Timestamp;
@@ -26,9 +27,9 @@ use crate::config::KubernetesEvents;
 use crate::discovery::pod_labels;
 use crate::feed::Checkpoint;
 use crate::files::Positions;
+use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::leader_election::LeaderElector;
 use crate::kubernetes::objects::{Event, Pod};
-use crate::kubernetes::{ApiServerConfig, ApiServerError};
 use crate::pipeline::TimeSource;
 use crate::service::ProcessContext;
 
@@ -64,7 +65,7 @@ impl EventSource {
         rules: Relabeling,
         outbox: Outbox,
         positions: Arc<Positions>,
-    ) -> Result<Self, ApiServerError> {
+    ) -> Result<Self> {
         let server = ApiServerConfig {
             api_server: &config.api_server,
             kubeconfig_file: &config.kubeconfig_file,

@@ -13,6 +13,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -63,17 +64,6 @@ pub(crate) struct Orphan {
     pub(crate) job: SpooledJob,
 }
 
-/// An [`Orphan`] cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum OrphanError {
-    #[error("{JOB_FILE}: {0}")]
-    UnreadableJob(io::Error),
-    #[error("{JOB_FILE}: {0}")]
-    InvalidJob(yaml::Error),
-    #[error(transparent)]
-    Spool(io::Error),
-}
-
 enum AppendOutcome {
     Appended,
     SpoolFull,
@@ -109,11 +99,11 @@ impl ReceiverSpool {
     }
 
     /// Opens a directory that [`orphans`] returned.
-    pub(crate) fn open_orphan(dir: &Path) -> Result<Orphan, OrphanError> {
-        let text = fs::read_to_string(dir.join(JOB_FILE)).map_err(OrphanError::UnreadableJob)?;
-        let job = yaml::from_str(&text).map_err(OrphanError::InvalidJob)?;
+    pub(crate) fn open_orphan(dir: &Path) -> Result<Orphan> {
+        let text = fs::read_to_string(dir.join(JOB_FILE)).context(JOB_FILE)?;
+        let job = yaml::from_str(&text).context(JOB_FILE)?;
         // An orphan is only read, so it gets a size limit of 0.
-        let spool = Self::open(dir, 0).map_err(OrphanError::Spool)?;
+        let spool = Self::open(dir, 0)?;
         Ok(Orphan { spool, job })
     }
 

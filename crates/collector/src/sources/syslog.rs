@@ -7,12 +7,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use skald_formats::lines::MAX_LINE_BYTES;
 use skald_formats::syslog::{Frame, Framer, Header, Message, Parameter, split_datagram};
 use skald_formats::utf8;
-use skald_http_client::settings::{SettingsError, tls_versions};
+use skald_http_client::settings::tls_versions;
 use skald_relabel::{Relabeling, TargetLabels};
-use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig, TlsError};
+use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig};
 use skald_runtime::{CancellationToken, Clock as _, LogThrottle, SystemClock};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -46,21 +47,6 @@ const MIN_MESSAGE_BYTES: usize = 480;
 
 /// Datagrams that are already waiting are forwarded together, up to this many bytes.
 const MAX_BURST_BYTES: usize = 256 << 10;
-
-/// The syslog server cannot be started.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SyslogError {
-    #[error("error setting up syslog target on {address}: {error}")]
-    Bind { address: String, error: std::io::Error },
-    #[error("invalid listen protocol {0:?} for syslog: use tcp or udp")]
-    InvalidProtocol(String),
-    #[error("syslog over UDP does not support TLS; use listen_protocol: tcp")]
-    TlsOverUdp,
-    #[error(transparent)]
-    TlsVersion(#[from] SettingsError),
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-}
 
 /// Receives syslog messages and forwards them to a job.
 pub(crate) struct SyslogServer {
@@ -99,7 +85,7 @@ pub(crate) enum Socket {
 
 impl Socket {
     /// Binds the configured address and protocol.
-    pub(crate) async fn bind(config: &Syslog) -> Result<Self, SyslogError> {
+    pub(crate) async fn bind(config: &Syslog) -> Result<Self> {
         let address = match config.listen_address.strip_prefix(':') {
             Some(port) => format!("0.0.0.0:{port}"),
             None => config.listen_address.clone(),
@@ -108,15 +94,15 @@ impl Socket {
 
         let bound = match config.listen_protocol.as_str() {
             "tcp" => TcpListener::bind(&address).await.map(|listener| Self::Tcp(listener, tls)),
-            "udp" if tls.is_some() => return Err(SyslogError::TlsOverUdp),
+            "udp" if tls.is_some() => bail!("syslog over UDP does not support TLS; use listen_protocol: tcp"),
             "udp" => bind_udp(&address).await.map(Self::Udp),
-            other => return Err(SyslogError::InvalidProtocol(other.to_owned())),
+            other => bail!("invalid listen protocol {other:?} for syslog: use tcp or udp"),
         };
-        bound.map_err(|error| SyslogError::Bind { address, error })
+        bound.with_context(|| format!("error setting up syslog target on {address}"))
     }
 }
 
-fn load_tls(config: &Syslog) -> Result<Option<ServerTls>, SyslogError> {
+fn load_tls(config: &Syslog) -> Result<Option<ServerTls>> {
     let tls = config.tls_config.as_ref().map_or_else(ServerTlsConfig::default, |tls| ServerTlsConfig {
         cert_file: tls.cert_file.clone(),
         key_file: tls.key_file.clone(),
