@@ -17,7 +17,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skald_config::expand::{Dialect, Expanded, expand};
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
 use skald_runtime::telemetry::{Format, LogConfig, Telemetry, TracingConfig};
-use skald_runtime::tls::{MinVersion, ServerTls, ServerTlsConfig, TlsError, TlsPolicy};
 use skald_runtime::{CancellationToken, Tasks};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -26,13 +25,11 @@ use crate::cli::{Arguments, usage};
 use crate::clients::Clients;
 use crate::config::{Config, ServerConfig, explain_foreign_file, unexpanded_warnings};
 use crate::http_server::{ActiveConfig, ReloadRequest, StatusPages, router};
+use crate::listeners::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline};
 use crate::service::{ProcessContext, RunOptions, Service, ServicePlan};
 use crate::status;
-
-/// How long an HTTP server waits for its open requests when it stops.
-pub(crate) const SERVER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Short, because some blocking tasks never return, such as a read of standard input.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -324,16 +321,6 @@ async fn bind_server(config: &ServerConfig) -> Result<Option<Server>> {
     let tls =
         load_server_tls("server.http_tls_config", config.http_tls_config.as_ref(), config.tls_min_version)?;
     Ok(Some(server.with_tls(tls)))
-}
-
-/// Loads a server's TLS certificates, if configured. `section` names the setting in error messages.
-pub(crate) fn load_server_tls(
-    section: &'static str,
-    config: Option<&ServerTlsConfig>,
-    min_version: MinVersion,
-) -> Result<Option<ServerTls>, TlsError> {
-    let config = config.cloned().unwrap_or_default();
-    ServerTls::load(section, &config, &TlsPolicy { min_version, ..TlsPolicy::default() })
 }
 
 /// Owns the running [`Service`] and replaces it on a configuration reload.

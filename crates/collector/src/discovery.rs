@@ -6,25 +6,25 @@
 mod consul;
 mod dns;
 mod files;
+mod groups;
 mod kubernetes;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures::future::{BoxFuture, join_all};
-use parking_lot::Mutex;
 use prometheus::IntGauge;
-use skald_relabel::{Relabeling, TargetLabels};
+use skald_relabel::Relabeling;
 use skald_runtime::{CancellationToken, blocking};
 use tokio::sync::Notify;
 
 use crate::config::{ScrapeConfig, TargetGroup};
-use crate::targets::TargetRegistry;
+use crate::files::TargetRegistry;
 use consul::ConsulDiscoverer;
 use dns::DnsDiscoverer;
 use files::FileDiscoverer;
+use groups::SharedGroups;
 use kubernetes::KubernetesDiscoverer;
 pub(crate) use kubernetes::pod_labels;
 
@@ -50,36 +50,6 @@ struct Publisher {
     host: String,
     registry: Arc<TargetRegistry>,
     active_targets: IntGauge,
-}
-
-/// The latest target groups of a job: one list for the static groups and one per discoverer.
-#[derive(Default)]
-struct SharedGroups {
-    groups: Mutex<Vec<Vec<Arc<TargetGroup>>>>,
-    changed: Notify,
-}
-
-impl SharedGroups {
-    /// Adds an empty list for a discoverer.
-    fn new_sink(self: &Arc<Self>) -> GroupSink {
-        let mut groups = self.groups.lock();
-        groups.push(vec![]);
-        GroupSink { shared: self.clone(), index: groups.len() - 1 }
-    }
-}
-
-/// A discoverer's handle for updating its list in [`SharedGroups`].
-struct GroupSink {
-    shared: Arc<SharedGroups>,
-    index: usize,
-}
-
-impl GroupSink {
-    /// Replaces the discoverer's target groups and notifies the publisher.
-    fn update(&self, groups: Vec<Arc<TargetGroup>>) {
-        self.shared.groups.lock()[self.index] = groups;
-        self.shared.changed.notify_one();
-    }
 }
 
 impl Discovery {
@@ -159,37 +129,4 @@ impl Publisher {
             tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
         }
     }
-}
-
-/// Sets meta labels whose names share a prefix, such as `__meta_docker_`.
-pub(crate) struct MetaLabels<'l> {
-    labels: &'l mut TargetLabels,
-    prefix: &'static str,
-}
-
-impl<'l> MetaLabels<'l> {
-    pub(crate) fn new(labels: &'l mut TargetLabels, prefix: &'static str) -> Self {
-        Self { labels, prefix }
-    }
-
-    pub(crate) fn set(&mut self, name: &str, value: &str) {
-        self.labels.insert(format!("{}{name}", self.prefix), value.to_owned());
-    }
-
-    /// Sets `KIND_NAME` for each pair. The names need not be valid label names.
-    pub(crate) fn set_all(&mut self, kind: &str, pairs: &BTreeMap<String, String>) {
-        for (name, value) in pairs {
-            self.set(&format!("{kind}_{}", sanitize_label_name(name)), value);
-        }
-    }
-}
-
-/// Formats `host:port` like Go's `net.JoinHostPort`, with IPv6 addresses in brackets.
-fn join_host_port(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// Replaces every character that is invalid in a label name with `_`.
-pub(crate) fn sanitize_label_name(name: &str) -> String {
-    name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }

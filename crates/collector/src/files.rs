@@ -5,7 +5,7 @@
 //!
 //! | Concern | Pure | I/O |
 //! |---|---|---|
-//! | Discovery | | [`scanner`], [`glob`], [`dir_cache`], [`events`] |
+//! | Discovery | | [`targets`], [`scanner`], [`glob`], [`dir_cache`], [`events`] |
 //! | Identity | [`identity`], [`rotation`] | [`tracker`], [`tracked`], [`table`], [`siblings`] |
 //! | Lines | [`framing`], [`encoding`] | [`reader`], [`content`], [`descriptors`] |
 //! | Persistence | [`record`] | [`positions`], [`sidecar`] |
@@ -30,6 +30,7 @@ mod scanner;
 mod siblings;
 mod sidecar;
 mod table;
+mod targets;
 mod tracked;
 mod tracker;
 
@@ -46,22 +47,23 @@ use skald_model::time::TimestampExt as _;
 
 use crate::config::{Config, ScrapeConfig};
 use crate::feed::Feed;
-use crate::job::{PollResult, Source};
 use crate::metrics::FileMetrics;
-use crate::targets::{FileTarget, TargetRegistry, TargetSet};
+use crate::source::{PollResult, Source};
 use events::FileWatcher;
 use reader::{BUFFER_BYTES, ReadContext};
 use record::Key;
 use scanner::Scanner;
 use table::{StreamKey, Table, Term};
+use targets::{FileTarget, TargetSet};
 use tracked::{TrackedFile, Watch};
 use tracker::{Match, Tracker};
 
 pub(crate) use dir_cache::DirCache;
 pub(crate) use encoding::LineEncoding;
-pub(crate) use glob::{ExcludePattern, GlobPattern};
-pub(crate) use identity::{FileId, Selection};
+pub(crate) use glob::GlobPattern;
+pub(crate) use identity::FileId;
 pub(crate) use positions::Positions;
+pub(crate) use targets::{TailedFile, TargetRegistry};
 
 /// A poll of the source yields after this many lines, so that other work is not starved.
 const MAX_LINES_PER_POLL: u64 = 20_000;

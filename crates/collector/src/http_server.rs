@@ -18,9 +18,9 @@ use skald_runtime::{Clock as _, SystemClock};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::ServerConfig;
+use crate::files::{TailedFile, TargetRegistry};
 use crate::metrics::Metrics;
 use crate::status::{ClientError, FileStatus, Status};
-use crate::targets::{TailedFile, TargetRegistry};
 
 /// A request to reload the configuration. The result is sent back through the channel.
 pub(crate) type ReloadRequest = oneshot::Sender<Result<()>>;

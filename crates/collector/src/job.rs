@@ -23,37 +23,12 @@ use tokio::time::Instant;
 use crate::clients::Clients;
 use crate::feed::{Delivery, Feed};
 use crate::files::Positions;
+use crate::source::{PollResult, Source};
 
 /// Polling continues at this interval under backpressure, so that rotations are detected.
 const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
-
-/// A source of log lines.
-pub(crate) trait Source: Send + 'static {
-    /// Pushes available lines into `feed`. Should return within a few milliseconds.
-    fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult;
-
-    /// Called when the wall clock has been set back, so that stored timestamps may be in the future.
-    fn on_clock_rollback(&mut self, _now: Timestamp) {}
-
-    /// Called once when the job stops. Pushes the lines that would otherwise be lost, despite backpressure.
-    fn drain(&mut self, _feed: &mut Feed, _now: Timestamp) {}
-
-    /// Called once after the last poll, when all deliveries have completed or were aborted.
-    fn finish(&mut self) {}
-}
-
-/// The result of [`Source::poll`], which determines when the source is polled next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PollResult {
-    /// More lines may be available immediately.
-    More,
-    /// No poll is needed before this time, unless the job is woken.
-    Idle(Timestamp),
-    /// The source is exhausted.
-    End,
-}
 
 /// A source and the feed that processes its lines.
 pub(crate) struct Job<S> {
@@ -190,9 +165,9 @@ mod tests {
     use super::*;
     use crate::config::{ClientConfig, PositionsConfig};
     use crate::feed::{BatchConfig, ClientLabels};
+    use crate::inbox::{IncomingLine, LineBatch};
     use crate::metrics::Metrics;
     use crate::pipeline::{NameInterner, Origin, Pipeline};
-    use crate::sources::{IncomingLine, LineBatch};
 
     impl<F: FnMut(&mut Feed, Timestamp) -> PollResult + Send + 'static> Source for F {
         fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
@@ -262,7 +237,7 @@ mod tests {
             let wake = Arc::new(Notify::new());
             let stop = CancellationToken::new();
             let clock = ManualClock::new(0);
-            let (outbox, inbox) = crate::sources::channel(&wake, None);
+            let (outbox, inbox) = crate::inbox::channel(&wake, None);
             let (deliveries, mut queue) = mpsc::channel::<Delivery>(1);
             let script = async {
                 for second in 0..count {

@@ -22,13 +22,14 @@ use crate::clients::Clients;
 use crate::config::{Config, ScrapeConfig};
 use crate::discovery::Discovery;
 use crate::feed::{BatchConfig, Feed, LineLimit};
-use crate::files::{FileSource, Positions};
-use crate::job::{Job, JobContext, Source};
+use crate::files::{FileSource, Positions, TargetRegistry};
+use crate::inbox::channel;
+use crate::inbox::spool::{self, Orphan, ReceiverSpool};
+use crate::job::{Job, JobContext};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline, RateLimiter};
-use crate::sources::spool::{self, Orphan, ReceiverSpool};
-use crate::sources::{channel, stdin};
-use crate::targets::TargetRegistry;
+use crate::source::Source;
+use crate::sources::stdin;
 use receivers::Receivers;
 
 /// Time allowed for pending deliveries at shutdown. The next start rereads any unacknowledged lines.

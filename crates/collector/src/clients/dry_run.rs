@@ -6,7 +6,7 @@ use skald_gotext::{Time, layout};
 use skald_sender::{Destination, Event, Push, PushResponse};
 
 use crate::config::ClientConfig;
-use crate::sources::{SentEntry, decode_batch};
+use crate::decode::{SentEntry, decode_batch};
 
 /// Prints the configuration of each client.
 #[expect(clippy::print_stdout, reason = "a dry run writes to standard output")]

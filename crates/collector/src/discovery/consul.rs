@@ -15,8 +15,10 @@ use skald_kubernetes::or_default;
 use skald_relabel::TargetLabels;
 use url::Url;
 
-use super::{GroupSink, MIN_REFRESH_INTERVAL, MetaLabels};
+use super::MIN_REFRESH_INTERVAL;
+use super::groups::GroupSink;
 use crate::config::{ConsulDiscovery, TargetGroup};
+use crate::meta_labels::{MetaLabels, join_host_port};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -148,7 +150,7 @@ impl ConsulDiscoverer {
         meta.set_all("service_metadata", &service.meta);
 
         let host = if service.address.is_empty() { &node.address } else { &service.address };
-        TargetGroup { targets: vec![super::join_host_port(host, service.port)], labels }
+        TargetGroup { targets: vec![join_host_port(host, service.port)], labels }
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, parameters: &[(&str, &str)]) -> Result<T, Error> {

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use skald_http_client::{SrvRecord, lookup_srv};
 use skald_relabel::TargetLabels;
 
-use super::{GroupSink, MIN_REFRESH_INTERVAL, join_host_port};
+use super::MIN_REFRESH_INTERVAL;
+use super::groups::GroupSink;
 use crate::config::{DnsDiscovery, TargetGroup};
+use crate::meta_labels::join_host_port;
 
 /// Resolves the configured names periodically.
 pub(super) struct DnsDiscoverer {

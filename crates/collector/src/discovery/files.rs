@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use skald_config::yaml;
 use skald_runtime::blocking;
 
-use super::GroupSink;
+use super::groups::GroupSink;
 use crate::config::{FileDiscovery, TargetGroup};
 use crate::files::{DirCache, GlobPattern};
 

@@ -15,11 +15,12 @@ use kube::Client;
 use skald_kubernetes::{Metadata, Object, Selection, Watch};
 use skald_relabel::TargetLabels;
 
-use super::{GroupSink, join_host_port, sanitize_label_name};
+use super::groups::GroupSink;
 use crate::config::{KubernetesDiscovery, KubernetesRole as Role, TargetGroup};
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::informer::Informer;
 use crate::kubernetes::objects::{EndpointSlice, Endpoints, Namespace, Node, Pod, Service};
+use crate::meta_labels::sanitize_label_name;
 use pod::PodTargets;
 pub(crate) use pod::pod_labels;
 

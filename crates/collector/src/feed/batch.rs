@@ -12,10 +12,9 @@ use skald_formats::utf8;
 use skald_model::Timestamp;
 use skald_model::labels::write_go_quoted;
 use skald_model::time::TimestampExt as _;
-use skald_sender::{Compressor, EncodedEntries};
+use skald_sender::{Compressor, EncodedEntries, Push};
 use smallvec::SmallVec;
 
-use super::Push;
 use super::timestamps::{StreamTimestamps, Timestamps};
 use crate::metrics::ClientMetrics;
 use crate::pipeline::{Context, Entry, NameId, NameInterner, TENANT_LABEL, TimeSource};

@@ -8,9 +8,9 @@ use skald_model::{Timestamp, rfc3339};
 
 use super::checkpoint::Snapshot;
 use super::{BatchConfig, Checkpoint, ClientLabels, Delivery, Feed};
+use crate::decode::{SentEntry, decode_batch};
 use crate::metrics::Metrics;
 use crate::pipeline::{LabelSet, NameInterner, Origin, Pipeline};
-use crate::sources::{SentEntry, decode_batch};
 
 /// The read time of each file's first byte.
 const READ_TIME: Timestamp = 1_700_000_000 * SECOND;

@@ -11,7 +11,7 @@ use memchr::memchr_iter;
 use rustix::fs::OFlags;
 use skald_formats::compression::{self, Compression, MAX_LAYERS};
 
-use super::identity::{Comparison, FileId, Fingerprint, Prefix, WINDOW_BYTES};
+use super::identity::{Comparison, FileId, Fingerprint, Prefix, Stat, WINDOW_BYTES};
 
 /// Size of the blocks in which content is skipped.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -25,6 +25,11 @@ pub(super) fn parse_format(name: &str) -> Result<Compression> {
         "zst" => Ok(Compression::Zstd),
         _ => bail!("unsupported compression {name:?}: use one of gz, z, bz2 or zst"),
     }
+}
+
+/// Returns `None` unless `path` leads to a regular file.
+pub(super) fn stat_file(path: &Path) -> Option<Stat> {
+    fs::metadata(path).ok().filter(fs::Metadata::is_file).map(|metadata| Stat::from_metadata(&metadata))
 }
 
 /// An open file.

@@ -16,9 +16,9 @@ use skald_model::Timestamp;
 use skald_relabel::TargetLabels;
 
 use super::identity::{Fingerprint, Presence, Stat};
+use super::targets::FileTarget;
 use crate::dirty::DirtyFlag;
 use crate::feed::{Checkpoint, FeedState};
-use crate::targets::FileTarget;
 
 /// Identifies a tracked file and its record. Keys increase, also across restarts.
 pub(super) type Key = u64;

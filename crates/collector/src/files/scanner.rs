@@ -14,8 +14,8 @@ use rustc_hash::FxHashSet;
 use super::dir_cache::DirCache;
 use super::events::{FileWatcher, WatchStatus};
 use super::identity::FileId;
+use super::targets::FileTarget;
 use super::tracker::Match;
-use crate::targets::FileTarget;
 
 /// Full scans visit about this many files, directories and targets per `sync_period`, on average.
 const PATHS_PER_PERIOD: usize = 500;
@@ -196,7 +196,7 @@ mod tests {
 
     use super::*;
     use crate::config::TargetGroup;
-    use crate::targets::TargetRegistry;
+    use crate::files::TargetRegistry;
     use skald_relabel::Relabeling;
 
     /// A scanner for one pattern in a temporary directory.

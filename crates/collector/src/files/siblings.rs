@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use rustc_hash::FxHashMap;
 
+use super::content::stat_file;
 use super::dir_cache::{is_settled, mtime};
 use super::glob::or_current_dir;
 use super::identity::Stat;
@@ -60,11 +61,6 @@ impl FoundFile {
     pub(super) fn at(path: PathBuf) -> Option<Self> {
         stat_file(&path).map(|stat| Self { path, stat })
     }
-}
-
-/// Returns `None` unless `path` leads to a regular file.
-pub(super) fn stat_file(path: &Path) -> Option<Stat> {
-    fs::metadata(path).ok().filter(fs::Metadata::is_file).map(|metadata| Stat::from_metadata(&metadata))
 }
 
 impl Siblings {

@@ -13,14 +13,14 @@ use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
 use smallvec::SmallVec;
 
+use super::content::stat_file;
 use super::identity::Presence;
 use super::reader::{ReadContext, new_label_set};
 use super::record::Key;
-use super::siblings::stat_file;
+use super::targets::{FileProgress, TargetRegistry};
 use super::tracked::{Admission, TrackedFile};
 use crate::metrics::{FileCounters, FileMetrics};
 use crate::pipeline::LabelSet;
-use crate::targets::{FileProgress, TargetRegistry};
 
 /// What files can be looked up by, within one target.
 #[derive(Clone, Copy, Hash)]

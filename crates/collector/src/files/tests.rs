@@ -18,10 +18,10 @@ use skald_relabel::Relabeling;
 use super::descriptors::DescriptorBudget;
 use super::*;
 use crate::config::TargetGroup;
+use crate::decode::{SentEntry, decode_batch};
 use crate::feed::{BatchConfig, ClientLabels};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline};
-use crate::sources::{SentEntry, decode_batch};
 
 /// An entry as the server identifies it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,9 +21,9 @@ use super::identity::{
 };
 use super::reader::{Input, ReadContext, Reader};
 use super::record::{Key, Record, SharedRecord};
+use super::targets::FileTarget;
 use crate::feed::Feed;
 use crate::pipeline::LabelSet;
-use crate::targets::FileTarget;
 
 /// Interval between `stat` calls on the location of an open file. Checks in between use `fstat`, because path
 /// lookup dominates their cost. A file event usually reports a rename sooner.

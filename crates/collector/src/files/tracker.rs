@@ -20,16 +20,16 @@ use skald_formats::compression::Compression;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 
-use super::content::Content;
+use super::content::{Content, stat_file};
 use super::descriptors::DescriptorBudget;
 use super::identity::{Candidate, Comparison, Presence, Selection, Stat};
 use super::positions::Positions;
 use super::record::{Key, Record};
 use super::rotation::{Generation, RotatedName, is_missed_generation, uncompressed_path};
-use super::siblings::{FoundFile, Sibling, Siblings, stat_file};
+use super::siblings::{FoundFile, Sibling, Siblings};
 use super::table::{StreamKey, Table, Term};
+use super::targets::FileTarget;
 use super::tracked::{Change, TrackedFile};
-use crate::targets::FileTarget;
 
 /// Delay after which a search of a directory is repeated once.
 const SEARCH_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -5,13 +5,13 @@ use memchr::memmem::Finder;
 use rustc_hash::FxHashMap;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
+use skald_config::units::Size;
 use skald_literals::{strings, units};
 use skald_model::{Timestamp, label_text};
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner};
 use super::stage::{Context, Flow, Inputs, Stage, WeakString, parse_config};
-use crate::config::Size;
 
 /// The `reason` label of the entries that a `limit` stage drops.
 const RATE_LIMIT_REASON: &str = "ratelimit_drop_stage";

@@ -9,9 +9,9 @@ use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server};
 
 use super::{ProcessContext, Service};
-use crate::app::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
 use crate::config::{DockerDiscovery, Gelf, Journal, KubernetesEvents, PushApi, ScrapeConfig, Syslog};
-use crate::sources::Outbox;
+use crate::inbox::Outbox;
+use crate::listeners::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
 use crate::sources::docker::DockerSource;
 use crate::sources::gelf::GelfServer;
 use crate::sources::journal::JournalSource;
@@ -127,7 +127,7 @@ impl Receivers<'_> {
         let events = EventSource::new(
             self.job_name,
             config,
-            self.process,
+            self.process.host_name.clone(),
             self.relabeling.clone(),
             self.outbox.clone(),
             self.service.positions.clone(),

@@ -16,7 +16,8 @@ use skald_testkit::kubernetes::TestServer;
 
 use super::*;
 use crate::config::Overrides;
-use crate::sources::{IncomingLine, LineBatch, decode_batch};
+use crate::decode::decode_batch;
+use crate::inbox::{IncomingLine, LineBatch};
 
 /// The stream labels and line of each received entry.
 type Received = Arc<Mutex<Vec<(String, String)>>>;

@@ -24,10 +24,10 @@ use skald_runtime::tls::{Trust, client_config};
 use tokio::task::JoinSet;
 use url::Url;
 
-use super::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::config::{DockerDiscovery, TlsConfig};
 use crate::feed::Checkpoint;
 use crate::files::Positions;
+use crate::inbox::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::metrics::Metrics;
 use containers::{Container, Network, container_labels};
 use decoder::{LogDecoder, LogLine};
@@ -292,7 +292,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::sources::channel;
+    use crate::inbox::channel;
 
     #[tokio::test]
     async fn does_not_list_containers_that_relabeling_drops() {

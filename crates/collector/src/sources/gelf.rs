@@ -16,9 +16,10 @@ use skald_runtime::{CancellationToken, blocking};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
-use super::{IncomingLine, LineBatch, MAX_DATAGRAM_BYTES, Outbox, bind_udp};
 use crate::config::Gelf;
-use crate::discovery::MetaLabels;
+use crate::inbox::{IncomingLine, LineBatch, Outbox};
+use crate::listeners::{MAX_DATAGRAM_BYTES, bind_udp};
+use crate::meta_labels::MetaLabels;
 use crate::metrics::Metrics;
 
 /// The magic bytes at the start of a chunk.

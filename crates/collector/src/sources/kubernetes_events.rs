@@ -22,16 +22,15 @@ use skald_model::time::TimestampExt as _;
 use skald_relabel::{RelabelConfig, Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 
-use super::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::config::KubernetesEvents;
 use crate::discovery::pod_labels;
 use crate::feed::Checkpoint;
 use crate::files::Positions;
+use crate::inbox::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::leader_election::LeaderElector;
 use crate::kubernetes::objects::{Event, Pod};
 use crate::pipeline::TimeSource;
-use crate::service::ProcessContext;
 
 /// How far back to start if there is no saved watermark.
 const LOOKBACK: Duration = Duration::from_hours(1);
@@ -61,7 +60,7 @@ impl EventSource {
     pub(crate) fn new(
         job: &str,
         config: KubernetesEvents,
-        process: &ProcessContext,
+        node: String,
         rules: Relabeling,
         outbox: Outbox,
         positions: Arc<Positions>,
@@ -75,7 +74,6 @@ impl EventSource {
 
         let relabeling = if rules.is_empty() { default_relabeling() } else { rules };
         let cursor_key = format!("cursor-{job}-container-ends");
-        let node = process.host_name.clone();
         Ok(Self { client, config, node, relabeling, outbox, positions, cursor_key })
     }
 

@@ -10,15 +10,16 @@ use axum::routing::{get, post};
 use http::{HeaderMap, StatusCode};
 use skald_formats::budget::{DecodeBudget, SizeLimit};
 use skald_formats::compression::{Compression, Decompressor};
-use skald_formats::loki::{ApiVersion, Decoded, Decoder, protobuf};
-use skald_formats::{arrival, lines, utf8};
+use skald_formats::loki::{ApiVersion, Decoded, Decoder};
+use skald_formats::{lines, utf8};
 use skald_model::label_text::parse_pushed_labels;
-use skald_model::{Error, Kind, Labels, Push, PushLabels, PushStream};
+use skald_model::{Error, Kind, Labels, PushLabels, PushStream};
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::blocking;
 
-use super::{IncomingLine, LineBatch, Outbox};
 use crate::config::PushApi;
+use crate::decode::stream_lines;
+use crate::inbox::{IncomingLine, LineBatch, Outbox};
 use crate::pipeline::TimeSource;
 
 /// Maximum size of a request body, before and after decompression.
@@ -179,42 +180,7 @@ fn parse_labels(stream: &PushStream) -> Result<Labels, Error> {
     }
 }
 
-fn stream_lines(push: &Push, stream: &PushStream) -> impl Iterator<Item = IncomingLine> + Send {
-    let entries = &push.entries;
-    let range = stream.entries.start as usize..stream.entries.end as usize;
-    entries.refs[range].iter().map(|entry| IncomingLine {
-        timestamp: (!arrival::is_missing(entry)).then_some(entry.timestamp),
-        text: entries.line(entry).to_vec(),
-        metadata: entries
-            .metadata(entry)
-            .iter()
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect(),
-    })
-}
-
 fn raw_lines(body: &[u8]) -> impl Iterator<Item = IncomingLine> + Send {
     let ranges = lines::ranges(body).filter(|range| !range.is_empty());
     ranges.map(|range| IncomingLine { text: body[range].to_vec(), ..IncomingLine::default() })
-}
-
-/// An entry of an outgoing batch, as the server decodes it.
-pub(crate) struct SentEntry {
-    /// In the form `{a="b"}`.
-    pub(crate) labels: String,
-    pub(crate) line: IncomingLine,
-}
-
-/// Decodes a batch that the collector has encoded.
-pub(crate) fn decode_batch(body: &Bytes) -> Result<Vec<SentEntry>, Error> {
-    let push = protobuf::decode_snappy(body, SizeLimit::ENTRY_OFFSETS, None, DecodeBudget::default())?;
-    let mut entries = Vec::new();
-    for stream in &push.streams {
-        let labels = match &stream.labels {
-            PushLabels::Text(text) => utf8::repair(text).into_owned(),
-            PushLabels::Set(labels) => labels.to_string(),
-        };
-        entries.extend(stream_lines(&push, stream).map(|line| SentEntry { labels: labels.clone(), line }));
-    }
-    Ok(entries)
 }

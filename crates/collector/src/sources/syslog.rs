@@ -21,11 +21,11 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{IncomingLine, LineBatch, MAX_DATAGRAM_BYTES, Outbox, bind_udp};
-use crate::app::load_server_tls;
 use crate::config::Syslog;
-use crate::discovery::sanitize_label_name;
 use crate::feed::FALLBACK_LEVEL;
+use crate::inbox::{IncomingLine, LineBatch, Outbox};
+use crate::listeners::{MAX_DATAGRAM_BYTES, bind_udp, load_server_tls};
+use crate::meta_labels::sanitize_label_name;
 use crate::metrics::Metrics;
 
 /// Maximum number of concurrent TCP connections.

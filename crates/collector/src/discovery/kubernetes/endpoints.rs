@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use skald_relabel::TargetLabels;
 
 use super::roles::add_service_labels;
-use super::{add_metadata_labels, join_host_port, pod, sanitize_label_name, set_meta_label};
+use super::{add_metadata_labels, pod, set_meta_label};
 use crate::config::TargetGroup;
-use crate::discovery::MetaLabels;
 use crate::kubernetes::objects::{
     EndpointAddress, EndpointPort, EndpointSlice, Endpoints, Node, Pod, Reference, Service, SliceEndpoint,
 };
+use crate::meta_labels::{MetaLabels, join_host_port, sanitize_label_name};
 
 /// The endpoints of one service, from an `Endpoints` or `EndpointSlice` object.
 pub(super) struct ServiceEndpoints {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use skald_relabel::TargetLabels;
 
-use super::{add_metadata_labels, join_host_port, set_meta_label};
+use super::{add_metadata_labels, set_meta_label};
 use crate::config::TargetGroup;
 use crate::kubernetes::objects::{Container, ContainerPort, ContainerStatus, Pod};
+use crate::meta_labels::join_host_port;
 
 /// The target groups of a pod, with its namespace and node name.
 pub(super) struct PodTargets {

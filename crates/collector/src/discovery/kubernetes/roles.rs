@@ -2,9 +2,10 @@
 
 use skald_relabel::TargetLabels;
 
-use super::{add_metadata_labels, join_host_port, sanitize_label_name, set_meta_label};
+use super::{add_metadata_labels, set_meta_label};
 use crate::config::TargetGroup;
 use crate::kubernetes::objects::{Ingress, Node, Service, ServicePort};
+use crate::meta_labels::{join_host_port, sanitize_label_name};
 
 /// Node address types, in order of preference.
 const NODE_ADDRESS_TYPES: [&str; 6] =

@@ -7,7 +7,7 @@ use skald_kubernetes::or_default;
 use skald_relabel::TargetLabels;
 
 use crate::config::DockerDiscovery;
-use crate::discovery::MetaLabels;
+use crate::meta_labels::MetaLabels;
 
 /// Defines deserializable structs in which missing and `null` fields take their default values.
 macro_rules! objects {

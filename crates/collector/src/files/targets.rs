@@ -11,8 +11,10 @@ use rustc_hash::FxHasher;
 use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 
+use super::dir_cache::DirCache;
+use super::glob::{ExcludePattern, GlobPattern};
+use super::identity::Selection;
 use crate::config::TargetGroup;
-use crate::files::{DirCache, ExcludePattern, GlobPattern, Selection};
 
 /// A set of files, selected by a glob pattern, that share the same labels.
 #[derive(Clone, Debug)]

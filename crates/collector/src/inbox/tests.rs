@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::config::ScrapeConfig;
+use crate::decode::decode_batch;
 use crate::feed::{BatchConfig, ClientLabels, Delivery};
 use crate::metrics::Metrics;
 use crate::pipeline::{NameInterner, Pipeline};
