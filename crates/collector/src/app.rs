@@ -27,7 +27,7 @@ use crate::config::{Config, ServerConfig, explain_foreign_file, unexpanded_warni
 use crate::http_server::{ActiveConfig, ReloadRequest, StatusPages, router};
 use crate::listeners::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
 use crate::metrics::Metrics;
-use crate::pipeline::{NameInterner, Pipeline};
+use crate::pipeline::Pipeline;
 use crate::service::{ProcessContext, RunOptions, Service, ServicePlan};
 use crate::status;
 
@@ -81,7 +81,7 @@ fn validate_components(config: &Config) -> Result<()> {
     let metrics = Metrics::new()?;
     let inspect = false;
     for scrape in &config.scrape_configs {
-        Pipeline::compile(&scrape.pipeline_stages, &NameInterner::default(), &metrics, inspect)
+        Pipeline::compile(&scrape.pipeline_stages, &metrics.jobs, inspect)
             .with_context(|| format!("pipeline_stages of job {:?}", scrape.job_name))?;
     }
     Ok(())

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::config::ClientConfig;
 use crate::feed::ClientLabels;
+use crate::job_metrics::BatchMetrics;
 use crate::metrics::{ClientMetrics, DROP_REASONS, LastError, Metrics};
 
 /// Minimum interval between a client's log messages about retries. Thousands of streams may be retrying.
@@ -31,6 +32,7 @@ const RETRY_LOG_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Clients {
     configs: Vec<ClientConfig>,
     clients: Vec<Arc<Client>>,
+    pub(crate) metrics: BatchMetrics,
     /// Whether entries are printed instead of sent.
     is_dry_run: bool,
 }
@@ -71,7 +73,7 @@ impl Clients {
             .iter()
             .map(|config| Client::new(config, metrics).map(Arc::new))
             .collect::<Result<_, _>>()?;
-        Ok(Self { configs: configs.to_vec(), clients, is_dry_run: false })
+        Ok(Self { configs: configs.to_vec(), clients, metrics: metrics.batches.clone(), is_dry_run: false })
     }
 
     /// Creates clients that print entries instead of sending them, and prints their configuration.
@@ -119,22 +121,6 @@ impl Clients {
             (client.clone() as Arc<dyn Destination>, settings)
         });
         Sender::open(destinations.collect())
-    }
-
-    /// Counts the encoded bytes of each client's pushes, and clears the tenant of the pushes that use the
-    /// client's `tenant_id`. That tenant is filled in again at send time, so correcting it also affects
-    /// spooled batches.
-    pub(crate) fn prepare(&self, mut pushes: Vec<Vec<Push>>) -> Vec<Vec<Push>> {
-        for (client, pushes) in self.clients.iter().zip(&mut pushes) {
-            for push in pushes {
-                let encoded_bytes = client.metrics.encoded_bytes.with_label_values(&[&client.labels.host]);
-                encoded_bytes.inc_by(push.batch.body.len() as u64);
-                if push.tenant == client.labels.tenant {
-                    push.tenant.clear();
-                }
-            }
-        }
-        pushes
     }
 }
 
@@ -217,10 +203,10 @@ impl Client {
         metrics.retries.with_label_values(&[host, tenant]);
 
         let by_reason = [
-            &metrics.dropped_bytes,
-            &metrics.dropped_entries,
-            &metrics.mutated_bytes,
-            &metrics.mutated_entries,
+            &metrics.batches.dropped_bytes,
+            &metrics.batches.dropped_entries,
+            &metrics.batches.mutated_bytes,
+            &metrics.batches.mutated_entries,
         ];
         for reason in DROP_REASONS {
             for counters in by_reason {
@@ -240,8 +226,8 @@ impl Client {
             DropReason::SpoolCorrupt => "spool_corrupt",
         };
 
-        self.metrics.dropped_entries.with_label_values(&[host, reason, tenant]).inc_by(entries);
-        self.metrics.dropped_bytes.with_label_values(&[host, reason, tenant]).inc_by(bytes);
+        self.metrics.batches.dropped_entries.with_label_values(&[host, reason, tenant]).inc_by(entries);
+        self.metrics.batches.dropped_bytes.with_label_values(&[host, reason, tenant]).inc_by(bytes);
         self.record_error(error);
 
         if dropped.reason != DropReason::SpoolFull {

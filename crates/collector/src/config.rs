@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use skald_config::expand::{Reference, find_references};
 use skald_config::yaml::{self, Options, Schema};
 
+use crate::files::PositionsConfig;
 use ignored::Ignored;
 
 pub(crate) use client::ClientConfig;
@@ -24,7 +25,7 @@ pub(crate) use discovery::{
 };
 pub(crate) use foreign::explain_foreign_file;
 pub(crate) use http::{HttpConfig, TlsConfig};
-pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog, TargetGroup};
+pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog};
 pub(crate) use server::ServerConfig;
 pub(crate) use skald_config::units::{Period, Size};
 
@@ -71,22 +72,6 @@ pub(crate) struct FileWatchConfig {
 impl Default for FileWatchConfig {
     fn default() -> Self {
         Self { min_poll_frequency: Period::millis(250), max_poll_frequency: Period::millis(250) }
-    }
-}
-
-/// Settings for the positions file, which stores the read offset of each file.
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct PositionsConfig {
-    pub(crate) sync_period: Period,
-    pub(crate) filename: String,
-    pub(crate) ignore_invalid_yaml: bool,
-}
-
-impl Default for PositionsConfig {
-    fn default() -> Self {
-        let filename = "/var/log/positions.yaml".into();
-        Self { sync_period: Period::seconds(10), filename, ignore_invalid_yaml: false }
     }
 }
 

@@ -12,10 +12,14 @@ use crate::inbox::IncomingLine;
 pub(crate) struct SentEntry {
     /// In the form `{a="b"}`.
     pub(crate) labels: String,
+    /// The timestamp is always set.
     pub(crate) line: IncomingLine,
 }
 
-/// Decodes a batch that the collector has encoded.
+/// Decodes a batch that a job has encoded.
+///
+/// # Errors
+/// Fails if `body` is not a Snappy-compressed protobuf push.
 pub(crate) fn decode_batch(body: &Bytes) -> Result<Vec<SentEntry>, Error> {
     let push = protobuf::decode_snappy(body, SizeLimit::ENTRY_OFFSETS, None, DecodeBudget::default())?;
     let mut entries = Vec::new();

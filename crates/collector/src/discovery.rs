@@ -19,8 +19,8 @@ use skald_relabel::Relabeling;
 use skald_runtime::{CancellationToken, blocking};
 use tokio::sync::Notify;
 
-use crate::config::{ScrapeConfig, TargetGroup};
-use crate::files::TargetRegistry;
+use crate::config::ScrapeConfig;
+use crate::files::{TargetGroup, TargetRegistry};
 use consul::ConsulDiscoverer;
 use dns::DnsDiscoverer;
 use files::FileDiscoverer;

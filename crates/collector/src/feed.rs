@@ -18,7 +18,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::Timestamp;
 use skald_sender::Push;
 
-use crate::metrics::Metrics;
+use crate::job_metrics::JobMetrics;
 use crate::pipeline::{
     Buffers, Context, Entry, EntryTime, Extent, LabelSet, NameInterner, Origin, Pipeline, RateLimiter,
     Release, TimeSource,
@@ -68,17 +68,25 @@ impl Delivery {
 /// The limit on the line rate of all jobs together. Clones share the limiter.
 #[derive(Clone)]
 pub(crate) struct LineLimit {
-    pub(crate) limiter: Arc<Mutex<RateLimiter>>,
+    limiter: Arc<Mutex<RateLimiter>>,
     /// Whether excess lines are dropped. Otherwise the source is throttled.
-    pub(crate) drops_excess: bool,
+    drops_excess: bool,
 }
 
-/// Turns the lines of one job into deliveries. The job's source writes to it through a [`LineWriter`].
+impl LineLimit {
+    /// Allows `per_second` lines on average, and `burst` at once. Unless `drops_excess` is set, more lines wait.
+    pub(crate) fn new(per_second: f64, burst: u32, drops_excess: bool) -> Self {
+        let limiter = RateLimiter::new(per_second, f64::from(burst));
+        Self { limiter: Arc::new(Mutex::new(limiter)), drops_excess }
+    }
+}
+
+/// Turns the lines of one job into deliveries. The job's source writes to it.
 pub(crate) struct Feed {
     pipeline: Pipeline,
     pub(crate) names: NameInterner,
     batch: Batch,
-    metrics: Metrics,
+    metrics: JobMetrics,
     line_limit: Option<LineLimit>,
     files: FxHashMap<u32, FileProgress>,
     /// The timestamp state for lines that belong to no registered file.
@@ -94,14 +102,15 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
+    /// Creates a feed that passes lines through `line_limit` and `pipeline`.
     pub(crate) fn new(
         pipeline: Pipeline,
-        names: NameInterner,
         config: Arc<BatchConfig>,
         line_limit: Option<LineLimit>,
-        metrics: Metrics,
+        metrics: JobMetrics,
     ) -> Self {
-        let batch = Batch::new(config, names.clone(), metrics.clients.clone());
+        let names = pipeline.names.clone();
+        let batch = Batch::new(config, names.clone(), metrics.batches.clone());
         Self {
             pipeline,
             names,

@@ -42,13 +42,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use rustc_hash::FxHashSet;
+use serde::{Deserialize, Serialize};
+use skald_config::units::Period;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 
-use crate::config::{Config, ScrapeConfig};
 use crate::feed::Feed;
-use crate::metrics::FileMetrics;
+use crate::job_metrics::JobMetrics;
 use crate::source::{PollResult, Source};
+use encoding::LineEncoding;
 use events::FileWatcher;
 use reader::{BUFFER_BYTES, ReadContext};
 use record::Key;
@@ -58,12 +60,10 @@ use targets::{FileTarget, TargetSet};
 use tracked::{TrackedFile, Watch};
 use tracker::{Match, Tracker};
 
-pub(crate) use dir_cache::DirCache;
-pub(crate) use encoding::LineEncoding;
-pub(crate) use glob::GlobPattern;
+pub(crate) use glob::find_files;
 pub(crate) use identity::FileId;
-pub(crate) use positions::Positions;
-pub(crate) use targets::{TailedFile, TargetRegistry};
+pub(crate) use positions::{Positions, PositionsConfig};
+pub(crate) use targets::{TailedFile, TargetGroup, TargetRegistry};
 
 /// A poll of the source yields after this many lines, so that other work is not starved.
 const MAX_LINES_PER_POLL: u64 = 20_000;
@@ -92,6 +92,33 @@ const MAX_POLL_DELAY: Duration = Duration::from_millis(750);
 
 /// Caps `decompression.initial_delay`, so that adding it to the uptime cannot overflow.
 const MAX_INITIAL_DELAY: Duration = Duration::from_nanos(i64::MAX as u64 / 2);
+
+/// The settings of a [`FileSource`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FileSourceConfig {
+    /// Identifies the job's saved positions.
+    pub(crate) job_name: String,
+    /// The WHATWG label of the files' encoding. Empty means UTF-8.
+    pub(crate) encoding: String,
+    /// The compression that the job prescribes.
+    pub(crate) decompression: Option<Decompression>,
+    /// The interval at which a growing file is checked.
+    pub(crate) poll_interval: Duration,
+    /// The interval between scans for new files.
+    pub(crate) sync_period: Duration,
+}
+
+/// Settings for reading compressed files.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Decompression {
+    /// Whether the job's files are compressed.
+    pub(crate) enabled: bool,
+    /// How long to wait before a new file is read.
+    pub(crate) initial_delay: Period,
+    /// One of `gz`, `z`, `bz2` and `zst`.
+    pub(crate) format: String,
+}
 
 /// Reads the files of one job.
 pub(crate) struct FileSource {
@@ -122,35 +149,37 @@ pub(crate) struct FileSource {
 }
 
 impl FileSource {
+    /// Creates a source for the targets in `registry`. It sets `files_at_risk` while a rotated or deleted file has
+    /// unacknowledged lines.
+    ///
+    /// # Errors
+    /// Fails if the encoding or the compression is unknown.
     pub(crate) fn new(
-        scrape: &ScrapeConfig,
-        config: &Config,
+        config: &FileSourceConfig,
         registry: Arc<TargetRegistry>,
         positions: Arc<Positions>,
-        metrics: FileMetrics,
+        metrics: &JobMetrics,
         files_at_risk: Arc<AtomicBool>,
     ) -> Result<Self> {
-        let encoding = match scrape.encoding.as_str() {
+        let encoding = match config.encoding.as_str() {
             "" => None,
             name => LineEncoding::from_name(name)?,
         };
-        let decompression = scrape.decompression.as_ref().filter(|settings| settings.enabled);
+        let decompression = config.decompression.as_ref().filter(|settings| settings.enabled);
         let format = decompression.map(|settings| content::parse_format(&settings.format)).transpose()?;
         let initial_delay =
             decompression.map_or(Duration::ZERO, |settings| settings.initial_delay.0.min(MAX_INITIAL_DELAY));
 
-        let poll_interval = config.global.file_watch_config.min_poll_frequency.0;
-        let sync_period = config.target_config.sync_period.0;
-        let table = Table::new(registry.clone(), metrics);
+        let table = Table::new(registry.clone(), metrics.files.clone());
         Ok(Self {
             registry,
             encoding,
-            poll_interval: poll_interval.clamp(Duration::from_millis(1), Duration::from_mins(1)),
-            sync_period: sync_period.clamp(Duration::from_millis(10), Duration::from_hours(1)),
+            poll_interval: config.poll_interval.clamp(Duration::from_millis(1), Duration::from_mins(1)),
+            sync_period: config.sync_period.clamp(Duration::from_millis(10), Duration::from_hours(1)),
             targets_version: None,
             scanner: Scanner::default(),
             watcher: FileWatcher::new(),
-            tracker: Tracker::new(table, positions, &scrape.job_name, format, initial_delay),
+            tracker: Tracker::new(table, positions, &config.job_name, format, initial_delay),
             uptime: Duration::ZERO,
             last_poll: None,
             next_period: Duration::ZERO,

@@ -3,7 +3,7 @@
 //! A source sends [`LineBatch`]es to an [`Outbox`], and the job reads them from its [`Inbox`]. Lines that
 //! cannot be read again pass through a disk spool, and all others through memory.
 
-pub(crate) mod spool;
+mod spool;
 mod spool_record;
 
 use std::collections::HashMap;
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use skald_runtime::{Clock as _, SystemClock};
@@ -20,7 +21,9 @@ use tokio::sync::{Notify, mpsc};
 use crate::feed::{Checkpoint, Feed};
 use crate::pipeline::{EntryTime, LabelSet, Origin, TimeSource};
 use crate::source::{PollResult, Source};
-use spool::{ReceiverSpool, SpoolReader};
+use spool::SpoolReader;
+
+pub(crate) use spool::{Orphan, ReceiverSpool, SpooledJob};
 
 /// Number of batches queued in memory before senders get backpressure.
 const CHANNEL_CAPACITY: usize = 64;
@@ -44,6 +47,7 @@ const IDLE_INTERVAL: Duration = Duration::from_hours(1);
 pub(crate) struct LineBatch {
     /// Sorted by name.
     pub(crate) labels: Vec<(String, String)>,
+    /// In the order of their source.
     pub(crate) lines: Vec<IncomingLine>,
     /// Set if the source tracks acknowledgments.
     pub(crate) ack: Option<AckPosition>,
@@ -57,6 +61,7 @@ pub(crate) struct AckPosition {
     /// Advances past `position` once this batch and all earlier ones are acknowledged. It also identifies the
     /// source.
     pub(crate) checkpoint: Arc<Checkpoint>,
+    /// In a unit that the source chooses.
     pub(crate) position: u64,
 }
 
@@ -65,7 +70,9 @@ pub(crate) struct AckPosition {
 pub(crate) struct IncomingLine {
     /// `None` means the current time.
     pub(crate) timestamp: Option<Timestamp>,
+    /// The line, without its ending.
     pub(crate) text: Vec<u8>,
+    /// The names and values of its structured metadata.
     pub(crate) metadata: Vec<(String, String)>,
 }
 
@@ -90,10 +97,12 @@ impl Drop for WakeOnDrop {
 
 impl Outbox {
     /// Queues a batch, waiting while the queue is full (backpressure). Returns `false` if the job has stopped.
-    pub(crate) async fn send(&self, batch: LineBatch) -> bool {
-        let is_sent = batch.lines.is_empty() || self.enqueue(batch).await;
-        self.wake.0.notify_one();
-        is_sent
+    pub(crate) fn send(&self, batch: LineBatch) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let is_sent = batch.lines.is_empty() || self.enqueue(batch).await;
+            self.wake.0.notify_one();
+            is_sent
+        })
     }
 
     /// Queues a batch in the spool if it needs to be durable, and otherwise or on a write error in memory.
@@ -111,14 +120,16 @@ impl Outbox {
     }
 
     /// Makes the spooled batches survive a power failure. A source calls this before it acknowledges them.
-    pub(crate) async fn sync(&self) {
-        if let Some(spool) = &self.spool {
-            spool.sync().await;
-        }
+    pub(crate) fn sync(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(spool) = &self.spool {
+                spool.sync().await;
+            }
+        })
     }
 }
 
-/// The receiving half of the queue, which is the job's [`Source`].
+/// The receiving half of the queue, from which the job reads.
 pub(crate) struct Inbox {
     receiver: mpsc::Receiver<LineBatch>,
     spool: Option<SpoolReader>,

@@ -13,6 +13,7 @@ mod acknowledge;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use skald_runtime::{CancellationToken, Clock, SystemClock, blocking};
@@ -20,9 +21,10 @@ use skald_sender::Producer;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use crate::clients::Clients;
-use crate::feed::{Delivery, Feed};
-use crate::files::Positions;
+use crate::feed::{ClientLabels, Delivery, Feed};
+use crate::files::{FileSource, Positions};
+use crate::inbox::Inbox;
+use crate::job_metrics::BatchMetrics;
 use crate::source::{PollResult, Source};
 
 /// Polling continues at this interval under backpressure, so that rotations are detected.
@@ -31,34 +33,52 @@ const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
 
 /// A source and the feed that processes its lines.
-pub(crate) struct Job<S> {
-    pub(crate) source: S,
-    pub(crate) feed: Feed,
+pub(crate) struct Job {
+    source: Box<dyn Source>,
+    feed: Feed,
 }
 
 /// Shared resources that a job needs to run.
 #[derive(Clone)]
 pub(crate) struct JobContext {
-    pub(crate) clients: Arc<Clients>,
+    /// The clients, in the order of the destinations of the sender.
+    pub(crate) clients: Vec<ClientLabels>,
+    /// Counts the bytes that are submitted to each client.
+    pub(crate) metrics: BatchMetrics,
+    /// Saved before a delivery whose lines could otherwise differ when they are read again.
     pub(crate) positions: Arc<Positions>,
     /// Wakes an idle job early.
     pub(crate) wake: Arc<Notify>,
 }
 
-/// Runs a job until its source is exhausted or `stop` is cancelled, then delivers the lines already read.
-pub(crate) async fn run<S: Source>(
-    job: Job<S>,
-    context: JobContext,
-    producer: Producer,
-    stop: CancellationToken,
-) {
-    let (deliveries, queue) = mpsc::channel(1);
-    let produce = produce(Box::new(job), SystemClock, deliveries, &context.wake, stop);
-    let deliver = acknowledge::run(queue, producer, &context);
-    let (job, ()) = tokio::join!(produce, deliver);
+impl Job {
+    /// Creates a job that tails files.
+    pub(crate) fn for_files(source: FileSource, feed: Feed) -> Self {
+        Self { source: Box::new(source), feed }
+    }
 
-    if let Some(mut job) = job {
-        let _ = blocking(move || job.source.finish()).await;
+    /// Creates a job that reads what other sources send to the outboxes of `inbox`.
+    pub(crate) fn for_inbox(inbox: Inbox, feed: Feed) -> Self {
+        Self { source: Box::new(inbox), feed }
+    }
+
+    /// Runs the job until its source is exhausted or `stop` is cancelled, then delivers the lines already read.
+    pub(crate) fn run(
+        self,
+        context: JobContext,
+        producer: Producer,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (deliveries, queue) = mpsc::channel(1);
+            let produce = produce(Box::new(self), SystemClock, deliveries, &context.wake, stop);
+            let deliver = acknowledge::run(queue, producer, &context);
+            let (job, ()) = tokio::join!(produce, deliver);
+
+            if let Some(mut job) = job {
+                let _ = blocking(move || job.source.finish()).await;
+            }
+        })
     }
 }
 
@@ -69,13 +89,13 @@ pub(crate) async fn run<S: Source>(
 ///
 /// The wall clock is read once per poll, and waits use the monotonic clock. If it were read twice, a rollback
 /// between the two readings would suspend the job for the size of the jump.
-async fn produce<S: Source>(
-    mut job: Box<Job<S>>,
+async fn produce(
+    mut job: Box<Job>,
     clock: impl Clock,
     deliveries: mpsc::Sender<Delivery>,
     wake: &Notify,
     stop: CancellationToken,
-) -> Option<Box<Job<S>>> {
+) -> Option<Box<Job>> {
     let mut poll_result = PollResult::More;
     let mut last_poll = 0;
     loop {
@@ -121,7 +141,7 @@ async fn produce<S: Source>(
     }
 }
 
-impl<S: Source> Job<S> {
+impl Job {
     fn on_clock_rollback(&mut self, now: Timestamp) {
         self.source.on_clock_rollback(now);
         self.feed.on_clock_rollback(now);
@@ -160,14 +180,15 @@ impl<S: Source> Job<S> {
 mod tests {
     use skald_model::time::SECOND;
     use skald_runtime::clock::ManualClock;
-    use skald_sender::InputKind;
+    use skald_sender::{Destination, Event, InputKind, Push, PushResponse, SendSettings, Sender};
 
     use super::*;
-    use crate::config::{ClientConfig, PositionsConfig};
-    use crate::feed::{BatchConfig, ClientLabels};
+
+    use crate::feed::BatchConfig;
+    use crate::files::PositionsConfig;
     use crate::inbox::{IncomingLine, LineBatch};
-    use crate::metrics::Metrics;
-    use crate::pipeline::{NameInterner, Origin, Pipeline};
+    use crate::job_metrics::JobMetrics;
+    use crate::pipeline::{Origin, Pipeline};
 
     impl<F: FnMut(&mut Feed, Timestamp) -> PollResult + Send + 'static> Source for F {
         fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult {
@@ -175,18 +196,31 @@ mod tests {
         }
     }
 
+    /// A client for deliveries without pushes.
+    struct UnusedClient;
+
+    impl Destination for UnusedClient {
+        fn send<'a>(&'a self, _push: &'a Push) -> BoxFuture<'a, PushResponse> {
+            Box::pin(std::future::pending())
+        }
+
+        fn observe(&self, _event: Event<'_>) {}
+    }
+
     /// Creates a job that produces one delivery per line.
-    fn job<S>(source: S) -> Box<Job<S>> {
+    fn job(source: impl Source) -> Box<Job> {
         job_with_batch_size(source, 1)
     }
 
-    fn job_with_batch_size<S>(source: S, max_bytes: u64) -> Box<Job<S>> {
-        let metrics = Metrics::new().unwrap();
-        let names = NameInterner::default();
+    fn job_with_batch_size(source: impl Source, max_bytes: u64) -> Box<Job> {
+        let metrics = JobMetrics::new(&prometheus::Registry::new()).unwrap();
         let batch_config =
             BatchConfig { clients: vec![ClientLabels::default()], max_bytes, ..BatchConfig::default() };
-        let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
-        Box::new(Job { source, feed: Feed::new(pipeline, names, Arc::new(batch_config), None, metrics) })
+        let pipeline = Pipeline::compile(&[], &metrics, false).unwrap();
+        Box::new(Job {
+            source: Box::new(source),
+            feed: Feed::new(pipeline, Arc::new(batch_config), None, metrics),
+        })
     }
 
     #[tokio::test(start_paused = true)]
@@ -269,9 +303,7 @@ mod tests {
         positions.set_cursor("cursor-a", "makes a save necessary");
         assert!(!positions.save_read_times());
 
-        let configs: Vec<ClientConfig> = skald_config::yaml::from_str("[{url: 'http://host'}]").unwrap();
-        let clients = Arc::new(Clients::new(&configs, &Metrics::new().unwrap().clients).unwrap());
-        let (sender, worker) = clients.open_sender(None, 0);
+        let (sender, worker) = Sender::open(vec![(Arc::new(UnusedClient), SendSettings::default())]);
         tokio::spawn(worker.run(CancellationToken::new()));
         let (deliveries, queue) = mpsc::channel(10);
         for _ in 0..10 {
@@ -280,7 +312,9 @@ mod tests {
             deliveries.send(delivery).await.unwrap();
         }
         drop(deliveries);
-        let context = JobContext { clients, positions, wake: Arc::default() };
+        let metrics = JobMetrics::new(&prometheus::Registry::new()).unwrap().batches;
+        let context =
+            JobContext { clients: vec![ClientLabels::default()], metrics, positions, wake: Arc::default() };
         let started = Instant::now();
         acknowledge::run(queue, sender.producer("job", InputKind::Rereadable(Arc::default())), &context)
             .await;

@@ -41,6 +41,7 @@ mod http_client;
 mod http_server;
 mod inbox;
 mod job;
+mod job_metrics;
 mod kubernetes;
 mod listeners;
 mod meta_labels;

@@ -32,7 +32,7 @@ use anyhow::{Context as _, Result, bail};
 use rustc_hash::FxHashSet;
 use serde_json::Value as Yaml;
 
-use crate::metrics::Metrics;
+use crate::job_metrics::JobMetrics;
 use buffer::BufferView;
 use entry::BufferedEntry;
 use inspect::InspectedStage;
@@ -54,17 +54,18 @@ pub(crate) struct Pipeline {
     stages: Vec<Box<dyn Stage>>,
     /// The indexes of the stages that have a buffer.
     buffering: Vec<usize>,
+    /// The names of labels and extracted keys.
+    pub(crate) names: NameInterner,
 }
 
 impl Pipeline {
     /// Compiles the stages of a scrape config. If `inspect` is set, each stage prints its changes to stderr.
-    pub(crate) fn compile(
-        stages: &[Yaml],
-        names: &NameInterner,
-        metrics: &Metrics,
-        inspect: bool,
-    ) -> Result<Self> {
-        let mut compiler = Compiler { stages: vec![], names, metrics, inspect };
+    ///
+    /// # Errors
+    /// Fails if a stage is invalid. The messages follow Promtail.
+    pub(crate) fn compile(stages: &[Yaml], metrics: &JobMetrics, inspect: bool) -> Result<Self> {
+        let names = NameInterner::default();
+        let mut compiler = Compiler { stages: vec![], names: &names, metrics, inspect };
         compiler.add_all(stages, 0)?;
 
         let mut stages = compiler.stages;
@@ -75,7 +76,7 @@ impl Pipeline {
         }
 
         let buffering = (0..stages.len()).filter(|index| stages[*index].buffer().is_some()).collect();
-        Ok(Self { stages, buffering })
+        Ok(Self { stages, buffering, names })
     }
 
     /// Runs an entry through the stages. Calls `emit` for each resulting entry, including buffered entries
@@ -203,7 +204,7 @@ fn needed_keys(stages: &[Box<dyn Stage>]) -> Option<FxHashSet<NameId>> {
 struct Compiler<'c> {
     stages: Vec<Box<dyn Stage>>,
     names: &'c NameInterner,
-    metrics: &'c Metrics,
+    metrics: &'c JobMetrics,
     inspect: bool,
 }
 

@@ -11,7 +11,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use parking_lot::Mutex;
 use skald_relabel::Relabeling;
 use skald_runtime::http::ServerMetrics;
 use skald_runtime::{CancellationToken, Tasks, blocking};
@@ -22,13 +21,11 @@ use crate::clients::Clients;
 use crate::config::{Config, ScrapeConfig};
 use crate::discovery::Discovery;
 use crate::feed::{BatchConfig, Feed, LineLimit};
-use crate::files::{FileSource, Positions, TargetRegistry};
-use crate::inbox::channel;
-use crate::inbox::spool::{self, Orphan, ReceiverSpool};
+use crate::files::{FileSource, FileSourceConfig, Positions, TargetRegistry};
+use crate::inbox::{Orphan, ReceiverSpool, SpooledJob, channel};
 use crate::job::{Job, JobContext};
 use crate::metrics::Metrics;
-use crate::pipeline::{NameInterner, Pipeline, RateLimiter};
-use crate::source::Source;
+use crate::pipeline::Pipeline;
 use crate::sources::stdin;
 use receivers::Receivers;
 
@@ -115,10 +112,9 @@ impl ServicePlan {
             truncate_lines: limits.max_line_size_truncate,
             keep_internal_labels: options.keep_internal_labels,
         });
-        let line_limit = limits.readline_rate_enabled.then(|| {
-            let limiter = RateLimiter::new(limits.readline_rate, f64::from(limits.readline_burst));
-            LineLimit { limiter: Arc::new(Mutex::new(limiter)), drops_excess: limits.readline_rate_drop }
-        });
+        let line_limit = limits
+            .readline_rate_enabled
+            .then(|| LineLimit::new(limits.readline_rate, limits.readline_burst, limits.readline_rate_drop));
 
         let mut jobs = vec![];
         for scrape in &config.scrape_configs {
@@ -128,10 +124,9 @@ impl ServicePlan {
             }
 
             let relabeling = Relabeling::compile(&scrape.relabel_configs).with_context(failure)?;
-            let names = NameInterner::default();
-            let pipeline = Pipeline::compile(&scrape.pipeline_stages, &names, metrics, options.inspect)
+            let pipeline = Pipeline::compile(&scrape.pipeline_stages, &metrics.jobs, options.inspect)
                 .with_context(failure)?;
-            let feed = Feed::new(pipeline, names, batch_config.clone(), line_limit.clone(), metrics.clone());
+            let feed = Feed::new(pipeline, batch_config.clone(), line_limit.clone(), metrics.jobs.clone());
             jobs.push(JobPlan { scrape: scrape.clone(), relabeling, feed });
         }
 
@@ -156,7 +151,9 @@ impl ServicePlan {
         for job in self.jobs {
             let spool = match &receiver_dir {
                 Some(dir) if job.scrape.has_push_sources() && max_spool_bytes > 0 => {
-                    ReceiverSpool::create(dir, &job.scrape, max_spool_bytes)
+                    let job_name = job.scrape.job_name.clone();
+                    let pipeline_stages = job.scrape.pipeline_stages.clone();
+                    ReceiverSpool::create(dir, &SpooledJob { job_name, pipeline_stages }, max_spool_bytes)
                 }
                 _ => None,
             };
@@ -186,10 +183,9 @@ impl ServicePlan {
             Some(job) => job.feed,
             None => {
                 let metrics = Metrics::new()?;
-                let names = NameInterner::default();
                 let inspect = false;
-                let pipeline = Pipeline::compile(&[], &names, &metrics, inspect)?;
-                Feed::new(pipeline, names, batch_config, None, metrics)
+                let pipeline = Pipeline::compile(&[], &metrics.jobs, inspect)?;
+                Feed::new(pipeline, batch_config, None, metrics.jobs)
             }
         };
 
@@ -204,12 +200,10 @@ impl ServicePlan {
         });
 
         let producer = service.sender.producer("stdin", InputKind::Rereadable(Arc::default()));
-        let job = Job { source: inbox, feed };
+        let job = Job::for_inbox(inbox, feed);
         // The job ends at EOF, so nothing cancels its token.
-        let (read, ()) = tokio::join!(
-            reader,
-            crate::job::run(job, service.job_context(wake), producer, CancellationToken::new())
-        );
+        let (read, ()) =
+            tokio::join!(reader, job.run(service.job_context(wake), producer, CancellationToken::new()));
         service.stop().await;
         read?.context("failed to read standard input")
     }
@@ -263,21 +257,26 @@ impl Service {
         if scrape.has_receivers() {
             let (outbox, inbox) = channel(&wake, spool);
             let is_at_risk = inbox.is_at_risk.clone();
-            self.spawn_job(&name, Job { source: inbox, feed }, wake, is_at_risk);
+            self.spawn_job(&name, Job::for_inbox(inbox, feed), wake, is_at_risk);
             self.has_receivers = true;
             let receivers = Receivers { service: self, process, job_name: &name, relabeling, outbox };
             return receivers.start(scrape).await;
         }
 
         let registry = Arc::new(TargetRegistry::default());
-        let files = process.metrics.files.clone();
+        let source_config = FileSourceConfig {
+            job_name: name.clone(),
+            encoding: scrape.encoding.clone(),
+            decompression: scrape.decompression.clone(),
+            poll_interval: config.global.file_watch_config.min_poll_frequency.0,
+            sync_period: config.target_config.sync_period.0,
+        };
         let files_at_risk = Arc::new(AtomicBool::new(false));
         let source = FileSource::new(
-            &scrape,
-            config,
+            &source_config,
             registry.clone(),
             self.positions.clone(),
-            files,
+            &process.metrics.jobs,
             files_at_risk.clone(),
         )?;
 
@@ -286,7 +285,7 @@ impl Service {
         let discovery = discovery.with_context(|| format!("job {name:?}"))?;
 
         self.registries.push((name.clone(), registry));
-        self.spawn_job(&name, Job { source, feed }, wake.clone(), files_at_risk);
+        self.spawn_job(&name, Job::for_files(source, feed), wake.clone(), files_at_risk);
         self.tasks.spawn(format!("discovery for {name}"), move |stop| discovery.run(wake, stop));
         Ok(())
     }
@@ -303,7 +302,7 @@ impl Service {
 
     /// Drains the spools below `root` that belong to none of `jobs`.
     fn drain_orphans(&self, root: &Path, jobs: &[String], batch_config: &Arc<BatchConfig>) {
-        for dir in spool::orphans(root, jobs) {
+        for dir in ReceiverSpool::find_orphans(root, jobs) {
             if let Err(error) = self.drain_orphan(&dir, batch_config) {
                 let error = format!("{error:#}");
                 let dir = dir.display();
@@ -315,10 +314,9 @@ impl Service {
     /// Sends the lines that a renamed or removed job received, through the pipeline that the job had.
     fn drain_orphan(&self, dir: &Path, batch_config: &Arc<BatchConfig>) -> Result<()> {
         let Orphan { spool, job } = ReceiverSpool::open_orphan(dir)?;
-        let names = NameInterner::default();
         let inspect = false;
-        let pipeline = Pipeline::compile(&job.pipeline_stages, &names, &self.metrics, inspect)?;
-        let feed = Feed::new(pipeline, names, batch_config.clone(), None, self.metrics.clone());
+        let pipeline = Pipeline::compile(&job.pipeline_stages, &self.metrics.jobs, inspect)?;
+        let feed = Feed::new(pipeline, batch_config.clone(), None, self.metrics.jobs.clone());
 
         let wake = Arc::default();
         // The outbox is dropped at once, so the job ends when it has emptied the spool.
@@ -326,7 +324,7 @@ impl Service {
         tracing::info!(job = job.job_name, "sending spooled lines of a removed job");
         self.spawn_job(
             &format!("{} (removed)", job.job_name),
-            Job { source: inbox, feed },
+            Job::for_inbox(inbox, feed),
             wake,
             Arc::default(),
         );
@@ -334,14 +332,19 @@ impl Service {
     }
 
     /// Starts a job. Its source sets `is_at_risk` while unacknowledged lines might not be readable later.
-    fn spawn_job<S: Source>(&self, name: &str, job: Job<S>, wake: Arc<Notify>, is_at_risk: Arc<AtomicBool>) {
+    fn spawn_job(&self, name: &str, job: Job, wake: Arc<Notify>, is_at_risk: Arc<AtomicBool>) {
         let context = self.job_context(wake);
         let producer = self.sender.producer(name, InputKind::Rereadable(is_at_risk));
-        self.tasks.spawn(format!("job {name}"), move |stop| crate::job::run(job, context, producer, stop));
+        self.tasks.spawn(format!("job {name}"), move |stop| job.run(context, producer, stop));
     }
 
     fn job_context(&self, wake: Arc<Notify>) -> JobContext {
-        JobContext { clients: self.clients.clone(), positions: self.positions.clone(), wake }
+        JobContext {
+            clients: self.clients.labels(),
+            metrics: self.clients.metrics.clone(),
+            positions: self.positions.clone(),
+            wake,
+        }
     }
 
     /// Shuts down gracefully: stops all jobs, drains pending deliveries, and saves the positions.
@@ -363,7 +366,7 @@ impl Service {
         sender_task.shutdown(DRAIN_TIMEOUT).await;
 
         for (_, registry) in &registries {
-            registry.close(&metrics.targets_active, &metrics.files.active);
+            registry.close(&metrics.targets_active, metrics.jobs.active_files());
         }
         let _ = blocking(move || positions.save_final()).await;
     }

@@ -13,6 +13,7 @@ use super::discovery::{
 };
 use super::server::ServerConfig;
 use super::{Ignored, Period, Size};
+use crate::files::{Decompression, TargetGroup};
 
 /// One element of `scrape_configs`: a job's targets and the pipeline that processes their lines.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -187,14 +188,6 @@ impl ScrapeConfig {
     }
 }
 
-/// Targets with common labels, from `static_configs` or from a `file_sd_configs` file.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct TargetGroup {
-    pub(crate) targets: Vec<String>,
-    pub(crate) labels: BTreeMap<String, String>,
-}
-
 /// File-based service discovery (`file_sd_configs`).
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -207,15 +200,6 @@ impl Default for FileDiscovery {
     fn default() -> Self {
         Self { files: vec![], refresh_interval: Period::seconds(300) }
     }
-}
-
-/// Settings for reading compressed files.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Decompression {
-    pub(crate) enabled: bool,
-    pub(crate) initial_delay: Period,
-    pub(crate) format: String,
 }
 
 /// A receiver for the Loki push API (`loki_push_api`).

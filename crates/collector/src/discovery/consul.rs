@@ -17,7 +17,8 @@ use url::Url;
 
 use super::MIN_REFRESH_INTERVAL;
 use super::groups::GroupSink;
-use crate::config::{ConsulDiscovery, TargetGroup};
+use crate::config::ConsulDiscovery;
+use crate::files::TargetGroup;
 use crate::meta_labels::{MetaLabels, join_host_port};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

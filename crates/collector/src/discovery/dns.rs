@@ -8,7 +8,8 @@ use skald_relabel::TargetLabels;
 
 use super::MIN_REFRESH_INTERVAL;
 use super::groups::GroupSink;
-use crate::config::{DnsDiscovery, TargetGroup};
+use crate::config::DnsDiscovery;
+use crate::files::TargetGroup;
 use crate::meta_labels::join_host_port;
 
 /// Resolves the configured names periodically.

@@ -10,8 +10,8 @@ use skald_config::yaml;
 use skald_runtime::blocking;
 
 use super::groups::GroupSink;
-use crate::config::{FileDiscovery, TargetGroup};
-use crate::files::{DirCache, GlobPattern};
+use crate::config::FileDiscovery;
+use crate::files::{TargetGroup, find_files};
 
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -70,9 +70,7 @@ impl FileDiscoverer {
     fn refresh(&mut self) -> bool {
         let mut current = vec![];
         for pattern in self.configs.iter().flat_map(|config| &config.files) {
-            let Ok(glob) = GlobPattern::new(pattern) else { continue };
-            let paths = glob.find_files(Path::new(pattern).is_absolute(), &mut DirCache::default());
-            current.extend(paths.iter().filter_map(|path| self.load(path)));
+            current.extend(find_files(pattern).iter().filter_map(|path| self.load(path)));
         }
 
         let changed = current != self.cache;

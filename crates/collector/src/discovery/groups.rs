@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::config::TargetGroup;
+use crate::files::TargetGroup;
 
 /// The latest target groups of a job: one list for the static groups and one per discoverer.
 #[derive(Default)]

@@ -16,7 +16,8 @@ use skald_kubernetes::{Metadata, Object, Selection, Watch};
 use skald_relabel::TargetLabels;
 
 use super::groups::GroupSink;
-use crate::config::{KubernetesDiscovery, KubernetesRole as Role, TargetGroup};
+use crate::config::{KubernetesDiscovery, KubernetesRole as Role};
+use crate::files::TargetGroup;
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::informer::Informer;
 use crate::kubernetes::objects::{EndpointSlice, Endpoints, Namespace, Node, Pod, Service};

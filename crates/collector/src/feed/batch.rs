@@ -16,7 +16,7 @@ use skald_sender::{Compressor, EncodedEntries, Push};
 use smallvec::SmallVec;
 
 use super::timestamps::{StreamTimestamps, Timestamps};
-use crate::metrics::ClientMetrics;
+use crate::job_metrics::BatchMetrics;
 use crate::pipeline::{Context, Entry, NameId, NameInterner, TENANT_LABEL, TimeSource};
 
 /// Structured metadata of a source that is sent as `detected_level`, unless relabeling or the pipeline sets a
@@ -74,7 +74,7 @@ pub(super) struct Batch {
     names: NameInterner,
     /// Caches the names of structured metadata, because resolving one takes a lock.
     metadata_names: FxHashMap<NameId, Arc<str>>,
-    metrics: ClientMetrics,
+    metrics: BatchMetrics,
     streams: Vec<Stream>,
     /// Stream indexes by label key, a cheap byte encoding of an entry's labels that
     /// [`Entry::write_label_key`] produces. The value is `None` if the stream limit rejected the stream.
@@ -122,7 +122,7 @@ struct SentLabels {
 }
 
 impl Batch {
-    pub(super) fn new(config: Arc<BatchConfig>, names: NameInterner, metrics: ClientMetrics) -> Self {
+    pub(super) fn new(config: Arc<BatchConfig>, names: NameInterner, metrics: BatchMetrics) -> Self {
         Self {
             config,
             names,
@@ -229,7 +229,7 @@ impl Batch {
             return None;
         }
 
-        let ClientMetrics { mutated_entries, mutated_bytes, .. } = &self.metrics;
+        let BatchMetrics { mutated_entries, mutated_bytes, .. } = &self.metrics;
         self.count(mutated_entries, mutated_bytes, "line_too_long", line.len() - max_bytes);
         Some(&line[..max_bytes])
     }

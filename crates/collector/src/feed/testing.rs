@@ -9,8 +9,8 @@ use skald_model::{Timestamp, rfc3339};
 use super::checkpoint::Snapshot;
 use super::{BatchConfig, Checkpoint, ClientLabels, Delivery, Feed};
 use crate::decode::{SentEntry, decode_batch};
-use crate::metrics::Metrics;
-use crate::pipeline::{LabelSet, NameInterner, Origin, Pipeline};
+use crate::job_metrics::JobMetrics;
+use crate::pipeline::{LabelSet, Origin, Pipeline};
 
 /// The read time of each file's first byte.
 const READ_TIME: Timestamp = 1_700_000_000 * SECOND;
@@ -27,7 +27,7 @@ pub(crate) struct Stored {
 /// Runs lines through a feed, and stores the deliveries.
 pub(crate) struct Harness {
     pub(crate) feed: Feed,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: JobMetrics,
     pub(crate) stored: BTreeSet<Stored>,
     pub(crate) now: Timestamp,
     stages: String,
@@ -52,7 +52,7 @@ pub(crate) fn cri(timestamp: Timestamp, rest: &str) -> String {
 impl Harness {
     /// Creates a harness with the file number 0.
     pub(crate) fn new(stages: &str) -> Self {
-        let metrics = Metrics::new().unwrap();
+        let metrics = JobMetrics::new(&prometheus::Registry::new()).unwrap();
         let feed = new_feed(stages, &metrics);
         let stored = BTreeSet::new();
         let stages = stages.to_owned();
@@ -163,11 +163,10 @@ impl Harness {
     }
 }
 
-fn new_feed(stages: &str, metrics: &Metrics) -> Feed {
-    let names = NameInterner::default();
+fn new_feed(stages: &str, metrics: &JobMetrics) -> Feed {
     let stages = skald_config::yaml::from_str::<Vec<_>>(stages).unwrap();
-    let pipeline = Pipeline::compile(&stages, &names, metrics, false).unwrap();
+    let pipeline = Pipeline::compile(&stages, metrics, false).unwrap();
     let clients = vec![ClientLabels::default()];
     let config = BatchConfig { clients, max_bytes: 1 << 20, ..BatchConfig::default() };
-    Feed::new(pipeline, names, Arc::new(config), None, metrics.clone())
+    Feed::new(pipeline, Arc::new(config), None, metrics.clone())
 }

@@ -24,6 +24,12 @@ enum Segment {
     Recursive,
 }
 
+/// Returns the files that match a glob pattern, sorted. An invalid pattern matches none.
+pub(crate) fn find_files(pattern: &str) -> Vec<PathBuf> {
+    let Ok(glob) = GlobPattern::new(pattern) else { return vec![] };
+    glob.find_files(Path::new(pattern).is_absolute(), &mut DirCache::default())
+}
+
 impl GlobPattern {
     pub(crate) fn new(pattern: &str) -> Result<Self, globset::Error> {
         let mut alternatives = vec![];

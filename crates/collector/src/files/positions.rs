@@ -23,7 +23,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Result, bail};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustc_hash::{FxHashMap, FxHashSet};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use skald_config::units::Period;
 use skald_config::yaml;
 use skald_model::Timestamp;
 use tokio::time::Instant;
@@ -33,7 +34,6 @@ use super::descriptors::DescriptorBudget;
 use super::identity::unix_nanos;
 use super::record::{Key, Record, SharedRecord};
 use super::sidecar::{Commit, Cursors, LoadedSidecar, Saved, Sidecar, push_line, write_atomically};
-use crate::config::PositionsConfig;
 use crate::dirty::DirtyKeys;
 
 /// Number of positions above which saves are throttled. The positions file can only be rewritten entirely,
@@ -50,6 +50,25 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(60);
 
 /// Minimum interval between warnings about failed saves.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Settings for the positions file, which stores the read offset of each file.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct PositionsConfig {
+    /// The interval between saves.
+    pub(crate) sync_period: Period,
+    /// The path of the file.
+    pub(crate) filename: String,
+    /// Whether an invalid file counts as empty. Otherwise loading fails, unless a sidecar can stand in.
+    pub(crate) ignore_invalid_yaml: bool,
+}
+
+impl Default for PositionsConfig {
+    fn default() -> Self {
+        let filename = "/var/log/positions.yaml".into();
+        Self { sync_period: Period::seconds(10), filename, ignore_invalid_yaml: false }
+    }
+}
 
 /// What is wrong with the content of a positions file.
 #[derive(Debug, thiserror::Error)]

@@ -195,7 +195,7 @@ mod tests {
     use prometheus::IntGauge;
 
     use super::*;
-    use crate::config::TargetGroup;
+    use crate::files::TargetGroup;
     use crate::files::TargetRegistry;
     use skald_relabel::Relabeling;
 

@@ -8,13 +8,23 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use rustc_hash::FxHasher;
+use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 
 use super::dir_cache::DirCache;
 use super::glob::{ExcludePattern, GlobPattern};
 use super::identity::Selection;
-use crate::config::TargetGroup;
+
+/// Targets with common labels, from `static_configs` or from a `file_sd_configs` file.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct TargetGroup {
+    /// The addresses. None stands for `localhost`.
+    pub(crate) targets: Vec<String>,
+    /// The labels before relabeling.
+    pub(crate) labels: BTreeMap<String, String>,
+}
 
 /// A set of files, selected by a glob pattern, that share the same labels.
 #[derive(Clone, Debug)]

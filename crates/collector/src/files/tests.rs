@@ -17,11 +17,10 @@ use skald_relabel::Relabeling;
 
 use super::descriptors::DescriptorBudget;
 use super::*;
-use crate::config::TargetGroup;
 use crate::decode::{SentEntry, decode_batch};
 use crate::feed::{BatchConfig, ClientLabels};
-use crate::metrics::Metrics;
-use crate::pipeline::{NameInterner, Pipeline};
+use crate::job_metrics::JobMetrics;
+use crate::pipeline::Pipeline;
 
 /// An entry as the server identifies it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +46,8 @@ struct Site {
     mtime: Cell<SystemTime>,
     /// The labels of each target, with patterns relative to the directory of the logs.
     targets: Vec<Vec<(&'static str, String)>>,
-    scrape: ScrapeConfig,
+    config: FileSourceConfig,
+    pipeline_stages: Vec<serde_json::Value>,
     has_events: bool,
     max_descriptors: usize,
     collector: Option<(FileSource, Feed)>,
@@ -63,7 +63,12 @@ impl Site {
             dir: tempfile::tempdir().unwrap(),
             mtime: Cell::new(SystemTime::now() + Duration::from_secs(3600)),
             targets: vec![vec![("__path__", pattern.into())]],
-            scrape: ScrapeConfig::default(),
+            config: FileSourceConfig {
+                poll_interval: Duration::from_millis(250),
+                sync_period: Duration::from_secs(1),
+                ..FileSourceConfig::default()
+            },
+            pipeline_stages: vec![],
             has_events: true,
             max_descriptors: 100,
             collector: None,
@@ -145,19 +150,11 @@ impl Site {
     }
 
     fn start(&mut self) {
-        let mut config = Config::default();
-        config.positions.filename = self.positions_path().display().to_string();
-        config.target_config.sync_period.0 = Duration::from_secs(1);
-        let positions = Positions::load(&config.positions, false).unwrap();
-        let metrics = Metrics::new().unwrap();
-        let source = FileSource::new(
-            &self.scrape,
-            &config,
-            Arc::default(),
-            positions,
-            metrics.files.clone(),
-            Arc::default(),
-        );
+        let filename = self.positions_path().display().to_string();
+        let positions =
+            Positions::load(&PositionsConfig { filename, ..PositionsConfig::default() }, false).unwrap();
+        let metrics = JobMetrics::new(&prometheus::Registry::new()).unwrap();
+        let source = FileSource::new(&self.config, Arc::default(), positions, &metrics, Arc::default());
         let mut source = source.unwrap();
         source.tracker.descriptors = DescriptorBudget::new(self.max_descriptors);
         if !self.has_events {
@@ -165,9 +162,8 @@ impl Site {
         }
         let batch_config =
             BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1000, ..BatchConfig::default() };
-        let names = NameInterner::default();
-        let pipeline = Pipeline::compile(&self.scrape.pipeline_stages, &names, &metrics, false).unwrap();
-        self.collector = Some((source, Feed::new(pipeline, names, Arc::new(batch_config), None, metrics)));
+        let pipeline = Pipeline::compile(&self.pipeline_stages, &metrics, false).unwrap();
+        self.collector = Some((source, Feed::new(pipeline, Arc::new(batch_config), None, metrics)));
         self.sync_targets();
     }
 
@@ -363,7 +359,7 @@ fn changed_target_neither_resends_nor_skips() {
         site.run(1, if is_restart { Network::Unacknowledged } else { Network::Down });
         if is_restart {
             site.kill();
-            site.scrape.job_name = "renamed".into();
+            site.config.job_name = "renamed".into();
         }
         site.targets = vec![vec![("__path__", "a.*".into()), ("team", "new".into())]];
         site.sync_targets();

@@ -28,14 +28,13 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::spool_record::SpooledBatch;
 use super::{AckPosition, LineBatch};
-use crate::config::ScrapeConfig;
 use crate::feed::Checkpoint;
 use crate::pipeline::TimeSource;
 
 /// The name of the file that holds the [`SpooledJob`].
 const JOB_FILE: &str = "job.yaml";
 
-/// The spool of one job.
+/// The disk spool of one job, for received lines that cannot be read again.
 pub(crate) struct ReceiverSpool {
     state: Mutex<State>,
     /// Wakes blocked senders when records are released.
@@ -52,15 +51,19 @@ struct State {
 }
 
 /// The settings of the job that wrote a spool.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct SpooledJob {
+    /// The name, from which that of the directory follows.
     pub(crate) job_name: String,
+    /// The stages as raw YAML.
     pub(crate) pipeline_stages: Vec<serde_json::Value>,
 }
 
 /// The spool of a job that is no longer configured.
 pub(crate) struct Orphan {
+    /// The lines that were not sent.
     pub(crate) spool: Arc<ReceiverSpool>,
+    /// The job that received them.
     pub(crate) job: SpooledJob,
 }
 
@@ -86,9 +89,9 @@ pub(super) struct SpoolReader {
 
 impl ReceiverSpool {
     /// Opens or creates the spool of a job below `root`. Logs the error and returns `None` if that fails.
-    pub(crate) fn create(root: &Path, scrape: &ScrapeConfig, max_bytes: u64) -> Option<Arc<Self>> {
-        let dir = root.join(dir_name(&scrape.job_name));
-        match write_job_file(&dir, scrape).and_then(|()| Self::open(&dir, max_bytes)) {
+    pub(crate) fn create(root: &Path, job: &SpooledJob, max_bytes: u64) -> Option<Arc<Self>> {
+        let dir = root.join(dir_name(&job.job_name));
+        match write_job_file(&dir, job).and_then(|()| Self::open(&dir, max_bytes)) {
             Ok(spool) => Some(spool),
             Err(error) => {
                 let dir = dir.display();
@@ -98,7 +101,22 @@ impl ReceiverSpool {
         }
     }
 
-    /// Opens a directory that [`orphans`] returned.
+    /// Returns the spools below `root` that hold lines and belong to none of `jobs`. Deletes the empty ones.
+    pub(crate) fn find_orphans(root: &Path, jobs: &[String]) -> Vec<PathBuf> {
+        let dirs = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
+        let unclaimed = dirs.filter(|dir| !jobs.iter().any(|job| dir.ends_with(dir_name(job))));
+        let (orphans, empty): (Vec<_>, Vec<_>) = unclaimed.partition(|dir| Spool::exists(dir));
+
+        for dir in empty {
+            let _ = fs::remove_file(dir.join(JOB_FILE)).and_then(|()| fs::remove_dir(dir));
+        }
+        orphans
+    }
+
+    /// Opens a directory that [`Self::find_orphans`] returned.
+    ///
+    /// # Errors
+    /// Fails if the spool or the settings of its job are unreadable.
     pub(crate) fn open_orphan(dir: &Path) -> Result<Orphan> {
         let text = fs::read_to_string(dir.join(JOB_FILE)).context(JOB_FILE)?;
         let job = yaml::from_str(&text).context(JOB_FILE)?;
@@ -199,10 +217,8 @@ impl ReceiverSpool {
     }
 }
 
-fn write_job_file(dir: &Path, scrape: &ScrapeConfig) -> io::Result<()> {
-    let job =
-        SpooledJob { job_name: scrape.job_name.clone(), pipeline_stages: scrape.pipeline_stages.clone() };
-    let text = yaml::to_string(&job).map_err(io::Error::other)?;
+fn write_job_file(dir: &Path, job: &SpooledJob) -> io::Result<()> {
+    let text = yaml::to_string(job).map_err(io::Error::other)?;
 
     // Skip the write if nothing has changed. It would fail on a full disk, and the spool could then never
     // drain.
@@ -213,18 +229,6 @@ fn write_job_file(dir: &Path, scrape: &ScrapeConfig) -> io::Result<()> {
 
     create_dir_durably(dir)?;
     replace_file(&path, text.as_bytes())
-}
-
-/// Returns the spools below `root` that hold lines and belong to none of `jobs`. Deletes the empty ones.
-pub(crate) fn orphans(root: &Path, jobs: &[String]) -> Vec<PathBuf> {
-    let dirs = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
-    let unclaimed = dirs.filter(|dir| !jobs.iter().any(|job| dir.ends_with(dir_name(job))));
-    let (orphans, empty): (Vec<_>, Vec<_>) = unclaimed.partition(|dir| Spool::exists(dir));
-
-    for dir in empty {
-        let _ = fs::remove_file(dir.join(JOB_FILE)).and_then(|()| fs::remove_dir(dir));
-    }
-    orphans
 }
 
 /// Converts a job name to a safe and unique directory name.

@@ -5,22 +5,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::*;
-use crate::config::ScrapeConfig;
 use crate::decode::decode_batch;
 use crate::feed::{BatchConfig, ClientLabels, Delivery};
-use crate::metrics::Metrics;
-use crate::pipeline::{NameInterner, Pipeline};
+use crate::job_metrics::JobMetrics;
+use crate::pipeline::Pipeline;
 
 /// Opens a queue with a spool below `dir`, and a feed for its lines.
 fn open(dir: &Path, max_bytes: u64) -> (Outbox, Inbox, Feed) {
-    let spool = ReceiverSpool::create(dir, &ScrapeConfig::default(), max_bytes).unwrap();
+    let spool = ReceiverSpool::create(dir, &SpooledJob::default(), max_bytes).unwrap();
     let (outbox, inbox) = channel(&Arc::default(), Some(spool));
-    let names = NameInterner::default();
-    let metrics = Metrics::new().unwrap();
-    let pipeline = Pipeline::compile(&[], &names, &metrics, false).unwrap();
+    let metrics = JobMetrics::new(&prometheus::Registry::new()).unwrap();
+    let pipeline = Pipeline::compile(&[], &metrics, false).unwrap();
     let config =
         BatchConfig { clients: vec![ClientLabels::default()], max_bytes: 1 << 20, ..BatchConfig::default() };
-    (outbox, inbox, Feed::new(pipeline, names, Arc::new(config), None, metrics))
+    (outbox, inbox, Feed::new(pipeline, Arc::new(config), None, metrics))
 }
 
 fn batch(texts: &[&str]) -> LineBatch {

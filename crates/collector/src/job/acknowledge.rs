@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use skald_runtime::blocking;
-use skald_sender::{Producer, Receipt};
+use skald_sender::{Producer, Push, Receipt};
 use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;
@@ -99,9 +99,25 @@ impl Submitter<'_> {
             self.save_read_times().await;
         }
 
-        let pushes = self.context.clients.prepare(std::mem::take(&mut delivery.pushes));
+        let pushes = self.prepare(std::mem::take(&mut delivery.pushes));
         let receipt = self.producer.submit(pushes).await?;
         Some(Submitted { receipt, delivery })
+    }
+
+    /// Counts the encoded bytes of each client's pushes, and clears the tenant of the pushes that use the
+    /// client's `tenant_id`. That tenant is filled in again at send time, so correcting it also affects
+    /// spooled batches.
+    fn prepare(&self, mut pushes: Vec<Vec<Push>>) -> Vec<Vec<Push>> {
+        for (client, pushes) in self.context.clients.iter().zip(&mut pushes) {
+            for push in pushes {
+                let encoded_bytes = self.context.metrics.encoded_bytes.with_label_values(&[&client.host]);
+                encoded_bytes.inc_by(push.batch.body.len() as u64);
+                if push.tenant == client.tenant {
+                    push.tenant.clear();
+                }
+            }
+        }
+        pushes
     }
 
     /// Saves the times at which lines were read, before they are sent.

@@ -17,10 +17,10 @@ fn run(stages: &str, lines: &[&str]) -> Vec<String> {
 }
 
 fn run_bytes(stages: &str, lines: &[&[u8]]) -> Vec<String> {
-    let names = NameInterner::default();
-    let metrics = Metrics::new().unwrap();
+    let metrics = JobMetrics::new(&prometheus::Registry::new()).unwrap();
     let stages: Vec<Yaml> = skald_config::yaml::from_str(stages).unwrap();
-    let mut pipeline = Pipeline::compile(&stages, &names, &metrics, false).unwrap();
+    let mut pipeline = Pipeline::compile(&stages, &metrics, false).unwrap();
+    let names = pipeline.names.clone();
     let target = Arc::new(LabelSet::new(1, &names, [("job", "app")]));
     let mut out = vec![];
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -248,8 +248,7 @@ fn geoip_adds_location_labels() {
 
 #[test]
 fn rejects_invalid_stage_configs() {
-    let names = NameInterner::default();
-    let metrics = Metrics::new().unwrap();
+    let metrics = JobMetrics::new(&prometheus::Registry::new()).unwrap();
     for (stages, expected) in [
         ("[nope: {}]", "nope"),
         ("[{json: {expressions: {a: a}}, labels: {a: }}]", "only one key"),
@@ -264,7 +263,7 @@ fn rejects_invalid_stage_configs() {
         ("[metrics: {m: {type: Summary, config: {action: inc}}}]", "summary"),
     ] {
         let stages: Vec<Yaml> = skald_config::yaml::from_str(stages).unwrap();
-        let error = Pipeline::compile(&stages, &names, &metrics, false).err().unwrap();
+        let error = Pipeline::compile(&stages, &metrics, false).err().unwrap();
         assert!(format!("{error:#}").contains(expected), "{error:#}");
     }
 }

@@ -10,6 +10,7 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::routing::post;
 use http::StatusCode;
+use parking_lot::Mutex;
 use prometheus::Registry;
 use serde_json::{Value, json};
 use skald_testkit::kubernetes::TestServer;
@@ -238,7 +239,7 @@ async fn sends_received_lines_of_removed_job_through_its_pipeline() {
     let (url, received) = start_push_server().await;
     let service = start(dir.path(), &url, "[]").await;
     wait_for(&received, 1).await;
-    assert!(wait_until(|| spool::orphans(&root, &[]).is_empty()).await);
+    assert!(wait_until(|| ReceiverSpool::find_orphans(&root, &[]).is_empty()).await);
     service.stop().await;
     assert_eq!(received.lock().as_slice(), [(r#"{a="b"}"#.into(), "a ***".into())]);
 }

@@ -6,7 +6,7 @@ use skald_relabel::TargetLabels;
 
 use super::roles::add_service_labels;
 use super::{add_metadata_labels, pod, set_meta_label};
-use crate::config::TargetGroup;
+use crate::files::TargetGroup;
 use crate::kubernetes::objects::{
     EndpointAddress, EndpointPort, EndpointSlice, Endpoints, Node, Pod, Reference, Service, SliceEndpoint,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skald_relabel::TargetLabels;
 
 use super::{add_metadata_labels, set_meta_label};
-use crate::config::TargetGroup;
+use crate::files::TargetGroup;
 use crate::kubernetes::objects::{Container, ContainerPort, ContainerStatus, Pod};
 use crate::meta_labels::join_host_port;
 

@@ -3,7 +3,7 @@
 use skald_relabel::TargetLabels;
 
 use super::{add_metadata_labels, set_meta_label};
-use crate::config::TargetGroup;
+use crate::files::TargetGroup;
 use crate::kubernetes::objects::{Ingress, Node, Service, ServicePort};
 use crate::meta_labels::{join_host_port, sanitize_label_name};
 

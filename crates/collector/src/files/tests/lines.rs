@@ -114,7 +114,7 @@ fn waits_for_hole_to_be_filled() {
 
 fn decompressing_site() -> Site {
     let mut site = Site::new("*.gz");
-    site.scrape.decompression = Some(serde_json::from_str(r#"{"enabled": true, "format": "gz"}"#).unwrap());
+    site.config.decompression = Some(serde_json::from_str(r#"{"enabled": true, "format": "gz"}"#).unwrap());
     site
 }
 
@@ -145,7 +145,7 @@ fn decompression_resumes_at_promtails_line_count() {
 #[test]
 fn shutdown_leaves_partial_cri_line_to_next_run() {
     let mut site = Site::new("*.log");
-    site.scrape.pipeline_stages = skald_config::yaml::from_str("[cri: {}]").unwrap();
+    site.pipeline_stages = skald_config::yaml::from_str("[cri: {}]").unwrap();
     site.append("0.log", "2026-01-01T00:00:00Z stderr P bar-\n2026-01-01T00:00:00Z stdout F other\n");
     assert_eq!(site.lines(2), ["other"]);
     site.collector.as_mut().unwrap().1.finish(site.now);

@@ -7,7 +7,7 @@ use std::io::Write as _;
 use skald_relabel::RelabelConfig;
 
 use super::*;
-use crate::config::PositionsConfig;
+use crate::files::PositionsConfig;
 
 const COMPACT: &[u8] = include_bytes!("testdata/compact.journal.zst");
 const REGULAR: &[u8] = include_bytes!("testdata/regular.journal.zst");

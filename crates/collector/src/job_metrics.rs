@@ -1,0 +1,282 @@
+//! Prometheus metrics that jobs update, with Promtail's metric names.
+
+mod files;
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
+use skald_model::Timestamp;
+use skald_model::time::nanos;
+use skald_runtime::MetricFactory;
+
+pub(crate) use files::{FileCounters, FileMetrics};
+
+/// The instruments that all jobs share. Clones share their values.
+#[derive(Clone)]
+pub(crate) struct JobMetrics {
+    /// What was encoded, dropped and truncated for each client.
+    pub(crate) batches: BatchMetrics,
+    pub(crate) lines: LineMetrics,
+    pub(crate) files: FileMetrics,
+    pub(crate) custom: CustomMetrics,
+}
+
+/// Counters by client `host`. All but `encoded_bytes` also have the labels `reason` and `tenant`.
+#[derive(Clone)]
+pub(crate) struct BatchMetrics {
+    /// The compressed size of the submitted pushes.
+    pub(crate) encoded_bytes: IntCounterVec,
+    /// The size of the dropped entries.
+    pub(crate) dropped_bytes: IntCounterVec,
+    /// Entries that exceeded a limit, or that a client gave up.
+    pub(crate) dropped_entries: IntCounterVec,
+    /// Bytes removed by line truncation.
+    pub(crate) mutated_bytes: IntCounterVec,
+    /// Entries that were truncated.
+    pub(crate) mutated_entries: IntCounterVec,
+}
+
+/// Counters of lines dropped by pipeline stages.
+#[derive(Clone)]
+pub(crate) struct LineMetrics {
+    dropped: IntCounterVec,
+    dropped_by_label: IntCounterVec,
+    pub(crate) split: IntCounter,
+}
+
+/// The default histogram buckets of Prometheus.
+pub(crate) const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+impl JobMetrics {
+    /// Creates the metrics, and adds those with fixed label names to `registry`.
+    ///
+    /// # Errors
+    /// Fails if `registry` has them already.
+    pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
+        let factory = MetricFactory(registry);
+        Ok(Self {
+            batches: BatchMetrics::new(&factory)?,
+            lines: LineMetrics::new(&factory)?,
+            files: FileMetrics::new(factory.gauge("promtail_files_active_total", "Files being tailed.")?),
+            custom: CustomMetrics::default(),
+        })
+    }
+
+    /// Returns the gauge of the files that are being tailed.
+    pub(crate) fn active_files(&self) -> &IntGauge {
+        &self.files.active
+    }
+
+    /// Appends the metrics that no registry holds, in the text exposition format: those of each file, and those
+    /// of `metrics` stages.
+    pub(crate) fn write_unregistered(&self, out: &mut String, now: Timestamp) {
+        self.files.write(out);
+        self.custom.write(out, now);
+    }
+}
+
+impl BatchMetrics {
+    fn new(factory: &MetricFactory<'_>) -> prometheus::Result<Self> {
+        let by_host = &["host"];
+        let by_reason = &["host", "reason", "tenant"];
+
+        Ok(Self {
+            encoded_bytes: factory.counter_vec(
+                "promtail_encoded_bytes_total",
+                "Bytes encoded and ready to send.",
+                by_host,
+            )?,
+            dropped_bytes: factory.counter_vec(
+                "promtail_dropped_bytes_total",
+                "Bytes dropped.",
+                by_reason,
+            )?,
+            dropped_entries: factory.counter_vec(
+                "promtail_dropped_entries_total",
+                "Entries dropped.",
+                by_reason,
+            )?,
+            mutated_bytes: factory.counter_vec(
+                "promtail_mutated_bytes_total",
+                "Bytes removed by line truncation.",
+                by_reason,
+            )?,
+            mutated_entries: factory.counter_vec(
+                "promtail_mutated_entries_total",
+                "Entries truncated.",
+                by_reason,
+            )?,
+        })
+    }
+}
+
+impl LineMetrics {
+    fn new(factory: &MetricFactory<'_>) -> prometheus::Result<Self> {
+        Ok(Self {
+            dropped: factory.counter_vec(
+                "logentry_dropped_lines_total",
+                "Lines dropped by pipeline stages.",
+                &["reason"],
+            )?,
+            dropped_by_label: factory.counter_vec(
+                "logentry_dropped_lines_by_label_total",
+                "Lines dropped by a per-label rate limit.",
+                &["label_name", "label_value"],
+            )?,
+            split: factory.counter(
+                "skald_collector_split_entries_total",
+                "Entries that were split because of their size.",
+            )?,
+        })
+    }
+
+    /// Counts a line dropped by a stage.
+    pub(crate) fn record_dropped(&self, reason: &str) {
+        self.dropped.with_label_values(&[reason]).inc();
+    }
+
+    /// Counts a line dropped by a per-label rate limit.
+    pub(crate) fn record_dropped_by_label(&self, name: &str, value: &str) {
+        self.dropped_by_label.with_label_values(&[name, value]).inc();
+    }
+}
+
+/// Escapes a label value for the Prometheus text exposition format.
+pub(crate) fn escape_label_value(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
+}
+
+/// Metrics defined by `metrics` stages. Their labels come from the entries, so label names vary by series.
+#[derive(Clone, Default)]
+pub(crate) struct CustomMetrics(Arc<Mutex<BTreeMap<String, Arc<CustomMetric>>>>);
+
+/// The type of a custom metric.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum CustomKind {
+    Counter,
+    Gauge,
+    /// Holds the upper bounds of the buckets.
+    Histogram(Vec<f64>),
+}
+
+/// Cardinality limit per metric. Updates for additional label sets are ignored.
+const MAX_SERIES: usize = 10_000;
+
+/// A metric defined by a `metrics` stage.
+pub(crate) struct CustomMetric {
+    description: String,
+    kind: CustomKind,
+    /// Time without an update after which a series expires.
+    max_idle: Duration,
+    series: Mutex<BTreeMap<String, Series>>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Series {
+    /// The value, or the sum of a histogram.
+    value: f64,
+    count: u64,
+    buckets: Vec<u64>,
+    updated_at: Timestamp,
+}
+
+impl Series {
+    /// Adds a value to a histogram whose buckets have these upper bounds.
+    fn observe(&mut self, value: f64, bounds: &[f64]) {
+        self.value += value;
+        self.count += 1;
+
+        self.buckets.resize(bounds.len(), 0);
+        for (bound, count) in bounds.iter().zip(&mut self.buckets) {
+            if value <= *bound {
+                *count += 1;
+            }
+        }
+    }
+}
+
+impl CustomMetrics {
+    /// Returns the metric with this name and kind, or registers a new one, replacing any of another kind.
+    pub(crate) fn get_or_register(
+        &self,
+        name: String,
+        description: String,
+        kind: CustomKind,
+        max_idle: Duration,
+    ) -> Arc<CustomMetric> {
+        let mut metrics = self.0.lock();
+        if let Some(existing) = metrics.get(&name).filter(|existing| existing.kind == kind) {
+            return existing.clone();
+        }
+
+        let metric = Arc::new(CustomMetric { description, kind, max_idle, series: Mutex::default() });
+        metrics.insert(name, metric.clone());
+        metric
+    }
+
+    fn write(&self, out: &mut String, now: Timestamp) {
+        for (name, metric) in &*self.0.lock() {
+            metric.write(name, out, now);
+        }
+    }
+}
+
+impl CustomMetric {
+    /// Updates a series through `apply`. For a histogram, `apply` starts from 0 and its result is observed.
+    pub(crate) fn update(&self, labels: &str, now: Timestamp, apply: impl FnOnce(&mut f64)) {
+        let mut all_series = self.series.lock();
+        if !all_series.contains_key(labels) {
+            if all_series.len() >= MAX_SERIES {
+                return;
+            }
+            all_series.insert(labels.to_owned(), Series::default());
+        }
+
+        let Some(series) = all_series.get_mut(labels) else { return };
+        series.updated_at = now;
+        match &self.kind {
+            CustomKind::Counter | CustomKind::Gauge => apply(&mut series.value),
+            CustomKind::Histogram(bounds) => {
+                let mut value = 0.0;
+                apply(&mut value);
+                series.observe(value, bounds);
+            }
+        }
+    }
+
+    /// Expires idle series and appends the rest to `out`. Writing to a `String` cannot fail.
+    fn write(&self, name: &str, out: &mut String, now: Timestamp) {
+        let mut all_series = self.series.lock();
+        all_series.retain(|_, series| now.saturating_sub(series.updated_at) < nanos(self.max_idle));
+        if all_series.is_empty() {
+            return;
+        }
+
+        let kind = match &self.kind {
+            CustomKind::Counter => "counter",
+            CustomKind::Gauge => "gauge",
+            CustomKind::Histogram(_) => "histogram",
+        };
+        let _ =
+            writeln!(out, "# HELP {name} {}\n# TYPE {name} {kind}", self.description.replace('\n', "\\n"));
+
+        for (labels, series) in &*all_series {
+            let CustomKind::Histogram(bounds) = &self.kind else {
+                let _ = writeln!(out, "{name}{{{labels}}} {}", series.value);
+                continue;
+            };
+
+            let comma = if labels.is_empty() { "" } else { "," };
+            for (bound, count) in bounds.iter().zip(&series.buckets) {
+                let _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {count}");
+            }
+            let _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {}", series.count);
+            let _ = writeln!(out, "{name}_sum{{{labels}}} {}", series.value);
+            let _ = writeln!(out, "{name}_count{{{labels}}} {}", series.count);
+        }
+    }
+}
