@@ -18,6 +18,7 @@ use skald_config::expand::{Dialect, Expanded, expand};
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
 use skald_runtime::telemetry::{Format, LogConfig, Telemetry, TracingConfig};
 use skald_runtime::{CancellationToken, Tasks};
+use skald_scraper::Pipeline;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -27,7 +28,6 @@ use crate::config::{Config, ServerConfig, explain_foreign_file, unexpanded_warni
 use crate::http_server::{ActiveConfig, ReloadRequest, StatusPages, router};
 use crate::listeners::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
 use crate::metrics::Metrics;
-use crate::pipeline::Pipeline;
 use crate::service::{ProcessContext, RunOptions, Service, ServicePlan};
 use crate::status;
 

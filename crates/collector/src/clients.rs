@@ -15,14 +15,13 @@ use skald_formats::loki::DEDUPLICATE_HEADER;
 use skald_http_client::settings::parse_headers;
 use skald_http_client::{Authorization, RetryPolicy, printable_host};
 use skald_runtime::{Backoff, Clock as _, LogThrottle, SystemClock};
+use skald_scraper::{BatchMetrics, ClientLabels};
 use skald_sender::{
     Destination, DropReason, Dropped, Event, Push, PushClient, PushResponse, SendSettings, Sender, Worker,
 };
 use tokio::time::Instant;
 
 use crate::config::ClientConfig;
-use crate::feed::ClientLabels;
-use crate::job_metrics::BatchMetrics;
 use crate::metrics::{ClientMetrics, DROP_REASONS, LastError, Metrics};
 
 /// Minimum interval between a client's log messages about retries. Thousands of streams may be retrying.
@@ -32,6 +31,7 @@ const RETRY_LOG_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Clients {
     configs: Vec<ClientConfig>,
     clients: Vec<Arc<Client>>,
+    /// In a dry run, these are not exported.
     pub(crate) metrics: BatchMetrics,
     /// Whether entries are printed instead of sent.
     is_dry_run: bool,

@@ -15,8 +15,8 @@ use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use skald_config::expand::{Reference, find_references};
 use skald_config::yaml::{self, Options, Schema};
+use skald_scraper::PositionsConfig;
 
-use crate::files::PositionsConfig;
 use ignored::Ignored;
 
 pub(crate) use client::ClientConfig;

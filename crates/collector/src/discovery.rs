@@ -17,10 +17,10 @@ use futures::future::{BoxFuture, join_all};
 use prometheus::IntGauge;
 use skald_relabel::Relabeling;
 use skald_runtime::{CancellationToken, blocking};
+use skald_scraper::{TargetGroup, TargetRegistry};
 use tokio::sync::Notify;
 
 use crate::config::ScrapeConfig;
-use crate::files::{TargetGroup, TargetRegistry};
 use consul::ConsulDiscoverer;
 use dns::DnsDiscoverer;
 use files::FileDiscoverer;

@@ -15,10 +15,10 @@ use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use skald_relabel::TargetLabels;
 use skald_runtime::{Clock as _, SystemClock};
+use skald_scraper::{TailedFile, TargetRegistry};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::ServerConfig;
-use crate::files::{TailedFile, TargetRegistry};
 use crate::metrics::Metrics;
 use crate::status::{ClientError, FileStatus, Status};
 

@@ -14,7 +14,8 @@
 //! - If all clients are down, the collector applies backpressure and stops reading files. It spools their lines
 //!   only if a file with unsent lines was rotated or deleted.
 //!
-//! The crate is not a library for pushing logs (see [`skald_sender`]). Its only entry point is [`run`].
+//! The crate is optimized for size, and leaves tailing, stages and batching to [`skald_scraper`]. It is not a
+//! library for pushing logs (see [`skald_sender`]). Its only entry point is [`run`].
 //!
 //! # Example
 //! ```no_run
@@ -32,23 +33,14 @@ mod app;
 mod cli;
 mod clients;
 mod config;
-mod decode;
-mod dirty;
 mod discovery;
-mod feed;
-mod files;
 mod http_client;
 mod http_server;
-mod inbox;
-mod job;
-mod job_metrics;
 mod kubernetes;
 mod listeners;
 mod meta_labels;
 mod metrics;
-mod pipeline;
 mod service;
-mod source;
 mod sources;
 mod status;
 

@@ -10,8 +10,7 @@ use prometheus::{
 };
 use skald_model::Timestamp;
 use skald_runtime::MetricFactory;
-
-use crate::job_metrics::{BatchMetrics, JobMetrics};
+use skald_scraper::{BatchMetrics, JobMetrics};
 
 /// The registry and all instruments.
 #[derive(Clone)]

@@ -14,18 +14,17 @@ use anyhow::{Context as _, Result, bail};
 use skald_relabel::Relabeling;
 use skald_runtime::http::ServerMetrics;
 use skald_runtime::{CancellationToken, Tasks, blocking};
+use skald_scraper::{
+    BatchConfig, Feed, FileSource, FileSourceConfig, Job, JobContext, LineLimit, Orphan, Pipeline, Positions,
+    ReceiverSpool, SpooledJob, TargetRegistry, channel,
+};
 use skald_sender::{InputKind, Sender};
 use tokio::sync::Notify;
 
 use crate::clients::Clients;
 use crate::config::{Config, ScrapeConfig};
 use crate::discovery::Discovery;
-use crate::feed::{BatchConfig, Feed, LineLimit};
-use crate::files::{FileSource, FileSourceConfig, Positions, TargetRegistry};
-use crate::inbox::{Orphan, ReceiverSpool, SpooledJob, channel};
-use crate::job::{Job, JobContext};
 use crate::metrics::Metrics;
-use crate::pipeline::Pipeline;
 use crate::sources::stdin;
 use receivers::Receivers;
 

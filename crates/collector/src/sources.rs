@@ -1,5 +1,5 @@
 //! Sources other than files: the push API, syslog, GELF, the systemd journal, Docker, Kubernetes events and
-//! standard input. Each sends its lines to the [`Outbox`](crate::inbox::Outbox) of its job.
+//! standard input. Each sends its lines to the [`Outbox`](skald_scraper::Outbox) of its job.
 
 pub(crate) mod docker;
 pub(crate) mod gelf;

@@ -37,7 +37,7 @@ impl Structs {
         paths.sort();
         for path in paths {
             // The collector has a configuration of its own, with similar sections.
-            if path.is_dir() && !path.ends_with("collector") {
+            if path.is_dir() && !path.ends_with("collector") && !path.ends_with("scraper") {
                 self.add_directory(&path)?;
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 self.add_source(&workspace::read(&path)?).with_context(|| path.display().to_string())?;

@@ -86,6 +86,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("sender", &["model", "config", "runtime", "http-client", "testkit"]),
     ("kubernetes", &["model", "runtime", "secret", "testkit"]),
     (
+        "scraper",
+        &[
+            "model", "config", "formats", "logql", "gotext", "literals", "sender", "runtime", "regex",
+            "relabel",
+        ],
+    ),
+    (
         "collector",
         &[
             "allocator",
@@ -93,14 +100,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "model",
             "config",
             "formats",
-            "logql",
             "gotext",
-            "literals",
+            "scraper",
             "sender",
             "kubernetes",
-            "rpc",
             "runtime",
-            "regex",
             "secret",
             "http-client",
             "relabel",

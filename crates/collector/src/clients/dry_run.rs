@@ -3,10 +3,10 @@
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use skald_gotext::{Time, layout};
+use skald_scraper::{SentEntry, decode_batch};
 use skald_sender::{Destination, Event, Push, PushResponse};
 
 use crate::config::ClientConfig;
-use crate::decode::{SentEntry, decode_batch};
 
 /// Prints the configuration of each client.
 #[expect(clippy::print_stdout, reason = "a dry run writes to standard output")]

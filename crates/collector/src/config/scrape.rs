@@ -7,13 +7,13 @@ use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skald_relabel::{RelabelConfig, Relabeling};
+use skald_scraper::{Decompression, TargetGroup};
 
 use super::discovery::{
     ConsulDiscovery, DnsDiscovery, DockerDiscovery, KubernetesDiscovery, KubernetesEvents,
 };
 use super::server::ServerConfig;
 use super::{Ignored, Period, Size};
-use crate::files::{Decompression, TargetGroup};
 
 /// One element of `scrape_configs`: a job's targets and the pipeline that processes their lines.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]

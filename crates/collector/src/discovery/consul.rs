@@ -13,12 +13,12 @@ use skald_http_client::settings::parse_url;
 use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy, SecretSource};
 use skald_kubernetes::or_default;
 use skald_relabel::TargetLabels;
+use skald_scraper::TargetGroup;
 use url::Url;
 
 use super::MIN_REFRESH_INTERVAL;
 use super::groups::GroupSink;
 use crate::config::ConsulDiscovery;
-use crate::files::TargetGroup;
 use crate::meta_labels::{MetaLabels, join_host_port};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

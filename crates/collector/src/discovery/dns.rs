@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use skald_http_client::{SrvRecord, lookup_srv};
 use skald_relabel::TargetLabels;
+use skald_scraper::TargetGroup;
 
 use super::MIN_REFRESH_INTERVAL;
 use super::groups::GroupSink;
 use crate::config::DnsDiscovery;
-use crate::files::TargetGroup;
 use crate::meta_labels::join_host_port;
 
 /// Resolves the configured names periodically.

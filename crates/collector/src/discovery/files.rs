@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use skald_config::yaml;
 use skald_runtime::blocking;
+use skald_scraper::{TargetGroup, find_files};
 
 use super::groups::GroupSink;
 use crate::config::FileDiscovery;
-use crate::files::{TargetGroup, find_files};
 
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 

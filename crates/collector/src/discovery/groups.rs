@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use skald_scraper::TargetGroup;
 use tokio::sync::Notify;
-
-use crate::files::TargetGroup;
 
 /// The latest target groups of a job: one list for the static groups and one per discoverer.
 #[derive(Default)]

@@ -14,10 +14,10 @@ use anyhow::Result;
 use kube::Client;
 use skald_kubernetes::{Metadata, Object, Selection, Watch};
 use skald_relabel::TargetLabels;
+use skald_scraper::TargetGroup;
 
 use super::groups::GroupSink;
 use crate::config::{KubernetesDiscovery, KubernetesRole as Role};
-use crate::files::TargetGroup;
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::informer::Informer;
 use crate::kubernetes::objects::{EndpointSlice, Endpoints, Namespace, Node, Pod, Service};

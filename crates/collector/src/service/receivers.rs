@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result};
 use skald_relabel::Relabeling;
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server};
+use skald_scraper::Outbox;
 
 use super::{ProcessContext, Service};
 use crate::config::{DockerDiscovery, Gelf, Journal, KubernetesEvents, PushApi, ScrapeConfig, Syslog};
-use crate::inbox::Outbox;
 use crate::listeners::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
 use crate::sources::docker::DockerSource;
 use crate::sources::gelf::GelfServer;

@@ -13,12 +13,11 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use serde_json::{Value, json};
+use skald_scraper::{IncomingLine, LineBatch, decode_batch};
 use skald_testkit::kubernetes::TestServer;
 
 use super::*;
 use crate::config::Overrides;
-use crate::decode::decode_batch;
-use crate::inbox::{IncomingLine, LineBatch};
 
 /// The stream labels and line of each received entry.
 type Received = Arc<Mutex<Vec<(String, String)>>>;

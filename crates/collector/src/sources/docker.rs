@@ -21,13 +21,11 @@ use skald_model::time::SECOND;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::CancellationToken;
 use skald_runtime::tls::{Trust, client_config};
+use skald_scraper::{AckPosition, Checkpoint, IncomingLine, LineBatch, Outbox, Positions};
 use tokio::task::JoinSet;
 use url::Url;
 
 use crate::config::{DockerDiscovery, TlsConfig};
-use crate::feed::Checkpoint;
-use crate::files::Positions;
-use crate::inbox::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::metrics::Metrics;
 use containers::{Container, Network, container_labels};
 use decoder::{LogDecoder, LogLine};
@@ -292,7 +290,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::inbox::channel;
+    use skald_scraper::channel;
 
     #[tokio::test]
     async fn does_not_list_containers_that_relabeling_drops() {

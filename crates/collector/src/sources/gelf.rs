@@ -13,11 +13,11 @@ use skald_formats::utf8;
 use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, blocking};
+use skald_scraper::{IncomingLine, LineBatch, Outbox};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
 use crate::config::Gelf;
-use crate::inbox::{IncomingLine, LineBatch, Outbox};
 use crate::listeners::{MAX_DATAGRAM_BYTES, bind_udp};
 use crate::meta_labels::MetaLabels;
 use crate::metrics::Metrics;

@@ -20,11 +20,9 @@ use std::time::Duration;
 use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock, blocking};
+use skald_scraper::{AckPosition, Checkpoint, FileId, IncomingLine, LineBatch, Outbox, Positions};
 
 use crate::config::Journal;
-use crate::feed::Checkpoint;
-use crate::files::{FileId, Positions};
-use crate::inbox::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::metrics::Metrics;
 use file::{EntryHeader, Header, Id128, JournalFile};
 

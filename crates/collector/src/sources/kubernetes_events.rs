@@ -21,16 +21,13 @@ use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use skald_relabel::{RelabelConfig, Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
+use skald_scraper::{AckPosition, Checkpoint, IncomingLine, LineBatch, Outbox, Positions, TimeSource};
 
 use crate::config::KubernetesEvents;
 use crate::discovery::pod_labels;
-use crate::feed::Checkpoint;
-use crate::files::Positions;
-use crate::inbox::{AckPosition, IncomingLine, LineBatch, Outbox};
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::leader_election::LeaderElector;
 use crate::kubernetes::objects::{Event, Pod};
-use crate::pipeline::TimeSource;
 
 /// How far back to start if there is no saved watermark.
 const LOOKBACK: Duration = Duration::from_hours(1);

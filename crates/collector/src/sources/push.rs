@@ -16,11 +16,9 @@ use skald_model::label_text::parse_pushed_labels;
 use skald_model::{Error, Kind, Labels, PushLabels, PushStream};
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::blocking;
+use skald_scraper::{IncomingLine, LineBatch, Outbox, TimeSource, stream_lines};
 
 use crate::config::PushApi;
-use crate::decode::stream_lines;
-use crate::inbox::{IncomingLine, LineBatch, Outbox};
-use crate::pipeline::TimeSource;
 
 /// Maximum size of a request body, before and after decompression.
 const BODY_LIMIT: SizeLimit = SizeLimit::fixed(64 << 20);

@@ -3,8 +3,7 @@
 use std::io::{BufRead as _, BufReader, Read};
 
 use skald_formats::lines::LineAssembler;
-
-use crate::inbox::{IncomingLine, LineBatch};
+use skald_scraper::{IncomingLine, LineBatch};
 
 /// Longer lines are split before the pipeline.
 const MAX_UNCUT_BYTES: usize = 1 << 20;

@@ -15,6 +15,7 @@ use skald_http_client::settings::tls_versions;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig};
 use skald_runtime::{CancellationToken, Clock as _, LogThrottle, SystemClock};
+use skald_scraper::{FALLBACK_LEVEL, IncomingLine, LineBatch, Outbox};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -22,8 +23,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::config::Syslog;
-use crate::feed::FALLBACK_LEVEL;
-use crate::inbox::{IncomingLine, LineBatch, Outbox};
 use crate::listeners::{MAX_DATAGRAM_BYTES, bind_udp, load_server_tls};
 use crate::meta_labels::sanitize_label_name;
 use crate::metrics::Metrics;

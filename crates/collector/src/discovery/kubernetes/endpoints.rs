@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use skald_relabel::TargetLabels;
+use skald_scraper::TargetGroup;
 
 use super::roles::add_service_labels;
 use super::{add_metadata_labels, pod, set_meta_label};
-use crate::files::TargetGroup;
 use crate::kubernetes::objects::{
     EndpointAddress, EndpointPort, EndpointSlice, Endpoints, Node, Pod, Reference, Service, SliceEndpoint,
 };

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use skald_relabel::TargetLabels;
+use skald_scraper::TargetGroup;
 
 use super::{add_metadata_labels, set_meta_label};
-use crate::files::TargetGroup;
 use crate::kubernetes::objects::{Container, ContainerPort, ContainerStatus, Pod};
 use crate::meta_labels::join_host_port;
 

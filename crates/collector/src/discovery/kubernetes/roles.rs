@@ -1,9 +1,9 @@
 //! Target groups for the `node`, `service` and `ingress` roles.
 
 use skald_relabel::TargetLabels;
+use skald_scraper::TargetGroup;
 
 use super::{add_metadata_labels, set_meta_label};
-use crate::files::TargetGroup;
 use crate::kubernetes::objects::{Ingress, Node, Service, ServicePort};
 use crate::meta_labels::{join_host_port, sanitize_label_name};
 

@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::files::FileId;
+use skald_scraper::FileId;
 
 /// The byte offsets of fields within the specification's structs, named after the struct and the field.
 mod layout {

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::Write as _;
 
 use skald_relabel::RelabelConfig;
+use skald_scraper::PositionsConfig;
 
 use super::*;
-use crate::files::PositionsConfig;
 
 const COMPACT: &[u8] = include_bytes!("testdata/compact.journal.zst");
 const REGULAR: &[u8] = include_bytes!("testdata/regular.journal.zst");

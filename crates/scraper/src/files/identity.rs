@@ -40,7 +40,7 @@ const MAX_COPY_AGE: Duration = Duration::from_mins(1);
 
 /// Identifies an inode. It does not change when the file is renamed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct FileId {
+pub struct FileId {
     device: u64,
     inode: u64,
     /// The birth time, which exposes a reused inode number. Not every platform reports it.
@@ -48,7 +48,8 @@ pub(crate) struct FileId {
 }
 
 impl FileId {
-    pub(crate) fn from_metadata(metadata: &Metadata) -> Self {
+    /// Returns the identity of the file that `metadata` describes.
+    pub fn from_metadata(metadata: &Metadata) -> Self {
         Self { device: metadata.dev(), inode: metadata.ino(), born: metadata.created().ok().map(unix_nanos) }
     }
 

@@ -9,7 +9,7 @@ use skald_model::{Timestamp, rfc3339};
 use super::checkpoint::Snapshot;
 use super::{BatchConfig, Checkpoint, ClientLabels, Delivery, Feed};
 use crate::decode::{SentEntry, decode_batch};
-use crate::job_metrics::JobMetrics;
+use crate::metrics::JobMetrics;
 use crate::pipeline::{LabelSet, Origin, Pipeline};
 
 /// The read time of each file's first byte.

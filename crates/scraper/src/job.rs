@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::feed::{ClientLabels, Delivery, Feed};
 use crate::files::{FileSource, Positions};
 use crate::inbox::Inbox;
-use crate::job_metrics::BatchMetrics;
+use crate::metrics::BatchMetrics;
 use crate::source::{PollResult, Source};
 
 /// Polling continues at this interval under backpressure, so that rotations are detected.
@@ -33,37 +33,37 @@ const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MIN_POLL_DELAY: Duration = Duration::from_millis(1);
 
 /// A source and the feed that processes its lines.
-pub(crate) struct Job {
+pub struct Job {
     source: Box<dyn Source>,
     feed: Feed,
 }
 
 /// Shared resources that a job needs to run.
 #[derive(Clone)]
-pub(crate) struct JobContext {
+pub struct JobContext {
     /// The clients, in the order of the destinations of the sender.
-    pub(crate) clients: Vec<ClientLabels>,
+    pub clients: Vec<ClientLabels>,
     /// Counts the bytes that are submitted to each client.
-    pub(crate) metrics: BatchMetrics,
+    pub metrics: BatchMetrics,
     /// Saved before a delivery whose lines could otherwise differ when they are read again.
-    pub(crate) positions: Arc<Positions>,
+    pub positions: Arc<Positions>,
     /// Wakes an idle job early.
-    pub(crate) wake: Arc<Notify>,
+    pub wake: Arc<Notify>,
 }
 
 impl Job {
     /// Creates a job that tails files.
-    pub(crate) fn for_files(source: FileSource, feed: Feed) -> Self {
+    pub fn for_files(source: FileSource, feed: Feed) -> Self {
         Self { source: Box::new(source), feed }
     }
 
     /// Creates a job that reads what other sources send to the outboxes of `inbox`.
-    pub(crate) fn for_inbox(inbox: Inbox, feed: Feed) -> Self {
+    pub fn for_inbox(inbox: Inbox, feed: Feed) -> Self {
         Self { source: Box::new(inbox), feed }
     }
 
-    /// Runs the job until its source is exhausted or `stop` is cancelled, then delivers the lines already read.
-    pub(crate) fn run(
+    /// Runs until the source is exhausted or `stop` is cancelled, then delivers the lines already read.
+    pub fn run(
         self,
         context: JobContext,
         producer: Producer,
@@ -187,7 +187,7 @@ mod tests {
     use crate::feed::BatchConfig;
     use crate::files::PositionsConfig;
     use crate::inbox::{IncomingLine, LineBatch};
-    use crate::job_metrics::JobMetrics;
+    use crate::metrics::JobMetrics;
     use crate::pipeline::{Origin, Pipeline};
 
     impl<F: FnMut(&mut Feed, Timestamp) -> PollResult + Send + 'static> Source for F {

@@ -25,7 +25,7 @@ enum Segment {
 }
 
 /// Returns the files that match a glob pattern, sorted. An invalid pattern matches none.
-pub(crate) fn find_files(pattern: &str) -> Vec<PathBuf> {
+pub fn find_files(pattern: &str) -> Vec<PathBuf> {
     let Ok(glob) = GlobPattern::new(pattern) else { return vec![] };
     glob.find_files(Path::new(pattern).is_absolute(), &mut DirCache::default())
 }

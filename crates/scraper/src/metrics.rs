@@ -17,9 +17,9 @@ pub(crate) use files::{FileCounters, FileMetrics};
 
 /// The instruments that all jobs share. Clones share their values.
 #[derive(Clone)]
-pub(crate) struct JobMetrics {
+pub struct JobMetrics {
     /// What was encoded, dropped and truncated for each client.
-    pub(crate) batches: BatchMetrics,
+    pub batches: BatchMetrics,
     pub(crate) lines: LineMetrics,
     pub(crate) files: FileMetrics,
     pub(crate) custom: CustomMetrics,
@@ -27,17 +27,17 @@ pub(crate) struct JobMetrics {
 
 /// Counters by client `host`. All but `encoded_bytes` also have the labels `reason` and `tenant`.
 #[derive(Clone)]
-pub(crate) struct BatchMetrics {
+pub struct BatchMetrics {
     /// The compressed size of the submitted pushes.
-    pub(crate) encoded_bytes: IntCounterVec,
+    pub encoded_bytes: IntCounterVec,
     /// The size of the dropped entries.
-    pub(crate) dropped_bytes: IntCounterVec,
+    pub dropped_bytes: IntCounterVec,
     /// Entries that exceeded a limit, or that a client gave up.
-    pub(crate) dropped_entries: IntCounterVec,
+    pub dropped_entries: IntCounterVec,
     /// Bytes removed by line truncation.
-    pub(crate) mutated_bytes: IntCounterVec,
+    pub mutated_bytes: IntCounterVec,
     /// Entries that were truncated.
-    pub(crate) mutated_entries: IntCounterVec,
+    pub mutated_entries: IntCounterVec,
 }
 
 /// Counters of lines dropped by pipeline stages.
@@ -56,7 +56,7 @@ impl JobMetrics {
     ///
     /// # Errors
     /// Fails if `registry` has them already.
-    pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
+    pub fn new(registry: &Registry) -> prometheus::Result<Self> {
         let factory = MetricFactory(registry);
         Ok(Self {
             batches: BatchMetrics::new(&factory)?,
@@ -67,13 +67,13 @@ impl JobMetrics {
     }
 
     /// Returns the gauge of the files that are being tailed.
-    pub(crate) fn active_files(&self) -> &IntGauge {
+    pub fn active_files(&self) -> &IntGauge {
         &self.files.active
     }
 
-    /// Appends the metrics that no registry holds, in the text exposition format: those of each file, and those
-    /// of `metrics` stages.
-    pub(crate) fn write_unregistered(&self, out: &mut String, now: Timestamp) {
+    /// Appends the metrics that no registry holds, in the text exposition format: those of each file, and
+    /// those of `metrics` stages.
+    pub fn write_unregistered(&self, out: &mut String, now: Timestamp) {
         self.files.write(out);
         self.custom.write(out, now);
     }

@@ -54,13 +54,13 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Settings for the positions file, which stores the read offset of each file.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct PositionsConfig {
+pub struct PositionsConfig {
     /// The interval between saves.
-    pub(crate) sync_period: Period,
+    pub sync_period: Period,
     /// The path of the file.
-    pub(crate) filename: String,
+    pub filename: String,
     /// Whether an invalid file counts as empty. Otherwise loading fails, unless a sidecar can stand in.
-    pub(crate) ignore_invalid_yaml: bool,
+    pub ignore_invalid_yaml: bool,
 }
 
 impl Default for PositionsConfig {
@@ -83,7 +83,7 @@ enum ParseError {
 }
 
 /// The checkpoint store, shared by all jobs.
-pub(crate) struct Positions {
+pub struct Positions {
     /// When the previous run last saved, or the start of this run if it is the first. A file without a record
     /// that was written later has never been read.
     pub(super) unread_since: Timestamp,
@@ -155,7 +155,7 @@ impl Positions {
     ///
     /// # Errors
     /// Fails if the positions file is unreadable or invalid, and there is no sidecar to recover from.
-    pub(crate) fn load(config: &PositionsConfig, is_read_only: bool) -> Result<Arc<Self>> {
+    pub fn load(config: &PositionsConfig, is_read_only: bool) -> Result<Arc<Self>> {
         let path = PathBuf::from(&config.filename);
         let filename = &config.filename;
         let LoadedSidecar { sidecar, saved } = Sidecar::load(&path);
@@ -217,7 +217,7 @@ impl Positions {
     }
 
     /// Creates an empty store that is never persisted.
-    pub(crate) fn in_memory() -> Arc<Self> {
+    pub fn in_memory() -> Arc<Self> {
         Self::new(system_now(), State::default(), None)
     }
 
@@ -296,12 +296,12 @@ impl Positions {
     }
 
     /// Returns the cursor of a source other than a file. `key` starts with `cursor-`.
-    pub(crate) fn cursor(&self, key: &str) -> Option<String> {
+    pub fn cursor(&self, key: &str) -> Option<String> {
         self.state.lock().cursors.get(key).cloned()
     }
 
     /// Sets the cursor of a source other than a file.
-    pub(crate) fn set_cursor(&self, key: &str, cursor: &str) {
+    pub fn set_cursor(&self, key: &str, cursor: &str) {
         let mut state = self.state.lock();
         if state.cursors.get(key).is_none_or(|current| current != cursor) {
             state.cursors.insert(key.into(), cursor.to_owned());
@@ -315,12 +315,12 @@ impl Positions {
     }
 
     /// Saves changes to the sidecar and, unless throttled, the positions file. Returns `false` on failure.
-    pub(crate) fn save(&self) -> bool {
+    pub fn save(&self) -> bool {
         self.write(YamlWrite::Throttled)
     }
 
     /// Like [`Positions::save`], but never throttled. Called at shutdown.
-    pub(crate) fn save_final(&self) -> bool {
+    pub fn save_final(&self) -> bool {
         self.write(YamlWrite::Always)
     }
 

@@ -18,7 +18,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::Timestamp;
 use skald_sender::Push;
 
-use crate::job_metrics::JobMetrics;
+use crate::metrics::JobMetrics;
 use crate::pipeline::{
     Buffers, Context, Entry, EntryTime, Extent, LabelSet, NameInterner, Origin, Pipeline, RateLimiter,
     Release, TimeSource,
@@ -27,8 +27,9 @@ use batch::{Batch, SealedBatch};
 use progress::{BufferedRange, FileProgress};
 use timestamps::Timestamps;
 
-pub(crate) use batch::{BatchConfig, ClientLabels, FALLBACK_LEVEL};
-pub(crate) use checkpoint::{Checkpoint, CheckpointUpdate, FeedState};
+pub use batch::{BatchConfig, ClientLabels, FALLBACK_LEVEL};
+pub use checkpoint::Checkpoint;
+pub(crate) use checkpoint::{CheckpointUpdate, FeedState};
 
 /// Number of queued deliveries at which the feed applies backpressure to the source.
 const MAX_READY_DELIVERIES: usize = 2;
@@ -67,22 +68,22 @@ impl Delivery {
 
 /// The limit on the line rate of all jobs together. Clones share the limiter.
 #[derive(Clone)]
-pub(crate) struct LineLimit {
+pub struct LineLimit {
     limiter: Arc<Mutex<RateLimiter>>,
     /// Whether excess lines are dropped. Otherwise the source is throttled.
     drops_excess: bool,
 }
 
 impl LineLimit {
-    /// Allows `per_second` lines on average, and `burst` at once. Unless `drops_excess` is set, more lines wait.
-    pub(crate) fn new(per_second: f64, burst: u32, drops_excess: bool) -> Self {
+    /// Allows `per_second` lines on average, and `burst` at once. More lines wait, unless `drops_excess`.
+    pub fn new(per_second: f64, burst: u32, drops_excess: bool) -> Self {
         let limiter = RateLimiter::new(per_second, f64::from(burst));
         Self { limiter: Arc::new(Mutex::new(limiter)), drops_excess }
     }
 }
 
 /// Turns the lines of one job into deliveries. The job's source writes to it.
-pub(crate) struct Feed {
+pub struct Feed {
     pipeline: Pipeline,
     pub(crate) names: NameInterner,
     batch: Batch,
@@ -103,7 +104,7 @@ pub(crate) struct Feed {
 
 impl Feed {
     /// Creates a feed that passes lines through `line_limit` and `pipeline`.
-    pub(crate) fn new(
+    pub fn new(
         pipeline: Pipeline,
         config: Arc<BatchConfig>,
         line_limit: Option<LineLimit>,

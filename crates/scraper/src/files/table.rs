@@ -19,7 +19,7 @@ use super::reader::{ReadContext, new_label_set};
 use super::record::Key;
 use super::targets::{FileProgress, TargetRegistry};
 use super::tracked::{Admission, TrackedFile};
-use crate::job_metrics::{FileCounters, FileMetrics};
+use crate::metrics::{FileCounters, FileMetrics};
 use crate::pipeline::LabelSet;
 
 /// What files can be looked up by, within one target.

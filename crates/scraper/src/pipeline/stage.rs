@@ -13,7 +13,7 @@ use skald_model::Timestamp;
 
 use super::buffer::{BufferView, ClockTime, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime, NameId};
-use crate::job_metrics::LineMetrics;
+use crate::metrics::LineMetrics;
 
 /// A pipeline stage, which transforms, buffers or drops entries.
 pub(crate) trait Stage: Send {

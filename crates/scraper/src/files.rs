@@ -48,7 +48,7 @@ use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 
 use crate::feed::Feed;
-use crate::job_metrics::JobMetrics;
+use crate::metrics::JobMetrics;
 use crate::source::{PollResult, Source};
 use encoding::LineEncoding;
 use events::FileWatcher;
@@ -56,14 +56,16 @@ use reader::{BUFFER_BYTES, ReadContext};
 use record::Key;
 use scanner::Scanner;
 use table::{StreamKey, Table, Term};
-use targets::{FileTarget, TargetSet};
+use targets::TargetSet;
 use tracked::{TrackedFile, Watch};
 use tracker::{Match, Tracker};
 
-pub(crate) use glob::find_files;
-pub(crate) use identity::FileId;
-pub(crate) use positions::{Positions, PositionsConfig};
-pub(crate) use targets::{TailedFile, TargetGroup, TargetRegistry};
+pub use glob::find_files;
+pub use identity::FileId;
+pub use positions::{Positions, PositionsConfig};
+pub use targets::{
+    DroppedTarget, FileProgress, FileTarget, RegistrySnapshot, TailedFile, TargetGroup, TargetRegistry,
+};
 
 /// A poll of the source yields after this many lines, so that other work is not starved.
 const MAX_LINES_PER_POLL: u64 = 20_000;
@@ -95,33 +97,33 @@ const MAX_INITIAL_DELAY: Duration = Duration::from_nanos(i64::MAX as u64 / 2);
 
 /// The settings of a [`FileSource`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FileSourceConfig {
+pub struct FileSourceConfig {
     /// Identifies the job's saved positions.
-    pub(crate) job_name: String,
+    pub job_name: String,
     /// The WHATWG label of the files' encoding. Empty means UTF-8.
-    pub(crate) encoding: String,
+    pub encoding: String,
     /// The compression that the job prescribes.
-    pub(crate) decompression: Option<Decompression>,
+    pub decompression: Option<Decompression>,
     /// The interval at which a growing file is checked.
-    pub(crate) poll_interval: Duration,
+    pub poll_interval: Duration,
     /// The interval between scans for new files.
-    pub(crate) sync_period: Duration,
+    pub sync_period: Duration,
 }
 
 /// Settings for reading compressed files.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Decompression {
+pub struct Decompression {
     /// Whether the job's files are compressed.
-    pub(crate) enabled: bool,
+    pub enabled: bool,
     /// How long to wait before a new file is read.
-    pub(crate) initial_delay: Period,
+    pub initial_delay: Period,
     /// One of `gz`, `z`, `bz2` and `zst`.
-    pub(crate) format: String,
+    pub format: String,
 }
 
 /// Reads the files of one job.
-pub(crate) struct FileSource {
+pub struct FileSource {
     registry: Arc<TargetRegistry>,
     encoding: Option<LineEncoding>,
     poll_interval: Duration,
@@ -149,12 +151,12 @@ pub(crate) struct FileSource {
 }
 
 impl FileSource {
-    /// Creates a source for the targets in `registry`. It sets `files_at_risk` while a rotated or deleted file has
-    /// unacknowledged lines.
+    /// Creates a source for the targets in `registry`. It sets `files_at_risk` while a rotated or deleted
+    /// file has unacknowledged lines.
     ///
     /// # Errors
     /// Fails if the encoding or the compression is unknown.
-    pub(crate) fn new(
+    pub fn new(
         config: &FileSourceConfig,
         registry: Arc<TargetRegistry>,
         positions: Arc<Positions>,

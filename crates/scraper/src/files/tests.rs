@@ -19,7 +19,7 @@ use super::descriptors::DescriptorBudget;
 use super::*;
 use crate::decode::{SentEntry, decode_batch};
 use crate::feed::{BatchConfig, ClientLabels};
-use crate::job_metrics::JobMetrics;
+use crate::metrics::JobMetrics;
 use crate::pipeline::Pipeline;
 
 /// An entry as the server identifies it.

@@ -13,7 +13,7 @@ use crate::pipeline::Offsets;
 
 /// The position up to which a file or other source has been acknowledged.
 #[derive(Debug, Default)]
-pub(crate) struct Checkpoint {
+pub struct Checkpoint {
     /// Written only while `state` is locked.
     position: AtomicU64,
     state: Mutex<FeedState>,
@@ -73,7 +73,8 @@ impl FeedState {
 }
 
 impl Checkpoint {
-    pub(crate) fn new(position: u64) -> Arc<Self> {
+    /// Creates the checkpoint of a source that starts at `position`.
+    pub fn new(position: u64) -> Arc<Self> {
         Self::restore(position, FeedState::default(), None)
     }
 
@@ -83,7 +84,8 @@ impl Checkpoint {
         Arc::new(Self { position: AtomicU64::new(position), state: Mutex::new(state), flag })
     }
 
-    pub(crate) fn position(&self) -> u64 {
+    /// Returns the position before which all lines are acknowledged.
+    pub fn position(&self) -> u64 {
         self.position.load(Ordering::Acquire)
     }
 

@@ -105,7 +105,7 @@ pub(crate) struct EntryTime {
 
 /// Where a timestamp comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum TimeSource {
+pub enum TimeSource {
     /// The time of reading.
     Generated,
     /// The log itself.

@@ -12,7 +12,7 @@ use skald_model::time::duration;
 
 use super::entry::{Entry, NameId, NameInterner, ValueRef, format_number};
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
-use crate::job_metrics::{CustomKind, CustomMetric, CustomMetrics, DEFAULT_BUCKETS, escape_label_value};
+use crate::metrics::{CustomKind, CustomMetric, CustomMetrics, DEFAULT_BUCKETS, escape_label_value};
 
 const DEFAULT_MAX_IDLE: Duration = Duration::from_mins(5);
 

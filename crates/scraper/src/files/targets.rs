@@ -19,21 +19,22 @@ use super::identity::Selection;
 /// Targets with common labels, from `static_configs` or from a `file_sd_configs` file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct TargetGroup {
+pub struct TargetGroup {
     /// The addresses. None stands for `localhost`.
-    pub(crate) targets: Vec<String>,
+    pub targets: Vec<String>,
     /// The labels before relabeling.
-    pub(crate) labels: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A set of files, selected by a glob pattern, that share the same labels.
 #[derive(Clone, Debug)]
-pub(crate) struct FileTarget {
+pub struct FileTarget {
     /// Identifies the target. Stable across restarts.
-    pub(crate) hash: u64,
+    pub hash: u64,
     /// The labels, excluding internal ones that start with `__`.
-    pub(crate) labels: Arc<TargetLabels>,
-    pub(crate) path: String,
+    pub labels: Arc<TargetLabels>,
+    /// The glob pattern.
+    pub path: String,
     pattern: GlobPattern,
     exclude: Option<ExcludePattern>,
 }
@@ -105,24 +106,28 @@ enum DropReason {
 
 /// A discovered target that is not tailed, and the reason.
 #[derive(Clone, Debug)]
-pub(crate) struct DroppedTarget {
-    pub(crate) reason: String,
-    pub(crate) discovered: TargetLabels,
+pub struct DroppedTarget {
+    /// For display.
+    pub reason: String,
+    /// The labels before relabeling.
+    pub discovered: TargetLabels,
 }
 
 /// The position and size of a file, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct FileProgress {
-    pub(crate) position: u64,
-    pub(crate) size: u64,
+pub struct FileProgress {
+    /// The offset from which reading would resume.
+    pub position: u64,
+    /// The size at the last check.
+    pub size: u64,
     /// The time since which the oldest unacknowledged line has been pending.
-    pub(crate) unacknowledged_since: Option<Timestamp>,
+    pub unacknowledged_since: Option<Timestamp>,
 }
 
 /// The current targets of a job. Service discovery updates them, the file source tails them and reports its
 /// progress, and the HTTP server displays both.
 #[derive(Default)]
-pub(crate) struct TargetRegistry(Mutex<RegistryState>);
+pub struct TargetRegistry(Mutex<RegistryState>);
 
 #[derive(Default)]
 struct RegistryState {
@@ -159,27 +164,31 @@ pub(crate) struct TargetSet {
 
 /// A file as one target tails it.
 #[derive(Clone)]
-pub(crate) struct TailedFile {
+pub struct TailedFile {
     /// The hash of the target.
     target: u64,
-    pub(crate) path: Arc<str>,
-    pub(crate) progress: FileProgress,
+    /// The `filename` label.
+    pub path: Arc<str>,
+    /// The progress of the newest file at that path.
+    pub progress: FileProgress,
 }
 
 /// A point-in-time copy of a [`TargetRegistry`], for the status pages.
 #[derive(Clone, Default)]
-pub(crate) struct RegistrySnapshot {
-    pub(crate) targets: Arc<Vec<Arc<FileTarget>>>,
+pub struct RegistrySnapshot {
+    /// The targets that are tailed.
+    pub targets: Arc<Vec<Arc<FileTarget>>>,
     /// The hash of each target and its labels before relabeling.
-    pub(crate) discovered: Vec<(u64, TargetLabels)>,
-    pub(crate) dropped: Vec<DroppedTarget>,
+    pub discovered: Vec<(u64, TargetLabels)>,
+    /// The targets that are not.
+    pub dropped: Vec<DroppedTarget>,
     /// Sorted by target hash.
-    pub(crate) files: Vec<TailedFile>,
+    pub files: Vec<TailedFile>,
 }
 
 impl RegistrySnapshot {
     /// Returns the files of the target with the given hash.
-    pub(crate) fn files_for_target(&self, target: u64) -> &[TailedFile] {
+    pub fn files_for_target(&self, target: u64) -> &[TailedFile] {
         let first = self.files.partition_point(|file| file.target < target);
         let len = self.files[first..].partition_point(|file| file.target == target);
         &self.files[first..first + len]
@@ -193,13 +202,7 @@ impl TargetRegistry {
     }
 
     /// Replaces the targets with the relabeled `groups`. Deduplicates targets with equal labels and path.
-    pub(crate) fn sync(
-        &self,
-        groups: &[Arc<TargetGroup>],
-        relabeling: &Relabeling,
-        host: &str,
-        active: &IntGauge,
-    ) {
+    pub fn sync(&self, groups: &[Arc<TargetGroup>], relabeling: &Relabeling, host: &str, active: &IntGauge) {
         let previous_cache = std::mem::take(&mut self.0.lock().relabel_cache);
         let mut targets = vec![];
         let mut discovered = vec![];
@@ -262,17 +265,18 @@ impl TargetRegistry {
         self.0.lock().unacknowledged_since = time;
     }
 
-    /// Returns the value last passed to [`Self::set_unacknowledged_since`].
-    pub(crate) fn unacknowledged_since(&self) -> Option<Timestamp> {
+    /// Returns the time since which the job's oldest unacknowledged line has been pending.
+    pub fn unacknowledged_since(&self) -> Option<Timestamp> {
         self.0.lock().unacknowledged_since
     }
 
     /// Returns `true` if at least one file is being tailed.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         !self.0.lock().files.is_empty()
     }
 
-    pub(crate) fn snapshot(&self) -> RegistrySnapshot {
+    /// Copies the targets and the progress of their files.
+    pub fn snapshot(&self) -> RegistrySnapshot {
         let state = self.0.lock();
         let files = state.files.iter().map(|((target, path), progress)| TailedFile {
             target: *target,
@@ -288,7 +292,7 @@ impl TargetRegistry {
     }
 
     /// Clears the registry and subtracts its targets and files from the gauges.
-    pub(crate) fn close(&self, targets_active: &IntGauge, files_active: &IntGauge) {
+    pub fn close(&self, targets_active: &IntGauge, files_active: &IntGauge) {
         let mut state = self.0.lock();
         targets_active.sub(state.targets.len() as i64);
         files_active.sub(state.files.len() as i64);

@@ -32,7 +32,7 @@ use anyhow::{Context as _, Result, bail};
 use rustc_hash::FxHashSet;
 use serde_json::Value as Yaml;
 
-use crate::job_metrics::JobMetrics;
+use crate::metrics::JobMetrics;
 use buffer::BufferView;
 use entry::BufferedEntry;
 use inspect::InspectedStage;
@@ -40,7 +40,8 @@ use labels::LabelFilter;
 use stage::{Flow, Inputs, Stage};
 
 pub(crate) use buffer::{ClockTime, Release};
-pub(crate) use entry::{Buffers, Entry, EntryTime, LabelSet, NameId, NameInterner, TimeSource};
+pub use entry::TimeSource;
+pub(crate) use entry::{Buffers, Entry, EntryTime, LabelSet, NameId, NameInterner};
 pub(crate) use extent::{Extent, Offsets, Origin};
 pub(crate) use filter::RateLimiter;
 pub(crate) use labels::TENANT_LABEL;
@@ -50,7 +51,7 @@ pub(crate) use stage::Context;
 const MAX_DEPTH: usize = 50;
 
 /// A compiled pipeline.
-pub(crate) struct Pipeline {
+pub struct Pipeline {
     stages: Vec<Box<dyn Stage>>,
     /// The indexes of the stages that have a buffer.
     buffering: Vec<usize>,
@@ -63,7 +64,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// Fails if a stage is invalid. The messages follow Promtail.
-    pub(crate) fn compile(stages: &[Yaml], metrics: &JobMetrics, inspect: bool) -> Result<Self> {
+    pub fn compile(stages: &[Yaml], metrics: &JobMetrics, inspect: bool) -> Result<Self> {
         let names = NameInterner::default();
         let mut compiler = Compiler { stages: vec![], names: &names, metrics, inspect };
         compiler.add_all(stages, 0)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::*;
 use crate::decode::decode_batch;
 use crate::feed::{BatchConfig, ClientLabels, Delivery};
-use crate::job_metrics::JobMetrics;
+use crate::metrics::JobMetrics;
 use crate::pipeline::Pipeline;
 
 /// Opens a queue with a spool below `dir`, and a feed for its lines.

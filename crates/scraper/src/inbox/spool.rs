@@ -35,7 +35,7 @@ use crate::pipeline::TimeSource;
 const JOB_FILE: &str = "job.yaml";
 
 /// The disk spool of one job, for received lines that cannot be read again.
-pub(crate) struct ReceiverSpool {
+pub struct ReceiverSpool {
     state: Mutex<State>,
     /// Wakes blocked senders when records are released.
     space_freed: Notify,
@@ -52,19 +52,19 @@ struct State {
 
 /// The settings of the job that wrote a spool.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct SpooledJob {
+pub struct SpooledJob {
     /// The name, from which that of the directory follows.
-    pub(crate) job_name: String,
+    pub job_name: String,
     /// The stages as raw YAML.
-    pub(crate) pipeline_stages: Vec<serde_json::Value>,
+    pub pipeline_stages: Vec<serde_json::Value>,
 }
 
 /// The spool of a job that is no longer configured.
-pub(crate) struct Orphan {
+pub struct Orphan {
     /// The lines that were not sent.
-    pub(crate) spool: Arc<ReceiverSpool>,
+    pub spool: Arc<ReceiverSpool>,
     /// The job that received them.
-    pub(crate) job: SpooledJob,
+    pub job: SpooledJob,
 }
 
 enum AppendOutcome {
@@ -89,7 +89,7 @@ pub(super) struct SpoolReader {
 
 impl ReceiverSpool {
     /// Opens or creates the spool of a job below `root`. Logs the error and returns `None` if that fails.
-    pub(crate) fn create(root: &Path, job: &SpooledJob, max_bytes: u64) -> Option<Arc<Self>> {
+    pub fn create(root: &Path, job: &SpooledJob, max_bytes: u64) -> Option<Arc<Self>> {
         let dir = root.join(dir_name(&job.job_name));
         match write_job_file(&dir, job).and_then(|()| Self::open(&dir, max_bytes)) {
             Ok(spool) => Some(spool),
@@ -102,7 +102,7 @@ impl ReceiverSpool {
     }
 
     /// Returns the spools below `root` that hold lines and belong to none of `jobs`. Deletes the empty ones.
-    pub(crate) fn find_orphans(root: &Path, jobs: &[String]) -> Vec<PathBuf> {
+    pub fn find_orphans(root: &Path, jobs: &[String]) -> Vec<PathBuf> {
         let dirs = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
         let unclaimed = dirs.filter(|dir| !jobs.iter().any(|job| dir.ends_with(dir_name(job))));
         let (orphans, empty): (Vec<_>, Vec<_>) = unclaimed.partition(|dir| Spool::exists(dir));
@@ -117,7 +117,7 @@ impl ReceiverSpool {
     ///
     /// # Errors
     /// Fails if the spool or the settings of its job are unreadable.
-    pub(crate) fn open_orphan(dir: &Path) -> Result<Orphan> {
+    pub fn open_orphan(dir: &Path) -> Result<Orphan> {
         let text = fs::read_to_string(dir.join(JOB_FILE)).context(JOB_FILE)?;
         let job = yaml::from_str(&text).context(JOB_FILE)?;
         // An orphan is only read, so it gets a size limit of 0.

@@ -16,12 +16,12 @@ use skald_sender::{Compressor, EncodedEntries, Push};
 use smallvec::SmallVec;
 
 use super::timestamps::{StreamTimestamps, Timestamps};
-use crate::job_metrics::BatchMetrics;
+use crate::metrics::BatchMetrics;
 use crate::pipeline::{Context, Entry, NameId, NameInterner, TENANT_LABEL, TimeSource};
 
 /// Structured metadata of a source that is sent as `detected_level`, unless relabeling or the pipeline sets a
 /// level.
-pub(crate) const FALLBACK_LEVEL: &str = "__level";
+pub const FALLBACK_LEVEL: &str = "__level";
 
 const LEVEL_NAMES: [&[u8]; 3] = [b"detected_level", b"level", b"severity"];
 
@@ -43,29 +43,32 @@ type Metadata<'a> = SmallVec<[(&'a [u8], &'a [u8]); 8]>;
 
 /// The labels and the tenant that a client adds to entries.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClientLabels {
+pub struct ClientLabels {
     /// The client's `host` label in metrics.
-    pub(crate) host: String,
-    pub(crate) tenant: String,
+    pub host: String,
+    /// The tenant of entries that do not name one.
+    pub tenant: String,
     /// External labels. An entry's own label of the same name takes precedence.
-    pub(crate) external: BTreeMap<String, String>,
+    pub external: BTreeMap<String, String>,
 }
 
 /// Batch limits, and the clients that batches are encoded for.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct BatchConfig {
-    pub(crate) clients: Vec<ClientLabels>,
+pub struct BatchConfig {
+    /// Each client gets its own encoding of every batch.
+    pub clients: Vec<ClientLabels>,
     /// Size of lines and metadata at which a batch is sealed.
-    pub(crate) max_bytes: u64,
+    pub max_bytes: u64,
     /// Age at which a batch is sealed.
-    pub(crate) max_wait: Duration,
+    pub max_wait: Duration,
     /// Maximum number of streams; 0 means unlimited.
-    pub(crate) max_streams: usize,
+    pub max_streams: usize,
     /// Maximum line length; 0 means unlimited.
-    pub(crate) max_line_bytes: usize,
-    pub(crate) truncate_lines: bool,
+    pub max_line_bytes: usize,
+    /// Whether longer lines are truncated. Otherwise they are dropped.
+    pub truncate_lines: bool,
     /// Whether labels that start with `__` are sent.
-    pub(crate) keep_internal_labels: bool,
+    pub keep_internal_labels: bool,
 }
 
 /// The open batch of a job.

@@ -23,7 +23,7 @@ use crate::pipeline::{EntryTime, LabelSet, Origin, TimeSource};
 use crate::source::{PollResult, Source};
 use spool::SpoolReader;
 
-pub(crate) use spool::{Orphan, ReceiverSpool, SpooledJob};
+pub use spool::{Orphan, ReceiverSpool, SpooledJob};
 
 /// Number of batches queued in memory before senders get backpressure.
 const CHANNEL_CAPACITY: usize = 64;
@@ -44,42 +44,42 @@ const IDLE_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Lines that share the same labels.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LineBatch {
+pub struct LineBatch {
     /// Sorted by name.
-    pub(crate) labels: Vec<(String, String)>,
+    pub labels: Vec<(String, String)>,
     /// In the order of their source.
-    pub(crate) lines: Vec<IncomingLine>,
+    pub lines: Vec<IncomingLine>,
     /// Set if the source tracks acknowledgments.
-    pub(crate) ack: Option<AckPosition>,
+    pub ack: Option<AckPosition>,
     /// Where the timestamps of the lines come from, if they have any.
-    pub(crate) time_source: TimeSource,
+    pub time_source: TimeSource,
 }
 
 /// The position of a batch within its source. The positions of a source never decrease.
 #[derive(Clone, Debug)]
-pub(crate) struct AckPosition {
+pub struct AckPosition {
     /// Advances past `position` once this batch and all earlier ones are acknowledged. It also identifies the
     /// source.
-    pub(crate) checkpoint: Arc<Checkpoint>,
+    pub checkpoint: Arc<Checkpoint>,
     /// In a unit that the source chooses.
-    pub(crate) position: u64,
+    pub position: u64,
 }
 
 /// A line received from a source.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct IncomingLine {
+pub struct IncomingLine {
     /// `None` means the current time.
-    pub(crate) timestamp: Option<Timestamp>,
+    pub timestamp: Option<Timestamp>,
     /// The line, without its ending.
-    pub(crate) text: Vec<u8>,
+    pub text: Vec<u8>,
     /// The names and values of its structured metadata.
-    pub(crate) metadata: Vec<(String, String)>,
+    pub metadata: Vec<(String, String)>,
 }
 
 /// The sending half of the queue between a job's sources and the job. Every send wakes the job, and so does
 /// dropping an outbox.
 #[derive(Clone)]
-pub(crate) struct Outbox {
+pub struct Outbox {
     sender: mpsc::Sender<LineBatch>,
     spool: Option<Arc<ReceiverSpool>>,
     /// Declared last, so that the job wakes up after `sender` is dropped.
@@ -97,7 +97,7 @@ impl Drop for WakeOnDrop {
 
 impl Outbox {
     /// Queues a batch, waiting while the queue is full (backpressure). Returns `false` if the job has stopped.
-    pub(crate) fn send(&self, batch: LineBatch) -> BoxFuture<'_, bool> {
+    pub fn send(&self, batch: LineBatch) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let is_sent = batch.lines.is_empty() || self.enqueue(batch).await;
             self.wake.0.notify_one();
@@ -120,7 +120,7 @@ impl Outbox {
     }
 
     /// Makes the spooled batches survive a power failure. A source calls this before it acknowledges them.
-    pub(crate) fn sync(&self) -> BoxFuture<'_, ()> {
+    pub fn sync(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(spool) = &self.spool {
                 spool.sync().await;
@@ -130,12 +130,12 @@ impl Outbox {
 }
 
 /// The receiving half of the queue, from which the job reads.
-pub(crate) struct Inbox {
+pub struct Inbox {
     receiver: mpsc::Receiver<LineBatch>,
     spool: Option<SpoolReader>,
     /// Set once lines have arrived through memory. Their source may have discarded them by the end of an
     /// outage, so the flag tells the sender to write the job's unsent batches to disk.
-    pub(crate) is_at_risk: Arc<AtomicBool>,
+    pub is_at_risk: Arc<AtomicBool>,
     label_sets: LabelSetCache,
     /// The sources that are registered with the feed, by the address of their checkpoint.
     sources: HashMap<usize, RegisteredSource>,
@@ -149,7 +149,7 @@ struct RegisteredSource {
 }
 
 /// Creates a bounded queue. The job ends when all outboxes have been dropped and all lines have been read.
-pub(crate) fn channel(wake: &Arc<Notify>, spool: Option<Arc<ReceiverSpool>>) -> (Outbox, Inbox) {
+pub fn channel(wake: &Arc<Notify>, spool: Option<Arc<ReceiverSpool>>) -> (Outbox, Inbox) {
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     let inbox = Inbox {
         receiver,

@@ -9,18 +9,18 @@ use skald_model::{Error, Push, PushLabels, PushStream};
 use crate::inbox::IncomingLine;
 
 /// An entry of an outgoing batch, as the server decodes it.
-pub(crate) struct SentEntry {
+pub struct SentEntry {
     /// In the form `{a="b"}`.
-    pub(crate) labels: String,
+    pub labels: String,
     /// The timestamp is always set.
-    pub(crate) line: IncomingLine,
+    pub line: IncomingLine,
 }
 
 /// Decodes a batch that a job has encoded.
 ///
 /// # Errors
 /// Fails if `body` is not a Snappy-compressed protobuf push.
-pub(crate) fn decode_batch(body: &Bytes) -> Result<Vec<SentEntry>, Error> {
+pub fn decode_batch(body: &Bytes) -> Result<Vec<SentEntry>, Error> {
     let push = protobuf::decode_snappy(body, SizeLimit::ENTRY_OFFSETS, None, DecodeBudget::default())?;
     let mut entries = Vec::new();
     for stream in &push.streams {
@@ -34,7 +34,7 @@ pub(crate) fn decode_batch(body: &Bytes) -> Result<Vec<SentEntry>, Error> {
 }
 
 /// Returns the entries of one stream of `push`.
-pub(crate) fn stream_lines(push: &Push, stream: &PushStream) -> impl Iterator<Item = IncomingLine> + Send {
+pub fn stream_lines(push: &Push, stream: &PushStream) -> impl Iterator<Item = IncomingLine> + Send {
     let entries = &push.entries;
     let range = stream.entries.start as usize..stream.entries.end as usize;
     entries.refs[range].iter().map(|entry| IncomingLine {
