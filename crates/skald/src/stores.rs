@@ -63,7 +63,7 @@ pub(crate) fn default_rule_store(catalog: &Catalog) -> Arc<dyn ObjectStore> {
     Arc::new(PrefixStore::new(catalog.store().clone(), "_skald"))
 }
 
-/// Lists Skald's tables in a store. Skips *foreign* tables, which another Delta writer created.
+/// Lists Skald's tables in a store. Skips the tables that another Delta writer created.
 pub(crate) async fn list_tables(catalog: &Catalog) -> Result<Vec<TableVersion>> {
     let mut tables = Vec::new();
     for tenant in catalog.tenants().await? {

@@ -1,7 +1,7 @@
-//! Mergeable partial aggregates: one accumulator per series and time bucket. A *bucket* is the time between
-//! two adjacent window edges; see the `window` module.
+//! Mergeable partial aggregates: one accumulator per series and time bucket. The `window` module defines the
+//! buckets.
 //!
-//! Each task of a metric query reads one *source*, such as a stored block or unflushed entries, and produces a
+//! Each task of a metric query reads one source, such as a stored block or unflushed entries, and produces a
 //! [`PartialAggregate`]. The query merges these before it computes the value of each window.
 
 use skald_model::{Labels, LabelsRef, PREFETCH_BATCH, StringInterner, Timestamp};

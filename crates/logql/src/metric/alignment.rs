@@ -1,8 +1,8 @@
 //! Step alignment of per-block partial aggregates, which makes them cacheable across queries.
 //!
-//! A partial aggregate holds one value per series and *bucket*, the time between two adjacent window edges. The
-//! buckets of a stored block are numbered from the block's first step, and are renumbered when a query merges them.
-//! A query whose time range has shifted by a whole number of steps therefore reuses the same aggregates.
+//! A partial aggregate holds one value per series and [bucket](super::window). The buckets of a stored block
+//! are numbered from the block's first step, and are renumbered when a query merges them. A query whose time
+//! range has shifted by a whole number of steps therefore reuses the same aggregates.
 //!
 //! ```text
 //! query step      0     1     2     3     4

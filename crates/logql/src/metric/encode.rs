@@ -1,9 +1,8 @@
 //! Wire format of [`PartialAggregate`], for tasks that run on other nodes.
 //!
 //! A partial aggregate is the intermediate result of one task for one range aggregation. For each series, it
-//! holds one accumulator per *bucket*, which is the time between two adjacent window edges. The `values` and
-//! `distinct` accumulators each have two forms: the exact values while there are few, and a sketch beyond
-//! that.
+//! holds one accumulator per [bucket](super::window). The `values` and `distinct` accumulators each have two
+//! forms: the exact values while there are few, and a sketch beyond that.
 //!
 //! Fixed-width numbers are little-endian. `bytes` is a varint length followed by the data.
 //!

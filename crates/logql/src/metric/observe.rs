@@ -1,15 +1,14 @@
 //! Partial phase of a range aggregation: accumulates entries into a [`PartialAggregate`].
 //!
-//! A [`RangeLeaf`] is one range aggregation of a query. Its observer runs each entry through the pipeline,
-//! and adds the sample to the entry's series and *bucket*, the time between two adjacent window edges.
+//! A [`RangeLeaf`] is one range aggregation of a query. Its observer runs each entry through the pipeline, and
+//! adds the sample to the entry's series and [bucket](super::window).
 //!
 //! Two caches avoid repeated work:
 //!
 //! - If an entry's labels alone determine its series, `stream_cache` skips the pipeline for labels seen before.
 //! - If the query has no `by` clause, `keys` maps the pipeline's unsorted output labels to their series.
 //!
-//! A *summary* is an aggregation that describes the lines themselves. It can keep example lines and count *shapes*,
-//! which are lines with their variable parts masked.
+//! A summary can keep example lines and count [shapes](skald_patterns).
 
 mod batch;
 mod sorted_series;

@@ -10,9 +10,8 @@
 //!
 //! If a parser needs something that the columns lack, the caller runs the pipeline on the lines of that class.
 //!
-//! A *field* is a value that `json` or `logfmt` extracted when the line was stored. Columns are
-//! dictionary-encoded: a *code* is an index into the dictionary, and code 0 means that the row has no value.
-//! The *consumer* is the code that receives the pipeline's output, such as a range aggregation.
+//! Columns are dictionary-encoded: a *code* is an index into the dictionary, and code 0 means that the row has
+//! no value. The *consumer* is the code that receives the pipeline's output, such as a range aggregation.
 //!
 //! For example, `| json | status >= 500`, grouped by `level`, runs three times for these four rows:
 //!
@@ -173,7 +172,7 @@ pub(crate) struct SampleColumn<'a> {
 
 /// The column of the grouping label with the most values, among those that the pipeline only filters and passes on.
 ///
-/// Rows of one *base class* differ at most in their value of this column, and the pipeline treats them alike.
+/// Rows of one base class differ at most in their value of this column, and the pipeline treats them alike.
 pub(crate) struct KeyColumn<'a> {
     pub(crate) label: &'a str,
     pub(crate) source: ColumnSource,

@@ -4,8 +4,8 @@
 //!
 //! - *Hints*: the labels that later stages read, so that it skips other keys, and the filter, so that it stops as soon
 //!   as `level` fails.
-//! - A *prefilter*: a search of the raw line that rejects most lines before parsing.
-//! - A *probe*: a first pass that extracts only `level`. Only lines that pass are parsed in full.
+//! - A [prefilter](super::stages), which rejects most lines before parsing.
+//! - A [probe](super::stages), which extracts only `level`. Only lines that pass are parsed in full.
 //!
 //! *Entry filters* (`anywhere()` and `field()`) test the stored entry, so they are kept apart from the other stages.
 

@@ -39,7 +39,7 @@ pub(super) trait LabelSink {
     /// Sets a label returned by [`LabelSink::target_label`]. An error stops the parser.
     fn set(&mut self, label: NameId, value: &[u8]) -> Result<(), Stop>;
 
-    /// Returns the number of *touched* labels: those set or removed so far.
+    /// Returns the number of labels that have been touched so far.
     fn touched_count(&self) -> usize;
 
     /// Removes all touched labels except the first `count`.

@@ -1,9 +1,8 @@
 //! Extracts fields with the `json` and `logfmt` parsers, so that storage can write them to columns.
 //!
-//! A *field* is a name and value that one of these parsers extracts from a line. Queries read the stored
-//! fields instead of parsing the line, so both must give the same result. If they might not, the reader
-//! returns no fields and reports the line as *unparsed* (`LineFormat::Unknown` or
-//! `LineFormat::UnparsedText`), which makes queries parse the line itself.
+//! Queries read the stored [fields](skald_model::line_fields) instead of parsing the line, so both must give
+//! the same result. If they might not, the reader returns no fields and reports the line as *unparsed*
+//! (`LineFormat::Unknown` or `LineFormat::UnparsedText`), which makes queries parse the line itself.
 //!
 //! A *key* is a name as it occurs in a line. Several keys can yield one field: both `{"a":{"b":1}}` and `{"a_b":1}`
 //! yield `a_b`. A field records its *JSON path* only while that is unambiguous, in which case the field can also

@@ -137,7 +137,7 @@ async fn check_restorable(source: &Catalog, tenant: &TenantId, min_version: i64)
     ensure!(version != NO_VERSION, "the table is missing");
     ensure!(version >= min_version, "the table is at version {version}, expected {min_version}");
 
-    // The delete generation is the version of the tenant's list of delete requests; 0 means no list.
+    // Generation 0 means that the tenant has no list of delete requests.
     if snapshot.delete_generation() > 0 {
         source.read_delete_list(tenant, snapshot.delete_generation()).await?;
     }

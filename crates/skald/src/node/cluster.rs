@@ -1,8 +1,7 @@
 //! Cluster membership of this process: discovery, the cluster view, and the join and leave protocols.
 //!
-//! A *view* is this process's immutable snapshot of the members and their clients; [`Topology`] holds the
-//! current one. The *registry* lists, in the object store, every ingester that may hold unflushed entries. A
-//! registered ingester that is unreachable is *absent*, and queries count it as a missing replica.
+//! [`Topology`] holds this process's current view of the members and their clients. Queries count an absent
+//! ingester as a missing replica.
 //!
 //! An ingester's *written factor* is the replication factor with which its unflushed entries were written. After
 //! the configured factor is raised, the written factor stays lower until the older entries are flushed.

@@ -1,7 +1,7 @@
 //! Graceful shutdown: leaving the cluster either permanently, after flushing all entries, or for a restart.
 //!
-//! The *registry* in the object store lists every ingester that may hold unflushed entries, so that queries
-//! notice when one is missing. An ingester therefore deregisters only after it has flushed everything.
+//! Queries notice that an ingester is missing only if it is in the ingester registry. An ingester therefore
+//! deregisters only after it has flushed everything.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Aggregates column batches, without reading lines.
 //!
-//! Rows that the pipeline cannot tell apart form a *class*. The pipeline runs on the first row of each class,
-//! and its outcome applies to the others.
+//! The pipeline runs on the first row of each [class](crate::pipeline::columnar), and its outcome applies to
+//! the others.
 //!
 //! A grouping label with many values, such as a user or a pod, would make nearly every row a class. If the pipeline
 //! leaves such a label unchanged, its column becomes the batch's *key column*. Classes that differ only in that
@@ -16,9 +16,9 @@
 //! warn   ann    2      1           running the pipeline
 //! ```
 //!
-//! Rows are processed in *runs*: consecutive rows whose timestamps fall into the same time bucket. Series are
-//! normally found by hashing their labels. A run with very many classes instead uses a merge join between the key
-//! column's sorted dictionary and the values of earlier batches.
+//! Consecutive rows whose timestamps fall into the same time bucket are processed together. Series are normally
+//! found by hashing their labels. With very many classes, they are instead found by a merge join
+//! between the key column's sorted dictionary and the values of earlier batches.
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
 //! `skald table check` and `skald table repair`: find, report and fix corruption.
 //!
-//! A check covers a table's Delta log, its blocks (Parquet data files), and its list of delete requests. Each
-//! version of that list is called a *generation* and is stored in two copies.
+//! A check covers a table's Delta log, its blocks, and its list of delete requests. Each generation of that
+//! list is stored in two copies.
 
 use anyhow::{Result, ensure};
 use clap::Args;

@@ -1,7 +1,4 @@
 //! The member list for status pages, and deregistration of dead ingesters (Loki's "forget").
-//!
-//! An ingester is *absent* if it is in the ingester registry, and so may hold unflushed entries, but is
-//! unreachable. Entries are *stamped* with the time at which a distributor received their push.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,10 +1,9 @@
 //! A cache of the ingester registry: the object store's listing, updated from gossip between polls.
 //!
-//! The registry has one object per ingester that may hold unflushed entries. A registered ingester that is
-//! not running is *absent*, and queries count it as a missing replica.
+//! The registry has one object per ingester that may hold unflushed entries. Queries count an absent ingester
+//! as a missing replica.
 //!
-//! Each registration has a *written factor*: the replication factor with which the ingester's unflushed entries
-//! were written.
+//! Each registration has the ingester's [written factor](super).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

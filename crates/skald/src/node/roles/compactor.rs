@@ -21,9 +21,9 @@ pub(super) async fn create(
 ) -> Result<Arc<Compactor>> {
     let CompactorSection { compaction, removal, archive: _ } = section;
 
-    // Several ingesters hold replicas of each push. A flushed block has a *push list*, which names the pushes
-    // that it contains, so that the other ingesters do not flush them again. A merge discards that list, so
-    // the compactor must wait this long for those ingesters to flush.
+    // Several ingesters hold replicas of each push. The push list of a flushed block keeps the other ingesters
+    // from flushing its pushes again. A merge discards that list, so the compactor must wait this long for
+    // those ingesters to flush.
     let push_list_retention = skald_compactor::push_list_retention(
         ingester.flush_interval,
         ingester.max_flush_delay,
