@@ -1,7 +1,7 @@
 //! Starts and stops the jobs of one configuration.
 //!
-//! A job is one `scrape_configs` element. It reads either files or *receivers* (all other sources), and
-//! passes the lines to its [`Feed`], which runs the pipeline and builds batches.
+//! A job is one `scrape_configs` element. It reads either files or receivers, and passes the lines to its
+//! [`Feed`], which runs the pipeline and builds batches.
 
 mod receivers;
 

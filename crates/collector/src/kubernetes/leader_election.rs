@@ -1,7 +1,7 @@
 //! Leader election among collectors with a Kubernetes `Lease`, as in client-go's `leaderelection` package.
 //!
-//! The leader collects the cluster's events. The lease also stores a *watermark*, the timestamp up to which
-//! events have been delivered, so that the next leader can resume there.
+//! The leader collects the cluster's events. The lease also stores a watermark, so that the next leader can
+//! resume there.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Docker source (`docker_sd_configs`): discovers containers and streams their logs from the Engine API.
 //!
-//! Each container has a *cursor* in the positions file: the time up to which its lines have been delivered.
-//! When the collector reopens the container's log stream, it asks Docker for the lines since that time.
+//! Each container has a cursor in the positions file: the time up to which its lines have been delivered. When
+//! the collector reopens the container's log stream, it asks Docker for the lines since that time.
 
 mod containers;
 mod decoder;

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::pipeline::{Entry, EntryTime, TimeSource};
 
-/// A timestamp is *coarse* if it is a multiple of this many nanoseconds.
+/// A timestamp is coarse if it is a multiple of this many nanoseconds.
 const COARSE_NANOS: i64 = 1_000_000;
 
 /// The distance between repetitions of a line that has a [`EntryTime::step`]. Leaves room for the steps.

@@ -1,7 +1,4 @@
 //! Framing: decides where the next lines of a file end. This module does no I/O.
-//!
-//! A *hole* is a run of NUL bytes that is not log text, such as preallocated space or an NFS write in
-//! transit.
 
 use memchr::{memchr, memmem, memrchr};
 use skald_formats::lines::{MAX_LINE_BYTES, split_point};

@@ -11,8 +11,6 @@
 //! [ head ]                             [ tail ]
 //! [ prefix, up to 1 MiB     ]
 //! ```
-//!
-//! A *hole* is a run of NUL bytes in place of data that has not been written yet.
 
 use std::fs::Metadata;
 use std::io;

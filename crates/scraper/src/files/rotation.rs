@@ -1,6 +1,6 @@
-//! The names of rotated files, and the rule for *missed generations*. This module does no I/O.
+//! The names of rotated files, and the rule for missed generations. This module does no I/O.
 //!
-//! A missed generation is a file that was created and rotated away while the collector was not looking. No
+//! A *missed generation* is a file that was created and rotated away while the collector was not looking. No
 //! fingerprint of it exists, so only its name and its mtime can tie it to a path.
 
 use std::cmp::Reverse;

@@ -1,8 +1,8 @@
 //! The tracked files of a job, with their indexes and their progress metrics.
 //!
-//! A *target* is a glob pattern with labels, identified by its hash. A *stream* is one path of one target,
-//! and its *generations* are the files that rotation has put at that path over time. A file is *admitted*
-//! once it is known not to be a copy of another, and *drained* while all its lines are read and acknowledged.
+//! A target is identified by its hash. A *stream* is one path of one target, and its *generations* are the
+//! files that rotation has put at that path over time. A file is *drained* while all its lines are read and
+//! acknowledged.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -76,7 +76,7 @@ struct Row {
 
 pub(super) struct Table {
     rows: FxHashMap<Key, Box<Row>>,
-    /// The files that are polled. The others are *parked* until a file event or a full scan shows a change.
+    /// The files that are polled. The others are parked.
     pub(super) active: BTreeSet<Key>,
     /// A multimap from the hash of a target and a [`Term`] to the keys of the matching files.
     index: BTreeSet<(u64, Key)>,

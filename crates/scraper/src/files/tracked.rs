@@ -1,8 +1,8 @@
 //! One tracked file: its descriptor, its reader, and the check that it is still what and where it was.
 //!
 //! The file's [`Record`] holds what survives a restart, including a [`Fingerprint`] of the content: checksums
-//! of the first bytes (*head*), of the bytes before the read offset (*tail*), and of a longer *prefix* that
-//! is costly to compare. A check calls `stat`, and compares the fingerprint if the result has changed.
+//! of its head, its tail, and a longer *prefix* that is costly to compare. A check calls `stat`, and compares
+//! the fingerprint if the result has changed.
 
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -3,9 +3,8 @@
 //! The tracker gathers candidates and reads their content. The decisions are those of [`super::identity`] and
 //! [`super::rotation`].
 //!
-//! A *stream* is one path that a target selects. Its *generations* are the files that rotation has put at
-//! that path over time, and the *current* one is still there. A *missed generation* was created and rotated
-//! away between two checks. A file's *origin* is the path it was written to, after resolving a symlink.
+//! The *current* generation of a [stream](super::table) is the one that is still at its path. A file's *origin* is
+//! the path it was written to, after resolving a symlink.
 
 mod admission;
 mod search;

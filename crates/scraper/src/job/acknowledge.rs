@@ -122,9 +122,9 @@ impl Submitter<'_> {
 
     /// Saves the times at which lines were read, before they are sent.
     ///
-    /// A line without a timestamp of its own gets a *generated* one, derived from its read time. If the line
-    /// is sent again after a restart, the server can deduplicate it only if that timestamp is the same. If
-    /// saving keeps failing, possible duplicates are preferable to a stall.
+    /// A line without a timestamp of its own gets a generated one, derived from its read time. If the line is
+    /// sent again after a restart, the server can deduplicate it only if that timestamp is the same. If saving
+    /// keeps failing, possible duplicates are preferable to a stall.
     async fn save_read_times(&mut self) {
         loop {
             let positions = self.context.positions.clone();

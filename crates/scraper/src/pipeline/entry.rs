@@ -1,10 +1,9 @@
 //! The mutable log entry that pipeline stages operate on.
 //!
 //! An entry allocates nothing per line. Strings are [`Span`]s into the source buffer or into an arena that is
-//! cleared for each line. Labels are the target's labels plus a list of changes. The extracted map has one
-//! slot per interned name, and holds the values that parsing stages pass to later stages. A slot is valid
-//! only if it carries the current *generation*, a counter that each line increments, so the map is cleared in
-//! constant time.
+//! cleared for each line. Labels are the target's labels plus a list of changes. The extracted map has one slot
+//! per interned name. A slot is valid only if it carries the current *generation*, a counter that each line
+//! increments, so the map is cleared in constant time.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
 //! The `json` stage, which extracts values with JMESPath expressions.
 //!
 //! Simple paths (`a.b."odd-key"`) are extracted in one streaming pass that skips all other values. Other
-//! expressions are evaluated on a parsed tree. The results go into the entry's *extracted map*, from which
-//! later stages read their inputs.
+//! expressions are evaluated on a parsed tree. The results go into the entry's extracted map.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

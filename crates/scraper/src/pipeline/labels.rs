@@ -1,7 +1,6 @@
 //! Stages that set labels, structured metadata, the tenant or the line, and the `eventlogmessage` stage.
 //!
-//! Most of them read the entry's *extracted map*, in which earlier parsing stages such as `json` and `regex`
-//! store their results.
+//! Most of them read the entry's extracted map.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! The `launcher` stage for logs of distributed jobs. Promtail has no equivalent.
 //!
 //! A launcher, such as `torchrun` or `mpirun`, starts the processes of a job and prefixes each line with the
-//! *rank* (index) of the process that wrote it. The stage runs on every line, so it uses no regex.
+//! rank of the process that wrote it. The stage runs on every line, so it uses no regex.
 
 use std::ops::Range;
 

@@ -1,7 +1,4 @@
 //! The [`Stage`] trait and helpers for parsing stage configs.
-//!
-//! Stages exchange values through the entry's *extracted map*: parsing stages store keys in it, and later
-//! stages read them.
 
 use anyhow::{Result, anyhow};
 use rustc_hash::FxHashSet;

@@ -1,6 +1,4 @@
 //! The `template` stage, and Go template evaluation over the extracted map.
-//!
-//! The *extracted map* holds the values that earlier stages have parsed from the entry.
 
 mod sprig;
 

@@ -3,7 +3,7 @@
 //! A *continuation* is the same content elsewhere: the renamed file, a copy or a compressed copy. The search
 //! gathers candidates, ranks them by the [`Evidence`] of their inodes and names, and compares their content
 //! with the file's fingerprint. A scan may have found a candidate first and be tracking it as a new file, the
-//! candidate's *holder*. A holder that is not yet *admitted* for reading gives way to the original.
+//! candidate's *holder*. A holder that is not yet [admitted](super::admission) gives way to the original.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
