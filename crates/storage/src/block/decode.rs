@@ -14,7 +14,7 @@ use metadata::MetadataReader;
 use super::delta;
 use super::error::{Result, corrupt};
 use super::fetched::FetchedBytes;
-use super::format::{Column, Encoding, MAX_ROW_BYTES, NANOS_PER_MICRO};
+use super::format::{Encoding, MAX_ROW_BYTES, NANOS_PER_MICRO};
 use super::hybrid;
 use super::meta::BlockMeta;
 use super::page::{self, Decompressor, PageHeader};
@@ -296,12 +296,12 @@ impl TimestampPage {
         self.is_loaded = false;
         self.rows = meta.pages.timestamp.rows(page);
 
-        self.decode_micros(meta, fetched.get(meta.pages.timestamp.byte_range(page))?, decompressor)?;
+        self.decode_micros(fetched.get(meta.pages.timestamp.byte_range(page))?, decompressor)?;
         let dictionary = &meta.row_group_for_row(row).nanos_dictionary;
         if self.dictionary_range != *dictionary {
-            self.load_dictionary(meta, fetched, dictionary, decompressor)?;
+            self.load_dictionary(fetched, dictionary, decompressor)?;
         }
-        self.decode_nanos(meta, fetched.get(meta.pages.nanos.byte_range(page))?, decompressor)?;
+        self.decode_nanos(fetched.get(meta.pages.nanos.byte_range(page))?, decompressor)?;
         if self.values.len() != self.rows.len() || self.nanos_indices.len() != self.rows.len() {
             return Err(corrupt("timestamp page", "too few values"));
         }
@@ -315,13 +315,8 @@ impl TimestampPage {
     }
 
     /// Decodes a page of the `timestamp` column into `values`.
-    fn decode_micros(
-        &mut self,
-        meta: &BlockMeta,
-        page: &[u8],
-        decompressor: &mut Decompressor,
-    ) -> Result<()> {
-        let header = self.read_page(meta, page, decompressor)?;
+    fn decode_micros(&mut self, page: &[u8], decompressor: &mut Decompressor) -> Result<()> {
+        let header = decompressor.read_page(page, &mut self.body)?;
         check_header(&header, Encoding::DeltaBinaryPacked, Some(self.rows.len()))?;
 
         self.values.clear();
@@ -330,8 +325,8 @@ impl TimestampPage {
     }
 
     /// Decodes a page of the `nanos` column into `nanos_indices`.
-    fn decode_nanos(&mut self, meta: &BlockMeta, page: &[u8], decompressor: &mut Decompressor) -> Result<()> {
-        let header = self.read_page(meta, page, decompressor)?;
+    fn decode_nanos(&mut self, page: &[u8], decompressor: &mut Decompressor) -> Result<()> {
+        let header = decompressor.read_page(page, &mut self.body)?;
         check_header(&header, Encoding::RleDictionary, Some(self.rows.len()))?;
         let (width, body) = self.body.split_first().ok_or_else(|| corrupt("nanos page", "empty page"))?;
         if usize::from(*width) > NANOS_BIT_WIDTH {
@@ -342,29 +337,14 @@ impl TimestampPage {
         hybrid::decode(body, u32::from(*width), self.rows.len(), &mut self.nanos_indices)
     }
 
-    fn read_page(
-        &mut self,
-        meta: &BlockMeta,
-        bytes: &[u8],
-        decompressor: &mut Decompressor,
-    ) -> Result<PageHeader> {
-        if Column::Timestamp.is_compressed(meta.version()) {
-            return decompressor.read_page(bytes, &mut self.body);
-        }
-        let (header, body) = page::read(bytes)?;
-        body.clone_into(&mut self.body);
-        Ok(header)
-    }
-
     fn load_dictionary(
         &mut self,
-        meta: &BlockMeta,
         fetched: &FetchedBytes,
         range: &Range<u64>,
         decompressor: &mut Decompressor,
     ) -> Result<()> {
         self.dictionary_range = 0..0;
-        let header = self.read_page(meta, fetched.get(range.clone())?, decompressor)?;
+        let header = decompressor.read_page(fetched.get(range.clone())?, &mut self.body)?;
         let count = header.num_values;
         if !header.is_dictionary || count > MAX_NANOS_VALUES || self.body.len() != count * size_of::<i32>() {
             return Err(corrupt("nanos dictionary", "page size does not match the value count"));

@@ -1,6 +1,6 @@
 //! Error type for reading and writing blocks.
 
-use super::format::{MIN_VERSION, VERSION};
+use super::format::VERSION;
 
 /// An error while reading or writing a block.
 #[derive(Debug, thiserror::Error)]
@@ -9,7 +9,7 @@ pub enum Error {
     #[error("not a Skald block: {0}")]
     Foreign(&'static str),
     /// This build cannot read the block's format version.
-    #[error("unsupported block format version {found}: this build reads versions {MIN_VERSION} to {VERSION}")]
+    #[error("unsupported block format version {found}: this build reads version {VERSION}")]
     UnsupportedVersion {
         /// The version in the file.
         found: u32,

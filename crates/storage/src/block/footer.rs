@@ -470,7 +470,7 @@ fn write_column_metadata(writer: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
         physical_type: column.physical_type(),
         encodings: &encodings,
         path: column.path(),
-        codec: if column.is_compressed(VERSION) { CODEC_ZSTD } else { CODEC_UNCOMPRESSED },
+        codec: if column.is_compressed() { CODEC_ZSTD } else { CODEC_UNCOMPRESSED },
         num_values: chunk.num_values,
         uncompressed_size: chunk.uncompressed_size,
         compressed_size: chunk.compressed_size,

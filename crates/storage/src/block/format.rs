@@ -20,17 +20,12 @@
 //! Plain Parquet readers see six fixed columns, the metadata slots, and one column for each of the most
 //! frequent fields. The *sections* are the byte ranges that Skald adds to the file, such as indexes. Skald locates
 //! them through the [`SectionDirectory`](super::SectionDirectory). Pages carry the standard Parquet CRC.
-//!
-//! # Compatibility
-//! Version 2 has no metadata slots, and its `timestamp` and `nanos` pages are uncompressed.
 
 use super::error::{Error, Result, corrupt};
 use super::sections::SectionKind;
 
-/// The format version that this build writes.
+/// The format version that this build reads and writes.
 pub const VERSION: u32 = 3;
-/// The oldest format version that this build reads.
-pub const MIN_VERSION: u32 = 2;
 
 /// Footer key for the format version.
 pub const KEY_VERSION: &str = "skald.version";
@@ -115,14 +110,9 @@ impl Column {
         }
     }
 
-    /// Returns `true` if the column's pages are compressed in this format `version`.
-    pub(crate) fn is_compressed(self, version: u32) -> bool {
-        match self {
-            Column::Timestamp | Column::Nanos => version >= 3,
-            // Stream IDs are hashes.
-            Column::StreamId => false,
-            _ => true,
-        }
+    /// Returns `true` if the column's pages are compressed. Stream IDs are hashes, which do not compress.
+    pub(crate) fn is_compressed(self) -> bool {
+        self != Column::StreamId
     }
 
     /// Returns `true` if the column is dictionary-encoded.
@@ -177,10 +167,10 @@ impl PageIndexCrc {
 }
 
 /// Parses the format version and rejects unsupported ones.
-pub(crate) fn check_version(value: &str) -> Result<u32> {
+pub(crate) fn check_version(value: &str) -> Result<()> {
     let found = value.parse().map_err(|_| corrupt("footer", format!("invalid format version {value:?}")))?;
-    if !(MIN_VERSION..=VERSION).contains(&found) {
+    if found != VERSION {
         return Err(Error::UnsupportedVersion { found });
     }
-    Ok(found)
+    Ok(())
 }

@@ -11,7 +11,7 @@ use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use skald_model::ColumnSource;
 
 use super::error::Result;
-use super::format::{Column, TRAILER_BYTES};
+use super::format::{Column, TRAILER_BYTES, VERSION};
 use super::meta::BlockMeta;
 use super::stream_index::StreamInfo;
 
@@ -84,7 +84,7 @@ impl Description<'_> {
     fn write_totals(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let totals = self.meta.streams().totals();
         let written_by = self.parquet.file_metadata().created_by().unwrap_or("unknown");
-        writeln!(f, "block format {}, written by {written_by}", self.meta.version())?;
+        writeln!(f, "block format {VERSION}, written by {written_by}")?;
         writeln!(f, "time    {} to {}", format_timestamp(totals.min_ts), format_timestamp(totals.max_ts))?;
 
         let row_groups = quantity(self.parquet.num_row_groups(), "row group");

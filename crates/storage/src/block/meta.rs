@@ -23,7 +23,7 @@ use super::error::{Error, Result, corrupt};
 use super::fetched::FetchedBytes;
 use super::format::{
     COLUMNS, Column, KEY_PAGES, KEY_SECTIONS, KEY_VERSION, MAGIC, METADATA_SIZES, NANOS_PER_MICRO,
-    PageIndexCrc, READ_COLUMNS, ROLLUP, STREAMS, TRAILER_BYTES, VERSION, check_version,
+    PageIndexCrc, READ_COLUMNS, ROLLUP, STREAMS, TRAILER_BYTES, check_version,
 };
 use super::line_index::{LINE_INDEXES, LineIndexKeys, LoadedIndex, PageProbe, PageSet};
 use super::row_groups::{RowGroupLayout, row_group_layouts};
@@ -42,7 +42,6 @@ const MAX_NANOS_DICTIONARY_BYTES: u64 = 1 << 20;
 pub struct BlockMeta {
     file_size: u64,
     tail_offset: u64,
-    version: u32,
     sections: SectionDirectory,
     streams: StreamIndex,
     columns: ColumnDirectory,
@@ -241,7 +240,7 @@ impl BlockMeta {
         let metadata = tail.footer()?;
         let version_text =
             footer_value(&metadata, KEY_VERSION).ok_or(Error::Foreign("footer has no format version"))?;
-        let version = check_version(version_text)?;
+        check_version(version_text)?;
         let pages_crc = footer_value(&metadata, KEY_PAGES).and_then(|crc| crc.parse::<u32>().ok());
         let sections_text = footer_value(&metadata, KEY_SECTIONS).unwrap_or_default();
         let sections = SectionDirectory::from(sections_text.to_owned());
@@ -257,13 +256,12 @@ impl BlockMeta {
         let columns = tail.section(columns_section, COLUMNS)?;
 
         let metadata = tail.with_page_index(metadata)?;
-        let layout = PageLayout::read(&metadata, version, tail_offset)?;
+        let layout = PageLayout::read(&metadata, tail_offset)?;
         layout.verify(pages_crc, streams.totals().rows)?;
 
         let mut meta = Self {
             file_size: tail.file_size,
             tail_offset,
-            version,
             sections,
             streams,
             columns: ColumnDirectory::open(columns, layout.line_offsets())?,
@@ -286,12 +284,7 @@ impl BlockMeta {
             return Err(corrupt("line index", "page count does not match the page index"));
         }
 
-        // The row groups of another version cannot be copied.
-        self.row_group_layouts = if self.version == VERSION {
-            row_group_layouts(metadata, &self.columns, self.tail_offset)
-        } else {
-            vec![None; self.row_groups.len()]
-        };
+        self.row_group_layouts = row_group_layouts(metadata, &self.columns, self.tail_offset);
         Ok(())
     }
 
@@ -308,11 +301,6 @@ impl BlockMeta {
     /// Returns the section directory.
     pub fn sections(&self) -> &SectionDirectory {
         &self.sections
-    }
-
-    /// Returns the format version.
-    pub fn version(&self) -> u32 {
-        self.version
     }
 
     /// Returns the stream index.
@@ -542,26 +530,20 @@ struct PageLayout {
 }
 
 impl PageLayout {
-    fn read(metadata: &ParquetMetaData, version: u32, tail_offset: u64) -> Result<Self> {
+    fn read(metadata: &ParquetMetaData, tail_offset: u64) -> Result<Self> {
         if metadata.file_metadata().schema_descr().num_columns() < Column::ALL.len() {
             return Err(corrupt("footer", "schema has too few columns"));
         }
 
         let mut layout = Self::default();
         for ordinal in 0..metadata.num_row_groups() {
-            layout.add_row_group(metadata, ordinal, version, tail_offset)?;
+            layout.add_row_group(metadata, ordinal, tail_offset)?;
         }
         finish_and_validate(&mut layout.pages, layout.rows)?;
         Ok(layout)
     }
 
-    fn add_row_group(
-        &mut self,
-        metadata: &ParquetMetaData,
-        ordinal: usize,
-        version: u32,
-        tail_offset: u64,
-    ) -> Result<()> {
+    fn add_row_group(&mut self, metadata: &ParquetMetaData, ordinal: usize, tail_offset: u64) -> Result<()> {
         let group = metadata.row_group(ordinal);
         let end_row = u32::try_from(group.num_rows()).ok().and_then(|rows| self.rows.checked_add(rows));
         let end_row = end_row.ok_or_else(|| corrupt("footer", "row count exceeds the block limit"))?;
@@ -571,7 +553,7 @@ impl PageLayout {
         let offset_indexes = offset_indexes.map(Vec::as_slice).unwrap_or_default();
         for (column, pages) in READ_COLUMNS.into_iter().zip(self.pages.columns_mut()) {
             let chunk = group.columns().get(column as usize);
-            check_codec(column, version, chunk.map(|chunk| chunk.compression()))?;
+            check_codec(column, chunk.map(|chunk| chunk.compression()))?;
             let Some(index) = offset_indexes.get(column as usize) else {
                 return Err(corrupt("page index", "missing offset index"));
             };
@@ -630,10 +612,10 @@ impl PageLayout {
 }
 
 /// Checks that `column` uses its fixed codec. Files rewritten by other engines were already rejected.
-fn check_codec(column: Column, version: u32, found: Option<Compression>) -> Result<()> {
+fn check_codec(column: Column, found: Option<Compression>) -> Result<()> {
     match found {
-        Some(Compression::ZSTD(_)) if column.is_compressed(version) => Ok(()),
-        Some(Compression::UNCOMPRESSED) if !column.is_compressed(version) => Ok(()),
+        Some(Compression::ZSTD(_)) if column.is_compressed() => Ok(()),
+        Some(Compression::UNCOMPRESSED) if !column.is_compressed() => Ok(()),
         _ => Err(corrupt("footer", format!("unexpected codec {found:?} for column {column:?}"))),
     }
 }

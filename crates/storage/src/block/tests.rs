@@ -1,7 +1,7 @@
 //! Round-trip, scan and corruption tests on complete blocks.
 
 pub(crate) mod fixtures;
-pub(super) mod golden;
+mod golden;
 
 use bytes::Bytes;
 use parquet::file::reader::{FileReader, SerializedFileReader};

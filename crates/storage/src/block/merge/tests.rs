@@ -13,7 +13,6 @@ use skald_model::Selector;
 use super::*;
 use crate::block::format::ROLLUP;
 use crate::block::tests::fixtures::*;
-use crate::block::tests::golden;
 use crate::block::{BlockSummary, BlockWriter, Compression, scan_all};
 
 /// Stream, timestamp, line and structured metadata.
@@ -311,18 +310,4 @@ fn fails_on_corrupt_input() {
     assert!(matches!(merge.step().unwrap(), MergeStep::Fetch { input: 0, .. }));
     merge.supply_bytes(0, FetchedBytes::from_file(corrupted));
     assert!(matches!(merge.step(), Err(Error::Corrupt { .. })));
-}
-
-#[test]
-fn merges_version_2_into_the_current_version() {
-    let options = MergeOptions { fields: Some(field_options()), ..MergeOptions::default() };
-    let (files, ..) = merge(&[vec![golden::V2]], |_| Verdict::Keep, options);
-
-    assert_eq!(read_entries(&files[0]), read_entries(&golden::V2));
-    assert!(!parse_with_indexes(&files[0]).uses_metadata_map(0));
-    assert_sections_match_rows(&files[0]);
-    assert!(
-        parse_with_indexes(&golden::V2).row_group_layouts.iter().all(Option::is_none),
-        "must not be copied"
-    );
 }

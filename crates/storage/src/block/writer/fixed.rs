@@ -12,7 +12,7 @@ use super::line::LineColumn;
 use crate::block::delta;
 use crate::block::error::Result;
 use crate::block::footer::{Bounds, ChunkBounds, ColumnChunkMeta, PageLocation};
-use crate::block::format::{Column, Encoding, NANOS_PER_MICRO, VERSION};
+use crate::block::format::{Column, Encoding, NANOS_PER_MICRO};
 use crate::block::hybrid;
 use crate::block::page::{self, Compressor, PageType};
 
@@ -334,7 +334,7 @@ impl FixedColumns {
             _ => return Ok(0),
         };
 
-        let body = if column.is_compressed(VERSION) { zstd.compress(raw)? } else { raw };
+        let body = if column.is_compressed() { zstd.compress(raw)? } else { raw };
         let size = page::write(out, PageType::Dictionary, Encoding::Plain, num_values, raw.len(), body);
         Ok((size - body.len() + raw.len()) as u64)
     }

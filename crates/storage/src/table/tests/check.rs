@@ -99,7 +99,7 @@ async fn detects_field_columns_that_differ_from_lines() {
 
 #[tokio::test]
 async fn unsupported_format_is_corruption_only_if_the_checksum_differs() {
-    let file = bytes::Bytes::from_static(include_bytes!("../../../tests/golden/v1.parquet"));
+    let file = bytes::Bytes::from_static(include_bytes!("../../../tests/golden/v2.parquet"));
 
     for is_intact in [true, false] {
         let catalog = new_catalog(Arc::new(InMemory::new()));
@@ -112,7 +112,7 @@ async fn unsupported_format_is_corruption_only_if_the_checksum_differs() {
 
         let report = catalog.check(&tenant(), VerifyDepth::Footer, CODEC).await;
         if is_intact {
-            assert!(report.err().unwrap().to_string().contains("unsupported block format version 1"));
+            assert!(report.err().unwrap().to_string().contains("unsupported block format version 2"));
         } else {
             assert_eq!(report.unwrap().unwrap().corrupt.len(), 1);
         }
