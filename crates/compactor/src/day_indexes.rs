@@ -76,7 +76,6 @@ impl Compactor {
         let listed = async {
             let max_age = self.config.compaction_interval.saturating_mul(LISTING_INTERVALS);
             let listing = indexes.list(max_age).await?;
-            indexes.remove_legacy(&listing).await?;
 
             let obsolete: Vec<_> = listing.names().filter(|name| !days.contains_key(&name.date)).collect();
             for name in obsolete {

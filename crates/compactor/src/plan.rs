@@ -154,8 +154,8 @@ struct CompactedSlice {
 struct SortedRunKey<'a> {
     slice: i64,
     id: u64,
-    /// Blocks written by older versions have no sorted run ID, so each is its own sorted run.
-    legacy_path: Option<&'a str>,
+    /// A block that a repair recovered has no ID, because its file name has none, so it is its own sorted run.
+    recovered_path: Option<&'a str>,
 }
 
 impl<'a> DayPlanner<'a> {
@@ -375,7 +375,7 @@ fn group_into_sorted_runs(blocks: Vec<&Arc<BlockEntry>>, slice_nanos: i64) -> BT
         let key = SortedRunKey {
             slice: slice_index(block.summary.min_ts, slice_nanos),
             id: block.origin.sorted_run,
-            legacy_path: (block.origin.sorted_run == 0).then_some(block.path.as_str()),
+            recovered_path: (block.origin.sorted_run == 0).then_some(block.path.as_str()),
         };
         sorted_runs.entry(key).or_default().push(block.clone());
     }

@@ -330,14 +330,6 @@ fn open_wal(config: &Config, metrics: &Metrics) -> wal::Result<OpenedWal> {
     }
 
     let mut instance = Instance::open(&config.wal.dir, &config.instance_id)?;
-    // Earlier versions saved log patterns in this file. It must go, because it contains text from log lines that
-    // delete requests would not erase.
-    if let Err(error) = std::fs::remove_file(config.wal.dir.join("patterns"))
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
-        tracing::warn!(%error, "failed to remove the obsolete file `patterns` from the WAL directory");
-    }
-
     let (wal, replay) = Wal::open(&config.wal, &metrics.wal)?;
     instance.lineage.start_incarnation(replay.oldest_lsn(), wal.first_lsn());
     instance.lineage.write(&config.wal.dir)?;

@@ -7,7 +7,6 @@ use crate::table::{format_date, parse_date};
 const DATE_LEN: usize = "YYYY-MM-DD".len();
 /// Includes the format version, so that a build ignores the indexes of any other.
 const SUFFIX: &str = ".index2";
-const PREVIOUS_SUFFIX: &str = ".index1";
 
 /// The name `<date>-<created>-<random ID>-<header length>.index2`. It is never reused, so caches need no
 /// invalidation. Names sort by date, and then by age.
@@ -45,17 +44,6 @@ impl DayIndexName {
     pub(super) fn checksum_seed(self) -> i64 {
         self.id.cast_signed()
     }
-}
-
-/// Returns `true` for the names that earlier versions wrote: indexes of the previous format, and stream lists named
-/// `<date>-<128 bits in hexadecimal>`.
-pub(super) fn is_legacy(name: &str) -> bool {
-    if let Some(stem) = name.strip_suffix(PREVIOUS_SUFFIX) {
-        return DayIndexName::parse(&format!("{stem}{SUFFIX}")).is_some();
-    }
-
-    let Some((date, hash)) = name.rsplit_once('-') else { return false };
-    parse_date(date).is_some() && hash.len() == 32 && u128::from_str_radix(hash, 16).is_ok()
 }
 
 impl fmt::Display for DayIndexName {

@@ -14,7 +14,6 @@ use skald_model::TenantId;
 use skald_runtime::memory::MemoryBudget;
 use tokio::time::Instant;
 
-use super::name::is_legacy;
 use super::{DayIndex, DayIndexName};
 use crate::block::FetchedBytes;
 use crate::store::{delete_if_exists, read_range_if_exists};
@@ -41,8 +40,6 @@ pub(crate) struct DayIndexCache {
 pub struct Listing {
     /// The size of each object in bytes.
     sizes: BTreeMap<DayIndexName, u64>,
-    /// Indexes in an earlier format, which are listed only to be deleted.
-    legacy: Vec<Path>,
     listed_at: Instant,
 }
 
@@ -59,7 +56,7 @@ impl Listing {
     }
 
     fn memory_bytes(&self) -> usize {
-        LISTING_OVERHEAD_BYTES + LISTED_OBJECT_BYTES * (self.sizes.len() + self.legacy.len())
+        LISTING_OVERHEAD_BYTES + LISTED_OBJECT_BYTES * self.sizes.len()
     }
 }
 
@@ -100,7 +97,7 @@ impl<'a> DayIndexes<'a> {
             return Ok(listing);
         }
 
-        let mut listing = Listing { sizes: BTreeMap::new(), legacy: Vec::new(), listed_at: Instant::now() };
+        let mut listing = Listing { sizes: BTreeMap::new(), listed_at: Instant::now() };
         let mut objects = self.catalog.store().list(Some(&self.directory()));
         while let Some(object) =
             objects.try_next().await.map_err(|e| self.store_error("list day indexes", e))?
@@ -108,8 +105,6 @@ impl<'a> DayIndexes<'a> {
             let file_name = object.location.filename().unwrap_or_default();
             if let Some(name) = DayIndexName::parse(file_name) {
                 listing.sizes.insert(name, object.size);
-            } else if is_legacy(file_name) {
-                listing.legacy.push(object.location);
             }
         }
 
@@ -195,22 +190,7 @@ impl<'a> DayIndexes<'a> {
     /// Fails if the object store fails.
     pub async fn remove(&self, name: DayIndexName) -> Result<()> {
         self.cache().headers.invalidate(&(self.tenant.clone(), name));
-        self.remove_object(&self.path(name)).await
-    }
-
-    /// Deletes the listed indexes that earlier versions wrote.
-    ///
-    /// # Errors
-    /// Fails if the object store fails.
-    pub async fn remove_legacy(&self, listing: &Listing) -> Result<()> {
-        for path in &listing.legacy {
-            self.remove_object(path).await?;
-        }
-        Ok(())
-    }
-
-    async fn remove_object(&self, path: &Path) -> Result<()> {
-        let result = delete_if_exists(self.catalog.store(), path).await;
+        let result = delete_if_exists(self.catalog.store(), &self.path(name)).await;
         self.invalidate_listing();
         result.map_err(|e| self.store_error("delete a day index", e))
     }

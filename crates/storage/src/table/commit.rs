@@ -174,25 +174,6 @@ impl Commit for FlushCommit {
     }
 }
 
-/// An empty commit that upgrades the schema of an idle table. The commit loop adds the metadata slots with any
-/// commit to a table that lacks them.
-pub(super) struct SchemaCommit;
-
-impl Commit for SchemaCommit {
-    fn adds(&self) -> &[NewBlock] {
-        &[]
-    }
-
-    fn state(&self, snapshot: &Snapshot) -> CommitState {
-        let has_slots = snapshot.metadata.as_ref().is_none_or(|metadata| metadata.has_slots());
-        if has_slots { CommitState::Committed } else { CommitState::Pending }
-    }
-
-    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
-        Ok(vec![Operation::AddColumns.commit_info(now_ms)])
-    }
-}
-
 impl Commit for AppendCommit {
     fn adds(&self) -> &[NewBlock] {
         &self.blocks
@@ -457,8 +438,6 @@ enum Operation {
     DeletesApplied,
     /// Replaces the state of the table with a checkpoint.
     Reset,
-    /// Extends the schema.
-    AddColumns,
 }
 
 impl Operation {
@@ -469,7 +448,6 @@ impl Operation {
             Self::Delete => ("DELETE", &[("predicate", "[]")]),
             Self::DeleteRequests => ("SKALD DELETE REQUESTS", &[]),
             Self::DeletesApplied => ("SKALD DELETES APPLIED", &[]),
-            Self::AddColumns => ("ADD COLUMNS", &[]),
             Self::Reset => ("SKALD RESET", &[]),
         };
 

@@ -43,8 +43,8 @@ pub struct BlockOrigin {
     /// been applied to the block.
     #[serde(rename = "deletes", default, skip_serializing_if = "is_zero")]
     pub delete_generation: u64,
-    /// The ID of the rewrite that wrote the block; 0 for a flushed block. Within a time slice, the blocks of
-    /// one rewrite are in stream order when sorted by `part`.
+    /// The ID of the rewrite that wrote the block; 0 for a flushed block, and for one that a repair recovered.
+    /// Within a time slice, the blocks of one rewrite are in stream order when sorted by `part`.
     #[serde(rename = "run", default, skip_serializing_if = "is_zero")]
     pub sorted_run: u64,
 }
@@ -291,19 +291,6 @@ struct BlockTag {
     origin: BlockOrigin,
 }
 
-/// Shrinks an oversized tag that an earlier version of Skald wrote. Decoding the tag trims its label values to the
-/// current size budget, so it only has to be decoded and encoded again.
-pub(super) fn shrink_tag(add: &mut Add) -> serde_json::Result<()> {
-    const OVERSIZED_TAG_BYTES: usize = 6 << 10;
-
-    if let Some(Some(tag)) = add.tags.as_mut().and_then(|tags| tags.get_mut(BLOCK_TAG))
-        && tag.len() > OVERSIZED_TAG_BYTES
-    {
-        *tag = serde_json::to_string(&serde_json::from_str::<BlockTag>(tag)?)?;
-    }
-    Ok(())
-}
-
 fn partition_values(date: i32) -> Properties {
     [("date".to_owned(), Some(format_date(date)))].into()
 }
@@ -408,15 +395,5 @@ mod tests {
         let json = serde_json::to_string(&tag).unwrap();
         let decoded: BlockTag = serde_json::from_str(&json).unwrap();
         assert_eq!((decoded.summary, decoded.origin), (tag.summary, tag.origin));
-    }
-
-    /// Deployed tables contain tags in this format, so it must remain readable.
-    #[test]
-    fn parses_legacy_tag() {
-        let json = r#"{"summary":{"rows":2,"raw_bytes":10,"metadata_bytes":0,"streams":1,"min_ts":1,"max_ts":2,"file_size":99,"tail_offset":50,"label_values":{"app":["a"],"id":null},"digest":{"count":2,"sum":340282366920938463463374607431768211448}},"origin":{"level":0,"received_min":5,"received_max":5}}"#;
-        let tag: BlockTag = serde_json::from_str(json).unwrap();
-        assert_eq!(tag.summary.digest, Digest { count: 2, sum: u128::MAX - 7 });
-        assert!(tag.summary.label_values.values("id").is_none());
-        assert_eq!(tag.origin, BlockOrigin { min_received: 5, max_received: 5, ..Default::default() });
     }
 }

@@ -45,10 +45,7 @@ impl Replay {
         }
 
         // Vacuum permanently deletes the files that `remove` actions name, so reject those of an external writer.
-        if may_be_external
-            && !replay.changes.removes.is_empty()
-            && !is_written_by_skald(commit, &replay.changes)
-        {
+        if may_be_external && !replay.changes.removes.is_empty() && !is_written_by_skald(commit) {
             return Err(modified(version, "contains remove actions"));
         }
         Ok(replay)
@@ -75,10 +72,10 @@ impl Replay {
     }
 }
 
-/// Recognizes a commit of an earlier version of Skald, which has no checksum, by the `txn` action that marks a
-/// rewrite or by its `engineInfo`.
-fn is_written_by_skald(commit: &[u8], changes: &Changes) -> bool {
-    changes.is_rewrite() || memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some()
+/// Recognizes a commit of Skald by its `engineInfo`. One whose checksum has a damaged key seems to have no checksum,
+/// and must not pass for a change by another writer, which a repair would revert.
+fn is_written_by_skald(commit: &[u8]) -> bool {
+    memchr::memmem::find(commit, br#""engineInfo":"skald/"#).is_some()
 }
 
 fn corrupt(version: i64, reason: impl std::fmt::Display) -> LogError {
@@ -102,5 +99,16 @@ mod tests {
         let raised = Replay::from_commit(0, raised);
         assert!(matches!(raised, Err(LogError::Foreign(r)) if r.contains("reader 3")));
         assert!(matches!(Replay::from_commit(0, b"{\"add\":{\"pa"), Err(LogError::Corrupt(_))));
+    }
+
+    #[test]
+    fn accepts_removes_without_a_checksum_only_from_skald() {
+        let replay = |engine: &str| {
+            let info = serde_json::json!({"commitInfo": {"engineInfo": engine, "skaldChecksun": "00000000"}});
+            let remove = serde_json::json!({"remove": {"path": "x.parquet"}});
+            Replay::from_commit(1, format!("{info}\n{remove}").as_bytes())
+        };
+        assert_eq!(replay("skald/0.1.0").unwrap().changes.removes, ["x.parquet"]);
+        assert!(matches!(replay("Apache-Spark/4.0.0"), Err(LogError::Modified(_))));
     }
 }

@@ -138,8 +138,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// Returns `false` if the table was last written before there were metadata slots.
-    pub(super) fn has_slots(&self) -> bool {
+    /// Returns `false` for the base schema, which the first commit extends.
+    fn has_slots(&self) -> bool {
         self.schema_string.contains(&format!("\"{SLOT_NAMES_COLUMN}\""))
     }
 
@@ -241,19 +241,6 @@ mod tests {
         assert!(reason.contains("line binary, metadata map<string, string>, date date)"), "{reason}");
         let commented = SCHEMA.replace("\"metadata\":{}", "\"metadata\":{\"comment\":\"c\"}");
         Metadata { schema_string: commented, ..metadata }.validate().unwrap();
-    }
-
-    #[test]
-    fn adds_slots_to_a_table_that_has_all_its_fields() {
-        let fields: String =
-            (0..MAX_FIELDS).map(|n| format!(r#",{{"name":"field_{n}","type":"string"}}"#)).collect();
-        let schema_string = SCHEMA.replace("]}", &format!("{fields}]}}"));
-        let old = Metadata { schema_string, ..Metadata::for_new_table(LOG_RETENTION, 1) };
-        old.validate().unwrap();
-
-        let new = old.with_fields([]).unwrap().unwrap();
-        new.validate().unwrap();
-        assert_eq!(describe_columns(&new.schema_string).unwrap().last().unwrap(), "metadata_24 string");
     }
 
     #[test]

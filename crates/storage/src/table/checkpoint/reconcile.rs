@@ -14,7 +14,7 @@ use super::read::read_actions;
 use super::subfiles::{Directory, StoredTombstones, SubfileWriter};
 use super::write::ActionWriter;
 use crate::table::action::{self, Action, Add, Metadata, Protocol, Remove, Txn};
-use crate::table::entry::{BlockEntry, decode_path, shrink_tag};
+use crate::table::entry::{BlockEntry, decode_path};
 use crate::table::error::LogError;
 use crate::table::paths::partition_date;
 use crate::table::snapshot::INGESTER_APP_PREFIX;
@@ -200,10 +200,7 @@ impl CheckpointBuilder {
             _ => None,
         };
         match (action, date) {
-            (Action::Add(mut add), Some(date)) => {
-                shrink_tag(&mut add).map_err(encode_error)?;
-                self.adds.entry(date).or_default().push(add);
-            }
+            (Action::Add(add), Some(date)) => self.adds.entry(date).or_default().push(add),
             (Action::Remove(remove), Some(date)) => self.removes.entry(date).or_default().push(remove),
             (action, _) => self.first.push(action),
         }

@@ -18,7 +18,7 @@ use crate::checksum;
 use crate::store::{delete_if_exists, put_object};
 use crate::table::action::{Action, Protocol, Remove};
 use crate::table::checkpoint::{self, Checkpoint, LastCheckpoint};
-use crate::table::commit::{SchemaCommit, txn};
+use crate::table::commit::txn;
 use crate::table::entry::NewBlock;
 use crate::table::error::{Error, LogError, Result};
 use crate::table::metrics::ObjectKind;
@@ -46,13 +46,9 @@ pub struct MaintenanceReport {
 }
 
 impl TenantTable {
-    /// Upgrades the schema, writes a checkpoint if the checkpoint interval is reached, then deletes expired log files.
+    /// Writes a checkpoint if the checkpoint interval is reached, then deletes expired log files.
     pub(in crate::table) async fn maintain(self: &Arc<Self>) -> Result<MaintenanceReport> {
         let table = self.view(self.refresh().await?);
-        if table.metadata.as_ref().is_some_and(|metadata| !metadata.has_slots()) {
-            Box::pin(self.commit(&SchemaCommit)).await?;
-        }
-
         let version = table.version;
         let is_due = version - self.checkpoint_version() >= self.config.checkpoint_interval.max(1) as i64;
         if version == NO_VERSION || !is_due {
