@@ -108,8 +108,8 @@ pub struct MemberInfo {
     pub num_tokens: usize,
     /// The incarnations of the joining ingesters that this member has discovered. A joining ingester accepts
     /// no writes until every query frontend lists it here, because a frontend reads only from the ingesters
-    /// that it knows. `None` if the member runs an older version that does not publish the list.
-    pub known_ingesters: Option<Vec<String>>,
+    /// that it knows.
+    pub known_ingesters: Vec<String>,
     /// The [written factor](crate::View::written_factor) of an ingester that serves requests.
     pub written_factor: Option<usize>,
 }
@@ -123,8 +123,7 @@ impl MemberInfo {
     /// Returns `true` if the member is a running query frontend that has not yet discovered the given
     /// ingester incarnation.
     pub(crate) fn has_not_discovered(&self, incarnation: &str) -> bool {
-        let is_known =
-            self.known_ingesters.as_ref().is_none_or(|known| known.iter().any(|other| other == incarnation));
+        let is_known = self.known_ingesters.iter().any(|known| known == incarnation);
         self.has_role(Role::QueryFrontend) && self.state.is_running() && !is_known
     }
 
@@ -137,7 +136,6 @@ impl MemberInfo {
     /// because they are part of the node ID in `chitchat`, the gossip library.
     pub(crate) fn to_key_values(&self) -> Vec<(String, String)> {
         let roles: Vec<_> = self.roles.iter().map(|role| role.name()).collect();
-        let known_ingesters = self.known_ingesters.as_deref().unwrap_or_default();
 
         [
             ("roles", roles.join(",")),
@@ -147,7 +145,7 @@ impl MemberInfo {
             ("http", self.http_addr.clone()),
             ("tokens", self.num_tokens.to_string()),
             ("factor", self.written_factor.map(|factor| factor.to_string()).unwrap_or_default()),
-            ("knows", known_ingesters.join(",")),
+            ("knows", self.known_ingesters.join(",")),
         ]
         .map(|(key, value)| (key.to_owned(), value))
         .into()
@@ -169,7 +167,7 @@ impl MemberInfo {
             http_addr: get("http")?.to_owned(),
             num_tokens: get("tokens")?.parse().ok()?,
             written_factor: get("factor").and_then(|factor| factor.parse().ok()),
-            known_ingesters: get("knows").map(parse_list),
+            known_ingesters: parse_list(get("knows").unwrap_or_default()),
         })
     }
 }
@@ -203,7 +201,7 @@ mod tests {
             http_addr: String::new(),
             num_tokens: 128,
             written_factor: Some(3),
-            known_ingesters: Some(vec!["b/3".into(), "c/4".into()]),
+            known_ingesters: vec!["b/3".into(), "c/4".into()],
         };
         let id = chitchat::ChitchatId::new("a", 7, info.gossip_addr);
         let mut pairs: BTreeMap<_, _> = info.to_key_values().into_iter().collect();
@@ -214,16 +212,13 @@ mod tests {
         // A newer version may publish a role that this one does not have.
         pairs.insert("roles".into(), "ingester,oracle,querier".into());
         assert_eq!(decode(&pairs), Some(info.clone()), "unknown roles are ignored");
-        pairs.remove("knows");
-        let older = MemberInfo { known_ingesters: None, ..info };
-        assert_eq!(decode(&pairs), Some(older), "older versions omit the key");
         pairs.remove("grpc");
         assert_eq!(decode(&pairs), None);
     }
 
     #[test]
     fn frontend_must_acknowledge_joining_ingester() {
-        let member = |roles: &[Role], state, known_ingesters: Option<&[&str]>| MemberInfo {
+        let member = |roles: &[Role], state, known_ingesters: &[&str]| MemberInfo {
             name: "reader".into(),
             generation: 1,
             gossip_addr: ([10, 0, 0, 1], 7946).into(),
@@ -234,16 +229,15 @@ mod tests {
             http_addr: String::new(),
             num_tokens: 0,
             written_factor: None,
-            known_ingesters: known_ingesters.map(|k| k.iter().map(|k| (*k).to_owned()).collect()),
+            known_ingesters: known_ingesters.iter().map(|k| (*k).to_owned()).collect(),
         };
         let frontend = |state, known_ingesters| {
             member(&[Role::Distributor, Role::QueryFrontend], state, known_ingesters)
         };
-        assert!(frontend(State::Active, Some(&[])).has_not_discovered("a/2"));
-        assert!(frontend(State::Joining, Some(&["a/1"])).has_not_discovered("a/2"), "generations differ");
-        assert!(!frontend(State::Active, Some(&["b/1", "a/2"])).has_not_discovered("a/2"));
-        assert!(!frontend(State::Left, Some(&[])).has_not_discovered("a/2"));
-        assert!(!frontend(State::Active, None).has_not_discovered("a/2"), "older versions publish no list");
-        assert!(!member(&[Role::Distributor], State::Active, Some(&[])).has_not_discovered("a/2"));
+        assert!(frontend(State::Active, &[]).has_not_discovered("a/2"));
+        assert!(frontend(State::Joining, &["a/1"]).has_not_discovered("a/2"), "generations differ");
+        assert!(!frontend(State::Active, &["b/1", "a/2"]).has_not_discovered("a/2"));
+        assert!(!frontend(State::Left, &[]).has_not_discovered("a/2"));
+        assert!(!member(&[Role::Distributor], State::Active, &[]).has_not_discovered("a/2"));
     }
 }

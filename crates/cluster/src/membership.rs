@@ -138,7 +138,7 @@ impl Membership {
             grpc_addr: String::new(),
             http_addr: SocketAddr::new(ip, addresses.http_port).to_string(),
             num_tokens: identity.num_tokens,
-            known_ingesters: Some(Vec::new()),
+            known_ingesters: Vec::new(),
             written_factor: None,
         };
 

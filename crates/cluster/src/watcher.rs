@@ -194,7 +194,7 @@ mod tests {
             grpc_addr: format!("{name}:{generation}"),
             http_addr: String::new(),
             num_tokens: 1,
-            known_ingesters: None,
+            known_ingesters: Vec::new(),
             written_factor: None,
         };
         ObservedNode { id, heartbeat: Heartbeat::default(), alive, info: Some(info) }

@@ -19,7 +19,7 @@ fn member(name: &str, state: State, roles: &[Role], has_grpc: bool) -> MemberInf
         grpc_addr: if has_grpc { format!("127.0.0.1:{}", 9000 + name.len()) } else { String::new() },
         http_addr: String::new(),
         num_tokens: 16,
-        known_ingesters: None,
+        known_ingesters: Vec::new(),
         written_factor: None,
     }
 }

@@ -135,8 +135,8 @@ impl EntryReader {
 
         let (identities, rest) = identities.as_chunks::<IDENTITY_BYTES>();
         // Every column must have one value per line.
-        let lengths = [label_rows.len(), timestamp_deltas.len(), identities.len()];
-        if lengths != [lines.len(); 3] || !rest.is_empty() {
+        let lengths = [label_rows.len(), timestamp_deltas.len(), identities.len(), sequences.len()];
+        if lengths != [lines.len(); 4] || !rest.is_empty() {
             return Err(malformed());
         }
 
@@ -149,8 +149,7 @@ impl EntryReader {
                 labels: row.labels.clone(),
                 stream: row.stream,
                 identity: EntryHash(u128::from_le_bytes(identities[index])),
-                // An older peer sends no sequence numbers.
-                sequence: sequences.get(index).copied().unwrap_or_default(),
+                sequence: sequences[index],
             });
         }
         Ok(())

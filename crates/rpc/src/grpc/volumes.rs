@@ -98,20 +98,18 @@ pub(super) fn group_to_proto(group: &GroupVolume) -> proto::GroupVolume {
 pub(super) fn group_from_proto(group: &proto::GroupVolume) -> Result<GroupVolume> {
     let proto::GroupVolume { labels, step_deltas, chunks, entries, bytes, stored_bytes, estimated_bytes } =
         group;
-    if [chunks.len(), entries.len(), bytes.len()] != [step_deltas.len(); 3] {
+    let lengths = [chunks.len(), entries.len(), bytes.len(), stored_bytes.len(), estimated_bytes.len()];
+    if lengths != [step_deltas.len(); 5] {
         return Err(Error::internal("peer sent a volume with mismatched column lengths"));
     }
 
-    let steps = convert::decode_deltas(step_deltas).enumerate().map(|(i, step)| {
-        StepVolume {
-            step,
-            chunks: chunks[i],
-            entries: entries[i],
-            bytes: bytes[i],
-            // A peer of an older version sends no stored bytes.
-            stored_bytes: stored_bytes.get(i).copied().unwrap_or(0),
-            estimated_bytes: estimated_bytes.get(i).copied().unwrap_or(0),
-        }
+    let steps = convert::decode_deltas(step_deltas).enumerate().map(|(i, step)| StepVolume {
+        step,
+        chunks: chunks[i],
+        entries: entries[i],
+        bytes: bytes[i],
+        stored_bytes: stored_bytes[i],
+        estimated_bytes: estimated_bytes[i],
     });
     Ok(GroupVolume { steps: steps.collect(), labels: decode_labels(labels)? })
 }

@@ -24,7 +24,7 @@ fn member(name: &str, state: State) -> MemberInfo {
         grpc_addr: "127.0.0.1:9095".into(),
         http_addr: String::new(),
         num_tokens: 4,
-        known_ingesters: None,
+        known_ingesters: Vec::new(),
         written_factor: None,
     }
 }
