@@ -194,7 +194,7 @@ impl Replay {
             let never_had_records =
                 len <= FILE_HEADER_LEN as u64 && self.files.recovered_synced_len(sequence) == 0;
             if is_last && never_had_records {
-                // Older builds could crash while creating a file, before writing any record. Remove it now:
+                // The file is too short for a record, so its damaged header loses nothing. Remove it now:
                 // once later files exist, its invalid header would count as corruption.
                 tracing::warn!(path = %path.display(), "removed WAL segment file without records");
                 self.files.release(sequence);
