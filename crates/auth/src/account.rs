@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
-use skald_logql::{ParseError, ParseOptions};
+use skald_logql::ParseOptions;
 use skald_model::{Selector, TenantId};
 
 /// Stands for every tenant except the audit log's. A grant must name that tenant explicitly, and can only allow
@@ -39,26 +40,6 @@ pub struct Grant {
     permissions: Vec<Permission>,
     /// The grant covers the streams that match any of these, or all streams if there are none.
     selectors: Vec<Selector>,
-}
-
-/// Why a [`Grant`] is invalid. The message completes the sentence "NAME has …".
-#[derive(Debug, thiserror::Error)]
-pub enum GrantError {
-    /// The key `permissions` is missing.
-    #[error("no permissions")]
-    NoPermissions,
-    /// The key `tenants` is missing, although a permission needs it.
-    #[error("no tenants; use \"*\" for all tenants")]
-    NoTenants,
-    /// A tenant is not a valid ID.
-    #[error("an invalid tenant {0:?}: {1}")]
-    InvalidTenant(String, skald_model::Error),
-    /// A selector has no matchers.
-    #[error("an empty selector; omit selectors to grant all streams")]
-    EmptySelector,
-    /// A selector is not valid LogQL.
-    #[error("an invalid selector {0:?}: {1}")]
-    InvalidSelector(String, ParseError),
 }
 
 /// How an account authenticates. Names are unique only within a kind.
@@ -179,7 +160,7 @@ impl Grant {
         tenants: &[String],
         mut permissions: Vec<Permission>,
         selectors: &[String],
-    ) -> Result<Self, GrantError> {
+    ) -> anyhow::Result<Self> {
         if tenants.is_empty() {
             permissions.retain(|permission| *permission == Permission::Operate);
         }
@@ -229,16 +210,18 @@ fn selector_union<'a>(grants: impl Iterator<Item = &'a Grant>) -> Option<Vec<Sel
     Some(selectors)
 }
 
-fn parse_tenant(id: &str) -> Result<TenantId, GrantError> {
-    TenantId::new(id).map_err(|error| GrantError::InvalidTenant(id.to_owned(), error))
+fn parse_tenant(id: &str) -> anyhow::Result<TenantId> {
+    TenantId::new(id).map_err(|error| anyhow!("an invalid tenant {id:?}: {error}"))
 }
 
-fn parse_selector(text: &str) -> Result<Selector, GrantError> {
+fn parse_selector(text: &str) -> anyhow::Result<Selector> {
     let allow_empty = false;
     match skald_logql::parse_selector(text, ParseOptions::default(), allow_empty) {
-        Ok(selector) if selector.matchers.is_empty() => Err(GrantError::EmptySelector),
+        Ok(selector) if selector.matchers.is_empty() => {
+            Err(anyhow!("an empty selector; omit selectors to grant all streams"))
+        }
         Ok(selector) => Ok(selector),
-        Err(error) => Err(GrantError::InvalidSelector(text.to_owned(), error)),
+        Err(error) => Err(anyhow!("an invalid selector {text:?}: {error}")),
     }
 }
 

@@ -28,6 +28,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
@@ -44,19 +45,18 @@ use skald_runtime::reload::FileWatcher;
 use skald_runtime::{Clock, SystemClock, Tasks};
 
 use credentials::{Credentials, PasswordVerifier};
-use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider, SetupError};
+use oidc::{ID_TOKEN_HEADER, OidcConfig, Provider};
 use refusal::Refusal;
 use signin::SignIn;
 use users::UsersFile;
 
-pub use account::{Account, AccountKind, Grant, GrantError, Permission};
+pub use account::{Account, AccountKind, Grant, Permission};
 pub use caller::{Access, Caller};
 pub use policy::label_policy;
 pub use reauthenticate::Reauthenticator;
 pub use route::Route;
-pub use secrets::{HashError, MIN_TOKEN_BYTES, hash_password, hash_token};
+pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
 pub use skald_http::config::MetricsOpen;
-pub use users::UsersFileError;
 
 /// Configuration of the built-in authentication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,17 +101,6 @@ impl AuthConfig {
     }
 }
 
-/// The configuration of authentication cannot be loaded.
-#[derive(Debug, thiserror::Error)]
-pub enum LoadError {
-    /// The users file is unreadable or invalid.
-    #[error("auth.file: {0}")]
-    UsersFile(UsersFileError),
-    /// A setting of `auth.oidc` is invalid. The message names it.
-    #[error("{0}")]
-    Oidc(SetupError),
-}
-
 /// Authenticates requests against the users file and the OpenID Connect provider.
 pub struct Auth {
     config: AuthConfig,
@@ -125,17 +114,18 @@ impl Auth {
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid. Does not contact the provider.
-    pub fn load(config: &AuthConfig) -> Result<Option<Arc<Self>>, LoadError> {
+    pub fn load(config: &AuthConfig) -> anyhow::Result<Option<Arc<Self>>> {
         Self::load_with_clock(config, Arc::new(SystemClock))
     }
 
-    fn load_with_clock(config: &AuthConfig, clock: Arc<dyn Clock>) -> Result<Option<Arc<Self>>, LoadError> {
+    fn load_with_clock(config: &AuthConfig, clock: Arc<dyn Clock>) -> anyhow::Result<Option<Arc<Self>>> {
         if !config.is_enabled() {
             return Ok(None);
         }
 
-        let users = FileWatcher::load(UsersFile::new(config.file.clone())).map_err(LoadError::UsersFile)?;
-        let oidc = Provider::new(&config.oidc, clock).map_err(LoadError::Oidc)?;
+        let users = FileWatcher::load(UsersFile::new(config.file.clone()))
+            .map_err(|error| anyhow!("auth.file: {error}"))?;
+        let oidc = Provider::new(&config.oidc, clock)?;
         let auth =
             Self { config: config.clone(), users: Arc::new(users), verifier: PasswordVerifier::new(), oidc };
         Ok(Some(Arc::new(auth)))

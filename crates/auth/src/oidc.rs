@@ -7,7 +7,6 @@
 mod accounts;
 mod client;
 mod config;
-mod error;
 mod keys;
 #[cfg(test)]
 mod tests;
@@ -16,8 +15,7 @@ mod token;
 use std::sync::Arc;
 use std::time::Duration;
 
-use error::RefreshError;
-use keys::KeySet;
+use anyhow::{anyhow, bail};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use sha2::{Digest as _, Sha256};
 use skald_cache::{Cache, Policy};
@@ -25,14 +23,15 @@ use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use skald_runtime::{Backoff, Clock, LogThrottle, Tasks};
 use skald_secret::Secret;
-use token::UnverifiedToken;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use keys::KeySet;
+use token::UnverifiedToken;
+
 pub(super) use accounts::ID_TOKEN_HEADER;
-pub use client::{Discovery, ProviderResponse, send};
+pub use client::{Discovery, ProviderResponse, RequestError, send};
 pub use config::OidcConfig;
-pub use error::{ConfigError, RequestError, SetupError, UrlError};
 pub use token::{Claims, Identity, TokenError};
 
 /// Minimum interval between the refreshes that requests cause.
@@ -87,7 +86,7 @@ impl Provider {
     ///
     /// # Errors
     /// Fails if a setting is invalid, or if a file that it names is unreadable.
-    pub fn new(config: &OidcConfig, clock: Arc<dyn Clock>) -> Result<Option<Arc<Self>>, SetupError> {
+    pub fn new(config: &OidcConfig, clock: Arc<dyn Clock>) -> anyhow::Result<Option<Arc<Self>>> {
         config.validate()?;
         if !config.is_enabled() {
             return Ok(None);
@@ -223,7 +222,7 @@ impl Provider {
         }
     }
 
-    async fn refresh(&self) -> Result<(), RefreshError> {
+    async fn refresh(&self) -> anyhow::Result<()> {
         // Only a request from before the fetch is satisfied by it. A request that arrives during a periodic refresh
         // stays pending and causes another fetch, because its key may be newer.
         let was_requested = self.state.borrow().is_refresh_pending;
@@ -245,15 +244,15 @@ impl Provider {
 
         // A set without keys is applied nonetheless, because the provider may have revoked them all.
         if result?.keys.is_empty() {
-            return Err(RefreshError::NoSigningKey);
+            bail!("the key set has no supported signing key");
         }
         Ok(())
     }
 
-    async fn fetch(&self) -> Result<Snapshot, RefreshError> {
+    async fn fetch(&self) -> anyhow::Result<Snapshot> {
         let discovery = Discovery::fetch(&self.http, &self.config).await?;
         let document = client::get_json(&self.http, discovery.jwks_uri.as_str()).await;
-        let keys = KeySet::new(&document.map_err(RefreshError::KeySet)?);
+        let keys = KeySet::new(&document.map_err(|error| anyhow!("key set: {error}"))?);
 
         let verified =
             Cache::weighted(Policy::new(MAX_CACHED_TOKEN_BYTES), |token: &VerifiedToken| token.bytes);
@@ -267,13 +266,15 @@ impl Provider {
     }
 }
 
-fn read_client_secret(config: &OidcConfig) -> Result<Secret, SetupError> {
+fn read_client_secret(config: &OidcConfig) -> anyhow::Result<Secret> {
     let file = &config.client_secret_file;
     if file.as_os_str().is_empty() {
         return Ok(config.client_secret.clone());
     }
 
-    let text = std::fs::read_to_string(file).map_err(|error| SetupError::SecretFile(file.clone(), error))?;
+    let text = std::fs::read_to_string(file).map_err(|error| {
+        anyhow!("auth.oidc.client_secret_file: failed to read {}: {error}", file.display())
+    })?;
     Ok(Secret::new(text.trim()))
 }
 

@@ -1,5 +1,6 @@
 //! Password and token hashing.
 
+use anyhow::bail;
 use argon2::Argon2;
 use argon2::password_hash::rand_core::OsRng;
 use argon2::password_hash::{PasswordHashString, PasswordHasher as _, PasswordVerifier as _, SaltString};
@@ -7,26 +8,6 @@ use sha2::{Digest as _, Sha256};
 
 /// Minimum length of a token, in bytes. Tokens are stored under a fast hash, so they need high entropy.
 pub const MIN_TOKEN_BYTES: usize = 32;
-
-/// A secret cannot be hashed, or a stored hash cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum HashError {
-    /// The password is empty.
-    #[error("password is empty")]
-    EmptyPassword,
-    /// The token has only this many bytes.
-    #[error(
-        "token too short: expected at least {MIN_TOKEN_BYTES} random bytes, got {0}; generate one with \
-         `openssl rand -hex 32`"
-    )]
-    ShortToken(usize),
-    /// The stored hash is not from Argon2id.
-    #[error("unsupported algorithm: expected argon2id, got {0}")]
-    UnsupportedAlgorithm(String),
-    /// Hashing failed, or the stored hash is not in the PHC string format.
-    #[error("{0}")]
-    Argon2(argon2::password_hash::Error),
-}
 
 /// A salted Argon2id password hash (RFC 9106).
 #[derive(Clone, Debug)]
@@ -37,10 +18,10 @@ pub(super) struct PasswordHash(PasswordHashString);
 pub(super) struct TokenHash([u8; 32]);
 
 impl PasswordHash {
-    pub(super) fn parse(encoded: &str) -> Result<Self, HashError> {
-        let hash = PasswordHashString::new(encoded).map_err(HashError::Argon2)?;
+    pub(super) fn parse(encoded: &str) -> anyhow::Result<Self> {
+        let hash = PasswordHashString::new(encoded).map_err(anyhow::Error::msg)?;
         if hash.algorithm() != argon2::ARGON2ID_IDENT {
-            return Err(HashError::UnsupportedAlgorithm(hash.algorithm().to_string()));
+            bail!("unsupported algorithm: expected argon2id, got {}", hash.algorithm());
         }
         Ok(Self(hash))
     }
@@ -79,13 +60,13 @@ impl TokenHash {
 ///
 /// # Errors
 /// Fails if the password is empty or cannot be hashed.
-pub fn hash_password(password: &str) -> Result<String, HashError> {
+pub fn hash_password(password: &str) -> anyhow::Result<String> {
     if password.is_empty() {
-        return Err(HashError::EmptyPassword);
+        bail!("password is empty");
     }
 
     let salt = SaltString::generate(&mut OsRng);
-    let hash = Argon2::default().hash_password(password.as_bytes(), &salt).map_err(HashError::Argon2)?;
+    let hash = Argon2::default().hash_password(password.as_bytes(), &salt).map_err(anyhow::Error::msg)?;
     Ok(hash.to_string())
 }
 
@@ -93,9 +74,13 @@ pub fn hash_password(password: &str) -> Result<String, HashError> {
 ///
 /// # Errors
 /// Fails if the token is shorter than [`MIN_TOKEN_BYTES`].
-pub fn hash_token(token: &str) -> Result<String, HashError> {
+pub fn hash_token(token: &str) -> anyhow::Result<String> {
     if token.len() < MIN_TOKEN_BYTES {
-        return Err(HashError::ShortToken(token.len()));
+        bail!(
+            "token too short: expected at least {MIN_TOKEN_BYTES} random bytes, got {}; generate one with \
+             `openssl rand -hex 32`",
+            token.len()
+        );
     }
 
     let TokenHash(hash) = TokenHash::from_token(token);

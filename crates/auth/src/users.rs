@@ -4,49 +4,13 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use anyhow::{anyhow, bail};
 use prometheus::IntGauge;
 use serde::{Deserialize, Deserializer};
 use skald_runtime::reload::FileSource;
 
-use super::account::{Account, AccountKind, Grant, GrantError, Permission};
-use super::secrets::{HashError, PasswordHash, TokenHash};
-
-/// The users file is unreadable or invalid. The message names the file and the offending entry.
-#[derive(Debug, thiserror::Error)]
-#[error("{}: {reason}", file.display())]
-pub struct UsersFileError {
-    file: PathBuf,
-    reason: Box<Error>,
-}
-
-/// What is wrong with the users file. The strings are the names of entries.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
-    #[error("failed to read file: {0}")]
-    Read(std::io::Error),
-    #[error(transparent)]
-    Yaml(#[from] skald_config::yaml::Error),
-    #[error("duplicate account name {0}")]
-    DuplicateAccount(String),
-    #[error("duplicate group name {0}")]
-    DuplicateGroup(String),
-    #[error("tokens {first} and {second} have the same sha256; give each its own token")]
-    DuplicateToken { first: String, second: String },
-    #[error("user {0} must have a password and no sha256")]
-    UserCredentials(String),
-    #[error("token {0} must have a sha256 and no password")]
-    TokenCredentials(String),
-    #[error("group {0} must have no password and no sha256")]
-    GroupCredentials(String),
-    #[error("invalid password of {0}: expected a hash from `skald auth hash`: {1}")]
-    InvalidPasswordHash(String, HashError),
-    #[error("invalid sha256 of {0}: expected a hash from `skald auth hash --token`")]
-    InvalidTokenHash(String),
-    #[error("{0} has both grants and its own tenants, permissions or selectors; move them into grants")]
-    MixedGrants(String),
-    #[error("{0} has {1}")]
-    InvalidGrant(String, Box<GrantError>),
-}
+use super::account::{Account, AccountKind, Grant, Permission};
+use super::secrets::{PasswordHash, TokenHash};
 
 /// All accounts, indexed by user name and by token hash, and the grants of each group.
 #[derive(Default)]
@@ -77,29 +41,31 @@ impl UsersFile {
         Self { path, last_reload_successful: gauge.expect("the metric's name is valid") }
     }
 
-    fn error(&self, reason: Error) -> UsersFileError {
-        UsersFileError { file: self.path.clone(), reason: Box::new(reason) }
+    /// Prefixes `reason` with the name of the file.
+    fn error(&self, reason: &anyhow::Error) -> anyhow::Error {
+        anyhow!("{}: {reason}", self.path.display())
     }
 }
 
 impl FileSource for UsersFile {
     type Files = String;
     type Value = Users;
-    type Error = UsersFileError;
+    type Error = anyhow::Error;
 
     fn setting(&self) -> &str {
         "auth.file"
     }
 
-    fn read(&self) -> Result<String, UsersFileError> {
+    fn read(&self) -> anyhow::Result<String> {
         if self.path.as_os_str().is_empty() {
             return Ok("{}".to_owned());
         }
-        std::fs::read_to_string(&self.path).map_err(|error| self.error(Error::Read(error)))
+        std::fs::read_to_string(&self.path)
+            .map_err(|error| self.error(&anyhow!("failed to read file: {error}")))
     }
 
-    fn build(&self, yaml: &String) -> Result<Users, UsersFileError> {
-        Users::parse(yaml).map_err(|reason| self.error(reason))
+    fn build(&self, yaml: &String) -> anyhow::Result<Users> {
+        Users::parse(yaml).map_err(|reason| self.error(&reason))
     }
 
     fn summary(&self, users: &Users) -> String {
@@ -156,10 +122,10 @@ fn deserialize_selectors<'de, D: Deserializer<'de>>(
 impl GrantEntry {
     /// Builds the grant. An empty list of tenants, permissions or selectors allows nothing. Such a list is not an
     /// error, because a failed reload would keep the previous, wider grant in effect.
-    fn to_grant(&self) -> Result<Grant, GrantError> {
-        let mut permissions = self.permissions.clone().ok_or(GrantError::NoPermissions)?;
+    fn to_grant(&self) -> anyhow::Result<Grant> {
+        let mut permissions = self.permissions.clone().ok_or_else(|| anyhow!("no permissions"))?;
         if self.tenants.is_none() && permissions.iter().any(|permission| *permission != Permission::Operate) {
-            return Err(GrantError::NoTenants);
+            bail!("no tenants; use \"*\" for all tenants");
         }
 
         if self.selectors.as_ref().is_some_and(Vec::is_empty) {
@@ -178,7 +144,7 @@ impl GrantEntry {
 }
 
 impl Entry {
-    fn grants(&self) -> Result<Vec<Grant>, Error> {
+    fn grants(&self) -> anyhow::Result<Vec<Grant>> {
         let inline = GrantEntry {
             tenants: self.tenants.clone(),
             permissions: self.permissions.clone(),
@@ -190,24 +156,27 @@ impl Entry {
             Some(grants) if inline == GrantEntry::default() => {
                 grants.iter().map(GrantEntry::to_grant).collect()
             }
-            Some(_) => return Err(Error::MixedGrants(self.name.clone())),
+            Some(_) => bail!(
+                "{} has both grants and its own tenants, permissions or selectors; move them into grants",
+                self.name
+            ),
         };
-        grants.map_err(|error| Error::InvalidGrant(self.name.clone(), Box::new(error)))
+        grants.map_err(|error| anyhow!("{} has {error}", self.name))
     }
 
-    fn account(&self, kind: AccountKind) -> Result<Arc<Account>, Error> {
+    fn account(&self, kind: AccountKind) -> anyhow::Result<Arc<Account>> {
         Ok(Arc::new(Account::new(self.name.clone(), kind, self.grants()?)))
     }
 }
 
 impl Users {
-    pub(super) fn parse(yaml: &str) -> Result<Self, Error> {
+    pub(super) fn parse(yaml: &str) -> anyhow::Result<Self> {
         let file: File = skald_config::yaml::from_str(yaml)?;
 
         let mut names = HashSet::new();
         for entry in file.users.iter().chain(&file.tokens) {
             if !names.insert(&entry.name) {
-                return Err(Error::DuplicateAccount(entry.name.clone()));
+                bail!("duplicate account name {}", entry.name);
             }
         }
 
@@ -224,38 +193,41 @@ impl Users {
         Ok(users)
     }
 
-    fn add_user(&mut self, entry: &Entry) -> Result<(), Error> {
+    fn add_user(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let Entry { name, password: Some(password), sha256: None, .. } = entry else {
-            return Err(Error::UserCredentials(entry.name.clone()));
+            bail!("user {} must have a password and no sha256", entry.name);
         };
 
-        let password =
-            PasswordHash::parse(password).map_err(|error| Error::InvalidPasswordHash(name.clone(), error))?;
+        let password = PasswordHash::parse(password).map_err(|error| {
+            anyhow!("invalid password of {name}: expected a hash from `skald auth hash`: {error}")
+        })?;
         let account = entry.account(AccountKind::User)?;
         self.users.insert(name.clone(), User { password, account });
         Ok(())
     }
 
-    fn add_token(&mut self, entry: &Entry) -> Result<(), Error> {
+    fn add_token(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let Entry { name, password: None, sha256: Some(sha256), .. } = entry else {
-            return Err(Error::TokenCredentials(entry.name.clone()));
+            bail!("token {} must have a sha256 and no password", entry.name);
         };
 
-        let hash = TokenHash::parse(sha256).ok_or_else(|| Error::InvalidTokenHash(name.clone()))?;
+        let hash = TokenHash::parse(sha256).ok_or_else(|| {
+            anyhow!("invalid sha256 of {name}: expected a hash from `skald auth hash --token`")
+        })?;
         let account = entry.account(AccountKind::Token)?;
         if let Some(first) = self.tokens.insert(hash, account) {
-            return Err(Error::DuplicateToken { first: first.name().to_owned(), second: name.clone() });
+            bail!("tokens {} and {name} have the same sha256; give each its own token", first.name());
         }
         Ok(())
     }
 
-    fn add_group(&mut self, entry: &Entry) -> Result<(), Error> {
+    fn add_group(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let Entry { name, password: None, sha256: None, .. } = entry else {
-            return Err(Error::GroupCredentials(entry.name.clone()));
+            bail!("group {} must have no password and no sha256", entry.name);
         };
 
         if self.groups.insert(name.clone(), entry.grants()?).is_some() {
-            return Err(Error::DuplicateGroup(name.clone()));
+            bail!("duplicate group name {name}");
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub(crate) async fn run(session: Session) -> anyhow::Result<()> {
             .reporter
             .info("waiting for an MCP client on stdin; add this command to your assistant's MCP servers");
     }
-    Ok(Server::new(Arc::new(session.client)).serve_stdio().await?)
+    Server::new(Arc::new(session.client)).serve_stdio().await
 }
 
 #[async_trait]

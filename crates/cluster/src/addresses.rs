@@ -1,71 +1,34 @@
 //! Resolution of seed addresses and detection of the address to advertise.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
+
 /// Timeout of one DNS lookup.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// An invalid entry of `memberlist.join_members`.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SeedError {
-    /// The entry asks for a DNS SRV lookup.
-    #[error(
-        "{seed:?}: {kind}+ is not supported; use a host name that resolves to all members (dns+host:port)"
-    )]
-    UnsupportedLookup {
-        /// The entry.
-        seed: String,
-        /// The prefix that selects the lookup.
-        kind: String,
-    },
-    /// The entry is not a host with an optional port.
-    #[error("invalid address {0:?}: expected host:port")]
-    InvalidAddress(String),
-    /// The port is not a 16-bit number.
-    #[error("invalid port {port:?} in {seed:?}")]
-    InvalidPort {
-        /// The entry.
-        seed: String,
-        /// The text after its last colon.
-        port: String,
-    },
-}
-
-/// A failure to resolve a host name. Each variant holds that name.
-#[derive(Debug, thiserror::Error)]
-pub enum ResolveError {
-    /// The resolver returned an error.
-    #[error("{0}: {1}")]
-    Lookup(String, io::Error),
-    /// The resolver did not respond in time.
-    #[error("{0}: DNS lookup timed out after {RESOLVE_TIMEOUT:?}")]
-    TimedOut(String),
-    /// The resolver returned no address.
-    #[error("{0} has no address")]
-    NoAddress(String),
-}
 
 /// The result of [`resolve`].
 #[derive(Default)]
 pub(crate) struct ResolvedSeeds {
     pub(crate) addresses: BTreeSet<SocketAddr>,
     /// One error per failed lookup.
-    pub(crate) errors: Vec<ResolveError>,
+    pub(crate) errors: Vec<anyhow::Error>,
 }
 
 /// Parses an entry of `memberlist.join_members` into `host:port`.
-pub(crate) fn parse_seed(input: &str, default_port: u16) -> Result<String, SeedError> {
+pub(crate) fn parse_seed(input: &str, default_port: u16) -> anyhow::Result<String> {
     let input = input.trim();
     if let Some((kind @ ("dnssrv" | "dnssrvnoa"), _)) = input.split_once('+') {
-        return Err(SeedError::UnsupportedLookup { seed: input.to_owned(), kind: kind.to_owned() });
+        bail!(
+            "{input:?}: {kind}+ is not supported; use a host name that resolves to all members (dns+host:port)"
+        );
     }
 
     let host = input.strip_prefix("dns+").unwrap_or(input);
     if host.is_empty() || host.contains(['/', ' ']) {
-        return Err(SeedError::InvalidAddress(input.to_owned()));
+        bail!("invalid address {input:?}: expected host:port");
     }
 
     if let Ok(ip) = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
@@ -74,7 +37,7 @@ pub(crate) fn parse_seed(input: &str, default_port: u16) -> Result<String, SeedE
     match host.rsplit_once(':') {
         None => Ok(format!("{host}:{default_port}")),
         Some((_, port)) if port.parse::<u16>().is_ok() => Ok(host.to_owned()),
-        Some((_, port)) => Err(SeedError::InvalidPort { seed: input.to_owned(), port: port.to_owned() }),
+        Some((_, port)) => Err(anyhow!("invalid port {port:?} in {input:?}")),
     }
 }
 
@@ -84,24 +47,23 @@ pub(crate) async fn resolve(seeds: &[String]) -> ResolvedSeeds {
     for seed in seeds {
         match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(seed)).await {
             Ok(Ok(addresses)) => resolved.addresses.extend(addresses),
-            Ok(Err(error)) => resolved.errors.push(ResolveError::Lookup(seed.clone(), error)),
-            Err(_) => resolved.errors.push(ResolveError::TimedOut(seed.clone())),
+            Ok(Err(error)) => resolved.errors.push(anyhow!("{seed}: {error}")),
+            Err(_) => resolved.errors.push(anyhow!("{seed}: DNS lookup timed out after {RESOLVE_TIMEOUT:?}")),
         }
     }
     resolved
 }
 
 /// Resolves `host`, an IP address or a host name, to its first address.
-pub(crate) async fn resolve_ip(host: &str) -> Result<IpAddr, ResolveError> {
+pub(crate) async fn resolve_ip(host: &str) -> anyhow::Result<IpAddr> {
     let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
     if let Ok(ip) = unbracketed.parse() {
         return Ok(ip);
     }
 
-    let mut addresses = tokio::net::lookup_host((unbracketed, 0))
-        .await
-        .map_err(|error| ResolveError::Lookup(host.to_owned(), error))?;
-    let first = addresses.next().ok_or_else(|| ResolveError::NoAddress(host.to_owned()))?;
+    let mut addresses =
+        tokio::net::lookup_host((unbracketed, 0)).await.map_err(|error| anyhow!("{host}: {error}"))?;
+    let first = addresses.next().ok_or_else(|| anyhow!("{host} has no address"))?;
     Ok(first.ip())
 }
 
@@ -129,7 +91,7 @@ mod tests {
     #[test]
     fn parses_seed_with_optional_port() {
         let check = |input: &str, expected: &str| {
-            assert_eq!(parse_seed(input, 7946).as_deref(), Ok(expected), "{input}");
+            assert_eq!(parse_seed(input, 7946).unwrap(), expected, "{input}");
         };
         check("10.0.0.7", "10.0.0.7:7946");
         check("10.0.0.7:1", "10.0.0.7:1");

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::addresses::{SeedError, parse_seed};
+use crate::addresses::parse_seed;
 
 /// The minimum `failure_timeout`, in gossip intervals.
 const MIN_FAILURE_INTERVALS: u32 = 4;
@@ -79,18 +80,20 @@ impl MemberlistConfig {
     ///
     /// # Errors
     /// Returns an error that names the invalid setting.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> anyhow::Result<()> {
         if self.gossip_interval.is_zero() {
-            return Err(ConfigError::ZeroInterval("gossip_interval"));
+            bail!("memberlist.gossip_interval must be greater than 0");
         }
         if self.failure_timeout < self.gossip_interval * MIN_FAILURE_INTERVALS {
-            return Err(ConfigError::FailureTimeoutTooShort {
-                failure_timeout: self.failure_timeout,
-                gossip_interval: self.gossip_interval,
-            });
+            bail!(
+                "memberlist.failure_timeout is {:?}, but must be at least {MIN_FAILURE_INTERVALS} \
+                 times memberlist.gossip_interval ({:?}) to avoid spurious failures",
+                self.failure_timeout,
+                self.gossip_interval
+            );
         }
         if self.rejoin_interval.is_zero() {
-            return Err(ConfigError::ZeroInterval("rejoin_interval"));
+            bail!("memberlist.rejoin_interval must be greater than 0");
         }
 
         self.seeds()?;
@@ -98,34 +101,10 @@ impl MemberlistConfig {
     }
 
     /// Returns `join_members` as `host:port`.
-    pub(crate) fn seeds(&self) -> Result<Vec<String>, ConfigError> {
-        self.join_members
-            .iter()
-            .map(|member| parse_seed(member, self.bind_port).map_err(ConfigError::Seed))
-            .collect()
+    pub(crate) fn seeds(&self) -> anyhow::Result<Vec<String>> {
+        let seeds = self.join_members.iter().map(|member| parse_seed(member, self.bind_port));
+        seeds.collect::<anyhow::Result<_>>().map_err(|error| anyhow!("memberlist.join_members: {error}"))
     }
-}
-
-/// An invalid [`MemberlistConfig`].
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The named setting is zero.
-    #[error("memberlist.{0} must be greater than 0")]
-    ZeroInterval(&'static str),
-    /// A few lost packets would make a member appear failed.
-    #[error(
-        "memberlist.failure_timeout is {failure_timeout:?}, but must be at least {MIN_FAILURE_INTERVALS} \
-         times memberlist.gossip_interval ({gossip_interval:?}) to avoid spurious failures"
-    )]
-    FailureTimeoutTooShort {
-        /// The configured timeout.
-        failure_timeout: Duration,
-        /// The configured interval.
-        gossip_interval: Duration,
-    },
-    /// An entry of `join_members` is invalid.
-    #[error("memberlist.join_members: {0}")]
-    Seed(SeedError),
 }
 
 /// Settings for how an ingester joins and leaves the ring (`ingester.lifecycler`), with Loki's names.

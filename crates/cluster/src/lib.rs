@@ -36,11 +36,10 @@ mod transport;
 pub mod view_builder;
 mod watcher;
 
-pub use addresses::{ResolveError, SeedError};
 pub use config::{LifecyclerConfig, MemberlistConfig};
 pub use member::{MemberInfo, Role, State};
 pub use membership::Membership;
 pub use ownership::Ownership;
 pub use topology::{AbsentIngester, Topology, View};
-pub use transport::{KeyFileError, PeerTokens, ShortKeyError};
+pub use transport::{PeerTokens, ShortKeyError};
 pub use watcher::KnownMember;

@@ -4,12 +4,12 @@
 //! the failure detector and publishes this member's metadata.
 
 use std::collections::HashSet;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
 };
@@ -19,11 +19,11 @@ use skald_runtime::{CancellationToken, Clock, Tasks};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::addresses::{ResolveError, ResolvedSeeds, outgoing_ip, resolve, resolve_ip};
-use crate::config::{ConfigError, MemberlistConfig};
+use crate::addresses::{ResolvedSeeds, outgoing_ip, resolve, resolve_ip};
+use crate::config::MemberlistConfig;
 use crate::member::{MemberInfo, Role, State, format_incarnation};
 use crate::metrics::Metrics;
-use crate::transport::{GossipTransport, KeyFileError, Keys};
+use crate::transport::{GossipTransport, Keys};
 use crate::watcher::{KnownMember, ObservedNode, Watcher};
 
 /// The interval at which seeds are contacted while no peer is known.
@@ -63,37 +63,6 @@ pub struct ListenAddresses {
     pub http_port: u16,
 }
 
-/// Error returned by [`Membership::start`], with a message for the operator.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The metrics are already registered.
-    #[error("{0}")]
-    Metrics(prometheus::Error),
-    /// A setting is invalid.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The host in a setting does not resolve.
-    #[error("{setting}: {error}")]
-    Resolve {
-        /// The name of the setting.
-        setting: &'static str,
-        /// Why the lookup failed.
-        error: ResolveError,
-    },
-    /// `bind_port` is 0, and the operating system did not assign a port.
-    #[error("failed to find a free UDP port on {0}: {1}")]
-    NoFreePort(IpAddr, io::Error),
-    /// No address is configured, and there is no route to derive one from.
-    #[error("failed to detect the address to advertise; set memberlist.advertise_addr")]
-    NoAdvertiseAddress,
-    /// The key file is unusable.
-    #[error("memberlist.gossip_key_file: {0}")]
-    KeyFile(KeyFileError),
-    /// `chitchat` failed to open the gossip socket.
-    #[error("{0:#}; see memberlist.bind_addr and memberlist.bind_port")]
-    Listen(anyhow::Error),
-}
-
 /// A handle to this process's gossip membership.
 pub struct Membership {
     handle: ChitchatHandle,
@@ -119,8 +88,8 @@ impl Membership {
         clock: Arc<dyn Clock>,
         registry: &Registry,
         tasks: &Tasks,
-    ) -> Result<Arc<Self>, StartError> {
-        let metrics = Metrics::new(registry).map_err(StartError::Metrics)?;
+    ) -> anyhow::Result<Arc<Self>> {
+        let metrics = Metrics::new(registry)?;
 
         let seeds = config.seeds()?;
         let bind = bind_address(config, addresses).await?;
@@ -142,7 +111,8 @@ impl Membership {
             written_factor: None,
         };
 
-        let keys = Keys::load(&config.gossip_key_file).map_err(StartError::KeyFile)?;
+        let keys = Keys::load(&config.gossip_key_file)
+            .map_err(|error| anyhow!("memberlist.gossip_key_file: {error}"))?;
         let member_count = Arc::<AtomicUsize>::default();
         let transport = GossipTransport {
             keys: Arc::new(keys),
@@ -152,7 +122,7 @@ impl Membership {
         let chitchat = chitchat_config(config, self_id.clone(), bind);
         let handle = chitchat::spawn_chitchat(chitchat, info.to_key_values(), &transport)
             .await
-            .map_err(StartError::Listen)?;
+            .map_err(|error| anyhow!("{error:#}; see memberlist.bind_addr and memberlist.bind_port"))?;
         tracing::info!(
             name = info.name,
             address = %bind,
@@ -453,21 +423,16 @@ fn log_member_changes(before: &[MemberInfo], after: &[MemberInfo]) {
     }
 }
 
-async fn bind_address(
-    config: &MemberlistConfig,
-    addresses: &ListenAddresses,
-) -> Result<SocketAddr, StartError> {
+async fn bind_address(config: &MemberlistConfig, addresses: &ListenAddresses) -> anyhow::Result<SocketAddr> {
     let host = config.bind_addr.first().unwrap_or(&addresses.grpc_listen_address);
-    let ip = resolve_ip(host)
-        .await
-        .map_err(|error| StartError::Resolve { setting: "memberlist.bind_addr", error })?;
+    let ip = resolve_ip(host).await.map_err(|error| anyhow!("memberlist.bind_addr: {error}"))?;
     if config.bind_port != 0 {
         return Ok((ip, config.bind_port).into());
     }
 
     // The port must be advertised before the socket is bound, so port 0 (used in tests) is resolved up front.
     let free = tokio::net::UdpSocket::bind((ip, 0)).await.and_then(|socket| socket.local_addr());
-    free.map_err(|error| StartError::NoFreePort(ip, error))
+    free.map_err(|error| anyhow!("failed to find a free UDP port on {ip}: {error}"))
 }
 
 /// Chooses the address to advertise, in the order that [`MemberlistConfig::advertise_addr`] documents.
@@ -476,13 +441,13 @@ async fn advertised_ip(
     addresses: &ListenAddresses,
     bind: IpAddr,
     seeds: &[String],
-) -> Result<IpAddr, StartError> {
+) -> anyhow::Result<IpAddr> {
     for (setting, host) in [
         ("memberlist.advertise_addr", &config.advertise_addr),
         ("common.instance_addr", &addresses.instance_addr),
     ] {
         if !host.is_empty() {
-            return resolve_ip(host).await.map_err(|error| StartError::Resolve { setting, error });
+            return resolve_ip(host).await.map_err(|error| anyhow!("{setting}: {error}"));
         }
     }
     if !bind.is_unspecified() {
@@ -490,5 +455,7 @@ async fn advertised_ip(
     }
 
     let peers = resolve(seeds).await.addresses;
-    outgoing_ip(&peers).await.ok_or(StartError::NoAdvertiseAddress)
+    outgoing_ip(&peers)
+        .await
+        .ok_or_else(|| anyhow!("failed to detect the address to advertise; set memberlist.advertise_addr"))
 }

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use self::admission::{Admission, RejectReason};
 pub(crate) use self::key::Keys;
-pub use self::key::{KeyFileError, PeerTokens, ShortKeyError};
+pub use self::key::{PeerTokens, ShortKeyError};
 
 /// The maximum UDP payload, in bytes.
 const MAX_PACKET_BYTES: usize = 65_507;

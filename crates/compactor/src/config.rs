@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use skald_model::time::DAY;
 use skald_storage::block::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
@@ -67,37 +68,6 @@ pub struct Config {
     /// which is 30 minutes by default.
     #[serde(with = "skald_config::units::duration")]
     pub vacuum_interval: Duration,
-}
-
-/// An invalid setting in the `compactor` section.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum ConfigError {
-    /// The interval with this key is zero.
-    #[error("compactor.{0} is 0; it must be greater than 0")]
-    ZeroInterval(&'static str),
-    /// The memory budget is too small for the number of concurrent compactions.
-    #[error(
-        "compactor.memory_budget is {bytes} bytes with compactor.max_compaction_parallelism of {parallelism}; it \
-         must be at least 32MB per concurrent compaction"
-    )]
-    MemoryBudget {
-        /// The configured budget.
-        bytes: u64,
-        /// The number of compactions that share it.
-        parallelism: usize,
-    },
-    /// The target block size is too small.
-    #[error("compactor.target_block_bytes is {0} bytes; it must be at least 1MB")]
-    TargetBlockBytes(u64),
-    /// A day is not a whole number of slices.
-    #[error("compactor.slice_duration is {0:?}; it must divide 24h evenly, such as 1h, 4h or 6h")]
-    SliceDuration(Duration),
-    /// The budget for ID filters is not a percentage.
-    #[error("compactor.id_filter_percent is {0}; it must be between 0 and 100")]
-    IdFilterPercent(f64),
-    /// A merge would have fewer than two inputs.
-    #[error("compactor.min_blocks is {0}; it must be at least 2")]
-    MinBlocks(usize),
 }
 
 const MIN_TARGET_BLOCK_BYTES: u64 = 1 << 20;
@@ -166,33 +136,43 @@ impl Config {
     ///
     /// # Errors
     /// Returns the first invalid setting.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> anyhow::Result<()> {
         if self.compaction_interval.is_zero() {
-            return Err(ConfigError::ZeroInterval("compaction_interval"));
+            bail!("compactor.compaction_interval is 0; it must be greater than 0");
         }
 
         let parallelism = self.parallelism();
         let budget_per_rewrite = self.memory_budget / parallelism as u64;
         if budget_per_rewrite < MIN_REWRITE_BUDGET {
-            return Err(ConfigError::MemoryBudget { bytes: self.memory_budget, parallelism });
+            bail!(
+                "compactor.memory_budget is {} bytes with compactor.max_compaction_parallelism of {parallelism}; \
+                 it must be at least 32MB per concurrent compaction",
+                self.memory_budget
+            );
         }
         if self.target_block_bytes < MIN_TARGET_BLOCK_BYTES {
-            return Err(ConfigError::TargetBlockBytes(self.target_block_bytes));
+            bail!(
+                "compactor.target_block_bytes is {} bytes; it must be at least 1MB",
+                self.target_block_bytes
+            );
         }
 
         let slice_nanos = self.slice_duration.as_nanos();
         if slice_nanos == 0 || !(DAY as u128).is_multiple_of(slice_nanos) {
-            return Err(ConfigError::SliceDuration(self.slice_duration));
+            bail!(
+                "compactor.slice_duration is {:?}; it must divide 24h evenly, such as 1h, 4h or 6h",
+                self.slice_duration
+            );
         }
 
         if !(0.0..=100.0).contains(&self.id_filter_percent) {
-            return Err(ConfigError::IdFilterPercent(self.id_filter_percent));
+            bail!("compactor.id_filter_percent is {}; it must be between 0 and 100", self.id_filter_percent);
         }
         if self.min_blocks < 2 {
-            return Err(ConfigError::MinBlocks(self.min_blocks));
+            bail!("compactor.min_blocks is {}; it must be at least 2", self.min_blocks);
         }
         if self.vacuum_interval.is_zero() {
-            return Err(ConfigError::ZeroInterval("vacuum_interval"));
+            bail!("compactor.vacuum_interval is 0; it must be greater than 0");
         }
         Ok(())
     }

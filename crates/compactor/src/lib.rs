@@ -62,7 +62,7 @@ use skald_storage::table::Catalog;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-pub use config::{Config, ConfigError};
+pub use config::Config;
 use metrics::Metrics;
 use pass::{Duty, SettledDays};
 pub use policy::RetentionAndDeletes;

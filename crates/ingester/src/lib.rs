@@ -84,4 +84,4 @@ mod tests;
 pub use config::Config;
 pub use instance::Instance;
 pub use lineage::Lineage;
-pub use service::{Ingester, StartError, Status};
+pub use service::{Ingester, Status};

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use async_trait::async_trait;
 use prometheus::Registry;
 use skald_cluster::Topology;
@@ -64,20 +65,6 @@ pub struct Ingester {
     underreplicated_warning: LogThrottle,
 }
 
-/// An error from [`Ingester::start`].
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The WAL cannot be opened or read.
-    #[error(transparent)]
-    Wal(#[from] wal::Error),
-    /// WAL replay failed.
-    #[error(transparent)]
-    Replay(#[from] Error),
-    /// The metrics are already registered.
-    #[error("failed to register ingester metrics: {0}")]
-    Metrics(#[from] prometheus::Error),
-}
-
 /// Ingester health, for readiness checks and status pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
@@ -105,8 +92,8 @@ impl Ingester {
         registry: &Registry,
         open_table: impl FnOnce(&Instance) -> Arc<dyn Table>,
         make_replica_order: impl FnOnce(&Instance) -> Option<Arc<dyn ReplicaOrder>>,
-    ) -> std::result::Result<Arc<Self>, StartError> {
-        let metrics = Metrics::new(registry)?;
+    ) -> anyhow::Result<Arc<Self>> {
+        let metrics = Metrics::new(registry).context("failed to register ingester metrics")?;
         let OpenedWal { instance, wal, replay } = open_wal(&config, &metrics)?;
         let table = open_table(&instance);
         let (core, flush_rx) =

@@ -5,9 +5,10 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kube::config::{AuthInfo, ExecConfig};
 use serde::Deserialize;
@@ -26,24 +27,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[error("failed to authenticate with credential plugin {command}: {failure}")]
 pub(crate) struct PluginError {
     command: String,
-    failure: Failure,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error("the kubeconfig has no command")]
-    NoCommand,
-    #[error("{error}; {install_hint}")]
-    NotInstalled { error: io::Error, install_hint: String },
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("timed out after {TIMEOUT:?}")]
-    Timeout,
-    #[error("{status}: {stderr}")]
-    Exited { status: ExitStatus, stderr: String },
-    /// Omits the parser's error, which may quote a token.
-    #[error("its output is not an ExecCredential")]
-    InvalidOutput,
+    failure: anyhow::Error,
 }
 
 #[derive(Deserialize)]
@@ -75,7 +59,7 @@ pub(crate) async fn resolve(auth: &mut AuthInfo) -> Result<Option<Timestamp>, Pl
     let Some(plugin) = auth.exec.take() else { return Ok(None) };
     let credential = tokio::time::timeout(TIMEOUT, run(&plugin))
         .await
-        .unwrap_or(Err(Failure::Timeout))
+        .unwrap_or_else(|_| Err(anyhow!("timed out after {TIMEOUT:?}")))
         .map_err(|failure| PluginError { command: plugin.command.unwrap_or_default(), failure })?;
 
     if let Some(token) = credential.token {
@@ -88,7 +72,7 @@ pub(crate) async fn resolve(auth: &mut AuthInfo) -> Result<Option<Timestamp>, Pl
     Ok(credential.expiration_timestamp.as_deref().and_then(rfc3339::parse_saturating))
 }
 
-async fn run(plugin: &ExecConfig) -> Result<Credential, Failure> {
+async fn run(plugin: &ExecConfig) -> anyhow::Result<Credential> {
     let mut process = spawn(plugin)?;
     let (stdout, stderr) = tokio::try_join!(read(process.0.stdout.take()), read(process.0.stderr.take()))?;
 
@@ -101,15 +85,16 @@ async fn run(plugin: &ExecConfig) -> Result<Credential, Failure> {
     };
     if !status.success() {
         let stderr = String::from_utf8_lossy(&stderr).trim().to_owned();
-        return Err(Failure::Exited { status, stderr });
+        bail!("{status}: {stderr}");
     }
 
-    let output: ExecCredential = serde_json::from_slice(&stdout).map_err(|_| Failure::InvalidOutput)?;
+    let output: ExecCredential =
+        serde_json::from_slice(&stdout).map_err(|_| anyhow!("its output is not an ExecCredential"))?;
     Ok(output.status)
 }
 
-fn spawn(plugin: &ExecConfig) -> Result<Process, Failure> {
-    let command = plugin.command.as_deref().ok_or(Failure::NoCommand)?;
+fn spawn(plugin: &ExecConfig) -> anyhow::Result<Process> {
+    let command = plugin.command.as_deref().ok_or_else(|| anyhow!("the kubeconfig has no command"))?;
     let variables =
         plugin.env.iter().flatten().filter_map(|variable| variable.get("name").zip(variable.get("value")));
 
@@ -127,9 +112,9 @@ fn spawn(plugin: &ExecConfig) -> Result<Process, Failure> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(|error| match plugin.install_hint.clone() {
-            Some(install_hint) => Failure::NotInstalled { error, install_hint },
-            None => Failure::Io(error),
+        .map_err(|error| match &plugin.install_hint {
+            Some(install_hint) => anyhow!("{error}; {install_hint}"),
+            None => error.into(),
         })?;
     Ok(Process(child))
 }

@@ -6,7 +6,7 @@
 //! Every response fits a token budget, says what it omits, and quotes whatever came from logs.
 //!
 //! ```no_run
-//! # async fn example(backend: std::sync::Arc<dyn skald_mcp::Backend>) -> Result<(), skald_mcp::StdioError> {
+//! # async fn example(backend: std::sync::Arc<dyn skald_mcp::Backend>) -> anyhow::Result<()> {
 //! skald_mcp::Server::new(backend).serve_stdio().await
 //! # }
 //! ```
@@ -23,4 +23,4 @@ mod tokens;
 mod tools;
 
 pub use api::{Backend, BackendError, MAX_RESPONSE_BYTES};
-pub use server::{Server, StdioError};
+pub use server::Server;

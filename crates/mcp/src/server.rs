@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::Full;
@@ -40,17 +41,6 @@ pub struct Server {
     calls: Arc<Semaphore>,
 }
 
-/// A connection over standard input and output failed.
-#[derive(Debug, thiserror::Error)]
-pub enum StdioError {
-    /// The client did not begin as the protocol requires.
-    #[error("the MCP handshake failed")]
-    Handshake(#[source] Box<ServerInitializeError>),
-    /// The task that serves the connection panicked.
-    #[error("the MCP server stopped")]
-    Stopped(#[from] tokio::task::JoinError),
-}
-
 impl Server {
     /// Creates a server whose tools send their requests to `backend`.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
@@ -61,14 +51,14 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the client does not speak the protocol. A failed tool call is reported to the client instead.
-    pub fn serve_stdio(self) -> BoxFuture<'static, Result<(), StdioError>> {
+    pub fn serve_stdio(self) -> BoxFuture<'static, anyhow::Result<()>> {
         Box::pin(async move {
             let connection = match self.serve(rmcp::transport::stdio()).await {
                 Ok(connection) => connection,
                 Err(ServerInitializeError::ConnectionClosed(_)) => return Ok(()),
-                Err(error) => return Err(StdioError::Handshake(Box::new(error))),
+                Err(error) => return Err(error).context("the MCP handshake failed"),
             };
-            connection.waiting().await?;
+            connection.waiting().await.context("the MCP server stopped")?;
             Ok(())
         })
     }

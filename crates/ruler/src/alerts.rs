@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_model::time::TimestampExt as _;
-use skald_model::{Labels, Timestamp};
+use skald_model::{Error, Labels, Timestamp};
 
 use crate::memory::alert_bytes;
 use crate::rules::Pairs;
-use crate::state::OutputError;
 
 /// How long a resolved alert is retained and resent.
 const RESOLVED_RETENTION: Duration = Duration::from_secs(15 * 60);
@@ -119,11 +118,13 @@ impl Alerts {
         candidates: Vec<AlertCandidate>,
         options: &AlertOptions,
         time: Timestamp,
-    ) -> Result<(), OutputError> {
+    ) -> Result<(), Error> {
         let mut by_labels = BTreeMap::new();
         for candidate in candidates {
             if by_labels.insert(candidate.labels.clone(), candidate).is_some() {
-                return Err(OutputError::DuplicateAlerts);
+                return Err(Error::invalid(
+                    "vector contains metrics with the same labelset after applying alert labels",
+                ));
             }
         }
 
@@ -145,7 +146,7 @@ impl Alerts {
         let active = self.active().count();
         if options.limit > 0 && active > options.limit {
             self.0.clear();
-            return Err(OutputError::TooManyAlerts { limit: options.limit, count: active });
+            return Err(Error::invalid(format!("exceeded limit of {} with {active} alerts", options.limit)));
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use skald_gotext::TemplateError;
 use skald_literals::strings::quote;
 use skald_logql::syntax::try_for_each_range;
-use skald_logql::{Expr, ParseError, canonical, format_one_line};
+use skald_logql::{Expr, canonical, format_one_line};
 use skald_model::time::TimestampExt as _;
 use skald_model::{LabelPolicy, Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
@@ -16,15 +16,6 @@ use crate::template::NamedTemplate;
 
 /// The annotation that holds sample log lines when `alert_lines` is set.
 const LINES_ANNOTATION: &str = "lines";
-
-/// Why a rule does not compile.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CompileError {
-    #[error(transparent)]
-    Query(#[from] ParseError),
-    #[error(transparent)]
-    Template(#[from] TemplateError),
-}
 
 /// A rule that is ready for evaluation.
 #[derive(Debug)]
@@ -50,11 +41,11 @@ impl CompiledRule {
     ///
     /// # Errors
     /// Fails if a rule is invalid, which [`crate::rules::validate_groups`] also detects.
-    pub(crate) fn compile_group(group: &RuleGroup, alert_lines: usize) -> Result<Vec<Self>, CompileError> {
+    pub(crate) fn compile_group(group: &RuleGroup, alert_lines: usize) -> anyhow::Result<Vec<Self>> {
         group.rules.iter().map(|rule| Self::new(rule, group, alert_lines)).collect()
     }
 
-    fn new(rule: &Rule, group: &RuleGroup, alert_lines: usize) -> Result<Self, CompileError> {
+    fn new(rule: &Rule, group: &RuleGroup, alert_lines: usize) -> anyhow::Result<Self> {
         let expr = parse_expression(&rule.expr)?;
 
         let mut rule = rule.clone();

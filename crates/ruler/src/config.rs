@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
-use skald_http_client::settings::{Authorization, BasicAuth, OAuth2, SettingsError, TlsConfig, parse_url};
-use skald_relabel::{RelabelConfig, RelabelError, Relabeling};
+use skald_http_client::settings::{Authorization, BasicAuth, OAuth2, TlsConfig, parse_url};
+use skald_relabel::{RelabelConfig, Relabeling};
 use skald_secret::{Secret, SecretUrl};
 
 /// The `ruler` section.
@@ -93,39 +94,17 @@ impl Default for Config {
     }
 }
 
-/// An invalid setting in the `ruler` section.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// An interval is zero.
-    #[error("ruler.evaluation_interval and ruler.poll_interval must be greater than 0")]
-    ZeroInterval,
-    /// No rule could be evaluated.
-    #[error("ruler.max_concurrent and ruler.memory_budget must be greater than 0")]
-    ZeroCapacity,
-    /// The URL of an Alertmanager or a remote write endpoint is malformed.
-    #[error(transparent)]
-    Url(#[from] SettingsError),
-    /// A relabeling rule is invalid.
-    #[error("ruler.{key}: {cause}")]
-    Relabeling {
-        /// The path of the setting below `ruler`.
-        key: String,
-        /// What is wrong with the rule.
-        cause: RelabelError,
-    },
-}
-
 impl Config {
     /// Validates constraints that the types cannot express. Does not access the file system.
     ///
     /// # Errors
     /// Returns the first invalid setting.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> anyhow::Result<()> {
         if self.evaluation_interval.is_zero() || self.poll_interval.is_zero() {
-            return Err(ConfigError::ZeroInterval);
+            bail!("ruler.evaluation_interval and ruler.poll_interval must be greater than 0");
         }
         if self.max_concurrent == 0 || self.memory_budget == 0 {
-            return Err(ConfigError::ZeroCapacity);
+            bail!("ruler.max_concurrent and ruler.memory_budget must be greater than 0");
         }
 
         let AlertmanagerConfig { alert_relabel_configs, alertmanager_url, .. } = &self.alertmanager;
@@ -143,8 +122,8 @@ impl Config {
     }
 }
 
-fn validate_relabeling(key: &str, rules: &[RelabelConfig]) -> Result<(), ConfigError> {
-    Relabeling::compile(rules).map_err(|cause| ConfigError::Relabeling { key: key.to_owned(), cause })?;
+fn validate_relabeling(key: &str, rules: &[RelabelConfig]) -> anyhow::Result<()> {
+    Relabeling::compile(rules).map_err(|cause| anyhow!("ruler.{key}: {cause}"))?;
     Ok(())
 }
 

@@ -135,7 +135,7 @@ impl DryRun {
         let memory = group.memory.state.reservation();
         let output = self.evaluator.evaluate(rule, time.minus(group.query_offset), memory).await?;
 
-        Ok(group.state.lock().rules[index].update(rule, output, time, group.limit())?)
+        group.state.lock().rules[index].update(rule, output, time, group.limit())
     }
 
     /// Returns the pending and firing alerts.

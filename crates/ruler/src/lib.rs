@@ -66,8 +66,8 @@ pub mod store;
 mod template;
 
 pub use config::{
-    AlertmanagerClient, AlertmanagerConfig, Config, ConfigError, KubernetesConfig, QueueConfig,
-    RemoteWriteConfig, WalConfig, WriteClientConfig,
+    AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, QueueConfig, RemoteWriteConfig,
+    WalConfig, WriteClientConfig,
 };
 pub use dry_run::{ActiveAlert, DryRun, DryRunOptions, RuleOutcome};
 pub use evaluator::recorded_labels;

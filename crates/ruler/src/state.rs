@@ -21,25 +21,6 @@ pub(crate) const STALE_NAN: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
 /// The first bytes of an error message are not charged, because the charge for the rule's definition covers them.
 const PREPAID_ERROR_BYTES: usize = 256;
 
-/// Why the output of a rule is rejected. The messages are Prometheus'.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum OutputError {
-    #[error("vector contains metrics with the same labelset after applying alert labels")]
-    DuplicateAlerts,
-    #[error("vector contains metrics with the same labelset after applying rule labels")]
-    DuplicateSeries,
-    #[error("exceeded limit of {limit} with {count} alerts")]
-    TooManyAlerts { limit: usize, count: usize },
-    #[error("exceeded limit of {limit} with {count} series")]
-    TooManySeries { limit: usize, count: usize },
-}
-
-impl From<OutputError> for Error {
-    fn from(error: OutputError) -> Self {
-        Self::invalid(error.to_string())
-    }
-}
-
 /// The result of [`RuleState::charge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChargeOutcome {
@@ -154,7 +135,7 @@ impl RuleState {
         output: RuleOutput,
         time: Timestamp,
         limit: usize,
-    ) -> Result<Vec<Sample>, OutputError> {
+    ) -> Result<Vec<Sample>, Error> {
         let samples = match output {
             RuleOutput::Alerts(alerts) => {
                 self.alerts.update(alerts, &rule.alert_options(limit), time)?;
@@ -184,13 +165,16 @@ impl RuleState {
     }
 }
 
-fn check_series(series: &[Sample], limit: usize) -> Result<(), OutputError> {
+/// The messages are Prometheus'.
+fn check_series(series: &[Sample], limit: usize) -> Result<(), Error> {
     let label_sets: BTreeSet<_> = series.iter().map(|sample| &sample.labels).collect();
     if label_sets.len() < series.len() {
-        return Err(OutputError::DuplicateSeries);
+        return Err(Error::invalid(
+            "vector contains metrics with the same labelset after applying rule labels",
+        ));
     }
     if limit > 0 && series.len() > limit {
-        return Err(OutputError::TooManySeries { limit, count: series.len() });
+        return Err(Error::invalid(format!("exceeded limit of {limit} with {} series", series.len())));
     }
     Ok(())
 }

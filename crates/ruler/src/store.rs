@@ -18,7 +18,7 @@ pub use bucket::BucketRuleStore;
 pub use files::LocalRuleStore;
 pub use kubernetes::KubernetesRuleWatcher;
 pub(crate) use kubernetes::MergedRuleStore;
-pub use proto::{DecodeError, decode as decode_group};
+pub use proto::decode as decode_group;
 
 /// The rule groups of a namespace, or the error that prevented loading them.
 pub type NamespaceRules = std::result::Result<Vec<Arc<RuleGroup>>, NamespaceError>;

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use http::StatusCode;
 use reqwest::RequestBuilder;
 use reqwest::redirect::Policy;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use skald_runtime::format_error_chain;
 use skald_runtime::tls::{Pem, Trust, client_config, system_roots};
 use url::Url;
 
 use super::OidcConfig;
-use super::error::{RefreshError, RequestError, SetupError};
 
 /// Deadline of a request, including its response body.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,16 +50,26 @@ pub struct ProviderResponse {
     pub body: Vec<u8>,
 }
 
+/// A request to the provider has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct RequestError(String);
+
+impl From<reqwest::Error> for RequestError {
+    fn from(error: reqwest::Error) -> Self {
+        Self(format_error_chain(&error.without_url()))
+    }
+}
+
 impl Discovery {
     /// Fetches the discovery document, and checks its issuer and URLs.
-    pub(super) async fn fetch(http: &reqwest::Client, config: &OidcConfig) -> Result<Self, RefreshError> {
+    pub(super) async fn fetch(http: &reqwest::Client, config: &OidcConfig) -> anyhow::Result<Self> {
         let url = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
-        let document: DiscoveryDocument = get_json(http, &url).await.map_err(RefreshError::Discovery)?;
+        let document: DiscoveryDocument =
+            get_json(http, &url).await.map_err(|error| anyhow!("discovery document: {error}"))?;
         if document.issuer != config.issuer {
-            return Err(RefreshError::WrongIssuer {
-                claimed: document.issuer.chars().take(MAX_QUOTED_ISSUER_CHARS).collect(),
-                configured: config.issuer.clone(),
-            });
+            let claimed: String = document.issuer.chars().take(MAX_QUOTED_ISSUER_CHARS).collect();
+            bail!("the provider calls itself {claimed:?}, but auth.oidc.issuer is {:?}", config.issuer);
         }
 
         let mut discovery = Self {
@@ -76,12 +87,12 @@ impl Discovery {
     }
 }
 
-fn parse_endpoint(config: &OidcConfig, name: &'static str, url: &str) -> Result<Url, RefreshError> {
-    config.parse_url(url).map_err(|reason| RefreshError::InvalidEndpoint { name, reason })
+fn parse_endpoint(config: &OidcConfig, name: &str, url: &str) -> anyhow::Result<Url> {
+    config.parse_url(url).map_err(|reason| anyhow!("{name} {reason}"))
 }
 
 /// Creates the client for all requests to the provider.
-pub(super) fn build(config: &OidcConfig) -> Result<reqwest::Client, SetupError> {
+pub(super) fn build(config: &OidcConfig) -> anyhow::Result<reqwest::Client> {
     let mut roots = system_roots();
     if !config.ca_file.as_os_str().is_empty() {
         roots.roots.clear();
@@ -98,7 +109,9 @@ pub(super) fn build(config: &OidcConfig) -> Result<reqwest::Client, SetupError> 
     if config.is_local() {
         builder = builder.no_proxy();
     }
-    builder.build().map_err(SetupError::HttpClient)
+    builder
+        .build()
+        .map_err(|error| anyhow!("auth.oidc: failed to create HTTP client: {}", format_error_chain(&error)))
 }
 
 pub(super) async fn get_json<T: DeserializeOwned>(
@@ -107,9 +120,9 @@ pub(super) async fn get_json<T: DeserializeOwned>(
 ) -> Result<T, RequestError> {
     let response = send(http.get(url)).await?;
     if response.status != StatusCode::OK {
-        return Err(RequestError::Status(response.status));
+        return Err(RequestError(format!("the provider returned {}", response.status)));
     }
-    serde_json::from_slice(&response.body).map_err(RequestError::InvalidJson)
+    serde_json::from_slice(&response.body).map_err(|error| RequestError(format!("invalid response: {error}")))
 }
 
 /// Sends a request to the provider, and reads the response.
@@ -122,7 +135,7 @@ pub async fn send(request: RequestBuilder) -> Result<ProviderResponse, RequestEr
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-            return Err(RequestError::TooLarge(MAX_RESPONSE_BYTES));
+            return Err(RequestError(format!("the response is larger than {MAX_RESPONSE_BYTES} bytes")));
         }
         body.extend_from_slice(&chunk);
     }

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 use skald_secret::Secret;
 use url::{Host, Url};
 
-use super::error::{ConfigError, UrlError};
 use crate::Permission;
 use crate::signin::parse_redirect_url;
 
@@ -79,7 +79,7 @@ impl OidcConfig {
     ///
     /// # Errors
     /// Returns the first invalid setting.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> anyhow::Result<()> {
         if *self == Self::default() {
             return Ok(());
         }
@@ -88,47 +88,51 @@ impl OidcConfig {
         self.validate_client()?;
 
         if self.keys_refresh_period < Duration::from_secs(1) {
-            return Err(ConfigError::ShortRefreshPeriod);
+            bail!("auth.oidc.keys_refresh_period must be at least 1s");
         }
         if self.tenant_permissions.is_empty() || self.tenant_permissions.contains(&Permission::Operate) {
-            return Err(ConfigError::InvalidTenantPermissions);
+            bail!("auth.oidc.tenant_permissions must list permissions other than operate");
         }
         if self.name_claim.is_empty() {
-            return Err(ConfigError::EmptyNameClaim);
+            bail!("auth.oidc.name_claim must not be empty");
         }
         Ok(())
     }
 
-    fn validate_issuer(&self) -> Result<(), ConfigError> {
+    fn validate_issuer(&self) -> anyhow::Result<()> {
         // An issuer from an unset environment variable must not silently disable authentication.
         if self.issuer.is_empty() {
-            return Err(ConfigError::MissingIssuer);
+            bail!("auth.oidc.issuer is required by the other settings of auth.oidc");
         }
 
-        let issuer = self.parse_url(&self.issuer).map_err(ConfigError::InvalidIssuer)?;
+        let issuer = self.parse_url(&self.issuer).map_err(|error| anyhow!("auth.oidc.issuer {error}"))?;
         if issuer.query().is_some() || issuer.fragment().is_some() {
-            return Err(ConfigError::IssuerWithQuery);
+            bail!("auth.oidc.issuer must not have a query or a fragment");
         }
         Ok(())
     }
 
     /// Validates the settings that identify this service to the provider.
-    fn validate_client(&self) -> Result<(), ConfigError> {
+    fn validate_client(&self) -> anyhow::Result<()> {
         if self.audiences.is_empty() && self.client_id.is_empty() {
-            return Err(ConfigError::MissingAudience);
+            bail!(
+                "auth.oidc.audiences or auth.oidc.client_id is required, so that tokens for other services are refused"
+            );
         }
         if self.audiences.iter().any(String::is_empty) {
-            return Err(ConfigError::EmptyAudience);
+            bail!("auth.oidc.audiences must not contain an empty string");
         }
 
         if !self.client_secret.is_empty() && !self.client_secret_file.as_os_str().is_empty() {
-            return Err(ConfigError::TwoClientSecrets);
+            bail!("auth.oidc.client_secret and auth.oidc.client_secret_file are mutually exclusive");
         }
         if !self.redirect_url.is_empty() && parse_redirect_url(&self.redirect_url).is_none() {
-            return Err(ConfigError::InvalidRedirectUrl);
+            bail!(
+                "auth.oidc.redirect_url must be an HTTP or HTTPS URL without credentials that ends with /auth/callback"
+            );
         }
         if !self.scopes.iter().any(|scope| scope == "openid") {
-            return Err(ConfigError::MissingOpenidScope);
+            bail!("auth.oidc.scopes must contain openid");
         }
         Ok(())
     }
@@ -143,17 +147,20 @@ impl OidcConfig {
         Url::parse(&self.issuer).is_ok_and(|issuer| is_loopback(&issuer))
     }
 
-    /// Parses a URL of the provider, and checks that it is safe to use.
-    pub(super) fn parse_url(&self, text: &str) -> Result<Url, UrlError> {
-        let url = Url::parse(text).map_err(|_| UrlError::Malformed)?;
+    /// Parses a URL of the provider, and checks that it is safe to use. The error completes a sentence that begins with
+    /// the name of the URL. It omits the URL, which may contain a password.
+    pub(super) fn parse_url(&self, text: &str) -> anyhow::Result<Url> {
+        let url = Url::parse(text).map_err(|_| anyhow!("is not a valid URL"))?;
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(UrlError::HasCredentials);
+            bail!("must not contain credentials");
         }
 
         match url.scheme() {
             "https" => Ok(url),
             "http" if self.insecure_allow_http || (self.is_local() && is_loopback(&url)) => Ok(url),
-            _ => Err(UrlError::Insecure),
+            _ => Err(anyhow!(
+                "must use https, unless it is on loopback or auth.oidc.insecure_allow_http is set"
+            )),
         }
     }
 }

@@ -161,7 +161,7 @@ fn validates_settings() {
         json!({"issuer": "http://[::1]"}),
         json!({"issuer": "http://keycloak", "insecure_allow_http": true}),
     ] {
-        assert_eq!(validate(&changes), Ok(()), "{changes}");
+        assert!(validate(&changes).is_ok(), "{changes}");
     }
     for (changes, expected) in [
         (json!({"issuer": null}), "issuer is required"),

@@ -1,8 +1,8 @@
 //! The cluster's shared keys, which authenticate gossip packets and gRPC calls.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
 
@@ -14,20 +14,6 @@ const SIGNATURE_BYTES: usize = 32;
 const MIN_KEY_BYTES: usize = 16;
 /// A token is the signature of this text. It is not a valid packet, so no captured packet reveals a token.
 const TOKEN_MESSAGE: &[u8] = b"skald grpc token";
-
-/// A failure to load the key file. Each variant holds its path.
-#[derive(Debug, thiserror::Error)]
-pub enum KeyFileError {
-    /// The file cannot be read.
-    #[error("failed to read {0}: {1}")]
-    Read(PathBuf, io::Error),
-    /// One of the keys is too short.
-    #[error("{0}: {1}")]
-    ShortKey(PathBuf, ShortKeyError),
-    /// The file has only blank lines.
-    #[error("{0}: file contains no key")]
-    Empty(PathBuf),
-}
 
 /// A key that is too short to be safe.
 #[derive(Debug, thiserror::Error)]
@@ -47,16 +33,16 @@ pub(crate) struct Keys(Vec<hmac::Key>);
 
 impl Keys {
     /// Loads a file with one key per line. An empty path yields no keys.
-    pub(crate) fn load(file: &Path) -> Result<Self, KeyFileError> {
+    pub(crate) fn load(file: &Path) -> anyhow::Result<Self> {
         if file.as_os_str().is_empty() {
             return Ok(Self::default());
         }
 
-        let contents =
-            std::fs::read_to_string(file).map_err(|error| KeyFileError::Read(file.to_owned(), error))?;
-        let keys = Self::parse(&contents).map_err(|error| KeyFileError::ShortKey(file.to_owned(), error))?;
+        let contents = std::fs::read_to_string(file)
+            .map_err(|error| anyhow!("failed to read {}: {error}", file.display()))?;
+        let keys = Self::parse(&contents).map_err(|error| anyhow!("{}: {error}", file.display()))?;
         if keys.0.is_empty() {
-            return Err(KeyFileError::Empty(file.to_owned()));
+            bail!("{}: file contains no key", file.display());
         }
         Ok(keys)
     }
@@ -105,7 +91,7 @@ impl PeerTokens {
     ///
     /// # Errors
     /// Fails if the file is unreadable or empty, or if a key is too short.
-    pub fn load(file: &Path) -> Result<Self, KeyFileError> {
+    pub fn load(file: &Path) -> anyhow::Result<Self> {
         let keys = Keys::load(file)?;
         Ok(Self(keys.0.iter().map(derive_token).collect()))
     }

@@ -243,8 +243,7 @@ impl GroupRunner {
         let state = &mut group_state.rules[index];
         let alerts_before = state.alerts.summarize();
 
-        let samples =
-            result.output.and_then(|output| Ok(state.update(rule, output, time, self.group.limit())?));
+        let samples = result.output.and_then(|output| state.update(rule, output, time, self.group.limit()));
         for (labels, since) in result.active_since {
             state.alerts.backdate(&labels, since, rule.hold_duration(), time);
         }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
@@ -13,8 +14,7 @@ use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
 use skald_http_client::settings::{BasicAuth, CredentialSettings, SettingsError, TlsConfig, parse_url};
 use skald_http_client::{
-    Authorization, AuthorizationError, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv,
-    printable_host,
+    Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host,
 };
 use skald_model::{Labels, TenantId};
 use skald_runtime::{Backoff, Clock, LogThrottle};
@@ -25,7 +25,7 @@ use url::Url;
 
 use super::PostableAlert;
 use crate::config::{AlertmanagerClient, AlertmanagerConfig};
-use crate::endpoint::{EndpointError, ORG_ID, org_id, strip_userinfo};
+use crate::endpoint::{ORG_ID, org_id, strip_userinfo};
 use crate::memory::{Account, Budget, Reservation};
 use crate::metrics::NotificationMetrics;
 
@@ -40,21 +40,6 @@ type Queue = BTreeMap<Labels, QueuedAlert>;
 struct QueuedAlert {
     alert: PostableAlert,
     _reservation: Reservation,
-}
-
-/// Why a batch of alerts was not delivered.
-#[derive(Debug, thiserror::Error)]
-enum SendError {
-    #[error(transparent)]
-    Authorization(#[from] AuthorizationError),
-    #[error(transparent)]
-    Request(#[from] skald_http_client::Error),
-    #[error("request timed out after {0:?} (notification_timeout)")]
-    Timeout(Duration),
-    #[error("no DNS records for {host}")]
-    NoRecords { host: String },
-    #[error("failed to resolve {host}: {cause}")]
-    Lookup { host: String, cause: io::Error },
 }
 
 /// Delivers one tenant's alerts to one Alertmanager URL.
@@ -95,7 +80,7 @@ impl Alertmanager {
         clock: Arc<dyn Clock>,
         metrics: &NotificationMetrics,
         memory: &Budget,
-    ) -> Result<Self, EndpointError> {
+    ) -> anyhow::Result<Self> {
         let timeout = config.notification_timeout;
         let mut url = parse_url("alertmanager_url", address)?;
         let authorization = authorization(&config.alertmanager_client, &url, timeout)?;
@@ -211,7 +196,7 @@ impl Alertmanager {
         }
     }
 
-    fn report_failure(&self, alerts: u64, error: &SendError) {
+    fn report_failure(&self, alerts: u64, error: &anyhow::Error) {
         self.errors.inc_by(alerts);
         if let Some(repeats) = self.error_throttle.record() {
             let tenant = &self.tenant;
@@ -245,7 +230,7 @@ impl Alertmanager {
     }
 
     /// Posts to all discovered hosts concurrently. One success is enough, because they form a cluster.
-    async fn post_to_all(&self, dns_cache: &mut DnsCache, body: Bytes) -> Result<(), SendError> {
+    async fn post_to_all(&self, dns_cache: &mut DnsCache, body: Bytes) -> anyhow::Result<()> {
         let Some(refresh_interval) = self.discovery_interval else {
             return self.post(self.url.clone(), body).await;
         };
@@ -259,7 +244,7 @@ impl Alertmanager {
         results.into_iter().collect()
     }
 
-    async fn post(&self, url: Url, body: Bytes) -> Result<(), SendError> {
+    async fn post(&self, url: Url, body: Bytes) -> anyhow::Result<()> {
         let mut headers = HeaderMap::new();
         if let Some(authorization) = &self.authorization {
             headers.insert(AUTHORIZATION, authorization.header().await?);
@@ -267,8 +252,9 @@ impl Alertmanager {
 
         let request = Request { method: Method::POST, url, headers, body };
         let post = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {});
-        let response =
-            tokio::time::timeout(self.timeout, post).await.map_err(|_| SendError::Timeout(self.timeout))?;
+        let response = tokio::time::timeout(self.timeout, post)
+            .await
+            .map_err(|_| anyhow!("request timed out after {:?} (notification_timeout)", self.timeout))?;
         let Err(error) = response else { return Ok(()) };
 
         if error.status() == Some(StatusCode::UNAUTHORIZED)
@@ -339,7 +325,7 @@ struct DnsCache {
 
 impl DnsCache {
     /// Returns one URL per discovered host. Falls back to the cached result if the lookup fails or is empty.
-    async fn resolve(&mut self, url: &Url, refresh_interval: Duration) -> Result<Vec<Url>, SendError> {
+    async fn resolve(&mut self, url: &Url, refresh_interval: Duration) -> anyhow::Result<Vec<Url>> {
         if self.resolved_at.is_some_and(|resolved_at| resolved_at.elapsed() < refresh_interval) {
             return Ok(self.urls.clone());
         }
@@ -352,8 +338,8 @@ impl DnsCache {
                 Ok(self.urls.clone())
             }
             _ if !self.urls.is_empty() => Ok(self.urls.clone()),
-            Ok(_) => Err(SendError::NoRecords { host: printable_host(url).to_owned() }),
-            Err(cause) => Err(SendError::Lookup { host: printable_host(url).to_owned(), cause }),
+            Ok(_) => Err(anyhow!("no DNS records for {}", printable_host(url))),
+            Err(cause) => Err(anyhow!("failed to resolve {}: {cause}", printable_host(url))),
         }
     }
 }

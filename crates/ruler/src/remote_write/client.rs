@@ -21,7 +21,7 @@ use url::Url;
 use super::proto::{Label, TimeSeries, WriteRequest};
 use super::wal::{Position, Records, Wal};
 use crate::config::{QueueConfig, WriteClientConfig};
-use crate::endpoint::{EndpointError, ORG_ID, org_id, strip_userinfo};
+use crate::endpoint::{ORG_ID, org_id, strip_userinfo};
 use crate::memory::{Account, Reservation};
 use crate::metrics::WriteMetrics;
 
@@ -34,17 +34,6 @@ const MIN_READ_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Phrases in which Prometheus rejects old or duplicate samples.
 const OUT_OF_ORDER_PHRASES: [&str; 4] = ["out of order", "duplicate sample", "out of bounds", "too old"];
-
-/// Why the next records of the WAL cannot be loaded.
-#[derive(Debug, thiserror::Error)]
-enum ReadError {
-    #[error(transparent)]
-    Task(#[from] tokio::task::JoinError),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error(transparent)]
-    Memory(#[from] skald_model::Error),
-}
 
 /// Why an endpoint rejected a request for good.
 #[derive(PartialEq, Eq)]
@@ -110,7 +99,7 @@ impl WriteClient {
         add_org_id_header: bool,
         position_file: PathBuf,
         metrics: &WriteMetrics,
-    ) -> Result<Self, EndpointError> {
+    ) -> anyhow::Result<Self> {
         let mut url = parse_url("url", &config.url)?;
         let credentials = CredentialSettings {
             basic_auth: config.basic_auth.as_ref(),
@@ -330,7 +319,7 @@ impl WriteClient {
 }
 
 /// Reads the records after `from`, and sizes `memory` for decoding and sending them.
-async fn read_records(wal: Arc<Wal>, from: Position, memory: &Reservation) -> Result<Records, ReadError> {
+async fn read_records(wal: Arc<Wal>, from: Position, memory: &Reservation) -> anyhow::Result<Records> {
     let records = skald_runtime::blocking(move || wal.read(from, MAX_READ_BYTES)).await??;
     memory.resize(DECODED_SIZE_FACTOR * records.payloads.len())?;
     Ok(records)

@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use skald_model::{Error, Kind, Labels, Result, TenantId};
@@ -20,25 +21,15 @@ use crate::memory::{Reservation, TenantMemory};
 use crate::query_client::Sample;
 use crate::rules::RuleGroup;
 use crate::state::{GroupState, STALE_NAN};
-use crate::store::NamespaceError;
 
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_SYNCS: usize = 8;
-
-/// Why some rules of a tenant keep their previous version.
-#[derive(Debug, thiserror::Error)]
-enum LoadError {
-    #[error(transparent)]
-    Namespace(NamespaceError),
-    #[error("group {} in namespace {}: {cause}", name.group, name.namespace)]
-    Group { name: GroupName, cause: Error },
-}
 
 /// A tenant's groups, as definitions or compiled, and the errors in loading them so far.
 #[derive(Default)]
 struct RuleSet<T> {
     groups: GroupsByName<Arc<T>>,
-    errors: Vec<LoadError>,
+    errors: Vec<anyhow::Error>,
 }
 
 struct FinishedSync {
@@ -116,7 +107,7 @@ impl Ruler {
     }
 
     /// Syncs one tenant. Returns the errors of namespaces and groups that failed to load.
-    async fn sync_tenant(&self, tenant: &TenantId) -> Result<Vec<LoadError>> {
+    async fn sync_tenant(&self, tenant: &TenantId) -> Result<Vec<anyhow::Error>> {
         let definitions = self.read_definitions(tenant).await?;
         let RuleSet { groups, errors } = self.compile(tenant, definitions).await?;
 
@@ -145,7 +136,7 @@ impl Ruler {
 
         for (namespace, groups) in self.rules.groups(tenant).await? {
             let groups = groups.unwrap_or_else(|error| {
-                definitions.errors.push(LoadError::Namespace(error));
+                definitions.errors.push(error.into());
                 self.loaded_definitions(tenant, &namespace)
             });
             for group in groups {
@@ -320,7 +311,7 @@ impl Compiler {
                     if let Some(previous) = self.current.get(&name) {
                         groups.insert(name.clone(), previous.group.clone());
                     }
-                    errors.push(LoadError::Group { name, cause });
+                    errors.push(anyhow!("group {} in namespace {}: {cause}", name.group, name.namespace));
                 }
             }
         }

@@ -3,8 +3,6 @@
 use std::fmt;
 
 use skald_config::yaml;
-use skald_gotext::TemplateError;
-use skald_logql::ParseError;
 
 /// A rule file or Kubernetes manifest that cannot be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -38,27 +36,5 @@ impl fmt::Display for ValidationErrors {
 
 /// One defect of a rule group or a rule.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ValidationError {
-    #[error("group {index}: Groupname must not be empty")]
-    EmptyGroupName { index: usize },
-    #[error("groupname: \"{0}\" is repeated in the same file")]
-    DuplicateGroupName(String),
-    #[error("only one of 'record' and 'alert' must be set")]
-    BothRecordAndAlert,
-    #[error("one of 'record' or 'alert' must be set")]
-    NeitherRecordNorAlert,
-    #[error("field 'expr' must be set in rule")]
-    MissingExpression,
-    #[error("could not parse expression for {kind} '{rule}' in group '{group}': {cause}")]
-    InvalidExpression { kind: &'static str, rule: String, group: String, cause: Box<ParseError> },
-    #[error("invalid field '{0}' in recording rule")]
-    AlertFieldInRecordingRule(&'static str),
-    #[error("invalid recording rule name: {0}")]
-    InvalidMetricName(String),
-    #[error("invalid label name: {0}")]
-    InvalidLabelName(String),
-    #[error("invalid annotation name: {0}")]
-    InvalidAnnotationName(String),
-    #[error("{kind} \"{name}\": {cause}")]
-    InvalidTemplate { kind: &'static str, name: String, cause: TemplateError },
-}
+#[error("{0}")]
+pub(super) struct ValidationError(pub(super) String);

@@ -19,10 +19,11 @@ pub fn validate_groups(groups: &[RuleGroup]) -> Result<(), ValidationErrors> {
     let mut errors = vec![];
     for (index, group) in groups.iter().enumerate() {
         if group.name.is_empty() {
-            errors.push(ValidationError::EmptyGroupName { index });
+            errors.push(ValidationError(format!("group {index}: Groupname must not be empty")));
         }
         if !names.insert(&group.name) {
-            errors.push(ValidationError::DuplicateGroupName(group.name.clone()));
+            let message = format!("groupname: \"{}\" is repeated in the same file", group.name);
+            errors.push(ValidationError(message));
         }
         errors.extend(validate_labels(group.labels.keys()).err());
         errors.extend(group.rules.iter().filter_map(|rule| validate_rule(rule, &group.name).err()));
@@ -34,10 +35,10 @@ pub fn validate_groups(groups: &[RuleGroup]) -> Result<(), ValidationErrors> {
 fn validate_rule(rule: &Rule, group: &str) -> Result<(), ValidationError> {
     let is_recording = !rule.record.is_empty();
     if is_recording && rule.is_alerting() {
-        return Err(ValidationError::BothRecordAndAlert);
+        return Err(ValidationError("only one of 'record' and 'alert' must be set".to_owned()));
     }
     if !is_recording && !rule.is_alerting() {
-        return Err(ValidationError::NeitherRecordNorAlert);
+        return Err(ValidationError("one of 'record' or 'alert' must be set".to_owned()));
     }
 
     validate_expression(rule, group)?;
@@ -47,21 +48,20 @@ fn validate_rule(rule: &Rule, group: &str) -> Result<(), ValidationError> {
 
     validate_labels(rule.labels.keys())?;
     if let Some(name) = rule.annotations.keys().find(|name| !is_label_name(name)) {
-        return Err(ValidationError::InvalidAnnotationName(name.clone()));
+        return Err(ValidationError(format!("invalid annotation name: {name}")));
     }
     validate_templates(rule)
 }
 
 fn validate_expression(rule: &Rule, group: &str) -> Result<(), ValidationError> {
     if rule.expr.is_empty() {
-        return Err(ValidationError::MissingExpression);
+        return Err(ValidationError("field 'expr' must be set in rule".to_owned()));
     }
 
-    parse_expression(&rule.expr).map_err(|error| ValidationError::InvalidExpression {
-        kind: if rule.is_alerting() { "alert" } else { "record" },
-        rule: rule.name().to_owned(),
-        group: group.to_owned(),
-        cause: Box::new(error),
+    parse_expression(&rule.expr).map_err(|error| {
+        let kind = if rule.is_alerting() { "alert" } else { "record" };
+        let name = rule.name();
+        ValidationError(format!("could not parse expression for {kind} '{name}' in group '{group}': {error}"))
     })?;
     Ok(())
 }
@@ -81,19 +81,19 @@ fn validate_recording_rule(rule: &Rule) -> Result<(), ValidationError> {
         ("keep_firing_for", rule.keep_firing_for.is_some()),
     ];
     if let Some((field, _)) = fields.iter().find(|(_, is_set)| *is_set) {
-        return Err(ValidationError::AlertFieldInRecordingRule(field));
+        return Err(ValidationError(format!("invalid field '{field}' in recording rule")));
     }
 
     // Metric names follow the label name syntax, but may also contain colons.
     if !is_label_name(&rule.record.replace(':', "_")) {
-        return Err(ValidationError::InvalidMetricName(rule.record.clone()));
+        return Err(ValidationError(format!("invalid recording rule name: {}", rule.record)));
     }
     Ok(())
 }
 
 fn validate_labels<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), ValidationError> {
     match names.find(|name| !is_label_name(name) || *name == "__name__") {
-        Some(name) => Err(ValidationError::InvalidLabelName(name.clone())),
+        Some(name) => Err(ValidationError(format!("invalid label name: {name}"))),
         None => Ok(()),
     }
 }
@@ -106,11 +106,8 @@ fn validate_templates(rule: &Rule) -> Result<(), ValidationError> {
     let labels = rule.labels.iter().map(|pair| ("label", pair));
     let annotations = rule.annotations.iter().map(|pair| ("annotation", pair));
     for (kind, (name, text)) in labels.chain(annotations) {
-        NamedTemplate::parse(&rule.alert, name, text).map_err(|cause| ValidationError::InvalidTemplate {
-            kind,
-            name: name.clone(),
-            cause,
-        })?;
+        NamedTemplate::parse(&rule.alert, name, text)
+            .map_err(|cause| ValidationError(format!("{kind} \"{name}\": {cause}")))?;
     }
     Ok(())
 }

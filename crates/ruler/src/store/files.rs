@@ -7,26 +7,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::bail;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use skald_model::{Error, Result, TenantId};
 
 use super::{NamespaceError, NamespaceRules, RuleStore};
-use crate::rules::{DocumentError, RuleGroup, parse_file};
+use crate::rules::{RuleGroup, parse_file};
 
 /// Larger rule files are rejected.
 const MAX_FILE_BYTES: u64 = 16 << 20;
-
-/// Why a rule file cannot be loaded.
-#[derive(Debug, thiserror::Error)]
-enum FileError {
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("rule file too large: {0} bytes, limit is {MAX_FILE_BYTES}")]
-    TooLarge(u64),
-    #[error(transparent)]
-    Invalid(#[from] DocumentError),
-}
 
 /// A read-only [`RuleStore`] that loads `<directory>/<tenant>/<namespace>`.
 pub struct LocalRuleStore {
@@ -143,10 +133,10 @@ fn read_namespaces(tenant_dir: &Path) -> io::Result<BTreeMap<String, NamespaceRu
     Ok(namespaces)
 }
 
-fn read_file(path: &Path) -> std::result::Result<Vec<Arc<RuleGroup>>, FileError> {
+fn read_file(path: &Path) -> anyhow::Result<Vec<Arc<RuleGroup>>> {
     let length = fs::metadata(path)?.len();
     if length > MAX_FILE_BYTES {
-        return Err(FileError::TooLarge(length));
+        bail!("rule file too large: {length} bytes, limit is {MAX_FILE_BYTES}");
     }
 
     let groups = parse_file(&fs::read_to_string(path)?)?;

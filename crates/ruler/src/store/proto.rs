@@ -3,29 +3,13 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
 use prost::Message;
 
 use crate::rules::{Pairs, Rule, RuleGroup};
 
 /// The tag of the leading `fixed32` field 2000, a CRC-32 of the rest. Loki skips the field and does not write it.
 const CHECKSUM_TAG: [u8; 2] = [0x85, 0x7d];
-
-/// A stored rule group that is corrupt.
-#[derive(Debug, thiserror::Error)]
-pub enum DecodeError {
-    /// The bytes do not match their checksum.
-    #[error("checksum mismatch")]
-    ChecksumMismatch,
-    /// The bytes are not a valid message.
-    #[error(transparent)]
-    Malformed(#[from] prost::DecodeError),
-    /// The group has no name, as in an empty object.
-    #[error("missing group name")]
-    MissingName,
-    /// The label policy does not parse.
-    #[error(transparent)]
-    InvalidPolicy(skald_model::Error),
-}
 
 #[derive(Clone, PartialEq, Message)]
 struct RuleGroupDesc {
@@ -108,16 +92,16 @@ pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8
 ///
 /// # Errors
 /// Fails on a checksum mismatch, malformed protobuf, a missing group name, or an invalid policy.
-pub fn decode(bytes: &[u8]) -> Result<RuleGroup, DecodeError> {
+pub fn decode(bytes: &[u8]) -> anyhow::Result<RuleGroup> {
     if let Some((crc, rest)) = bytes.strip_prefix(&CHECKSUM_TAG).and_then(<[u8]>::split_first_chunk)
         && *crc != crc32fast::hash(rest).to_le_bytes()
     {
-        return Err(DecodeError::ChecksumMismatch);
+        bail!("checksum mismatch");
     }
 
     let message = RuleGroupDesc::decode(bytes)?;
     if message.name.is_empty() {
-        return Err(DecodeError::MissingName);
+        bail!("missing group name");
     }
 
     Ok(RuleGroup {
@@ -127,7 +111,7 @@ pub fn decode(bytes: &[u8]) -> Result<RuleGroup, DecodeError> {
         limit: message.limit,
         labels: decode_pairs(message.labels),
         rules: message.rules.into_iter().map(decode_rule).collect(),
-        policy: message.policy.parse().map_err(DecodeError::InvalidPolicy)?,
+        policy: message.policy.parse()?,
     })
 }
 
