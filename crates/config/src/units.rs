@@ -23,23 +23,8 @@ const PRINTED_UNITS: [(&str, u64); 6] =
 
 /// A text is not a duration or a size.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ParseError {
-    /// The duration is malformed.
-    #[error("invalid duration {0:?}: expected for example 30s, 5m, 1h30m or 7d")]
-    InvalidDuration(String),
-    /// The duration does not fit into 64 bits of nanoseconds.
-    #[error("duration {0:?} exceeds the maximum of 292 years")]
-    DurationTooLong(String),
-    /// The [`Period`] is malformed. The message is Go's.
-    #[error("{0}")]
-    InvalidPeriod(skald_literals::units::ParseUnitError),
-    /// The [`Period`] is negative.
-    #[error("invalid duration {0}: must not be negative")]
-    NegativePeriod(String),
-    /// The size is malformed, or does not fit into 64 bits.
-    #[error("invalid size {0:?}: expected for example 1048576, 256KB, 1.5MB or 2GB")]
-    InvalidSize(String),
-}
+#[error("{0}")]
+pub struct ParseError(String);
 
 /// Parses a duration into nanoseconds. Accepts Go syntax (`1h30m`, `1.5s`), Prometheus syntax (`7d`, `1w`,
 /// `1y`) and a bare `0`.
@@ -52,8 +37,11 @@ pub fn parse_nanos(text: &str) -> Result<i64, ParseError> {
         "0" => Some(0),
         components => sum_components(components),
     };
-    let nanos = nanos.ok_or_else(|| ParseError::InvalidDuration(text.to_owned()))?;
-    i64::try_from(nanos).map_err(|_| ParseError::DurationTooLong(text.to_owned()))
+    let nanos = nanos.ok_or_else(|| {
+        ParseError(format!("invalid duration {text:?}: expected for example 30s, 5m, 1h30m or 7d"))
+    })?;
+    i64::try_from(nanos)
+        .map_err(|_| ParseError(format!("duration {text:?} exceeds the maximum of 292 years")))
 }
 
 /// Returns the nanoseconds of a sequence of numbers with units, or `None` if it is malformed.
@@ -133,9 +121,9 @@ pub fn format_duration(duration: Duration) -> String {
 /// Fails if `text` is malformed or overflows `u64`.
 pub fn parse_bytes(text: &str) -> Result<u64, ParseError> {
     let (number, unit) = split_number(text.trim());
-    unit_bytes(unit.trim())
-        .and_then(|scale| scale_number(number, scale))
-        .ok_or_else(|| ParseError::InvalidSize(text.to_owned()))
+    unit_bytes(unit.trim()).and_then(|scale| scale_number(number, scale)).ok_or_else(|| {
+        ParseError(format!("invalid size {text:?}: expected for example 1048576, 256KB, 1.5MB or 2GB"))
+    })
 }
 
 fn unit_bytes(unit: &str) -> Option<u64> {

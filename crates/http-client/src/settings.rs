@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::header::{HeaderMap, HeaderName, HeaderValue, InvalidHeaderName, InvalidHeaderValue};
-use rustls::pki_types::{InvalidDnsNameError, ServerName};
+use http::header::{HeaderMap, HeaderName, HeaderValue};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, version};
 use serde::{Deserialize, Serialize};
 use skald_runtime::tls::{Identity, Pem, TlsError, Trust, client_config_for_versions, system_roots};
@@ -18,50 +18,17 @@ use crate::{HttpClient, HttpSettings};
 
 /// An invalid HTTP client setting. The message names the setting and contains no credentials.
 #[derive(Debug, thiserror::Error)]
-pub enum SettingsError {
-    /// A URL is malformed.
-    #[error("invalid {setting} {url}: {cause}")]
-    InvalidUrl {
-        /// The name of the setting.
-        setting: String,
-        /// Its value.
-        url: SecretUrl,
-        /// What is wrong with it.
-        cause: url::ParseError,
-    },
-    /// A key of `headers` is not a valid header name.
-    #[error("headers: {0}")]
-    InvalidHeaderName(InvalidHeaderName),
-    /// The value of this header contains invalid characters.
-    #[error("header {0}: {1}")]
-    InvalidHeaderValue(HeaderName, InvalidHeaderValue),
-    /// A certificate or key cannot be loaded.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// `server_name` is neither a DNS name nor an IP address.
-    #[error("tls_config.server_name: {0}")]
-    InvalidServerName(InvalidDnsNameError),
-    /// Only one of the client certificate and its key is set.
-    #[error("tls_config: certificate and key must be set together")]
-    IncompleteIdentity,
-    /// `min_version` or `max_version` does not name a TLS version.
-    #[error("tls_config: unknown TLS version {0:?}, expected TLS12 or TLS13")]
-    UnknownTlsVersion(String),
-    /// The range of TLS versions includes no supported version.
-    #[error("tls_config: min_version and max_version must allow TLS12 or TLS13")]
-    NoSupportedTlsVersion,
-    /// This secret is given both inline and as a file.
-    #[error("at most one of {0} & {0}_file must be configured")]
-    InlineAndFile(&'static str),
-    /// More than one authentication method is configured.
-    #[error(
-        "at most one of basic_auth, oauth2, bearer_token, bearer_token_file & authorization must be configured"
-    )]
-    SeveralMethods,
-    /// The HTTP library rejected the settings.
-    #[error("failed to set up the HTTP client: {0}")]
-    Client(reqwest::Error),
+#[error("{0}")]
+pub struct SettingsError(String);
+
+impl From<TlsError> for SettingsError {
+    fn from(error: TlsError) -> Self {
+        Self(error.to_string())
+    }
 }
+
+const SEVERAL_METHODS: &str =
+    "at most one of basic_auth, oauth2, bearer_token, bearer_token_file & authorization must be configured";
 
 /// The `basic_auth` section.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -190,8 +157,8 @@ impl TlsConfig {
         if self.server_name.is_empty() {
             return Ok(Trust::SignedBy(roots));
         }
-        let name =
-            ServerName::try_from(self.server_name.clone()).map_err(SettingsError::InvalidServerName)?;
+        let name = ServerName::try_from(self.server_name.clone())
+            .map_err(|error| SettingsError(format!("tls_config.server_name: {error}")))?;
         Ok(Trust::SignedForName(roots, name))
     }
 
@@ -202,7 +169,7 @@ impl TlsConfig {
         match (certificate, key) {
             (None, None) => Ok(None),
             (Some(certificate), Some(key)) => Ok(Some(Identity::new(&certificate, &key)?)),
-            _ => Err(SettingsError::IncompleteIdentity),
+            _ => Err(SettingsError("tls_config: certificate and key must be set together".to_owned())),
         }
     }
 }
@@ -221,7 +188,9 @@ pub fn tls_versions(min: &str, max: &str) -> Result<Vec<&'static SupportedProtoc
         .map(|(_, version)| version)
         .collect();
     if versions.is_empty() {
-        return Err(SettingsError::NoSupportedTlsVersion);
+        return Err(SettingsError(
+            "tls_config: min_version and max_version must allow TLS12 or TLS13".to_owned(),
+        ));
     }
     Ok(versions)
 }
@@ -231,7 +200,7 @@ fn parse_tls_version(name: &str) -> Result<Option<&str>, SettingsError> {
     match name {
         "" => Ok(None),
         "TLS10" | "TLS11" | "TLS12" | "TLS13" => Ok(Some(name)),
-        _ => Err(SettingsError::UnknownTlsVersion(name.to_owned())),
+        _ => Err(SettingsError(format!("tls_config: unknown TLS version {name:?}, expected TLS12 or TLS13"))),
     }
 }
 
@@ -252,11 +221,7 @@ fn load_pem(setting: &str, inline: &str, file: &Path) -> Result<Option<Pem>, Set
 /// # Errors
 /// Fails if `url` is invalid. The error names the setting and redacts the URL.
 pub fn parse_url(name: &str, url: &SecretUrl) -> Result<Url, SettingsError> {
-    url.expose().parse().map_err(|cause| SettingsError::InvalidUrl {
-        setting: name.to_owned(),
-        url: url.clone(),
-        cause,
-    })
+    url.expose().parse().map_err(|cause| SettingsError(format!("invalid {name} {url}: {cause}")))
 }
 
 /// Converts a `headers` setting. The values are marked as sensitive, which keeps them out of errors.
@@ -268,9 +233,9 @@ pub fn parse_headers(headers: &BTreeMap<String, Secret>) -> Result<HeaderMap, Se
     for (name, value) in headers {
         // A missing space, as in `{name:secret}`, makes the secret part of the YAML key. The error must
         // therefore not quote an invalid name.
-        let name = HeaderName::try_from(name).map_err(SettingsError::InvalidHeaderName)?;
+        let name = HeaderName::try_from(name).map_err(|error| SettingsError(format!("headers: {error}")))?;
         let mut value = HeaderValue::from_str(value.expose())
-            .map_err(|error| SettingsError::InvalidHeaderValue(name.clone(), error))?;
+            .map_err(|error| SettingsError(format!("header {name}: {error}")))?;
         value.set_sensitive(true);
         parsed.append(name, value);
     }
@@ -290,7 +255,8 @@ impl HttpClient {
     ) -> Result<Self, SettingsError> {
         let proxy = if proxy.is_empty() { None } else { Some(parse_url("proxy_url", proxy)?) };
         let settings = HttpSettings { headers, tls: tls.to_client_config()?, accept_gzip: false, timeout };
-        Self::with_proxy(settings, proxy.as_ref()).map_err(SettingsError::Client)
+        Self::with_proxy(settings, proxy.as_ref())
+            .map_err(|error| SettingsError(format!("failed to set up the HTTP client: {error}")))
     }
 }
 
@@ -334,7 +300,7 @@ impl CredentialSettings<'_> {
             self.has_bearer_token(),
         ];
         if methods.into_iter().filter(|is_set| *is_set).count() > 1 {
-            return Err(SettingsError::SeveralMethods);
+            return Err(SettingsError(SEVERAL_METHODS.to_owned()));
         }
         Ok(())
     }
@@ -370,7 +336,7 @@ impl CredentialSettings<'_> {
         }
 
         if sources.len() > 1 {
-            return Err(SettingsError::SeveralMethods);
+            return Err(SettingsError(SEVERAL_METHODS.to_owned()));
         }
         Ok(sources.pop().or_else(|| credentials_from_url(url)))
     }
@@ -385,9 +351,9 @@ impl CredentialSettings<'_> {
 }
 
 /// Fails if the secret `name` is given both inline and as a file.
-fn check_single_source(name: &'static str, inline: &str, file: Option<&Path>) -> Result<(), SettingsError> {
+fn check_single_source(name: &str, inline: &str, file: Option<&Path>) -> Result<(), SettingsError> {
     if !inline.is_empty() && file.is_some() {
-        return Err(SettingsError::InlineAndFile(name));
+        return Err(SettingsError(format!("at most one of {name} & {name}_file must be configured")));
     }
     Ok(())
 }

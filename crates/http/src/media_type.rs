@@ -10,20 +10,10 @@ const SPECIALS: &[u8] = b"()<>@,;:\\\"/[]?=";
 
 /// Why a `Content-Type` is malformed, in the words of Go's `mime` package.
 #[derive(Debug, thiserror::Error)]
-enum SyntaxError {
-    #[error("no media type")]
-    MissingType,
-    #[error("expected slash after first token")]
-    MissingSlash,
-    #[error("expected token after slash")]
-    MissingSubtype,
-    #[error("unexpected content after media subtype")]
-    TrailingContent,
-    #[error("invalid media parameter")]
-    InvalidParameter,
-    #[error("duplicate parameter name")]
-    DuplicateParameter,
-}
+#[error("{0}")]
+struct SyntaxError(&'static str);
+
+const INVALID_PARAMETER: &str = "invalid media parameter";
 
 /// Returns the media type of a request in lower case, without its parameters.
 ///
@@ -47,19 +37,20 @@ fn parse_media_type(value: &str) -> Result<String, SyntaxError> {
 fn check_type(text: &str) -> Result<(), SyntaxError> {
     let main_type = leading_token(text);
     if main_type.is_empty() {
-        return Err(SyntaxError::MissingType);
+        return Err(SyntaxError("no media type"));
     }
     if main_type.len() == text.len() {
         return Ok(());
     }
 
-    let rest = text[main_type.len()..].strip_prefix('/').ok_or(SyntaxError::MissingSlash)?;
+    let rest =
+        text[main_type.len()..].strip_prefix('/').ok_or(SyntaxError("expected slash after first token"))?;
     let subtype = leading_token(rest);
     if subtype.is_empty() {
-        return Err(SyntaxError::MissingSubtype);
+        return Err(SyntaxError("expected token after slash"));
     }
     if subtype.len() < rest.len() {
-        return Err(SyntaxError::TrailingContent);
+        return Err(SyntaxError("unexpected content after media subtype"));
     }
     Ok(())
 }
@@ -75,24 +66,24 @@ fn check_parameters(mut rest: &str) -> Result<(), SyntaxError> {
 
         let name = leading_token(rest);
         rest = rest[name.len()..].trim_start();
-        rest = rest.strip_prefix('=').ok_or(SyntaxError::InvalidParameter)?.trim_start();
+        rest = rest.strip_prefix('=').ok_or(SyntaxError(INVALID_PARAMETER))?.trim_start();
         let value_len = match rest.strip_prefix('"') {
-            Some(quoted) => quoted_len(quoted).ok_or(SyntaxError::InvalidParameter)? + 1,
+            Some(quoted) => quoted_len(quoted).ok_or(SyntaxError(INVALID_PARAMETER))? + 1,
             None => leading_token(rest).len(),
         };
 
         if name.is_empty() || value_len == 0 {
-            return Err(SyntaxError::InvalidParameter);
+            return Err(SyntaxError(INVALID_PARAMETER));
         }
         if !names.insert(name.to_ascii_lowercase()) {
-            return Err(SyntaxError::DuplicateParameter);
+            return Err(SyntaxError("duplicate parameter name"));
         }
 
         rest = rest[value_len..].trim_start();
         match rest.strip_prefix(';') {
             Some(tail) => rest = tail,
             None if rest.is_empty() => {}
-            None => return Err(SyntaxError::InvalidParameter),
+            None => return Err(SyntaxError(INVALID_PARAMETER)),
         }
     }
 }

@@ -402,11 +402,11 @@ pub(crate) fn check_regexp(expression: &str, budget: &mut RegexBudget) -> Result
     let mut names = std::collections::BTreeSet::new();
     for name in regex.groups().iter().flatten() {
         if !names.insert(name) {
-            return Err(StageError::DuplicateGroup(name.clone()));
+            return Err(StageError(format!("duplicate extracted label name '{name}'")));
         }
     }
     if names.is_empty() {
-        return Err(StageError::NoNamedGroup);
+        return Err(StageError("at least one named capture must be supplied".to_owned()));
     }
     Ok(regex)
 }

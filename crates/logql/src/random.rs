@@ -16,7 +16,7 @@ use skald_model::{Cancellation, Error, Kind, Labels, QueryBounds, Result, Timest
 use skald_regex::RegexBudget;
 
 use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, RangeLeaf, Steps};
-use crate::{Expr, LogQuery, ParseError, ParseOptions, PlainLabels, canonical, format_query, parse_with};
+use crate::{Expr, LogQuery, ParseOptions, PlainLabels, canonical, format_query, parse_with};
 
 /// The resource limits for fuzzed queries.
 pub const BOUNDS: QueryBounds = QueryBounds {
@@ -31,22 +31,8 @@ const MAX_EVALUATION_BYTES: usize = 64 << 20;
 
 /// An invariant that a query violates.
 #[derive(Debug, thiserror::Error)]
-pub enum Finding {
-    /// The canonical form parses as a different query.
-    #[error("{printed} reparses as {reparsed}")]
-    Changed {
-        /// The canonical form.
-        printed: String,
-        /// The canonical form after parsing `printed`.
-        reparsed: String,
-    },
-    /// This canonical form does not parse.
-    #[error("failed to reparse {0}: {1}")]
-    Unparsable(String, ParseError),
-    /// This query fails in a way that no query should.
-    #[error("{0} failed with {kind:?}: {1}", kind = .1.kind)]
-    UnexpectedError(String, Error),
-}
+#[error("{0}")]
+pub struct Finding(String);
 
 /// A deterministic SplitMix64 random number generator.
 #[derive(Clone, Debug)]
@@ -116,7 +102,7 @@ pub fn check(seed: u64) -> std::result::Result<(), Finding> {
     // invariant as an error of another kind.
     match result {
         Err(e) if !matches!(e.kind, Kind::InvalidArgument | Kind::Internal) => {
-            Err(Finding::UnexpectedError(text, e))
+            Err(Finding(format!("{text} failed with {:?}: {e}", e.kind)))
         }
         _ => Ok(()),
     }
@@ -126,9 +112,9 @@ fn check_round_trip(expr: &Expr) -> std::result::Result<(), Finding> {
     let printed = canonical(expr);
     match parse_with(&printed, ParseOptions::default()).map(|reparsed| canonical(&reparsed)) {
         Ok(reparsed) if reparsed == printed => Ok(()),
-        Ok(reparsed) => Err(Finding::Changed { printed, reparsed }),
+        Ok(reparsed) => Err(Finding(format!("{printed} reparses as {reparsed}"))),
         Err(error) if error.is_too_large() => Ok(()),
-        Err(error) => Err(Finding::Unparsable(printed, error)),
+        Err(error) => Err(Finding(format!("failed to reparse {printed}: {error}"))),
     }
 }
 

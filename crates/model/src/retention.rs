@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use crate::label_text::{SelectorError, parse_selector};
+use crate::label_text::parse_selector;
 use crate::labels::LabelsRef;
 use crate::limits::{Limits, StreamRetention};
 use crate::matcher::Selector;
@@ -17,36 +17,8 @@ const CUTOFF_GRANULARITY: i64 = 60 * SECOND;
 
 /// An invalid retention setting. The messages are Loki's where it has one.
 #[derive(Debug, thiserror::Error)]
-pub enum RetentionError {
-    /// `retention_period` is negative.
-    #[error(
-        "invalid retention_period: expected a non-negative duration (0 disables retention), got {}",
-        format_seconds(*period_nanos)
-    )]
-    NegativePeriod {
-        /// The configured period.
-        period_nanos: i64,
-    },
-    /// The selector of a `retention_stream` rule does not parse.
-    #[error("retention_stream: selector {selector}: invalid labels matchers: {reason}")]
-    InvalidSelector {
-        /// The rule's selector.
-        selector: String,
-        /// Why it is invalid.
-        reason: SelectorError,
-    },
-    /// The period of a `retention_stream` rule is below [`MIN_STREAM_PERIOD`].
-    #[error(
-        "retention_stream: selector {selector}: retention period must be >= 24h was {}",
-        format_seconds(*period_nanos)
-    )]
-    PeriodTooShort {
-        /// The rule's selector.
-        selector: String,
-        /// The rule's period.
-        period_nanos: i64,
-    },
-}
+#[error("{0}")]
+pub struct RetentionError(String);
 
 /// The compiled retention rules of one tenant.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -74,7 +46,10 @@ impl Retention {
     pub fn from_limits(limits: &Limits) -> Result<Self, RetentionError> {
         let period = limits.retention_period;
         if period < 0 {
-            return Err(RetentionError::NegativePeriod { period_nanos: period });
+            return Err(RetentionError(format!(
+                "invalid retention_period: expected a non-negative duration (0 disables retention), got {}",
+                format_seconds(period)
+            )));
         }
 
         let mut configured: Vec<_> = limits.retention_stream.iter().collect();
@@ -107,13 +82,18 @@ impl Retention {
 
 impl RetentionRule {
     fn compile(rule: &StreamRetention) -> Result<Self, RetentionError> {
-        let selector = parse_selector(&rule.selector)
-            .map_err(|reason| RetentionError::InvalidSelector { selector: rule.selector.clone(), reason })?;
+        let selector = parse_selector(&rule.selector).map_err(|reason| {
+            RetentionError(format!(
+                "retention_stream: selector {}: invalid labels matchers: {reason}",
+                rule.selector
+            ))
+        })?;
         if rule.period < MIN_STREAM_PERIOD {
-            return Err(RetentionError::PeriodTooShort {
-                selector: rule.selector.clone(),
-                period_nanos: rule.period,
-            });
+            return Err(RetentionError(format!(
+                "retention_stream: selector {}: retention period must be >= 24h was {}",
+                rule.selector,
+                format_seconds(rule.period)
+            )));
         }
         Ok(Self { selector, period: rule.period })
     }

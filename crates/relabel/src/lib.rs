@@ -5,35 +5,15 @@ use std::collections::BTreeMap;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 use skald_model::label_text::is_label_name;
-use skald_regex::{Mode, Regex, RegexError};
+use skald_regex::{Mode, Regex};
 
 /// The mutable label set that rules operate on, including `__`-prefixed labels.
 pub type TargetLabels = BTreeMap<String, String>;
 
 /// An invalid rule. The messages follow Prometheus.
 #[derive(Debug, thiserror::Error)]
-pub enum RelabelError {
-    /// `action` is not the name of an action.
-    #[error("unknown relabel action {0:?}")]
-    UnknownAction(String),
-    /// `regex` does not compile.
-    #[error(transparent)]
-    InvalidRegex(#[from] RegexError),
-    /// The named action requires `target_label`, which is empty.
-    #[error("relabel configuration for {0} action requires 'target_label' value")]
-    MissingTargetLabel(&'static str),
-    /// `target_label` is not a valid label name.
-    #[error("{label:?} is invalid 'target_label' for {action} action")]
-    InvalidTargetLabel {
-        /// The configured label.
-        label: String,
-        /// The name of the action.
-        action: &'static str,
-    },
-    /// The `hashmod` action has no `modulus`.
-    #[error("relabel configuration for hashmod requires non-zero modulus")]
-    ZeroModulus,
-}
+#[error("{0}")]
+pub struct RelabelError(String);
 
 /// One rule, in the format of Prometheus' `relabel_config`.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -150,21 +130,26 @@ impl Rule {
         let (name, action) = ACTIONS
             .into_iter()
             .find(|(name, _)| *name == action_name)
-            .ok_or_else(|| RelabelError::UnknownAction(config.action.clone()))?;
-        let regex = Regex::new(&config.regex, Mode::Anchored)?;
+            .ok_or_else(|| RelabelError(format!("unknown relabel action {:?}", config.action)))?;
+        let regex =
+            Regex::new(&config.regex, Mode::Anchored).map_err(|error| RelabelError(error.to_string()))?;
 
         if action.needs_target_label() {
             let target = &config.target_label;
             if target.is_empty() {
-                return Err(RelabelError::MissingTargetLabel(name));
+                return Err(RelabelError(format!(
+                    "relabel configuration for {name} action requires 'target_label' value"
+                )));
             }
             // The target of `replace` is a template, which is checked after its expansion.
             if action != Action::Replace && !is_label_name(target) {
-                return Err(RelabelError::InvalidTargetLabel { label: target.clone(), action: name });
+                return Err(RelabelError(format!("{target:?} is invalid 'target_label' for {name} action")));
             }
         }
         if action == Action::HashMod && config.modulus == 0 {
-            return Err(RelabelError::ZeroModulus);
+            return Err(RelabelError(
+                "relabel configuration for hashmod requires non-zero modulus".to_owned(),
+            ));
         }
 
         Ok(Self { config: config.clone(), action, regex })

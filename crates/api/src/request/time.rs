@@ -9,18 +9,10 @@ use skald_model::{Timestamp, rfc3339};
 /// The length of a current Unix timestamp in seconds.
 pub(crate) const UNIX_SECONDS_DIGITS: usize = 10;
 
-/// A malformed number or duration. `function` is the function of `strconv` that Loki calls for it.
+/// A malformed number or duration. The messages are Loki's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ParseError {
-    #[error("strconv.{function}: parsing {}: invalid syntax", quoted(text))]
-    InvalidInteger { function: &'static str, text: String },
-    #[error("strconv.{function}: parsing {}: value out of range", quoted(text))]
-    IntegerOverflow { function: &'static str, text: String },
-    #[error("cannot parse {} to a valid duration", quoted(text))]
-    InvalidDuration { text: String },
-    #[error("cannot parse {} to a valid duration. It overflows int64", quoted(text))]
-    DurationOverflow { text: String },
-}
+#[error("{0}")]
+pub(crate) struct ParseError(String);
 
 impl From<ParseError> for ApiError {
     fn from(error: ParseError) -> Self {
@@ -62,12 +54,14 @@ pub(crate) fn atoi(text: &str) -> Result<i64, ParseError> {
     parse_int(text, "Atoi")
 }
 
-fn parse_int(text: &str, function: &'static str) -> Result<i64, ParseError> {
+/// `function` is the function of `strconv` that Loki calls, which the error names.
+fn parse_int(text: &str, function: &str) -> Result<i64, ParseError> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(ParseError::InvalidInteger { function, text: text.to_owned() });
+        return Err(ParseError(format!("strconv.{function}: parsing {}: invalid syntax", quoted(text))));
     }
-    text.parse().map_err(|_| ParseError::IntegerOverflow { function, text: text.to_owned() })
+    text.parse()
+        .map_err(|_| ParseError(format!("strconv.{function}: parsing {}: value out of range", quoted(text))))
 }
 
 /// Parses fractional seconds or a Prometheus duration into nanoseconds, which may be negative.
@@ -78,11 +72,15 @@ pub(crate) fn parse_seconds_or_duration(text: &str) -> Result<i64, ParseError> {
     if let Some(seconds) = parse_finite_float(text).or_else(|| parse_special_float(text)) {
         let nanos = seconds * SECOND as f64;
         if nanos > i64::MAX as f64 || nanos < i64::MIN as f64 {
-            return Err(ParseError::DurationOverflow { text: text.to_owned() });
+            return Err(ParseError(format!(
+                "cannot parse {} to a valid duration. It overflows int64",
+                quoted(text)
+            )));
         }
         return Ok(nanos as i64);
     }
-    parse_prometheus_duration(text).map_err(|_| ParseError::InvalidDuration { text: text.to_owned() })
+    parse_prometheus_duration(text)
+        .map_err(|_| ParseError(format!("cannot parse {} to a valid duration", quoted(text))))
 }
 
 /// Parses a finite decimal float like `strconv.ParseFloat`.

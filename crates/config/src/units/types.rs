@@ -32,10 +32,11 @@ impl Period {
         let nanos = match units::parse_go_duration(text) {
             Ok(nanos) => nanos,
             Err(go_error) => {
-                units::parse_prometheus_duration(text).map_err(|_| ParseError::InvalidPeriod(go_error))?
+                units::parse_prometheus_duration(text).map_err(|_| ParseError(go_error.to_string()))?
             }
         };
-        let nanos = u64::try_from(nanos).map_err(|_| ParseError::NegativePeriod(text.to_owned()))?;
+        let nanos = u64::try_from(nanos)
+            .map_err(|_| ParseError(format!("invalid duration {text}: must not be negative")))?;
         Ok(Self(Duration::from_nanos(nanos)))
     }
 }

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::Lsn;
-
 /// The result of a WAL operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -155,41 +153,6 @@ impl fmt::Display for Operation {
 }
 
 /// Why the bytes at an offset of a segment file are invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Corruption {
-    /// The file is shorter than its header.
-    #[error("truncated file header")]
-    TruncatedFileHeader,
-    /// The file is of another kind.
-    #[error("invalid magic bytes: not a Skald write-ahead log")]
-    FileMagic,
-    /// The file header does not match its checksum.
-    #[error("file header checksum mismatch")]
-    FileHeaderChecksum,
-    /// The file is shorter than this synced length.
-    #[error("unexpected end of file: {0} bytes had been synced")]
-    TruncatedFile(u64),
-    /// The file ends this many bytes into a record header.
-    #[error("truncated record header: only {0} bytes remain")]
-    TruncatedRecordHeader(u64),
-    /// A record header has a wrong magic number, checksum or length.
-    #[error("invalid record header")]
-    RecordHeader,
-    /// The file ends within a payload of this length.
-    #[error("truncated record: expected {0} bytes of payload")]
-    TruncatedPayload(u64),
-    /// A payload does not match its checksum.
-    #[error("checksum mismatch in record {0}")]
-    PayloadChecksum(Lsn),
-    /// A record's LSN does not exceed that of its predecessor.
-    #[error("out-of-order record: LSN {lsn} follows {previous}")]
-    OutOfOrder {
-        /// The LSN of the record.
-        lsn: Lsn,
-        /// The LSN of its predecessor.
-        previous: Lsn,
-    },
-    /// A payload is malformed despite a valid checksum.
-    #[error("invalid tenant or stamp in record {0}")]
-    PayloadPrefix(Lsn),
-}
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Corruption(pub(super) String);

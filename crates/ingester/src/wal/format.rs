@@ -59,12 +59,13 @@ impl FileHeader {
 
     /// Decodes the header at the start of `bytes`.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Corruption> {
-        let bytes = bytes.get(..FILE_HEADER_LEN).ok_or(Corruption::TruncatedFileHeader)?;
+        let bytes =
+            bytes.get(..FILE_HEADER_LEN).ok_or_else(|| Corruption("truncated file header".to_owned()))?;
         if !bytes.starts_with(FILE_MAGIC) {
-            return Err(Corruption::FileMagic);
+            return Err(Corruption("invalid magic bytes: not a Skald write-ahead log".to_owned()));
         }
         if !has_valid_checksum(bytes) {
-            return Err(Corruption::FileHeaderChecksum);
+            return Err(Corruption("file header checksum mismatch".to_owned()));
         }
 
         Ok(Self { version: u32_at(bytes, 8), sequence: u64_at(bytes, 12), first_lsn: u64_at(bytes, 20) })

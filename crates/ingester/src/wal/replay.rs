@@ -211,7 +211,8 @@ impl Replay {
     fn finish_file(&mut self, mut file: OpenFile) -> Result<()> {
         let synced = self.files.recovered_synced_len(file.sequence);
         if synced > file.len {
-            self.handle_corruption(&mut file, Corruption::TruncatedFile(synced))?;
+            let reason = Corruption(format!("unexpected end of file: {synced} bytes had been synced"));
+            self.handle_corruption(&mut file, reason)?;
         }
 
         if file.is_last {
@@ -303,28 +304,30 @@ impl OpenFile {
     fn read_record(&mut self, last_lsn: Lsn) -> std::result::Result<Record, ReadError> {
         let remaining = self.len - self.offset;
         if remaining < RECORD_HEADER_LEN as u64 {
-            return Err(Corruption::TruncatedRecordHeader(remaining).into());
+            return Err(Corruption(format!("truncated record header: only {remaining} bytes remain")).into());
         }
         let mut header = [0; RECORD_HEADER_LEN];
         self.reader.read_exact(&mut header)?;
-        let header = RecordHeader::decode(&header).ok_or(Corruption::RecordHeader)?;
+        let header =
+            RecordHeader::decode(&header).ok_or_else(|| Corruption("invalid record header".to_owned()))?;
         let lsn = header.lsn;
 
         let payload_len = u64::from(header.payload_len);
         if payload_len > remaining - RECORD_HEADER_LEN as u64 {
-            return Err(Corruption::TruncatedPayload(payload_len).into());
+            let reason = Corruption(format!("truncated record: expected {payload_len} bytes of payload"));
+            return Err(reason.into());
         }
         let mut payload = vec![0; payload_len as usize];
         self.reader.read_exact(&mut payload)?;
 
         if crc32fast::hash(&payload) != header.payload_crc {
-            return Err(Corruption::PayloadChecksum(lsn).into());
+            return Err(Corruption(format!("checksum mismatch in record {lsn}")).into());
         }
         if lsn <= last_lsn {
-            return Err(Corruption::OutOfOrder { lsn, previous: last_lsn }.into());
+            return Err(Corruption(format!("out-of-order record: LSN {lsn} follows {last_lsn}")).into());
         }
-        let Payload { tenant, stamp, batch } =
-            decode_payload(&Bytes::from(payload)).ok_or(Corruption::PayloadPrefix(lsn))?;
+        let Payload { tenant, stamp, batch } = decode_payload(&Bytes::from(payload))
+            .ok_or_else(|| Corruption(format!("invalid tenant or stamp in record {lsn}")))?;
 
         self.offset += RECORD_HEADER_LEN as u64 + payload_len;
         Ok(Record { lsn, tenant, stamp, batch })

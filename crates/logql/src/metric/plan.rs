@@ -128,7 +128,7 @@ impl MetricQuery {
 
         let mut leaf = RangeLeaf { keeps_errors: true, ..plan_leaf(&range, None) };
         if spec.shapes || spec.sample {
-            leaf.column_plan = Err(Unsupported::LineSummary);
+            leaf.column_plan = Err(Unsupported("the summary reads lines"));
             leaf.line_summary = Some(spec.clone());
         }
         Self { root: Node::Leaf(0), leaves: vec![Arc::new(leaf)] }
@@ -333,7 +333,7 @@ fn plan_columns(
             names.push(name.to_owned());
             names.len() as NameId - 1
         });
-        filters.push(compiled.map_err(|_| Unsupported::InvalidFilter)?);
+        filters.push(compiled.map_err(|_| Unsupported("a filter is invalid"))?);
     }
 
     let label_filters: Vec<_> =

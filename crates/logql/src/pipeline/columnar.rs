@@ -54,41 +54,10 @@ const MAX_KEY_VALUE_BYTES: usize = 512;
 
 /// Why a pipeline cannot be evaluated on columns, for EXPLAIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unsupported {
-    /// Stored fields come from plain `logfmt`.
-    #[error("logfmt has flags or parameters")]
-    LogfmtOptions,
-    /// Only `json` and `logfmt` have stored fields.
-    #[error("regexp, pattern and unpack need the line")]
-    LineParser,
-    /// An entry filter searches the line.
-    #[error("anywhere() and field() need the line")]
-    EntryFilter,
-    /// The pipeline has `line_format` or `decolorize`.
-    #[error("a stage rewrites the line")]
-    RewritesLine,
-    /// A template's output may differ between rows with the same labels.
-    #[error("a template reads the line, the time or the error")]
-    RowDependentTemplate,
-    /// A template uses the label set as a value.
-    #[error("a template reads all labels")]
-    TemplateReadsAllLabels,
-    /// Planning would take too long.
-    #[error("the query uses too many labels")]
-    TooManyLabels,
-    /// Nothing limits the labels that a parser extracts.
-    #[error("the result has all parsed labels; add by (…)")]
-    AllParsedLabels,
-    /// No stored field corresponds to a JSON path.
-    #[error("a JSON path has an index or an empty key")]
-    JsonPath,
-    /// A filter after `unwrap` does not compile.
-    #[error("a filter is invalid")]
-    InvalidFilter,
-    /// A summary collects line shapes or sample lines.
-    #[error("the summary reads lines")]
-    LineSummary,
-}
+#[error("{0}")]
+pub struct Unsupported(pub(crate) &'static str);
+
+const REWRITES_LINE: &str = "a stage rewrites the line";
 
 /// The columns that a pipeline reads, and how.
 #[derive(Debug)]
@@ -204,12 +173,16 @@ pub(crate) fn unsupported_stage(stage: &Stage) -> Option<Unsupported> {
     match stage {
         Stage::Json(_) | Stage::LabelFilter(_) | Stage::Drop(_) | Stage::Keep(_) => None,
         Stage::Logfmt { strict: false, keep_empty: false, extractions } if extractions.is_empty() => None,
-        Stage::Logfmt { .. } => Some(Unsupported::LogfmtOptions),
-        Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => Some(Unsupported::LineParser),
-        Stage::LineFilter(filter) if filter.is_entry_filter() => Some(Unsupported::EntryFilter),
-        Stage::LineFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => Some(Unsupported::RewritesLine),
+        Stage::Logfmt { .. } => Some(Unsupported("logfmt has flags or parameters")),
+        Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => {
+            Some(Unsupported("regexp, pattern and unpack need the line"))
+        }
+        Stage::LineFilter(filter) if filter.is_entry_filter() => {
+            Some(Unsupported("anywhere() and field() need the line"))
+        }
+        Stage::LineFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => Some(Unsupported(REWRITES_LINE)),
         Stage::LabelFormat(formats) if formats.iter().any(is_row_dependent) => {
-            Some(Unsupported::RowDependentTemplate)
+            Some(Unsupported("a template reads the line, the time or the error"))
         }
         Stage::LabelFormat(_) => None,
     }
@@ -231,7 +204,7 @@ impl ColumnPlan {
         filters: &[(&str, &Filter)],
     ) -> Result<Self, Unsupported> {
         if pipeline.names.len() > MAX_INPUT_LABELS {
-            return Err(Unsupported::TooManyLabels);
+            return Err(Unsupported("the query uses too many labels"));
         }
         let mut plan = Self {
             projection: ColumnProjection { labels: pipeline.label_projection(), fields: None },
@@ -293,13 +266,15 @@ impl ColumnPlan {
                     self.add_assignment(pipeline, *target, assignment)?;
                 }
             }
-            Op::Line(_) | Op::LineFormat(_) | Op::Decolorize(_) => return Err(Unsupported::RewritesLine),
+            Op::Line(_) | Op::LineFormat(_) | Op::Decolorize(_) => return Err(Unsupported(REWRITES_LINE)),
         }
         Ok(())
     }
 
     fn add_parser(&mut self, pipeline: &Pipeline, stage: &ParserStage) -> Result<(), Unsupported> {
-        let required = stage.hints.required.as_ref().ok_or(Unsupported::AllParsedLabels)?;
+        let Some(required) = &stage.hints.required else {
+            return Err(Unsupported("the result has all parsed labels; add by (…)"));
+        };
         let labels: Vec<&str> = required.iter().flat_map(|id| source_names(pipeline.name(*id))).collect();
         // A parser needs the format of each line, even if it needs none of the fields.
         self.projection.fields.get_or_insert_default();
@@ -308,7 +283,8 @@ impl ColumnPlan {
             for (id, path) in paths {
                 let label = pipeline.name(*id);
                 if labels.contains(&label) {
-                    let field = json_path_field(path).ok_or(Unsupported::JsonPath)?;
+                    let field = json_path_field(path)
+                        .ok_or(Unsupported("a JSON path has an index or an empty key"))?;
                     self.add_field(field, FieldInput { label: label.to_owned(), path: Some(path.clone()) });
                 }
             }
@@ -339,7 +315,7 @@ impl ColumnPlan {
         match assignment {
             Assignment::Rename(source) => self.observe_exact(pipeline.name(*source)),
             Assignment::Template(template) => {
-                for label in template.fields().ok_or(Unsupported::TemplateReadsAllLabels)? {
+                for label in template.fields().ok_or(Unsupported("a template reads all labels"))? {
                     self.observe_exact(label);
                 }
             }

@@ -137,8 +137,9 @@ impl Compiler {
             Stage::Unpack => self.parser_op(Parser::Unpack)?,
             Stage::LabelFilter(filter) => Op::Filter(Filter::compile(filter, &mut |name| self.intern(name))?),
             Stage::LineFormat(text) => {
-                let template = template::parse("line", text);
-                Op::LineFormat(template.map_err(StageError::InvalidLineTemplate)?)
+                let template = template::parse("line", text)
+                    .map_err(|error| StageError(format!("invalid line template: {error}")))?;
+                Op::LineFormat(template)
             }
             Stage::LabelFormat(formats) => self.label_format_op(formats)?,
             Stage::Decolorize => self.decolorize_op(),
@@ -182,7 +183,7 @@ impl Compiler {
     fn parser_op(&mut self, parser: Parser) -> Result<Op, StageError> {
         let index = self.parser_count;
         if index == MAX_PARSERS {
-            return Err(StageError::TooManyParsers { limit: MAX_PARSERS });
+            return Err(StageError(format!("too many parsers in one pipeline (limit {MAX_PARSERS})")));
         }
         self.parser_count += 1;
         Ok(Op::Parse(ParserStage {
@@ -197,10 +198,13 @@ impl Compiler {
     fn label_format_op(&mut self, formats: &[LabelFormat]) -> Result<Op, StageError> {
         for (i, format) in formats.iter().enumerate() {
             if format.name == ERROR {
-                return Err(StageError::FormatsErrorLabel);
+                return Err(StageError(format!("{ERROR} cannot be formatted")));
             }
             if formats[..i].iter().any(|earlier| earlier.name == format.name) {
-                return Err(StageError::DuplicateFormatLabel(format.name.clone()));
+                return Err(StageError(format!(
+                    "multiple label name '{}' not allowed in a single format operation",
+                    format.name
+                )));
             }
         }
 
@@ -210,7 +214,7 @@ impl Compiler {
                 LabelFormatValue::Rename(source) => Assignment::Rename(self.intern(source)),
                 LabelFormatValue::Template(text) => template::parse("label", text)
                     .map(Assignment::Template)
-                    .map_err(|reason| StageError::InvalidLabelTemplate { label: name.clone(), reason })?,
+                    .map_err(|reason| StageError(format!("invalid template for label '{name}': {reason}")))?,
             };
             assignments.push((self.intern(name), assignment));
         }

@@ -78,7 +78,7 @@ impl EntryFilter {
     /// Compiles a filter for which [`ast::LineFilter::is_entry_filter`] holds.
     pub(crate) fn new(filter: &ast::LineFilter) -> Result<Self, StageError> {
         if !matches!(filter.op, LineOp::Contains | LineOp::NotContains) {
-            return Err(StageError::InvalidEntryFilterOperator);
+            return Err(StageError("anywhere() and field() require the operator |= or !=".to_owned()));
         }
         let alternatives = filter.alternatives.iter().map(Operand::new).collect::<Result<_, _>>()?;
         Ok(Self { alternatives, is_negated: filter.op.is_negated() })
@@ -123,10 +123,12 @@ impl Operand {
         match operand {
             LineOperand::Anywhere(text) => Ok(Self { text: lowercase_finder(text), field: None }),
             LineOperand::Field(text) => {
-                let field = Field::parse(text).ok_or(StageError::InvalidFieldCondition)?;
+                let field = Field::parse(text).ok_or_else(|| {
+                    StageError("field() expects a condition such as status=500 or duration>2s".to_owned())
+                })?;
                 Ok(Self { text: lowercase_finder(text), field: Some(field) })
             }
-            _ => Err(StageError::MixedEntryFilter),
+            _ => Err(StageError("anywhere() and field() cannot be combined with other operands".to_owned())),
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use skald_literals::strings::quote;
+
 use super::StageError;
 
 /// An inclusive range of IP addresses.
@@ -14,7 +16,7 @@ pub(crate) struct IpMatcher {
 impl IpMatcher {
     /// Parses an address (`10.0.0.1`), a range (`10.0.0.1-10.0.0.9`) or a CIDR block (`10.0.0.0/8`).
     pub(crate) fn new(pattern: &str) -> Result<Self, StageError> {
-        Self::parse(pattern).ok_or_else(|| StageError::InvalidIpPattern(pattern.to_owned()))
+        Self::parse(pattern).ok_or_else(|| StageError(format!("ip: invalid pattern: {}", quote(pattern))))
     }
 
     fn parse(pattern: &str) -> Option<Self> {

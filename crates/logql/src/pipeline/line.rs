@@ -48,15 +48,18 @@ fn lower_operand(filter: &ast::LineFilter, operand: &LineOperand) -> Result<Vec<
         (LineOperand::Ip(pattern), LineOp::Contains | LineOp::NotContains) => {
             vec![custom_filter(LineCondition::Ip(IpMatcher::new(pattern)?), negated)]
         }
-        (LineOperand::Ip(_), _) => return Err(StageError::InvalidIpOperator),
+        (LineOperand::Ip(_), _) => return Err(StageError("ip: invalid operation".to_owned())),
         (LineOperand::Pattern(text), LineOp::Contains | LineOp::NotContains) => {
-            let pattern = skald_patterns::Pattern::parse(text)?;
+            let pattern =
+                skald_patterns::Pattern::parse(text).map_err(|error| StageError(error.to_string()))?;
             let literals = pattern.literals();
             pattern_filters(filter, &literals, LineCondition::Mined(pattern))
         }
-        (LineOperand::Pattern(_), _) => return Err(StageError::InvalidMinedPatternOperator),
+        (LineOperand::Pattern(_), _) => {
+            return Err(StageError("pattern() requires the operator |= or !=".to_owned()));
+        }
         (LineOperand::Anywhere(_) | LineOperand::Field(_), _) => {
-            return Err(StageError::NotALineFilter);
+            return Err(StageError("an entry filter needs more than the line".to_owned()));
         }
         (LineOperand::Regex(expression), _) => lower_regex(expression.clone(), negated),
         (LineOperand::Text(text), LineOp::Contains | LineOp::NotContains) => {

@@ -5,13 +5,30 @@ use std::borrow::Cow;
 use skald_literals::strings::unquote;
 use skald_model::label_text::name_char;
 
-use super::error::{ExpressionError, StageError};
+use super::error::StageError;
 
 /// One step of a JSON path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Key(String),
     Index(usize),
+}
+
+/// A syntax error in an expression. Tokens have the names that Loki's grammar gives them.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ExpressionError {
+    #[error("unexpected char {0}")]
+    InvalidChar(char),
+    #[error("syntax error: unexpected {0}")]
+    UnexpectedToken(&'static str),
+    #[error("syntax error: unexpected {found}, expecting {expected}")]
+    ExpectedToken { found: &'static str, expected: &'static str },
+}
+
+impl ExpressionError {
+    fn in_expression(&self, expression: &str) -> StageError {
+        StageError(format!("cannot parse expression [{expression}]: {self}"))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -49,10 +66,9 @@ const MAX_STEPS: usize = 128;
 
 /// Parses a JSON path expression. Syntax errors match Loki's.
 pub(crate) fn parse_json_path(expression: &str) -> Result<Vec<Step>, StageError> {
-    let steps = parse(expression)
-        .map_err(|reason| StageError::InvalidExpression { expression: expression.to_owned(), reason })?;
+    let steps = parse(expression).map_err(|reason| reason.in_expression(expression))?;
     if steps.len() > MAX_STEPS {
-        return Err(StageError::JsonPathTooLong { steps: steps.len(), limit: MAX_STEPS });
+        return Err(StageError(format!("JSON expression has {} steps (limit {MAX_STEPS})", steps.len())));
     }
     Ok(steps)
 }
@@ -152,7 +168,7 @@ pub(crate) fn parse_logfmt_key(expression: &str) -> Result<Cow<'_, str>, StageEr
         (Some(_), Some(_)) => ExpressionError::UnexpectedToken("KEY"),
         (Some(_), None) => ExpressionError::UnexpectedToken("$unk"),
     };
-    Err(StageError::InvalidExpression { expression: expression.to_owned(), reason })
+    Err(reason.in_expression(expression))
 }
 
 #[cfg(test)]

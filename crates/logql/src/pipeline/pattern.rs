@@ -28,12 +28,12 @@ impl Pattern {
     pub(crate) fn for_parser(text: &str) -> Result<Self, StageError> {
         let pattern = Self::compile(text)?;
         if pattern.names.is_empty() {
-            return Err(StageError::NoNamedCapture);
+            return Err(StageError("at least one capture is required".to_owned()));
         }
 
         let mut seen = std::collections::BTreeSet::new();
         if let Some(name) = pattern.names.iter().find(|n| !seen.insert(n.as_str())) {
-            return Err(StageError::DuplicateCapture(name.clone()));
+            return Err(StageError(format!("duplicate capture name ({name}): invalid expression")));
         }
         Ok(pattern)
     }
@@ -45,7 +45,7 @@ impl Pattern {
         }
         let pattern = Self::compile(text)?;
         match pattern.names.first() {
-            Some(name) => Err(StageError::NamedCaptureInFilter(name.clone())),
+            Some(name) => Err(StageError(format!("named captures are not allowed: found '<{name}>'"))),
             None => Ok(pattern),
         }
     }
@@ -53,11 +53,14 @@ impl Pattern {
     fn compile(text: &str) -> Result<Self, StageError> {
         let tokens = tokenize(text);
         if tokens.is_empty() {
-            return Err(StageError::EmptyPattern);
+            let message = "parse error at line 1, col 1: syntax error: unexpected $end, expecting IDENTIFIER or LITERAL";
+            return Err(StageError(message.to_owned()));
         }
         for pair in tokens.windows(2) {
             if let [Token::Capture(first), Token::Capture(second)] = *pair {
-                return Err(StageError::ConsecutiveCaptures { first: first.into(), second: second.into() });
+                return Err(StageError(format!(
+                    "found consecutive capture '<{first}><{second}>': invalid expression"
+                )));
             }
         }
 

@@ -60,32 +60,11 @@ enum TokenKind {
 
 /// The errors of Go's scanner.
 #[derive(Debug, thiserror::Error)]
-enum ScanError {
-    #[error("invalid character NUL")]
-    Nul,
-    #[error("literal not terminated")]
-    UnterminatedLiteral,
-    #[error("invalid char literal")]
-    InvalidCharLiteral,
-    #[error("invalid char escape")]
-    InvalidEscape,
-    #[error("invalid radix point in {} literal", .0.name())]
-    InvalidRadixPoint(Radix),
-    #[error("{} literal has no digits", .0.name())]
-    NoDigits(Radix),
-    #[error("invalid digit '{digit}' in {} literal", .radix.name())]
-    InvalidDigit { digit: char, radix: Radix },
-    #[error("'{0}' exponent requires decimal mantissa")]
-    NeedsDecimalMantissa(char),
-    #[error("'{0}' exponent requires hexadecimal mantissa")]
-    NeedsHexadecimalMantissa(char),
-    #[error("hexadecimal mantissa requires a 'p' exponent")]
-    MissingExponent,
-    #[error("exponent has no digits")]
-    EmptyExponent,
-    #[error("'_' must separate successive digits")]
-    MisplacedUnderscore,
-}
+#[error("{0}")]
+struct ScanError(String);
+
+const UNTERMINATED_LITERAL: &str = "literal not terminated";
+const INVALID_ESCAPE: &str = "invalid char escape";
 
 /// The notation of a number literal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -265,15 +244,15 @@ impl<'a> Lexer<'a> {
             '"' => self.scan_quoted('"').map(|_| TokenKind::String),
             '\'' => match self.scan_quoted('\'')? {
                 1 => Ok(TokenKind::Other),
-                _ => Err(ScanError::InvalidCharLiteral),
+                _ => Err(ScanError("invalid char literal".to_owned())),
             },
             '`' => {
                 self.bump();
                 self.skip_while(|c| c != '`');
-                self.bump().ok_or(ScanError::UnterminatedLiteral)?;
+                self.bump().ok_or_else(|| ScanError(UNTERMINATED_LITERAL.to_owned()))?;
                 Ok(TokenKind::String)
             }
-            '\0' => Err(ScanError::Nul),
+            '\0' => Err(ScanError("invalid character NUL".to_owned())),
             _ => {
                 self.bump();
                 Ok(TokenKind::Other)
@@ -287,7 +266,7 @@ impl<'a> Lexer<'a> {
         let mut count = 0;
         loop {
             match self.bump() {
-                None | Some('\n') => return Err(ScanError::UnterminatedLiteral),
+                None | Some('\n') => return Err(ScanError(UNTERMINATED_LITERAL.to_owned())),
                 Some(c) if c == quote => return Ok(count),
                 Some('\\') => self.scan_escape(quote)?,
                 Some(_) => {}
@@ -305,14 +284,14 @@ impl<'a> Lexer<'a> {
             Some('x') => self.scan_escape_digits(2, Radix::Hexadecimal),
             Some('u') => self.scan_escape_digits(4, Radix::Hexadecimal),
             Some('U') => self.scan_escape_digits(8, Radix::Hexadecimal),
-            _ => Err(ScanError::InvalidEscape),
+            _ => Err(ScanError(INVALID_ESCAPE.to_owned())),
         }
     }
 
     fn scan_escape_digits(&mut self, count: usize, radix: Radix) -> Result<(), ScanError> {
         for _ in 0..count {
             if !self.bump().is_some_and(|c| c.is_digit(radix.base())) {
-                return Err(ScanError::InvalidEscape);
+                return Err(ScanError(INVALID_ESCAPE.to_owned()));
             }
         }
         Ok(())
@@ -331,17 +310,17 @@ impl<'a> Lexer<'a> {
         if let Some(marker @ ('e' | 'E' | 'p' | 'P')) = self.peek() {
             self.scan_exponent(marker, radix)?;
         } else if has_point && radix == Radix::Hexadecimal {
-            return Err(ScanError::MissingExponent);
+            return Err(ScanError("hexadecimal mantissa requires a 'p' exponent".to_owned()));
         } else if !has_point
             && let Some(digit) = mantissa.chars().find(|c| *c != '_' && !c.is_digit(radix.base()))
         {
             // This is an error only in an integer: `08` is invalid, but `08.5` is a decimal float.
-            return Err(ScanError::InvalidDigit { digit, radix });
+            return Err(ScanError(format!("invalid digit '{digit}' in {} literal", radix.name())));
         }
 
         let text = &self.source[start..self.offset];
         if text.contains("__") || text.ends_with('_') || text.contains("_.") || text.contains("._") {
-            return Err(ScanError::MisplacedUnderscore);
+            return Err(ScanError("'_' must separate successive digits".to_owned()));
         }
         Ok(())
     }
@@ -352,7 +331,7 @@ impl<'a> Lexer<'a> {
         self.skip_digits(radix);
         if self.peek() == Some('.') {
             if matches!(radix, Radix::Binary | Radix::Octal) {
-                return Err(ScanError::InvalidRadixPoint(radix));
+                return Err(ScanError(format!("invalid radix point in {} literal", radix.name())));
             }
             self.bump();
             self.skip_digits(radix);
@@ -360,7 +339,7 @@ impl<'a> Lexer<'a> {
 
         let mantissa = &self.source[start..self.offset];
         if mantissa.chars().all(|c| matches!(c, '_' | '.')) {
-            return Err(ScanError::NoDigits(radix));
+            return Err(ScanError(format!("{} literal has no digits", radix.name())));
         }
         Ok(mantissa)
     }
@@ -368,9 +347,11 @@ impl<'a> Lexer<'a> {
     /// Scans the exponent that starts with `marker`, the next character.
     fn scan_exponent(&mut self, marker: char, radix: Radix) -> Result<(), ScanError> {
         match marker {
-            'e' | 'E' if radix.has_letter_prefix() => return Err(ScanError::NeedsDecimalMantissa(marker)),
+            'e' | 'E' if radix.has_letter_prefix() => {
+                return Err(ScanError(format!("'{marker}' exponent requires decimal mantissa")));
+            }
             'p' | 'P' if radix != Radix::Hexadecimal => {
-                return Err(ScanError::NeedsHexadecimalMantissa(marker));
+                return Err(ScanError(format!("'{marker}' exponent requires hexadecimal mantissa")));
             }
             _ => {}
         }
@@ -380,7 +361,7 @@ impl<'a> Lexer<'a> {
             self.bump();
         }
         if self.skip_digits(Radix::Decimal).is_empty() {
-            return Err(ScanError::EmptyExponent);
+            return Err(ScanError("exponent has no digits".to_owned()));
         }
         Ok(())
     }

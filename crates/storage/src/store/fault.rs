@@ -55,22 +55,8 @@ pub struct FaultConfig {
 
 /// An error in the string form of a [`FaultConfig`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ParseFaultsError {
-    /// A setting has no colon.
-    #[error("expected name:value, got {0:?}")]
-    Syntax(String),
-    /// A value is not a number, or is out of range.
-    #[error("invalid value {value:?} for {key}")]
-    InvalidValue {
-        /// The name of the setting.
-        key: String,
-        /// The rejected value.
-        value: String,
-    },
-    /// No setting has this name.
-    #[error("unknown fault {0:?}")]
-    UnknownFault(String),
-}
+#[error("{0}")]
+pub struct ParseFaultsError(String);
 
 /// [`FAULTS_ENV_VAR`] has a malformed value.
 #[derive(Debug, thiserror::Error)]
@@ -116,8 +102,9 @@ impl FromStr for FaultConfig {
     fn from_str(spec: &str) -> Result<Self, Self::Err> {
         let mut config = Self::default();
         for part in spec.split(',').filter(|part| !part.trim().is_empty()) {
-            let (key, value) =
-                part.split_once(':').ok_or_else(|| ParseFaultsError::Syntax(part.to_owned()))?;
+            let (key, value) = part
+                .split_once(':')
+                .ok_or_else(|| ParseFaultsError(format!("expected name:value, got {part:?}")))?;
             let setting = Setting { key: key.trim(), value: value.trim() };
 
             match setting.key {
@@ -127,7 +114,7 @@ impl FromStr for FaultConfig {
                 "slow" => config.slow = setting.probability()?,
                 "torn" => config.torn = setting.probability()?,
                 "slow_ms_max" => config.max_delay = Duration::from_millis(setting.integer()?),
-                other => return Err(ParseFaultsError::UnknownFault(other.to_owned())),
+                other => return Err(ParseFaultsError(format!("unknown fault {other:?}"))),
             }
         }
         Ok(config)
@@ -153,7 +140,7 @@ impl Setting<'_> {
     }
 
     fn invalid(&self) -> ParseFaultsError {
-        ParseFaultsError::InvalidValue { key: self.key.to_owned(), value: self.value.to_owned() }
+        ParseFaultsError(format!("invalid value {:?} for {}", self.value, self.key))
     }
 }
 

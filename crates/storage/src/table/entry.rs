@@ -2,7 +2,6 @@
 
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Serialize};
-use skald_model::Timestamp;
 use skald_model::time::epoch_day;
 
 use super::action::{Add, Properties, Remove};
@@ -220,16 +219,8 @@ pub struct NewBlock {
 
 /// An invariant that a [`NewBlock`] violates.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum InvalidBlock {
-    #[error("path does not match the partition date")]
-    Partition,
-    #[error("invalid file name: expected only the characters 0-9A-Za-z._-")]
-    FileName,
-    #[error("time range {min} to {max} is not within {date}")]
-    TimeRange { min: Timestamp, max: Timestamp, date: String },
-    #[error("invalid sizes (rows {rows}, bytes {file_size}, footer offset {tail_offset})")]
-    Sizes { rows: u64, file_size: u64, tail_offset: u64 },
-}
+#[error("{0}")]
+pub(super) struct InvalidBlock(String);
 
 impl NewBlock {
     /// Builds the block's `add` action. `data_change` is false if its entries are already in the table.
@@ -267,18 +258,24 @@ impl NewBlock {
     /// Checks the invariants that snapshot ordering and block pruning rely on. Reports the first violation.
     pub(super) fn validate(&self) -> Result<(), InvalidBlock> {
         let date = format_date(self.date);
-        let file_name = self.path.strip_prefix(&format!("date={date}/")).ok_or(InvalidBlock::Partition)?;
-        let name = file_name.strip_suffix(".parquet").ok_or(InvalidBlock::Partition)?;
+        let file_name = self.path.strip_prefix(&format!("date={date}/"));
+        let Some(name) = file_name.and_then(|name| name.strip_suffix(".parquet")) else {
+            return Err(InvalidBlock("path does not match the partition date".to_owned()));
+        };
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
-            return Err(InvalidBlock::FileName);
+            return Err(InvalidBlock(
+                "invalid file name: expected only the characters 0-9A-Za-z._-".to_owned(),
+            ));
         }
 
         let BlockSummary { min_ts: min, max_ts: max, rows, file_size, tail_offset, .. } = self.summary;
         if min > max || epoch_day(min) != self.date || epoch_day(max) != self.date {
-            return Err(InvalidBlock::TimeRange { min, max, date });
+            return Err(InvalidBlock(format!("time range {min} to {max} is not within {date}")));
         }
         if rows == 0 || file_size == 0 || tail_offset > file_size {
-            return Err(InvalidBlock::Sizes { rows, file_size, tail_offset });
+            return Err(InvalidBlock(format!(
+                "invalid sizes (rows {rows}, bytes {file_size}, footer offset {tail_offset})"
+            )));
         }
         Ok(())
     }

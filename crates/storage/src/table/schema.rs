@@ -40,48 +40,21 @@ const SCHEMA: &str = concat!(
 /// Parquet files.
 const MAX_FIELDS: usize = 128;
 
-/// Why this version of Skald cannot use a table.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Incompatibility {
-    #[error(
-        "unsupported Delta protocol: reader {reader} and writer {writer}, expected at most reader {} and \
-         writer {}",
-        PROTOCOL.min_reader_version,
-        PROTOCOL.min_writer_version
-    )]
-    Protocol { reader: i32, writer: i32 },
-    #[error("missing table property {FORMAT_PROPERTY}")]
-    MissingFormat,
-    #[error("unsupported {FORMAT_PROPERTY}: expected {FORMAT:?}, got {0:?}")]
-    Format(String),
-    #[error("failed to parse schema: {0}")]
-    Schema(#[from] serde_json::Error),
-    #[error("invalid columns: expected ({}), got ({})", .expected.join(", "), .found.join(", "))]
-    Columns { expected: Vec<String>, found: Vec<String> },
-    #[error("invalid partition columns: expected {PARTITION_COLUMN:?}, got {0:?}")]
-    PartitionColumns(Vec<String>),
-}
-
-impl From<Incompatibility> for LogError {
-    fn from(incompatibility: Incompatibility) -> Self {
-        match incompatibility {
-            Incompatibility::Format(_) => Self::UnsupportedFormat(incompatibility.to_string()),
-            _ => Self::Foreign(incompatibility.to_string()),
-        }
-    }
-}
-
 impl Protocol {
     pub(super) fn for_new_table() -> Self {
         PROTOCOL
     }
 
     /// Checks that this version of Skald can read and write the table.
-    pub(super) fn validate(&self) -> Result<(), Incompatibility> {
+    pub(super) fn validate(&self) -> Result<(), LogError> {
         let reader = self.min_reader_version;
         let writer = self.min_writer_version;
         if reader > PROTOCOL.min_reader_version || writer > PROTOCOL.min_writer_version {
-            return Err(Incompatibility::Protocol { reader, writer });
+            return Err(LogError::Foreign(format!(
+                "unsupported Delta protocol: reader {reader} and writer {writer}, expected at most reader {} and \
+                 writer {}",
+                PROTOCOL.min_reader_version, PROTOCOL.min_writer_version
+            )));
         }
         Ok(())
     }
@@ -118,22 +91,30 @@ impl Metadata {
     }
 
     /// Checks the format property, schema and partitioning. The error describes the first mismatch.
-    pub(super) fn validate(&self) -> Result<(), Incompatibility> {
-        let format = self.configuration.get(FORMAT_PROPERTY).ok_or(Incompatibility::MissingFormat)?;
+    pub(super) fn validate(&self) -> Result<(), LogError> {
+        let Some(format) = self.configuration.get(FORMAT_PROPERTY) else {
+            return Err(LogError::Foreign(format!("missing table property {FORMAT_PROPERTY}")));
+        };
         let format = format.as_deref().unwrap_or("null");
         if format != FORMAT {
-            return Err(Incompatibility::Format(format.to_owned()));
+            let reason = format!("unsupported {FORMAT_PROPERTY}: expected {FORMAT:?}, got {format:?}");
+            return Err(LogError::UnsupportedFormat(reason));
         }
 
-        let found = describe_columns(&self.schema_string)?;
-        let expected = describe_columns(SCHEMA)?;
+        let unparsable = |error| LogError::Foreign(format!("failed to parse schema: {error}"));
+        let found = describe_columns(&self.schema_string).map_err(unparsable)?;
+        let expected = describe_columns(SCHEMA).map_err(unparsable)?;
         let added = found.strip_prefix(&expected[..]);
         if !added.is_some_and(|added| added.iter().all(|column| is_value_column(column))) {
-            return Err(Incompatibility::Columns { expected, found });
+            let reason =
+                format!("invalid columns: expected ({}), got ({})", expected.join(", "), found.join(", "));
+            return Err(LogError::Foreign(reason));
         }
 
         if self.partition_columns != [PARTITION_COLUMN] {
-            return Err(Incompatibility::PartitionColumns(self.partition_columns.clone()));
+            let found = &self.partition_columns;
+            let reason = format!("invalid partition columns: expected {PARTITION_COLUMN:?}, got {found:?}");
+            return Err(LogError::Foreign(reason));
         }
         Ok(())
     }
@@ -237,7 +218,8 @@ mod tests {
         metadata.validate().unwrap();
         let schema_string =
             SCHEMA.replace("\"name\":\"line\",\"type\":\"string\"", "\"name\":\"line\",\"type\":\"binary\"");
-        let reason = Metadata { schema_string, ..metadata.clone() }.validate().unwrap_err().to_string();
+        let result = Metadata { schema_string, ..metadata.clone() }.validate();
+        let Err(LogError::Foreign(reason)) = result else { panic!("{result:?}") };
         assert!(reason.contains("line binary, metadata map<string, string>, date date)"), "{reason}");
         let commented = SCHEMA.replace("\"metadata\":{}", "\"metadata\":{\"comment\":\"c\"}");
         Metadata { schema_string: commented, ..metadata }.validate().unwrap();
