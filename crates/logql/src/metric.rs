@@ -21,7 +21,7 @@ mod sketch;
 mod window;
 
 pub use aggregate::PartialAggregate;
-pub use alignment::StepAlignment;
+pub use alignment::BlockAlignment;
 pub use encode::PartialDecodeError;
 pub use evaluate::{QueryLimits, QueryValue, Sample, Series};
 pub use observe::RangeObserver;

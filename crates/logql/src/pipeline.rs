@@ -52,7 +52,7 @@ pub use labels::{ERROR, ERROR_DETAILS};
 use parsers::Parser;
 use prefilter::Prefilter;
 pub(crate) use stages::LineState;
-use stages::{EntryRun, Halt, Line, ParserState, template_error};
+use stages::{EntryEvaluation, Halt, Line, ParserState, template_error};
 
 /// A compiled pipeline.
 #[derive(Debug)]
@@ -345,7 +345,7 @@ impl PipelineTask {
         // A long line may legitimately yield long labels, so the budget grows with it.
         self.state.set_value_budget(self.bounds.entry_bytes.saturating_add(2 * input.len()));
 
-        let mut run = EntryRun {
+        let mut evaluation = EntryEvaluation {
             timestamp,
             line: Line::new(input, &mut self.line),
             fields,
@@ -357,18 +357,18 @@ impl PipelineTask {
             meter: None,
         };
         for stage in &self.pipeline.stages {
-            run.apply(stage)?;
-            if let Some(exceeded) = run.meter.as_ref().and_then(Meter::exceeded) {
+            evaluation.apply(stage)?;
+            if let Some(exceeded) = evaluation.meter.as_ref().and_then(Meter::exceeded) {
                 self.failure = Some(template_error(&self.bounds, exceeded));
                 return Err(Halt::Failed);
             }
         }
 
-        if run.state.is_over_budget() {
+        if evaluation.state.is_over_budget() {
             self.failure = Some(self.bounds.entry_bytes_error());
             return Err(Halt::Failed);
         }
-        Ok(run.line.state)
+        Ok(evaluation.line.state)
     }
 
     /// Returns the rewritten line. Valid only if the last [`PipelineTask::run`] returned [`LineState::Rewritten`].

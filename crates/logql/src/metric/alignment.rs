@@ -21,7 +21,7 @@ const INSTANT_BUCKET: i64 = 1;
 
 /// Maps the bucket indexes of a block's partial aggregate to those of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StepAlignment {
+pub struct BlockAlignment {
     /// The steps at which to aggregate the block. Their windows cover every entry of the block that any step
     /// of the query needs. Queries with equal block steps can share the partial aggregate.
     pub steps: Steps,
@@ -32,7 +32,7 @@ pub struct StepAlignment {
     query_buckets: BucketRange,
 }
 
-impl StepAlignment {
+impl BlockAlignment {
     /// Converts a block's bucket index to the query's. Returns `false` if it is outside the query's range.
     fn remap_bucket(&self, bucket: &mut i64) -> bool {
         *bucket += self.bucket_offset;
@@ -44,7 +44,7 @@ impl PartialAggregate {
     /// Merges a block's partial aggregate, whose buckets are numbered relative to the block so that queries
     /// can share it through the cache. Converts the indexes to this query's, and discards the buckets outside
     /// its range.
-    pub fn merge_aligned(&mut self, mut block: PartialAggregate, alignment: &StepAlignment) {
+    pub fn merge_aligned(&mut self, mut block: PartialAggregate, alignment: &BlockAlignment) {
         for buckets in &mut block.buckets {
             buckets.0.retain(|(index, _)| alignment.remap_bucket(index));
         }
@@ -57,7 +57,7 @@ impl RangeLeaf {
     ///
     /// Returns `None` if the window of an instant query cuts through the block, because no other query could
     /// reuse that partial aggregate.
-    pub fn align_block(&self, steps: Steps, min: Timestamp, max: Timestamp) -> Option<StepAlignment> {
+    pub fn align_block(&self, steps: Steps, min: Timestamp, max: Timestamp) -> Option<BlockAlignment> {
         let windows = self.windows(steps);
         let time_range = windows.time_range();
         let covers_block = time_range.contains(min) && time_range.contains(max);
@@ -72,7 +72,7 @@ impl RangeLeaf {
 
         let first = self.step_index(steps, min);
         let last = self.step_index(steps, max);
-        Some(StepAlignment {
+        Some(BlockAlignment {
             steps: Steps::range(step_time(steps, first), step_time(steps, last), steps.step()),
             covers_block,
             // Each step has two buckets, because the start of a window can split the time between two steps.
@@ -83,17 +83,17 @@ impl RangeLeaf {
 
     /// Aligns a block that fits in one `bucket`, so that its aggregate does not depend on the query's steps. It is
     /// computed as an instant query whose window ends at `max`, the block's last entry.
-    fn align_within_bucket(&self, bucket: Option<i64>, max: Timestamp, covers_block: bool) -> StepAlignment {
+    fn align_within_bucket(&self, bucket: Option<i64>, max: Timestamp, covers_block: bool) -> BlockAlignment {
         let steps = Steps::instant(max.saturating_add(self.offset_nanos));
         match bucket {
-            Some(bucket) => StepAlignment {
+            Some(bucket) => BlockAlignment {
                 steps,
                 covers_block,
                 bucket_offset: bucket - INSTANT_BUCKET,
                 query_buckets: BucketRange { first: bucket, last: bucket },
             },
             // The block is outside all windows, possibly in a gap within the time range.
-            None => StepAlignment {
+            None => BlockAlignment {
                 steps,
                 covers_block: false,
                 bucket_offset: 0,

@@ -42,7 +42,7 @@ pub(super) enum Halt {
 }
 
 /// One entry on its way through the stages, with the parts of the task that they use.
-pub(super) struct EntryRun<'a> {
+pub(super) struct EntryEvaluation<'a> {
     pub timestamp: Timestamp,
     pub line: Line<'a>,
     /// If set, parsers read these instead of the line.
@@ -71,7 +71,7 @@ pub(super) struct ParserState {
     probe_stats: ProbeStats,
 }
 
-impl EntryRun<'_> {
+impl EntryEvaluation<'_> {
     /// Runs one stage.
     #[inline]
     pub(super) fn apply(&mut self, stage: &Op) -> Result<(), Halt> {

@@ -4,7 +4,7 @@
 //! covers the block, the earlier blocks that may share entries with it, the delete and retention rules that
 //! apply to any of them, and the query.
 
-use skald_logql::metric::StepAlignment;
+use skald_logql::metric::BlockAlignment;
 use skald_model::{QueryStats, TimeRange};
 use skald_rpc::querier::BlockRef;
 
@@ -24,12 +24,12 @@ pub(super) struct BlockInput<'a> {
 /// How the results cache serves one block's partial aggregate.
 ///
 /// A cached aggregate covers the whole block, so that queries over other time ranges can reuse it. The
-/// `StepAlignment` maps its steps to those of the current query.
+/// `BlockAlignment` maps its steps to those of the current query.
 pub(super) enum CacheUse {
     /// Use the cached aggregate.
-    Hit(BlockAggregate, StepAlignment),
+    Hit(BlockAggregate, BlockAlignment),
     /// Scan the whole block and cache its aggregate.
-    Fill(CacheKey, StepAlignment),
+    Fill(CacheKey, BlockAlignment),
     /// Scan only the query's time range and cache nothing.
     Bypass,
 }
@@ -104,7 +104,7 @@ impl Aggregation<'_> {
     }
 
     /// Decides how one block uses the cache, and records the cost if it is scanned only in part.
-    async fn lookup_cache(&self, block: &BlockRef, key: CacheKey, alignment: StepAlignment) -> CacheUse {
+    async fn lookup_cache(&self, block: &BlockRef, key: CacheKey, alignment: BlockAlignment) -> CacheUse {
         let scanned = match self.querier.results.get(&key).await {
             // An entry of the block has a pipeline error, which must fail the query only if the entry is in
             // the query's time range. The cached aggregate cannot tell, so that range is scanned.

@@ -37,7 +37,7 @@ const MAX_TEMPLATE_LABEL_BYTES: usize = 2 << 10;
 
 /// With fewer classes than this, the series fit in the CPU cache, so a merge join is no faster than hash lookups.
 const MIN_JOINED_CLASSES: usize = 1024;
-/// A merge join visits every class of the batch, so the run must contain at least one in this many.
+/// A merge join visits every class of the batch, so the rows of a bucket must contain at least one in this many.
 const MAX_JOIN_SPARSITY: usize = 8;
 /// A join reserves the memory of its new series only when it ends, so their labels must be short.
 const MAX_JOINED_LABEL_BYTES: usize = 64;
@@ -106,10 +106,10 @@ struct BatchObserver<'a> {
     pending: Vec<PendingSeries>,
     /// The buffer that [`PendingSeries::labels`] indexes.
     pending_labels: Vec<u8>,
-    /// The row count or byte count of each class in the current run, plus one. The offset distinguishes a class whose
-    /// lines are empty (1) from a class without rows (0).
+    /// The row count or byte count of each class in the current bucket, plus one. The offset distinguishes a class
+    /// whose lines are empty (1) from a class without rows (0).
     totals: Vec<u64>,
-    /// The first row of each class in the current run, in order of appearance. It has one spare element, because
+    /// The first row of each class in the current bucket, in order of appearance. It has one spare element, because
     /// [`Self::sum_by_class`] stores each row before it knows whether the class is new.
     first_rows: Vec<u32>,
     /// The rows that the caller must evaluate from their lines.
@@ -176,7 +176,7 @@ impl RangeLeaf {
 }
 
 impl BatchObserver<'_> {
-    /// Aggregates `rows` one run at a time. Returns the rows that the caller must evaluate from their lines.
+    /// Aggregates `rows` one bucket at a time. Returns the rows that the caller must evaluate from their lines.
     fn observe(mut self, rows: &[u32]) -> Result<Vec<u32>, Error> {
         let timestamps = &self.classes.batch.timestamps;
         let only_counts = self.observer.unwrap.is_none() && self.observer.accumulator == AccumulatorKind::Sum;
@@ -190,8 +190,8 @@ impl BatchObserver<'_> {
 
             match bucket {
                 None => {}
-                Some(bucket) if only_counts => self.count_run(&rest[..len], bucket)?,
-                Some(bucket) => self.sample_run(&rest[..len], bucket)?,
+                Some(bucket) if only_counts => self.count_bucket(&rest[..len], bucket)?,
+                Some(bucket) => self.sample_bucket(&rest[..len], bucket)?,
             }
             rest = &rest[len..];
         }
@@ -200,10 +200,10 @@ impl BatchObserver<'_> {
         Ok(self.deferred_rows)
     }
 
-    /// Sums the rows or bytes of a run by class, and adds each sum to its series.
-    fn count_run(&mut self, run: &[u32], bucket: i64) -> Result<(), Error> {
-        let mut class_count = self.sum_by_class(run);
-        let timestamp = self.classes.batch.timestamps[run[0] as usize];
+    /// Sums the rows or bytes of a bucket by class, and adds each sum to its series.
+    fn count_bucket(&mut self, bucket_rows: &[u32], bucket: i64) -> Result<(), Error> {
+        let mut class_count = self.sum_by_class(bucket_rows);
+        let timestamp = self.classes.batch.timestamps[bucket_rows[0] as usize];
 
         let mut has_deferred_class = false;
         let mut first_rows = std::mem::take(&mut self.first_rows);
@@ -230,7 +230,7 @@ impl BatchObserver<'_> {
         self.first_rows = first_rows;
 
         if has_deferred_class {
-            for row in run {
+            for row in bucket_rows {
                 if matches!(self.outcomes[self.class(*row)], Outcome::NeedsLine) {
                     self.deferred_rows.push(*row);
                 }
@@ -288,13 +288,13 @@ impl BatchObserver<'_> {
         first_rows[..count].copy_from_slice(&unfinished);
     }
 
-    /// Fills `totals` and `first_rows`. Returns the number of classes in the run.
-    fn sum_by_class(&mut self, run: &[u32]) -> usize {
+    /// Fills `totals` and `first_rows`. Returns the number of classes in `bucket_rows`.
+    fn sum_by_class(&mut self, bucket_rows: &[u32]) -> usize {
         let needs_lengths = self.observer.leaf.needs_line_length();
-        let first_class = self.class(run[0]);
-        if !needs_lengths && run.iter().all(|row| self.class(*row) == first_class) {
-            self.totals[first_class] = 1 + run.len() as u64;
-            self.first_rows[0] = run[0];
+        let first_class = self.class(bucket_rows[0]);
+        if !needs_lengths && bucket_rows.iter().all(|row| self.class(*row) == first_class) {
+            self.totals[first_class] = 1 + bucket_rows.len() as u64;
+            self.first_rows[0] = bucket_rows[0];
             return 1;
         }
 
@@ -303,7 +303,7 @@ impl BatchObserver<'_> {
         let first_rows = &mut self.first_rows[..];
         let classes = &self.classes.classes[..];
         let mut count = 0;
-        for row in run {
+        for row in bucket_rows {
             let weight = if needs_lengths { self.classes.batch.line_lengths[*row as usize] } else { 1 };
             let total = &mut totals[classes[*row as usize] as usize];
             first_rows[count] = *row;
@@ -313,13 +313,13 @@ impl BatchObserver<'_> {
         count
     }
 
-    /// Adds the sample of each row of a run to its series.
-    fn sample_run(&mut self, run: &[u32], bucket: i64) -> Result<(), Error> {
+    /// Adds the sample of each row of a bucket to its series.
+    fn sample_bucket(&mut self, bucket_rows: &[u32], bucket: i64) -> Result<(), Error> {
         // The caller evaluates lines only after all columns, which would reorder the samples. An aggregation such as
         // `first_over_time` therefore stops using columns at the first row that needs its line.
         let is_order_sensitive = self.observer.accumulator.is_order_sensitive();
 
-        for rows in run.chunks(PREFETCH_BATCH) {
+        for rows in bucket_rows.chunks(PREFETCH_BATCH) {
             self.resolve(rows)?;
             for row in rows {
                 let is_suspended = is_order_sensitive && !self.deferred_rows.is_empty();
