@@ -7,7 +7,6 @@
 //! Stages exchange values through the *extracted map*, a per-entry key-value map that parsing stages fill and
 //! later stages read.
 
-mod block;
 mod buffer;
 mod capture;
 mod cri;
@@ -22,6 +21,7 @@ mod labels;
 mod launcher;
 mod metrics;
 mod multiline;
+mod multiline_entry;
 mod progress;
 mod stage;
 mod template;

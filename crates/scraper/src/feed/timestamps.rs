@@ -29,8 +29,8 @@ const STEP_STRIDE_NANOS: i64 = 10_000;
 /// The tie breaker is discarded when precise timestamps have advanced this far since its last use.
 const TIE_BREAKER_LIFETIME_NANOS: i64 = 60 * SECOND;
 
-/// Maximum number of [`Runs`].
-const MAX_RUNS: usize = 16;
+/// Maximum number of [`TieGroups`].
+const MAX_TIE_GROUPS: usize = 16;
 
 /// The timestamp state of one file.
 #[derive(Default)]
@@ -38,7 +38,7 @@ pub(super) struct Timestamps {
     /// For timestamps from the log. `None` until there is one.
     logged: Option<LoggedTimestamps>,
     /// For generated timestamps. It is not persisted, because each line of a file gets a different one.
-    generated: Runs,
+    generated: TieGroups,
     /// The last timestamp before a restart, until the first entry that has its own.
     restored: Option<EntryTime>,
 }
@@ -51,27 +51,27 @@ pub(super) struct LoggedTimestamps {
     last: (Timestamp, u32),
     /// Nanoseconds added to coarse timestamps, which separate this file from the others of its stream.
     shift: i64,
-    /// The state for precise timestamps that arrive in order. Equal ones are adjacent, so one run suffices.
-    newest: Runs,
+    /// The state for precise timestamps that arrive in order. Equal ones are adjacent, so one group suffices.
+    newest: TieGroups,
     /// The tie breaker for coarse and out-of-order timestamps, and the latest timestamp that it has seen.
     #[serde(skip_serializing_if = "Option::is_none")]
     ties: Option<(TieBreaker, Timestamp)>,
 }
 
-/// The latest run for each combination of labels and structured metadata. The pipeline keeps entries in order
+/// The latest group for each combination of labels and structured metadata. The pipeline keeps entries in order
 /// only within such a combination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Runs(Vec<Run>);
+struct TieGroups(Vec<TieGroup>);
 
 /// Consecutive entries with the same timestamp.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Run {
+struct TieGroup {
     /// A hash of the labels and structured metadata.
     key: u64,
     timestamp: Timestamp,
     /// The hash of the first entry.
     first: u64,
-    /// `None` while the run has a single entry, which is the usual case.
+    /// `None` while the group has a single entry, which is the usual case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ties: Option<TieBreaker>,
 }
@@ -134,7 +134,7 @@ impl Timestamps {
         Self {
             restored: logged.as_ref().map(LoggedTimestamps::last_time),
             logged,
-            generated: Runs::default(),
+            generated: TieGroups::default(),
         }
     }
 
@@ -206,12 +206,12 @@ impl LoggedTimestamps {
     /// Returns a number that differs between entries with the same timestamp and hash, and is usually 0.
     fn repetitions(&mut self, key: u64, timestamp: Timestamp, hash: u64) -> i64 {
         if timestamp % COARSE_NANOS != 0 {
-            let run = self.newest.get(key);
-            if timestamp >= run.timestamp {
+            let group = self.newest.get(key);
+            if timestamp >= group.timestamp {
                 // Drop a tie breaker that has long been unused, to keep the checkpoint small.
                 self.ties
                     .take_if(|(_, latest)| timestamp.saturating_sub(*latest) > TIE_BREAKER_LIFETIME_NANOS);
-                return run.repetitions(timestamp, hash);
+                return group.repetitions(timestamp, hash);
             }
         }
 
@@ -221,24 +221,24 @@ impl LoggedTimestamps {
     }
 }
 
-impl Runs {
-    fn get(&mut self, key: u64) -> &mut Run {
-        let index = self.0.iter().position(|run| run.key == key).unwrap_or_else(|| self.insert(key));
+impl TieGroups {
+    fn get(&mut self, key: u64) -> &mut TieGroup {
+        let index = self.0.iter().position(|group| group.key == key).unwrap_or_else(|| self.insert(key));
         &mut self.0[index]
     }
 
-    /// Adds an empty run, evicting the oldest if necessary. Returns its index.
+    /// Adds an empty group, evicting the oldest if necessary. Returns its index.
     fn insert(&mut self, key: u64) -> usize {
-        if self.0.len() >= MAX_RUNS {
+        if self.0.len() >= MAX_TIE_GROUPS {
             let oldest = (0..self.0.len()).min_by_key(|index| self.0[*index].timestamp);
             self.0.swap_remove(oldest.unwrap_or(0));
         }
-        self.0.push(Run { key, timestamp: Timestamp::MIN, first: 0, ties: None });
+        self.0.push(TieGroup { key, timestamp: Timestamp::MIN, first: 0, ties: None });
         self.0.len() - 1
     }
 }
 
-impl Run {
+impl TieGroup {
     fn repetitions(&mut self, timestamp: Timestamp, hash: u64) -> i64 {
         if timestamp != self.timestamp {
             self.timestamp = timestamp;

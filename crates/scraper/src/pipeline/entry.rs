@@ -225,7 +225,7 @@ pub(crate) struct Entry<'s> {
     pub(crate) extent: Extent,
     /// Whether a `progress` stage has already cut the line at its carriage returns. A second such stage skips
     /// the entry, because the extent can record only one of these cuts.
-    pub(super) is_segment: bool,
+    pub(super) is_frame: bool,
     /// Whether a carriage return and more text follow the entry in its line.
     pub(super) is_overwritten: bool,
 }
@@ -241,7 +241,7 @@ impl<'s> Entry<'s> {
             buffers,
             time: EntryTime::new(0, TimeSource::Generated),
             extent: Extent::default(),
-            is_segment: false,
+            is_frame: false,
             is_overwritten: false,
         }
     }
@@ -268,7 +268,7 @@ impl<'s> Entry<'s> {
         self.line = Span { start: from as u32, len: (to - from) as u32 };
         self.time = time;
         self.extent = extent;
-        self.is_segment = false;
+        self.is_frame = false;
         self.is_overwritten = false;
     }
 
@@ -485,7 +485,7 @@ impl<'s> Entry<'s> {
             line: self.line().to_vec(),
             time: self.time,
             extent: self.extent.clone(),
-            is_segment: self.is_segment,
+            is_frame: self.is_frame,
             is_overwritten: self.is_overwritten,
             base: self.base.clone(),
             labels: labels.map(|name| (*name, self.label(*name).map(<[u8]>::to_vec))).collect(),
@@ -512,7 +512,7 @@ impl<'s> Entry<'s> {
         self.line = self.alloc(&buffered.line);
         self.time = buffered.time;
         self.extent = buffered.extent.clone();
-        self.is_segment = buffered.is_segment;
+        self.is_frame = buffered.is_frame;
         self.is_overwritten = buffered.is_overwritten;
 
         for (name, value) in &buffered.labels {
@@ -539,7 +539,7 @@ pub(crate) struct BufferedEntry {
     pub(crate) line: Vec<u8>,
     pub(crate) time: EntryTime,
     pub(crate) extent: Extent,
-    is_segment: bool,
+    is_frame: bool,
     pub(super) is_overwritten: bool,
     base: Arc<LabelSet>,
     labels: Vec<(NameId, Option<Vec<u8>>)>,

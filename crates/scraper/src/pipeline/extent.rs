@@ -32,7 +32,8 @@ pub(crate) struct Offsets {
     /// A byte offset in the content of a container runtime's fragment.
     pub(super) fragment: Option<usize>,
     /// A byte offset in the input of the `progress` stage.
-    pub(super) segment: usize,
+    #[serde(rename = "segment")]
+    pub(super) frame: usize,
 }
 
 impl Extent {

@@ -221,7 +221,7 @@ impl PartialLine {
 
         let offset = carriage_return.unwrap_or_else(|| last_word_start(text));
         let mut rest = fragment.extent.clone();
-        rest.offsets = Offsets { fragment: Some(offset), segment: 0 };
+        rest.offsets = Offsets { fragment: Some(offset), frame: 0 };
         let cut = Cut { len: start + offset, is_at_carriage_return: carriage_return.is_some(), rest };
         self.cut = (cut.len > 0).then_some(cut);
     }

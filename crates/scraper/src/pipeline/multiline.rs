@@ -1,7 +1,7 @@
 //! The `multiline` stage, which merges consecutive lines, such as a stack trace, into one entry.
 //!
-//! A *first line* matches the `firstline` pattern and opens a *block*, to which the following lines are
-//! appended. Blocks are kept per stream and *rank*, the process index that the `launcher` stage has stored.
+//! A *first line* matches the `firstline` pattern and opens a [`MultilineEntry`], to which the following lines are
+//! appended. These are kept per stream and rank, which the `launcher` stage has stored.
 //!
 //! A stream has *started* once it has had a first line. Until then its lines pass through unmerged. The set
 //! of started streams is saved with the read positions, so that lines are merged in the same way after a
@@ -16,10 +16,10 @@ use serde_json::Value as Yaml;
 use skald_model::time::TimestampExt as _;
 use skald_regex::{Mode, Regex};
 
-use super::block::{Block, parse_max_wait};
 use super::buffer::{Buffer, BufferView, ClockTime, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
 use super::launcher::RANK;
+use super::multiline_entry::{MultilineEntry, parse_max_wait};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
 /// Promtail's default for `max_lines`.
@@ -42,25 +42,25 @@ struct MultilineConfig {
     max_wait_time: Option<WeakString>,
 }
 
-/// Merges the lines of each stream and rank into blocks. A line that matches `firstline` starts a new block.
+/// Merges the lines of each stream and rank into multiline entries. A line that matches `firstline` starts a new one.
 pub(super) struct MultilineStage {
     first_line: Regex,
     max_lines: usize,
     max_wait: Duration,
     rank: NameId,
-    /// The state of a block is its number of lines.
-    blocks: Buffer<Block<usize>>,
+    /// The state of a multiline entry is its number of lines.
+    open_entries: Buffer<MultilineEntry<usize>>,
     first_lines: FirstLines,
     /// Hashes of the streams that have had a first line. The lines of other streams pass through.
     started: FxHashSet<u64>,
     /// Distinguishes the hashes of different `multiline` stages.
     seed: u64,
-    /// Scratch buffer for the current entry's key in `blocks` and `first_lines`: its labels and its rank.
+    /// Scratch buffer for the current entry's key in `open_entries` and `first_lines`: its labels and its rank.
     key: Vec<u8>,
 }
 
-/// The latest first line of each stream. If a limit or a timeout flushes a block early, the lines that follow
-/// form a new block, which takes its extracted values and structured metadata from here.
+/// The latest first line of each stream. If a limit or a timeout flushes a multiline entry early, the lines that follow
+/// form a new one, which takes its extracted values and structured metadata from here.
 #[derive(Default)]
 struct FirstLines {
     by_key: FxHashMap<Box<[u8]>, FirstLine>,
@@ -94,7 +94,7 @@ impl MultilineStage {
             max_lines,
             max_wait: parse_max_wait(config.max_wait_time)?,
             rank: names.intern(RANK),
-            blocks: Buffer::new(),
+            open_entries: Buffer::new(),
             first_lines: FirstLines::default(),
             started: FxHashSet::default(),
             seed: xxhash_rust::xxh3::xxh3_64(config.firstline.0.as_bytes()),
@@ -102,8 +102,8 @@ impl MultilineStage {
         })
     }
 
-    /// Returns the first entry of a new block, or `None` if the stream has not had a first line yet.
-    fn start_block(
+    /// Returns the start of a new multiline entry, or `None` if the stream has not had a first line yet.
+    fn start_entry(
         &mut self,
         entry: &Entry<'_>,
         is_first: bool,
@@ -153,37 +153,37 @@ impl Stage for MultilineStage {
         self.key.extend_from_slice(entry.metadata_value(self.rank).unwrap_or_default());
         let is_first = self.first_line.is_match(entry.line());
 
-        let mut open = self.blocks.take(&self.key);
-        if let Some((_, block)) = open.take_if(|(_, block)| is_first || block.has_expired_before(entry)) {
-            ctx.flushed.extend(block.into_entries());
+        let mut open = self.open_entries.take(&self.key);
+        if let Some((_, merged)) = open.take_if(|(_, merged)| is_first || merged.has_expired_before(entry)) {
+            ctx.flushed.extend(merged.into_entries());
         }
 
-        let (key, block) = match open {
-            Some((key, mut block)) => {
-                block.append(entry, ctx.clock);
-                block.state += 1;
-                (key, block)
+        let (key, merged) = match open {
+            Some((key, mut merged)) => {
+                merged.append(entry, ctx.clock);
+                merged.state += 1;
+                (key, merged)
             }
             None => {
-                let Some(first) = self.start_block(entry, is_first, ctx) else { return Flow::Next };
-                (self.key.as_slice().into(), Block::new(first, 1, self.max_wait, ctx.clock))
+                let Some(first) = self.start_entry(entry, is_first, ctx) else { return Flow::Next };
+                (self.key.as_slice().into(), MultilineEntry::new(first, 1, self.max_wait, ctx.clock))
             }
         };
 
-        if block.state >= self.max_lines || block.is_full() {
-            ctx.flushed.extend(block.into_entries());
+        if merged.state >= self.max_lines || merged.is_full() {
+            ctx.flushed.extend(merged.into_entries());
         } else {
-            self.blocks.put(key, block);
+            self.open_entries.put(key, merged);
         }
         Flow::Stop
     }
 
     fn buffer(&self) -> Option<&dyn BufferView> {
-        Some(&self.blocks)
+        Some(&self.open_entries)
     }
 
     fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
-        self.blocks.release_blocks(release)
+        self.open_entries.release_entries(release)
     }
 
     fn restore_started_streams(&mut self, hashes: &[u64]) {

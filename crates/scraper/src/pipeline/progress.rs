@@ -1,8 +1,8 @@
 //! The `progress` stage, which reduces a progress bar to its last state. Promtail has no equivalent.
 //!
-//! Carriage returns divide a line into *segments*. A terminal shows only the last one, but the others may be
-//! messages that a redraw has overwritten. The stage therefore drops a segment only if a later one is a newer
-//! state of it, and makes an entry of each remaining segment.
+//! Carriage returns divide a line into *frames*. A terminal shows only the last one, but the others may be
+//! messages that a redraw has overwritten. The stage therefore drops a frame only if a later one is a newer
+//! state of it, and makes an entry of each remaining frame.
 //!
 //! ```text
 //! line:     "\rstep 1/3\rstep 2/3\rWARN: slow\rstep 3/3"
@@ -28,7 +28,7 @@ use super::launcher::Prefix;
 use super::stage::{Context, Flow, Stage};
 use super::traceback::strip_header;
 
-/// Text that marks a segment as a message, however much it resembles the next one.
+/// Text that marks a frame as a message, however much it resembles the next one.
 const ERROR_MARKERS: [&[u8]; 9] =
     [b"ERROR", b"Error", b"error:", b"WARN", b"Warning", b"warning:", b"FATAL", b"Exception", b"failed"];
 
@@ -41,7 +41,7 @@ const UNITS: [&[u8]; 20] = [
 /// Ends a state of a nested bar.
 const CURSOR_UP: &[u8] = b"\x1b[A";
 
-/// A line with more remaining segments is left whole.
+/// A line with more remaining frames is left whole.
 const MAX_PARTS: usize = 1000;
 
 /// Interval at which a state of a nested bar is passed on.
@@ -61,7 +61,7 @@ struct NestedState {
     deadline: ClockTime,
 }
 
-/// A segment that becomes an entry.
+/// A frame that becomes an entry.
 struct Part {
     range: Range<usize>,
     /// `Some` for a state of a tqdm bar.
@@ -70,7 +70,7 @@ struct Part {
 
 type Parts = SmallVec<[Part; 2]>;
 
-/// A segment without the control sequences at its ends.
+/// A frame without the control sequences at its ends.
 struct Trimmed {
     range: Range<usize>,
     /// Whether a sequence at the end moves the cursor up, as after a nested bar.
@@ -119,7 +119,7 @@ impl Stage for ProgressStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let line = entry.line_span();
         let text = entry.line();
-        if memchr2(b'\r', b'|', text).is_none() || entry.is_segment {
+        if memchr2(b'\r', b'|', text).is_none() || entry.is_frame {
             return Flow::Next;
         }
 
@@ -138,9 +138,9 @@ impl Stage for ProgressStage {
             parts.retain(|part| part.range.end > prefix.len());
         }
         // After a restart, the first parts may already be acknowledged.
-        parts.retain(|part| part.range.end >= entry.extent.offsets.segment);
+        parts.retain(|part| part.range.end >= entry.extent.offsets.frame);
 
-        entry.is_segment = true;
+        entry.is_frame = true;
         let is_overwritten = entry.is_overwritten;
         let mut parts = parts.into_iter().peekable();
         while let Some(Part { range, bar }) = parts.next() {
@@ -161,7 +161,7 @@ impl Stage for ProgressStage {
                 None if parts.peek().is_none() => return Flow::Next,
                 None => ctx.flushed.push(entry.to_buffered()),
             }
-            entry.extent.offsets.segment = range.end + 1;
+            entry.extent.offsets.frame = range.end + 1;
         }
         Flow::Stop
     }
@@ -245,7 +245,7 @@ fn select_parts(line: &[u8]) -> Parts {
     }
 }
 
-/// Adds the segment at `range`, which starts with `bar`, and removes the previous state of that bar.
+/// Adds the frame at `range`, which starts with `bar`, and removes the previous state of that bar.
 #[inline]
 fn push_bar(parts: &mut Parts, line: &[u8], range: Range<usize>, bar: Bar) {
     let bar_end = range.start + bar.len;
@@ -259,7 +259,7 @@ fn push_bar(parts: &mut Parts, line: &[u8], range: Range<usize>, bar: Bar) {
     }
     parts.push(state);
 
-    // A bar does not end its line, so the program's next message may follow it within the segment.
+    // A bar does not end its line, so the program's next message may follow it within the frame.
     let rest = trim_controls(line, bar_end..range.end).range;
     let text = line[rest.clone()].trim_ascii_start();
     if !text.is_empty() {
@@ -270,7 +270,7 @@ fn push_bar(parts: &mut Parts, line: &[u8], range: Range<usize>, bar: Bar) {
     }
 }
 
-/// Removes backspaces, and the escape sequences that move the cursor or erase, from both ends of a segment.
+/// Removes backspaces, and the escape sequences that move the cursor or erase, from both ends of a frame.
 fn trim_controls(line: &[u8], mut range: Range<usize>) -> Trimmed {
     const CONTROLS: [&[u8]; 8] =
         [b"\x08", CURSOR_UP, b"\x1b[1A", b"\x1b[K", b"\x1b[0K", b"\x1b[2K", b"\x1b[?25l", b"\x1b[?25h"];
@@ -356,7 +356,7 @@ impl Part {
     }
 }
 
-/// Returns `true` if `text` must be kept, however much it resembles the next segment.
+/// Returns `true` if `text` must be kept, however much it resembles the next frame.
 #[inline]
 fn is_message(text: &[u8]) -> bool {
     memchr(b'\n', text).is_some() || ERROR_MARKERS.iter().any(|marker| memmem::find(text, marker).is_some())

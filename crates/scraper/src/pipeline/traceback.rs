@@ -5,8 +5,8 @@
 //! continues the message only if it is indented or is one that PyTorch is known to write.
 //!
 //! The processes of a distributed job write to one log, so their tracebacks interleave. A line is assigned to
-//! a process by its launcher *prefix*, which holds the process's *rank*, and by its process *tag*. Each
-//! process has at most one open *block* of merged lines. All parts before the header are optional:
+//! a process by its launcher *prefix*, which holds the process's rank, and by its process *tag*. Each
+//! process has at most one open [`MultilineEntry`]. All parts before the header are optional:
 //!
 //! ```text
 //! [rank0]:(Worker pid=7) ERROR Traceback (most recent call last):
@@ -29,10 +29,10 @@ use memchr::{memchr, memmem};
 use serde::Deserialize;
 use serde_json::Value as Yaml;
 
-use super::block::{Block, parse_max_wait};
 use super::buffer::{Buffer, BufferView, ClockTime, Keyed, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
 use super::launcher::{Prefix, RANK};
+use super::multiline_entry::{MultilineEntry, parse_max_wait};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
 const HEADER: &[u8] = b"Traceback (most recent call last):";
@@ -81,12 +81,12 @@ struct TracebackConfig {
 pub(super) struct TracebackStage {
     max_wait: Duration,
     rank: NameId,
-    /// The open blocks. The key is the concatenation of the encoded labels (*label key*), the rank and the
+    /// The open multiline entries. The key is the concatenation of the encoded labels (*label key*), the rank and the
     /// tag.
-    blocks: Buffer<Block<Traceback>>,
+    open_entries: Buffer<MultilineEntry<Traceback>>,
     /// Scratch buffer for the key of the current line.
     key: Vec<u8>,
-    /// Numbers the examined lines, to tell which block was extended most recently.
+    /// Numbers the examined lines, to tell which multiline entry was extended most recently.
     line_count: u64,
 }
 
@@ -96,7 +96,7 @@ struct Traceback {
     /// The text between the rank prefix and the header, such as a space or a worker's name. It is removed from
     /// the following lines if they repeat it.
     lead: Box<[u8]>,
-    /// The length of the label key within the block's key.
+    /// The length of the label key within the multiline entry's key.
     label_key_len: usize,
     /// The text of the outermost prefix, if PyTorch's own prefix follows it. Otherwise empty.
     outer_prefix: Box<[u8]>,
@@ -139,40 +139,40 @@ impl TracebackStage {
         let config: TracebackConfig = parse_config(value)?;
         let max_wait = parse_max_wait(config.max_wait_time)?;
         let rank = names.intern(RANK);
-        Ok(Self { max_wait, rank, blocks: Buffer::new(), key: vec![], line_count: 0 })
+        Ok(Self { max_wait, rank, open_entries: Buffer::new(), key: vec![], line_count: 0 })
     }
 
-    /// Takes the block that an empty line without PyTorch's `[rank0]:` prefix belongs to. PyTorch omits the
-    /// prefix from empty lines, so this is the latest block of the stream that can take one.
-    fn take_block_for_blank(
+    /// Takes the multiline entry that an empty line without PyTorch's `[rank0]:` prefix belongs to. PyTorch omits the
+    /// prefix from empty lines, so this is the latest multiline entry of the stream that can take one.
+    fn take_entry_for_blank(
         &mut self,
         blank: &Entry<'_>,
         label_key_len: usize,
         prefix: &[u8],
-    ) -> Option<Keyed<Block<Traceback>>> {
-        let candidates = self.blocks.iter().filter(|(key, block)| {
-            key[..block.state.label_key_len] == self.key[..label_key_len]
-                && *block.state.outer_prefix == *prefix
-                && !block.has_blank()
-                && !block.has_expired_before(blank)
-                && !matches!(block.state.section, Section::Header | Section::Frames)
+    ) -> Option<Keyed<MultilineEntry<Traceback>>> {
+        let candidates = self.open_entries.iter().filter(|(key, merged)| {
+            key[..merged.state.label_key_len] == self.key[..label_key_len]
+                && *merged.state.outer_prefix == *prefix
+                && !merged.has_blank()
+                && !merged.has_expired_before(blank)
+                && !matches!(merged.state.section, Section::Header | Section::Frames)
         });
 
-        let (key, _) = candidates.max_by_key(|(_, block)| block.state.last_line)?;
+        let (key, _) = candidates.max_by_key(|(_, merged)| merged.state.last_line)?;
         let key = key.to_vec();
-        self.blocks.take(&key)
+        self.open_entries.take(&key)
     }
 
-    /// Adds a line to `block` if it belongs there. `text` is the line without its prefixes and colors.
+    /// Adds a line to `merged` if it belongs there. `text` is the line without its prefixes and colors.
     #[inline]
-    fn continue_block(
+    fn continue_entry(
         &self,
-        block: &mut Block<Traceback>,
+        merged: &mut MultilineEntry<Traceback>,
         entry: &Entry<'_>,
         text: &[u8],
         clock: ClockTime,
     ) -> Step {
-        if block.is_full() || block.has_expired_before(entry) {
+        if merged.is_full() || merged.has_expired_before(entry) {
             return Step::End;
         }
         // Python ends each line of a traceback with a line feed, so text before a carriage return is not one.
@@ -180,26 +180,26 @@ impl TracebackStage {
             return Step::Unrelated;
         }
 
-        let step = block.state.step(text, block.blank_count());
+        let step = merged.state.step(text, merged.blank_count());
         match step {
             Step::Append(section) => {
-                block.append(entry, clock);
-                block.state.section = section;
-                block.state.last_line = self.line_count;
+                merged.append(entry, clock);
+                merged.state.section = section;
+                merged.state.last_line = self.line_count;
             }
             Step::Blank => {
                 // loguru writes a blank line after the header, and two around each of `CHAIN_LINES`.
-                if block.state.section == Section::Header {
-                    block.state.max_blanks = 2;
+                if merged.state.section == Section::Header {
+                    merged.state.max_blanks = 2;
                 }
-                block.hold_blank(entry);
+                merged.hold_blank(entry);
             }
             Step::Unrelated | Step::End => {}
         }
         step
     }
 
-    fn start_block(&mut self, entry: &Entry<'_>, lead: &[u8], label_key_len: usize, clock: ClockTime) {
+    fn start_entry(&mut self, entry: &Entry<'_>, lead: &[u8], label_key_len: usize, clock: ClockTime) {
         let line = entry.line();
         let section = if lead.ends_with(GROUP_MARKER) { Section::Group } else { Section::Header };
         let lead = lead.strip_suffix(GROUP_MARKER).unwrap_or(lead);
@@ -216,15 +216,15 @@ impl TracebackStage {
             last_line: self.line_count,
             max_blanks: 1,
         };
-        let block = Block::new(entry.to_buffered(), state, self.max_wait, clock);
-        self.blocks.put(self.key.as_slice().into(), block);
+        let merged = MultilineEntry::new(entry.to_buffered(), state, self.max_wait, clock);
+        self.open_entries.put(self.key.as_slice().into(), merged);
     }
 }
 
 impl Stage for TracebackStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let line = entry.line();
-        if self.blocks.is_empty() && strip_header(line).is_none() {
+        if self.open_entries.is_empty() && strip_header(line).is_none() {
             return Flow::Next;
         }
 
@@ -240,41 +240,41 @@ impl Stage for TracebackStage {
         self.key.extend_from_slice(tag);
         self.line_count += 1;
 
-        // A blank line may lack its rank, and is then matched to a block by `take_block_for_blank`. The
+        // A blank line may lack its rank, and is then matched to a multiline entry by `take_entry_for_blank`. The
         // length check excludes a line whose rank is known from metadata after the prefix was stripped.
         let is_untagged_blank = !entry.is_overwritten
             && tag.is_empty()
             && text.trim_ascii().is_empty()
             && self.key.len() - label_key_len <= prefix_text.len();
         let open = if is_untagged_blank {
-            self.take_block_for_blank(entry, label_key_len, prefix_text)
+            self.take_entry_for_blank(entry, label_key_len, prefix_text)
         } else {
             None
         };
-        if let Some((key, mut block)) = open.or_else(|| self.blocks.take(&self.key)) {
-            let step = self.continue_block(&mut block, entry, text, ctx.clock);
+        if let Some((key, mut merged)) = open.or_else(|| self.open_entries.take(&self.key)) {
+            let step = self.continue_entry(&mut merged, entry, text, ctx.clock);
             if step != Step::End {
-                self.blocks.put(key, block);
+                self.open_entries.put(key, merged);
                 return if step == Step::Unrelated { Flow::Next } else { Flow::Stop };
             }
-            ctx.flushed.extend(block.into_entries());
+            ctx.flushed.extend(merged.into_entries());
         }
 
         if !entry.is_overwritten
             && let Some(lead) = strip_header(text)
         {
-            self.start_block(entry, lead, label_key_len, ctx.clock);
+            self.start_entry(entry, lead, label_key_len, ctx.clock);
             return Flow::Stop;
         }
         Flow::Next
     }
 
     fn buffer(&self) -> Option<&dyn BufferView> {
-        Some(&self.blocks)
+        Some(&self.open_entries)
     }
 
     fn release(&mut self, release: Release) -> Vec<BufferedEntry> {
-        self.blocks.release_blocks(release)
+        self.open_entries.release_entries(release)
     }
 }
 

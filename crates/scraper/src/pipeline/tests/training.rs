@@ -92,7 +92,7 @@ fn launcher_extracts_rank_and_run_id() {
 }
 
 #[test]
-fn multiline_keeps_one_block_per_rank() {
+fn multiline_keeps_one_entry_per_rank() {
     let lines = ["[rank0]: Traceback:", "[rank1]: Traceback:", "[rank0]: KeyError", "[rank1]: OSError"];
     let mut entries = run("[launcher: {strip: true}, multiline: {firstline: ^Traceback}]", &lines);
     entries.sort();

@@ -1,4 +1,4 @@
-//! Blocks: consecutive lines that the `multiline` and `traceback` stages merge into one entry.
+//! Multiline entries: consecutive lines that the `multiline` and `traceback` stages merge into one.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use super::buffer::{Buffer, ClockTime, Pending, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime};
 use super::stage::WeakString;
 
-/// A block is flushed when it reaches this size.
-const MAX_BLOCK_BYTES: usize = 1 << 20;
+/// A multiline entry is flushed when it reaches this size.
+const MAX_MULTILINE_BYTES: usize = 1 << 20;
 
-/// Promtail's default `max_wait_time`. A gap between the timestamps of two lines ends a block only if it also
+/// Promtail's default `max_wait_time`. A gap between the timestamps of two lines ends a multiline entry only if it also
 /// exceeds this duration, because timestamps in whole seconds make short gaps look longer than they were.
 const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// Merged lines, and the state `S` that the stage keeps for them.
-pub(super) struct Block<S> {
+pub(super) struct MultilineEntry<S> {
     /// Has the labels, timestamp and structured metadata of the first line.
     entry: BufferedEntry,
-    /// Trailing blank lines. They join the block if another line follows, and otherwise become separate
+    /// Trailing blank lines. They join the multiline entry if another line follows, and otherwise become separate
     /// entries.
     blanks: Vec<BufferedEntry>,
     last_time: EntryTime,
@@ -36,20 +36,20 @@ pub(super) fn parse_max_wait(setting: Option<WeakString>) -> Result<Duration> {
     units::parse_go_duration(&text).map(duration).context("invalid max_wait_time")
 }
 
-impl<S> Block<S> {
-    /// Starts a block that expires `max_wait` after its last line.
+impl<S> MultilineEntry<S> {
+    /// Starts a multiline entry that expires `max_wait` after its last line.
     pub(super) fn new(entry: BufferedEntry, state: S, max_wait: Duration, clock: ClockTime) -> Box<Self> {
         let deadline = clock.plus(max_wait);
         Box::new(Self { last_time: entry.time, entry, blanks: vec![], max_wait, deadline, state })
     }
 
-    /// Returns `true` if `next` was written after the block would have expired.
+    /// Returns `true` if `next` was written after the multiline entry would have expired.
     pub(super) fn has_expired_before(&self, next: &Entry<'_>) -> bool {
         self.last_time.is_older_by(self.max_wait.max(DEFAULT_MAX_WAIT), next.time)
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.entry.line.len() >= MAX_BLOCK_BYTES
+        self.entry.line.len() >= MAX_MULTILINE_BYTES
     }
 
     pub(super) fn has_blank(&self) -> bool {
@@ -75,7 +75,7 @@ impl<S> Block<S> {
         self.deadline = clock.plus(self.max_wait);
     }
 
-    /// Holds back a blank line until the next line shows whether the block continues.
+    /// Holds back a blank line until the next line shows whether the multiline entry continues.
     pub(super) fn hold_blank(&mut self, blank: &Entry<'_>) {
         self.blanks.push(blank.to_buffered());
     }
@@ -85,7 +85,7 @@ impl<S> Block<S> {
     }
 }
 
-impl<S> Pending for Block<S> {
+impl<S> Pending for MultilineEntry<S> {
     fn deadline(&self) -> ClockTime {
         self.deadline
     }
@@ -96,9 +96,9 @@ impl<S> Pending for Block<S> {
     }
 }
 
-impl<S> Buffer<Block<S>> {
-    /// Implements [`Stage::release`](super::stage::Stage::release) for a stage that buffers blocks.
-    pub(super) fn release_blocks(&mut self, release: Release) -> Vec<BufferedEntry> {
-        self.release(release, |_| true).into_iter().flat_map(|(_, block)| block.into_entries()).collect()
+impl<S> Buffer<MultilineEntry<S>> {
+    /// Implements [`Stage::release`](super::stage::Stage::release) for a stage that buffers multiline entries.
+    pub(super) fn release_entries(&mut self, release: Release) -> Vec<BufferedEntry> {
+        self.release(release, |_| true).into_iter().flat_map(|(_, merged)| merged.into_entries()).collect()
     }
 }
