@@ -23,8 +23,8 @@ jobs:
           - system-test fuzz-queries --seconds 900 --seed "$(date +%s)"
           - system-test fuzz-stored --seconds 900 --seed "$(date +%s)"
           - xtask sim --seeds 300 --from "$((GITHUB_RUN_NUMBER * 1000))"
-          - test --profile ci -p skald-querier --test differential
-          - test --profile ci -p skald-sim --test differential
+          - test -p skald-querier --test differential
+          - test -p skald-sim --test differential
     env:
       SKALD_SEEDS: 1000
     runs-on: ubuntu-24.04
@@ -44,10 +44,10 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime
-      - run: cargo test --workspace --profile ci --no-run
+      - run: cargo test --workspace --no-run
       # rustdoc hangs under faketime. The skipped tests compare the clock with times from the kernel, which it does not shift.
       - run: >-
-          TZ=UTC faketime -m --exclude-monotonic "tomorrow ${{ matrix.start }}" cargo test --workspace --profile ci --tests --
+          TZ=UTC faketime -m --exclude-monotonic "tomorrow ${{ matrix.start }}" cargo test --workspace --tests --
           --skip reads_generation_of_path_that_appeared_during_downtime --skip truncates_by_position_size_and_age
           --skip exports_process_metrics
 

@@ -16,6 +16,7 @@ fn main() {
     let is_release = variable("PROFILE").as_deref() == Some("release");
     let head = if is_release { read_head().unwrap_or_default() } else { Head::default() };
 
+    println!("cargo::rustc-env=SKALD_IS_RELEASE_BUILD={}", if is_release { "true" } else { "" });
     export("SKALD_REVISION", head.revision);
     export("SKALD_BRANCH", head.branch);
     export("SKALD_BUILD_DATE", None);

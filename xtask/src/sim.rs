@@ -1,5 +1,4 @@
-//! Runs the cluster simulation. It is a separate binary because it needs a runtime with a pausable clock, a
-//! feature that no other build should enable.
+//! Runs the cluster simulation. It is a separate binary, so that `xtask` does not depend on the services.
 
 use anyhow::Result;
 use skald_harness::workspace;

@@ -23,6 +23,15 @@ pub const BRANCH: &str = env!("SKALD_BRANCH");
 /// The build date. It is not detected, so that builds are reproducible.
 pub const DATE: &str = env!("SKALD_BUILD_DATE");
 
+/// What a server or collector logs at startup, unless it was built with the profile `release` or `dist`.
+pub const OPTIMIZATION_NOTICE: Option<&str> = if env!("SKALD_IS_RELEASE_BUILD").is_empty() {
+    Some(
+        "this build is not fully optimized; for production and benchmarks, build with `cargo build --release`",
+    )
+} else {
+    None
+};
+
 /// What `--version` prints after the name of the program.
 pub const DESCRIPTION: &str = concat!(
     "version ",

@@ -197,6 +197,9 @@ impl App {
         let format = if config.server.log_format == "json" { Format::Json } else { Format::Logfmt };
         let log = LogConfig { level: config.server.log_level.clone(), format };
         let _telemetry = Telemetry::start(&log, &TracingConfig::default(), &registry)?;
+        if let Some(notice) = skald_build_info::OPTIMIZATION_NOTICE {
+            tracing::info!("{notice}");
+        }
         if self.arguments.log_config {
             // Log the lines in reverse, so that they read in order in a viewer that shows the newest first.
             for line in config.to_yaml().lines().rev() {

@@ -169,6 +169,9 @@ fn log_startup(loaded: &LoadedConfig) {
         pid = std::process::id(),
         "starting skald"
     );
+    if let Some(notice) = skald_build_info::OPTIMIZATION_NOTICE {
+        tracing::info!("{notice}");
+    }
     tracing::info!(changed = config.diff_to_line(), "non-default configuration");
     log_ignored_settings(ignored);
 

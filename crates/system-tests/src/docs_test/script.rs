@@ -25,7 +25,7 @@ wait_until_ready() {
     until curl --silent --output /dev/null "$SKALD_ADDR/ready"; do kill -0 $! 2>/dev/null; sleep 0.1; done
 }
 trap end_servers EXIT
-PATH=$PWD/target/release:$PATH
+PATH=$PWD/target/debug:$PATH
 "#;
 
 /// The result of a block.
@@ -43,8 +43,8 @@ pub(super) enum Outcome {
 pub(super) fn run(blocks: &[Block], binary: &Path) -> Result<Vec<Outcome>> {
     let directory = crate::temp_dir("skald-docs-")?;
     let sandbox = Sandbox { home: directory.path().join("home"), port: free_port()? };
-    std::fs::create_dir_all(sandbox.home.join("target/release")).context("failed to create a directory")?;
-    std::os::unix::fs::symlink(binary, sandbox.home.join("target/release/skald"))
+    std::fs::create_dir_all(sandbox.home.join("target/debug")).context("failed to create a directory")?;
+    std::os::unix::fs::symlink(binary, sandbox.home.join("target/debug/skald"))
         .context("failed to link the binary")?;
     // Without `fail`, curl exits successfully on HTTP errors.
     std::fs::write(directory.path().join(".curlrc"), "fail\n").context("failed to write .curlrc")?;
@@ -106,7 +106,7 @@ impl Sandbox {
             .replace("localhost:3100", &address)
             .replace("0.0.0.0:3100", &address)
             .replace("/var/lib/skald", &data)
-            .replace("cargo run --release --", "target/release/skald");
+            .replace("cargo run --", "target/debug/skald");
         // `exec` replaces the subshell with the server, so that the server receives the termination signal.
         if block.action == Action::Serve { format!("exec {text}") } else { text }
     }
