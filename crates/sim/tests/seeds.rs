@@ -5,8 +5,8 @@
 
 use skald_sim::run::run;
 
-/// The seeds are split across four tests so that they run in parallel.
-const SEEDS_PER_TEST: u64 = 50;
+/// The seeds are split across four tests so that they run in parallel. CI runs further seeds.
+const SEEDS_PER_TEST: u64 = 8;
 
 fn assert_invariants_hold(seeds: std::ops::Range<u64>) {
     let mut acknowledged = 0;
