@@ -67,33 +67,22 @@ pub fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// An object of any kind, as compact JSON text. `kube` needs only its resource version.
-///
-/// The requests and the watcher of `kube` are large and generic. With this type they are compiled once,
-/// instead of once for each [`Object`].
+/// Adapts an [`Object`] to `kube`, whose watcher needs only the resource version.
 #[derive(Clone, Debug)]
-pub(crate) struct RawObject {
-    json: String,
+pub(crate) struct Versioned<T> {
+    pub(crate) object: T,
     meta: Box<ObjectMeta>,
 }
 
-impl RawObject {
-    pub(crate) fn parse<T: Object>(&self) -> Result<T, kube::Error> {
-        serde_json::from_str(&self.json).map_err(kube::Error::SerdeError)
-    }
-}
-
-impl<'de> Deserialize<'de> for RawObject {
+impl<'de, T: Object> Deserialize<'de> for Versioned<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // `RawValue` would fail for a watch event whose object precedes its type, because serde buffers that.
-        let object = serde_json::Value::deserialize(deserializer)?;
-        let version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
-        let meta = ObjectMeta { resource_version: Some(version.to_owned()), ..ObjectMeta::default() };
-        Ok(Self { json: object.to_string(), meta: Box::new(meta) })
+        let object = T::deserialize(deserializer)?;
+        let resource_version = Some(object.metadata().resource_version.clone());
+        Ok(Self { object, meta: Box::new(ObjectMeta { resource_version, ..ObjectMeta::default() }) })
     }
 }
 
-impl kube::Resource for RawObject {
+impl<T> kube::Resource for Versioned<T> {
     type DynamicType = ApiResource;
     type Scope = DynamicResourceScope;
 

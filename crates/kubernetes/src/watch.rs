@@ -12,7 +12,7 @@ use kube::{Api, Client};
 use skald_runtime::Backoff;
 
 use crate::client::{Error, REQUEST_TIMEOUT, with_timeout};
-use crate::object::{Object, RawObject};
+use crate::object::{Object, Versioned};
 
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(30) };
 
@@ -51,8 +51,8 @@ impl Selection {
     /// # Errors
     /// Fails if the request fails or times out.
     pub async fn get<T: Object>(&self, client: Client, name: &str) -> Result<Option<T>, Error> {
-        let found = with_timeout(self.api::<RawObject>(client).get_opt(name)).await?;
-        Ok(found.map(|object| object.parse()).transpose()?)
+        let found = with_timeout(self.api::<Versioned<T>>(client).get_opt(name)).await?;
+        Ok(found.map(|versioned| versioned.object))
     }
 
     /// Returns an untyped API handle for the resource and namespace.
@@ -93,7 +93,20 @@ pub struct Watch<T>(BoxStream<'static, Change<T>>);
 impl<T: Object> Watch<T> {
     /// Creates a watch. No request is sent until the first call to [`Watch::next`].
     pub fn new(client: Client, selection: &Selection) -> Self {
-        let watcher = Watcher::new(client, selection);
+        let mut config = watcher::Config::default().fields(&selection.fields).labels(&selection.labels);
+        config.timeout = Some(WATCH_TIMEOUT_SECONDS);
+        // The first list is unpaginated and accepts any resource version, so the API server answers it from
+        // its cache instead of etcd. Later lists use `config` and read the latest state, because a stale
+        // cache could undo changes that were already reported.
+        let cached = watcher::Config { page_size: None, ..config.clone().any_semantic() };
+
+        let api = selection.api(client);
+        let watcher = Watcher {
+            events: watcher::watcher(api.clone(), cached).boxed(),
+            relist: Box::new(move || watcher::watcher(api.clone(), config.clone()).boxed()),
+            resource: selection.plural,
+        };
+
         let changes = futures::stream::unfold(watcher, |mut watcher| async move {
             Some((watcher.next_change().await?, watcher))
         });
@@ -112,34 +125,18 @@ impl<T: Object> Watch<T> {
     }
 }
 
+type Events<T> = BoxStream<'static, watcher::Result<Event<Versioned<T>>>>;
+
 /// Adds backoff and a list timeout to a `kube` watcher, and collects its lists.
-struct Watcher {
-    events: BoxStream<'static, watcher::Result<Event<RawObject>>>,
-    api: Api<RawObject>,
-    config: watcher::Config,
+struct Watcher<T> {
+    events: Events<T>,
+    /// Starts a new event stream, which begins with a consistent list.
+    relist: Box<dyn Fn() -> Events<T> + Send>,
     resource: &'static str,
 }
 
-impl Watcher {
-    fn new(client: Client, selection: &Selection) -> Self {
-        let mut config = watcher::Config::default().fields(&selection.fields).labels(&selection.labels);
-        config.timeout = Some(WATCH_TIMEOUT_SECONDS);
-        // The first list is unpaginated and accepts any resource version, so the API server answers it from
-        // its cache instead of etcd. Later lists use `config` and read the latest state, because a stale
-        // cache could undo changes that were already reported.
-        let cached = watcher::Config { page_size: None, ..config.clone().any_semantic() };
-
-        let api = selection.api(client);
-        let events = watcher::watcher(api.clone(), cached).boxed();
-        Self { events, api, config, resource: selection.plural }
-    }
-
-    /// Starts a new event stream, which begins with a consistent list.
-    fn relist(&mut self) {
-        self.events = watcher::watcher(self.api.clone(), self.config.clone()).boxed();
-    }
-
-    async fn next_change<T: Object>(&mut self) -> Option<Change<T>> {
+impl<T> Watcher<T> {
+    async fn next_change(&mut self) -> Option<Change<T>> {
         let resource = self.resource;
         // The objects of the list in progress, if any. Only a list has a timeout, because a watch may be
         // idle.
@@ -150,27 +147,22 @@ impl Watcher {
             let timeout = if listed.is_some() { REQUEST_TIMEOUT } else { Duration::MAX };
             let Ok(event) = tokio::time::timeout(timeout, self.events.next()).await else {
                 tracing::warn!(resource, "timed out listing Kubernetes objects, will retry");
-                self.relist();
+                self.events = (self.relist)();
                 continue;
             };
 
-            let event = event?;
-            let is_listed_object = matches!(event, Ok(Event::InitApply(_)));
-            match event.map_err(to_error).and_then(parse_event) {
+            match event? {
                 Ok(Event::Init) => listed = Some(vec![]),
-                Ok(Event::InitApply(object)) => listed.get_or_insert_default().push(object),
+                Ok(Event::InitApply(versioned)) => listed.get_or_insert_default().push(versioned.object),
                 Ok(Event::InitDone) => return Some(Change::All(listed.unwrap_or_default())),
-                Ok(Event::Apply(object)) => return Some(Change::Applied(object)),
-                Ok(Event::Delete(object)) => return Some(Change::Deleted(object)),
+                Ok(Event::Apply(versioned)) => return Some(Change::Applied(versioned.object)),
+                Ok(Event::Delete(versioned)) => return Some(Change::Deleted(versioned.object)),
                 Err(error) => {
                     failures += 1;
-                    // A listed object does not parse. If the list went on, that object would count as deleted.
-                    if is_listed_object {
-                        self.relist();
-                    }
+                    let error = to_error(error);
                     // `410 Gone` arrives either as an event or as the status of the watch request.
                     if error.status == Some(StatusCode::GONE.as_u16()) {
-                        self.relist();
+                        self.events = (self.relist)();
                         // An expired resource version is routine, so only a repeated failure backs off.
                         if failures == 1 {
                             tracing::info!(resource, "resource version expired, listing again");
@@ -185,16 +177,6 @@ impl Watcher {
             }
         }
     }
-}
-
-fn parse_event<T: Object>(event: Event<RawObject>) -> Result<Event<T>, Error> {
-    Ok(match event {
-        Event::Init => Event::Init,
-        Event::InitApply(object) => Event::InitApply(object.parse()?),
-        Event::InitDone => Event::InitDone,
-        Event::Apply(object) => Event::Apply(object.parse()?),
-        Event::Delete(object) => Event::Delete(object.parse()?),
-    })
 }
 
 fn to_error(error: watcher::Error) -> Error {
