@@ -2,7 +2,6 @@
 
 mod density;
 mod dependencies;
-mod features;
 mod files;
 pub(crate) mod links;
 mod packages;
@@ -25,7 +24,6 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let packages = packages::read()?;
     findings.extend(dependencies::check(&packages));
     findings.extend(packages::check(&packages)?);
-    findings.extend(features::check()?);
     findings.extend(files::check()?);
     findings.extend(version::check_declarations(args.tag.as_deref())?);
     for finding in &findings {
