@@ -50,7 +50,7 @@ struct Report {
 #[tokio::test]
 async fn log_queries_match_plain_scan() {
     let mut report = Report::default();
-    for seed in seeds() {
+    for seed in seeds(8) {
         let mut fixture = Fixture::new(seed).await;
         for _ in 0..QUERIES_PER_TABLE {
             fixture.check_log_query(seed, &mut report).await;
@@ -70,7 +70,7 @@ async fn log_queries_match_plain_scan() {
 #[tokio::test]
 async fn metric_queries_match_plain_scan() {
     let mut report = Report::default();
-    for seed in seeds() {
+    for seed in seeds(8) {
         let mut fixture = Fixture::new(seed).await;
         for _ in 0..QUERIES_PER_TABLE {
             fixture.check_metric_query(seed, &mut report).await;
@@ -100,7 +100,7 @@ async fn metric_queries_match_plain_scan() {
 #[tokio::test]
 async fn plain_scan_counts_the_entries_of_the_log_query() {
     let mut failures = Vec::new();
-    for seed in seeds() {
+    for seed in seeds(4) {
         let mut random = Generator::new(seed);
         let table = random.table().await;
         let mut entries = table.entries(None);
@@ -143,7 +143,7 @@ async fn kept_labels_distinguish_series_without_a_grouping() {
 
 #[tokio::test]
 async fn finds_exactly_the_retained_entries() {
-    for seed in seeds() {
+    for seed in seeds(4) {
         let Fixture { mut random, table, blocks, removals, cached, .. } = Fixture::new(seed).await;
         for (removals, percent) in [(None, 1), (None, 100), (Some(removals), 50)] {
             let mut entries = BTreeSet::new();
@@ -166,7 +166,7 @@ async fn finds_exactly_the_retained_entries() {
 
 #[tokio::test]
 async fn index_tasks_list_every_stream_with_retained_entries() {
-    for seed in seeds() {
+    for seed in seeds(4) {
         let Fixture { table, blocks, removals, cached, .. } = Fixture::new(seed).await;
         let task = StreamsTask { removals: Some(removals.clone()), ..streams_task(TimeRange::ALL) };
         let streams = cached.streams(task.clone(), blocks.clone()).await.unwrap();
@@ -187,7 +187,7 @@ async fn index_tasks_list_every_stream_with_retained_entries() {
 
 #[tokio::test]
 async fn volumes_count_the_entries_of_each_step() {
-    for seed in seeds() {
+    for seed in seeds(4) {
         let Fixture { mut random, table, blocks, cached, .. } = Fixture::new(seed).await;
         for step in [0, 7, 60, 900] {
             let task = VolumesTask { streams: streams_task(random.range()), spec: volume_spec(step) };

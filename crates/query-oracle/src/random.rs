@@ -594,10 +594,10 @@ impl Generator {
     }
 }
 
-/// Returns the seeds to test: 8, or as many as `SKALD_SEEDS` says.
+/// Returns the seeds to test: `default_count` of them, or as many as `SKALD_SEEDS` says.
 #[expect(clippy::disallowed_methods, reason = "longer runs set the number of seeds")]
-pub fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("SKALD_SEEDS").map_or(8, |count| count.parse().unwrap())
+pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
+    0..std::env::var("SKALD_SEEDS").map_or(default_count, |count| count.parse().unwrap())
 }
 
 /// Escapes text for a string in JSON, logfmt or LogQL.

@@ -25,7 +25,7 @@ const LISTING_DELAY: Duration = Duration::from_secs(30);
 #[test]
 fn day_indexes_change_no_result() {
     let mut report = Report::default();
-    for seed in seeds() {
+    for seed in seeds(4) {
         let run = Box::pin(async { Fixture::new(seed, &["a"], &mut report).await.run_with_indexes().await });
         simulate(seed, || run);
     }

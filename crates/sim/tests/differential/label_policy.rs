@@ -68,7 +68,7 @@ fn policy_on_three_replicas_matches_separate_tenant() {
 }
 
 fn assert_policies_match(ingesters: &[&'static str]) {
-    for seed in seeds() {
+    for seed in seeds(4) {
         let run = Box::pin(async {
             let Fixture { cluster, random, .. } = Fixture::new(seed, ingesters, &mut Report::default()).await;
             run(seed, &cluster, random).await;

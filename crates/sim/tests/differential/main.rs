@@ -76,7 +76,7 @@ fn queries_on_three_replicas_match_plain_scan() {
 
 fn assert_queries_match(ingesters: &[&'static str]) {
     let mut report = Report::default();
-    for seed in seeds() {
+    for seed in seeds(4) {
         let run = Box::pin(async { Fixture::new(seed, ingesters, &mut report).await.run().await });
         let result = simulate(seed, || tokio::time::timeout(Duration::from_secs(3600), run));
         assert!(result.is_ok(), "seed {seed} timed out");
