@@ -89,7 +89,7 @@ pub struct RewriteOptions {
 /// The position of a block in a sorted run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SortedRunPosition {
-    /// See [`BlockOrigin::run`].
+    /// See [`BlockOrigin::sorted_run`].
     pub sorted_run: u64,
     /// See [`BlockOrigin::part`].
     pub part: u32,
