@@ -145,6 +145,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs Bash"]
     fn shares_shell_and_stops_at_first_failure() {
         let document =
             "```sh\na=1\n```\n```sh\necho $a\n```\n```sh\necho b; false; echo c\n```\n```sh\necho d\n```\n";
@@ -156,6 +157,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs Bash"]
     fn applies_directives() {
         let document = "<!-- docs-test: file a.txt -->\n```yaml\na: 1\n```\n```sh\ncat a.txt\n```\n\
                         <!-- docs-test: if false -->\n```sh\nfalse\n```\n<!-- docs-test: skip no reason -->\n```sh\nfalse\n```\n";
