@@ -10,7 +10,7 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use skald_harness::process::KillOnDrop;
+use skald_harness::process::{KillOnDrop, Signal, send_signal};
 use skald_harness::push::{Entry, Stream, encode_protobuf};
 use skald_harness::server::{Client, Setup};
 use skald_harness::usage::{MemorySampler, cpu_seconds};
@@ -70,7 +70,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         (0..args.readers).map(|_| start_reader(&binary, &setup.base_url())).collect::<Result<Vec<_>>>()?;
     let stalled = start_reader(&binary, &setup.base_url())?;
     await_metric(&client, "loki_ingester_tailers", (args.readers + 1) as f64)?;
-    workspace::run(Command::new("kill").arg("-STOP").arg(stalled.0.id().to_string()))?;
+    send_signal(&stalled.0, Signal::STOP)?;
 
     let sampler = MemorySampler::default();
     let total = args.rate * args.seconds;
