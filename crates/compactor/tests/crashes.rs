@@ -460,7 +460,10 @@ async fn assert_converges(sim: &mut Simulation, seed: u64) {
 
 async fn check(catalog: &Catalog, tenant: &TenantId) -> CheckReport {
     let depth = VerifyDepth::Rows(skald_logql::field_readers());
-    Box::pin(catalog.check(tenant, depth, skald_removal::DELETE_LIST_CODEC)).await.unwrap().unwrap()
+    Box::pin(catalog.check(tenant, depth, skald_removal::DELETE_LIST_CODEC, &KeepAll::default()))
+        .await
+        .unwrap()
+        .unwrap()
 }
 
 async fn repair(catalog: &Catalog, tenant: &TenantId) {

@@ -32,6 +32,7 @@ use crate::table::{
     BlockEntry, BlockOrigin, BlockUpload, Catalog, Error, Footer, NewBlock, Result, block_path,
 };
 pub use export::{ExportOptions, ExportTotals};
+pub(crate) use removal::Union;
 pub use removal::{KeepAll, Removal, RowFilter};
 pub use slices::{slice_index, slices};
 

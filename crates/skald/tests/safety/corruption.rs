@@ -238,3 +238,20 @@ fn recovers_discarded_block_that_reappears() {
     assert_succeeds(dir.path(), &["table", "repair"]);
     wait_until("the recovered line", || server.all_lines().unwrap() == ["line"]);
 }
+
+/// A crash between upload and commit leaves an orphan. Its entries are flushed again, and may expire before the
+/// vacuum deletes it.
+#[test]
+fn orphan_with_expired_entries_is_no_problem() {
+    let dir = tempfile::tempdir().unwrap();
+    Server::start(dir.path(), &[NO_COMPACTION]).push_aged("a", 3, &["line"]).flush();
+    let block = &live_blocks(dir.path())[0];
+    let moved = dir.path().join("away");
+    fs::rename(block, &moved).unwrap();
+    assert_succeeds(dir.path(), &["table", "repair"]);
+    fs::rename(&moved, block).unwrap();
+
+    let check = |period| ["table", "check", "--set=compactor.retention_enabled=true", period];
+    assert_fails(dir.path(), &check("--set=limits_config.retention_period=30d"), "missing from the table");
+    assert_succeeds(dir.path(), &check("--set=limits_config.retention_period=24h"));
+}

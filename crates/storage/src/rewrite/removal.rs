@@ -40,3 +40,30 @@ impl Removal for KeepAll {
         self.generation
     }
 }
+
+/// A [`Removal`] that drops the rows that either of two others drops.
+pub(crate) struct Union<'a>(pub(crate) &'a dyn Removal, pub(crate) &'a dyn Removal);
+
+impl Removal for Union<'_> {
+    fn verdict(
+        &self,
+        origin: &BlockOrigin,
+        labels: LabelsRef<'_>,
+        min_ts: Timestamp,
+        max_ts: Timestamp,
+    ) -> Verdict<RowFilter> {
+        match [self.0, self.1].map(|removal| removal.verdict(origin, labels, min_ts, max_ts)) {
+            [Verdict::Drop, _] | [_, Verdict::Drop] => Verdict::Drop,
+            [Verdict::Keep, verdict] | [verdict, Verdict::Keep] => verdict,
+            [Verdict::Check(mut first), Verdict::Check(mut second)] => {
+                Verdict::Check(RowFilter::new(move |timestamp, line, metadata| {
+                    first.keeps(timestamp, line, metadata) && second.keeps(timestamp, line, metadata)
+                }))
+            }
+        }
+    }
+
+    fn generation(&self) -> u64 {
+        self.0.generation().max(self.1.generation())
+    }
+}

@@ -25,7 +25,7 @@ use super::tenant::LogScan;
 use super::verify::{Checked, UnreadableFile, VerifyDepth, split_corruption};
 use crate::block::{self, BlockMeta, BlockSummary};
 use crate::checksum;
-use crate::rewrite::{KeepAll, Removal};
+use crate::rewrite::{KeepAll, Removal, Union};
 
 /// The result of [`Catalog::check`].
 #[derive(Clone, Debug)]
@@ -150,6 +150,8 @@ impl Catalog {
     /// Checks the Delta log, delete requests, blocks and unreferenced files of a tenant's table. Safe to run
     /// concurrently with servers. Returns `None` if the directory contains no table.
     ///
+    /// `expiry` selects the entries that retention has removed. An orphan is not needed for those.
+    ///
     /// # Errors
     /// [`Error::Foreign`] if Skald did not create the table; [`Error::UnsupportedFormat`] if a later release wrote
     /// one of its files; [`Error::Store`] if the store fails.
@@ -158,6 +160,7 @@ impl Catalog {
         tenant: &'a TenantId,
         depth: VerifyDepth,
         codec: DeleteListCodec,
+        expiry: &'a dyn Removal,
     ) -> BoxFuture<'a, Result<Option<CheckReport>>> {
         Box::pin(async move {
             // List files before reading the log, so that concurrently committed files do not look
@@ -192,7 +195,10 @@ impl Catalog {
                 obsolete: Vec::new(),
             };
             let removal = self.check_delete_list(tenant, &mut report, &files, codec).await?;
-            Box::pin(self.check_orphans(tenant, &mut report, files, depth, &*removal)).await?;
+            // A damaged table gets back all that can be found, even if it has yet to be archived or the clock is wrong.
+            let is_damaged = report.log.is_broken || !report.corrupt.is_empty();
+            let unneeded: &dyn Removal = if is_damaged { &*removal } else { &Union(&*removal, expiry) };
+            Box::pin(self.check_orphans(tenant, &mut report, files, depth, unneeded)).await?;
 
             if report.log.is_broken {
                 report.superseded = Box::pin(self.find_superseded(tenant, &report, &*removal)).await?;

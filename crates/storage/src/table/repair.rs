@@ -197,7 +197,9 @@ impl Catalog {
     }
 
     async fn repair_log_if_safe(&self, tenant: &TenantId, codec: DeleteListCodec) -> Result<()> {
-        let Some(report) = self.check(tenant, VerifyDepth::Footer, codec).await? else { return Ok(()) };
+        let Some(report) = self.check(tenant, VerifyDepth::Footer, codec, &KeepAll::default()).await? else {
+            return Ok(());
+        };
         // Do not repair if an orphan is unreadable: the table would be silently incomplete.
         if !report.log.is_broken || report.log.is_modified || !report.unreadable.is_empty() {
             return Ok(());

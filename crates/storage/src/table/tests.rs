@@ -19,6 +19,7 @@ use skald_model::time::DAY;
 use skald_model::{Digest, TenantId};
 
 use super::*;
+use crate::rewrite::KeepAll;
 use crate::store::fault::{FaultConfig, FaultHandle, FaultStore};
 use crate::store::instrumented::{InstrumentedStore, StoreMetrics};
 use crate::store::retry::{RetryPolicy, RetryStore};
@@ -26,10 +27,8 @@ use crate::store::retry::{RetryPolicy, RetryStore};
 const DATE: i32 = 20_000;
 
 /// Treats every list of delete requests as empty.
-const CODEC: DeleteListCodec = DeleteListCodec {
-    compile: |_, _| Some(Arc::new(crate::rewrite::KeepAll::default())),
-    renumber: |_, _| "{}".into(),
-};
+const CODEC: DeleteListCodec =
+    DeleteListCodec { compile: |_, _| Some(Arc::new(KeepAll::default())), renumber: |_, _| "{}".into() };
 
 fn tenant() -> TenantId {
     TenantId::new("fake").unwrap()

@@ -3,18 +3,21 @@
 //! A check covers a table's Delta log, its blocks, and its list of delete requests. Each generation of that
 //! list is stored in two copies.
 
+use std::sync::Arc;
+
 use anyhow::{Result, ensure};
 use clap::Args;
+use prometheus::Registry;
 use skald_model::rfc3339;
 use skald_model::time::SECOND;
-use skald_model::{Labels, TenantId};
-use skald_removal::DELETE_LIST_CODEC;
+use skald_model::{Labels, Retention, TenantId, TenantLimits as _};
+use skald_removal::{DELETE_LIST_CODEC, RemovalRules};
 use skald_runtime::{Clock as _, SystemClock};
 use skald_storage::table::check::{CheckReport, CorruptBlock, Remedy};
 use skald_storage::table::{self, BlockEntry, Catalog, QUARANTINE_DIR, RepairOptions, VerifyDepth};
 
 use super::TableArgs;
-use crate::config::Config;
+use crate::config::{Config, Overrides};
 use crate::stores::{self, Access};
 
 /// How many times a repair restarts after conflicting with a concurrent commit.
@@ -103,13 +106,30 @@ async fn process_table(
     let options =
         RepairOptions { fields: compaction.field_options(), memory_bytes: compaction.memory_budget, now };
 
+    // A broken configuration must not prevent a repair.
+    let expiry = expiry_rules(config, tenant).unwrap_or_else(|error| {
+        println!("warning: expired entries may be reported as missing: {error:#}");
+        RemovalRules::default()
+    });
+
     let mut conflicts = 0;
     loop {
-        match process_table_once(catalog, tenant, depth, mode, &options).await {
+        match process_table_once(catalog, tenant, depth, mode, &expiry, &options).await {
             Err(table::Error::Conflict { .. }) if conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
             result => return result,
         }
     }
+}
+
+/// Returns the rules by which the entries of `tenant` have expired by now.
+fn expiry_rules(config: &Config, tenant: &TenantId) -> Result<RemovalRules> {
+    if !config.compactor.removal.retention_enabled {
+        return Ok(RemovalRules::default());
+    }
+
+    let overrides = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new())?;
+    let retention = Retention::from_limits(&overrides.for_tenant(tenant))?;
+    Ok(RemovalRules::new(0, Arc::default(), &retention, SystemClock.now()))
 }
 
 /// Makes one attempt of [`process_table`].
@@ -118,10 +138,11 @@ async fn process_table_once(
     tenant: &TenantId,
     depth: VerifyDepth,
     mode: Mode,
+    expiry: &RemovalRules,
     options: &RepairOptions,
 ) -> table::Result<Option<usize>> {
     // The futures of the check and the repair are boxed because they are large.
-    let Some(report) = Box::pin(catalog.check(tenant, depth, DELETE_LIST_CODEC)).await? else {
+    let Some(report) = Box::pin(catalog.check(tenant, depth, DELETE_LIST_CODEC, expiry)).await? else {
         return Ok(None);
     };
 

@@ -66,7 +66,12 @@ async fn check_errors(readers: fn() -> Box<dyn FieldReader>) -> Vec<String> {
     let flush = FlushCommit { blocks: vec![new], app_id: "i".into(), app_version: 1 };
     catalog.commit_flush(&tenant(), &flush).await.unwrap();
     let report = catalog
-        .check(&tenant(), VerifyDepth::Rows(FieldReaderFactory(|| Box::new(LevelReader::<'-'>))), CODEC)
+        .check(
+            &tenant(),
+            VerifyDepth::Rows(FieldReaderFactory(|| Box::new(LevelReader::<'-'>))),
+            CODEC,
+            &KeepAll::default(),
+        )
         .await
         .unwrap();
     report.unwrap().corrupt.into_iter().map(|corrupt| corrupt.reason).collect()
@@ -110,7 +115,7 @@ async fn unsupported_format_is_corruption_only_if_the_checksum_differs() {
         let flush = FlushCommit { blocks: vec![old], app_id: "i".into(), app_version: 1 };
         catalog.commit_flush(&tenant(), &flush).await.unwrap();
 
-        let report = catalog.check(&tenant(), VerifyDepth::Footer, CODEC).await;
+        let report = catalog.check(&tenant(), VerifyDepth::Footer, CODEC, &KeepAll::default()).await;
         if is_intact {
             assert!(report.err().unwrap().to_string().contains("unsupported block format version 2"));
         } else {

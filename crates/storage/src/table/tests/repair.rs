@@ -154,7 +154,8 @@ async fn rejects_external_changes_until_repaired() {
         assert!(matches!(running.snapshot(&tenant()).await, Err(Error::Modified { .. })));
 
         let tool = fixture.catalog();
-        let report = tool.check(&tenant(), VerifyDepth::Checksum, CODEC).await.unwrap().unwrap();
+        let report =
+            tool.check(&tenant(), VerifyDepth::Checksum, CODEC, &KeepAll::default()).await.unwrap().unwrap();
         tool.repair(&tenant(), &report, &RepairOptions { fields: None, memory_bytes: 32 << 20, now: 0 })
             .await
             .unwrap();
