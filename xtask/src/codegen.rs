@@ -10,12 +10,13 @@ use skald_harness::workspace;
 
 const PROTO_DIR: &str = "proto";
 /// The files to compile, relative to [`PROTO_DIR`].
-const FILES: [&str; 5] = [
+const FILES: [&str; 6] = [
     "skald/v1/types.proto",
     "skald/v1/distributor.proto",
     "skald/v1/ingester.proto",
     "skald/v1/querier.proto",
     "skald/v1/frontend.proto",
+    "skald/v1/probe.proto",
 ];
 const GENERATED_DIR: &str = "crates/rpc/src/gen";
 

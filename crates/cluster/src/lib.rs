@@ -5,9 +5,11 @@
 //! - [`Topology`] holds the current view and swaps it atomically. A single process builds one view from its
 //!   local services.
 //! - [`Ownership`] shards the work of a role across its members.
+//! - [`quorum`] decides which ingesters suffice for a push and for a read.
+//! - [`calls`] and [`health`] route around members that are slow or fail, and [`readiness`] lets such a member stand down.
 //!
 //! Views are eventually consistent: two processes may briefly disagree, and there is no consensus or leader
-//! election. This crate stores no log data, and neither starts nor calls services.
+//! election. This crate stores no log data, and starts no service. The only call that it makes by itself is the [probe](prober).
 //!
 //! # Examples
 //! ```
@@ -24,11 +26,17 @@
 //! ```
 
 mod addresses;
+pub mod calls;
 pub mod config;
+pub mod health;
+mod identity;
 pub mod member;
 pub mod membership;
 mod metrics;
 pub mod ownership;
+pub mod prober;
+pub mod quorum;
+pub mod readiness;
 pub mod rendezvous;
 pub mod ring;
 pub mod topology;
@@ -37,6 +45,7 @@ pub mod view_builder;
 mod watcher;
 
 pub use config::{LifecyclerConfig, MemberlistConfig};
+pub use identity::ClusterId;
 pub use member::{MemberInfo, Role, State};
 pub use membership::Membership;
 pub use ownership::Ownership;

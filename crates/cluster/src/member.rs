@@ -5,6 +5,9 @@
 
 use std::net::SocketAddr;
 
+use crate::identity::ClusterId;
+use crate::quorum::Guarantee;
+
 /// A role that a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
@@ -106,25 +109,52 @@ pub struct MemberInfo {
     pub http_addr: String,
     /// The number of ring tokens that the member owns while it is an active ingester.
     pub num_tokens: usize,
-    /// The incarnations of the joining ingesters that this member has discovered. A joining ingester accepts
-    /// no writes until every query frontend lists it here, because a frontend reads only from the ingesters
-    /// that it knows.
-    pub known_ingesters: Vec<String>,
-    /// The [written factor](crate::View::written_factor) of an ingester that serves requests.
-    pub written_factor: Option<usize>,
+    /// The cluster that the member belongs to, if it knows.
+    pub cluster_id: Option<ClusterId>,
+    /// Whether the member has become active, and waits for the others to acknowledge that before it is ready.
+    pub is_announcing: bool,
+    /// The [announcements](Self::announcement) of other members that are part of this member's view.
+    pub acknowledged: Vec<String>,
+    /// What an ingester that serves requests promises about its entries.
+    pub guarantee: Guarantee,
+    /// The roles that are [impaired](crate::readiness). `None` for a member of version 0.1, which does not tell.
+    pub impaired: Option<Vec<Role>>,
 }
 
 impl MemberInfo {
-    /// Returns `name/generation`, which uniquely identifies this run of the member's process.
-    pub fn incarnation(&self) -> String {
-        format_incarnation(&self.name, self.generation)
+    /// Returns the change that the member waits for others to acknowledge, if any. There are two in each incarnation:
+    ///
+    /// - A joining ingester accepts no writes until every query frontend reads from it.
+    /// - An active member is not ready until the others call it.
+    pub fn announcement(&self) -> Option<String> {
+        let Self { name, generation, .. } = self;
+        match self.state {
+            State::Joining if self.has_role(Role::Ingester) && !self.grpc_addr.is_empty() => {
+                Some(format_announcement(name, *generation, State::Joining))
+            }
+            State::Active if self.is_announcing => {
+                Some(format_announcement(name, *generation, State::Active))
+            }
+            _ => None,
+        }
     }
 
-    /// Returns `true` if the member is a running query frontend that has not yet discovered the given
-    /// ingester incarnation.
-    pub(crate) fn has_not_discovered(&self, incarnation: &str) -> bool {
-        let is_known = self.known_ingesters.iter().any(|known| known == incarnation);
-        self.has_role(Role::QueryFrontend) && self.state.is_running() && !is_known
+    /// Returns `true` if the member is running, and has not yet acknowledged `announcement`.
+    pub(crate) fn has_not_acknowledged(&self, announcement: &str) -> bool {
+        self.state.is_running() && !self.acknowledged.iter().any(|known| known == announcement)
+    }
+
+    /// Returns `true` if the member says that `role` is impaired on it.
+    pub fn is_impaired(&self, role: Role) -> bool {
+        self.impaired.as_ref().is_some_and(|roles| roles.contains(&role))
+    }
+
+    /// Returns `true` if the member takes over the work in `role` of members that stand down.
+    pub(crate) fn can_take_over(&self, role: Role) -> bool {
+        self.state == State::Active
+            && self.has_role(role)
+            && self.impaired.is_some()
+            && !self.is_impaired(role)
     }
 
     /// Returns `true` if the member runs `role`.
@@ -135,17 +165,19 @@ impl MemberInfo {
     /// Encodes the metadata as gossip key-values. The name, generation and gossip address are omitted,
     /// because they are part of the node ID in `chitchat`, the gossip library.
     pub(crate) fn to_key_values(&self) -> Vec<(String, String)> {
-        let roles: Vec<_> = self.roles.iter().map(|role| role.name()).collect();
-
         [
-            ("roles", roles.join(",")),
+            ("roles", format_roles(&self.roles)),
             ("state", self.state.name().to_owned()),
             ("zone", self.zone.clone()),
             ("grpc", self.grpc_addr.clone()),
             ("http", self.http_addr.clone()),
             ("tokens", self.num_tokens.to_string()),
-            ("factor", self.written_factor.map(|factor| factor.to_string()).unwrap_or_default()),
-            ("knows", self.known_ingesters.join(",")),
+            ("cluster", self.cluster_id.map(|id| id.to_string()).unwrap_or_default()),
+            ("announcing", self.is_announcing.to_string()),
+            ("impaired", format_roles(self.impaired.as_deref().unwrap_or_default())),
+            ("spans_zones", self.guarantee.spans_zones.to_string()),
+            ("factor", self.guarantee.written_factor.map(|factor| factor.to_string()).unwrap_or_default()),
+            ("knows", self.acknowledged.join(",")),
         ]
         .map(|(key, value)| (key.to_owned(), value))
         .into()
@@ -160,15 +192,46 @@ impl MemberInfo {
             name: id.node_id.to_string(),
             generation: id.generation_id,
             gossip_addr: id.gossip_advertise_addr,
-            roles: get("roles")?.split(',').filter_map(Role::from_name).collect(),
+            roles: parse_roles(get("roles")?),
             state: State::from_name(get("state")?)?,
             zone: get("zone")?.to_owned(),
             grpc_addr: get("grpc")?.to_owned(),
             http_addr: get("http")?.to_owned(),
             num_tokens: get("tokens")?.parse().ok()?,
-            written_factor: get("factor").and_then(|factor| factor.parse().ok()),
-            known_ingesters: parse_list(get("knows").unwrap_or_default()),
+            cluster_id: get("cluster").and_then(ClusterId::parse),
+            is_announcing: get("announcing") == Some("true"),
+            acknowledged: parse_list(get("knows").unwrap_or_default()),
+            guarantee: Guarantee {
+                written_factor: get("factor").and_then(|factor| factor.parse().ok()),
+                spans_zones: get("spans_zones") == Some("true"),
+            },
+            impaired: get("impaired").map(parse_roles),
         })
+    }
+
+    /// Creates the metadata of a member that has just started, and has no addresses but that of gossip.
+    pub fn new(name: &str, generation: u64, gossip_addr: SocketAddr, roles: &[Role]) -> Self {
+        Self {
+            name: name.to_owned(),
+            generation,
+            gossip_addr,
+            roles: roles.to_vec(),
+            state: State::Joining,
+            zone: String::new(),
+            grpc_addr: String::new(),
+            http_addr: String::new(),
+            num_tokens: 0,
+            cluster_id: None,
+            is_announcing: false,
+            acknowledged: Vec::new(),
+            guarantee: Guarantee::default(),
+            impaired: Some(Vec::new()),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test(name: &str, roles: &[Role]) -> Self {
+        Self { state: State::Active, ..Self::new(name, 1, ([127, 0, 0, 1], 7946).into(), roles) }
     }
 }
 
@@ -177,9 +240,21 @@ fn parse_list(list: &str) -> Vec<String> {
     list.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
-/// See [`MemberInfo::incarnation`].
-pub(crate) fn format_incarnation(name: &str, generation: u64) -> String {
-    format!("{name}/{generation}")
+pub(crate) fn format_roles(roles: &[Role]) -> String {
+    roles.iter().map(|role| role.name()).collect::<Vec<_>>().join(",")
+}
+
+fn parse_roles(list: &str) -> Vec<Role> {
+    list.split(',').filter_map(Role::from_name).collect()
+}
+
+/// See [`MemberInfo::announcement`].
+pub(crate) fn format_announcement(name: &str, generation: u64, state: State) -> String {
+    if state == State::Joining {
+        format!("{name}/{generation}")
+    } else {
+        format!("{name}/{generation}/active")
+    }
 }
 
 #[cfg(test)]
@@ -200,8 +275,11 @@ mod tests {
             grpc_addr: "10.0.0.1:9095".into(),
             http_addr: String::new(),
             num_tokens: 128,
-            written_factor: Some(3),
-            known_ingesters: vec!["b/3".into(), "c/4".into()],
+            cluster_id: Some(ClusterId(7)),
+            is_announcing: true,
+            guarantee: Guarantee { written_factor: Some(3), spans_zones: true },
+            impaired: Some(vec![Role::Querier]),
+            acknowledged: vec!["b/3".into(), "c/4".into()],
         };
         let id = chitchat::ChitchatId::new("a", 7, info.gossip_addr);
         let mut pairs: BTreeMap<_, _> = info.to_key_values().into_iter().collect();
@@ -217,27 +295,18 @@ mod tests {
     }
 
     #[test]
-    fn frontend_must_acknowledge_joining_ingester() {
-        let member = |roles: &[Role], state, known_ingesters: &[&str]| MemberInfo {
-            name: "reader".into(),
-            generation: 1,
-            gossip_addr: ([10, 0, 0, 1], 7946).into(),
-            roles: roles.to_vec(),
-            state,
-            zone: String::new(),
-            grpc_addr: String::new(),
-            http_addr: String::new(),
-            num_tokens: 0,
-            written_factor: None,
-            known_ingesters: known_ingesters.iter().map(|k| (*k).to_owned()).collect(),
+    fn each_incarnation_and_state_is_acknowledged_separately() {
+        let active = MemberInfo { grpc_addr: "a:1".into(), ..MemberInfo::for_test("a", &[Role::Ingester]) };
+        assert_eq!(active.announcement(), None);
+
+        let joining = MemberInfo { state: State::Joining, ..active.clone() };
+        let restarted = MemberInfo { generation: 2, ..joining.clone() };
+        let announcing = MemberInfo { is_announcing: true, ..active };
+        let frontend = MemberInfo {
+            acknowledged: vec!["a/1".into()],
+            ..MemberInfo::for_test("f", &[Role::QueryFrontend])
         };
-        let frontend = |state, known_ingesters| {
-            member(&[Role::Distributor, Role::QueryFrontend], state, known_ingesters)
-        };
-        assert!(frontend(State::Active, &[]).has_not_discovered("a/2"));
-        assert!(frontend(State::Joining, &["a/1"]).has_not_discovered("a/2"), "generations differ");
-        assert!(!frontend(State::Active, &["b/1", "a/2"]).has_not_discovered("a/2"));
-        assert!(!frontend(State::Left, &[]).has_not_discovered("a/2"));
-        assert!(!member(&[Role::Distributor], State::Active, &[]).has_not_discovered("a/2"));
+        let is_pending = |member: MemberInfo| frontend.has_not_acknowledged(&member.announcement().unwrap());
+        assert_eq!([joining, restarted, announcing].map(is_pending), [false, true, true]);
     }
 }

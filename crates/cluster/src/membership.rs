@@ -5,24 +5,28 @@
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::anyhow;
+use async_trait::async_trait;
 use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
 };
 use parking_lot::Mutex;
 use prometheus::Registry;
+use skald_rpc::probe::{Description, Probe};
 use skald_runtime::{CancellationToken, Clock, Tasks};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::addresses::{ResolvedSeeds, outgoing_ip, resolve, resolve_ip};
 use crate::config::MemberlistConfig;
-use crate::member::{MemberInfo, Role, State, format_incarnation};
+use crate::identity::ClusterId;
+use crate::member::{MemberInfo, Role, State, format_announcement, format_roles};
 use crate::metrics::Metrics;
+use crate::quorum::Guarantee;
 use crate::transport::{GossipTransport, Keys};
 use crate::watcher::{KnownMember, ObservedNode, Watcher};
 
@@ -50,6 +54,8 @@ pub struct Identity {
     pub zone: String,
     /// The number of ring tokens that this process owns if it is an ingester.
     pub num_tokens: usize,
+    /// The cluster that this process belongs to, if it knows.
+    pub cluster_id: Option<ClusterId>,
 }
 
 /// The listen addresses of this process, used as defaults for unset `memberlist` addresses.
@@ -68,11 +74,14 @@ pub struct Membership {
     handle: ChitchatHandle,
     ip: IpAddr,
     name: String,
+    cluster_id: Option<ClusterId>,
     members: watch::Receiver<Arc<Vec<MemberInfo>>>,
     watcher: Arc<Mutex<Watcher>>,
     /// The number of nodes in the gossip state, including dead ones.
     member_count: Arc<AtomicUsize>,
     propagation_delay: Duration,
+    failure_timeout: Duration,
+    first_contact: OnceLock<Instant>,
 }
 
 impl Membership {
@@ -98,17 +107,16 @@ impl Membership {
 
         let self_id = ChitchatId::new(identity.name.as_str(), identity.generation, (ip, port).into());
         let info = MemberInfo {
-            name: identity.name.clone(),
-            generation: self_id.generation_id,
-            gossip_addr: self_id.gossip_advertise_addr,
-            roles: identity.roles,
-            state: State::Joining,
             zone: identity.zone,
-            grpc_addr: String::new(),
             http_addr: SocketAddr::new(ip, addresses.http_port).to_string(),
             num_tokens: identity.num_tokens,
-            known_ingesters: Vec::new(),
-            written_factor: None,
+            cluster_id: identity.cluster_id,
+            ..MemberInfo::new(
+                &identity.name,
+                identity.generation,
+                self_id.gossip_advertise_addr,
+                &identity.roles,
+            )
         };
 
         let keys = Keys::load(&config.gossip_key_file)
@@ -116,6 +124,7 @@ impl Membership {
         let member_count = Arc::<AtomicUsize>::default();
         let transport = GossipTransport {
             keys: Arc::new(keys),
+            cluster_id: identity.cluster_id,
             member_count: member_count.clone(),
             rejected_packets: metrics.rejected_packets.clone(),
         };
@@ -127,20 +136,24 @@ impl Membership {
             name = info.name,
             address = %bind,
             advertised = %self_id.gossip_advertise_addr,
+            cluster_id = info.cluster_id.map(|id| id.to_string()),
             "started gossip"
         );
 
         let (members_tx, members) = watch::channel(Arc::new(vec![info]));
         let grace_period = (config.gossip_interval * GRACE_PERIOD_INTERVALS).max(MIN_GRACE_PERIOD);
-        let watcher = Arc::new(Mutex::new(Watcher::new(grace_period)));
+        let watcher = Arc::new(Mutex::new(Watcher::new(grace_period, config.failure_timeout)));
         let membership = Arc::new(Self {
             handle,
             ip,
             name: identity.name,
+            cluster_id: identity.cluster_id,
             members,
             watcher,
             member_count,
             propagation_delay: config.gossip_interval * PROPAGATION_INTERVALS,
+            failure_timeout: config.failure_timeout,
+            first_contact: OnceLock::new(),
         });
 
         let watch_self = membership.clone();
@@ -172,61 +185,107 @@ impl Membership {
         self.members.clone()
     }
 
+    /// Returns when this process first saw another live member.
+    pub fn first_contact(&self) -> Option<Instant> {
+        self.first_contact.get().copied()
+    }
+
     /// Returns all members in the gossip state, including those that failed or left.
     pub fn known_members(&self) -> Vec<KnownMember> {
         self.watcher.lock().known_members()
     }
 
-    /// Publishes the lifecycle state of this process.
+    /// Publishes the lifecycle state of this process. [`State::Active`] is an [announcement](MemberInfo::announcement)
+    /// until [`Self::wait_until_known`] returns.
     pub async fn set_state(&self, state: State) {
         tracing::debug!(state = state.name(), "publishing member state");
-        self.handle.with_chitchat(|c| c.self_node_state().set("state", state.name())).await;
+        self.set("announcing", (state == State::Active).to_string()).await;
+        self.set("state", state.name().to_owned()).await;
     }
 
     /// Publishes the gRPC address of this process: the advertised IP address with `port`.
     pub async fn set_grpc_port(&self, port: u16) {
-        let address = SocketAddr::new(self.ip, port).to_string();
-        self.handle.with_chitchat(|c| c.self_node_state().set("grpc", &address)).await;
+        self.set("grpc", SocketAddr::new(self.ip, port).to_string()).await;
     }
 
-    /// Publishes the local ingester's [`MemberInfo::written_factor`].
-    pub async fn set_written_factor(&self, factor: usize) {
-        self.handle.with_chitchat(|c| c.self_node_state().set("factor", factor)).await;
+    /// Publishes the local ingester's [`MemberInfo::guarantee`].
+    pub async fn set_guarantee(&self, guarantee: Guarantee) {
+        self.set("factor", guarantee.written_factor.map(|factor| factor.to_string()).unwrap_or_default())
+            .await;
+        self.set("spans_zones", guarantee.spans_zones.to_string()).await;
     }
 
-    /// Publishes the joining ingesters that this process has discovered, each as its
-    /// [`MemberInfo::incarnation`]. They wait for this acknowledgment in [`Self::wait_until_discovered`].
-    pub async fn set_known_ingesters(&self, incarnations: &[String]) {
-        self.handle.with_chitchat(|c| c.self_node_state().set("knows", incarnations.join(","))).await;
+    /// Publishes the roles that are [impaired](crate::readiness) on this process.
+    pub async fn set_impaired(&self, roles: &[Role]) {
+        self.set("impaired", format_roles(roles)).await;
+    }
+
+    /// Acknowledges the [announcements](MemberInfo::announcement) of `members`, who must be in this process's view.
+    pub async fn acknowledge(&self, members: &[MemberInfo]) {
+        let announcements: Vec<_> = members.iter().filter_map(MemberInfo::announcement).collect();
+        self.set("knows", announcements.join(",")).await;
+    }
+
+    async fn set(&self, key: &str, value: String) {
+        self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(key, &value)).await;
     }
 
     /// Waits until every query frontend has acknowledged the local ingester since its last start. Until then,
     /// queries could miss entries that it accepts.
     pub async fn wait_until_discovered(&self) {
-        let id = self.handle.chitchat_id();
-        let incarnation = format_incarnation(&id.node_id, id.generation_id);
+        let is_frontend = |member: &MemberInfo| member.has_role(Role::QueryFrontend);
+        while let Err(members) =
+            self.wait_for_acknowledgments(State::Joining, is_frontend, JOIN_WARN_AFTER).await
+        {
+            tracing::warn!(
+                members,
+                "ingester is not accepting pushes yet: waiting for query frontends to discover it"
+            );
+        }
+    }
+
+    /// Waits until the other members have acknowledged that this process is active. One that takes longer than the
+    /// failure timeout is at fault itself, or of version 0.1.
+    pub async fn wait_until_known(&self) {
+        if let Err(members) =
+            self.wait_for_acknowledgments(State::Active, |_| true, self.failure_timeout).await
+        {
+            tracing::info!(members, "becoming ready without the acknowledgment of some members");
+        }
+        self.set("announcing", false.to_string()).await;
+    }
+
+    /// Waits until each `relevant` member has acknowledged `state`. After `timeout`, returns the names of the others.
+    async fn wait_for_acknowledgments(
+        &self,
+        state: State,
+        relevant: fn(&MemberInfo) -> bool,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let announcement = format_announcement(&self.name, self.handle.chitchat_id().generation_id, state);
+        let is_pending =
+            |member: &&MemberInfo| relevant(member) && member.has_not_acknowledged(&announcement);
+
+        // If gossip has stopped, the process is shutting down, and need not wait.
         let mut members = self.members.clone();
+        let acknowledged = members.wait_for(|members| !members.iter().any(|member| is_pending(&member)));
+        if tokio::time::timeout(timeout, acknowledged).await.is_ok() {
+            return Ok(());
+        }
 
-        loop {
-            let pending: Vec<String> = members
-                .borrow_and_update()
-                .iter()
-                .filter(|member| member.has_not_discovered(&incarnation))
-                .map(|member| member.name.clone())
-                .collect();
-            if pending.is_empty() {
-                return;
-            }
+        let members = self.members.borrow();
+        let pending: Vec<_> = members.iter().filter(is_pending).map(|member| member.name.as_str()).collect();
+        Err(pending.join(", "))
+    }
 
-            match tokio::time::timeout(JOIN_WARN_AFTER, members.changed()).await {
-                Ok(Ok(())) => {}
-                // Gossip has stopped, so the process is shutting down.
-                Ok(Err(_)) => return,
-                Err(_) => tracing::warn!(
-                    members = pending.join(", "),
-                    "ingester is not accepting pushes yet: waiting for query frontends to discover it"
-                ),
-            }
+    /// Records the response to a probe of the member that gossips on `gossip_addr`.
+    pub(crate) fn record_probe(&self, gossip_addr: SocketAddr, description: &Description) {
+        let Description { name, generation, properties } = description;
+        let id = ChitchatId::new(name.as_str(), *generation, gossip_addr);
+        let get =
+            |wanted: &str| properties.iter().find(|(key, _)| key == wanted).map(|(_, value)| value.as_str());
+        if let Some(info) = MemberInfo::from_key_values(&id, get) {
+            self.watcher.lock().record_probe(info, Instant::now());
         }
     }
 
@@ -260,13 +319,20 @@ impl Membership {
                 _ = interval.tick() => {}
             }
 
-            let observed = self.handle.with_chitchat(snapshot_nodes).await;
+            let mut observed = self.handle.with_chitchat(snapshot_nodes).await;
             self.member_count.store(observed.len(), Ordering::Relaxed);
+            // A member without a cluster ID may relay the gossip of another cluster.
+            observed.retain(|node| {
+                node.info.as_ref().is_none_or(|info| !ClusterId::conflict(self.cluster_id, info.cluster_id))
+            });
             self.report_name_conflicts(&observed, &mut reported_conflicts);
 
             let changed = self.watcher.lock().update(observed, Instant::now(), clock.now());
             metrics.update(&self.known_members());
             if let Some(members) = changed {
+                if members.iter().any(|member| member.name != self.name) {
+                    self.first_contact.get_or_init(Instant::now);
+                }
                 log_member_changes(&members_tx.borrow(), &members);
                 members_tx.send_replace(Arc::new(members));
             }
@@ -340,6 +406,24 @@ impl Membership {
     }
 }
 
+#[async_trait]
+impl Probe for Membership {
+    async fn describe(&self) -> skald_model::Result<Description> {
+        let properties = |chitchat: &mut Chitchat| {
+            chitchat
+                .self_node_state()
+                .key_values()
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .collect()
+        };
+        Ok(Description {
+            name: self.name.clone(),
+            generation: self.handle.chitchat_id().generation_id,
+            properties: self.handle.with_chitchat(properties).await,
+        })
+    }
+}
+
 /// Generates a name for a process without a stable one: the host name with a random suffix.
 pub fn random_name() -> String {
     let host = skald_runtime::host_name();
@@ -405,11 +489,10 @@ fn log_member_changes(before: &[MemberInfo], after: &[MemberInfo]) {
             continue;
         }
 
-        let roles: Vec<_> = info.roles.iter().map(|role| role.name()).collect();
         tracing::info!(
             name = info.name,
             state = info.state.name(),
-            roles = roles.join(","),
+            roles = format_roles(&info.roles),
             address = info.grpc_addr,
             "member state changed"
         );

@@ -46,6 +46,17 @@ impl Ownership {
         if members.contains(&self.name) { members.len() - 1 } else { 0 }
     }
 
+    /// Waits until this member owns `key`, or no longer does if `owned` is `false`.
+    pub async fn wait_until(&self, key: &str, owned: bool) {
+        // The topology outlives this call, so the channel stays open.
+        let _ = self.subscribe().wait_for(|()| self.owns(key) == owned).await;
+    }
+
+    /// Returns `true` if this member is cut off from another one of the role, which may own the same keys.
+    pub fn is_contested(&self) -> bool {
+        self.topology.view().is_cut_off_from(self.role)
+    }
+
     /// Returns `true` if this member owns `key`, for example a tenant ID.
     pub fn owns(&self, key: &str) -> bool {
         let view = self.topology.view();

@@ -9,10 +9,14 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use skald_model::{StreamId, TenantId};
+use skald_rpc::ingester::WriteQuorum;
 use skald_rpc::{Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
 
+use crate::health::PeerHealth;
 use crate::member::Role;
+use crate::quorum::{FailureDomain, Guarantee, Quorums};
+use crate::readiness::Handover;
 use crate::rendezvous::{choose, preference_order};
 use crate::ring::{Ring, RingMember, ShuffleShard};
 
@@ -44,14 +48,14 @@ pub struct View {
     ring: Ring,
     /// In the order of `ring.members()`.
     ingesters: Vec<Member<dyn Ingester>>,
-    /// The zone of each of `ingesters`, empty when zones are not used.
-    zones: Vec<String>,
     absent: Vec<AbsentIngester>,
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
-    replication_factor: usize,
-    /// See [`View::written_factor`].
-    written_factors: BTreeMap<String, usize>,
+    /// Of `ingesters` and `absent`.
+    quorums: Quorums,
+    health: Arc<PeerHealth>,
+    /// See [`View::is_cut_off_from`].
+    lost_roles: Vec<Role>,
     /// Sorted names of the active members, by role.
     active: BTreeMap<Role, Vec<String>>,
     /// `false` until this process has read the ingester registry.
@@ -70,19 +74,22 @@ impl View {
         ingesters.dedup_by(|(a, _), (b, _)| a.name == b.name);
 
         let ring = Ring::new(ingesters.iter().map(|(member, _)| member.clone()).collect());
-        let zones = ingesters.iter().map(|(member, _)| member.zone.clone()).collect();
+        let mut quorums = Quorums::new(replication_factor);
+        for member in ring.members() {
+            quorums.register(&member.name, &member.zone);
+        }
         let ingesters =
             ingesters.into_iter().map(|(member, service)| Member { name: member.name, service }).collect();
 
         Self {
             ring,
             ingesters,
-            zones,
             absent: Vec::new(),
             queriers,
             frontends: Vec::new(),
-            replication_factor: replication_factor.max(1),
-            written_factors: BTreeMap::new(),
+            quorums,
+            health: Arc::default(),
+            lost_roles: Vec::new(),
             active: BTreeMap::new(),
             is_complete: true,
         }
@@ -103,15 +110,38 @@ impl View {
     /// Sets the unreachable ingesters that may hold unflushed entries.
     #[must_use]
     pub fn with_absent(mut self, absent: Vec<AbsentIngester>) -> Self {
+        for ingester in &absent {
+            self.quorums.register(&ingester.name, &ingester.zone);
+        }
         self.absent = absent;
         self
     }
 
-    /// Sets the [written factor](Self::written_factor) of ingesters, by name.
+    /// Sets what ingesters have promised about their entries, by name.
     #[must_use]
-    pub fn with_written_factors(mut self, factors: BTreeMap<String, usize>) -> Self {
-        self.written_factors = factors;
+    pub fn with_guarantees(mut self, guarantees: BTreeMap<String, Guarantee>) -> Self {
+        for (name, guarantee) in guarantees {
+            self.quorums.set_guarantee(&name, guarantee);
+        }
         self
+    }
+
+    /// Sets the roles that this process is [cut off](Self::is_cut_off_from) from.
+    #[must_use]
+    pub fn with_lost_roles(mut self, roles: Vec<Role>) -> Self {
+        self.lost_roles = roles;
+        self
+    }
+
+    /// Returns `true` if this process has lost contact with most of the cluster, including a member of `role`. That
+    /// member is probably still at work, beyond a partition.
+    pub fn is_cut_off_from(&self, role: Role) -> bool {
+        self.lost_roles.contains(&role)
+    }
+
+    /// Returns what the calls of this process have shown about the members. All views of a [`Topology`] share it.
+    pub fn health(&self) -> &PeerHealth {
+        &self.health
     }
 
     /// Sets the query frontends.
@@ -161,26 +191,29 @@ impl View {
         let writable = self.ring.members().iter().filter(|member| !member.tokens.is_empty());
         let zones: Vec<&str> = writable.map(|member| member.zone.as_str()).collect();
 
+        let factor = self.replication_factor();
+        let distinct_zones: HashSet<_> = zones.iter().copied().collect();
+
         let mut count = zones.len();
         // Each zone receives the same number of replicas, however many ingesters it has. The share is therefore
         // the same as if all zones were as large as this ingester's.
-        if self.is_zone_aware()
-            && let Some(own) = self.ingesters.iter().position(|member| member.name == name)
+        if distinct_zones.len() >= factor
+            && !distinct_zones.contains("")
+            && let Some(own) = self.ring.members().iter().find(|member| member.name == name)
         {
-            let in_own_zone = zones.iter().filter(|&&zone| zone == self.zone(own)).count();
-            let distinct_zones: HashSet<_> = zones.iter().collect();
+            let in_own_zone = zones.iter().filter(|&&zone| zone == own.zone).count();
             count = in_own_zone * distinct_zones.len();
         }
         if shard_size > 0 {
             count = count.min(shard_size);
         }
 
-        self.replication_factor as f64 / count.max(self.replication_factor) as f64
+        factor as f64 / count.max(factor) as f64
     }
 
-    /// Returns the availability zone of the ingester at `index` in [`View::ingesters`], empty without zones.
-    pub fn zone(&self, index: usize) -> &str {
-        &self.zones[index]
+    /// Returns what a copy on the ingester at `index` in [`View::ingesters`] counts as in a write quorum.
+    pub fn write_domain(&self, index: usize) -> FailureDomain<'_> {
+        self.quorums.write_domain(&self.ingesters[index].name)
     }
 
     /// Returns the unreachable ingesters that may hold unflushed entries.
@@ -190,53 +223,22 @@ impl View {
 
     /// Returns the target number of replicas per entry.
     pub fn replication_factor(&self) -> usize {
-        self.replication_factor
+        self.quorums.replication_factor()
     }
 
-    /// Returns the lowest replication factor with which the unflushed entries of the ingester `name` were
-    /// written. It differs from this process's factor while that setting changes.
-    pub fn written_factor(&self, name: &str) -> usize {
-        self.written_factors.get(name).copied().unwrap_or(self.replication_factor)
-    }
-
-    /// Returns `true` if a read that skips the `missing` ingesters (name and zone) still sees every
-    /// acknowledged entry.
+    /// Returns `true` if a read still sees every acknowledged entry without the absent ingesters, and without those at
+    /// the indexes `missing` in [`View::ingesters`]. See [`crate::quorum`].
     ///
-    /// Every acknowledged entry is stored on a write quorum of ingesters, so a read finds at least one copy
-    /// if fewer ingesters than that are missing. With zone-aware replication, the missing ingesters of one
-    /// zone count as one, because a zone holds at most one replica. An incomplete view never has a read
-    /// quorum, because it cannot tell which ingesters are missing.
-    ///
-    /// The write quorum is that of the lowest [written factor](Self::written_factor) among the missing.
-    pub fn has_read_quorum_without<'a>(&self, missing: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
-        if !self.is_complete {
-            return false;
-        }
-
-        let missing: Vec<_> = missing.into_iter().collect();
-        let factors = missing.iter().map(|(name, _)| self.written_factor(name));
-        let Some(lowest) = factors.clone().min() else { return true };
-        let highest = factors.fold(self.replication_factor, usize::max);
-
-        // Replicas are certain to be in distinct zones only if there are enough zones for the highest factor in use.
-        let by_zone = self.has_zones(highest);
-        let failure_domains: HashSet<_> = missing
-            .iter()
-            .map(|(name, zone)| if by_zone && !zone.is_empty() { zone } else { name })
-            .collect();
-        failure_domains.len() < write_quorum(lowest)
+    /// An incomplete view never has a read quorum, because it cannot tell which ingesters are absent.
+    pub fn has_read_quorum_without(&self, missing: impl IntoIterator<Item = usize>) -> bool {
+        let missing = missing.into_iter().map(|index| self.ingesters[index].name.as_str());
+        let absent = self.absent.iter().map(|ingester| ingester.name.as_str());
+        self.is_complete && self.quorums.can_read_without(missing.chain(absent))
     }
 
-    /// Returns `true` if replicas are placed in distinct zones: every ingester has a zone, and the number of
-    /// zones is at least the replication factor.
-    pub fn is_zone_aware(&self) -> bool {
-        self.has_zones(self.replication_factor)
-    }
-
-    /// Returns `true` if every ingester has a zone, and there are at least `count` zones.
-    fn has_zones(&self, count: usize) -> bool {
-        let zones: HashSet<&String> = self.zones.iter().collect();
-        zones.len() >= count && self.zones.iter().all(|zone| !zone.is_empty())
+    /// Returns the quorums of the reachable and the absent ingesters.
+    pub fn quorums(&self) -> &Quorums {
+        &self.quorums
     }
 
     /// Returns the tenant's shuffle shard: `size` ingesters or slightly more, and at least the replication
@@ -245,7 +247,7 @@ impl View {
         if size == 0 {
             return None;
         }
-        self.ring.shuffle_shard(tenant, size.max(self.replication_factor))
+        self.ring.shuffle_shard(tenant, size.max(self.replication_factor()))
     }
 
     /// Returns the replicas of `stream` as indexes into [`View::ingesters`], in ring order.
@@ -258,7 +260,7 @@ impl View {
             return if only.tokens.is_empty() { Vec::new() } else { vec![0] };
         }
         // Ring members and `ingesters` have the same order.
-        self.ring.replica_indices(stream, self.replication_factor, shuffle_shard)
+        self.ring.replica_indices(stream, self.replication_factor(), shuffle_shard)
     }
 
     /// Returns the ingesters that can serve as fallback replicas of `stream`, as indexes into
@@ -267,9 +269,9 @@ impl View {
         self.ring.preference_list(stream)
     }
 
-    /// Returns the number of replicas that must store an entry before it is acknowledged.
-    pub fn write_quorum(&self) -> usize {
-        write_quorum(self.replication_factor)
+    /// Returns the replicas that must store an entry before it is acknowledged.
+    pub fn write_quorum(&self) -> WriteQuorum {
+        self.quorums.write_quorum()
     }
 
     /// Returns all queriers, in no particular order.
@@ -300,21 +302,21 @@ impl View {
     }
 }
 
-/// Returns a majority of `replication_factor` replicas.
-fn write_quorum(replication_factor: usize) -> usize {
-    replication_factor / 2 + 1
-}
-
 /// Holds the current view. Loads are lock-free, and updates replace the view atomically.
 pub struct Topology {
     view: ArcSwap<View>,
     changes: watch::Sender<()>,
+    frontend_handover: watch::Sender<Option<Handover>>,
 }
 
 impl Topology {
     /// Creates a topology that starts with `view`.
     pub fn new(view: View) -> Arc<Self> {
-        Arc::new(Self { view: ArcSwap::from_pointee(view), changes: watch::Sender::new(()) })
+        Arc::new(Self {
+            view: ArcSwap::from_pointee(view),
+            changes: watch::Sender::new(()),
+            frontend_handover: watch::Sender::new(None),
+        })
     }
 
     /// Creates a single-process topology: one ingester, one querier, no replication.
@@ -330,7 +332,12 @@ impl Topology {
     }
 
     /// Publishes a new view.
-    pub fn publish(&self, view: View) {
+    pub fn publish(&self, mut view: View) {
+        view.health = self.view.load().health.clone();
+        view.health.ingesters.retain(&|name| view.ingesters.iter().any(|member| member.name == name));
+        view.health.queriers.retain(&|name| view.queriers.iter().any(|member| member.name == name));
+        view.health.frontends.retain(&|name| view.frontends.iter().any(|member| member.name == name));
+
         self.view.store(Arc::new(view));
         self.changes.send_replace(());
     }
@@ -338,5 +345,17 @@ impl Topology {
     /// Returns a receiver that is notified whenever a view is published.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
+    }
+
+    /// Returns a receiver of why the local query frontend has [stood down](crate::readiness), if it has. Its running
+    /// queries would otherwise wait for timeouts, although a peer can answer them.
+    pub fn frontend_handover(&self) -> watch::Receiver<Option<Handover>> {
+        self.frontend_handover.subscribe()
+    }
+
+    /// Sets the value of [`Self::frontend_handover`].
+    pub fn set_frontend_handover(&self, handover: Option<Handover>) {
+        self.frontend_handover
+            .send_if_modified(|value| std::mem::replace(value, handover.clone()) != handover);
     }
 }

@@ -12,6 +12,7 @@
 
 mod admission;
 mod key;
+mod trailer;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -31,6 +32,7 @@ use tokio::time::Instant;
 use self::admission::{Admission, RejectReason};
 pub(crate) use self::key::Keys;
 pub use self::key::{PeerTokens, ShortKeyError};
+use crate::identity::ClusterId;
 
 /// The maximum UDP payload, in bytes.
 const MAX_PACKET_BYTES: usize = 65_507;
@@ -48,6 +50,8 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 pub(crate) struct GossipTransport {
     /// Signs and verifies packets.
     pub(crate) keys: Arc<Keys>,
+    /// Packets from other clusters are refused.
+    pub(crate) cluster_id: Option<ClusterId>,
     /// The number of nodes in the gossip state.
     pub(crate) member_count: Arc<AtomicUsize>,
     /// Counts rejected packets, by reason.
@@ -75,10 +79,12 @@ impl Transport for GossipTransport {
             recv_buffer: vec![0; MAX_PACKET_BYTES],
             send_buffer: vec![0; MAX_PACKET_BYTES],
             keys: self.keys.clone(),
+            cluster_id: self.cluster_id,
             admission: Admission::new(),
             member_count: self.member_count.clone(),
             rejected_packets: self.rejected_packets.clone(),
             log_throttle: LogThrottle::default(),
+            other_cluster_throttle: LogThrottle::default(),
         }))
     }
 }
@@ -94,11 +100,13 @@ struct GossipSocket {
     recv_buffer: Vec<u8>,
     send_buffer: Vec<u8>,
     keys: Arc<Keys>,
+    cluster_id: Option<ClusterId>,
     admission: Admission,
     member_count: Arc<AtomicUsize>,
     rejected_packets: IntCounterVec,
     /// Rate-limits the warning about rejected packets.
     log_throttle: LogThrottle,
+    other_cluster_throttle: LogThrottle,
 }
 
 /// The progress of an incoming packet from the network to the codec. It makes `recv` cancellation safe: the
@@ -124,7 +132,8 @@ impl Socket for GossipSocket {
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        if matches!(envelope.message, ChitchatMessage::Syn { .. }) {
+        let is_syn = matches!(envelope.message, ChitchatMessage::Syn { .. });
+        if is_syn {
             self.admission.record_syn(to, Instant::now());
         }
 
@@ -134,6 +143,9 @@ impl Socket for GossipSocket {
             self.relay.recv(&mut self.send_buffer).await.context("failed to receive from gossip codec")?;
 
         self.send_buffer.truncate(len);
+        if is_syn && let Some(id) = self.cluster_id {
+            trailer::append(&mut self.send_buffer, id);
+        }
         self.keys.sign(&mut self.send_buffer);
         let sent = self.network.send_to(&self.send_buffer, to).await;
         self.send_buffer.resize(MAX_PACKET_BYTES, 0);
@@ -197,13 +209,40 @@ impl GossipSocket {
     fn check_packet(&mut self, from: SocketAddr, len: usize) -> Result<usize, RejectReason> {
         let member_count = self.member_count.load(Ordering::Relaxed);
         let payload_len = self.keys.verify(&self.recv_buffer[..len])?;
-        self.admission.check(&self.recv_buffer[..payload_len], from, member_count, Instant::now())?;
+        let payload = &self.recv_buffer[..payload_len];
+        if let (Some(own), Some(other)) = (self.cluster_id, trailer::read(payload))
+            && own != other
+        {
+            if !trailer::is_refusal(payload) {
+                self.send_refusal(from, own);
+            }
+            return Err(RejectReason::OtherCluster(other));
+        }
+
+        self.admission.check(payload, from, member_count, Instant::now())?;
         Ok(payload_len)
+    }
+
+    /// Lets the other side log the reason too. It is smaller than a SYN, so it cannot amplify an attack.
+    fn send_refusal(&self, to: SocketAddr, own: ClusterId) {
+        let mut packet = trailer::refusal(own);
+        self.keys.sign(&mut packet);
+        // The next SYN gets another one.
+        let _ = self.network.try_send_to(&packet, to);
     }
 
     fn reject(&mut self, from: SocketAddr, reason: RejectReason) {
         self.rejected_packets.with_label_values(&[reason.name()]).inc();
-        if let Some(packets) = self.log_throttle.record() {
+        if let RejectReason::OtherCluster(other) = reason {
+            if self.other_cluster_throttle.record().is_some() {
+                tracing::warn!(
+                    %from,
+                    other_cluster_id = %other,
+                    "refused a member of another cluster: it uses a different object store; if it belongs to this \
+                     cluster, give both the same common.storage"
+                );
+            }
+        } else if let Some(packets) = self.log_throttle.record() {
             tracing::warn!(
                 %from,
                 reason = reason.name(),
@@ -231,7 +270,7 @@ mod tests {
         let rejected_packets =
             MetricFactory(&prometheus::Registry::new()).counter_vec("refused", "x", &["reason"]).unwrap();
         let keys = Arc::new(Keys::parse(keys).unwrap());
-        GossipTransport { keys, member_count: Arc::default(), rejected_packets }
+        GossipTransport { keys, cluster_id: None, member_count: Arc::default(), rejected_packets }
     }
 
     async fn open(transport: &GossipTransport) -> (Box<dyn Socket>, SocketAddr) {
@@ -263,6 +302,25 @@ mod tests {
         }
         // Each of the three rounds sends four malformed packets.
         assert_eq!(transport.rejected_packets.with_label_values(&["malformed"]).get(), 3 * 4);
+    }
+
+    #[tokio::test]
+    async fn refuses_other_cluster_and_accepts_member_without_id() {
+        let with_id = |id: Option<u64>| GossipTransport {
+            cluster_id: id.map(ClusterId),
+            ..transport("a key of both clusters")
+        };
+        for (receiver_id, accepted) in
+            [(Some(1), ["None", "Some(1)"].as_slice()), (None, &["Some(2)", "None", "Some(1)"])]
+        {
+            let (mut receiver, address) = open(&with_id(receiver_id)).await;
+            for id in [Some(2), None, Some(1)] {
+                open(&with_id(id)).await.0.send(address, syn(&format!("{id:?}"))).await.unwrap();
+            }
+            for sender in accepted {
+                assert_eq!(receiver.recv().await.unwrap().envelope, syn(sender));
+            }
+        }
     }
 
     #[tokio::test]

@@ -11,6 +11,7 @@ use skald_rpc::{Ingester, Querier, QueryFrontend};
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
 
+use crate::identity::ClusterId;
 use crate::member::{MemberInfo, Role, State};
 use crate::ring::{RingMember, generate_tokens};
 use crate::topology::{AbsentIngester, Member, View};
@@ -47,10 +48,16 @@ pub struct ViewPlan {
 
 impl ViewPlan {
     /// Plans a view of `members`. `registered` lists the ingesters that may hold unflushed entries.
+    ///
+    /// A member is left out of a role that is [impaired](crate::readiness) on it, unless that is so on all members.
     pub fn new(members: &[MemberInfo], registered: &[AbsentIngester]) -> Self {
         let mut plan = Self::default();
+        let has_stand_in = |role: Role| members.iter().any(|member| member.can_take_over(role));
+
         for info in members.iter().filter(|member| member.state.is_running()) {
-            plan.add_member(info);
+            let roles =
+                info.roles.iter().copied().filter(|role| !(info.is_impaired(*role) && has_stand_in(*role)));
+            plan.add_member(&MemberInfo { roles: roles.collect(), ..info.clone() });
         }
 
         plan.absent =
@@ -98,12 +105,32 @@ pub struct LocalServices {
     pub services: Services,
 }
 
+/// The settings and credentials of connections to other members.
+#[derive(Clone, Default)]
+pub struct Connector {
+    /// Timeouts.
+    pub config: ClientConfig,
+    /// Message size limits.
+    pub limits: MessageLimits,
+    /// `None` for plain text.
+    pub tls: Option<ClientTls>,
+    /// Authenticates the calls.
+    pub tokens: PeerTokens,
+    /// Lets members of other clusters refuse the calls.
+    pub cluster_id: Option<ClusterId>,
+}
+
+impl Connector {
+    pub(crate) fn connect(&self, address: &str) -> skald_model::Result<Connection> {
+        let cluster_id = self.cluster_id.map(|id| id.to_string());
+        let connection = Connection::new(address, &self.config, self.limits, self.tls.as_ref())?;
+        Ok(connection.with_token(self.tokens.own()).with_cluster_id(cluster_id.as_deref()))
+    }
+}
+
 /// Builds views. Caches one connection per endpoint, until a plan no longer contains it.
 pub struct ViewBuilder {
-    config: ClientConfig,
-    limits: MessageLimits,
-    tls: Option<ClientTls>,
-    tokens: PeerTokens,
+    connector: Connector,
     replication_factor: usize,
     connections: HashMap<Endpoint, Clients>,
 }
@@ -117,21 +144,9 @@ struct Clients {
 }
 
 impl ViewBuilder {
-    /// Creates a builder whose clients use the given settings.
-    pub fn new(
-        config: ClientConfig,
-        limits: MessageLimits,
-        tls: Option<ClientTls>,
-        replication_factor: usize,
-    ) -> Self {
-        let tokens = PeerTokens::default();
-        Self { config, limits, tls, tokens, replication_factor, connections: HashMap::new() }
-    }
-
-    /// Authenticates the calls of all clients with `tokens`.
-    #[must_use]
-    pub fn with_tokens(self, tokens: PeerTokens) -> Self {
-        Self { tokens, ..self }
+    /// Creates a builder whose clients connect with `connector`.
+    pub fn new(connector: Connector, replication_factor: usize) -> Self {
+        Self { connector, replication_factor, connections: HashMap::new() }
     }
 
     /// Builds the view for `plan`. An ingester with an invalid address counts as absent.
@@ -195,8 +210,8 @@ impl ViewBuilder {
         }
 
         let Endpoint { name, address } = endpoint;
-        let connection = match Connection::new(address, &self.config, self.limits, self.tls.as_ref()) {
-            Ok(connection) => connection.with_token(self.tokens.own()),
+        let connection = match self.connector.connect(address) {
+            Ok(connection) => connection,
             Err(error) => {
                 tracing::error!(address, %error, "member advertises an invalid gRPC address");
                 return None;

@@ -1,5 +1,6 @@
 //! Derives the list of live members from the gossip state. A restarted member appears there once per
-//! [incarnation](crate::member), and only the latest counts. Failures are debounced with a grace period.
+//! [incarnation](crate::member), and only the latest counts. Failures are debounced with a grace period, and a
+//! member that answers [probes](crate::prober) stays alive without heartbeats.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -27,6 +28,8 @@ pub struct KnownMember {
     pub info: MemberInfo,
     /// Whether the member is considered alive.
     pub alive: bool,
+    /// Whether its heartbeats are overdue, though perhaps not for long enough to call it dead.
+    pub is_silent: bool,
     /// When this process last saw a heartbeat from the member; 0 if it never did.
     pub last_heartbeat: Timestamp,
 }
@@ -38,6 +41,10 @@ pub(crate) struct Watcher {
     /// heartbeats and all peers briefly appear dead. The delay keeps them listed until their next heartbeats
     /// arrive.
     grace_period: Duration,
+    /// How long a heartbeat or a probe keeps a member alive.
+    failure_timeout: Duration,
+    /// The latest response of each member to a probe, by name.
+    probes: BTreeMap<String, ProbeResponse>,
     /// The live members as of the last update, by name.
     published: BTreeMap<String, MemberInfo>,
     /// When each member that is in its grace period was first seen dead.
@@ -51,11 +58,23 @@ struct LastHeartbeat {
     counter: Heartbeat,
     /// The wall-clock time at which the counter last changed.
     changed_at: Timestamp,
+    /// The same on the monotonic clock, or when the node was first seen.
+    seen_at: Instant,
+}
+
+struct ProbeResponse {
+    info: MemberInfo,
+    received_at: Instant,
 }
 
 impl Watcher {
-    pub(crate) fn new(grace_period: Duration) -> Self {
-        Self { grace_period, ..Self::default() }
+    pub(crate) fn new(grace_period: Duration, failure_timeout: Duration) -> Self {
+        Self { grace_period, failure_timeout, ..Self::default() }
+    }
+
+    /// Records that a member has answered a probe with `info`.
+    pub(crate) fn record_probe(&mut self, info: MemberInfo, now: Instant) {
+        self.probes.insert(info.name.clone(), ProbeResponse { info, received_at: now });
     }
 
     /// Applies the current gossip state. Returns the live members, sorted by name, if they have changed.
@@ -65,9 +84,10 @@ impl Watcher {
         now: Instant,
         wall_clock: Timestamp,
     ) -> Option<Vec<MemberInfo>> {
-        self.record_heartbeats(&observed, wall_clock);
+        self.record_heartbeats(&observed, now, wall_clock);
 
-        let latest = latest_incarnations(observed);
+        let mut latest = latest_incarnations(observed);
+        self.apply_probes(&mut latest, now);
         let mut live: BTreeMap<_, _> = latest
             .iter()
             .filter(|(_, incarnation)| incarnation.alive)
@@ -79,6 +99,11 @@ impl Watcher {
             .into_values()
             .map(|Incarnation { id, info, .. }| KnownMember {
                 alive: live.contains_key(&info.name),
+                // This leaves time for a probe before the member is declared dead.
+                is_silent: self
+                    .heartbeats
+                    .get(&id)
+                    .is_none_or(|last| now - last.seen_at > self.failure_timeout / 3),
                 last_heartbeat: self.heartbeats.get(&id).map_or(0, |last| last.changed_at),
                 info,
             })
@@ -91,18 +116,33 @@ impl Watcher {
         Some(self.published.values().cloned().collect())
     }
 
-    fn record_heartbeats(&mut self, observed: &[ObservedNode], wall_clock: Timestamp) {
+    /// Replaces what gossip says about a member if a probe has newer news.
+    fn apply_probes(&mut self, latest: &mut BTreeMap<String, Incarnation>, now: Instant) {
+        self.probes.retain(|_, probe| now - probe.received_at < self.failure_timeout);
+
+        for (name, ProbeResponse { info, received_at }) in &self.probes {
+            let gossiped = latest.get(name).filter(|incarnation| incarnation.alive);
+            let last_heartbeat = gossiped.and_then(|incarnation| self.heartbeats.get(&incarnation.id));
+            if last_heartbeat.is_none_or(|last| last.seen_at < *received_at) {
+                let id = ChitchatId::new(name.as_str(), info.generation, info.gossip_addr);
+                latest.insert(name.clone(), Incarnation { id, alive: true, info: info.clone() });
+            }
+        }
+    }
+
+    fn record_heartbeats(&mut self, observed: &[ObservedNode], now: Instant, wall_clock: Timestamp) {
         self.heartbeats.retain(|id, _| observed.iter().any(|node| node.id == *id));
 
         for node in observed {
             let counter = node.heartbeat;
             let first_seen = if node.alive { wall_clock } else { 0 };
-            let last = self
-                .heartbeats
-                .entry(node.id.clone())
-                .or_insert(LastHeartbeat { counter, changed_at: first_seen });
+            let last = self.heartbeats.entry(node.id.clone()).or_insert(LastHeartbeat {
+                counter,
+                changed_at: first_seen,
+                seen_at: now,
+            });
             if last.counter != counter {
-                *last = LastHeartbeat { counter, changed_at: wall_clock };
+                *last = LastHeartbeat { counter, changed_at: wall_clock, seen_at: now };
             }
         }
     }
@@ -181,21 +221,15 @@ mod tests {
     use crate::member::State;
 
     const GRACE_PERIOD: Duration = Duration::from_millis(600);
+    const FAILURE_TIMEOUT: Duration = Duration::from_secs(5);
 
     fn observed(name: &str, generation: u64, state: State, alive: bool) -> ObservedNode {
         let id = ChitchatId::new(name, generation, ([127, 0, 0, 1], 1).into());
+        let grpc_addr = format!("{name}:{generation}");
         let info = MemberInfo {
-            name: name.into(),
-            generation,
-            gossip_addr: id.gossip_advertise_addr,
-            roles: vec![Role::Ingester],
             state,
-            zone: String::new(),
-            grpc_addr: format!("{name}:{generation}"),
-            http_addr: String::new(),
-            num_tokens: 1,
-            known_ingesters: Vec::new(),
-            written_factor: None,
+            grpc_addr,
+            ..MemberInfo::new(name, generation, id.gossip_advertise_addr, &[Role::Ingester])
         };
         ObservedNode { id, heartbeat: Heartbeat::default(), alive, info: Some(info) }
     }
@@ -206,7 +240,7 @@ mod tests {
 
     #[test]
     fn removes_dead_member_after_grace_period() {
-        let mut watcher = Watcher::new(GRACE_PERIOD);
+        let mut watcher = Watcher::new(GRACE_PERIOD, FAILURE_TIMEOUT);
         let start = Instant::now();
         // Member `a` is always alive, and the argument says whether `b` is. `update` returns `None` while the
         // live members are unchanged. Its last argument, the wall-clock time, does not matter here.
@@ -224,8 +258,30 @@ mod tests {
     }
 
     #[test]
+    fn probes_keep_silent_member_alive() {
+        let mut watcher = Watcher::new(GRACE_PERIOD, FAILURE_TIMEOUT);
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let member = |alive| observed("a", 1, State::Active, alive);
+        watcher.update(vec![member(true)], at(0), 1);
+        watcher.update(vec![member(true)], at(2), 1);
+        assert!(watcher.known_members()[0].is_silent);
+
+        // Gossip first declares the member dead, and then forgets it.
+        for second in 3..20 {
+            watcher.record_probe(member(true).info.unwrap(), at(second));
+            let gossiped = (second < 10).then(|| member(false));
+            assert_eq!(watcher.update(Vec::from_iter(gossiped), at(second), 1), None);
+            assert!(watcher.known_members()[0].is_silent);
+        }
+
+        watcher.update(Vec::new(), at(25), 1);
+        assert_eq!(watcher.update(Vec::new(), at(26), 1), Some(Vec::new()));
+    }
+
+    #[test]
     fn removes_departed_member_immediately() {
-        let mut watcher = Watcher::new(GRACE_PERIOD);
+        let mut watcher = Watcher::new(GRACE_PERIOD, FAILURE_TIMEOUT);
         let now = Instant::now();
         assert!(watcher.update(vec![observed("a", 1, State::Left, true)], now, 1).is_some());
         let members = watcher.update(vec![observed("a", 1, State::Left, false)], now, 2);
@@ -238,13 +294,13 @@ mod tests {
         for node in &mut nodes {
             node.info.as_mut().unwrap().roles = vec![Role::Querier];
         }
-        let seen = Watcher::new(GRACE_PERIOD).update(nodes, Instant::now(), 1);
+        let seen = Watcher::new(GRACE_PERIOD, FAILURE_TIMEOUT).update(nodes, Instant::now(), 1);
         assert_eq!(addresses(seen), Some(vec!["a:2".into()]));
     }
 
     #[test]
     fn new_generation_replaces_old() {
-        let mut watcher = Watcher::new(GRACE_PERIOD);
+        let mut watcher = Watcher::new(GRACE_PERIOD, FAILURE_TIMEOUT);
         let now = Instant::now();
         let old = || observed("a", 1, State::Active, true);
         assert!(watcher.update(vec![old()], now, 1).is_some());

@@ -8,6 +8,9 @@
 //! the ring. If there is none, the failed replica is retried. All *deliveries* (requests to ingesters) of a
 //! push carry the same ID, in its [`PushStamp`], which lets ingesters deduplicate them. If no quorum is
 //! reachable, the push falls back to write-through: one ingester commits it to the table (see [`quorum`]).
+//!
+//! An ingester that was slow or failed is a [suspect](skald_cluster::health), and is left out while the others form a
+//! quorum. Deliveries to a hung ingester would otherwise use up the background budget, and then hold up every push.
 
 mod quorum;
 
@@ -20,7 +23,7 @@ use parking_lot::Mutex;
 use skald_cluster::View;
 use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId};
 use skald_rpc::Rejections;
-use skald_rpc::ingester::IngesterPush;
+use skald_rpc::ingester::{IngesterPush, WriteQuorum};
 use skald_runtime::Tasks;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
@@ -85,10 +88,15 @@ impl Replicator {
 
         // Fast path: a single unreplicated ingester needs no quorum tracking.
         if let [only] = view.ingesters()
-            && view.write_quorum() == 1
+            && view.write_quorum().size == 1
         {
-            let push =
-                IngesterPush { tenant: tenant.clone(), stamp, batch, write_through: false, write_quorum: 1 };
+            let push = IngesterPush {
+                tenant: tenant.clone(),
+                stamp,
+                batch,
+                write_through: false,
+                write_quorum: WriteQuorum::ONE,
+            };
             return only.service.push(push).await;
         }
 

@@ -40,6 +40,7 @@ mod day_index;
 mod fakes;
 mod field_usage;
 mod fields;
+mod handover;
 mod log_query;
 mod metadata;
 mod metric_query;
@@ -59,6 +60,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use prometheus::Registry;
+use skald_cluster::calls::{FrontendQuery, call_frontend};
 use skald_cluster::{Topology, View};
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
@@ -147,6 +149,7 @@ impl Frontend {
         let queue = FairQueue::new(config.max_outstanding_per_tenant, queue_length).with_overcommit();
 
         Ok(Self {
+            queriers: QuerierPool::new(topology.clone(), queue, config.max_tasks_per_querier),
             topology,
             resolver: Arc::new(Resolver::new(catalog.clone(), limits.clone(), config.retention_enabled)),
             catalog,
@@ -157,7 +160,6 @@ impl Frontend {
             uses_day_indexes: true,
             field_usage: Arc::default(),
             metrics,
-            queriers: QuerierPool::new(queue, config.max_tasks_per_querier),
             tail: tail::Settings {
                 max_duration: config.tail_max_duration,
                 max_buffered_bytes: config.tail_buffer_bytes as usize,
@@ -226,6 +228,22 @@ impl Frontend {
     /// If the latest table version no longer has the block, the snapshot was merely stale, and the query is retried.
     /// Otherwise the corruption is real: the query fails or, with `query_partial_data`, is retried without the block.
     async fn with_snapshot<T, F>(
+        &self,
+        tenant: &TenantId,
+        warnings: &Warnings,
+        attempt: impl FnMut(Arc<Replicas>, TableView, RemovalRules) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        tokio::select! {
+            biased;
+            error = self.handover_begun(tenant) => Err(error),
+            result = self.retry_stale_snapshots(tenant, warnings, attempt) => result,
+        }
+    }
+
+    async fn retry_stale_snapshots<T, F>(
         &self,
         tenant: &TenantId,
         warnings: &Warnings,
@@ -318,6 +336,9 @@ impl skald_rpc::QueryFrontend for Frontend {
                 with_timeout(&limits, metric_query::run_range(self, &query, metric, &text, &limits)).await
             }
         };
+        if let forwarder @ Some(_) = self.forwarder(&result) {
+            return call_frontend(&self.topology, FrontendQuery::Range(query), forwarder).await;
+        }
         self.finish_query(result, started, &query.policy, &query.query, &query.tags, "range")
     }
 
@@ -336,6 +357,9 @@ impl skald_rpc::QueryFrontend for Frontend {
 
         let result =
             with_timeout(&limits, metric_query::run_instant(self, &query, &metric, &text, &limits)).await;
+        if let forwarder @ Some(_) = self.forwarder(&result) {
+            return call_frontend(&self.topology, FrontendQuery::Instant(query), forwarder).await;
+        }
         self.finish_query(result, started, &query.policy, &query.query, &query.tags, "instant")
     }
 

@@ -403,7 +403,7 @@ where
         let send = &send;
         // All blocks of a group have the same preferred querier, so any of them works as the routing key.
         let route = Route { tenant, key: &blocks[0].path };
-        async move { frontend.queriers.run(view, route, |querier| send(querier, refs.clone())).await }
+        async move { frontend.queriers.run(route, |querier| send(querier, refs.clone())).await }
     });
     Ok(try_join_all(requests).await?.into_iter().map(|completed| completed.result).collect())
 }

@@ -1,7 +1,7 @@
 //! Task scheduling across queriers, with cache affinity and failover.
 //!
 //! Rendezvous hashing routes a task to the querier that is likely to have its blocks cached. If that querier
-//! is busy or unavailable, the task goes to the next one. If all are busy, the task waits in a per-tenant
+//! is busy, slow or unavailable, the task goes to the next one. If all are busy, the task waits in a per-tenant
 //! [`FairQueue`].
 
 use std::collections::HashMap;
@@ -10,18 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skald_cluster::View;
+use skald_cluster::Topology;
+use skald_cluster::calls::call_any;
 use skald_cluster::topology::Member;
 use skald_model::{Error, Kind, Result, TenantId};
 use skald_rpc::Querier;
 use skald_runtime::FairQueue;
 
-/// Maximum number of queriers that one task is sent to.
-const MAX_ATTEMPTS: usize = 3;
-
 /// Schedules tasks on queriers. Clones share the fair queue and the task counts.
 #[derive(Clone)]
 pub(crate) struct QuerierPool {
+    topology: Arc<Topology>,
     queue: FairQueue<TenantId>,
     /// Number of running tasks by querier name.
     running: Arc<Mutex<HashMap<String, usize>>>,
@@ -47,59 +46,47 @@ pub(crate) struct Completed<T> {
 }
 
 impl QuerierPool {
-    pub(crate) fn new(queue: FairQueue<TenantId>, max_tasks: usize) -> Self {
-        Self { queue, running: Arc::default(), max_tasks: max_tasks.max(1) }
+    pub(crate) fn new(topology: Arc<Topology>, queue: FairQueue<TenantId>, max_tasks: usize) -> Self {
+        Self { topology, queue, running: Arc::default(), max_tasks: max_tasks.max(1) }
     }
 
-    /// Runs a task on one of the queriers in `view`, the current list of cluster members.
-    ///
-    /// If a querier is unavailable, the task is retried on another one. Tasks are read-only, so a retry is
-    /// safe even if the first querier had already started.
+    /// Runs a task on a querier, and on others if that one is unavailable or slow. Tasks are read-only, so it is safe
+    /// to run one twice.
     pub(crate) async fn run<T, F>(
         &self,
-        view: &View,
         route: Route<'_>,
         task: impl Fn(Arc<dyn Querier>) -> F,
     ) -> Result<Completed<T>>
     where
         F: Future<Output = Result<T>>,
     {
-        let mut untried = view.queriers_by_preference(route.key);
-        if untried.is_empty() {
-            return Err(Error::unavailable("no querier is available yet; retry the query"));
-        }
+        let view = self.topology.view();
+        let capacity = self.max_tasks.saturating_mul(view.queriers().len().max(1));
+        let permit = self.queue.acquire(route.tenant, capacity).await.map_err(name_queue_setting)?;
 
-        let count = untried.len();
-        let acquired = self.queue.acquire(route.tenant, self.max_tasks.saturating_mul(count)).await;
-        let permit = acquired.map_err(name_queue_setting)?;
-        let queue_time = permit.waited();
-
-        let mut result = Err(Error::internal("task was never attempted"));
-        for _ in 0..MAX_ATTEMPTS.min(count) {
-            let member = untried.remove(self.choose(&untried));
+        let attempt = |member: Member<dyn Querier>| {
             let running = RunningTask::new(self, &member.name);
-            result = task(member.service.clone()).await;
-            drop(running);
-            match &result {
-                Err(error) if error.kind == Kind::Unavailable => {
-                    tracing::debug!(querier = member.name, %error, "querier is unavailable, failing over");
-                }
-                _ => break,
+            let response = task(member.service);
+            async move {
+                let _running = running;
+                response.await
             }
-        }
-        Ok(Completed { result: result?, queue_time })
+        };
+        let result =
+            call_any("querier", &view.health().queriers, || self.candidates(route.key), attempt).await?;
+        Ok(Completed { result, queue_time: permit.waited() })
     }
 
-    /// Returns the index of the first member below the task limit, or else of the least loaded one.
-    fn choose(&self, members: &[&Member<dyn Querier>]) -> usize {
-        let running = self.running.lock();
-        let loads = members.iter().map(|member| running.get(&member.name).copied().unwrap_or(0));
-        if let Some(available) = loads.clone().position(|tasks| tasks < self.max_tasks) {
-            return available;
-        }
+    /// Returns the current queriers: those below the task limit in order of preference, then the others by load.
+    fn candidates(&self, key: &str) -> Vec<Member<dyn Querier>> {
+        let view = self.topology.view();
+        let mut members: Vec<_> = view.queriers_by_preference(key).into_iter().cloned().collect();
 
-        let least_loaded = loads.enumerate().min_by_key(|(_, tasks)| *tasks);
-        least_loaded.map_or(0, |(index, _)| index)
+        let running = self.running.lock();
+        members.sort_by_key(|member| {
+            running.get(&member.name).copied().filter(|tasks| *tasks >= self.max_tasks)
+        });
+        members
     }
 }
 
@@ -144,8 +131,8 @@ mod tests {
     use skald_rpc::tasks::StreamsTask;
     use tokio::sync::Semaphore;
 
-    fn new_pool(max_tasks: usize) -> QuerierPool {
-        QuerierPool::new(FairQueue::new(10, None), max_tasks)
+    fn new_pool(view: skald_cluster::View, max_tasks: usize) -> QuerierPool {
+        QuerierPool::new(Topology::new(view), FairQueue::new(10, None), max_tasks)
     }
 
     async fn list_streams(querier: Arc<dyn Querier>) -> Result<usize> {
@@ -162,26 +149,26 @@ mod tests {
     async fn fails_over_to_next_querier() {
         let members = [(); 4].map(|()| Arc::new(FakeQuerier::default()));
         let view = view(&[], &members, 1, &[]);
-        let pool = new_pool(1);
+        let pool = new_pool(view, 1);
         let tenant = tenant();
         let route = Route { tenant: &tenant, key: "k" };
-        pool.run(&view, route, list_streams).await.unwrap();
-        pool.run(&view, route, list_streams).await.unwrap();
+        pool.run(route, list_streams).await.unwrap();
+        pool.run(route, list_streams).await.unwrap();
         let preferred =
             call_counts(&members).iter().position(|n| *n == 2).expect("routing should be deterministic");
         *members[preferred].is_down.lock() = true;
-        pool.run(&view, route, list_streams).await.unwrap();
+        pool.run(route, list_streams).await.unwrap();
         assert_eq!(call_counts(&members).iter().sum::<usize>(), 4);
         for m in &members {
             *m.is_down.lock() = true;
         }
-        let error = pool.run(&view, route, list_streams).await.unwrap_err();
+        let error = pool.run(route, list_streams).await.unwrap_err();
         assert_eq!(error.kind, Kind::Unavailable);
-        assert_eq!(call_counts(&members).iter().sum::<usize>(), 4 + MAX_ATTEMPTS);
+        assert_eq!(call_counts(&members).iter().sum::<usize>(), 4 + 3);
         assert!(pool.running.lock().is_empty());
         // An invalid request is not retried, because it would fail on every querier.
         let invalid = |_| async { Err::<(), _>(Error::invalid("no")) };
-        assert_eq!(pool.run(&view, route, invalid).await.unwrap_err().message, "no");
+        assert_eq!(pool.run(route, invalid).await.unwrap_err().message, "no");
     }
 
     #[tokio::test]
@@ -189,14 +176,14 @@ mod tests {
         let gate = Arc::new(Semaphore::new(0));
         let members = [Arc::new(FakeQuerier { gate: Some(gate), ..FakeQuerier::default() })];
         let view = view(&[], &members, 1, &[]);
-        let pool = QuerierPool::new(FairQueue::new(0, None), 1);
+        let pool = QuerierPool::new(Topology::new(view), FairQueue::new(0, None), 1);
         let tenant = tenant();
         let route = Route { tenant: &tenant, key: "k" };
 
-        let mut running = pool.run(&view, route, list_streams).boxed();
+        let mut running = pool.run(route, list_streams).boxed();
         assert!((&mut running).now_or_never().is_none());
 
-        let error = pool.run(&view, route, list_streams).await.unwrap_err();
+        let error = pool.run(route, list_streams).await.unwrap_err();
         assert_eq!(error.message, "too many outstanding requests (frontend.max_outstanding_per_tenant)");
     }
 
@@ -206,10 +193,10 @@ mod tests {
         let members =
             [(); 2].map(|()| Arc::new(FakeQuerier { gate: Some(gate.clone()), ..FakeQuerier::default() }));
         let view = view(&[], &members, 1, &[]);
-        let pool = new_pool(2);
+        let pool = new_pool(view, 2);
         let tenant = tenant();
         let route = Route { tenant: &tenant, key: "k" };
-        let mut tasks: Vec<_> = (0..5).map(|_| pool.run(&view, route, list_streams).boxed()).collect();
+        let mut tasks: Vec<_> = (0..5).map(|_| pool.run(route, list_streams).boxed()).collect();
         for task in &mut tasks {
             assert!(task.now_or_never().is_none());
         }

@@ -22,19 +22,18 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use skald_cluster::View;
-use skald_model::{Error, Kind, Result};
+use skald_cluster::calls::{QuorumOptions, call_quorum, is_unreachable, timeout_error};
+use skald_model::{Error, Result};
 use skald_rpc::Ingester;
 use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use skald_rpc::ingester::IngesterStreams;
 use skald_rpc::tasks::StreamsTask;
-use tokio::time::Instant;
 
 pub(crate) use self::dedup::{KeysBySource, KeysRequest, exclusions, group_requests};
 pub(crate) use self::plan::{Plan, Source, TimeBounds, dedup_streams, plan, streams_to_skip};
 
-/// Minimum time that stragglers get once a read quorum has responded. If the quorum took longer than this,
-/// they get as long as it took.
-const MIN_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// How often an ingester that is running a long task is probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of the liveness probe for an ingester that is running a long task.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -99,7 +98,7 @@ impl Replicas {
     /// unflushed entry.
     pub(crate) fn has_read_quorum_without(&self, excluded: &[usize]) -> bool {
         let missing = self.missing.lock();
-        view_has_quorum_without(&self.view, missing.keys().chain(excluded))
+        self.view.has_read_quorum_without(missing.keys().chain(excluded).copied())
     }
 
     /// Lists the streams whose entries are not in the table at `version`, with [`Self::query_all`].
@@ -129,13 +128,9 @@ impl Replicas {
                 requests.push((position, request(member.service.clone())));
             }
         }
-        let results = gather_responses(
-            requests,
-            self.options.timeout,
-            |pending| view_has_quorum_without(&self.view, already_missing.iter().chain(pending)),
-            self.options.allows_partial,
-        )
-        .await;
+        let options =
+            QuorumOptions { timeout: self.options.timeout, allows_partial: self.options.allows_partial };
+        let results = call_quorum(&self.view, requests, options).await;
 
         let mut responses = Vec::with_capacity(results.len());
         let mut failed = Vec::new();
@@ -180,6 +175,7 @@ impl Replicas {
             match result {
                 Ok(response) => responses.push((position, response)),
                 Err(error) if is_unreachable(&error) => {
+                    self.view.health().ingesters.record_failure(&self.view.ingesters()[position].name);
                     self.mark_missing(vec![(position, error)])?;
                     return Ok(None);
                 }
@@ -210,7 +206,7 @@ impl Replicas {
     async fn wait_until_unreachable(&self, position: usize) -> Error {
         let member = &self.view.ingesters()[position];
         loop {
-            tokio::time::sleep(self.options.timeout).await;
+            tokio::time::sleep(PROBE_INTERVAL.min(self.options.timeout)).await;
             // The read quorum needs this ingester, so wait for it until the query times out.
             if !self.options.allows_partial && !self.has_read_quorum_without(&[position]) {
                 continue;
@@ -220,7 +216,7 @@ impl Replicas {
             match tokio::time::timeout(PROBE_TIMEOUT, member.service.flush_progress()).await {
                 Ok(Err(error)) if is_unreachable(&error) => return error,
                 Ok(_) => {}
-                Err(_) => return timeout_error(self.options.timeout),
+                Err(_) => return timeout_error(PROBE_TIMEOUT),
             }
         }
     }
@@ -266,87 +262,5 @@ impl Replicas {
             descriptions.push("unknown ingesters (ingester registry not loaded yet)".to_owned());
         }
         descriptions.join(", ")
-    }
-}
-
-/// Returns `true` if `view` has a read quorum without its absent ingesters and those at `positions`.
-fn view_has_quorum_without<'a>(view: &View, positions: impl Iterator<Item = &'a usize>) -> bool {
-    let unreachable = positions.map(|position| (&*view.ingesters()[*position].name, view.zone(*position)));
-    let absent = view.absent().iter().map(|ingester| (&*ingester.name, &*ingester.zone));
-    view.has_read_quorum_without(unreachable.chain(absent))
-}
-
-/// Returns `true` if `error` means that the member is unreachable, as opposed to the task having failed.
-pub(crate) fn is_unreachable(error: &Error) -> bool {
-    matches!(error.kind, Kind::Unavailable | Kind::Timeout)
-}
-
-fn timeout_error(timeout: Duration) -> Error {
-    Error::new(Kind::Timeout, format!("no response within {timeout:.1?}"))
-}
-
-/// Awaits `requests` concurrently and returns each result with its ingester's position. Returns early on any
-/// error other than an unreachable ingester.
-///
-/// `has_quorum_without` reports whether the query can continue without the given ingesters. If so, their
-/// requests time out after `timeout`, or sooner once the others have responded (see [`MIN_GRACE_PERIOD`]). If
-/// not, they time out only if `allows_partial` is set.
-pub(crate) async fn gather_responses<T, F>(
-    requests: impl IntoIterator<Item = (usize, F)>,
-    timeout: Duration,
-    has_quorum_without: impl Fn(&[usize]) -> bool,
-    allows_partial: bool,
-) -> ByPosition<Result<T>>
-where
-    F: Future<Output = Result<T>>,
-{
-    let started = Instant::now();
-    let mut pending = Vec::new();
-    let mut in_flight = FuturesUnordered::new();
-    for (position, request) in requests {
-        pending.push(position);
-        in_flight.push(async move { (position, request.await) });
-    }
-
-    let mut results: ByPosition<Result<T>> = Vec::with_capacity(pending.len());
-    let mut grace_deadline = None;
-    while !pending.is_empty() {
-        let failed = results.iter().filter(|(_, result)| result.is_err()).map(|(position, _)| position);
-        let missing: Vec<usize> = pending.iter().chain(failed).copied().collect();
-        let has_quorum = has_quorum_without(&missing);
-
-        let mut deadline = started + timeout;
-        if has_quorum && !results.is_empty() {
-            // Only stragglers remain. Their grace period starts when this is first the case.
-            let grace_period = started.elapsed().max(MIN_GRACE_PERIOD);
-            deadline = deadline.min(*grace_deadline.get_or_insert(Instant::now() + grace_period));
-        }
-
-        let may_give_up = has_quorum || allows_partial;
-        let response =
-            if may_give_up { next_before(&mut in_flight, deadline).await } else { in_flight.next().await };
-        let Some((position, result)) = response else { break };
-
-        let is_fatal = result.as_ref().is_err_and(|error| !is_unreachable(error));
-        pending.retain(|other| *other != position);
-        results.push((position, result));
-        if is_fatal {
-            return results;
-        }
-    }
-
-    // Any request that is still pending has missed the deadline.
-    for position in pending {
-        results.push((position, Err(timeout_error(started.elapsed()))));
-    }
-    results
-}
-
-/// Returns the next response, or `None` at `deadline`. A response that is ready wins over an expired deadline.
-async fn next_before<F: Future>(in_flight: &mut FuturesUnordered<F>, deadline: Instant) -> Option<F::Output> {
-    tokio::select! {
-        biased;
-        response = in_flight.next() => response,
-        () = tokio::time::sleep_until(deadline) => None,
     }
 }

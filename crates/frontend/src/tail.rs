@@ -4,7 +4,7 @@
 //! The tail subscribes to the ingesters before it queries the existing entries, so that it misses none.
 //! Duplicates from this overlap and from replicas are removed by entry hash. When an ingester joins or
 //! rejoins the cluster, the tail subscribes to it and runs a catch-up query for the time in which it had no
-//! subscription.
+//! subscription. Until then it also polls, because an ingester beyond a partition may be writing through to the table.
 //!
 //! # Backpressure
 //!
@@ -23,6 +23,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, BoxStream, FuturesUnordered, SelectAll, Stream, StreamExt as _};
 use prometheus::IntGauge;
+use skald_cluster::calls::{QuorumOptions, call_quorum};
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
 use skald_model::time::{SECOND, TimestampExt as _};
@@ -36,7 +37,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use self::dedup::SentEntries;
 use self::reorder::ReorderBuffer;
 use crate::Frontend;
-use crate::replicas::{Warnings, gather_responses};
 
 /// Live tail settings.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +49,10 @@ pub(crate) struct Settings {
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A catch-up query starts this long before the tail noticed the missing subscription.
 const CATCH_UP_MARGIN: Duration = Duration::from_secs(2);
+/// While an ingester is missing, a catch-up query runs at this interval. It looks back far enough to cover the time
+/// that it took to notice.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_LOOKBACK: Duration = Duration::from_secs(15);
 /// Maximum number of entries that a catch-up query returns.
 const CATCH_UP_LIMIT: usize = 1000;
 
@@ -65,7 +69,8 @@ pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailSt
     let reorder_buffer = ReorderBuffer::new(query.delay, frontend.tail.max_buffered_bytes);
     let view_changes = frontend.topology.subscribe();
     let guard = ActiveTailGuard::new(&frontend.metrics.active_tails);
-    let context = TailContext { view_changes, frontend, query, task, deadline, _guard: guard };
+    let started = frontend.clock.now();
+    let context = TailContext { view_changes, frontend, started, query, task, deadline, _guard: guard };
 
     let mut subscriptions = Subscriptions::default();
     context.subscribe_all(&mut subscriptions).await?;
@@ -77,7 +82,8 @@ pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailSt
 
     let mut retry = interval_at(Instant::now() + RETRY_INTERVAL, RETRY_INTERVAL);
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let running = RunningTail { context, subscriptions, sent, reorder_buffer, retry };
+    let running =
+        RunningTail { context, subscriptions, sent, reorder_buffer, retry, next_poll: Instant::now() };
     Ok(stream::iter(first).chain(running.into_stream()).boxed())
 }
 
@@ -86,6 +92,7 @@ struct TailContext {
     frontend: Frontend,
     query: TailQuery,
     task: TailTask,
+    started: Timestamp,
     deadline: Instant,
     view_changes: watch::Receiver<()>,
     _guard: ActiveTailGuard,
@@ -98,6 +105,7 @@ struct RunningTail {
     sent: SentEntries,
     reorder_buffer: ReorderBuffer,
     retry: tokio::time::Interval,
+    next_poll: Instant,
 }
 
 /// A tail's active and pending ingester subscriptions.
@@ -151,20 +159,12 @@ impl TailContext {
         let since = self.catch_up_start();
         subscriptions.catch_up_starts.extend(view.ingesters().iter().map(|m| (m.name.clone(), since)));
 
-        let replicas = self.frontend.replicas(&self.task.tenant, view.clone(), &Warnings::default());
         let requests = view.ingesters().iter().enumerate().map(|(position, member)| {
             let task = self.task.clone();
             (position, async move { member.service.tail(task).await })
         });
-        let timeout = self.frontend.ingester_timeout;
-        let allows_partial = true;
-        let results = gather_responses(
-            requests,
-            timeout,
-            |missing| replicas.has_read_quorum_without(missing),
-            allows_partial,
-        )
-        .await;
+        let options = QuorumOptions { timeout: self.frontend.ingester_timeout, allows_partial: true };
+        let results = call_quorum(&view, requests, options).await;
 
         let mut last_error = None;
         for (position, result) in results {
@@ -309,7 +309,10 @@ impl RunningTail {
                 // Buffered entries have become due. The next iteration returns them.
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
                 Ok(()) = context.view_changes.changed() => self.subscribe_missing(),
-                _ = retry.tick() => self.subscribe_missing(),
+                _ = retry.tick() => {
+                    self.poll_if_ingester_is_missing();
+                    self.subscribe_missing();
+                }
             }
         }
     }
@@ -353,6 +356,26 @@ impl RunningTail {
         }
     }
 
+    fn poll_if_ingester_is_missing(&mut self) {
+        let Subscriptions { catch_up_starts, catch_ups, .. } = &self.subscriptions;
+        let view = self.context.frontend.topology.view();
+        let is_unsubscribed =
+            view.ingesters().iter().any(|member| catch_up_starts.contains_key(&member.name));
+        let is_missing = is_unsubscribed || !view.absent().is_empty();
+
+        if is_missing && catch_ups.is_empty() && Instant::now() >= self.next_poll {
+            self.next_poll = Instant::now() + POLL_INTERVAL;
+            self.catch_up(self.context.frontend.clock.now().minus(POLL_LOOKBACK).max(self.context.started));
+        }
+    }
+
+    /// Starts a catch-up query.
+    fn catch_up(&mut self, since: Timestamp) {
+        let frontend = self.context.frontend.clone();
+        let query = self.context.range_query(since, CATCH_UP_LIMIT);
+        self.subscriptions.catch_ups.push(async move { fetch_entries(&frontend, query).await }.boxed());
+    }
+
     /// On success, adds the subscription and starts its catch-up query. On failure, leaves the ingester to
     /// the next retry.
     fn on_subscribe_result(&mut self, attempt: SubscribeAttempt) {
@@ -360,11 +383,7 @@ impl RunningTail {
         match result {
             Ok(stream) => {
                 self.subscriptions.add(name, stream);
-
-                let frontend = self.context.frontend.clone();
-                let query = self.context.range_query(since, CATCH_UP_LIMIT);
-                let catch_up = async move { fetch_entries(&frontend, query).await };
-                self.subscriptions.catch_ups.push(catch_up.boxed());
+                self.catch_up(since);
             }
             Err(error) => {
                 tracing::debug!(ingester = name, %error, "failed to tail ingester");

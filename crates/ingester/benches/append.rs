@@ -21,6 +21,7 @@ use skald_model::{
 use skald_rpc::Ingester as _;
 use skald_rpc::Rejections;
 use skald_rpc::ingester::IngesterPush;
+use skald_rpc::ingester::WriteQuorum;
 use skald_rpc::tasks::LogTask;
 use skald_runtime::clock::ManualClock;
 use skald_runtime::memory::MemoryBudget;
@@ -164,7 +165,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
                             stamp,
                             batch,
                             write_through: false,
-                            write_quorum: 1,
+                            write_quorum: WriteQuorum::ONE,
                         };
                         ingester.push(push).await.and_then(Rejections::into_result).expect("push failed");
                     }
@@ -185,7 +186,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
                 stamp: PushStamp::default(),
                 batch,
                 write_through: false,
-                write_quorum: 1,
+                write_quorum: WriteQuorum::ONE,
             };
             ingester.push(push).await.and_then(Rejections::into_result).expect("push failed");
         }

@@ -22,7 +22,9 @@ use skald_cluster::Topology;
 use skald_model::time::SECOND;
 use skald_model::{Error, GroupVolume, Result, StreamId, TenantId, TenantLimits};
 use skald_rpc::Rejections;
-use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
+use skald_rpc::ingester::{
+    FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
+};
 use skald_rpc::memory::{QueryMemory, SCAN_HEADROOM_BYTES};
 use skald_rpc::tail::{TailStream, TailTask, buffer};
 use skald_rpc::tasks::{
@@ -63,6 +65,7 @@ pub struct Ingester {
     pool: Arc<WorkPool>,
     query_memory: QueryMemory,
     underreplicated_warning: LogThrottle,
+    zones: parking_lot::Mutex<Zones>,
 }
 
 /// Ingester health, for readiness checks and status pages.
@@ -73,6 +76,15 @@ pub struct Status {
     /// Tenants whose last flush failed, with the error message. Their entries are safe, but memory use and
     /// the WAL keep growing.
     pub failing_flushes: Vec<(TenantId, String)>,
+}
+
+/// Whether the write quorums of the pushes since the start have spanned zones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Zones {
+    Spanned,
+    NotSpanned,
+    /// A push whose quorum does not is written through.
+    Required,
 }
 
 impl Ingester {
@@ -110,6 +122,7 @@ impl Ingester {
             pool,
             query_memory,
             underreplicated_warning: LogThrottle::default(),
+            zones: parking_lot::Mutex::new(Zones::Spanned),
         });
 
         if let Some(replay) = replay
@@ -165,24 +178,47 @@ impl Ingester {
         }
     }
 
+    /// Writes through each later push whose quorum does not span zones, and returns once the same holds for all earlier
+    /// entries. Queries may then count this ingester by its zone; see [`skald_cluster::quorum`].
+    ///
+    /// `push_timeout` is how long a distributor waits for the response to a push.
+    pub async fn require_distinct_zones(&self, push_timeout: Duration) {
+        let previous = std::mem::replace(&mut *self.zones.lock(), Zones::Required);
+        if previous == Zones::NotSpanned {
+            tokio::time::sleep(push_timeout).await;
+            while flush::flush_now(&self.core, self.core.all_tenants()).await.is_err() {
+                tokio::time::sleep(self.core.config.flush_op_backoff_max).await;
+            }
+        }
+        self.flush_replayed().await;
+    }
+
     /// Returns the receive time of the oldest unflushed push, in Unix seconds.
-    fn oldest_stamp(&self) -> Option<i64> {
+    pub fn oldest_stamp(&self) -> Option<i64> {
         let tenants = self.core.all_tenants();
         let buffered = tenants.iter().filter_map(|tenant| tenant.lock().oldest_second());
         buffered.chain(self.core.unusable_tables.oldest_unreplayed_second()).min()
     }
 
-    /// Returns `true` if queries expect more than `write_quorum` copies of this ingester's entries.
-    fn is_underreplicated(&self, write_quorum: usize) -> bool {
-        let expected = self.core.membership.get().map_or(0, |cluster| cluster.topology.view().write_quorum());
-        if write_quorum >= expected {
+    /// Returns `true` if queries expect more of this ingester's entries than a push with `quorum` provides.
+    fn is_underreplicated(&self, quorum: WriteQuorum) -> bool {
+        let Some(cluster) = self.core.membership.get() else { return false };
+        let size = cluster.topology.view().write_quorum().size;
+
+        let mut zones = self.zones.lock();
+        if quorum.satisfies(WriteQuorum { size, spans_zones: *zones == Zones::Required }) {
+            if !quorum.spans_zones {
+                *zones = Zones::NotSpanned;
+            }
             return false;
         }
+        drop(zones);
 
         if let Some(pushes) = self.underreplicated_warning.record() {
             tracing::warn!(
                 pushes,
-                "a distributor has a lower common.replication_factor than this ingester, so its pushes are written through"
+                "writing pushes through: their distributor has a lower common.replication_factor than this ingester, or \
+                 does not spread them over zones"
             );
         }
         true

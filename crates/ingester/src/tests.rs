@@ -17,6 +17,7 @@ use skald_model::time::SECOND;
 use skald_model::{Batch, Error, Kind, Limits, PushStamp, Result, TenantId};
 use skald_rpc::Ingester as _;
 use skald_rpc::ingester::IngesterPush;
+use skald_rpc::ingester::WriteQuorum;
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::clock::ManualClock;
 use skald_storage::block::PushList;
@@ -251,7 +252,7 @@ impl Node {
             stamp,
             batch: Arc::new(batch),
             write_through: false,
-            write_quorum: 1,
+            write_quorum: WriteQuorum::ONE,
         };
         self.ingester.push(push).await?.into_result()
     }
@@ -446,7 +447,7 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
         stamp: PushStamp::unnumbered(START / SECOND),
         batch: Arc::new(batch(&tenant("t"), &[("a", &[(START, "late", "")])])),
         write_through: false,
-        write_quorum: 1,
+        write_quorum: WriteQuorum::ONE,
     };
     let error = node.ingester.push(push).await.unwrap_err();
     assert_eq!(error.kind, Kind::Unavailable);

@@ -19,6 +19,7 @@ use skald_model::{
 };
 use skald_rpc::Ingester as _;
 use skald_rpc::ingester::IngesterPush;
+use skald_rpc::ingester::WriteQuorum;
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tasks::{LogTask, StreamsTask};
 use skald_runtime::clock::{Clock, ManualClock};
@@ -80,7 +81,7 @@ impl Process {
             stamp,
             batch: Arc::new(batch(entries)),
             write_through: false,
-            write_quorum: 1,
+            write_quorum: WriteQuorum::ONE,
         };
         self.ingester.push(push).await.unwrap().into_result().unwrap();
     }

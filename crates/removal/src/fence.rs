@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::TryFutureExt as _;
 use skald_cluster::View;
+use skald_cluster::calls::{QuorumOptions, call_quorum};
 use skald_model::{Error, Result, TenantId};
 use skald_rpc::ingester::ReceiveTimes;
 
@@ -33,19 +34,23 @@ pub(crate) async fn raise(view: &View, tenant: &TenantId, fence: i64) -> Result<
 
 async fn call_read_quorum(view: &View, tenant: &TenantId, fence: Option<i64>) -> Result<Vec<ReceiveTimes>> {
     let calls = view.ingesters().iter().map(|member| member.service.fence(tenant.clone(), fence));
-    let results = join_all(calls.map(|call| tokio::time::timeout(INGESTER_TIMEOUT, call))).await;
+    // Any failure makes an ingester count as missing.
+    let calls = calls.map(|call| call.map_err(|error| Error::unavailable(error.message)));
+    let options = QuorumOptions { timeout: INGESTER_TIMEOUT, allows_partial: true };
 
     let mut responses = Vec::new();
-    let mut missing: Vec<_> = view.absent().iter().map(|absent| (&*absent.name, &*absent.zone)).collect();
-    for (index, result) in results.into_iter().enumerate() {
+    let mut missing = Vec::new();
+    for (index, result) in call_quorum(view, calls.enumerate(), options).await {
         match result {
-            Ok(Ok(times)) => responses.push(times),
-            Ok(Err(_)) | Err(_) => missing.push((&*view.ingesters()[index].name, view.zone(index))),
+            Ok(times) => responses.push(times),
+            Err(_) => missing.push(index),
         }
     }
 
     if !view.has_read_quorum_without(missing.iter().copied()) {
-        let names: Vec<_> = missing.iter().map(|(name, _)| *name).collect();
+        let absent = view.absent().iter().map(|ingester| ingester.name.as_str());
+        let names: Vec<_> =
+            absent.chain(missing.iter().map(|index| view.ingesters()[*index].name.as_str())).collect();
         return Err(Error::unavailable(format!(
             "too few ingesters respond to tell earlier pushes from later ones (missing: {}); retry the request",
             names.join(", ")

@@ -25,9 +25,28 @@ pub struct IngesterPush {
     pub batch: Arc<Batch>,
     /// Commit the entries to the table before responding, because no quorum of ingesters is available.
     pub write_through: bool,
-    /// The number of replicas that the distributor waits for. If queries assume that more replicas hold this
-    /// ingester's entries, the ingester treats the push as if `write_through` were set.
-    pub write_quorum: usize,
+    /// What the distributor waits for. If queries assume more about this ingester's entries, the ingester treats the
+    /// push as if `write_through` were set.
+    pub write_quorum: WriteQuorum,
+}
+
+/// The replicas that must store a push before it is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteQuorum {
+    /// The number of replicas.
+    pub size: usize,
+    /// Whether no two of them are in the same availability zone.
+    pub spans_zones: bool,
+}
+
+impl WriteQuorum {
+    /// The quorum without replication.
+    pub const ONE: Self = Self { size: 1, spans_zones: true };
+
+    /// Returns `true` if this quorum is at least as safe as `required`.
+    pub fn satisfies(self, required: Self) -> bool {
+        self.size >= required.size && (self.spans_zones || !required.spans_zones)
+    }
 }
 
 /// Selects the in-memory entries of an ingester that a metric task reads.

@@ -207,9 +207,18 @@ impl Alerts {
 
     /// Returns the alerts that are due for notification at `time`, and marks them as sent.
     pub(crate) fn take_due(&mut self, time: Timestamp, resend_delay: Duration) -> Vec<(Labels, Alert)> {
+        self.take(time, &|alert| alert.is_due(time, resend_delay))
+    }
+
+    /// Returns the alerts that the evaluation at `time` has fired or resolved, and marks them as sent.
+    pub(crate) fn take_changed(&mut self, time: Timestamp) -> Vec<(Labels, Alert)> {
+        self.take(time, &|alert| alert.resolved_at.or(alert.fired_at) == Some(time))
+    }
+
+    fn take(&mut self, time: Timestamp, is_due: &dyn Fn(&Alert) -> bool) -> Vec<(Labels, Alert)> {
         let mut due = vec![];
         for (labels, alert) in &mut self.0 {
-            if alert.is_due(time, resend_delay) {
+            if is_due(alert) {
                 alert.sent_at = Some(time);
                 due.push((labels.clone(), alert.clone()));
             }

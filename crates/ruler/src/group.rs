@@ -1,5 +1,6 @@
 //! Runtime representation of a rule group: its compiled rules, schedule and state.
 
+mod handover;
 mod notify;
 mod run;
 mod watchdog;
@@ -17,6 +18,7 @@ use crate::rules::RuleGroup;
 use crate::schedule::Schedule;
 use crate::state::GroupState;
 
+use handover::Doubt;
 pub(crate) use run::{GroupContext, GroupRunner};
 use watchdog::Watchdog;
 
@@ -74,6 +76,7 @@ pub(crate) struct Group {
     pub(crate) query_offset: Duration,
     pub(crate) state: Mutex<GroupState>,
     watchdog: Mutex<Watchdog>,
+    doubt: Mutex<Option<Doubt>>,
     pub(crate) memory: Arc<TenantMemory>,
     /// The memory that is reserved for the definition and the compiled rules.
     reservation: Reservation,
@@ -106,6 +109,7 @@ impl Group {
             schedule: Schedule::new(interval, &id.key()),
             state: Mutex::new(state.align_with(&rules)),
             watchdog: Mutex::default(),
+            doubt: Mutex::default(),
             id,
             definition,
             defaults,

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_cluster::Topology;
-use skald_model::{Direction, Error, Kind, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp};
-use skald_rpc::QueryFrontend;
-use skald_rpc::frontend::{InstantQuery, QueryData, QueryResponse, RangeQuery, Series};
+use skald_cluster::calls::{FrontendQuery, call_frontend};
+use skald_model::{Direction, Error, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp};
+use skald_rpc::frontend::{InstantQuery, QueryData, RangeQuery, Series};
 
 /// One element of an instant vector.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,25 +57,6 @@ impl FrontendQueryClient {
     pub fn new(topology: Arc<Topology>) -> Self {
         Self(topology)
     }
-
-    /// Calls a random frontend, and fails over to the next one on `Unavailable`.
-    async fn call_with_failover<F>(&self, call: impl Fn(Arc<dyn QueryFrontend>) -> F) -> Result<QueryResponse>
-    where
-        F: Future<Output = Result<QueryResponse>>,
-    {
-        let view = self.0.view();
-        let frontends = view.frontends();
-
-        let mut last_error = Error::unavailable("no query frontend available");
-        let first = skald_runtime::random() as usize % frontends.len().max(1);
-        for member in frontends.iter().cycle().skip(first).take(frontends.len()) {
-            match call(member.service.clone()).await {
-                Err(error) if error.kind == Kind::Unavailable => last_error = error,
-                result => return result,
-            }
-        }
-        Err(last_error)
-    }
 }
 
 #[async_trait]
@@ -98,10 +79,7 @@ impl QueryClient for FrontendQueryClient {
             tags: tags.to_owned(),
         };
 
-        let response = self.call_with_failover(|frontend| {
-            let request = request.clone();
-            async move { frontend.query(request).await }
-        });
+        let response = call_frontend(&self.0, FrontendQuery::Instant(request), None);
         into_samples(response.await?.data)
     }
 
@@ -127,10 +105,7 @@ impl QueryClient for FrontendQueryClient {
             with_ties: false,
         };
 
-        let response = self.call_with_failover(|frontend| {
-            let request = request.clone();
-            async move { frontend.query_range(request).await }
-        });
+        let response = call_frontend(&self.0, FrontendQuery::Range(request), None);
 
         match response.await?.data {
             QueryData::Streams(entries) => {

@@ -359,7 +359,8 @@ fn group_context(
     memory: &Budget,
 ) -> GroupContext {
     let Dependencies { clock, limits, .. } = deps;
-    let state_store = StateStore::new(deps.state_storage.clone(), clock.clone(), deps.name.clone());
+    let state_store =
+        StateStore::new(deps.state_storage.clone(), clock.clone(), deps.name.clone(), memory.clone());
     let writer = RemoteWriter::new(
         &config.wal,
         &config.remote_write,
@@ -379,6 +380,7 @@ fn group_context(
     );
 
     GroupContext {
+        ownership: deps.ownership.clone(),
         clock: clock.clone(),
         // The queue needs no bound, because each group has at most one query outstanding. Overcommit
         // keeps one tenant's slow queries from holding back the rules of the others.

@@ -87,22 +87,63 @@ impl Schedule {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BackfillWindow {
     /// The end of the last outage, or of the catching up that followed it.
-    pub(crate) until: Timestamp,
+    until: Timestamp,
     /// Maximum age of a backfilled evaluation.
-    pub(crate) tolerance: Duration,
+    tolerance: Duration,
+    pace: Pace,
+}
+
+/// How the latest evaluations kept up with the schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pace {
+    OnTime,
+    /// Catching up after a single slow evaluation.
+    AfterHiccup,
+    /// Catching up after an outage, or always slow.
+    Behind,
 }
 
 impl BackfillWindow {
+    /// Creates the window of an outage that lasted `until` then.
+    pub(crate) fn new(until: Timestamp, tolerance: Duration) -> Self {
+        Self { until, tolerance, pace: Pace::Behind }
+    }
+
+    /// Records an outage that lasted `until` then.
+    pub(crate) fn record_outage(&mut self, until: Timestamp) {
+        *self = Self::new(until, self.tolerance);
+    }
+
     /// Records that the evaluation scheduled for `time` ran during the wall-clock range `evaluation`.
     ///
-    /// More evaluations fall due while a ruler catches up after a long outage, and they must not be skipped.
-    /// So if this evaluation was a backfill, the window is extended to the moment it finished. The exception
-    /// is an evaluation that took a whole `interval` or longer, because at that pace the ruler would never
-    /// catch up.
-    pub(crate) fn extend(&mut self, time: Timestamp, evaluation: Range<Timestamp>, interval: Duration) {
-        if time <= self.until && evaluation.end.since(evaluation.start) < interval {
-            self.until = evaluation.end;
+    /// More evaluations fall due while a ruler catches up, and they must not be skipped. So if this evaluation was a
+    /// backfill, the window is extended to the moment it finished. The exception is an evaluation that took a whole
+    /// `interval` or longer, because at that pace the ruler would never catch up.
+    ///
+    /// A single slow evaluation counts as an outage: its query may have waited for a member that hung. If another
+    /// follows before the ruler has caught up, the queries are simply slow, and fresh results matter more.
+    pub(crate) fn record_evaluation(
+        &mut self,
+        time: Timestamp,
+        evaluation: Range<Timestamp>,
+        interval: Duration,
+    ) {
+        let is_slow = evaluation.end.since(evaluation.start) >= interval;
+        if !is_slow {
+            if time <= self.until {
+                self.until = evaluation.end;
+            }
+            if evaluation.end.since(time) < interval {
+                self.pace = Pace::OnTime;
+            }
+            return;
         }
+
+        (self.until, self.pace) = match self.pace {
+            Pace::OnTime => (evaluation.end, Pace::AfterHiccup),
+            Pace::AfterHiccup => (Timestamp::MIN, Pace::Behind),
+            Pace::Behind => (self.until, Pace::Behind),
+        };
     }
 }
 
@@ -118,7 +159,7 @@ mod tests {
         // Evaluations are due at seconds 3, 13, 23 and so on. Returns the next one at second 100, and the
         // number skipped, if the last outage ended at `until`.
         let due = |last_evaluation: Option<i64>, until: i64| {
-            let backfill = BackfillWindow { until: until * SECOND, tolerance: Duration::from_secs(50) };
+            let backfill = BackfillWindow::new(until * SECOND, Duration::from_secs(50));
             let DueEvaluation { time, missed } =
                 schedule.next_due(last_evaluation.map(|seconds| seconds * SECOND), 100 * SECOND, backfill);
             (time / SECOND, missed)
@@ -143,12 +184,12 @@ mod tests {
             let mut now = 1000 * SECOND;
             let mut last_evaluation = 0;
             let mut total_missed = 0;
-            let mut backfill = BackfillWindow { until: now, tolerance: Duration::from_secs(3600) };
+            let mut backfill = BackfillWindow::new(now, Duration::from_secs(3600));
             while last_evaluation < 5000 * SECOND {
                 let DueEvaluation { time, missed } = schedule.next_due(Some(last_evaluation), now, backfill);
                 now = now.max(time);
                 let end = now + seconds * SECOND;
-                backfill.extend(time, now..end, schedule.interval);
+                backfill.record_evaluation(time, now..end, schedule.interval);
                 now = end;
                 last_evaluation = time;
                 total_missed += missed;
@@ -157,6 +198,27 @@ mod tests {
         };
         assert_eq!(missed_with_duration(5), 0);
         assert!(missed_with_duration(20) > 0);
+    }
+
+    #[test]
+    fn makes_up_for_one_slow_evaluation_but_not_for_several() {
+        let schedule = Schedule { interval: Duration::from_secs(10), offset: Duration::ZERO };
+        // Returns the scheduled seconds of evaluations that take these numbers of seconds.
+        let evaluated = |durations: [i64; 5]| {
+            let mut now = 0;
+            let mut last_evaluation = None;
+            let mut backfill = BackfillWindow::new(now, Duration::from_secs(3600));
+            durations.map(|seconds| {
+                let time = schedule.next_due(last_evaluation, now, backfill).time;
+                let start = now.max(time);
+                now = start + seconds * SECOND;
+                backfill.record_evaluation(time, start..now, schedule.interval);
+                last_evaluation = Some(time);
+                time / SECOND
+            })
+        };
+        assert_eq!(evaluated([1, 60, 1, 1, 1]), [10, 20, 30, 40, 50]);
+        assert_eq!(evaluated([1, 60, 60, 60, 60]), [10, 20, 30, 140, 200]);
     }
 
     proptest! {

@@ -14,14 +14,15 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skald_model::time::TimestampExt as _;
+use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, Result, TenantId, Timestamp};
 use skald_runtime::Clock;
 use skald_storage::store::{delete_if_exists, put_object, read_if_exists};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::group::{GroupName, GroupSnapshot};
-use crate::memory::Reservation;
+use crate::memory::{Budget, Reservation};
 use crate::state::{GroupState, RuleState};
 
 const STATE_PREFIX: &str = "_skald/ruler";
@@ -29,6 +30,14 @@ const STATE_PREFIX: &str = "_skald/ruler";
 /// Maximum delay before state is persisted: after an alert transition, and after any other evaluation.
 const CHANGE_SAVE_DELAY: Duration = Duration::from_secs(1);
 const ROUTINE_SAVE_DELAY: Duration = Duration::from_secs(60);
+
+/// How long [`StateStore::evaluations_by_others`] waits for the store, and reuses a success and a failure.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_TTL: Duration = Duration::from_secs(1);
+const FAILED_LOOKUP_TTL: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_LOOKUPS: usize = 4;
+/// A lookup skips the state of rulers that have not saved for this long.
+const LOOKUP_MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// State that has not been written for this long belongs to a departed ruler and expires.
 const STATE_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -56,17 +65,55 @@ impl From<GroupSnapshot> for StoredGroup {
     }
 }
 
+/// Returns the maximum delay before a group that has alerts is saved. Its saves tell other rulers that it is being
+/// evaluated, so they must be as frequent as its notifications.
+pub(crate) fn alert_save_delay(resend_period: Duration) -> Duration {
+    resend_period.min(ROUTINE_SAVE_DELAY)
+}
+
+/// The time of the last saved evaluation of each group.
+type Evaluations = Arc<HashMap<GroupName, Timestamp>>;
+
+/// A result of [`StateStore::evaluations_by_others`].
+#[derive(Default)]
+struct Lookup {
+    expires_at: Option<Instant>,
+    evaluations: Option<Evaluations>,
+}
+
 /// Loads and saves group state, and tracks when each tenant's next save is due.
 pub(crate) struct StateStore {
     store: Arc<dyn ObjectStore>,
     clock: Arc<dyn Clock>,
     ruler_name: String,
+    memory: Budget,
     deadlines: Mutex<HashMap<TenantId, Instant>>,
+    /// The groups of a tenant stall together, so they share a lookup.
+    lookups: Mutex<HashMap<TenantId, Arc<tokio::sync::Mutex<Lookup>>>>,
+    lookup_permits: Semaphore,
 }
 
 impl StateStore {
-    pub(crate) fn new(store: Arc<dyn ObjectStore>, clock: Arc<dyn Clock>, ruler_name: String) -> Self {
-        Self { store, clock, ruler_name, deadlines: Mutex::default() }
+    pub(crate) fn new(
+        store: Arc<dyn ObjectStore>,
+        clock: Arc<dyn Clock>,
+        ruler_name: String,
+        memory: Budget,
+    ) -> Self {
+        Self {
+            store,
+            clock,
+            ruler_name,
+            memory,
+            deadlines: Mutex::default(),
+            lookups: Mutex::default(),
+            lookup_permits: Semaphore::new(MAX_CONCURRENT_LOOKUPS),
+        }
+    }
+
+    /// Returns an empty reservation for [`Self::load`].
+    pub(crate) fn reservation(&self) -> Reservation {
+        self.memory.account("saved alerts").reservation()
     }
 
     /// Schedules a prompt save, because one of the tenant's alerts or groups changed state.
@@ -79,7 +126,8 @@ impl StateStore {
         self.schedule_save(tenant, ROUTINE_SAVE_DELAY);
     }
 
-    fn schedule_save(&self, tenant: &TenantId, within: Duration) {
+    /// Schedules a save for no later than `within` from now.
+    pub(crate) fn schedule_save(&self, tenant: &TenantId, within: Duration) {
         let deadline = Instant::now() + within;
         let mut deadlines = self.deadlines.lock();
         let earliest = deadlines.get(tenant).map_or(deadline, |existing| deadline.min(*existing));
@@ -100,7 +148,7 @@ impl StateStore {
 
     /// Replaces the state that this ruler has saved for the tenant. On failure, schedules another save.
     pub(crate) async fn save(&self, tenant: &TenantId, groups: &[StoredGroup]) -> Result<()> {
-        let path = tenant_prefix(tenant).join(format!("{}.json", self.ruler_name));
+        let path = self.own_path(tenant);
         let json = serde_json::to_vec(groups).map_err(|e| Error::internal(e.to_string()))?;
 
         let result = if groups.is_empty() {
@@ -123,11 +171,53 @@ impl StateStore {
         tenant: &TenantId,
         memory: &Reservation,
     ) -> Result<HashMap<GroupName, GroupState>> {
+        self.load_from(tenant, &|object| !self.is_expired(object), memory).await
+    }
+
+    /// Returns when other rulers last evaluated the tenant's groups, or `None` if the store does not say in time.
+    pub(crate) async fn evaluations_by_others(&self, tenant: &TenantId) -> Option<Evaluations> {
+        let lookup = self.lookups.lock().entry(tenant.clone()).or_default().clone();
+        let mut lookup = lookup.lock().await;
+        if lookup.expires_at > Some(Instant::now()) {
+            return lookup.evaluations.clone();
+        }
+
+        let memory = self.reservation();
+        let own_path = self.own_path(tenant);
+        let oldest_second = self.clock.now().minus(LOOKUP_MAX_AGE) / SECOND;
+        let is_rival = |object: &ObjectMeta| {
+            object.location != own_path && object.last_modified.timestamp() >= oldest_second
+        };
+        let loading = async {
+            let _permit = self.lookup_permits.acquire().await;
+            self.load_from(tenant, &is_rival, &memory).await
+        };
+        let states = tokio::time::timeout(LOOKUP_TIMEOUT, loading).await.ok().and_then(Result::ok);
+        let times = |states: HashMap<_, GroupState>| {
+            states.into_iter().filter_map(|(name, state)| Some((name, state.last_evaluation?))).collect()
+        };
+
+        let evaluations = states.map(times).map(Arc::new);
+        let ttl = if evaluations.is_some() { LOOKUP_TTL } else { FAILED_LOOKUP_TTL };
+        *lookup = Lookup { expires_at: Some(Instant::now() + ttl), evaluations: evaluations.clone() };
+        evaluations
+    }
+
+    fn own_path(&self, tenant: &TenantId) -> Path {
+        tenant_prefix(tenant).join(format!("{}.json", self.ruler_name))
+    }
+
+    async fn load_from(
+        &self,
+        tenant: &TenantId,
+        is_wanted: &(dyn Fn(&ObjectMeta) -> bool + Sync),
+        memory: &Reservation,
+    ) -> Result<HashMap<GroupName, GroupState>> {
         let listing = self.store.list(Some(&tenant_prefix(tenant)));
         let objects: Vec<_> = listing.try_collect().await.map_err(|error| read_error(tenant, &error))?;
 
         let mut newest = HashMap::<GroupName, GroupState>::new();
-        for object in objects.iter().filter(|object| !self.is_expired(object)) {
+        for object in objects.iter().filter(|object| is_wanted(object)) {
             let loaded: usize =
                 newest.values().flat_map(|state| &state.rules).map(RuleState::memory_bytes).sum();
             let bytes = loaded / LOADED_STATE_DIVISOR + PARSING_SIZE_FACTOR * object.size as usize;
@@ -161,6 +251,7 @@ impl StateStore {
 
     /// Deletes the state of departed rulers, because its annotations may quote since-deleted log lines.
     pub(crate) async fn delete_expired(self: Arc<Self>) {
+        self.lookups.lock().clear();
         if let Err(error) = self.try_delete_expired().await {
             tracing::warn!(%error, "failed to delete expired ruler states");
         }
@@ -212,8 +303,8 @@ mod tests {
     async fn loads_newest_state_across_rulers() {
         let store = Arc::new(InMemory::new());
         let tenant = TenantId::new("t").unwrap();
-        let [a, b] =
-            ["a", "b"].map(|name| StateStore::new(store.clone(), Arc::new(SystemClock), name.into()));
+        let [a, b] = ["a", "b"]
+            .map(|name| StateStore::new(store.clone(), Arc::new(SystemClock), name.into(), Budget::new(0)));
         a.save(&tenant, &[stored("x", 5), stored("y", 5)]).await.unwrap();
         b.save(&tenant, &[stored("x", 7), stored("y", 3)]).await.unwrap();
         let states = a.load(&tenant, &memory()).await.unwrap();
@@ -229,7 +320,7 @@ mod tests {
         let store = Arc::new(InMemory::new());
         let tenant = TenantId::new("t").unwrap();
         let clock = ManualClock::new(SystemClock.now());
-        let state_store = StateStore::new(store.clone(), Arc::new(clock.clone()), "a".into());
+        let state_store = StateStore::new(store.clone(), Arc::new(clock.clone()), "a".into(), Budget::new(0));
         state_store.save(&tenant, &[stored("x", 5)]).await.unwrap();
         assert_eq!(state_store.load(&tenant, &memory()).await.unwrap().len(), 1);
         clock.set(clock.now().plus(STATE_TTL) + 3600 * skald_model::time::SECOND);
@@ -240,7 +331,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn saves_transitions_sooner_than_evaluations() {
-        let state_store = StateStore::new(Arc::new(InMemory::new()), Arc::new(SystemClock), "a".into());
+        let state_store =
+            StateStore::new(Arc::new(InMemory::new()), Arc::new(SystemClock), "a".into(), Budget::new(0));
         let [a, b] = ["a", "b"].map(|name| TenantId::new(name).unwrap());
         state_store.mark_evaluated(&a);
         state_store.mark_changed(&b);

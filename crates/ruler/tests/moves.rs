@@ -1,4 +1,5 @@
-//! Rule group handover: the new owner writes stale markers for series that the previous owner wrote.
+//! Rule group handover: the new owner writes stale markers for series that the previous owner wrote, and a ruler that
+//! was cut off does not repeat the evaluations of the one that took over.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 #![allow(clippy::disallowed_methods, reason = "tests may spawn tasks")]
@@ -18,7 +19,7 @@ use skald_ruler::rules::parse_group;
 use skald_ruler::store::{BucketRuleStore, RuleStore as _};
 use skald_ruler::{Config, Dependencies, QueryClient, QueueConfig, Ruler, Sample, WriteClientConfig};
 use skald_runtime::{SystemClock, Tasks};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// Prometheus' stale NaN, as encoded in protobuf.
 const STALE_MARKER: [u8; 8] = 0x7ff0_0000_0000_0002_u64.to_le_bytes();
@@ -94,7 +95,7 @@ impl TestRuler {
 fn start_ruler(
     name: &str,
     url: &str,
-    query_client: &Arc<MockQueryClient>,
+    query_client: &Arc<impl QueryClient>,
     store: &Arc<InMemory>,
 ) -> TestRuler {
     let directory = tempfile::tempdir().unwrap();
@@ -148,4 +149,61 @@ async fn writes_stale_marker_after_handover() {
         .await
         .expect("timed out waiting for stale marker");
     second.ruler.stop().await;
+}
+
+/// Hands the time of each query to the test, and responds when the test drops the sender that comes with it.
+struct SteppedQueryClient(mpsc::UnboundedSender<(Timestamp, oneshot::Sender<()>)>);
+
+#[async_trait]
+impl QueryClient for SteppedQueryClient {
+    async fn samples(
+        &self,
+        _: &TenantId,
+        _: &LabelPolicy,
+        _: &str,
+        time: Timestamp,
+        _: &str,
+    ) -> Result<Vec<Sample>> {
+        let (respond, response) = oneshot::channel();
+        let _ = self.0.send((time, respond));
+        let _ = response.await;
+        Ok(vec![])
+    }
+
+    async fn lines(
+        &self,
+        _: &TenantId,
+        _: &LabelPolicy,
+        _: &str,
+        _: TimeRange,
+        _: usize,
+    ) -> Result<Vec<String>> {
+        Ok(vec![])
+    }
+}
+
+/// Repeating them would fire the alerts that the other ruler has resolved since.
+#[tokio::test(flavor = "multi_thread")]
+async fn ruler_that_was_cut_off_skips_evaluations_of_its_rival() {
+    const INTERVAL: i64 = 100_000_000;
+    let (url, _requests) = start_mock_endpoint().await;
+    let store = Arc::new(InMemory::new());
+    let group = parse_group("name: g\ninterval: 100ms\nrules: [{alert: a, expr: 'vector(1)'}]\n").unwrap();
+    BucketRuleStore::new(store.clone()).set(&TenantId::new("t").unwrap(), "ns", &group).await.unwrap();
+    let start = |name| {
+        let (sender, queries) = mpsc::unbounded_channel();
+        (start_ruler(name, &url, &Arc::new(SteppedQueryClient(sender)), &store), queries)
+    };
+
+    let (cut_off, mut own_queries) = start("a");
+    let (hung_at, hung_query) = own_queries.recv().await.unwrap();
+    let (rival, mut rival_queries) = start("b");
+    // The start of an evaluation proves that the one before has completed.
+    while rival_queries.recv().await.unwrap().0 <= hung_at + 5 * INTERVAL {}
+    while rival_queries.recv().await.unwrap().0 <= hung_at + 6 * INTERVAL {}
+    rival.ruler.stop().await;
+
+    drop(hung_query);
+    assert!(own_queries.recv().await.unwrap().0 > hung_at + 5 * INTERVAL);
+    cut_off.ruler.stop().await;
 }

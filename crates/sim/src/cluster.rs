@@ -50,6 +50,8 @@ pub struct ClusterConfig {
     pub start: Timestamp,
     /// Names of the initial ingesters.
     pub ingesters: Vec<&'static str>,
+    /// Whether ingesters have zones. The zone is the first letter of the name.
+    pub has_zones: bool,
     /// Number of replicas per stream.
     pub replication_factor: usize,
     /// Memory budget of each ingester, in bytes.
@@ -75,6 +77,7 @@ impl Default for ClusterConfig {
         Self {
             start: 1_768_608_000_000_000_000,
             ingesters: vec!["a", "b", "c"],
+            has_zones: false,
             replication_factor: 3,
             memory_budget: 8 << 20,
             // Entries are accepted up to half of `max_chunk_age`, two minutes, out of order.
@@ -116,6 +119,8 @@ pub(crate) struct Inner {
     views: Vec<(&'static str, Arc<Topology>)>,
     /// The processes whose replication factor differs from the initial one.
     replication_factors: Mutex<BTreeMap<String, usize>>,
+    /// The processes on the small side of a split. Each side lists the ingesters of the other as absent.
+    minority: Mutex<Vec<String>>,
     pub(crate) distributors: Vec<Distributor>,
     distributor_clocks: [SimClock; DISTRIBUTORS.len()],
     deletes_clock: SimClock,
@@ -248,6 +253,7 @@ impl Cluster {
             members: Mutex::default(),
             views,
             replication_factors: Mutex::default(),
+            minority: Mutex::default(),
             distributors,
             distributor_clocks,
             deletes_clock,
@@ -318,6 +324,28 @@ impl Cluster {
         self.0.network.partition(caller, ingester);
     }
 
+    /// Drops the responses of an ingester to `caller`, but not the requests, until [`Self::heal`].
+    pub fn drop_responses(&self, caller: &str, ingester: &str) {
+        trace_event!(self.0.trace, "drop responses of {ingester} to {caller}");
+        self.0.network.drop_responses(caller, ingester);
+    }
+
+    /// Cuts the processes of `minority` off from all others, until [`Self::heal`]. Unlike with [`Self::partition`],
+    /// the failure detectors of both sides notice. All still reach the object store.
+    pub fn split(&self, minority: &[&str]) {
+        trace_event!(self.0.trace, "split off {minority:?}");
+        let processes = self.topologies();
+        for (majority, _) in processes.iter().filter(|(name, _)| !minority.contains(&name.as_str())) {
+            for name in minority {
+                self.0.network.partition(name, majority);
+                self.0.network.partition(majority, name);
+            }
+        }
+
+        *self.0.minority.lock() = minority.iter().map(|name| (*name).to_owned()).collect();
+        self.propagate_views();
+    }
+
     /// Freezes or thaws an ingester or the reader. A frozen process makes no progress on its simulated I/O.
     pub fn freeze(&self, name: &str, frozen: bool) {
         trace_event!(self.0.trace, "{} {name}", if frozen { "freeze" } else { "thaw" });
@@ -328,6 +356,9 @@ impl Cluster {
     pub fn heal(&self) {
         trace_event!(self.0.trace, "heal");
         self.0.network.heal();
+        if !std::mem::take(&mut *self.0.minority.lock()).is_empty() {
+            self.propagate_views();
+        }
         self.0.distributor_clocks.iter().for_each(|clock| clock.set_skew(0));
         self.0.deletes_clock.set_skew(0);
         self.0.members.lock().values().for_each(|m| m.clock.set_skew(0));
@@ -359,26 +390,27 @@ impl Cluster {
         let members = self.0.members.lock();
         let mut ingesters = Vec::new();
         let mut absent = Vec::new();
+        let is_in_minority = |process: &str| self.0.minority.lock().iter().any(|name| name == process);
         for (name, member) in members.iter() {
-            if member.running.is_none() {
-                absent.push(AbsentIngester { name: name.clone(), zone: String::new() });
+            let zone = if self.0.config.has_zones { name[..1].to_owned() } else { String::new() };
+            if member.running.is_none() || is_in_minority(name) != is_in_minority(caller) {
+                absent.push(AbsentIngester { name: name.clone(), zone });
                 continue;
             }
 
             let link =
                 Link { network: self.0.network.clone(), caller: caller.to_owned(), ingester: name.clone() };
             let tokens = if member.is_on_ring { tokens(name) } else { Vec::new() };
-            let ring_member = RingMember { name: name.clone(), zone: String::new(), tokens };
+            let ring_member = RingMember { name: name.clone(), zone, tokens };
             ingesters.push((ring_member, Arc::new(link) as Arc<dyn skald_rpc::Ingester>));
         }
 
         let service: Arc<dyn skald_rpc::Querier> = self.0.querier.clone();
         let queriers = vec![ViewMember { name: READER.to_owned(), service }];
-        let factors =
-            members.iter().filter_map(|(name, member)| Some((name.clone(), member.written_factor?)));
+        let guarantees = members.iter().map(|(name, member)| (name.clone(), member.guarantee));
         View::new(ingesters, queriers, self.replication_factor(caller))
             .with_absent(absent)
-            .with_written_factors(factors.collect())
+            .with_guarantees(guarantees.collect())
     }
 
     /// Returns the replication factor that `process` is configured with.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use prometheus::Registry;
 use skald_cluster::Topology;
+use skald_cluster::quorum::Guarantee;
 use skald_ingester::delta::{DeltaTable, FlushDeletes};
 use skald_ingester::takeover::{ReplicaOrder, RingOrder};
 use skald_ingester::wal::WalConfig;
@@ -24,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::SimClock;
 use crate::cluster::{CANCEL_PERIOD, Cluster, READER, empty_topology};
+use crate::network::CALL_TIMEOUT;
 use crate::rng;
 use crate::trace::trace_event;
 
@@ -49,8 +51,8 @@ pub(crate) struct Member {
     snapshot: Option<TempDir>,
     /// The incarnation ID recorded in the ingester's registration.
     registered_incarnation: Option<String>,
-    /// The written factor recorded in the ingester's registration.
-    pub(crate) written_factor: Option<usize>,
+    /// The guarantee recorded in the ingester's registration.
+    pub(crate) guarantee: Guarantee,
     pub(crate) clock: SimClock,
     pub(crate) topology: Arc<Topology>,
     pub(crate) running: Option<RunningIngester>,
@@ -241,28 +243,36 @@ impl Cluster {
         }
     }
 
-    /// Registers the written factor of a starting ingester, and raises it once the replayed entries are flushed.
-    fn register_written_factor(&self, name: &str, ingester: &Arc<Ingester>, stopped: &CancellationToken) {
-        let previous = self.update_member(name, |m| m.written_factor).flatten();
-        let factor = ingester.written_factor(previous);
-        self.update_member(name, |m| m.written_factor = Some(factor));
-        if previous != Some(factor) {
-            // An ingester accepts no push until the frontends have discovered it, and thus its factor.
+    /// Registers the guarantee of a starting ingester, and strengthens it as a real member does.
+    fn register_guarantee(&self, name: &str, ingester: &Arc<Ingester>, stopped: &CancellationToken) {
+        let previous = self.update_member(name, |m| m.guarantee).unwrap_or_default();
+        let written_factor = Some(ingester.written_factor(previous.written_factor));
+        let initial = Guarantee { written_factor, spans_zones: false };
+        self.update_member(name, |m| m.guarantee = initial);
+        if previous != initial {
+            // An ingester accepts no push until the frontends have discovered it, and thus its guarantee.
             self.publish_view(READER);
-        }
-
-        let configured = self.replication_factor(name);
-        if factor == configured {
-            return;
         }
 
         let cluster = self.clone();
         let name = name.to_owned();
         let ingester = ingester.clone();
         self.0.tasks.spawn(stopped.clone().run_until_cancelled_owned(async move {
-            ingester.flush_replayed().await;
-            cluster.update_member(&name, |m| m.written_factor = Some(configured));
-            cluster.propagate_views();
+            let configured = Some(cluster.replication_factor(&name));
+            if written_factor != configured {
+                ingester.flush_replayed().await;
+                cluster.update_member(&name, |m| m.guarantee.written_factor = configured);
+                cluster.propagate_views();
+            }
+
+            if cluster.0.config.has_zones {
+                while !cluster.view_for(&name).quorums().has_enough_zones() {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                ingester.require_distinct_zones(CALL_TIMEOUT).await;
+                cluster.update_member(&name, |m| m.guarantee.spans_zones = true);
+                cluster.propagate_views();
+            }
         }));
     }
 
@@ -341,7 +351,7 @@ impl Cluster {
         self.register_incarnation(name, &ingester.instance().lineage).await;
         let stopped = CancellationToken::new();
         ingester.set_topology(topology);
-        self.register_written_factor(name, &ingester, &stopped);
+        self.register_guarantee(name, &ingester, &stopped);
 
         self.0.network.bind(name, ingester.clone(), stopped.clone());
         self.update_member(name, |member| {
@@ -416,7 +426,7 @@ impl Cluster {
             dir: empty_volume(),
             snapshot: None,
             registered_incarnation: None,
-            written_factor: None,
+            guarantee: Guarantee::default(),
             clock: self.0.clock.fork(),
             topology: empty_topology(self.0.config.replication_factor),
             running: None,
@@ -438,7 +448,7 @@ impl Cluster {
 
     /// Publishes the current cluster view to each process after a random delay. A process with an empty view
     /// also gets it immediately.
-    fn propagate_views(&self) {
+    pub(crate) fn propagate_views(&self) {
         let any_dead = !self.dead().is_empty();
         for (name, topology) in self.topologies() {
             if topology.view().ingesters().is_empty() {

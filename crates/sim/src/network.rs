@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::rng;
 use crate::trace::{Trace, trace_event};
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fault injection probabilities for each call, from 0 to 1.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,6 +36,8 @@ struct Inner {
     ingesters: Mutex<BTreeMap<String, Endpoint>>,
     /// Partitioned `(caller, ingester)` pairs.
     partitions: Mutex<Vec<(String, String)>>,
+    /// The `(caller, ingester)` pairs that are partitioned in the direction of the responses only.
+    one_way_partitions: Mutex<Vec<(String, String)>>,
     frozen: Mutex<BTreeSet<String>>,
     /// Notified when a process is thawed. Unlike a watch channel, `Notify` wakes waiters deterministically.
     thawed: Notify,
@@ -56,6 +58,7 @@ impl Network {
             faults: Mutex::default(),
             ingesters: Mutex::default(),
             partitions: Mutex::default(),
+            one_way_partitions: Mutex::default(),
             frozen: Mutex::default(),
             thawed: Notify::new(),
         }))
@@ -82,9 +85,15 @@ impl Network {
         self.0.partitions.lock().push((caller.to_owned(), ingester.to_owned()));
     }
 
+    /// Drops the responses of `ingester` to `caller`.
+    pub(crate) fn drop_responses(&self, caller: &str, ingester: &str) {
+        self.0.one_way_partitions.lock().push((caller.to_owned(), ingester.to_owned()));
+    }
+
     /// Clears all partitions and faults, and thaws all processes.
     pub(crate) fn heal(&self) {
         self.0.partitions.lock().clear();
+        self.0.one_way_partitions.lock().clear();
         self.set_faults(NetworkFaults::default());
         self.0.frozen.lock().clear();
         self.0.thawed.notify_waiters();
@@ -166,6 +175,9 @@ impl Network {
             result = response => result,
         };
 
+        if self.0.one_way_partitions.lock().iter().any(|(from, to)| from == caller && to == name) {
+            return std::future::pending().await;
+        }
         if self.is_partitioned(caller, name) || rng::chance(faults.response_loss) {
             return Err(Error::unavailable("response was lost"));
         }

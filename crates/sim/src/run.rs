@@ -28,6 +28,14 @@ const FIRST_DELETE_ACTION: u64 = 119;
 /// Simulated time after which a run is considered hung.
 const RUN_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
+/// The initial ingesters of clusters with zones. The first letter of a name is the zone, and `d` may join later.
+const ZONE_LAYOUTS: [&[&str]; 4] = [
+    &["a1", "a2", "b1", "b2", "c1", "c2"],
+    &["a1", "a2", "b1", "c1", "e1"],
+    &["a1", "a2", "b1"],
+    &["a1", "a2", "a3"],
+];
+
 /// The outcome of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
@@ -83,9 +91,11 @@ struct RunProfile {
     start: i64,
     memory_budget: u64,
     steps: u64,
-    /// The number of replicas per stream, and also the initial number of ingesters. If only one ingester
+    /// The number of replicas per stream, and without zones also the initial number of ingesters. If only one ingester
     /// remains, it commits each push to the table before acknowledging it (write-through).
     replication_factor: usize,
+    /// One of [`ZONE_LAYOUTS`], or `None` for a cluster without zones.
+    zones: Option<&'static [&'static str]>,
     /// Whether fault injection is off. The table must then hold exactly one copy of each entry.
     is_fault_free: bool,
     /// Whether an ingester may lose its disk.
@@ -104,6 +114,7 @@ impl RunProfile {
             memory_budget: if rng::chance(0.15) { 64 << 10 } else { 8 << 20 },
             steps: 25 + rng::below(35),
             replication_factor: if rng::chance(0.3) { 2 } else { 3 },
+            zones: rng::chance(0.4).then(|| ZONE_LAYOUTS[rng::index(ZONE_LAYOUTS.len())]),
             is_fault_free: rng::chance(0.12),
             disk_loss: rng::chance(0.3),
             clock_skew: rng::chance(0.4),
@@ -116,7 +127,8 @@ impl RunProfile {
         ClusterConfig {
             start: self.start,
             memory_budget: self.memory_budget,
-            ingesters: if self.replication_factor == 2 { vec!["a", "b"] } else { defaults.ingesters },
+            ingesters: self.zones.unwrap_or(&defaults.ingesters[..self.replication_factor]).to_vec(),
+            has_zones: self.zones.is_some(),
             replication_factor: self.replication_factor,
             slow_put_probability: if self.is_fault_free { 0.0 } else { 0.02 },
             ..defaults
@@ -185,6 +197,7 @@ impl Driver {
 
         match action {
             0..=9 | 110..=111 if changes_factors => self.change_factor(),
+            10..=15 if profile.zones.is_some() && !profile.is_fault_free => self.split_off_zone(),
             0..=43 => self.spawn_push(),
             44..=58 => self.spawn(random_query),
             59..=65 => self.spawn(|cluster| async move { cluster.count().await }),
@@ -226,8 +239,17 @@ impl Driver {
     fn partition_ingester(&self) {
         let caller = ["distributor-0", "distributor-1", "reader"][rng::index(3)];
         if let Some(name) = choose(self.cluster.running()) {
-            self.cluster.partition(caller, &name);
+            if rng::chance(0.3) {
+                self.cluster.drop_responses(caller, &name);
+            } else {
+                self.cluster.partition(caller, &name);
+            }
         }
+    }
+
+    /// Cuts off the first two ingesters, which share a zone, with a distributor.
+    fn split_off_zone(&self) {
+        self.cluster.split(&["a1", "a2", "distributor-1"]);
     }
 
     fn add_ingester(&self, changes: &mut MembershipChanges) {

@@ -816,3 +816,54 @@ fn racing_replicas_write_each_push_once() {
         });
     }
 }
+
+/// Starts a cluster whose zones are the first letters of `names`, and waits until all know the guarantees.
+async fn start_in_zones(names: &[&'static str]) -> Cluster {
+    let config = ClusterConfig { ingesters: names.to_vec(), has_zones: true, ..ClusterConfig::default() };
+    let cluster = start_with(config).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    cluster
+}
+
+/// Mutation: count only the reachable ingesters in `Quorums::register`, and let `WriteQuorum::satisfies` ignore zones.
+#[test]
+fn split_off_zone_hides_no_acknowledged_entry() {
+    scenario(70, || async {
+        let cluster = start_in_zones(&["a1", "a2", "b1", "c1", "d1"]).await;
+        cluster.split(&["a1", "a2", "distributor-1"]);
+        tokio::time::sleep(Duration::from_secs(7)).await;
+
+        cluster.push(1, &cluster.entry_per_app()).await.unwrap();
+        assert_eq!(cluster.query(Direction::Forward, NO_LIMIT).await.unwrap().len(), 6);
+    });
+}
+
+#[test]
+fn queries_and_deletes_survive_loss_of_zone() {
+    scenario(71, || async {
+        let cluster = start_in_zones(&["a1", "a2", "b1", "b2", "c1", "c2"]).await;
+        cluster.push(0, &cluster.entry_per_app()).await.unwrap();
+        cluster.crash("a1").await;
+        cluster.crash("a2").await;
+        tokio::time::sleep(Duration::from_secs(7)).await;
+
+        cluster.push(0, &cluster.entry_per_app()).await.unwrap();
+        cluster.delete_app(0).await.unwrap();
+        assert_eq!(cluster.query(Direction::Forward, NO_LIMIT).await.unwrap().len(), 10);
+    });
+}
+
+/// Mutation: skip the flush in `Ingester::require_distinct_zones`.
+#[test]
+fn entries_from_before_second_zone_are_not_hidden() {
+    scenario(72, || async {
+        let cluster = start_in_zones(&["a1", "a2", "a3"]).await;
+        cluster.push(0, &cluster.entry_per_app()).await.unwrap();
+        cluster.join("b1").await;
+        tokio::time::sleep(Duration::from_secs(17)).await;
+
+        cluster.split(&["a1", "a2", "a3"]);
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        assert_eq!(cluster.query(Direction::Forward, NO_LIMIT).await.unwrap().len(), 6);
+    });
+}

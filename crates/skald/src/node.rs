@@ -34,6 +34,7 @@ use prometheus::Registry;
 use roles::Roles;
 use skald_auth::{Auth, MetricsOpen};
 use skald_cluster::{PeerTokens, Role};
+use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::Tasks;
 use skald_runtime::http::{Server, ServerMetrics};
@@ -403,8 +404,10 @@ impl Node {
         let server = self.grpc.take()?;
         let port = server.address().port();
 
-        let router = routes::grpc_router(config, roles.handles.services.clone(), context.member_name());
-        let router = peers::require_token(router, tokens);
+        let cluster = context.cluster.as_deref();
+        let services = Services { probe: cluster.map(Cluster::probe), ..roles.handles.services.clone() };
+        let router = routes::grpc_router(config, services, context.member_name());
+        let router = peers::require_membership(router, tokens, cluster.and_then(|cluster| cluster.id));
         let limits = listeners::grpc_limits(config);
         let task = ServerTask::spawn(server, router, limits, &self.metrics, self.drain_timeout);
 

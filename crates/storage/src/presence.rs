@@ -4,6 +4,10 @@
 //! Each process refreshes a heartbeat object, `_skald/processes/<identity>/<incarnation>.alive`. The *identity*
 //! is the name that must be unique. Only modification times set by the store are compared, so the clocks of the
 //! processes do not matter.
+//!
+//! An ingester's heartbeat contains the Unix second from which its entries may be unflushed. If it stops with such
+//! entries, it leaves that second in `_skald/unflushed/<identity>/<incarnation>`. A successor with another WAL can thus
+//! tell what was lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +17,10 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
 use tokio::time::Instant;
 
-use crate::store::delete_if_exists;
+use crate::store::{delete_if_exists, read_if_exists};
 
 const DIRECTORY: &str = "_skald/processes";
+const UNFLUSHED_DIRECTORY: &str = "_skald/unflushed";
 const SUFFIX: &str = ".alive";
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
 /// A heartbeat this much older than the process's own belongs to a dead process.
@@ -25,11 +30,27 @@ const EXPIRY: Duration = Duration::from_secs(75);
 #[derive(Debug)]
 pub struct Presence {
     store: Arc<dyn ObjectStore>,
+    identity: String,
+    incarnation: String,
     directory: Path,
     path: Path,
+    unflushed_since: Option<i64>,
     /// Earlier incarnations whose heartbeats are still to be deleted.
     predecessors: Vec<String>,
+    /// All earlier incarnations on this volume.
+    lineage: Vec<String>,
+    /// `None` until [`Self::claim_identity`].
+    silent: Option<Vec<ObjectMeta>>,
     last_refresh: Option<Instant>,
+}
+
+/// An earlier process with the same identity that has stopped without flushing, and whose WAL this process lacks.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LostWal {
+    /// The Unix second from which the entries that it received may be unflushed, if it is known.
+    pub unflushed_since: Option<i64>,
+    /// The Unix second by which it had stopped.
+    pub stopped_by: i64,
 }
 
 impl Presence {
@@ -47,11 +68,72 @@ impl Presence {
         let directory = Path::from(DIRECTORY).join(identity);
         Self {
             store,
+            identity: identity.to_owned(),
+            incarnation: incarnation.to_owned(),
+            unflushed_since: None,
             path: directory.clone().join(format!("{incarnation}{SUFFIX}")),
             directory,
+            lineage: predecessors.clone(),
             predecessors,
+            silent: None,
             last_refresh: None,
         }
+    }
+
+    /// Starts to tell running processes from stopped ones. The heartbeats that exist now are *silent* until they
+    /// change, and [`Self::poll`] omits them. From now on, this process refreshes its own whenever it sees another.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn claim_identity(&mut self) -> Result<()> {
+        self.silent = Some(self.list().await?);
+        Ok(())
+    }
+
+    /// Returns `true` if a heartbeat is still silent.
+    pub fn has_silent(&self) -> bool {
+        self.silent.as_ref().is_some_and(|silent| !silent.is_empty())
+    }
+
+    /// Deletes the silent heartbeats and the notes with this identity, and returns what they say. Call it once a running
+    /// process has had time to poll. `now` is in Unix seconds.
+    ///
+    /// # Errors
+    /// Fails if the store fails, in which case the call can be repeated.
+    pub async fn take_lost_wals(&mut self, now: i64) -> Result<Vec<LostWal>> {
+        let notes: Vec<_> = self.store.list(Some(&Path::from(UNFLUSHED_DIRECTORY))).try_collect().await?;
+        let mut lost = Vec::new();
+        let mut obsolete = Vec::new();
+
+        for object in self.silent.iter().flatten().chain(&notes) {
+            let name = object.location.filename().unwrap_or_default();
+            let is_heartbeat = name.ends_with(SUFFIX);
+            // A predecessor had another identity if it was standalone and this process is not.
+            if self.lineage.iter().any(|predecessor| predecessor == name) {
+                obsolete.push(&object.location);
+            } else if is_heartbeat || object.location == self.note_path(name) {
+                let content = read_if_exists(&self.store, &object.location).await?.unwrap_or_default();
+                let silence = if is_heartbeat { EXPIRY.as_secs() as i64 } else { 0 };
+                lost.push(LostWal {
+                    unflushed_since: String::from_utf8_lossy(&content).trim().parse().ok(),
+                    stopped_by: (object.last_modified.timestamp() + silence).min(now),
+                });
+                obsolete.push(&object.location);
+            }
+        }
+
+        for path in obsolete {
+            // What is left behind is reported once more, by the next process.
+            let _ = delete_if_exists(&self.store, path).await;
+        }
+        self.silent = Some(Vec::new());
+        Ok(lost)
+    }
+
+    /// Sets the Unix second from which this process's entries may be unflushed, for the next heartbeats and for
+    /// [`Self::withdraw`].
+    pub fn set_unflushed_since(&mut self, second: Option<i64>) {
+        self.unflushed_since = second;
     }
 
     /// Refreshes the heartbeat if necessary, and returns the incarnations of the other live processes.
@@ -61,8 +143,9 @@ impl Presence {
     pub async fn poll(&mut self) -> Result<Vec<String>> {
         let mut objects = self.list().await?;
         let is_fresh = self.last_refresh.is_some_and(|at| at.elapsed() < HEARTBEAT_PERIOD);
-        if !is_fresh || objects.iter().all(|object| object.location != self.path) {
-            self.store.put(&self.path, "\n".into()).await?;
+        let is_challenged = self.silent.is_some() && objects.len() > 1;
+        if !is_fresh || is_challenged || objects.iter().all(|object| object.location != self.path) {
+            self.store.put(&self.path, self.content().into()).await?;
             self.last_refresh = Some(Instant::now());
             objects = self.list().await?;
         }
@@ -72,12 +155,15 @@ impl Presence {
         let expired_before = now - EXPIRY.as_secs() as i64;
 
         let mut others = Vec::new();
+        let mut still_silent = Vec::new();
         for object in objects.iter().filter(|object| object.location != self.path) {
             let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
                 continue;
             };
             let is_predecessor = self.predecessors.iter().any(|predecessor| predecessor == name);
-            if is_predecessor || object.last_modified.timestamp() < expired_before {
+            if !is_predecessor && self.silent.iter().flatten().any(|silent| silent == object) {
+                still_silent.push(object.clone());
+            } else if is_predecessor || object.last_modified.timestamp() < expired_before {
                 delete_if_exists(&self.store, &object.location).await?;
             } else {
                 others.push(name.to_owned());
@@ -85,15 +171,27 @@ impl Presence {
         }
 
         self.predecessors.clear();
+        self.silent = self.silent.as_ref().map(|_| still_silent);
         Ok(others)
     }
 
-    /// Deletes the heartbeat.
+    /// Deletes the heartbeat, and leaves a note if there are unflushed entries.
     ///
     /// # Errors
     /// Fails if the store fails; the heartbeat then expires.
     pub async fn withdraw(self) -> Result<()> {
+        if self.unflushed_since.is_some() {
+            self.store.put(&self.note_path(&self.incarnation), self.content().into()).await?;
+        }
         delete_if_exists(&self.store, &self.path).await
+    }
+
+    fn content(&self) -> String {
+        self.unflushed_since.map_or_else(|| "\n".to_owned(), |second| format!("{second}\n"))
+    }
+
+    fn note_path(&self, incarnation: &str) -> Path {
+        Path::from(UNFLUSHED_DIRECTORY).join(self.identity.as_str()).join(incarnation)
     }
 
     async fn list(&self) -> Result<Vec<ObjectMeta>> {
@@ -137,6 +235,42 @@ mod tests {
     use object_store::memory::InMemory;
 
     use super::*;
+
+    #[tokio::test]
+    async fn successor_without_wal_learns_what_was_unflushed() {
+        let store = Arc::new(InMemory::new());
+        let start = |incarnation: &str, predecessors: &[&str]| {
+            Presence::new(
+                store.clone(),
+                "standalone",
+                incarnation,
+                predecessors.iter().map(|p| (*p).into()).collect(),
+            )
+        };
+        for (incarnation, unflushed_since) in
+            [("killed", Some(1)), ("stopped", Some(2)), ("flushed", None), ("own", Some(3))]
+        {
+            let mut earlier = start(incarnation, &[]);
+            earlier.set_unflushed_since(unflushed_since);
+            earlier.poll().await.unwrap();
+            if incarnation != "killed" {
+                earlier.withdraw().await.unwrap();
+            }
+        }
+
+        let mut running = start("running", &[]);
+        running.poll().await.unwrap();
+        let mut successor = start("new", &["own"]);
+        successor.claim_identity().await.unwrap();
+        assert!(successor.poll().await.unwrap().is_empty());
+
+        running.claim_identity().await.unwrap();
+        running.poll().await.unwrap();
+        assert_eq!(successor.poll().await.unwrap(), ["running"]);
+        let lost = [1, 2].map(|since| LostWal { unflushed_since: Some(since), stopped_by: 9 });
+        assert_eq!(successor.take_lost_wals(9).await.unwrap(), lost);
+        assert_eq!(successor.take_lost_wals(9).await.unwrap(), []);
+    }
 
     #[tokio::test]
     async fn detects_running_clone_but_not_restart() {

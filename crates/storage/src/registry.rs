@@ -43,6 +43,9 @@ pub struct Registration {
     /// The lowest replication factor with which the ingester's unflushed entries were written, if known.
     #[serde(default)]
     pub written_factor: Option<usize>,
+    /// Whether the replicas of each of those entries are in distinct zones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spans_zones: bool,
 }
 
 /// Separates the ingester name from the incarnation in the name of a lost WAL.
@@ -184,6 +187,7 @@ mod tests {
             address: address.into(),
             incarnation: "i".into(),
             written_factor: Some(3),
+            spans_zones: true,
         }
     }
 

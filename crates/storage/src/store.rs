@@ -24,7 +24,7 @@ pub use error::{Error, Result};
 pub use hedge::HedgingConfig;
 pub(crate) use objects::put_object_with;
 pub use objects::{delete_if_exists, put_object, read_if_exists, read_range_if_exists};
-pub use open::{open, open_when_usable};
+pub use open::{MeteredStore, open, open_when_usable};
 pub(crate) use space::use_reserve;
 pub use space::{DiskSpace, disk_space, is_nearly_full};
 

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::identity::ClusterId;
+
 /// The position of the message type in a packet.
 const MESSAGE_TYPE_OFFSET: usize = 3;
 
@@ -45,6 +47,7 @@ pub(super) enum RejectReason {
     Malformed,
     TooLarge,
     UnknownPeer,
+    OtherCluster(ClusterId),
 }
 
 impl RejectReason {
@@ -55,6 +58,7 @@ impl RejectReason {
             Self::Malformed => "malformed",
             Self::TooLarge => "too_large",
             Self::UnknownPeer => "unknown_peer",
+            Self::OtherCluster(_) => "other_cluster",
         }
     }
 }

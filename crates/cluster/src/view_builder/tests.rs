@@ -9,19 +9,8 @@ use super::*;
 /// Builds a member. If `has_grpc` is set, it advertises a gRPC port that derives from the length of its name,
 /// so tests use names such as `bb` and `ccc` to get distinct addresses.
 fn member(name: &str, state: State, roles: &[Role], has_grpc: bool) -> MemberInfo {
-    MemberInfo {
-        name: name.into(),
-        generation: 1,
-        gossip_addr: ([127, 0, 0, 1], 7946).into(),
-        roles: roles.to_vec(),
-        state,
-        zone: String::new(),
-        grpc_addr: if has_grpc { format!("127.0.0.1:{}", 9000 + name.len()) } else { String::new() },
-        http_addr: String::new(),
-        num_tokens: 16,
-        known_ingesters: Vec::new(),
-        written_factor: None,
-    }
+    let grpc_addr = if has_grpc { format!("127.0.0.1:{}", 9000 + name.len()) } else { String::new() };
+    MemberInfo { state, grpc_addr, num_tokens: 16, ..MemberInfo::for_test(name, roles) }
 }
 
 fn any_state() -> impl Strategy<Value = State> {
@@ -69,7 +58,7 @@ async fn joining_and_leaving_ingesters_are_read_only() {
         member("ccc", State::Active, &[Role::Ingester], true),
         member("dddd", State::Joining, &[Role::Ingester], true),
     ];
-    let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 3);
+    let mut builder = ViewBuilder::new(Connector::default(), 3);
     let view = builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default());
     assert_eq!(view.ingesters().len(), 4);
     for stream in 0..50u64 {
@@ -90,8 +79,7 @@ async fn stream_share_follows_replication_zones_and_shuffle_shard() {
             .map(|(name, zone)| MemberInfo { zone: zone.into(), ..ingester(name, State::Active) })
             .collect();
         members.push(MemberInfo { zone: zones[0].into(), ..ingester("leaving", State::Leaving) });
-        let mut builder =
-            ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, replication_factor);
+        let mut builder = ViewBuilder::new(Connector::default(), replication_factor);
         builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default()).stream_share(name, shard_size)
     };
     assert_eq!([1, 3, 5].map(|replicas| share([""; 4], replicas, "a", 0)), [0.25, 0.75, 1.0]);
@@ -102,7 +90,7 @@ async fn stream_share_follows_replication_zones_and_shuffle_shard() {
 /// Query frontends may not have discovered a joining ingester yet, even if it is the only one.
 #[tokio::test]
 async fn sole_ingester_is_writable_only_when_active() {
-    let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 1);
+    let mut builder = ViewBuilder::new(Connector::default(), 1);
     for (state, writable) in [(State::Joining, 0), (State::Active, 1), (State::Leaving, 0)] {
         let members = [member("a", state, &[Role::Ingester], true)];
         let view = builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default());
@@ -118,7 +106,7 @@ async fn lists_active_frontends_and_uses_local_service() {
         member("bb", State::Active, &[Role::QueryFrontend, Role::Compactor], true),
         member("ccc", State::Leaving, &[Role::QueryFrontend, Role::Compactor], true),
     ];
-    let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 1);
+    let mut builder = ViewBuilder::new(Connector::default(), 1);
     let plan = ViewPlan::new(&members, &[]);
     // The test needs some frontend to act as the in-process service of `bb`, so it borrows the gRPC client
     // for `a`.
@@ -141,9 +129,22 @@ async fn reuses_connections_and_evicts_unused() {
         }
         ViewPlan::new(&members, &[])
     };
-    let mut builder = ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, 3);
+    let mut builder = ViewBuilder::new(Connector::default(), 3);
     let first = builder.build(&members(true), &LocalServices::default());
     let second = builder.build(&members(false), &LocalServices::default());
     assert!(Arc::ptr_eq(&first.ingesters()[0].service, &second.ingesters()[0].service));
     assert_eq!(builder.connections.len(), 1);
+}
+
+#[test]
+fn omits_impaired_role_unless_all_members_share_fault() {
+    let roles = [Role::Querier, Role::Ruler];
+    let impaired = |name, impaired: &[Role]| MemberInfo {
+        impaired: Some(impaired.to_vec()),
+        ..member(name, State::Active, &roles, true)
+    };
+
+    let plan = ViewPlan::new(&[impaired("a", &roles), impaired("bb", &[Role::Ruler])], &[]);
+    assert_eq!(plan.queriers, [Endpoint::new("bb", "127.0.0.1:9002")]);
+    assert_eq!(plan.active[&Role::Ruler], ["a", "bb"]);
 }

@@ -1,8 +1,8 @@
 //! Write quorum state machine for one push. Tracks deliveries and chooses hedged requests and retries,
 //! without doing I/O.
 //!
-//! A stream has a quorum when it is stored in enough *failure domains*: zones, or ingesters if replication is
-//! not zone-aware. A commit to the table is equally durable. So if too few ingesters are available, one of
+//! A stream has a quorum when it is stored in enough [failure domains](skald_cluster::quorum). A commit to the table
+//! is equally durable. So if too few ingesters are available, one of
 //! them receives a *write-through* request, to which it responds only after flushing the stream to the table.
 //!
 //! A *hedged* request is an additional delivery to an ingester that stands in for a slow or failed replica. For
@@ -25,6 +25,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use skald_cluster::View;
+use skald_cluster::health::Standing;
+use skald_cluster::quorum::FailureDomain;
 use skald_model::{BatchStream, Error, Kind, Result, StreamId};
 use skald_rpc::Rejections;
 
@@ -122,26 +124,87 @@ impl Quorum {
         }
     }
 
-    /// Returns the first round of deliveries, one per replica.
+    /// Returns the first round of deliveries: one per replica, except for the suspects that can be avoided.
     pub(super) fn initial_deliveries(&mut self) -> Vec<Delivery> {
+        let health = &self.view.health().ingesters;
         let replica_sets = std::mem::take(&mut self.replicas);
-        let write_through_enabled = self.write_through_enabled;
-        let quorum = self.view.write_quorum();
 
-        let destinations = replica_sets.into_iter().map(|replicas| {
-            // If a stream has fewer replicas than a quorum needs, there is no other ingester to try. Its
-            // first replica therefore receives a write-through request right away.
-            let below_quorum = write_through_enabled && replicas.len() < quorum;
-            replicas.into_iter().enumerate().map(move |(position, ingester)| Destination {
-                ingester,
-                write_through: below_quorum && position == 0,
-            })
-        });
-        self.create_deliveries(destinations.enumerate())
+        let mut is_avoided: Vec<_> =
+            self.view.ingesters().iter().map(|member| health.is_suspect(&member.name)).collect();
+        // Only a push of which a suspect is a replica can be its trial.
+        for &replica in replica_sets.iter().flatten() {
+            if is_avoided[replica] {
+                is_avoided[replica] = health.admit(&self.view.ingesters()[replica].name) == Standing::Suspect;
+            }
+        }
+
+        let destinations: Vec<_> = (replica_sets.into_iter().enumerate())
+            .map(|(stream, replicas)| self.initial_destinations(stream, replicas, &is_avoided))
+            .collect();
+        self.create_deliveries(destinations.into_iter().enumerate())
+    }
+
+    /// `is_avoided` has one item per ingester.
+    fn initial_destinations(
+        &self,
+        stream: usize,
+        mut replicas: Vec<usize>,
+        is_avoided: &[bool],
+    ) -> Vec<Destination> {
+        if replicas.iter().any(|replica| is_avoided[*replica])
+            && let Some(others) = self.replace_suspects(stream, &replicas, is_avoided)
+        {
+            replicas = others;
+        }
+
+        // If the replicas cannot form a quorum, there is no other ingester to try. The first one therefore receives a
+        // write-through request right away.
+        let is_below_quorum = self.write_through_enabled && !self.can_form_quorum(&replicas);
+        let writer =
+            replicas.iter().copied().min_by_key(|replica| is_avoided[*replica]).filter(|_| is_below_quorum);
+        replicas
+            .into_iter()
+            .map(|ingester| Destination { ingester, write_through: writer == Some(ingester) })
+            .collect()
+    }
+
+    /// Returns `replicas` without the avoided ones, and with as many stand-ins as a quorum needs. Returns `None` if
+    /// there are too few.
+    fn replace_suspects(&self, stream: usize, replicas: &[usize], is_avoided: &[bool]) -> Option<Vec<usize>> {
+        let mut chosen: Vec<_> = replicas.iter().copied().filter(|replica| !is_avoided[*replica]).collect();
+        if self.can_form_quorum(&chosen) {
+            return Some(chosen);
+        }
+
+        for candidate in self.view.replica_candidates(self.streams[stream]) {
+            let domain = self.view.write_domain(candidate);
+            if !is_avoided[candidate] && chosen.iter().all(|other| self.view.write_domain(*other) != domain) {
+                chosen.push(candidate);
+            }
+            if self.can_form_quorum(&chosen) {
+                return Some(chosen);
+            }
+        }
+        None
+    }
+
+    fn can_form_quorum(&self, ingesters: &[usize]) -> bool {
+        let domains: HashSet<_> =
+            ingesters.iter().map(|ingester| self.view.write_domain(*ingester)).collect();
+        domains.len() >= self.view.write_quorum().size
     }
 
     /// Records the ingester's response to delivery `id`.
     pub(super) fn record_result(&mut self, id: usize, result: Result<Rejections>) {
+        let DeliveryRecord { ingester, state, .. } = self.deliveries[id];
+        let health = &self.view.health().ingesters;
+        let name = &self.view.ingesters()[ingester].name;
+        match &result {
+            Err(error) if is_ingester_failure(error) => health.record_failure(name),
+            _ if state == DeliveryState::Pending => health.record_success(name),
+            _ => {}
+        }
+
         self.deliveries[id].state = match result {
             Ok(rejections) => {
                 self.record_rejections(id, &rejections);
@@ -204,7 +267,10 @@ impl Quorum {
                 DeliveryState::Slow => DeliveryState::Unresponsive,
                 other => other,
             };
-            any_slow |= delivery.state == DeliveryState::Slow;
+            if delivery.state == DeliveryState::Slow {
+                self.view.health().ingesters.record_failure(&self.view.ingesters()[delivery.ingester].name);
+                any_slow = true;
+            }
         }
         any_slow
     }
@@ -305,18 +371,18 @@ impl Quorum {
     /// Chooses where to send a stream whose viable deliveries do not form a quorum.
     fn additional_destinations(&self, stream: usize) -> Vec<Destination> {
         let ids = &self.stream_deliveries[stream];
-        let mut covered_domains: HashSet<&str> = self.failure_domains(ids, &VIABLE).collect();
+        let mut covered_domains: HashSet<FailureDomain<'_>> = self.failure_domains(ids, &VIABLE).collect();
 
         let mut chosen = Vec::new();
-        while covered_domains.len() < self.view.write_quorum() {
+        while covered_domains.len() < self.view.write_quorum().size {
             let Some(next) = self.next_candidate(stream, &covered_domains, &chosen) else { break };
-            covered_domains.insert(self.failure_domain(next));
+            covered_domains.insert(self.view.write_domain(next));
             chosen.push(Destination { ingester: next, write_through: false });
         }
 
         // Slow replicas still count here: write-through would add load to a cluster that is already busy.
         covered_domains.extend(self.failure_domains(ids, &[DeliveryState::Slow]));
-        if self.write_through_enabled && covered_domains.len() < self.view.write_quorum() {
+        if self.write_through_enabled && covered_domains.len() < self.view.write_quorum().size {
             // Prefer an ingester that has already stored the stream, because it is known to be healthy.
             // If there is none, turn the first of the new requests into a write-through request.
             match (self.write_through_candidate(stream), chosen.first_mut()) {
@@ -333,16 +399,18 @@ impl Quorum {
     fn next_candidate(
         &self,
         stream: usize,
-        covered_domains: &HashSet<&str>,
+        covered_domains: &HashSet<FailureDomain<'_>>,
         chosen: &[Destination],
     ) -> Option<usize> {
+        let is_suspect =
+            |ingester: usize| self.view.health().ingesters.is_suspect(&self.view.ingesters()[ingester].name);
         self.view
             .replica_candidates(self.streams[stream])
             .into_iter()
             .filter(|&ingester| chosen.iter().all(|destination| destination.ingester != ingester))
-            .filter(|&ingester| !covered_domains.contains(self.failure_domain(ingester)))
+            .filter(|&ingester| !covered_domains.contains(&self.view.write_domain(ingester)))
             .filter(|&ingester| self.may_attempt(stream, ingester))
-            .min_by_key(|&ingester| self.attempts(stream, ingester).count())
+            .min_by_key(|&ingester| (self.attempts(stream, ingester).count(), is_suspect(ingester)))
     }
 
     /// Returns `true` if all deliveries of `stream` to `ingester` have failed, and attempts are left.
@@ -414,7 +482,7 @@ impl Quorum {
         }
 
         let domains: HashSet<_> = self.failure_domains(ids, states).collect();
-        domains.len() >= self.view.write_quorum()
+        domains.len() >= self.view.write_quorum().size
     }
 
     /// Returns the failure domains of the deliveries in one of `states`.
@@ -422,20 +490,11 @@ impl Quorum {
         &'a self,
         ids: &'a [usize],
         states: &'a [DeliveryState],
-    ) -> impl Iterator<Item = &'a str> {
+    ) -> impl Iterator<Item = FailureDomain<'a>> {
         let deliveries = ids.iter().map(|id| self.deliveries[*id]);
         deliveries
             .filter(|delivery| states.contains(&delivery.state))
-            .map(|delivery| self.failure_domain(delivery.ingester))
-    }
-
-    /// Returns the ingester's zone if replication is zone-aware, and its name otherwise.
-    fn failure_domain(&self, ingester: usize) -> &str {
-        if self.view.is_zone_aware() {
-            self.view.zone(ingester)
-        } else {
-            &self.view.ingesters()[ingester].name
-        }
+            .map(|delivery| self.view.write_domain(delivery.ingester))
     }
 }
 

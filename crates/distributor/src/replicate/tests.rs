@@ -465,3 +465,27 @@ proptest! {
         })?;
     }
 }
+
+/// Without avoidance, each push would keep its memory until the delivery to the hung ingester times out.
+#[tokio::test(start_paused = true)]
+async fn hung_ingester_gets_only_trials() {
+    let cluster = Cluster::new(&[Behavior::Stores, Behavior::Blocks, Behavior::Stores], 0);
+    for _ in 0..100 {
+        cluster.push(2).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(110)).await;
+    }
+    // Ten pushes go by until the first one is slow. Trials follow after 1, 3 and 7 s.
+    assert_eq!(cluster.push_counts(), [100, 10 + 3, 100]);
+}
+
+#[tokio::test]
+async fn unreachable_zones_do_not_shrink_quorum() {
+    let mut cluster = Cluster::new(&[Behavior::Stores, Behavior::Stores], 1);
+    let members = cluster.view.ring().members().iter().zip(cluster.view.ingesters());
+    let members = members.map(|(member, ingester)| (member.clone(), ingester.service.clone()));
+    let absent = skald_cluster::AbsentIngester { name: "far".into(), zone: "zone-1".into() };
+    cluster.view = Arc::new(View::new(members.collect(), vec![], 3).with_absent(vec![absent]));
+
+    cluster.push(1).await.unwrap();
+    assert_eq!(cluster.flushed_counts().iter().sum::<usize>(), 1);
+}

@@ -283,7 +283,7 @@ impl Search<'_> {
             let refs: Vec<_> = blocks.iter().map(|block| order.block_ref(block)).collect();
             tasks.push_back(async move {
                 let route = Route { tenant: &task.tenant, key: &blocks[0].path };
-                let sent = self.frontend.queriers.run(view, route, |querier: Arc<dyn Querier>| {
+                let sent = self.frontend.queriers.run(route, |querier: Arc<dyn Querier>| {
                     let task = task.clone();
                     let blocks = refs.clone();
                     async move { querier.query_logs(task, blocks).await }

@@ -105,7 +105,7 @@ impl Attempt<'_> {
             // blocks, so that it counts a shared entry only in the earliest block that has it.
             let others: Vec<_> = overlapping_others(&group, candidates).map(block_ref).collect();
             let own: Vec<_> = group.iter().map(|block| order.block_ref(block)).collect();
-            requests.push(self.frontend.queriers.run(view, route, move |querier: Arc<dyn Querier>| {
+            requests.push(self.frontend.queriers.run(route, move |querier: Arc<dyn Querier>| {
                 let own = own.clone();
                 let others = others.clone();
                 async move { querier.query_metric(task.clone(), own, others).await }

@@ -118,7 +118,7 @@ impl Attempt<'_> {
         replicas::plan(
             &streams,
             |stream| tables.iter().filter_map(|table| table.time_bounds(stream)).reduce(TimeBounds::hull),
-            view.write_quorum(),
+            view.write_quorum().size,
             |indexes| {
                 let positions: Vec<_> = indexes.iter().map(|index| listings[*index].0).collect();
                 self.replicas.has_read_quorum_without(&positions)

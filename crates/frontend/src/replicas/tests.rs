@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use prometheus::IntCounter;
 use proptest::prelude::*;
+use skald_model::Kind;
 use skald_model::{Digest, EntryHash, Error, Labels, Result, StreamId, TimeRange};
 use skald_rpc::tasks::{EntryKey, StreamStats};
+use tokio::time::Instant;
 
 use super::*;
 use crate::fakes::{FakeIngester, view};
@@ -205,13 +207,13 @@ async fn respond_after(seconds: u64) -> Result<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn straggler_grace_period_equals_quorum_latency() {
-    let has_quorum_without = |missing: &[usize]| missing.len() < 2;
-    let timeout = Duration::from_secs(10);
+    let ingesters = [(); 3].map(|()| FakeIngester::new([]));
+    let options = QuorumOptions { timeout: Duration::from_secs(10), allows_partial: false };
     // Takes the latencies of three ingesters. Returns the number of responses and the elapsed seconds.
     let gather = async |seconds: [u64; 3]| {
         let started = Instant::now();
         let requests = seconds.into_iter().map(respond_after).enumerate();
-        let results = gather_responses(requests, timeout, has_quorum_without, false).await;
+        let results = call_quorum(&view(&ingesters, &[], 3, &[]), requests, options).await;
         (results.iter().filter(|(_, a)| a.is_ok()).count(), started.elapsed().as_secs())
     };
     // Two responses form a quorum. The third ingester then gets as long again as the quorum took, but no more
@@ -224,6 +226,22 @@ async fn straggler_grace_period_equals_quorum_latency() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waits_for_suspect_only_if_quorum_needs_it() {
+    let view = view(&[(); 3].map(|()| FakeIngester::new([])), &[], 3, &[]);
+    let options = QuorumOptions { timeout: Duration::from_secs(10), allows_partial: false };
+    let elapsed_millis = async |seconds: [u64; 3]| {
+        let started = Instant::now();
+        call_quorum(&view, seconds.into_iter().map(respond_after).enumerate(), options).await;
+        started.elapsed().as_millis()
+    };
+
+    assert_eq!(elapsed_millis([0, 0, 99]).await, 500);
+    assert_eq!(elapsed_millis([0, 0, 99]).await, 0);
+    assert_eq!(elapsed_millis([0, 99, 2]).await, 4000);
+    assert_eq!(view.health().ingesters.suspects(), ["i1"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn waits_for_busy_ingester_while_probes_succeed() {
     let ingesters = [(); 3].map(|()| FakeIngester::new([]));
     let replicas = new_replicas(&ingesters, 3);
@@ -233,8 +251,8 @@ async fn waits_for_busy_ingester_while_probes_succeed() {
     *ingesters[1].hangs.lock() = true;
     let started = Instant::now();
     assert!(replicas.query_assigned([(1, respond_after(60))]).await.unwrap().is_none());
-    // The first probe starts after the timeout of 10 s, and times out after 2 s.
-    assert_eq!(started.elapsed(), Duration::from_secs(12));
+    // The first probe starts after 2 s, and times out after 2 s.
+    assert_eq!(started.elapsed(), Duration::from_secs(4));
     // The next request skips the missing ingester.
     let responses = replicas.query_all(|_| respond_after(0)).await.unwrap();
     assert_eq!(responses, [(0, 0), (2, 0)]);

@@ -178,6 +178,22 @@ async fn switches_from_history_to_live_without_gaps_or_duplicates() {
     assert_eq!(frontend.metrics.active_tails.get(), 0);
 }
 
+/// An ingester beyond a partition writes through, so its entries reach queries but no subscription.
+#[tokio::test(start_paused = true)]
+async fn polls_while_ingester_is_absent() {
+    let reachable = Arc::new(FakeIngester::default());
+    let absent = skald_cluster::AbsentIngester { name: "far".into(), zone: String::new() };
+    let guarantee = skald_cluster::quorum::Guarantee { written_factor: Some(3), spans_zones: false };
+    let view =
+        view(&[&reachable]).with_absent(vec![absent]).with_guarantees([("far".into(), guarantee)].into());
+    let mut tail = tail_frontend(&Topology::new(view), HOUR).tail(query(10, Duration::ZERO)).await.unwrap();
+
+    for offset in [1, 2] {
+        reachable.rows.lock().push((NOW + offset, 0));
+        assert_eq!(next_offsets(&mut tail, 1, NOW).await, [offset]);
+    }
+}
+
 #[tokio::test]
 async fn deduplicates_replicas_with_different_batch_sizes() {
     let fakes = [(); 3].map(|()| Arc::new(FakeIngester::default()));

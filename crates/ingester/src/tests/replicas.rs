@@ -13,6 +13,7 @@ use skald_model::time::SECOND;
 use skald_model::{Limits, PushStamp, TenantId};
 use skald_rpc::Ingester as _;
 use skald_rpc::ingester::IngesterPush;
+use skald_rpc::ingester::WriteQuorum;
 use skald_runtime::Clock as _;
 use skald_runtime::clock::ManualClock;
 use tempfile::TempDir;
@@ -117,7 +118,7 @@ impl Cluster {
                 stamp,
                 batch: batch.clone(),
                 write_through: false,
-                write_quorum: 1,
+                write_quorum: WriteQuorum::ONE,
             };
             node.ingester.push(push).await.unwrap().into_result().unwrap();
         }
@@ -288,7 +289,13 @@ async fn write_through_commits_before_acknowledging() {
         // The clock is frozen, so no takeover occurs.
         tokio::spawn(async move {
             ingester
-                .push(IngesterPush { tenant: id, stamp, batch, write_through: true, write_quorum: 1 })
+                .push(IngesterPush {
+                    tenant: id,
+                    stamp,
+                    batch,
+                    write_through: true,
+                    write_quorum: WriteQuorum::ONE,
+                })
                 .await?
                 .into_result()
         })

@@ -19,7 +19,9 @@ use super::{
     Channel, Connection, EncodedBatch, Reply, convert, proto, rejections, request_with_deadline, tail, tasks,
     volumes,
 };
-use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
+use crate::ingester::{
+    FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
+};
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -145,12 +147,14 @@ fn push_to_proto(push: &IngesterPush) -> proto::IngesterPushRequest {
         stamp: Some(proto::PushStamp { origin, sequence, second, imported }),
         batch: Some(EncodedBatch::from_batch(batch)),
         write_through: *write_through,
-        write_quorum: u32::try_from(*write_quorum).unwrap_or(u32::MAX),
+        write_quorum: u32::try_from(write_quorum.size).unwrap_or(u32::MAX),
+        spans_zones: write_quorum.spans_zones,
     }
 }
 
 fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> {
-    let proto::IngesterPushRequest { tenant, stamp, batch, write_through, write_quorum } = message;
+    let proto::IngesterPushRequest { tenant, stamp, batch, write_through, write_quorum, spans_zones } =
+        message;
     let tenant = convert::parse_tenant(&tenant)?;
     let batch = batch.ok_or_else(|| Error::invalid("request is missing the batch"))?.into_batch()?;
     let proto::PushStamp { origin, sequence, second, imported } =
@@ -161,8 +165,7 @@ fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> 
         stamp: PushStamp { origin, sequence, second, partial: false, imported },
         batch: Arc::new(batch),
         write_through,
-        // 0 means that the distributor sent no quorum. Assume that it waits for enough replicas.
-        write_quorum: if write_quorum == 0 { usize::MAX } else { write_quorum as usize },
+        write_quorum: WriteQuorum { size: write_quorum as usize, spans_zones },
     })
 }
 

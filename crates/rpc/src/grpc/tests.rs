@@ -31,6 +31,7 @@ use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
     QueryResponse, RangeQuery, Series, StoredVolumes, SummaryQuery, SummaryResponse, VolumeQuery,
 };
+use crate::ingester::WriteQuorum;
 use crate::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use crate::querier::BlockRef;
 use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream, TailTask};
@@ -517,6 +518,7 @@ async fn serve(fake: Arc<FakeService>, config: &ClientConfig) -> (Connection, Dr
         ingester: Some(fake.clone()),
         querier: Some(fake.clone()),
         frontend: Some(fake),
+        probe: None,
     };
     serve_services(services, config).await
 }
@@ -587,7 +589,7 @@ async fn ingester_client_matches_local_service() {
         stamp: PushStamp { origin: u64::MAX, sequence: 1, second: -3, partial: false, imported: true },
         batch: Arc::new(batch()),
         write_through: false,
-        write_quorum: 1,
+        write_quorum: WriteQuorum::ONE,
     };
     assert_same_response!(fake, client, Ingester, |s| s.push(push.clone()));
     let push = IngesterPush { write_through: true, ..push };
@@ -736,7 +738,8 @@ async fn push_above_message_limit_is_too_large() {
     connection.limits.send = 1;
     let stamp = PushStamp::default();
     let batch = Arc::new(batch());
-    let push = IngesterPush { tenant: tenant(), stamp, batch, write_through: false, write_quorum: 1 };
+    let push =
+        IngesterPush { tenant: tenant(), stamp, batch, write_through: false, write_quorum: WriteQuorum::ONE };
     let error = IngesterClient::new(connection.clone(), "i").push(push).await.unwrap_err();
     assert_eq!(error.kind, Kind::TooLarge);
     let error = DistributorClient::new(connection).push(&tenant(), Push::default()).await.unwrap_err();

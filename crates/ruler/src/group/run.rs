@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skald_cluster::Ownership;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Kind, Labels, Result, TenantId, Timestamp};
 use skald_rpc::deletes::DeleteRequests;
@@ -17,6 +18,7 @@ use skald_runtime::{Backoff, Clock, FairQueue};
 use tokio::time::Instant;
 
 use super::Group;
+use super::handover::Doubt;
 use super::watchdog::Outcome;
 use crate::alerts::{Alert, AlertCandidate};
 use crate::compiled::CompiledRule;
@@ -27,7 +29,7 @@ use crate::query_client::Sample;
 use crate::remote_write::RemoteWriter;
 use crate::schedule::{BackfillWindow, DueEvaluation};
 use crate::state::ChargeOutcome;
-use crate::state_store::StateStore;
+use crate::state_store::{StateStore, alert_save_delay};
 
 /// Backoff between retries of a failed rule query.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(10) };
@@ -35,12 +37,16 @@ const BACKOFF: Backoff = Backoff { min: Duration::from_millis(200), max: Duratio
 /// How long Prometheus returns a series after its last sample, absent a stale marker.
 const PROMETHEUS_LOOKBACK_DELTA: Duration = Duration::from_secs(5 * 60);
 
+/// How long an evaluation waits for the delete requests.
+const DELETES_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Maximum number of steps into which [`GroupRunner::look_back`] divides the `for` duration.
 const MAX_LOOKBACK_STEPS: u32 = 60;
 
 /// Services and settings shared by all rule groups.
 #[derive(Clone)]
 pub(crate) struct GroupContext {
+    pub(crate) ownership: Ownership,
     pub(crate) clock: Arc<dyn Clock>,
     /// Fair queue that limits concurrent rule queries across tenants.
     pub(crate) queue: FairQueue<TenantId>,
@@ -71,6 +77,8 @@ struct Iteration {
     time: Timestamp,
     /// When the tenant's newest delete request was created, as known before the first query.
     known_delete: Option<Timestamp>,
+    /// Whether only the alerts that change state are sent. The others may be resolved by now.
+    sends_only_changes: bool,
     /// Whether an alert has changed state.
     state_changed: bool,
     /// Whether a query was retried because the query path was unavailable.
@@ -97,29 +105,47 @@ struct RuleEffects {
 impl GroupRunner {
     /// Evaluates the group on its schedule until the future is dropped. Cancellation is safe at any point: an
     /// interrupted evaluation is repeated later with the same result.
+    ///
+    /// It pauses while another ruler owns the group. The next sync ends it then, but a sync needs the store.
     pub(crate) async fn run(&self) {
-        let oldest = self.now().minus(self.context.outage_tolerance);
-        self.group.watchdog.lock().reset(&self.group.state.lock(), oldest);
-        tokio::join!(self.run_schedule(), self.run_watchdog());
+        let key = self.group.id.key();
+        let ownership = &self.context.ownership;
+        loop {
+            ownership.wait_until(&key, true).await;
+            let oldest = self.now().minus(self.context.outage_tolerance);
+            self.group.watchdog.lock().reset(&self.group.state.lock(), oldest);
+
+            tokio::select! {
+                biased;
+                () = ownership.wait_until(&key, false) => self.record_doubt(Doubt::WasPaused),
+                () = self.run_schedule() => self.adopt_newest_state().await,
+                () = self.run_watchdog() => self.adopt_newest_state().await,
+            }
+        }
     }
 
+    /// Evaluates the group until this ruler is [superseded](super::handover).
     async fn run_schedule(&self) {
         let mut last_evaluation = self.group.state.lock().last_evaluation;
         // Treat the time before this call as an outage: the group was not being evaluated.
-        let mut backfill = BackfillWindow { until: self.now(), tolerance: self.context.outage_tolerance };
+        let mut backfill = BackfillWindow::new(self.now(), self.context.outage_tolerance);
+        // The state may lag behind what the previous owner has sent. After this time, firing alerts must be sent
+        // regardless, or they would expire.
+        let resend_by = self.now().plus(self.resend_period());
 
         loop {
             let time = self.wait_until_due(last_evaluation, backfill).await;
 
             let start = self.now();
-            let iteration = self.evaluate(time).await;
+            let sends_only_changes = self.is_overdue(time) && start < resend_by;
+            let Some(iteration) = self.evaluate(time, sends_only_changes).await else { return };
             let end = self.now();
 
             last_evaluation = Some(time);
             if iteration.hit_outage {
-                backfill.until = end;
+                backfill.record_outage(end);
             } else {
-                backfill.extend(time, start..end, self.group.interval);
+                backfill.record_evaluation(time, start..end, self.group.interval);
             }
         }
     }
@@ -150,20 +176,33 @@ impl GroupRunner {
         }
     }
 
-    /// Evaluates all rules at `time`.
-    async fn evaluate(&self, time: Timestamp) -> Iteration {
+    /// Returns `true` if the evaluation after the one at `time` is already due.
+    pub(super) fn is_overdue(&self, time: Timestamp) -> bool {
+        self.now().since(time) >= self.group.interval
+    }
+
+    /// Evaluates all rules at `time`. Returns `None` if this ruler is superseded.
+    async fn evaluate(&self, time: Timestamp, sends_only_changes: bool) -> Option<Iteration> {
         let started = Instant::now();
         self.group.watchdog.lock().begin_waiting(started);
 
-        let mut iteration =
-            Iteration { time, known_delete: self.known_delete().await, ..Iteration::default() };
+        let mut iteration = Iteration {
+            time,
+            sends_only_changes,
+            known_delete: self.known_delete().await,
+            ..Iteration::default()
+        };
         for index in 0..self.group.rules.len() {
-            self.evaluate_rule(index, &mut iteration).await;
+            let result = self.query_rule(index, &mut iteration).await;
+            if self.is_superseded(time).await {
+                return None;
+            }
+            self.apply_result(index, result, &mut iteration).await;
         }
 
         self.group.watchdog.lock().end_evaluation();
         self.record_iteration(&iteration, started.elapsed());
-        iteration
+        Some(iteration)
     }
 
     /// Returns when the tenant's newest delete request was created, if any rule has annotations to redact.
@@ -172,7 +211,7 @@ impl GroupRunner {
             return None;
         }
         // An error yields `None`, which is safe: any delete request then causes the annotations to be redacted.
-        self.context.deletes.as_ref()?.latest_created_at(self.tenant()).await.unwrap_or(None)
+        self.latest_delete(DELETES_TIMEOUT).await
     }
 
     /// Updates the group's state and metrics, and schedules a save.
@@ -191,16 +230,16 @@ impl GroupRunner {
         // Persist the first evaluation promptly, so that recovery after a crash can backfill from it.
         if iteration.state_changed || previous_evaluation.is_none() {
             self.context.state_store.mark_changed(self.tenant());
+        } else if self.group.state.lock().has_alerts() {
+            self.context.state_store.schedule_save(self.tenant(), alert_save_delay(self.resend_period()));
         } else {
             self.context.state_store.mark_evaluated(self.tenant());
         }
     }
 
-    /// Evaluates the rule at `index`, writes its samples, and sends the alerts that are due.
-    async fn evaluate_rule(&self, index: usize, iteration: &mut Iteration) {
+    /// Updates the rule at `index`, writes its samples, and sends the alerts that are due.
+    async fn apply_result(&self, index: usize, result: RuleResult, iteration: &mut Iteration) {
         let time = iteration.time;
-        let result = self.query_rule(index, iteration).await;
-
         let RuleEffects { outcome, samples, due_alerts } = self.update_state(index, result, iteration);
         self.group.watchdog.lock().record(index, outcome, Instant::now());
         self.metrics.evaluations.inc();
@@ -213,8 +252,7 @@ impl GroupRunner {
         if !due_alerts.is_empty() {
             // An alert's expiry is counted from `sent_at`. A backfilled evaluation uses the current time, because its
             // alerts could otherwise expire before they arrive.
-            let now = self.now();
-            let sent_at = if now.since(time) >= self.group.interval { now } else { time };
+            let sent_at = if self.is_overdue(time) { self.now() } else { time };
             self.notify(&self.group.rules[index], due_alerts, sent_at).await;
         }
     }
@@ -263,7 +301,11 @@ impl GroupRunner {
         if let Ok(samples) = samples
             && charge == ChargeOutcome::Charged
         {
-            let due_alerts = state.alerts.take_due(time, self.context.resend_delay);
+            let due_alerts = if iteration.sends_only_changes {
+                state.alerts.take_changed(time)
+            } else {
+                state.alerts.take_due(time, self.context.resend_delay)
+            };
             return RuleEffects { outcome, samples, due_alerts };
         }
         self.report_failure(rule, &state.error, &previous_error);

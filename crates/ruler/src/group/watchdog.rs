@@ -11,6 +11,7 @@ use std::time::Duration;
 use skald_model::{Kind, Result, Timestamp};
 use tokio::time::Instant;
 
+use super::handover::{Doubt, Rivals};
 use super::{Group, GroupRunner};
 use crate::alerts::AlertState;
 use crate::state::GroupState;
@@ -141,6 +142,13 @@ impl Watchdog {
         }
         due
     }
+
+    /// Makes renewals that were taken due again.
+    fn postpone(&mut self, indexes: &[usize]) {
+        for &index in indexes {
+            self.renewals[index] = Renewal::Now;
+        }
+    }
 }
 
 impl Group {
@@ -161,7 +169,7 @@ impl Group {
 }
 
 impl GroupRunner {
-    /// Watches the group's evaluations until the future is dropped.
+    /// Watches the group's evaluations until this ruler is [superseded](super::handover).
     pub(super) async fn run_watchdog(&self) {
         let period = self.resend_period();
         let check_interval = (period / 4).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL);
@@ -170,13 +178,27 @@ impl GroupRunner {
             tokio::time::sleep(check_interval).await;
             let now = Instant::now();
             self.report_stall(now);
+            if self.context.ownership.is_contested() {
+                self.record_doubt(Doubt::WasCutOff);
+            }
 
             let due = self.group.watchdog.lock().take_renewals(period, now);
-            if !due.is_empty() {
-                let latest_delete = self.latest_delete(check_interval).await;
-                for index in due {
-                    self.renew(index, latest_delete).await;
+            if due.is_empty() || !self.group.state.lock().has_alerts() {
+                continue;
+            }
+
+            match self.find_rivals().await {
+                Rivals::Ahead => return,
+                Rivals::MaybeActive | Rivals::Unknown(Some(Doubt::WasCutOff)) => {
+                    self.group.watchdog.lock().postpone(&due);
+                    continue;
                 }
+                Rivals::None | Rivals::Unknown(_) => {}
+            }
+
+            let latest_delete = self.latest_delete(check_interval).await;
+            for index in due {
+                self.renew(index, latest_delete).await;
             }
         }
     }
@@ -195,7 +217,7 @@ impl GroupRunner {
 
     /// Returns when the tenant's newest delete request was created. Returns `None` if the store does not answer
     /// within `timeout`, in which case it accepts no new request either.
-    async fn latest_delete(&self, timeout: Duration) -> Option<Timestamp> {
+    pub(super) async fn latest_delete(&self, timeout: Duration) -> Option<Timestamp> {
         let request = self.context.deletes.as_ref()?.latest_created_at(self.tenant());
         tokio::time::timeout(timeout, request).await.ok()?.ok()?
     }

@@ -111,7 +111,7 @@ impl Ruler {
         let definitions = self.read_definitions(tenant).await?;
         let RuleSet { groups, errors } = self.compile(tenant, definitions).await?;
 
-        let memory = self.memory.account("saved alerts").reservation();
+        let memory = self.state_store.reservation();
         let states = if self.starts_any(tenant, &groups) {
             // Another ruler may have owned these groups until now.
             Some(self.load_persisted_states(tenant, &memory).await?)

@@ -3,8 +3,8 @@
 //! [`Topology`] holds this process's current view of the members and their clients. Queries count an absent
 //! ingester as a missing replica.
 //!
-//! An ingester's *written factor* is the replication factor with which its unflushed entries were written. After
-//! the configured factor is raised, the written factor stays lower until the older entries are flushed.
+//! An ingester starts with the [`Guarantee`] that holds for the entries in its WAL, and strengthens it once those
+//! are flushed.
 //!
 //! A joining process is visible through gossip but receives no calls. It becomes active after it has replayed
 //! its WAL, started its services and, if it is an ingester, registered in the object store. A leaving process
@@ -12,23 +12,28 @@
 //! [`super::lifecycle`].
 
 mod generation;
+mod identity;
 mod members;
 mod metrics;
+mod readiness;
 mod registry_watcher;
+mod store_monitor;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
-use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
-use skald_cluster::{LifecyclerConfig, MemberInfo, Membership, PeerTokens, Role, State, Topology, View};
+use skald_cluster::prober::Prober;
+use skald_cluster::quorum::Guarantee;
+use skald_cluster::readiness::is_in_minority;
+use skald_cluster::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
+use skald_cluster::{ClusterId, LifecyclerConfig, Membership, PeerTokens, Role, State, Topology, View};
 use skald_ingester::Ingester;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
@@ -37,12 +42,17 @@ use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
 use skald_runtime::{Backoff, CancellationToken, Clock, Tasks};
 use skald_storage::registry::Registration;
+use skald_storage::store::MeteredStore;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::target::Targets;
+use identity::StoredIdentity;
 use metrics::ViewMetrics;
+use readiness::Readiness;
 use registry_watcher::RegistryWatcher;
+use store_monitor::StoreMonitor;
 
 /// Ring tokens per ingester, the same as in Loki.
 const NUM_TOKENS: usize = 128;
@@ -73,19 +83,23 @@ pub(super) enum Departure {
 pub(super) struct Cluster {
     membership: Arc<Membership>,
     registry_watcher: Arc<RegistryWatcher>,
+    prober: Prober,
+    store_monitor: StoreMonitor,
     pub(super) topology: Arc<Topology>,
+    /// `None` if the store has no ID, and this process may not write one.
+    pub(super) id: Option<ClusterId>,
+    started: Instant,
     clock: Arc<dyn Clock>,
     roles: Vec<Role>,
     lifecycler: LifecyclerConfig,
     /// The minimum number of active ingesters needed to acknowledge a push.
     min_writable: usize,
+    /// How long a distributor waits for an ingester.
+    push_timeout: Duration,
     /// The services of this process, which the view calls directly instead of through gRPC.
     local: watch::Sender<LocalServices>,
-    /// The members in the current view, with addresses instead of clients.
-    plan: Mutex<ViewPlan>,
     state: watch::Sender<State>,
-    /// Latches readiness, so that failures of other members do not make this process unready.
-    was_ready: AtomicBool,
+    readiness: Mutex<Readiness>,
     metrics: ViewMetrics,
 }
 
@@ -96,12 +110,15 @@ impl Cluster {
         config: &Config,
         name: Option<String>,
         network: NetworkOptions,
-        ingester_registry: skald_storage::registry::Registry,
+        store: MeteredStore,
         clock: Arc<dyn Clock>,
         metrics_registry: &Registry,
         tasks: &Tasks,
     ) -> Result<Arc<Self>> {
-        let identity = identity(config, name, clock.now())?;
+        let stored_identity =
+            StoredIdentity::load(store.store.clone()).await.context("failed to read the cluster ID")?;
+        let id = stored_identity.id();
+        let identity = identity(config, name, id, clock.now())?;
         let roles = identity.roles.clone();
         let local = LocalServices { name: identity.name.clone(), ..LocalServices::default() };
 
@@ -123,23 +140,29 @@ impl Cluster {
 
         let replication_factor = config.common.replication_factor;
         let majority = replication_factor / 2 + 1;
-        let registry_watcher = Arc::new(RegistryWatcher::new(ingester_registry, membership.members()));
+        let ingester_registry = skald_storage::registry::Registry::new(store.store);
+        let topology = Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).into_incomplete());
+        let connector = connector(config, network, id);
         let cluster = Arc::new(Self {
+            registry_watcher: Arc::new(RegistryWatcher::new(ingester_registry, membership.members())),
+            prober: Prober::new(membership.clone(), topology.clone(), connector.clone()),
+            store_monitor: StoreMonitor::new(stored_identity, store.metrics),
             membership,
-            registry_watcher,
-            topology: Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).into_incomplete()),
+            topology,
+            id,
+            started: Instant::now(),
+            push_timeout: config.ingester_client.rpc.remote_timeout,
             clock,
             roles,
             lifecycler: config.ingester.lifecycler.clone(),
             min_writable: if config.distributor.write_through { 1 } else { majority },
             local: watch::Sender::new(local),
-            plan: Mutex::new(ViewPlan::default()),
             state: watch::Sender::new(State::Joining),
-            was_ready: AtomicBool::new(false),
+            readiness: Mutex::default(),
             metrics: ViewMetrics::new(metrics_registry)?,
         });
 
-        cluster.spawn_tasks(config, view_builder(config, network), tasks);
+        cluster.spawn_tasks(config, ViewBuilder::new(connector, replication_factor), tasks);
         Ok(cluster)
     }
 
@@ -150,6 +173,12 @@ impl Cluster {
         let registry_watcher = self.registry_watcher.clone();
         tasks.spawn("registry-watcher", move |token| registry_watcher.run(token));
 
+        let this = self.clone();
+        tasks.spawn_cancellable("cluster-probes", async move { this.prober.run().await });
+        let this = self.clone();
+        tasks.spawn_cancellable("store-monitor", async move { this.store_monitor.run().await });
+        tasks.spawn_cancellable("cluster-health", self.clone().run_health_checks());
+
         if self.roles.contains(&Role::Ingester) {
             // A dead ingester is deregistered once its peers have flushed all pushes received up to `margin`
             // after its death. The margin allows for clock skew, and for pushes that were still in flight.
@@ -157,6 +186,11 @@ impl Cluster {
             let this = self.clone();
             tasks.spawn("cluster-forget", move |token| this.run_dead_ingester_cleanup(margin, token));
         }
+    }
+
+    /// Returns the service with which other members probe this one.
+    pub(super) fn probe(&self) -> Arc<dyn skald_rpc::Probe> {
+        self.membership.clone()
     }
 
     /// Adds the local services to the view once they are running.
@@ -198,26 +232,43 @@ impl Cluster {
             ingester.finish_joining();
         }
         self.membership.set_state(State::Active).await;
-        if let Some(ingester) = &ingester {
-            token.run_until_cancelled(self.raise_written_factor(ingester)).await;
-        }
+        let guarantee = async {
+            if let Some(ingester) = &ingester {
+                self.strengthen_guarantee(ingester).await;
+            }
+        };
+        token.run_until_cancelled(join(self.become_known(), guarantee)).await;
     }
 
-    /// Flushes the entries that were written with a lower replication factor than the configured one, and then
-    /// lets queries rely on the configured one.
-    async fn raise_written_factor(&self, ingester: &Ingester) {
+    /// Publishes a stronger [`Guarantee`] each time that the ingester can give one.
+    async fn strengthen_guarantee(&self, ingester: &Ingester) {
         let factor = self.topology.view().replication_factor();
-        if self.registry_watcher.own_written_factor() == Some(factor) {
-            return;
+        let guarantee = Guarantee { written_factor: Some(factor), spans_zones: false };
+        if self.registry_watcher.own_written_factor() != Some(factor) {
+            tracing::info!(
+                "flushing the replayed entries; until then, queries count them with a lower replication factor"
+            );
+            ingester.flush_replayed().await;
+            self.publish_guarantee(guarantee).await;
+            tracing::info!(factor, "flushed the entries that may have had fewer replicas");
         }
 
+        if factor == 1 || self.lifecycler.availability_zone.is_empty() {
+            return;
+        }
+        // The topology outlives this call, so the channel stays open.
+        let _ =
+            self.topology.subscribe().wait_for(|()| self.topology.view().quorums().has_enough_zones()).await;
+        ingester.require_distinct_zones(self.push_timeout).await;
+        self.publish_guarantee(Guarantee { spans_zones: true, ..guarantee }).await;
         tracing::info!(
-            "flushing the replayed entries; until then, queries count them with a lower replication factor"
+            "each entry of this ingester is also in another zone; queries survive the loss of its zone"
         );
-        ingester.flush_replayed().await;
-        self.membership.set_written_factor(factor).await;
-        retry_forever(|| self.registry_watcher.set_written_factor(factor)).await;
-        tracing::info!(factor, "flushed the entries that may have had fewer replicas");
+    }
+
+    async fn publish_guarantee(&self, guarantee: Guarantee) {
+        self.membership.set_guarantee(guarantee).await;
+        retry_forever(|| self.registry_watcher.set_guarantee(guarantee)).await;
     }
 
     /// Registers the ingester and returns once every query frontend either queries it or counts it as absent.
@@ -241,8 +292,10 @@ impl Cluster {
         let configured = self.topology.view().replication_factor();
         let previous_factor = previous.as_ref().map(|previous| previous.written_factor.unwrap_or(configured));
         let written_factor = ingester.written_factor(previous_factor);
-        // Gossip delivers keys in order, so whoever discovers the ingester also knows its factor.
-        self.membership.set_written_factor(written_factor).await;
+        // Gossip delivers keys in order, so whoever discovers the ingester also knows its guarantee.
+        self.membership
+            .set_guarantee(Guarantee { written_factor: Some(written_factor), spans_zones: false })
+            .await;
         self.membership.set_grpc_port(grpc_port).await;
 
         let registration = Registration {
@@ -252,6 +305,7 @@ impl Cluster {
             address: std::net::SocketAddr::new(self.membership.advertised_ip(), grpc_port).to_string(),
             incarnation: lineage.current().to_owned(),
             written_factor: Some(written_factor),
+            spans_zones: false,
         };
         retry_forever(|| self.registry_watcher.register(registration.clone())).await;
 
@@ -275,7 +329,7 @@ impl Cluster {
     /// the other replicas' copies of those entries into the tables.
     async fn flush_peers(&self) {
         let view = self.topology.view();
-        if view.write_quorum() <= 1 {
+        if view.write_quorum().size <= 1 {
             return;
         }
 
@@ -319,14 +373,15 @@ impl Cluster {
                 queriers = plan.queriers.len(),
                 "updating cluster view"
             );
-            let view = view_builder.build(&plan, &services).with_written_factors(ingesters.written_factors());
+            let view = view_builder
+                .build(&plan, &services)
+                .with_guarantees(ingesters.guarantees())
+                .with_lost_roles(self.lost_roles());
             self.metrics.update(&view);
             self.topology.publish(if ingesters.is_complete() { view } else { view.into_incomplete() });
-            *self.plan.lock() = plan;
 
-            // A joining ingester accepts pushes once the frontends announce that they have discovered it.
-            // Announce that only after publishing the view, so that every new query includes the ingester.
-            self.membership.set_known_ingesters(&joining_ingesters(&current)).await;
+            // Acknowledge members only after publishing the view, so that every new request includes them.
+            self.membership.acknowledge(&current).await;
 
             let changed = tokio::select! {
                 changed = members.changed() => changed,
@@ -340,43 +395,14 @@ impl Cluster {
         }
     }
 
-    /// Returns why this process is not ready, or `None` if it is ready. Once it has been ready, failures of
-    /// other members no longer make it unready.
-    pub(super) fn not_ready_reason(&self) -> Option<String> {
-        match *self.state.borrow() {
-            State::Joining => return Some("joining the cluster".into()),
-            State::Active => {}
-            State::Leaving | State::Stopped | State::Left => return Some("leaving the cluster".into()),
+    /// Returns the roles that this process is [cut off](View::is_cut_off_from) from.
+    fn lost_roles(&self) -> Vec<Role> {
+        let members = self.membership.known_members();
+        if !is_in_minority(&members) {
+            return Vec::new();
         }
-        if self.was_ready.load(Ordering::Acquire) {
-            return None;
-        }
-
-        let reason = self.missing_dependency();
-        if reason.is_none() {
-            self.was_ready.store(true, Ordering::Release);
-        }
-        reason
-    }
-
-    fn missing_dependency(&self) -> Option<String> {
-        let plan = self.plan.lock();
-        // Only active ingesters have ring tokens.
-        let writable = plan.ingesters.iter().filter(|(member, _)| !member.tokens.is_empty()).count();
-        let needed = self.min_writable;
-        if self.roles.contains(&Role::Distributor) && writable < needed {
-            return Some(format!("too few active ingesters for writes: need {needed}, have {writable}"));
-        }
-
-        if self.roles.contains(&Role::QueryFrontend) {
-            if plan.queriers.is_empty() {
-                return Some("no querier has been discovered yet".into());
-            }
-            if !self.registry_watcher.subscribe().borrow().is_complete() {
-                return Some("the ingester registry has not been loaded yet".into());
-            }
-        }
-        None
+        let lost = members.into_iter().filter(|member| !member.alive && member.info.state.is_running());
+        lost.flat_map(|member| member.info.roles).collect()
     }
 
     /// Announces that this process is leaving, and waits for gossip to propagate it.
@@ -420,7 +446,12 @@ impl Cluster {
 }
 
 /// Returns how this process presents itself to the other members.
-fn identity(config: &Config, ingester_name: Option<String>, now: Timestamp) -> Result<Identity> {
+fn identity(
+    config: &Config,
+    ingester_name: Option<String>,
+    cluster_id: Option<ClusterId>,
+    now: Timestamp,
+) -> Result<Identity> {
     let roles = Targets::parse(&config.target)?.roles();
     let generation = if roles.contains(&Role::Ingester) && config.ingester.wal.enabled {
         generation::next(&config.ingester.wal.dir, now)
@@ -434,28 +465,17 @@ fn identity(config: &Config, ingester_name: Option<String>, now: Timestamp) -> R
         None => config.memberlist.node_name.clone(),
     };
     let zone = config.ingester.lifecycler.availability_zone.clone();
-    Ok(Identity { generation, name, roles, zone, num_tokens: NUM_TOKENS })
+    Ok(Identity { generation, name, roles, zone, num_tokens: NUM_TOKENS, cluster_id })
 }
 
-fn view_builder(config: &Config, network: NetworkOptions) -> ViewBuilder {
+fn connector(config: &Config, network: NetworkOptions, cluster_id: Option<ClusterId>) -> Connector {
     // A client's limits mirror those of the servers that it calls.
     let limits = MessageLimits {
         receive: config.server.grpc_server_max_send_msg_size,
         send: config.server.grpc_server_max_recv_msg_size,
     };
-    let client = config.ingester_client.rpc.clone();
-    ViewBuilder::new(client, limits, network.client_tls, config.common.replication_factor)
-        .with_tokens(network.tokens)
-}
-
-/// Returns the incarnations of the ingesters that are reachable, and wait to be discovered.
-fn joining_ingesters(members: &[MemberInfo]) -> Vec<String> {
-    members
-        .iter()
-        .filter(|member| member.has_role(Role::Ingester) && member.state == State::Joining)
-        .filter(|member| !member.grpc_addr.is_empty())
-        .map(MemberInfo::incarnation)
-        .collect()
+    let config = config.ingester_client.rpc.clone();
+    Connector { config, limits, tls: network.client_tls, tokens: network.tokens, cluster_id }
 }
 
 /// Retries a registry request until it succeeds, because no push may be acknowledged before registration.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures::stream::{self, StreamExt as _};
+use object_store::ObjectStore;
 use prometheus::Registry;
 use skald_cluster::{Role, Topology, View};
 use skald_ingester::Instance;
@@ -18,7 +19,7 @@ use skald_rpc::memory::QueryMemory;
 use skald_runtime::{Clock, LogThrottle, SystemClock, Tasks};
 use skald_storage::cache::CacheMetrics;
 use skald_storage::reader::BlockReader;
-use skald_storage::store::{self, StoreConfig};
+use skald_storage::store::{self, MeteredStore, StoreConfig};
 use skald_storage::table::{self, Catalog};
 
 use super::audit::Audit;
@@ -80,7 +81,8 @@ impl NodeContext {
 
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let caches = CacheMetrics::new(&registry)?;
-        let catalog = open_catalog(config, process, &targets, &caches, &registry).await?;
+        let store = open_store(config, process, &registry).await?;
+        let catalog = open_catalog(config, store.store.clone(), &targets, &caches, &registry).await?;
         prepare_store(config, process, &targets, &catalog, &tasks).await?;
         if targets.has(Role::QueryFrontend) && !config.common.storage.store_config().is_directory() {
             tasks.spawn_cancellable("snapshot-prefetch", prefetch_snapshots(catalog.clone()));
@@ -100,12 +102,9 @@ impl NodeContext {
 
         let mut cluster = None;
         if config.is_clustered() {
-            let ingester_registry = skald_storage::registry::Registry::new(catalog.store().clone());
             let name = ingester_name.clone();
             let clock = clock.clone();
-            cluster = Some(
-                Cluster::start(config, name, network, ingester_registry, clock, &registry, &tasks).await?,
-            );
+            cluster = Some(Cluster::start(config, name, network, store, clock, &registry, &tasks).await?);
         }
         let topology = match &cluster {
             Some(cluster) => cluster.topology.clone(),
@@ -190,14 +189,8 @@ fn data_directory(config: &Config) -> PathBuf {
     }
 }
 
-/// Waits for the object store and opens the catalog. A querier caches what it reads from a bucket.
-async fn open_catalog(
-    config: &Config,
-    process: &ProcessStatus,
-    targets: &Targets,
-    caches: &CacheMetrics,
-    registry: &Registry,
-) -> Result<Arc<Catalog>> {
+/// Waits for the object store.
+async fn open_store(config: &Config, process: &ProcessStatus, registry: &Registry) -> Result<MeteredStore> {
     let faults = store::fault::FaultConfig::from_env().map_err(anyhow::Error::msg)?;
     let hedging = config.storage_config.hedging;
     let store_config = StoreConfig { faults, hedging, ..config.common.storage.store_config() };
@@ -211,9 +204,19 @@ async fn open_catalog(
     });
     let store = opening.await?;
     process.set_waiting_for(None);
+    Ok(store)
+}
 
+/// Opens the catalog. A querier caches what it reads from a bucket.
+async fn open_catalog(
+    config: &Config,
+    store: Arc<dyn ObjectStore>,
+    targets: &Targets,
+    caches: &CacheMetrics,
+    registry: &Registry,
+) -> Result<Arc<Catalog>> {
     let mut catalog = Catalog::new(&config.table, store.clone(), "", registry)?;
-    if targets.has(Role::Querier) && !store_config.is_directory() {
+    if targets.has(Role::Querier) && !config.common.storage.store_config().is_directory() {
         let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
         catalog = catalog.with_reader(BlockReader::for_bucket(store, reads, caches).await);
     }

@@ -10,17 +10,23 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
-use skald_cluster::PeerTokens;
-use skald_rpc::grpc::TOKEN_KEY;
+use skald_cluster::{ClusterId, PeerTokens};
+use skald_rpc::grpc::{CLUSTER_ID_KEY, TOKEN_KEY};
 
 use crate::config::Config;
 use crate::target::Targets;
 
 /// A gRPC response with the status `UNAUTHENTICATED`.
-const REJECTION: [(&str, &str); 3] = [
+const WRONG_TOKEN: [(&str, &str); 3] = [
     ("content-type", "application/grpc"),
     ("grpc-status", "16"),
     ("grpc-message", "the caller lacks the key in memberlist.gossip_key_file"),
+];
+/// A gRPC response with the status `UNAVAILABLE`, because the member that the caller wants is not here.
+const WRONG_CLUSTER: [(&str, &str); 3] = [
+    ("content-type", "application/grpc"),
+    ("grpc-status", "14"),
+    ("grpc-message", "this address belongs to another cluster, which uses a different object store"),
 ];
 
 /// Fails if authentication is enabled, but a process without credentials could use gossip or gRPC.
@@ -61,15 +67,34 @@ pub(crate) fn load_tokens(config: &Config) -> Result<PeerTokens> {
         .map_err(|reason| anyhow!("memberlist.gossip_key_file: {reason}"))
 }
 
-/// Makes `router` reject calls without one of `tokens`, if there are any, before it reads their bodies.
-pub(super) fn require_token(router: Router, tokens: PeerTokens) -> Router {
-    router.layer(from_fn_with_state(Arc::new(tokens), check_token))
+/// Makes `router` reject calls from another cluster, and those without one of `tokens` if there are any, before it reads
+/// their bodies.
+pub(super) fn require_membership(
+    router: Router,
+    tokens: PeerTokens,
+    cluster_id: Option<ClusterId>,
+) -> Router {
+    let expected = Credentials { tokens, cluster_id: cluster_id.map(|id| id.to_string()) };
+    router.layer(from_fn_with_state(Arc::new(expected), check_credentials))
 }
 
-async fn check_token(State(tokens): State<Arc<PeerTokens>>, request: Request, next: Next) -> Response {
-    if tokens.accepts(request.headers().get(TOKEN_KEY).map(http::HeaderValue::as_bytes)) {
-        next.run(request).await
-    } else {
-        REJECTION.into_response()
+struct Credentials {
+    tokens: PeerTokens,
+    cluster_id: Option<String>,
+}
+
+async fn check_credentials(
+    State(expected): State<Arc<Credentials>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let [token, cluster_id] =
+        [TOKEN_KEY, CLUSTER_ID_KEY].map(|key| request.headers().get(key).map(http::HeaderValue::as_bytes));
+    if !expected.tokens.accepts(token) {
+        return WRONG_TOKEN.into_response();
     }
+    if cluster_id.zip(expected.cluster_id.as_ref()).is_some_and(|(theirs, own)| theirs != own.as_bytes()) {
+        return WRONG_CLUSTER.into_response();
+    }
+    next.run(request).await
 }

@@ -197,8 +197,7 @@ impl Flush for FlushAll {
             result?;
         }
 
-        let absent = view.absent().iter().map(|absent| (&*absent.name, &*absent.zone));
-        if !view.has_read_quorum_without(absent) {
+        if !view.has_read_quorum_without([]) {
             return Err(skald_model::Error::unavailable(
                 "some entries may be only on missing ingesters; see /ring",
             ));

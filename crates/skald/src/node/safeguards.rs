@@ -9,9 +9,11 @@ use prometheus::IntGauge;
 use skald_cluster::Role;
 use skald_compactor::Compactor;
 use skald_ingester::Ingester;
+use skald_model::rfc3339;
+use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
-use skald_runtime::{LogThrottle, MetricFactory};
-use skald_storage::presence::Presence;
+use skald_runtime::{Clock, LogThrottle, MetricFactory};
+use skald_storage::presence::{LostWal, Presence};
 use skald_storage::store::is_nearly_full;
 use skald_storage::table::Catalog;
 use tokio::time::{sleep, timeout};
@@ -28,6 +30,8 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const DIRECTORY_PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than for a directory because list requests are billed.
 const BUCKET_PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
+/// A running process refreshes its heartbeat within one interval. This many without a change mean that it has stopped.
+const POLLS_UNTIL_STOPPED: u32 = 2;
 /// Timeout for deleting this process's heartbeat at shutdown.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -117,6 +121,8 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
 /// Detects a second standalone process on this store, or a second ingester with this name, through heartbeat
 /// objects in the store. A query reaches only one of the two processes and misses the unflushed entries of
 /// the other, so this process flushes continuously while the duplicate exists.
+///
+/// The heartbeat of a process that has stopped means that its WAL was lost, which is reported too.
 fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<()> {
     let help = "Other standalone processes on this store, or other ingesters with this name.";
     let gauge = MetricFactory(&context.registry).gauge("skald_duplicate_processes", help)?;
@@ -135,12 +141,14 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
         presence,
         catalog: context.catalog.clone(),
         ingester,
+        clock: context.clock.clone(),
+        is_clustered: context.cluster.is_some(),
         duplicates: gauge,
-        problem: if context.cluster.is_some() { DUPLICATE_INGESTER } else { DUPLICATE_STANDALONE },
     };
     let period = presence_interval(&config.common.storage);
     context.tasks.spawn("duplicate-processes", move |token| async move {
         token.run_until_cancelled(watcher.run(period)).await;
+        watcher.presence.set_unflushed_since(watcher.ingester.oldest_stamp());
         withdraw(watcher.presence).await;
     });
     Ok(())
@@ -151,30 +159,51 @@ struct DuplicateWatcher {
     presence: Presence,
     catalog: Arc<Catalog>,
     ingester: Arc<Ingester>,
+    clock: Arc<dyn Clock>,
+    is_clustered: bool,
     /// The number of duplicates at the last successful poll.
     duplicates: IntGauge,
-    /// Explains a duplicate in the log.
-    problem: &'static str,
 }
 
 impl DuplicateWatcher {
     async fn run(&mut self, period: Duration) {
+        let started = self.clock.now() / SECOND;
+        while let Err(error) = self.presence.claim_identity().await {
+            tracing::debug!(%error, "failed to check for earlier processes");
+            sleep(period).await;
+        }
+
         let throttle = LogThrottle::default();
+        let mut polls = 0;
+        let mut has_reported = false;
         loop {
+            self.presence
+                .set_unflushed_since(self.ingester.oldest_stamp().or(Some(self.clock.now() / SECOND)));
             match self.presence.poll().await {
-                Ok(others) => self.duplicates.set(others.len() as i64),
+                Ok(others) => {
+                    self.duplicates.set(others.len() as i64);
+                    polls += 1;
+                }
                 Err(error) => tracing::debug!(%error, "failed to check for duplicate processes"),
+            }
+
+            if !has_reported
+                && polls > POLLS_UNTIL_STOPPED
+                && let Ok(lost_wals) = self.presence.take_lost_wals(started).await
+            {
+                has_reported = true;
+                lost_wals.iter().for_each(|lost| self.report_lost_wal(lost));
             }
 
             let others = self.duplicates.get();
             // The duplicate also commits to the tables, so queries must not rely on cached snapshots.
-            self.catalog.set_shared(others > 0);
+            self.catalog.set_shared(others > 0 || self.presence.has_silent());
 
             if others > 0 {
                 if throttle.record().is_some() {
                     tracing::error!(
                         others,
-                        problem = self.problem,
+                        problem = if self.is_clustered { DUPLICATE_INGESTER } else { DUPLICATE_STANDALONE },
                         "duplicate process detected; queries may miss its newest entries"
                     );
                 }
@@ -183,6 +212,17 @@ impl DuplicateWatcher {
             }
             sleep(period).await;
         }
+    }
+
+    fn report_lost_wal(&self, lost: &LostWal) {
+        let time = |second: i64| rfc3339::format(second.saturating_mul(SECOND));
+        let unless = if self.is_clustered { ", unless other replicas have them" } else { "" };
+        tracing::error!(
+            received_from = lost.unflushed_since.map(time),
+            received_until = time(lost.stopped_by),
+            "entries may be missing{unless}: an earlier process stopped without flushing, and its write-ahead log is \
+             not in this data directory; keep that directory on a persistent volume"
+        );
     }
 }
 

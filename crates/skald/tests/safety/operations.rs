@@ -21,6 +21,22 @@ fn standalone_processes_on_one_store_detect_each_other() {
     wait_until("the conflict to clear", || a.metric("skald_duplicate_processes") == 0.0);
 }
 
+#[test]
+fn process_without_wal_of_its_predecessor_reports_missing_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let store =
+        format!("--set=common.storage.filesystem.chunks_directory={}", dir.path().join("store").display());
+    let killed = Server::start(&dir.path().join("lost"), &[&store]);
+    wait_until("a heartbeat", || !walk(&dir.path().join("store/_skald/processes")).is_empty());
+    killed.push_aged("app", 0, &["unflushed"]);
+    drop(killed);
+
+    let server = Server::start(&dir.path().join("empty"), &[&store]);
+    wait_until("the report", || server.log().contains("entries may be missing"));
+    assert!(server.log().contains("received_from="), "{}", server.log());
+    assert!(!server.log().contains("duplicate process"), "{}", server.log());
+}
+
 /// The store records the last time that Skald trusted. Here that time is a year behind the system clock, as
 /// if the clock had jumped forward. Retention must not delete anything until the operator confirms the clock
 /// with `max_clock_jump=0s`.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
+use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, Registry};
 use skald_runtime::MetricFactory;
 use tokio::time::Instant;
@@ -57,6 +59,8 @@ const LATENCY_BUCKETS: [f64; 15] =
 pub struct StoreMetrics {
     /// In the order of [`OPERATIONS`].
     instruments: Arc<[Instruments]>,
+    /// The start of the first request after the last response.
+    unanswered_since: Arc<Mutex<Option<Instant>>>,
 }
 
 /// The metrics of one operation.
@@ -99,7 +103,7 @@ impl StoreMetrics {
             failures: failures.with_label_values(&[name]),
             seconds: seconds.with_label_values(&[name]),
         });
-        Ok(Self { instruments: instruments.collect() })
+        Ok(Self { instruments: instruments.collect(), unanswered_since: Arc::default() })
     }
 
     /// Creates metrics that are not exported.
@@ -117,6 +121,19 @@ impl StoreMetrics {
         self.instruments.iter().map(|instruments| instruments.total.get()).sum()
     }
 
+    /// Returns for how long requests have been made without any success. A request that was cancelled counts until
+    /// the next one succeeds.
+    pub fn unanswered_for(&self) -> Duration {
+        self.unanswered_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Records the start of a request, and returns its time.
+    fn begin(&self) -> Instant {
+        let now = Instant::now();
+        self.unanswered_since.lock().get_or_insert(now);
+        now
+    }
+
     fn for_operation(&self, operation: Operation) -> &Instruments {
         let index = OPERATIONS.iter().position(|(o, _)| *o == operation).unwrap_or(0);
         &self.instruments[index]
@@ -128,7 +145,9 @@ impl StoreMetrics {
         seconds.observe(start.elapsed().as_secs_f64());
         match result {
             Ok(_)
-            | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => {}
+            | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
+                *self.unanswered_since.lock() = None
+            }
             Err(_) => failures.inc(),
         }
     }
@@ -148,7 +167,7 @@ impl<S: ObjectStore> InstrumentedStore<S> {
     }
 
     async fn measure<T>(&self, operation: Operation, request: impl Future<Output = Result<T>>) -> Result<T> {
-        let start = Instant::now();
+        let start = self.metrics.begin();
         let result = request.await;
         self.metrics.record(operation, start, &result);
         result.map_err(clarify)
@@ -236,7 +255,7 @@ impl<S> InstrumentedStore<S> {
         let metrics = self.metrics.clone();
 
         let measured = async move {
-            let start = Instant::now();
+            let start = metrics.begin();
             let first = listing.next().await;
             match &first {
                 Some(item) => metrics.record(Operation::Iter, start, item),

@@ -35,13 +35,26 @@ const OPEN_BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Du
 /// # Errors
 /// Fails if the configuration is invalid or the probe fails.
 pub async fn open(config: &StoreConfig, registry: &Registry) -> Result<Arc<dyn ObjectStore>> {
+    Ok(open_with_metrics(config, registry).await?.store)
+}
+
+/// A store, and the metrics of its requests.
+#[derive(Debug)]
+pub struct MeteredStore {
+    /// The store with all its layers.
+    pub store: Arc<dyn ObjectStore>,
+    /// Counts each attempt of a request.
+    pub metrics: StoreMetrics,
+}
+
+async fn open_with_metrics(config: &StoreConfig, registry: &Registry) -> Result<MeteredStore> {
     let mut backend = open_backend(config).await?;
     // Register the metrics only after the backend is open, so that a failed call can be retried.
     let metrics = StoreMetrics::new(registry).map_err(|e| Error::Config(e.to_string()))?;
     if !config.prefix.is_empty() {
         backend = Arc::new(PrefixStore::new(backend, config.prefix.as_str()));
     }
-    Ok(add_layers(backend, config, metrics))
+    Ok(MeteredStore { store: add_layers(backend, config, metrics.clone()), metrics })
 }
 
 /// Like [`open()`], but retries indefinitely while the bucket is unavailable or does not exist yet. Calls
@@ -54,10 +67,10 @@ pub async fn open_when_usable(
     config: &StoreConfig,
     registry: &Registry,
     on_failure: impl Fn(&Error),
-) -> Result<Arc<dyn ObjectStore>> {
+) -> Result<MeteredStore> {
     let mut failures = 0;
     loop {
-        match open(config, registry).await {
+        match open_with_metrics(config, registry).await {
             Err(error @ Error::Unusable { .. }) => on_failure(&error),
             opened => return opened,
         }

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::join_all;
+use skald_cluster::quorum::Guarantee;
 use skald_cluster::ring::RingMember;
-use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
+use skald_cluster::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{AbsentIngester, View};
 use skald_ingester::Instance;
 use skald_model::TenantId;
 use skald_rpc::Ingester;
-use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
 use skald_storage::presence;
 use skald_storage::registry::{Registration, Registry};
@@ -61,12 +61,12 @@ pub(super) async fn flush_servers(config: &Config, args: &BackupArgs, source: &C
 
 /// Returns gRPC clients for the registered ingesters, which authenticate as a member of the cluster.
 fn connect(config: &Config, registered: Vec<Registration>) -> Result<View> {
-    // An ingester's written factor is the replication factor with which its unflushed entries were written. If
-    // the factor is unknown, assume that no other ingester has a copy of them.
-    let mut factors = BTreeMap::new();
+    let mut guarantees = BTreeMap::new();
     let mut plan = ViewPlan::default();
-    for Registration { name, zone, address, written_factor, .. } in registered {
-        factors.insert(name.clone(), written_factor.unwrap_or(1));
+    for Registration { name, zone, address, written_factor, spans_zones, .. } in registered {
+        // If the factor is unknown, assume that no other ingester has a copy of the entries.
+        guarantees
+            .insert(name.clone(), Guarantee { written_factor: written_factor.or(Some(1)), spans_zones });
         if address.is_empty() {
             plan.absent.push(AbsentIngester { name, zone });
         } else {
@@ -76,10 +76,11 @@ fn connect(config: &Config, registered: Vec<Registration>) -> Result<View> {
 
     let client = &config.ingester_client;
     let tls = ClientTls::load(CLIENT_TLS, &client.grpc_client_config)?;
-    let builder =
-        ViewBuilder::new(client.rpc.clone(), MessageLimits::default(), tls, config.common.replication_factor);
-    let view = builder.with_tokens(load_tokens(config)?).build(&plan, &LocalServices::default());
-    Ok(view.with_written_factors(factors))
+    let connector =
+        Connector { config: client.rpc.clone(), tls, tokens: load_tokens(config)?, ..Connector::default() };
+    let view =
+        ViewBuilder::new(connector, config.common.replication_factor).build(&plan, &LocalServices::default());
+    Ok(view.with_guarantees(guarantees))
 }
 
 /// Flushes a read quorum of ingesters, which holds every acknowledged entry.
@@ -87,16 +88,17 @@ async fn flush_cluster(view: &View, tenants: &[String]) -> Result<()> {
     let results =
         join_all(view.ingesters().iter().map(|member| flush_ingester(&*member.service, tenants))).await;
 
-    let mut missing: Vec<_> = view.absent().iter().map(|absent| (&*absent.name, &*absent.zone)).collect();
+    let mut missing = Vec::new();
+    let mut names: Vec<_> = view.absent().iter().map(|absent| absent.name.as_str()).collect();
     for (index, result) in results.into_iter().enumerate() {
         if let Err(error) = result {
             let name = &*view.ingesters()[index].name;
             println!("warning: failed to flush ingester {name}: {error:#}");
-            missing.push((name, view.zone(index)));
+            missing.push(index);
+            names.push(name);
         }
     }
 
-    let names: Vec<_> = missing.iter().map(|(name, _)| *name).collect();
     ensure!(view.has_read_quorum_without(missing), "these ingesters were not flushed: {}", names.join(", "));
     Ok(())
 }

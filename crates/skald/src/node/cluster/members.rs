@@ -28,8 +28,8 @@ const UNHEALTHY: &str = "Unhealthy";
 impl Cluster {
     /// Deregisters a dead ingester once the other replicas have flushed every entry that it may have held.
     ///
-    /// With a write quorum above 1, every entry that the dead ingester acknowledged is also on another one.
-    /// If only one ingester is absent, and the others have no unflushed entries stamped before it died, the
+    /// If the reachable ingesters are a read quorum, every entry that the dead ingester acknowledged is also on one of
+    /// them. Once they have no unflushed entries stamped before it died, the
     /// tables contain all its entries. `margin` allows for clock skew and in-flight pushes.
     pub(super) async fn run_dead_ingester_cleanup(
         self: Arc<Self>,
@@ -86,13 +86,13 @@ impl Cluster {
 
 /// Returns an absent ingester that may be deregistered once the others have flushed.
 ///
-/// If several ingesters are absent, they may hold the only copies of an entry, so they stay registered until
+/// Without a read quorum, the absent ingesters may hold the only copies of an entry, so they stay registered until
 /// they return. The exception is a *lost WAL*: a placeholder that an ingester registers when it restarts with a
 /// wiped disk. Its entries never return, so waiting is futile.
 fn cleanup_candidate(view: &View) -> Option<&AbsentIngester> {
     let absent = view.absent();
     let are_all_lost = absent.iter().all(|ingester| Registration::is_lost_wal(&ingester.name));
-    if absent.len() == 1 || are_all_lost { absent.first() } else { None }
+    if view.has_read_quorum_without([]) || are_all_lost { absent.first() } else { None }
 }
 
 /// Returns `None` if the ingester fails to respond in time.
@@ -109,8 +109,7 @@ pub(super) fn is_flushed_through(
     progress: &[Option<FlushProgress>],
     horizon: i64,
 ) -> bool {
-    // The written factor is the replication factor with which the ingester's unflushed entries were written.
-    let was_replicated = view.written_factor(dead) > 1;
+    let was_replicated = view.quorums().can_read_without([dead]);
     if !was_replicated || progress.is_empty() || progress.len() != view.ingesters().len() {
         return false;
     }

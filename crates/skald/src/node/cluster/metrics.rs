@@ -7,6 +7,7 @@ use skald_runtime::MetricFactory;
 pub(super) struct ViewMetrics {
     members: IntGaugeVec,
     missing_ingesters: IntGauge,
+    standing_down: IntGaugeVec,
 }
 
 impl ViewMetrics {
@@ -22,7 +23,16 @@ impl ViewMetrics {
                 "skald_cluster_missing_ingesters",
                 "Number of unreachable ingesters that may hold unflushed entries.",
             )?,
+            standing_down: factory.gauge_vec(
+                "skald_cluster_standing_down",
+                "Whether this member leaves a role to others, because it cannot do the work and they can.",
+                &["role"],
+            )?,
         })
+    }
+
+    pub(super) fn set_standing_down(&self, role: Role, is_standing_down: bool) {
+        self.standing_down.with_label_values(&[role.name()]).set(i64::from(is_standing_down));
     }
 
     pub(super) fn update(&self, view: &View) {

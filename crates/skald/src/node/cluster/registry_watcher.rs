@@ -3,13 +3,14 @@
 //! The registry has one object per ingester that may hold unflushed entries. Queries count an absent ingester
 //! as a missing replica.
 //!
-//! Each registration has the ingester's [written factor](super).
+//! Each registration has the ingester's [`Guarantee`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use skald_cluster::quorum::Guarantee;
 use skald_cluster::{AbsentIngester, MemberInfo, Role, State};
 use skald_runtime::CancellationToken;
 use skald_storage::registry::{self, Registration, Registry};
@@ -51,9 +52,11 @@ impl RegisteredIngesters {
             .collect()
     }
 
-    /// Returns the known written factors, by ingester name.
-    pub(super) fn written_factors(&self) -> BTreeMap<String, usize> {
-        self.iter().filter_map(|ingester| Some((ingester.name.clone(), ingester.written_factor?))).collect()
+    /// Returns what the ingesters have promised, by name.
+    pub(super) fn guarantees(&self) -> BTreeMap<String, Guarantee> {
+        let guarantee =
+            |&Registration { written_factor, spans_zones, .. }| Guarantee { written_factor, spans_zones };
+        self.iter().map(|ingester| (ingester.name.clone(), guarantee(ingester))).collect()
     }
 
     /// Merges a registry listing with the current members, which may have registered since.
@@ -75,12 +78,14 @@ impl RegisteredIngesters {
                     name: info.name.clone(),
                     zone: info.zone.clone(),
                     address: info.grpc_addr.clone(),
+                    spans_zones: info.guarantee.spans_zones,
                     ..Registration::default()
                 });
 
-                // Either source may be outdated, and the lower factor is the safe one.
+                // Either source may be outdated, and the weaker guarantee is the safe one.
                 registration.written_factor =
-                    registration.written_factor.into_iter().chain(info.written_factor).min();
+                    registration.written_factor.into_iter().chain(info.guarantee.written_factor).min();
+                registration.spans_zones &= info.guarantee.spans_zones;
             }
         }
     }
@@ -95,7 +100,7 @@ pub(super) struct RegistryWatcher {
     registration: parking_lot::Mutex<Option<Registration>>,
     /// Set during shutdown, when a missing registration must not be restored.
     is_leaving: AtomicBool,
-    /// Serializes `set_written_factor` and `deregister`, so that an update cannot recreate a removed registration.
+    /// Serializes `set_guarantee` and `deregister`, so that an update cannot recreate a removed registration.
     write_lock: Semaphore,
 }
 
@@ -130,13 +135,14 @@ impl RegistryWatcher {
         self.registration.lock().as_ref()?.written_factor
     }
 
-    /// Changes the written factor in this process's registration, unless it is leaving.
-    pub(super) async fn set_written_factor(&self, factor: usize) -> registry::Result<()> {
+    /// Changes the guarantee in this process's registration, unless it is leaving.
+    pub(super) async fn set_guarantee(&self, guarantee: Guarantee) -> registry::Result<()> {
+        let Guarantee { written_factor, spans_zones } = guarantee;
         let _guard = self.write_lock.acquire().await;
         let registration = self.registration.lock().clone();
         match registration {
             Some(registration) if !self.is_leaving.load(Ordering::Acquire) => {
-                self.register(Registration { written_factor: Some(factor), ..registration }).await
+                self.register(Registration { written_factor, spans_zones, ..registration }).await
             }
             _ => Ok(()),
         }

@@ -3,30 +3,17 @@
 use std::sync::Arc;
 
 use skald_cluster::View;
-use skald_cluster::view_builder::{LocalServices, ViewBuilder, ViewPlan};
+use skald_cluster::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{MemberInfo, Role, State};
-use skald_rpc::grpc::ClientConfig;
 use skald_rpc::ingester::FlushProgress;
-use skald_runtime::grpc::MessageLimits;
 use skald_storage::registry::Registration;
 
 use super::members::is_flushed_through;
 use super::registry_watcher::RegisteredIngesters;
 
 fn member(name: &str, state: State) -> MemberInfo {
-    MemberInfo {
-        name: name.into(),
-        generation: 1,
-        gossip_addr: ([127, 0, 0, 1], 7946).into(),
-        roles: vec![Role::Ingester],
-        state,
-        zone: "z".into(),
-        grpc_addr: "127.0.0.1:9095".into(),
-        http_addr: String::new(),
-        num_tokens: 4,
-        known_ingesters: Vec::new(),
-        written_factor: None,
-    }
+    let joining = MemberInfo::new(name, 1, ([127, 0, 0, 1], 7946).into(), &[Role::Ingester]);
+    MemberInfo { state, zone: "z".into(), grpc_addr: "127.0.0.1:9095".into(), num_tokens: 4, ..joining }
 }
 
 fn registration(name: &str) -> Registration {
@@ -35,8 +22,7 @@ fn registration(name: &str) -> Registration {
         zone: "z".into(),
         started_at: 1,
         address: "x".into(),
-        incarnation: String::new(),
-        written_factor: None,
+        ..Registration::default()
     }
 }
 
@@ -71,8 +57,7 @@ fn left_state_overrides_stale_listing() {
 /// Returns a cluster view with the active ingesters `a` and `b`.
 fn view(replication_factor: usize) -> Arc<View> {
     let members = [member("a", State::Active), member("b", State::Active)];
-    let mut builder =
-        ViewBuilder::new(ClientConfig::default(), MessageLimits::default(), None, replication_factor);
+    let mut builder = ViewBuilder::new(Connector::default(), replication_factor);
     Arc::new(builder.build(&ViewPlan::new(&members, &[]), &LocalServices::default()))
 }
 

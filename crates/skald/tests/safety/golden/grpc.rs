@@ -99,7 +99,7 @@ impl Calls<'_> {
             },
             batch: Arc::new(Batch { streams, entries: entries() }),
             write_through: false,
-            write_quorum: 1,
+            write_quorum: skald_rpc::ingester::WriteQuorum { size: 1, spans_zones: false },
         };
         self.runtime.block_on(self.ingester("ingester-push").push(push)).unwrap().into_result().unwrap();
     }

@@ -1,0 +1,98 @@
+//! Keeps a ruler that has fallen behind from sending alerts that another ruler has resolved since.
+//!
+//! In a partition, both sides may own a group. The side that gets answers to its queries saves newer state than the
+//! other, so the store decides: a ruler is *superseded* if another has saved a later evaluation. It then continues from
+//! that state.
+
+use std::time::Duration;
+
+use skald_model::Timestamp;
+use skald_model::time::TimestampExt as _;
+
+use super::{GroupName, GroupRunner};
+use crate::state_store::alert_save_delay;
+
+/// Allows for the time that a query and a save take.
+const SAVE_MARGIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// What the store says about the other rulers' work on a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rivals {
+    /// No other ruler evaluates the group.
+    None,
+    /// This ruler has the state of another one, which may still be evaluating the group.
+    MaybeActive,
+    /// Another ruler has saved a later evaluation.
+    Ahead,
+    /// The store does not respond, and this ruler has this reason to expect a rival.
+    Unknown(Option<Doubt>),
+}
+
+/// What has happened since this ruler was last sure that its state is the newest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Doubt {
+    /// Another ruler has owned the group. It may share the fault, and not have started.
+    WasPaused,
+    /// This ruler was cut off from most of the cluster.
+    WasCutOff,
+}
+
+impl GroupRunner {
+    pub(super) fn record_doubt(&self, doubt: Doubt) {
+        let mut current = self.group.doubt.lock();
+        *current = (*current).max(Some(doubt));
+    }
+
+    /// Returns `true` if the result of the evaluation at `time` must be discarded.
+    pub(super) async fn is_superseded(&self, time: Timestamp) -> bool {
+        // No rival can be further than an evaluation that is on time.
+        while self.is_overdue(time) {
+            match self.find_rivals().await {
+                Rivals::Ahead => return true,
+                Rivals::Unknown(Some(_)) => tokio::time::sleep(RETRY_DELAY).await,
+                Rivals::None | Rivals::MaybeActive | Rivals::Unknown(None) => break,
+            }
+        }
+        *self.group.doubt.lock() = None;
+        false
+    }
+
+    pub(super) async fn find_rivals(&self) -> Rivals {
+        let Some(evaluations) = self.context.state_store.evaluations_by_others(self.tenant()).await else {
+            return Rivals::Unknown(*self.group.doubt.lock());
+        };
+        let theirs: Option<Timestamp> = evaluations.get(&self.name()).copied();
+        let own = self.group.state.lock().last_evaluation;
+
+        let longest_gap = self.group.interval + alert_save_delay(self.resend_period()) + SAVE_MARGIN;
+        if theirs > own {
+            Rivals::Ahead
+        } else if theirs == own && theirs > Some(self.now().minus(longest_gap)) {
+            Rivals::MaybeActive
+        } else {
+            Rivals::None
+        }
+    }
+
+    /// Replaces the group's state with the newest one in the store. If that fails, the next check finds the ruler
+    /// superseded again.
+    pub(super) async fn adopt_newest_state(&self) {
+        match self.context.state_store.load(self.tenant(), &self.context.state_store.reservation()).await {
+            Ok(mut states) => match states.remove(&self.name()) {
+                Some(state) if state.last_evaluation > self.group.state.lock().last_evaluation => {
+                    return self.group.restore(state);
+                }
+                _ => {}
+            },
+            Err(error) => {
+                tracing::warn!(tenant = %self.tenant(), %error, "failed to load the state of another ruler")
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+
+    fn name(&self) -> GroupName {
+        GroupName::new(&self.group.id.namespace, &self.group.id.name)
+    }
+}
