@@ -18,7 +18,8 @@ jobs:
     # .ci/run installs Debian packages.
     container:
       image: rust:1.95-bookworm
-      options: --init
+      # The partition test creates network namespaces.
+      options: --init --privileged
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4

@@ -19,7 +19,7 @@ mod table;
 mod two_replicas;
 pub(crate) mod upgrade;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -143,7 +143,8 @@ pub(crate) struct Shared {
     delete_rounds: DeleteRounds,
     expiring: ExpiringEntries,
     queries_succeeded: AtomicU64,
-    queries_failed: AtomicU64,
+    /// How often pushes and queries have failed, by reason.
+    failures: Mutex<BTreeMap<String, u64>>,
     findings: Mutex<Vec<String>>,
 }
 
@@ -151,6 +152,20 @@ impl Shared {
     fn add_finding(&self, text: String) {
         println!("cluster-test FINDING: {text}");
         self.findings.lock().expect("lock poisoned").push(text);
+    }
+
+    fn add_failure(&self, reason: &str) {
+        // Drop what differs between requests, such as ports, times and parameters.
+        let reason: String = reason.chars().filter(|c| !c.is_ascii_digit()).take(300).collect();
+        *self.failures.lock().expect("lock poisoned").entry(reason).or_default() += 1;
+    }
+
+    /// Returns the gateways that a load balancer would use: the ready ones, or all if none is.
+    fn ready_gateways(&self) -> Vec<Client> {
+        let is_ready =
+            |gateway: &&Client| gateway.get("/ready", &[]).is_ok_and(|response| response.status == 200);
+        let ready: Vec<_> = self.gateways.iter().filter(is_ready).cloned().collect();
+        if ready.is_empty() { self.gateways.clone() } else { ready }
     }
 
     fn is_stopped(&self) -> bool {
@@ -226,7 +241,7 @@ fn run_scenario(
         delete_rounds: DeleteRounds::default(),
         expiring: ExpiringEntries::new(now, expiry),
         queries_succeeded: AtomicU64::new(0),
-        queries_failed: AtomicU64::new(0),
+        failures: Mutex::default(),
         findings: Mutex::default(),
     };
     if let Err(error) = run_workload(&shared, || scenario(&mut members, &shared)) {
@@ -281,10 +296,12 @@ fn finish(members: &mut Members, archive: &Archive, shared: &Shared, options: &O
         shared.pushers.iter().map(|p| p.max_latency_ms.load(Ordering::Relaxed)).max().unwrap_or(0);
     println!(
         "cluster-test: {entries} entries acknowledged, {retries} push retries, max push latency \
-         {max_latency_ms} ms; {} queries succeeded, {} failed",
-        shared.queries_succeeded.load(Ordering::Relaxed),
-        shared.queries_failed.load(Ordering::Relaxed)
+         {max_latency_ms} ms; {} queries succeeded",
+        shared.queries_succeeded.load(Ordering::Relaxed)
     );
+    for (reason, count) in &*shared.failures.lock().expect("lock poisoned") {
+        println!("cluster-test: {count} failed: {reason}");
+    }
     if entries == 0 {
         shared.add_finding("no push was acknowledged".into());
     }

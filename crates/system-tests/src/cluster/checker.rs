@@ -36,7 +36,7 @@ pub(super) fn run(shared: &Shared, index: usize) {
             }
             // A failed query is not a wrong result, so errors are tolerated for a limited time.
             Err(error) => {
-                shared.queries_failed.fetch_add(1, Ordering::Relaxed);
+                shared.add_failure(&format!("query: {error:#}"));
                 if last_response.elapsed() > MAX_UNAVAILABILITY {
                     shared.add_finding(format!("no query succeeded for {MAX_UNAVAILABILITY:?}: {error:#}"));
                     last_response = Instant::now();
@@ -47,10 +47,11 @@ pub(super) fn run(shared: &Shared, index: usize) {
     }
 }
 
-/// Runs one query through a random gateway. A wrong result is a finding, and a failed query an error.
+/// Runs one query through a random ready gateway. A wrong result is a finding, and a failed query an error.
 fn random_query(shared: &Shared, random: &mut Random) -> Result<Option<String>> {
     let pusher = random.index(shared.pushers.len());
-    let gateway = &shared.gateways[random.index(shared.gateways.len())];
+    let gateways = shared.ready_gateways();
+    let gateway = &gateways[random.index(gateways.len())];
     match random.within(0..100) {
         0..50 => count(shared, gateway, pusher),
         50..70 => read_sample(shared, gateway, pusher, random),

@@ -53,8 +53,6 @@ pub(super) fn entry(start: i64, seed: u64, pusher: usize, number: u64) -> Entry 
 pub(super) fn run(shared: &Shared, pusher: usize) {
     let mut random = Random::new(shared.seed, 0xc105 + pusher as u64);
     let progress = &shared.pushers[pusher];
-    // After a failure, the client waits 20 to 200 ms and tries the next gateway.
-    let mut client = Pusher::new(&shared.gateways, Random::new(random.next(), 0), 20..200);
 
     while !shared.is_stopped() {
         let first = progress.sent();
@@ -62,9 +60,12 @@ pub(super) fn run(shared: &Shared, pusher: usize) {
         let streams = build_streams(shared, pusher, first..first + count);
         progress.sent.store(first + count, Ordering::SeqCst);
 
+        // After a failure, the client waits 20 to 200 ms and tries the next gateway.
+        let mut client = Pusher::new(&shared.ready_gateways(), Random::new(random.next(), 0), 20..200);
         let start = Instant::now();
         let pushed = client.push(&streams, |failure| {
             progress.retries.fetch_add(1, Ordering::Relaxed);
+            shared.add_failure(&format!("push: {}", failure.message));
             retry_until_timeout(&failure)
         });
         if let Err(error) = pushed {

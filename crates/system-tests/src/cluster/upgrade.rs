@@ -1,7 +1,8 @@
 //! Upgrades a cluster member by member, and rolls it back, under the workload of the chaos test and with rules.
 //!
 //! The members are replaced in the same order both times, so each build calls each role of the other. Unlike in
-//! the chaos test, the cluster must work completely after every step.
+//! the chaos test, the cluster must work completely after every step, and no request of a client that follows `/ready`
+//! may fail.
 
 mod alerts;
 mod standalone;
@@ -64,10 +65,10 @@ fn roll_out(
     shared: &Shared,
     alerts: &Alerts,
 ) -> Result<()> {
-    for (position, member) in members.permanent_members().enumerate() {
+    for member in members.permanent_members() {
         let phase = format!("after the {name} of {}", member.name);
         // A killed ingester leaves its WAL to the other build.
-        if position % 2 == 0 { member.stop() } else { member.kill() }?;
+        if member.name == "ingester-2" { member.kill() } else { member.stop() }?;
         binary.clone_into(&mut member.setup.binary);
         member.spawn()?;
         member.wait_ready().context(phase.clone())?;
@@ -92,6 +93,8 @@ fn check_service(shared: &Shared, alerts: &Alerts, phase: &str) -> Result<()> {
 
     checker::count_all(shared, phase)?;
     ensure!(shared.findings.lock().expect("lock poisoned").is_empty(), "a push or a query went wrong");
+    let failures = shared.failures.lock().expect("lock poisoned");
+    ensure!(failures.is_empty(), "requests failed: {failures:#?}");
     Ok(())
 }
 
