@@ -234,8 +234,8 @@ impl Membership {
     /// queries could miss entries that it accepts.
     pub async fn wait_until_discovered(&self) {
         let is_frontend = |member: &MemberInfo| member.has_role(Role::QueryFrontend);
-        while let Err(members) =
-            self.wait_for_acknowledgments(State::Joining, is_frontend, JOIN_WARN_AFTER).await
+        while let Some(members) =
+            self.missing_acknowledgments(State::Joining, is_frontend, JOIN_WARN_AFTER).await
         {
             tracing::warn!(
                 members,
@@ -247,8 +247,8 @@ impl Membership {
     /// Waits until the other members have acknowledged that this process is active. One that takes longer than the
     /// failure timeout is at fault itself, or of version 0.1.
     pub async fn wait_until_known(&self) {
-        if let Err(members) =
-            self.wait_for_acknowledgments(State::Active, |_| true, self.failure_timeout).await
+        if let Some(members) =
+            self.missing_acknowledgments(State::Active, |_| true, self.failure_timeout).await
         {
             tracing::info!(members, "becoming ready without the acknowledgment of some members");
         }
@@ -256,12 +256,12 @@ impl Membership {
     }
 
     /// Waits until each `relevant` member has acknowledged `state`. After `timeout`, returns the names of the others.
-    async fn wait_for_acknowledgments(
+    async fn missing_acknowledgments(
         &self,
         state: State,
         relevant: fn(&MemberInfo) -> bool,
         timeout: Duration,
-    ) -> Result<(), String> {
+    ) -> Option<String> {
         let announcement = format_announcement(&self.name, self.handle.chitchat_id().generation_id, state);
         let is_pending =
             |member: &&MemberInfo| relevant(member) && member.has_not_acknowledged(&announcement);
@@ -270,12 +270,12 @@ impl Membership {
         let mut members = self.members.clone();
         let acknowledged = members.wait_for(|members| !members.iter().any(|member| is_pending(&member)));
         if tokio::time::timeout(timeout, acknowledged).await.is_ok() {
-            return Ok(());
+            return None;
         }
 
         let members = self.members.borrow();
         let pending: Vec<_> = members.iter().filter(is_pending).map(|member| member.name.as_str()).collect();
-        Err(pending.join(", "))
+        Some(pending.join(", "))
     }
 
     /// Records the response to a probe of the member that gossips on `gossip_addr`.

@@ -236,6 +236,25 @@ impl View {
         self.is_complete && self.quorums.can_read_without(missing.chain(absent))
     }
 
+    /// Returns a view for a read that needs none of the ingesters `names`, whether they are reachable or absent.
+    #[must_use]
+    pub fn without_ingesters(&self, names: &[String]) -> Self {
+        let ingesters = self
+            .ring
+            .members()
+            .iter()
+            .zip(&self.ingesters)
+            .filter(|(member, _)| !names.contains(&member.name));
+        let ingesters = ingesters.map(|(member, ingester)| (member.clone(), ingester.service.clone()));
+        Self {
+            absent: self.absent.iter().filter(|ingester| !names.contains(&ingester.name)).cloned().collect(),
+            quorums: self.quorums.clone(),
+            health: self.health.clone(),
+            is_complete: self.is_complete,
+            ..Self::new(ingesters.collect(), self.queriers.clone(), self.replication_factor())
+        }
+    }
+
     /// Returns the quorums of the reachable and the absent ingesters.
     pub fn quorums(&self) -> &Quorums {
         &self.quorums
@@ -355,7 +374,8 @@ impl Topology {
 
     /// Sets the value of [`Self::frontend_handover`].
     pub fn set_frontend_handover(&self, handover: Option<Handover>) {
-        self.frontend_handover
-            .send_if_modified(|value| std::mem::replace(value, handover.clone()) != handover);
+        if *self.frontend_handover.borrow() != handover {
+            self.frontend_handover.send_replace(handover);
+        }
     }
 }

@@ -65,7 +65,8 @@ use skald_cluster::{Topology, View};
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
 use skald_model::limits::Behavior;
-use skald_model::{Error, Kind, LabelPolicy, Limits, QueryStats, Result, TenantId, TenantLimits};
+use skald_model::time::TimestampExt as _;
+use skald_model::{Error, Kind, LabelPolicy, Limits, QueryStats, Result, TenantId, TenantLimits, TimeRange};
 use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
@@ -77,6 +78,7 @@ use skald_rpc::tail::{TailQuery, TailStream};
 use skald_rpc::tasks::{FieldColumnStats, StreamStats};
 use skald_runtime::pool::{Cancellation, WorkPool};
 use skald_runtime::{Clock, FairQueue};
+use skald_storage::registry::{self, MIN_FLOOR_AGE};
 use skald_storage::table::{Catalog, ObjectKind, TableView};
 use tokio::time::Instant;
 
@@ -100,6 +102,7 @@ const MAX_SKIPPED_BLOCKS: usize = 64;
 pub struct Frontend {
     topology: Arc<Topology>,
     catalog: Arc<Catalog>,
+    ingester_registry: Arc<registry::Registry>,
     limits: Arc<dyn TenantLimits>,
     clock: Arc<dyn Clock>,
     memory: QueryMemory,
@@ -152,6 +155,7 @@ impl Frontend {
             queriers: QuerierPool::new(topology.clone(), queue, config.max_tasks_per_querier),
             topology,
             resolver: Arc::new(Resolver::new(catalog.clone(), limits.clone(), config.retention_enabled)),
+            ingester_registry: Arc::new(registry::Registry::new(catalog.store().clone())),
             catalog,
             limits,
             clock,
@@ -227,9 +231,12 @@ impl Frontend {
     /// A block that was vacuumed (deleted from the object store) since the snapshot surfaces as a corrupt block.
     /// If the latest table version no longer has the block, the snapshot was merely stale, and the query is retried.
     /// Otherwise the corruption is real: the query fails or, with `query_partial_data`, is retried without the block.
+    ///
+    /// If too many ingesters are unreachable, the query is retried without those that hold nothing in `range`.
     async fn with_snapshot<T, F>(
         &self,
         tenant: &TenantId,
+        range: TimeRange,
         warnings: &Warnings,
         attempt: impl FnMut(Arc<Replicas>, TableView, RemovalRules) -> F,
     ) -> Result<T>
@@ -239,13 +246,14 @@ impl Frontend {
         tokio::select! {
             biased;
             error = self.handover_begun(tenant) => Err(error),
-            result = self.retry_stale_snapshots(tenant, warnings, attempt) => result,
+            result = self.retry_stale_snapshots(tenant, range, warnings, attempt) => result,
         }
     }
 
     async fn retry_stale_snapshots<T, F>(
         &self,
         tenant: &TenantId,
+        range: TimeRange,
         warnings: &Warnings,
         mut attempt: impl FnMut(Arc<Replicas>, TableView, RemovalRules) -> F,
     ) -> Result<T>
@@ -254,8 +262,13 @@ impl Frontend {
     {
         let mut stale_attempts = 0;
         let mut skipped_blocks = Vec::new();
+        let mut unneeded = Vec::new();
         loop {
-            let replicas = self.replicas(tenant, self.topology.view(), warnings);
+            let mut view = self.topology.view();
+            if !unneeded.is_empty() {
+                view = Arc::new(view.without_ingesters(&unneeded));
+            }
+            let replicas = self.replicas(tenant, view, warnings);
             let freshness = if stale_attempts == 0 { Freshness::Cached } else { Freshness::Latest };
             let mut snapshot = self.snapshot(tenant, freshness).await?;
             // Delete requests depend on the table version, so resolve the rules again on each attempt.
@@ -264,7 +277,7 @@ impl Frontend {
                 snapshot = snapshot.without_blocks(skipped_blocks.clone());
             }
 
-            let error = match attempt(replicas, snapshot, rules).await {
+            let error = match attempt(replicas.clone(), snapshot, rules).await {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             };
@@ -283,6 +296,12 @@ impl Frontend {
                 // The block has left the table, for example through a compaction, and may have been vacuumed.
                 Some(_) => {}
                 None if error.kind == Kind::SnapshotTooOld => self.metrics.snapshot_too_old.inc(),
+                None if unneeded.is_empty() && !replicas.has_read_quorum_without(&[]) => {
+                    unneeded = Box::pin(self.ingesters_without_entries(range)).await;
+                    if unneeded.is_empty() {
+                        return Err(error);
+                    }
+                }
                 None => return Err(error),
             }
 
@@ -292,6 +311,19 @@ impl Frontend {
                 return Err(Error::unavailable(message));
             }
         }
+    }
+
+    /// Returns the ingesters whose [floor](skald_storage::registry::Registration::floor) is above `range`. What they have
+    /// acknowledged in it is in every snapshot that is taken after this call.
+    async fn ingesters_without_entries(&self, range: TimeRange) -> Vec<String> {
+        if range.end >= self.clock.now().minus(MIN_FLOOR_AGE) {
+            return Vec::new();
+        }
+        let registrations = self.ingester_registry.list().await.unwrap_or_default().into_iter();
+        registrations
+            .filter(|ingester| ingester.floor > Some(range.end))
+            .map(|ingester| ingester.name)
+            .collect()
     }
 
     /// Prepares a fan-out to the ingesters in `view` for a query of `tenant`.

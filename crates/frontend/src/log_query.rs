@@ -131,7 +131,7 @@ async fn read_page(
 ) -> Result<LogPage> {
     let task = &task;
     frontend
-        .with_snapshot(&task.tenant, warnings, |replicas, table, rules| async move {
+        .with_snapshot(&task.tenant, task.range, warnings, |replicas, table, rules| async move {
             let selector = &plan.scan.selector;
             let rules = rules.within(task.range);
             frontend.check_log_bytes(&task.tenant, selector, task.range, &replicas, &table, &rules).await?;

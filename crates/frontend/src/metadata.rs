@@ -295,7 +295,8 @@ where
     // Metadata responses cannot carry warnings, so they are discarded.
     let warnings = Warnings::default();
     let limits = frontend.limits.for_tenant(&task.tenant);
-    with_timeout(&limits, frontend.with_snapshot(&task.tenant, &warnings, attempt)).await
+    with_timeout(&limits, frontend.with_snapshot(&task.tenant, whole_days(task.range), &warnings, attempt))
+        .await
 }
 
 /// Finds the matching streams in the ingesters and in `snapshot`. Applies the delete and retention `rules`

@@ -331,9 +331,9 @@ async fn aggregate_tenant(
     };
 
     let query = &*query;
+    let range = read_range(query, steps);
     frontend
-        .with_snapshot(tenant, warnings, |replicas, snapshot, rules| {
-            let range = read_range(query, steps);
+        .with_snapshot(tenant, range, warnings, |replicas, snapshot, rules| {
             let rules = rules.within(range);
             let max_bytes = ReadLimit::new(limits, replicas.view()).bytes();
             let task = MetricTask { removals: rules.to_spec(), max_bytes, ..task.clone() };

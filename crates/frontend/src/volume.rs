@@ -322,9 +322,10 @@ async fn tenant_volumes(
     let task = VolumesTask { streams: StreamsTask { tenant, range, selectors, removals: None }, spec };
 
     let warnings = Warnings::default();
-    let query = frontend.with_snapshot(&task.streams.tenant, &warnings, |replicas, snapshot, rules| {
-        volumes_at(frontend, &task, replicas, snapshot, rules, &warnings)
-    });
+    let query =
+        frontend.with_snapshot(&task.streams.tenant, range, &warnings, |replicas, snapshot, rules| {
+            volumes_at(frontend, &task, replicas, snapshot, rules, &warnings)
+        });
     let volumes = with_timeout(limits, query).await?;
     Ok(Volumes { warnings: warnings.to_vec(), ..volumes })
 }

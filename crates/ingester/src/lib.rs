@@ -55,6 +55,7 @@ mod core;
 mod deletes;
 pub mod delta;
 mod fence;
+mod floor;
 mod flush;
 mod housekeeping;
 mod instance;

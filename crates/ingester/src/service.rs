@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use prometheus::Registry;
 use skald_cluster::Topology;
 use skald_model::time::SECOND;
-use skald_model::{Error, GroupVolume, Result, StreamId, TenantId, TenantLimits};
+use skald_model::{Error, GroupVolume, Result, StreamId, TenantId, TenantLimits, Timestamp};
 use skald_rpc::Rejections;
 use skald_rpc::ingester::{
     FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
@@ -37,6 +38,7 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::core::{AdmittedPush, ClusterMembership, Core};
+use crate::floor::{Change, Floor};
 use crate::instance::Instance;
 use crate::metrics::Metrics;
 use crate::optional_wal::OptionalWal;
@@ -66,6 +68,7 @@ pub struct Ingester {
     query_memory: QueryMemory,
     underreplicated_warning: LogThrottle,
     zones: parking_lot::Mutex<Zones>,
+    floor: Floor,
 }
 
 /// Ingester health, for readiness checks and status pages.
@@ -123,6 +126,7 @@ impl Ingester {
             query_memory,
             underreplicated_warning: LogThrottle::default(),
             zones: parking_lot::Mutex::new(Zones::Spanned),
+            floor: Floor::default(),
         });
 
         if let Some(replay) = replay
@@ -166,15 +170,49 @@ impl Ingester {
     pub async fn flush_replayed(&self) {
         loop {
             let is_replayed = self.core.unusable_tables.unreplayed_tenants().is_empty();
-            let mut tenants = self.core.all_tenants();
-            let first_lsn = self.core.wal.get().map_or(0, Wal::first_lsn);
-            tenants.retain(|tenant| tenant.lock().oldest_lsn().is_some_and(|lsn| lsn < first_lsn));
-
             // Errors need no logging here, because the flush workers have logged them.
-            if flush::flush_now(&self.core, tenants).await.is_ok() && is_replayed {
+            if flush::flush_now(&self.core, self.tenants_with_replayed()).await.is_ok() && is_replayed {
                 return;
             }
             tokio::time::sleep(self.core.config.flush_op_backoff_max).await;
+        }
+    }
+
+    fn tenants_with_replayed(&self) -> Vec<Arc<Tenant>> {
+        let mut tenants = self.core.all_tenants();
+        let first_lsn = self.core.wal.get().map_or(0, Wal::first_lsn);
+        tenants.retain(|tenant| tenant.lock().oldest_lsn().is_some_and(|lsn| lsn < first_lsn));
+        tenants
+    }
+
+    /// Keeps the ingester's [floor](skald_storage::registry::Registration::floor) up to date. `publish` must store it
+    /// durably, or return `false` to end this call.
+    pub async fn maintain_floor<'a>(
+        &self,
+        publish: &(dyn Fn(Option<Timestamp>) -> BoxFuture<'a, bool> + Sync),
+    ) {
+        // The timestamps of replayed entries are not tracked.
+        while !self.core.unusable_tables.unreplayed_tenants().is_empty()
+            || !self.tenants_with_replayed().is_empty()
+        {
+            self.floor.wait_for_check().await;
+        }
+
+        loop {
+            match self.floor.next_change(self.core.clock.now(), &|| self.oldest_stamp()) {
+                None => self.floor.wait_for_check().await,
+                Some(Change::Raise(floor)) => {
+                    if !publish(Some(floor)).await {
+                        return;
+                    }
+                }
+                Some(Change::Lift) => {
+                    if !publish(None).await {
+                        return;
+                    }
+                    self.floor.finish_lift();
+                }
+            }
         }
     }
 
@@ -372,9 +410,10 @@ impl skald_rpc::Ingester for Ingester {
 
         let IngesterPush { tenant, stamp, batch, write_through, write_quorum } = push;
         let write_through = write_through || self.is_underreplicated(write_quorum);
-        if batch.entries.refs.is_empty() {
+        let Some(oldest) = batch.entries.refs.iter().map(|entry| entry.timestamp).min() else {
             return Ok(Rejections::default());
-        }
+        };
+        let _late_push = self.floor.admit(oldest, stamp.second, self.core.clock.now()).await?;
 
         let tenant_state = self.core.get_or_create_tenant(&tenant);
         if write_through {

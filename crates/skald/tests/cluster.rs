@@ -364,3 +364,38 @@ fn backup_needs_the_ingesters_and_restore_refuses_them() {
     gateway.kill();
     assert!(cluster.run(&restore).status.success());
 }
+
+#[test]
+fn old_days_need_no_ingester_unless_it_holds_late_entries() {
+    const DAY: i64 = 86_400_000_000_000;
+    let cluster = Cluster::new();
+    let gateway = cluster.start_with_factor("gateway", "distributor,query-frontend,querier", 1);
+    let old = now() - 3 * DAY;
+    let query = format!(
+        "/loki/api/v1/query_range?query=%7Bapp%3D%22test%22%7D&start={}&end={}",
+        old - DAY,
+        old + DAY
+    );
+    let registration = cluster.data("tables/_skald/ingesters/a.json");
+    let has_floor = || std::fs::read_to_string(&registration).is_ok_and(|json| json.contains("floor"));
+    let start_ingester = || {
+        let ingester = cluster.start_with_factor("a", "ingester", 1);
+        ingester.wait_for_status("/ready", 200);
+        gateway.wait_for_status("/ready", 200);
+        ingester
+    };
+
+    let ingester = start_ingester();
+    poll_until(has_floor, || ingester.log());
+    gateway.push(&[(old, "late")]);
+    drop(ingester);
+    assert_contains(&gateway.get(&query).1, &["too many ingesters are unreachable"]);
+
+    let ingester = start_ingester();
+    assert_eq!(ingester.post("/flush", "text/plain", "").0, 204);
+    poll_until(has_floor, || ingester.log());
+    gateway.push(&[(now(), "recent")]);
+    drop(ingester);
+    assert_contains(&gateway.get(&query).1, &["success", "late"]);
+    assert_contains(&gateway.get("/loki/api/v1/labels").1, &["too many ingesters are unreachable"]);
+}

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::TryStreamExt;
 use object_store::path::Path;
@@ -21,6 +22,9 @@ pub type Result<T> = object_store::Result<T>;
 /// Path prefix of the registrations. It is not a valid tenant ID.
 const DIRECTORY: &str = "_skald/ingesters";
 const SUFFIX: &str = ".json";
+
+/// A [`Registration::floor`] is at least this far in the past.
+pub const MIN_FLOOR_AGE: Duration = Duration::from_hours(24);
 
 /// An ingester that may hold unflushed entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,10 @@ pub struct Registration {
     /// Whether the replicas of each of those entries are in distinct zones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spans_zones: bool,
+    /// Every entry that the ingester has acknowledged with a timestamp below this is in the table. The ingester removes
+    /// the floor before it accepts such an entry, so a reader must not rely on a cached value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floor: Option<i64>,
 }
 
 /// Separates the ingester name from the incarnation in the name of a lost WAL.
@@ -188,6 +196,7 @@ mod tests {
             incarnation: "i".into(),
             written_factor: Some(3),
             spans_zones: true,
+            floor: Some(1),
         }
     }
 

@@ -160,11 +160,13 @@ impl Quorum {
         // If the replicas cannot form a quorum, there is no other ingester to try. The first one therefore receives a
         // write-through request right away.
         let is_below_quorum = self.write_through_enabled && !self.can_form_quorum(&replicas);
-        let writer =
-            replicas.iter().copied().min_by_key(|replica| is_avoided[*replica]).filter(|_| is_below_quorum);
+        let first = replicas.iter().copied().min_by_key(|replica| is_avoided[*replica]);
         replicas
             .into_iter()
-            .map(|ingester| Destination { ingester, write_through: writer == Some(ingester) })
+            .map(|ingester| Destination {
+                ingester,
+                write_through: is_below_quorum && first == Some(ingester),
+            })
             .collect()
     }
 

@@ -86,7 +86,7 @@ impl GroupRunner {
                 _ => {}
             },
             Err(error) => {
-                tracing::warn!(tenant = %self.tenant(), %error, "failed to load the state of another ruler")
+                tracing::warn!(tenant = %self.tenant(), %error, "failed to load the state of another ruler");
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use futures::future::{join, join_all};
+use futures::future::{FutureExt as _, join, join_all};
 use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
@@ -199,7 +199,7 @@ impl Cluster {
     }
 
     /// Transitions this process to `Active`. Its services must already be listening on `grpc_port`. The
-    /// ingester rejects pushes until then.
+    /// ingester rejects pushes until then. Afterward, this keeps the ingester's registration up to date.
     pub(super) async fn activate(
         self: Arc<Self>,
         grpc_port: u16,
@@ -232,12 +232,13 @@ impl Cluster {
             ingester.finish_joining();
         }
         self.membership.set_state(State::Active).await;
-        let guarantee = async {
+        let promises = async {
             if let Some(ingester) = &ingester {
-                self.strengthen_guarantee(ingester).await;
+                let publish = |floor| self.publish_floor(floor).boxed();
+                join(self.strengthen_guarantee(ingester), ingester.maintain_floor(&publish)).await;
             }
         };
-        token.run_until_cancelled(join(self.become_known(), guarantee)).await;
+        token.run_until_cancelled(join(self.become_known(), promises)).await;
     }
 
     /// Publishes a stronger [`Guarantee`] each time that the ingester can give one.
@@ -268,7 +269,16 @@ impl Cluster {
 
     async fn publish_guarantee(&self, guarantee: Guarantee) {
         self.membership.set_guarantee(guarantee).await;
-        retry_forever(|| self.registry_watcher.set_guarantee(guarantee)).await;
+        let change = |registration: &mut Registration| {
+            registration.written_factor = guarantee.written_factor;
+            registration.spans_zones = guarantee.spans_zones;
+        };
+        retry_forever(|| self.registry_watcher.update(&change)).await;
+    }
+
+    async fn publish_floor(&self, floor: Option<Timestamp>) -> bool {
+        let change = |registration: &mut Registration| registration.floor = floor;
+        retry_forever(|| self.registry_watcher.update(&change)).await
     }
 
     /// Registers the ingester and returns once every query frontend either queries it or counts it as absent.
@@ -306,6 +316,7 @@ impl Cluster {
             incarnation: lineage.current().to_owned(),
             written_factor: Some(written_factor),
             spans_zones: false,
+            floor: None,
         };
         retry_forever(|| self.registry_watcher.register(registration.clone())).await;
 

@@ -192,7 +192,9 @@ impl DuplicateWatcher {
                 && let Ok(lost_wals) = self.presence.take_lost_wals(started).await
             {
                 has_reported = true;
-                lost_wals.iter().for_each(|lost| self.report_lost_wal(lost));
+                for lost in &lost_wals {
+                    self.report_lost_wal(lost);
+                }
             }
 
             let others = self.duplicates.get();

@@ -146,7 +146,7 @@ impl StoreMetrics {
         match result {
             Ok(_)
             | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
-                *self.unanswered_since.lock() = None
+                *self.unanswered_since.lock() = None;
             }
             Err(_) => failures.inc(),
         }

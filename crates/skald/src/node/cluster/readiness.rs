@@ -139,8 +139,11 @@ impl Cluster {
                 let since = previous.map_or_else(Instant::now, |previous| previous.since);
                 // Members that share a fault must hear of each other's before they decide.
                 let may_decide = since.elapsed() >= self.membership.propagation_delay();
-                let stand_down =
-                    should_stand_down(self.name(), role, members, last_decision).filter(|_| may_decide);
+                let stand_down = if may_decide {
+                    should_stand_down(self.name(), role, members, last_decision)
+                } else {
+                    None
+                };
                 ImpairedRole { impairment, since, stand_down }
             });
 
@@ -156,7 +159,7 @@ impl Cluster {
     fn report_role(&self, role: Role, was_standing_down: bool, cause: Option<Impairment>) {
         match (was_standing_down, cause) {
             (false, Some(reason)) => {
-                tracing::warn!(role = role.name(), %reason, "leaving this role to other members")
+                tracing::warn!(role = role.name(), %reason, "leaving this role to other members");
             }
             (true, None) => tracing::info!(role = role.name(), "resuming this role"),
             _ => {}

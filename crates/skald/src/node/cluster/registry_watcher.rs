@@ -100,7 +100,7 @@ pub(super) struct RegistryWatcher {
     registration: parking_lot::Mutex<Option<Registration>>,
     /// Set during shutdown, when a missing registration must not be restored.
     is_leaving: AtomicBool,
-    /// Serializes `set_guarantee` and `deregister`, so that an update cannot recreate a removed registration.
+    /// Serializes `update` and `deregister`, so that an update cannot recreate a removed registration.
     write_lock: Semaphore,
 }
 
@@ -135,16 +135,16 @@ impl RegistryWatcher {
         self.registration.lock().as_ref()?.written_factor
     }
 
-    /// Changes the guarantee in this process's registration, unless it is leaving.
-    pub(super) async fn set_guarantee(&self, guarantee: Guarantee) -> registry::Result<()> {
-        let Guarantee { written_factor, spans_zones } = guarantee;
+    /// Applies `change` to this process's registration. Returns `false`, and does nothing, if the process is leaving.
+    pub(super) async fn update(&self, change: &(dyn Fn(&mut Registration) + Sync)) -> registry::Result<bool> {
         let _guard = self.write_lock.acquire().await;
         let registration = self.registration.lock().clone();
         match registration {
-            Some(registration) if !self.is_leaving.load(Ordering::Acquire) => {
-                self.register(Registration { written_factor, spans_zones, ..registration }).await
+            Some(mut registration) if !self.is_leaving.load(Ordering::Acquire) => {
+                change(&mut registration);
+                self.register(registration).await.map(|()| true)
             }
-            _ => Ok(()),
+            _ => Ok(false),
         }
     }
 
@@ -224,7 +224,7 @@ impl RegistryWatcher {
                 name = registration.name,
                 "this ingester was deregistered by another process, registering again"
             );
-            if let Err(error) = self.store.register(&registration).await {
+            if let Err(error) = self.update(&|_| {}).await {
                 tracing::warn!(%error, "failed to register this ingester");
             }
         }
