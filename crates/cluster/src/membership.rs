@@ -4,7 +4,7 @@
 //! the failure detector and publishes this member's metadata.
 
 use std::collections::HashSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -82,6 +82,7 @@ pub struct Membership {
     propagation_delay: Duration,
     failure_timeout: Duration,
     first_contact: OnceLock<Instant>,
+    refused_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Membership {
@@ -124,6 +125,7 @@ impl Membership {
         let member_count = Arc::<AtomicUsize>::default();
         let transport = GossipTransport {
             keys: Arc::new(keys),
+            refused_at: Arc::default(),
             cluster_id: identity.cluster_id,
             member_count: member_count.clone(),
             rejected_packets: metrics.rejected_packets.clone(),
@@ -154,6 +156,7 @@ impl Membership {
             propagation_delay: config.gossip_interval * PROPAGATION_INTERVALS,
             failure_timeout: config.failure_timeout,
             first_contact: OnceLock::new(),
+            refused_at: transport.refused_at.clone(),
         });
 
         let watch_self = membership.clone();
@@ -188,6 +191,11 @@ impl Membership {
     /// Returns when this process first saw another live member.
     pub fn first_contact(&self) -> Option<Instant> {
         self.first_contact.get().copied()
+    }
+
+    /// Returns `true` if a member of another cluster keeps refusing this process's gossip.
+    pub fn is_refused(&self) -> bool {
+        self.refused_at.lock().is_some_and(|at| at.elapsed() < JOIN_WARN_AFTER)
     }
 
     /// Returns all members in the gossip state, including those that failed or left.
@@ -245,14 +253,26 @@ impl Membership {
     }
 
     /// Waits until the other members have acknowledged that this process is active. One that takes longer than the
-    /// failure timeout is at fault itself, or of version 0.1.
+    /// failure timeout is at fault itself, unless none has.
     pub async fn wait_until_known(&self) {
-        if let Some(members) =
+        while let Some(members) =
             self.missing_acknowledgments(State::Active, |_| true, self.failure_timeout).await
         {
-            tracing::info!(members, "becoming ready without the acknowledgment of some members");
+            if self.may_be_known() {
+                tracing::info!(members, "becoming ready without the acknowledgment of some members");
+                break;
+            }
         }
         self.set("announcing", false.to_string()).await;
+    }
+
+    /// Returns `true` if another member has acknowledged this one, or is of version 0.1, which never does.
+    fn may_be_known(&self) -> bool {
+        let announcement =
+            format_announcement(&self.name, self.handle.chitchat_id().generation_id, State::Active);
+        let members = self.members.borrow();
+        let mut others = members.iter().filter(|member| member.name != self.name);
+        others.any(|member| member.impaired.is_none() || member.acknowledged.contains(&announcement))
     }
 
     /// Waits until each `relevant` member has acknowledged `state`. After `timeout`, returns the names of the others.
@@ -278,10 +298,10 @@ impl Membership {
         Some(pending.join(", "))
     }
 
-    /// Records the response to a probe of the member that gossips on `gossip_addr`.
-    pub(crate) fn record_probe(&self, gossip_addr: SocketAddr, description: &Description) {
+    /// Records the response to a probe. It does not have the member's gossip address.
+    pub(crate) fn record_probe(&self, description: &Description) {
         let Description { name, generation, properties } = description;
-        let id = ChitchatId::new(name.as_str(), *generation, gossip_addr);
+        let id = ChitchatId::new(name.as_str(), *generation, (Ipv4Addr::UNSPECIFIED, 0).into());
         let get =
             |wanted: &str| properties.iter().find(|(key, _)| key == wanted).map(|(_, value)| value.as_str());
         if let Some(info) = MemberInfo::from_key_values(&id, get) {

@@ -1,10 +1,11 @@
 //! Probes over gRPC, as a second opinion on the members that look dead. A healthy cluster sends none.
 //!
 //! - A member whose heartbeats have stopped stays a member while it answers. The cluster thus outlives blocked gossip.
+//! - So does a registered ingester that gossip has not reported.
 //! - A suspect that does not answer is *unresponsive*. Unlike its trials, probes go on when this process has no
 //!   requests, as is the case once it is no longer [ready](crate::readiness).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,27 +15,36 @@ use skald_rpc::Probe as _;
 use skald_rpc::grpc::ProbeClient;
 
 use crate::calls::is_unreachable;
-use crate::member::MemberInfo;
 use crate::membership::Membership;
 use crate::topology::Topology;
 use crate::view_builder::Connector;
+use crate::watcher::KnownMember;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONCURRENT_PROBES: usize = 256;
+
+/// The gRPC addresses of members, by name.
+pub type Addresses = BTreeMap<String, String>;
 
 /// Probes the silent members and the suspects.
 pub struct Prober {
     membership: Arc<Membership>,
     topology: Arc<Topology>,
     connector: Connector,
+    registered: Mutex<Addresses>,
     unresponsive: Mutex<BTreeSet<String>>,
 }
 
 impl Prober {
     /// Creates a prober, which is idle until [`Self::run`].
     pub fn new(membership: Arc<Membership>, topology: Arc<Topology>, connector: Connector) -> Self {
-        Self { membership, topology, connector, unresponsive: Mutex::default() }
+        Self { membership, topology, connector, registered: Mutex::default(), unresponsive: Mutex::default() }
+    }
+
+    /// Sets the addresses in the ingester registry.
+    pub fn set_registered(&self, ingesters: Addresses) {
+        *self.registered.lock() = ingesters;
     }
 
     /// Returns the names of the members whose last probe failed.
@@ -50,47 +60,53 @@ impl Prober {
         loop {
             interval.tick().await;
             let targets = self.targets();
-            self.unresponsive.lock().retain(|name| targets.iter().any(|target| target.name == *name));
+            self.unresponsive.lock().retain(|name| targets.contains_key(name));
             stream::iter(targets)
-                .for_each_concurrent(MAX_CONCURRENT_PROBES, |target| self.probe(target))
+                .for_each_concurrent(MAX_CONCURRENT_PROBES, |(name, address)| self.probe(name, address))
                 .await;
         }
     }
 
-    fn targets(&self) -> Vec<MemberInfo> {
+    fn targets(&self) -> Addresses {
         let view = self.topology.view();
         let health = view.health();
         let suspects =
             [&health.ingesters, &health.queriers, &health.frontends].map(|role| role.suspects()).concat();
 
-        let known = self.membership.known_members().into_iter();
-        let doubtful = known.filter(|member| member.is_silent || suspects.contains(&member.info.name));
-        doubtful
-            .map(|member| member.info)
-            .filter(|info| {
-                info.state.is_running() && !info.grpc_addr.is_empty() && info.name != self.membership.name()
-            })
-            .collect()
+        let mut targets = self.registered.lock().clone();
+        for KnownMember { info, alive, is_silent, .. } in self.membership.known_members() {
+            let is_doubtful = info.state.is_running() && (is_silent || suspects.contains(&info.name));
+            // The registry matters only for an ingester that seems dead, which may have restarted elsewhere.
+            if alive {
+                targets.remove(&info.name);
+            }
+            if is_doubtful {
+                targets.entry(info.name).or_insert(info.grpc_addr);
+            }
+        }
+
+        targets.retain(|name, address| !address.is_empty() && name != self.membership.name());
+        targets
     }
 
-    async fn probe(&self, target: MemberInfo) {
-        if self.responds(&target).await {
-            self.unresponsive.lock().remove(&target.name);
+    async fn probe(&self, name: String, address: String) {
+        if self.responds(&name, &address).await {
+            self.unresponsive.lock().remove(&name);
         } else {
-            self.unresponsive.lock().insert(target.name);
+            self.unresponsive.lock().insert(name);
         }
     }
 
-    async fn responds(&self, target: &MemberInfo) -> bool {
+    async fn responds(&self, name: &str, address: &str) -> bool {
         // Use a new connection, because an old one backs off for as long as the outage has lasted.
-        let Ok(connection) = self.connector.connect(&target.grpc_addr) else { return false };
+        let Ok(connection) = self.connector.connect(address) else { return false };
         let client = ProbeClient::new(connection);
 
         match tokio::time::timeout(PROBE_TIMEOUT, client.describe()).await {
             // The address may have passed to another member.
-            Ok(Ok(description)) if description.name != target.name => false,
+            Ok(Ok(description)) if description.name != name => false,
             Ok(Ok(description)) => {
-                self.membership.record_probe(target.gossip_addr, &description);
+                self.membership.record_probe(&description);
                 true
             }
             Ok(Err(error)) => !is_unreachable(&error),

@@ -14,9 +14,9 @@ use crate::watcher::KnownMember;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Impairment {
     /// Access to the tables.
-    #[error("the object store does not respond")]
+    #[error("requests to the object store fail")]
     Store,
-    /// A read quorum, or enough ingesters for a push.
+    /// A read quorum, or a write quorum.
     #[error("too few ingesters respond")]
     Ingesters,
     /// A querier for its tasks.
@@ -35,15 +35,13 @@ pub struct Dependencies<'a> {
     pub unresponsive: &'a BTreeSet<String>,
     /// Whether the object store responds.
     pub has_store: bool,
-    /// The number of ingesters that a push needs.
-    pub min_writable: usize,
 }
 
 impl Dependencies<'_> {
     /// Returns what keeps `role` from working, if anything.
     pub fn impairment(&self, role: Role) -> Option<Impairment> {
         match role {
-            Role::Distributor => (self.writable_count() < self.min_writable).then_some(Impairment::Ingesters),
+            Role::Distributor => (!self.has_write_quorum()).then_some(Impairment::Ingesters),
             // An ingester accepts pushes without the store, and no peer can serve its entries in its place.
             Role::Ingester => None,
             _ if !self.has_store => Some(Impairment::Store),
@@ -54,8 +52,17 @@ impl Dependencies<'_> {
         }
     }
 
-    fn writable_count(&self) -> usize {
-        self.view.active(Role::Ingester).iter().filter(|name| !self.unresponsive.contains(*name)).count()
+    /// Write-through does not count, unless the cluster is too small for a quorum. It is slow, and the ingesters that
+    /// are left on this side of a partition may not reach the store.
+    fn has_write_quorum(&self) -> bool {
+        let quorums = self.view.quorums();
+        let size = quorums.write_quorum().size;
+        let registered = self.view.ingesters().len() + self.view.absent().len();
+
+        let responsive =
+            self.view.active(Role::Ingester).iter().filter(|name| !self.unresponsive.contains(*name));
+        let domains: BTreeSet<_> = responsive.map(|name| quorums.write_domain(name)).collect();
+        domains.len() >= if registered >= size { size } else { 1 }
     }
 
     fn has_read_quorum(&self) -> bool {
@@ -119,6 +126,7 @@ fn active(members: &[KnownMember]) -> impl Iterator<Item = &KnownMember> {
 mod tests {
     use super::*;
     use crate::member::MemberInfo;
+    use crate::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
 
     const ROLE: Role = Role::QueryFrontend;
 
@@ -144,6 +152,24 @@ mod tests {
         assert!(!stands_down(Some(impaired), false));
         assert!(!stands_down(Some(member("peer", ROLE, false)), true));
         assert!(!stands_down(None, false));
+    }
+
+    #[tokio::test]
+    async fn distributor_needs_ingesters_in_two_zones() {
+        let impairment = |unresponsive: &[&str]| {
+            let members = ["a1", "a2", "b1"].map(|name| MemberInfo {
+                zone: name[..1].into(),
+                grpc_addr: "127.0.0.1:9095".into(),
+                ..MemberInfo::for_test(name, &[Role::Ingester])
+            });
+            let view = ViewBuilder::new(Connector::default(), 3)
+                .build(&ViewPlan::new(&members, &[]), &LocalServices::default());
+            let unresponsive = unresponsive.iter().map(|name| (*name).to_owned()).collect();
+            Dependencies { view: &view, unresponsive: &unresponsive, has_store: false }
+                .impairment(Role::Distributor)
+        };
+        assert_eq!(impairment(&["a1"]), None);
+        assert_eq!(impairment(&["b1"]), Some(Impairment::Ingesters));
     }
 
     #[test]

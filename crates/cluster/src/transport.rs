@@ -24,6 +24,7 @@ use anyhow::Context as _;
 use async_trait::async_trait;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport, UdpSocket as Codec};
 use chitchat::{ChitchatEnvelope, ChitchatMessage};
+use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use skald_runtime::LogThrottle;
 use tokio::net::UdpSocket;
@@ -52,6 +53,8 @@ pub(crate) struct GossipTransport {
     pub(crate) keys: Arc<Keys>,
     /// Packets from other clusters are refused.
     pub(crate) cluster_id: Option<ClusterId>,
+    /// When another cluster last refused a packet of this process.
+    pub(crate) refused_at: Arc<Mutex<Option<Instant>>>,
     /// The number of nodes in the gossip state.
     pub(crate) member_count: Arc<AtomicUsize>,
     /// Counts rejected packets, by reason.
@@ -80,6 +83,7 @@ impl Transport for GossipTransport {
             send_buffer: vec![0; MAX_PACKET_BYTES],
             keys: self.keys.clone(),
             cluster_id: self.cluster_id,
+            refused_at: self.refused_at.clone(),
             admission: Admission::new(),
             member_count: self.member_count.clone(),
             rejected_packets: self.rejected_packets.clone(),
@@ -101,6 +105,7 @@ struct GossipSocket {
     send_buffer: Vec<u8>,
     keys: Arc<Keys>,
     cluster_id: Option<ClusterId>,
+    refused_at: Arc<Mutex<Option<Instant>>>,
     admission: Admission,
     member_count: Arc<AtomicUsize>,
     rejected_packets: IntCounterVec,
@@ -213,7 +218,9 @@ impl GossipSocket {
         if let (Some(own), Some(other)) = (self.cluster_id, trailer::read(payload))
             && own != other
         {
-            if !trailer::is_refusal(payload) {
+            if trailer::is_refusal(payload) {
+                *self.refused_at.lock() = Some(Instant::now());
+            } else {
                 self.send_refusal(from, own);
             }
             return Err(RejectReason::OtherCluster(other));
@@ -270,7 +277,13 @@ mod tests {
         let rejected_packets =
             MetricFactory(&prometheus::Registry::new()).counter_vec("refused", "x", &["reason"]).unwrap();
         let keys = Arc::new(Keys::parse(keys).unwrap());
-        GossipTransport { keys, cluster_id: None, member_count: Arc::default(), rejected_packets }
+        GossipTransport {
+            keys,
+            cluster_id: None,
+            refused_at: Arc::default(),
+            member_count: Arc::default(),
+            rejected_packets,
+        }
     }
 
     async fn open(transport: &GossipTransport) -> (Box<dyn Socket>, SocketAddr) {

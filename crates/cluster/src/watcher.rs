@@ -124,8 +124,10 @@ impl Watcher {
             let gossiped = latest.get(name).filter(|incarnation| incarnation.alive);
             let last_heartbeat = gossiped.and_then(|incarnation| self.heartbeats.get(&incarnation.id));
             if last_heartbeat.is_none_or(|last| last.seen_at < *received_at) {
-                let id = ChitchatId::new(name.as_str(), info.generation, info.gossip_addr);
-                latest.insert(name.clone(), Incarnation { id, alive: true, info: info.clone() });
+                let gossip_addr = latest.get(name).map_or(info.gossip_addr, |known| known.info.gossip_addr);
+                let id = ChitchatId::new(name.as_str(), info.generation, gossip_addr);
+                let info = MemberInfo { gossip_addr, ..info.clone() };
+                latest.insert(name.clone(), Incarnation { id, alive: true, info });
             }
         }
     }

@@ -7,6 +7,7 @@ mod watchdog;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -18,7 +19,6 @@ use crate::rules::RuleGroup;
 use crate::schedule::Schedule;
 use crate::state::GroupState;
 
-use handover::Doubt;
 pub(crate) use run::{GroupContext, GroupRunner};
 use watchdog::Watchdog;
 
@@ -76,7 +76,7 @@ pub(crate) struct Group {
     pub(crate) query_offset: Duration,
     pub(crate) state: Mutex<GroupState>,
     watchdog: Mutex<Watchdog>,
-    doubt: Mutex<Option<Doubt>>,
+    was_cut_off: AtomicBool,
     pub(crate) memory: Arc<TenantMemory>,
     /// The memory that is reserved for the definition and the compiled rules.
     reservation: Reservation,
@@ -109,7 +109,7 @@ impl Group {
             schedule: Schedule::new(interval, &id.key()),
             state: Mutex::new(state.align_with(&rules)),
             watchdog: Mutex::default(),
-            doubt: Mutex::default(),
+            was_cut_off: AtomicBool::new(false),
             id,
             definition,
             defaults,

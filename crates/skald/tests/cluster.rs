@@ -399,3 +399,21 @@ fn old_days_need_no_ingester_unless_it_holds_late_entries() {
     assert_contains(&gateway.get(&query).1, &["success", "late"]);
     assert_contains(&gateway.get("/loki/api/v1/labels").1, &["too many ingesters are unreachable"]);
 }
+
+#[test]
+fn member_with_another_store_is_refused_and_stays_unready() {
+    let cluster = Cluster::new();
+    let seed = cluster.start("seed", "all", cluster.seed_port);
+    seed.wait_for_status("/ready", 200);
+
+    let other_store =
+        format!("--set=common.storage.filesystem.chunks_directory={}", cluster.data("other").display());
+    let mut command = cluster.command("stranger", "all", 0);
+    // Alone, it would be ready after this time.
+    let stranger = Server::spawn(command.args([&other_store, "--set=ingester.lifecycler.join_after=3s"]));
+    poll_until(|| stranger.get("/ready").1.contains("refused by memberlist.join_members"), || stranger.log());
+    for server in [&seed, &stranger] {
+        poll_until(|| server.log().contains("refused a member of another cluster"), || server.log());
+    }
+    wait_for_ring(&seed, &[("seed", "ACTIVE")]);
+}

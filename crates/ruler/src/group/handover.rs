@@ -4,6 +4,7 @@
 //! other, so the store decides: a ruler is *superseded* if another has saved a later evaluation. It then continues from
 //! that state.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use skald_model::Timestamp;
@@ -25,23 +26,16 @@ pub(super) enum Rivals {
     MaybeActive,
     /// Another ruler has saved a later evaluation.
     Ahead,
-    /// The store does not respond, and this ruler has this reason to expect a rival.
-    Unknown(Option<Doubt>),
-}
-
-/// What has happened since this ruler was last sure that its state is the newest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Doubt {
-    /// Another ruler has owned the group. It may share the fault, and not have started.
-    WasPaused,
-    /// This ruler was cut off from most of the cluster.
-    WasCutOff,
+    /// The store does not respond.
+    Unknown,
 }
 
 impl GroupRunner {
-    pub(super) fn record_doubt(&self, doubt: Doubt) {
-        let mut current = self.group.doubt.lock();
-        *current = (*current).max(Some(doubt));
+    /// Returns `true` if this ruler has been cut off from the others since its last evaluation. That outlasts both the
+    /// partition and gossip's memory of them.
+    pub(super) fn was_cut_off(&self) -> bool {
+        let is_cut_off = self.context.ownership.is_contested();
+        self.group.was_cut_off.fetch_or(is_cut_off, Ordering::Relaxed) || is_cut_off
     }
 
     /// Returns `true` if the result of the evaluation at `time` must be discarded.
@@ -50,17 +44,19 @@ impl GroupRunner {
         while self.is_overdue(time) {
             match self.find_rivals().await {
                 Rivals::Ahead => return true,
-                Rivals::Unknown(Some(_)) => tokio::time::sleep(RETRY_DELAY).await,
-                Rivals::None | Rivals::MaybeActive | Rivals::Unknown(None) => break,
+                Rivals::Unknown if self.was_cut_off() || self.context.ownership.peers() > 0 => {
+                    tokio::time::sleep(RETRY_DELAY).await
+                }
+                Rivals::None | Rivals::MaybeActive | Rivals::Unknown => break,
             }
         }
-        *self.group.doubt.lock() = None;
+        self.group.was_cut_off.store(false, Ordering::Relaxed);
         false
     }
 
     pub(super) async fn find_rivals(&self) -> Rivals {
         let Some(evaluations) = self.context.state_store.evaluations_by_others(self.tenant()).await else {
-            return Rivals::Unknown(*self.group.doubt.lock());
+            return Rivals::Unknown;
         };
         let theirs: Option<Timestamp> = evaluations.get(&self.name()).copied();
         let own = self.group.state.lock().last_evaluation;

@@ -18,7 +18,6 @@ use skald_runtime::{Backoff, Clock, FairQueue};
 use tokio::time::Instant;
 
 use super::Group;
-use super::handover::Doubt;
 use super::watchdog::Outcome;
 use crate::alerts::{Alert, AlertCandidate};
 use crate::compiled::CompiledRule;
@@ -117,7 +116,7 @@ impl GroupRunner {
 
             tokio::select! {
                 biased;
-                () = ownership.wait_until(&key, false) => self.record_doubt(Doubt::WasPaused),
+                () = ownership.wait_until(&key, false) => {}
                 () = self.run_schedule() => self.adopt_newest_state().await,
                 () = self.run_watchdog() => self.adopt_newest_state().await,
             }

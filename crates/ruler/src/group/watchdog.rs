@@ -11,7 +11,7 @@ use std::time::Duration;
 use skald_model::{Kind, Result, Timestamp};
 use tokio::time::Instant;
 
-use super::handover::{Doubt, Rivals};
+use super::handover::Rivals;
 use super::{Group, GroupRunner};
 use crate::alerts::AlertState;
 use crate::state::GroupState;
@@ -178,22 +178,22 @@ impl GroupRunner {
             tokio::time::sleep(check_interval).await;
             let now = Instant::now();
             self.report_stall(now);
-            if self.context.ownership.is_contested() {
-                self.record_doubt(Doubt::WasCutOff);
-            }
+            let was_cut_off = self.was_cut_off();
 
             let due = self.group.watchdog.lock().take_renewals(period, now);
             if due.is_empty() || !self.group.state.lock().has_alerts() {
                 continue;
             }
 
-            match self.find_rivals().await {
+            let may_renew = match self.find_rivals().await {
                 Rivals::Ahead => return,
-                Rivals::MaybeActive | Rivals::Unknown(Some(Doubt::WasCutOff)) => {
-                    self.group.watchdog.lock().postpone(&due);
-                    continue;
-                }
-                Rivals::None | Rivals::Unknown(_) => {}
+                Rivals::MaybeActive => false,
+                Rivals::Unknown => !was_cut_off,
+                Rivals::None => true,
+            };
+            if !may_renew {
+                self.group.watchdog.lock().postpone(&due);
+                continue;
             }
 
             let latest_delete = self.latest_delete(check_interval).await;

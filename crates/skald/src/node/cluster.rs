@@ -389,6 +389,9 @@ impl Cluster {
                 .with_guarantees(ingesters.guarantees())
                 .with_lost_roles(self.lost_roles());
             self.metrics.update(&view);
+            self.prober.set_registered(
+                ingesters.iter().map(|ingester| (ingester.name.clone(), ingester.address.clone())).collect(),
+            );
             self.topology.publish(if ingesters.is_complete() { view } else { view.into_incomplete() });
 
             // Acknowledge members only after publishing the view, so that every new request includes them.

@@ -195,6 +195,7 @@ async fn open_store(config: &Config, process: &ProcessStatus, registry: &Registr
     let hedging = config.storage_config.hedging;
     let store_config = StoreConfig { faults, hedging, ..config.common.storage.store_config() };
 
+    process.set_waiting_for(Some("the object store".into()));
     let throttle = LogThrottle::default();
     let opening = store::open_when_usable(&store_config, registry, |error| {
         if let Some(attempts) = throttle.record() {

@@ -40,6 +40,9 @@ impl Cluster {
 
         let mut readiness = self.readiness.lock();
         if !readiness.was_ready {
+            if !readiness.is_known && self.membership.is_refused() {
+                return Some("refused by memberlist.join_members, who use a different object store".into());
+            }
             if let Some(reason) = self.missing_dependency() {
                 return Some(reason);
             }
@@ -91,7 +94,10 @@ impl Cluster {
             let view = self.topology.view();
             let may_be_first =
                 self.roles.contains(&Role::Ingester) || (view.is_complete() && view.absent().is_empty());
-            if may_be_first && self.started.elapsed() >= self.lifecycler.join_after {
+            if may_be_first
+                && !self.membership.is_refused()
+                && self.started.elapsed() >= self.lifecycler.join_after
+            {
                 return;
             }
             sleep(WAIT_INTERVAL).await;
@@ -128,7 +134,6 @@ impl Cluster {
             view: &self.topology.view(),
             unresponsive: &self.prober.unresponsive(),
             has_store: self.store_monitor.is_reachable(),
-            min_writable: self.min_writable,
         };
         let mut readiness = self.readiness.lock();
 
