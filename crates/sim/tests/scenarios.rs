@@ -825,7 +825,7 @@ async fn start_in_zones(names: &[&'static str]) -> Cluster {
     cluster
 }
 
-/// Mutation: count only the reachable ingesters in `Quorums::register`, and let `WriteQuorum::satisfies` ignore zones.
+/// Mutation: in `Quorums`, let writers and readers count zones if the ingesters that they reach have enough of them.
 #[test]
 fn split_off_zone_hides_no_acknowledged_entry() {
     scenario(70, || async {
@@ -853,7 +853,6 @@ fn queries_and_deletes_survive_loss_of_zone() {
     });
 }
 
-/// Mutation: skip the flush in `Ingester::require_distinct_zones`.
 #[test]
 fn entries_from_before_second_zone_are_not_hidden() {
     scenario(72, || async {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use tokio::time::Instant;
 
 use super::{GroupName, GroupRunner};
 use crate::state_store::alert_save_delay;
@@ -16,6 +17,8 @@ use crate::state_store::alert_save_delay;
 /// Allows for the time that a query and a save take.
 const SAVE_MARGIN: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a result waits for the store. State that is too large to look up must not stop the rules for good.
+const MAX_WAIT: Duration = Duration::from_secs(30);
 
 /// What the store says about the other rulers' work on a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +43,13 @@ impl GroupRunner {
 
     /// Returns `true` if the result of the evaluation at `time` must be discarded.
     pub(super) async fn is_superseded(&self, time: Timestamp) -> bool {
+        let deadline = Instant::now() + MAX_WAIT;
         // No rival can be further than an evaluation that is on time.
-        while self.is_overdue(time) {
+        while self.is_overdue(time) && Instant::now() < deadline {
             match self.find_rivals().await {
                 Rivals::Ahead => return true,
                 Rivals::Unknown if self.was_cut_off() || self.context.ownership.peers() > 0 => {
-                    tokio::time::sleep(RETRY_DELAY).await
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Rivals::None | Rivals::MaybeActive | Rivals::Unknown => break,
             }
