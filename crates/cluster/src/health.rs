@@ -1,7 +1,7 @@
 //! Outlier detection: what the calls of this process have shown about its peers.
 //!
 //! A peer whose call failed, or took much longer than the same call to another peer, is a *suspect*. Callers avoid
-//! suspects if they can. From time to time, one call goes to a suspect as a *trial*, and any success clears it.
+//! suspects if they can. From time to time, one call goes to a suspect as a *trial*, and its success clears it.
 //!
 //! The model is Envoy's outlier detection, and hedging follows "The Tail at Scale" (Dean and Barroso, 2013).
 

@@ -44,8 +44,9 @@ impl Dependencies<'_> {
             Role::Distributor => (!self.has_write_quorum()).then_some(Impairment::Ingesters),
             // An ingester accepts pushes without the store, and no peer can serve its entries in its place.
             Role::Ingester => None,
-            _ if !self.has_store => Some(Impairment::Store),
+            // This comes before the store: a frontend that reaches no members cannot forward its queries either.
             Role::QueryFrontend if !self.has_read_quorum() => Some(Impairment::Ingesters),
+            _ if !self.has_store => Some(Impairment::Store),
             Role::QueryFrontend if !self.has_responsive(Role::Querier) => Some(Impairment::Queriers),
             Role::Ruler if !self.has_responsive(Role::QueryFrontend) => Some(Impairment::Frontends),
             Role::Querier | Role::QueryFrontend | Role::Compactor | Role::Ruler => None,

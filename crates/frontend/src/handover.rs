@@ -1,8 +1,10 @@
 //! Ends the running queries of a frontend that has [stood down](skald_cluster::readiness), so that clients retry them on
 //! another one. If it only lacks the object store, it forwards log and metric queries itself.
 
+use skald_cluster::calls::{FrontendQuery, call_frontend};
 use skald_cluster::readiness::{Handover, Impairment};
 use skald_model::{Error, Kind, Result, TenantId};
+use skald_rpc::frontend::QueryResponse;
 
 use crate::Frontend;
 
@@ -30,6 +32,18 @@ impl Frontend {
         result.as_ref().err().filter(|error| error.kind == Kind::Unavailable)?;
         let Handover { member, cause } = self.topology.frontend_handover().borrow().clone()?;
         (cause == Impairment::Store).then_some(member)
+    }
+
+    /// Sends `query` to another frontend, unless this one turns out to have lost its peers as well.
+    pub(crate) async fn forward(&self, query: FrontendQuery, forwarder: String) -> Result<QueryResponse> {
+        let mut handover = self.topology.frontend_handover();
+        let lacks_peers =
+            handover.wait_for(|handover| handover.as_ref().is_some_and(|h| h.cause != Impairment::Store));
+        tokio::select! {
+            biased;
+            response = call_frontend(&self.topology, query, Some(forwarder)) => response,
+            _ = lacks_peers => Err(Error::unavailable("this query frontend is cut off from the cluster; retry the query")),
+        }
     }
 }
 

@@ -60,7 +60,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use prometheus::Registry;
-use skald_cluster::calls::{FrontendQuery, call_frontend};
+use skald_cluster::calls::FrontendQuery;
 use skald_cluster::{Topology, View};
 use skald_logql::ast::Expr;
 use skald_logql::syntax::canonical;
@@ -368,8 +368,8 @@ impl skald_rpc::QueryFrontend for Frontend {
                 with_timeout(&limits, metric_query::run_range(self, &query, metric, &text, &limits)).await
             }
         };
-        if let forwarder @ Some(_) = self.forwarder(&result) {
-            return call_frontend(&self.topology, FrontendQuery::Range(query), forwarder).await;
+        if let Some(forwarder) = self.forwarder(&result) {
+            return self.forward(FrontendQuery::Range(query), forwarder).await;
         }
         self.finish_query(result, started, &query.policy, &query.query, &query.tags, "range")
     }
@@ -389,8 +389,8 @@ impl skald_rpc::QueryFrontend for Frontend {
 
         let result =
             with_timeout(&limits, metric_query::run_instant(self, &query, &metric, &text, &limits)).await;
-        if let forwarder @ Some(_) = self.forwarder(&result) {
-            return call_frontend(&self.topology, FrontendQuery::Instant(query), forwarder).await;
+        if let Some(forwarder) = self.forwarder(&result) {
+            return self.forward(FrontendQuery::Instant(query), forwarder).await;
         }
         self.finish_query(result, started, &query.policy, &query.query, &query.tags, "instant")
     }

@@ -23,7 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 use skald_model::time::TimestampExt;
 use skald_model::{Batch, Error, Result, TenantId, Timestamp};
 use skald_runtime::memory::MemoryBudget;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::fence::Fence;
@@ -58,6 +58,8 @@ pub(crate) struct Tenant {
     pub(crate) id: TenantId,
     state: Mutex<TenantState>,
     progress: watch::Sender<FlushProgress>,
+    /// Wakes waiters in order of arrival. `progress` picks a random order, which a simulation cannot reproduce.
+    flushed: Notify,
     /// Write-through pushes, which are acknowledged only after they are flushed.
     pub(crate) write_through_waiters: Mutex<WriteThroughWaiters>,
     pub(crate) fence: Fence,
@@ -138,6 +140,7 @@ impl Tenant {
             id,
             state: Mutex::new(state),
             progress,
+            flushed: Notify::new(),
             write_through_waiters: Mutex::default(),
             fence: Fence::default(),
         }
@@ -156,6 +159,18 @@ impl Tenant {
             progress.flushed_lsn = progress.flushed_lsn.max(lsn);
             progress.error = None;
         });
+        self.flushed.notify_waiters();
+    }
+
+    /// Waits until the table has all records up to `lsn`.
+    pub(crate) async fn wait_for_flush(&self, lsn: Lsn) {
+        loop {
+            let flushed = self.flushed.notified();
+            if self.progress.borrow().flushed_lsn >= lsn {
+                return;
+            }
+            flushed.await;
+        }
     }
 
     pub(crate) fn report_failure(&self, error: Error) {

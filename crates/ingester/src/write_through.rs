@@ -93,7 +93,6 @@ impl Drop for WaiterGuard<'_> {
 /// Returns `Kind::Timeout` after `write_through_wait`.
 pub(crate) async fn wait_until_flushed(core: &Core, id: &TenantId, lsn: Lsn) -> Result<()> {
     let tenant = core.get_or_create_tenant(id);
-    let mut progress = tenant.progress();
     let should_enqueue = tenant.write_through_waiters.lock().register(lsn);
     let _guard = WaiterGuard(&tenant);
     if should_enqueue {
@@ -101,7 +100,7 @@ pub(crate) async fn wait_until_flushed(core: &Core, id: &TenantId, lsn: Lsn) -> 
     }
 
     let timeout = core.config.write_through_wait;
-    let is_flushed = tokio::time::timeout(timeout, progress.wait_for(|p| p.flushed_lsn >= lsn)).await.is_ok();
+    let is_flushed = tokio::time::timeout(timeout, tenant.wait_for_flush(lsn)).await.is_ok();
     if is_flushed {
         return Ok(());
     }

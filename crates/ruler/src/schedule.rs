@@ -96,17 +96,17 @@ pub(crate) struct BackfillWindow {
 /// How the latest evaluations kept up with the schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pace {
-    OnTime,
-    /// Catching up after a single slow evaluation.
-    AfterHiccup,
-    /// Catching up after an outage, or always slow.
+    Normal,
+    /// Catching up after a single slow evaluation. Without it, the window would end at this time.
+    AfterHiccup(Timestamp),
+    /// Slow again and again.
     Behind,
 }
 
 impl BackfillWindow {
     /// Creates the window of an outage that lasted `until` then.
     pub(crate) fn new(until: Timestamp, tolerance: Duration) -> Self {
-        Self { until, tolerance, pace: Pace::Behind }
+        Self { until, tolerance, pace: Pace::Normal }
     }
 
     /// Records an outage that lasted `until` then.
@@ -134,14 +134,14 @@ impl BackfillWindow {
                 self.until = evaluation.end;
             }
             if evaluation.end.since(time) < interval {
-                self.pace = Pace::OnTime;
+                self.pace = Pace::Normal;
             }
             return;
         }
 
         (self.until, self.pace) = match self.pace {
-            Pace::OnTime => (evaluation.end, Pace::AfterHiccup),
-            Pace::AfterHiccup => (Timestamp::MIN, Pace::Behind),
+            Pace::Normal => (evaluation.end, Pace::AfterHiccup(self.until)),
+            Pace::AfterHiccup(until) => (until, Pace::Behind),
             Pace::Behind => (self.until, Pace::Behind),
         };
     }
@@ -217,6 +217,7 @@ mod tests {
                 time / SECOND
             })
         };
+        assert_eq!(evaluated([60, 1, 1, 1, 1]), [10, 20, 30, 40, 50]);
         assert_eq!(evaluated([1, 60, 1, 1, 1]), [10, 20, 30, 40, 50]);
         assert_eq!(evaluated([1, 60, 60, 60, 60]), [10, 20, 30, 140, 200]);
     }

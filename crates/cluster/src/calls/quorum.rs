@@ -103,8 +103,11 @@ impl<'a> Progress<'a> {
     }
 
     fn finish(&mut self, position: usize, has_responded: bool) {
-        self.pending.remove(&position);
         self.has_responded[position] = has_responded;
+        // Only a trial clears a suspect. One that stalls most of the time still answers some requests quickly.
+        if self.pending.remove(&position) == Some(Standing::Suspect) {
+            return;
+        }
 
         let health = &self.view.health().ingesters;
         let name = &self.view.ingesters()[position].name;

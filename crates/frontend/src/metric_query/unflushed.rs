@@ -113,7 +113,10 @@ impl Attempt<'_> {
 
         // Rendezvous hashing on the query text spreads different queries across the ingesters.
         let names = listings.iter().map(|(position, _)| &*view.ingesters()[*position].name);
-        let preference: Vec<usize> = preference_order(&self.task.query, names).collect();
+        let mut preference: Vec<usize> = preference_order(&self.task.query, names).collect();
+        preference.sort_by_key(|index| {
+            view.health().ingesters.is_suspect(&view.ingesters()[listings[*index].0].name)
+        });
 
         replicas::plan(
             &streams,

@@ -238,7 +238,7 @@ async fn waits_for_suspect_only_if_quorum_needs_it() {
     assert_eq!(elapsed_millis([0, 0, 99]).await, 500);
     assert_eq!(elapsed_millis([0, 0, 99]).await, 0);
     assert_eq!(elapsed_millis([0, 99, 2]).await, 4000);
-    assert_eq!(view.health().ingesters.suspects(), ["i1"]);
+    assert_eq!(view.health().ingesters.suspects(), ["i1", "i2"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -51,9 +51,9 @@ def wait_for_recovery(clients, fault, began, healed):
     return recovered_at()
 
 
-def check_requests(fault, requests, began):
+def check_requests(fault, requests, began, detection_seconds):
     """Returns a finding for each kind of error that the fault does not excuse."""
-    excused_until = began + (0 if fault.is_graceful else DETECTION_SECONDS)
+    excused_until = began + (0 if fault.is_graceful else detection_seconds)
     errors = collections.defaultdict(list)
     for request in requests:
         if request.error and request.kind not in fault.may_fail and request.began >= excused_until:
@@ -96,8 +96,8 @@ def run_fault(lab, clients, name):
 
     requests = [request for request in clients.requests if began <= request.began <= recovered]
     findings = clients.violations[known_violations:] + clients.tail_violations(began, healed, bool(fault.may_fail)) + lab.findings
-    findings += check_requests(fault, requests, began)
-    if fault.can_be_avoided and not fault.may_fail and not lab.options.ignore_latency:
+    findings += check_requests(fault, requests, began, DETECTION_SECONDS * (2 if lab.options.slow_machine else 1))
+    if fault.can_be_avoided and not fault.may_fail and not lab.options.slow_machine:
         findings += check_latency(requests, healthy_median)
     lab.findings.clear()
 
@@ -160,7 +160,7 @@ def main():
     parser.add_argument("--delay", type=float, default=0, metavar="MS", help="one-way delay between zones")
     parser.add_argument("--megabytes", type=int, default=0, help="push this many more per second")
     parser.add_argument("--seconds", type=int, default=25, help="how long most faults last")
-    parser.add_argument("--ignore-latency", action="store_true", help="for a machine that is busy with other work")
+    parser.add_argument("--slow-machine", action="store_true", help="ignore latencies, and allow twice the time to detect a fault")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every member")
     parser.add_argument("--keep", action="store_true", help="keep the logs and the data even if all faults pass")
     parser.add_argument("--namespace", help=argparse.SUPPRESS)
