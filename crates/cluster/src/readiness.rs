@@ -101,6 +101,7 @@ pub fn should_stand_down(
     name: &str,
     role: Role,
     members: &[KnownMember],
+    has_store: bool,
     previous: Option<StandDown>,
 ) -> Option<StandDown> {
     let peers = || active(members).filter(|member| member.info.name != name && member.info.has_role(role));
@@ -108,9 +109,11 @@ pub fn should_stand_down(
         return peers().any(|peer| peer.alive && peer.info.can_take_over(role)).then_some(StandDown::ForPeer);
     }
 
+    // If the cluster is split evenly, the store breaks the tie.
+    let sees_half = 2 * active(members).filter(|member| member.alive).count() == active(members).count();
+    let is_at_fault = is_in_minority(members) || (sees_half && !has_store);
     // Gossip forgets the members that it cannot reach, which does not end the partition.
-    let is_cut_off =
-        previous == Some(StandDown::CutOff) || (is_in_minority(members) && peers().next().is_some());
+    let is_cut_off = previous == Some(StandDown::CutOff) || (is_at_fault && peers().next().is_some());
     is_cut_off.then_some(StandDown::CutOff)
 }
 
@@ -140,7 +143,7 @@ mod tests {
         let mut members = vec![member("self", ROLE, true)];
         members.extend(["a", "b", "c"].map(|name| member(name, Role::Ingester, are_ingesters_alive)));
         members.extend(peer);
-        should_stand_down("self", ROLE, &members, None).is_some()
+        should_stand_down("self", ROLE, &members, true, None).is_some()
     }
 
     #[test]
@@ -174,10 +177,18 @@ mod tests {
     }
 
     #[test]
+    fn store_decides_even_split() {
+        let members = [member("self", ROLE, true), member("peer", ROLE, false)];
+        assert_eq!(should_stand_down("self", ROLE, &members, true, None), None);
+        assert_eq!(should_stand_down("self", ROLE, &members, false, None), Some(StandDown::CutOff));
+    }
+
+    #[test]
     fn isolated_member_stands_down_until_it_hears_from_peer() {
         assert!(stands_down(Some(member("peer", ROLE, false)), false));
 
-        let alone = |previous| should_stand_down("self", ROLE, &[member("self", ROLE, true)], Some(previous));
+        let alone =
+            |previous| should_stand_down("self", ROLE, &[member("self", ROLE, true)], true, Some(previous));
         assert_eq!(alone(StandDown::CutOff), Some(StandDown::CutOff));
         assert_eq!(alone(StandDown::ForPeer), None);
     }

@@ -145,7 +145,7 @@ impl Cluster {
                 // Members that share a fault must hear of each other's before they decide.
                 let may_decide = since.elapsed() >= self.membership.propagation_delay();
                 let stand_down = if may_decide {
-                    should_stand_down(self.name(), role, members, last_decision)
+                    should_stand_down(self.name(), role, members, dependencies.has_store, last_decision)
                 } else {
                     None
                 };
