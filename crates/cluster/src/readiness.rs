@@ -109,17 +109,17 @@ pub fn should_stand_down(
         return peers().any(|peer| peer.alive && peer.info.can_take_over(role)).then_some(StandDown::ForPeer);
     }
 
-    // If the cluster is split evenly, the store breaks the tie.
-    let sees_half = 2 * active(members).filter(|member| member.alive).count() == active(members).count();
-    let is_at_fault = is_in_minority(members) || (sees_half && !has_store);
+    let is_at_fault = is_on_losing_side(members, has_store);
     // Gossip forgets the members that it cannot reach, which does not end the partition.
     let is_cut_off = previous == Some(StandDown::CutOff) || (is_at_fault && peers().next().is_some());
     is_cut_off.then_some(StandDown::CutOff)
 }
 
-/// Returns `true` if less than half of the active `members` are alive.
-pub fn is_in_minority(members: &[KnownMember]) -> bool {
-    2 * active(members).filter(|member| member.alive).count() < active(members).count()
+/// Returns `true` if less than half of the active `members` are alive. In an even split, the side without the store loses.
+pub fn is_on_losing_side(members: &[KnownMember], has_store: bool) -> bool {
+    let alive = active(members).filter(|member| member.alive).count();
+    let lost = active(members).count() - alive;
+    alive < lost || (alive == lost && !has_store)
 }
 
 fn active(members: &[KnownMember]) -> impl Iterator<Item = &KnownMember> {

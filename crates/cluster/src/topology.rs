@@ -133,7 +133,7 @@ impl View {
         self
     }
 
-    /// Returns `true` if this process has lost contact with most of the cluster, including a member of `role`. That
+    /// Returns `true` if this process has lost contact with half of the cluster or more, including a member of `role`. That
     /// member is probably still at work, beyond a partition.
     pub fn is_cut_off_from(&self, role: Role) -> bool {
         self.lost_roles.contains(&role)

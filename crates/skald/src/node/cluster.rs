@@ -31,7 +31,7 @@ use prometheus::Registry;
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
 use skald_cluster::prober::Prober;
 use skald_cluster::quorum::Guarantee;
-use skald_cluster::readiness::is_in_minority;
+use skald_cluster::readiness::is_on_losing_side;
 use skald_cluster::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{ClusterId, LifecyclerConfig, Membership, PeerTokens, Role, State, Topology, View};
 use skald_ingester::Ingester;
@@ -412,7 +412,9 @@ impl Cluster {
     /// Returns the roles that this process is [cut off](View::is_cut_off_from) from.
     fn lost_roles(&self) -> Vec<Role> {
         let members = self.membership.known_members();
-        if !is_in_minority(&members) {
+        // Rulers act on this only while the store does not respond.
+        let has_store = false;
+        if !is_on_losing_side(&members, has_store) {
             return Vec::new();
         }
         let lost = members.into_iter().filter(|member| !member.alive && member.info.state.is_running());
