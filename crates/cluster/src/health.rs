@@ -14,6 +14,8 @@ use tokio::time::Instant;
 /// The time until a suspect's first trial. It doubles with each trial, up to the maximum.
 const MIN_TRIAL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_TRIAL_INTERVAL: Duration = Duration::from_secs(8);
+/// A peer that fails this soon after its recovery goes on with its last interval, because it is flapping.
+const PROBATION: Duration = Duration::from_secs(30);
 
 /// A read is hedged once it has taken twice as long as any of the last few, within these bounds.
 pub(crate) const MIN_HEDGE_DELAY: Duration = Duration::from_millis(250);
@@ -42,6 +44,7 @@ pub struct Health(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     suspects: BTreeMap<String, Trials>,
+    recoveries: BTreeMap<String, Recovery>,
     /// Of the latest successful reads, oldest first.
     latencies: VecDeque<Duration>,
     /// The tokens that are missing from the hedge budget.
@@ -52,6 +55,12 @@ struct State {
 struct Trials {
     next: Instant,
     interval: Duration,
+}
+
+#[derive(Debug)]
+struct Recovery {
+    at: Instant,
+    trial_interval: Duration,
 }
 
 impl Health {
@@ -76,19 +85,24 @@ impl Health {
 
     /// Records that `peer` has answered in time.
     pub fn record_success(&self, peer: &str) {
-        if self.0.lock().suspects.remove(peer).is_some() {
+        let mut state = self.0.lock();
+        if let Some((peer, trials)) = state.suspects.remove_entry(peer) {
             tracing::debug!(peer, "peer has recovered");
+            state.recoveries.insert(peer, Recovery { at: Instant::now(), trial_interval: trials.interval });
         }
     }
 
     /// Records that a call to `peer` has failed, or was too slow.
     pub fn record_failure(&self, peer: &str) {
         let mut state = self.0.lock();
-        if !state.suspects.contains_key(peer) {
-            tracing::debug!(peer, "avoiding a peer that failed or was slow");
-            let trials = Trials { next: Instant::now() + MIN_TRIAL_INTERVAL, interval: MIN_TRIAL_INTERVAL };
-            state.suspects.insert(peer.to_owned(), trials);
+        if state.suspects.contains_key(peer) {
+            return;
         }
+
+        tracing::debug!(peer, "avoiding a peer that failed or was slow");
+        let recovery = state.recoveries.remove(peer).filter(|recovery| recovery.at.elapsed() < PROBATION);
+        let interval = recovery.map_or(MIN_TRIAL_INTERVAL, |recovery| recovery.trial_interval);
+        state.suspects.insert(peer.to_owned(), Trials { next: Instant::now() + interval, interval });
     }
 
     /// Returns the names of the suspects.
@@ -96,9 +110,11 @@ impl Health {
         self.0.lock().suspects.keys().cloned().collect()
     }
 
-    /// Forgets the suspects that are no longer members.
+    /// Forgets the peers that are no longer members.
     pub(crate) fn retain(&self, is_member: &dyn Fn(&str) -> bool) {
-        self.0.lock().suspects.retain(|peer, _| is_member(peer));
+        let mut state = self.0.lock();
+        state.suspects.retain(|peer, _| is_member(peer));
+        state.recoveries.retain(|peer, _| is_member(peer));
     }
 
     /// Records the start of a read, and returns how long it may take before it is hedged.
@@ -159,5 +175,25 @@ mod tests {
 
         health.record_success("a");
         assert_eq!(health.admit("a"), Standing::Healthy);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn flapping_peer_keeps_its_trial_interval() {
+        let health = Health::default();
+        let seconds_until_trial = async || {
+            health.record_failure("a");
+            let failed_at = Instant::now();
+            while health.admit("a") == Standing::Suspect {
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            health.record_success("a");
+            failed_at.elapsed().as_secs()
+        };
+
+        for expected in [1, 2, 4, 8, 8] {
+            assert_eq!(seconds_until_trial().await, expected);
+        }
+        tokio::time::advance(PROBATION).await;
+        assert_eq!(seconds_until_trial().await, 1);
     }
 }

@@ -26,11 +26,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures::future::{FutureExt as _, join, join_all};
+use identity::StoredIdentity;
+use metrics::ViewMetrics;
 use parking_lot::Mutex;
 use prometheus::Registry;
+use readiness::Readiness;
+use registry_watcher::RegistryWatcher;
 use skald_cluster::membership::{Identity, ListenAddresses, random_name};
 use skald_cluster::prober::Prober;
 use skald_cluster::quorum::Guarantee;
+use skald_cluster::quorum::Quorums;
 use skald_cluster::readiness::is_on_losing_side;
 use skald_cluster::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{ClusterId, LifecyclerConfig, Membership, PeerTokens, Role, State, Topology, View};
@@ -43,16 +48,12 @@ use skald_runtime::tls::ClientTls;
 use skald_runtime::{Backoff, CancellationToken, Clock, Tasks};
 use skald_storage::registry::Registration;
 use skald_storage::store::MeteredStore;
+use store_monitor::StoreMonitor;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::target::Targets;
-use identity::StoredIdentity;
-use metrics::ViewMetrics;
-use readiness::Readiness;
-use registry_watcher::RegistryWatcher;
-use store_monitor::StoreMonitor;
 
 /// Ring tokens per ingester, the same as in Loki.
 const NUM_TOKENS: usize = 128;
@@ -139,7 +140,7 @@ impl Cluster {
         .context("failed to join the cluster")?;
 
         let replication_factor = config.common.replication_factor;
-        let majority = replication_factor / 2 + 1;
+        let write_quorum = Quorums::new(replication_factor).write_quorum();
         let ingester_registry = skald_storage::registry::Registry::new(store.store);
         let topology = Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).into_incomplete());
         let connector = connector(config, network, id);
@@ -155,7 +156,7 @@ impl Cluster {
             clock,
             roles,
             lifecycler: config.ingester.lifecycler.clone(),
-            min_writable: if config.distributor.write_through { 1 } else { majority },
+            min_writable: if config.distributor.write_through { 1 } else { write_quorum.size },
             local: watch::Sender::new(local),
             state: watch::Sender::new(State::Joining),
             readiness: Mutex::default(),
