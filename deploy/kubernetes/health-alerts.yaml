@@ -184,6 +184,15 @@ spec:
       for: 3m
       labels:
         severity: critical
+    - alert: SkaldMemberStandingDown
+      annotations:
+        runbook: docs/runbooks.md#skaldmemberstandingdown
+        summary: '{{ $labels.instance }} cannot work as a {{ $labels.role }}, and leaves
+          that to other members'
+      expr: max by (namespace, instance, role) (skald_cluster_standing_down) > 0
+      for: 5m
+      labels:
+        severity: warning
     - alert: SkaldDiskFilling
       annotations:
         runbook: docs/runbooks.md#skalddiskfilling

@@ -300,3 +300,15 @@ tests:
       exp_annotations:
         summary: "stuck: the collector cannot deliver entries"
         runbook: docs/runbooks.md#skaldcollectorstalled
+- interval: 1m
+  input_series:
+  - {series: 'skald_cluster_standing_down{instance="lasting", role="querier"}', values: "1x10"}
+  - {series: 'skald_cluster_standing_down{instance="brief", role="querier"}', values: "0 0 0 0 1 1 1 0"}
+  alert_rule_test:
+  - eval_time: 6m
+    alertname: SkaldMemberStandingDown
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: lasting, role: querier}
+      exp_annotations:
+        summary: "lasting cannot work as a querier, and leaves that to other members"
+        runbook: docs/runbooks.md#skaldmemberstandingdown

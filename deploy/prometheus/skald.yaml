@@ -135,6 +135,13 @@ groups:
     annotations:
       summary: "{{ $value }} ingesters with unflushed entries are missing from the ring"
       runbook: docs/runbooks.md#skaldingestermissing
+  - alert: SkaldMemberStandingDown
+    expr: max by (namespace, instance, role) (skald_cluster_standing_down) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} cannot work as a {{ $labels.role }}, and leaves that to other members"
+      runbook: docs/runbooks.md#skaldmemberstandingdown
   - alert: SkaldDiskFilling
     expr: 100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
     for: 10m
