@@ -14,7 +14,7 @@ use crate::watcher::KnownMember;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Impairment {
     /// Access to the tables.
-    #[error("requests to the object store fail")]
+    #[error("requests to the object store fail or are slow")]
     Store,
     /// A read quorum, or a write quorum.
     #[error("too few ingesters respond")]
@@ -33,7 +33,7 @@ pub struct Dependencies<'a> {
     pub view: &'a View,
     /// The members of the view whose last [probe](crate::prober) failed.
     pub unresponsive: &'a BTreeSet<String>,
-    /// Whether the object store responds.
+    /// Whether the object store responds in time.
     pub has_store: bool,
 }
 

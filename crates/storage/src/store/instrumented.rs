@@ -54,12 +54,15 @@ const OPERATIONS: [(Operation, &str); 7] = [
 const LATENCY_BUCKETS: [f64; 15] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 
+/// A response that takes this long does not show that the store works. It is far above the latency of a small request.
+const LATE_RESPONSE: Duration = Duration::from_secs(1);
+
 /// Request count, failure count and latency per operation. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct StoreMetrics {
     /// In the order of [`OPERATIONS`].
     instruments: Arc<[Instruments]>,
-    /// The start of the first request after the last response.
+    /// The start of the first request after the last timely response.
     unanswered_since: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -121,8 +124,8 @@ impl StoreMetrics {
         self.instruments.iter().map(|instruments| instruments.total.get()).sum()
     }
 
-    /// Returns for how long requests have been made without any success. A request that was cancelled counts until
-    /// the next one succeeds.
+    /// Returns for how long requests have been made without one that succeeded within a second. A request that was
+    /// cancelled, or was merely large, counts until the next such success.
     pub fn unanswered_for(&self) -> Duration {
         self.unanswered_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
@@ -146,7 +149,9 @@ impl StoreMetrics {
         match result {
             Ok(_)
             | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
-                *self.unanswered_since.lock() = None;
+                if start.elapsed() < LATE_RESPONSE {
+                    *self.unanswered_since.lock() = None;
+                }
             }
             Err(_) => failures.inc(),
         }
@@ -264,5 +269,25 @@ impl<S> InstrumentedStore<S> {
             futures::stream::iter(first).chain(listing)
         };
         futures::stream::once(measured).flatten().map_err(clarify).boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn late_response_counts_as_none() {
+        let metrics = StoreMetrics::unregistered();
+        let unanswered_after = async |latency: Duration| {
+            let start = metrics.begin();
+            tokio::time::advance(latency).await;
+            metrics.record(Operation::Get, start, &Ok(()));
+            metrics.unanswered_for()
+        };
+
+        assert_eq!(unanswered_after(LATE_RESPONSE).await, LATE_RESPONSE);
+        assert_eq!(unanswered_after(LATE_RESPONSE).await, 2 * LATE_RESPONSE);
+        assert_eq!(unanswered_after(LATE_RESPONSE / 2).await, Duration::ZERO);
     }
 }

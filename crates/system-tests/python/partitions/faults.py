@@ -133,6 +133,18 @@ def frontend_without_store(lab):
 
 
 @fault()
+def frontend_with_slow_store(lab):
+    lab.slow_down_store(lab["query-frontend-1"])
+    lab.wait()
+
+
+@fault(can_be_avoided=False)
+def all_with_slow_store(lab):
+    lab.slow_down_store(lab.members)
+    lab.wait()
+
+
+@fault()
 def frontend_without_grpc(lab):
     lab.cut(lab["query-frontend-1"], None, GRPC_IN, GRPC_OUT)
     lab.wait()

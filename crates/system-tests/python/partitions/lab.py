@@ -12,6 +12,8 @@ import os
 import pathlib
 import shutil
 import signal
+import socket
+import socketserver
 import subprocess
 import tempfile
 import threading
@@ -23,6 +25,8 @@ CLIENT = NET + "1"
 STORE = NET + "2"
 HTTP_PORT = 3100
 STORE_PORT = 9000
+SLOW_STORE_PORT = 9001
+SLOW_STORE_SECONDS = 1.5
 ALERT_PORT = 9093
 KEY = "partitions"
 SECRET = "partitions-secret"
@@ -73,6 +77,24 @@ def ask(address, method, path, body=None, timeout=75, port=HTTP_PORT, **paramete
             return answer.status, answer.read().decode(errors="replace")
     except (OSError, http.client.HTTPException) as error:
         return 0, repr(error)
+
+
+class SlowStore(socketserver.BaseRequestHandler):
+    """A proxy for the store that delays each request."""
+
+    def handle(self):
+        with contextlib.suppress(OSError), socket.create_connection((STORE, STORE_PORT)) as store:
+            in_thread(self.copy, store, self.request)
+            self.copy(self.request, store)
+
+    @staticmethod
+    def copy(source, sink):
+        with contextlib.suppress(OSError):
+            while data := source.recv(65536):
+                if data.startswith((b"GET /", b"HEAD /", b"PUT /", b"POST /", b"DELETE /")):
+                    time.sleep(SLOW_STORE_SECONDS)
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)
 
 
 class Host:
@@ -172,6 +194,9 @@ class Lab:
         self.store.spawn(["minio", "server", "--quiet", "--address", f"{STORE}:{STORE_PORT}", "data"],
                          MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off", MINIO_UPDATE="off")
         assert soon(lambda: ask(STORE, "GET", "/minio/health/ready", port=STORE_PORT)[0] == 200, 60), "the store is not ready"
+        proxy = socketserver.ThreadingTCPServer((CLIENT, SLOW_STORE_PORT), SlowStore)
+        proxy.daemon_threads = True
+        in_thread(proxy.serve_forever)
 
         zones = "abcdef"[:self.options.zones] or [""]
         for n in range(self.options.ingesters):
@@ -193,10 +218,10 @@ class Lab:
             shell("ip -batch -", "\n".join(commands))
 
             # Not every kernel has netem. A packet between zones crosses two of these links.
-            socket = self.folder / f"switch-{zone}"
-            self.start_helper(["vde_switch", "--hub", "--tap", f"inner-{zone}", "--sock", socket])
-            assert soon((socket / "ctl").exists, 10), "vde_switch has not started"
-            self.start_helper(["wirefilter", "-v", f"{socket}:tap://outer-{zone}", "-d", str(self.options.delay / 2)])
+            switch = self.folder / f"switch-{zone}"
+            self.start_helper(["vde_switch", "--hub", "--tap", f"inner-{zone}", "--sock", switch])
+            assert soon((switch / "ctl").exists, 10), "vde_switch has not started"
+            self.start_helper(["wirefilter", "-v", f"{switch}:tap://outer-{zone}", "-d", str(self.options.delay / 2)])
         return f"zone-{zone}"
 
     def start_helper(self, command, stdout=subprocess.DEVNULL):
@@ -228,6 +253,13 @@ class Lab:
         other = other or self.others(side)
         self.drop(side, other, *matches)
         self.drop(other, side, *matches)
+
+    def slow_down_store(self, members):
+        """Sends their requests through `SlowStore`. Open connections are reset, now and on healing."""
+        for member in members:
+            member.nft("table ip faults {\nchain output {\ntype nat hook output priority -100\n"
+                       f"ip daddr {STORE} tcp dport {STORE_PORT} dnat to {CLIENT}:{SLOW_STORE_PORT}\n}}\n}}\n")
+            self.filtered.add(member)
 
     def stutter(self, member, stopped, running):
         """Makes a member slow without making it dead."""

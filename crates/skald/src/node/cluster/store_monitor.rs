@@ -1,5 +1,5 @@
 //! Tells whether this process reaches the object store. It watches the requests that are made anyway, and sends one of
-//! its own only if those get no response.
+//! its own only if those get no timely response.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
