@@ -80,18 +80,17 @@ def ask(address, method, path, body=None, timeout=75, port=HTTP_PORT, **paramete
 
 
 class SlowStore(socketserver.BaseRequestHandler):
-    """A proxy for the store that delays each request."""
+    """A proxy for the store that delays each request, as long as its server has `slowed` members."""
 
     def handle(self):
         with contextlib.suppress(OSError), socket.create_connection((STORE, STORE_PORT)) as store:
             in_thread(self.copy, store, self.request)
             self.copy(self.request, store)
 
-    @staticmethod
-    def copy(source, sink):
+    def copy(self, source, sink):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                if data.startswith((b"GET /", b"HEAD /", b"PUT /", b"POST /", b"DELETE /")):
+                if self.server.slowed and data.startswith((b"GET /", b"HEAD /", b"PUT /", b"POST /", b"DELETE /")):
                     time.sleep(SLOW_STORE_SECONDS)
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)
@@ -178,6 +177,7 @@ class Lab:
         self.hosts = []
         self.members = []
         self.filtered = set()
+        self.slowed = set()
         self.delayed_zones = set()
         self.helpers = []
         # What a fault has found wrong by itself.
@@ -196,6 +196,7 @@ class Lab:
         assert soon(lambda: ask(STORE, "GET", "/minio/health/ready", port=STORE_PORT)[0] == 200, 60), "the store is not ready"
         proxy = socketserver.ThreadingTCPServer((CLIENT, SLOW_STORE_PORT), SlowStore)
         proxy.daemon_threads = True
+        proxy.slowed = self.slowed
         in_thread(proxy.serve_forever)
 
         zones = "abcdef"[:self.options.zones] or [""]
@@ -255,11 +256,16 @@ class Lab:
         self.drop(other, side, *matches)
 
     def slow_down_store(self, members):
-        """Sends their requests through `SlowStore`. Open connections are reset, now and on healing."""
+        """Sends their requests through `SlowStore`. Their open connections to the store are reset."""
         for member in members:
-            member.nft("table ip faults {\nchain output {\ntype nat hook output priority -100\n"
-                       f"ip daddr {STORE} tcp dport {STORE_PORT} dnat to {CLIENT}:{SLOW_STORE_PORT}\n}}\n}}\n")
-            self.filtered.add(member)
+            member.nft(f"""table ip proxy {{
+                chain track {{ type filter hook output priority 0; ct state new accept; }}
+                chain redirection {{
+                    type nat hook output priority -100
+                    ip daddr {STORE} tcp dport {STORE_PORT} dnat to {CLIENT}:{SLOW_STORE_PORT}
+                }}
+            }}""")
+            self.slowed.add(member)
 
     def stutter(self, member, stopped, running):
         """Makes a member slow without making it dead."""
@@ -275,7 +281,10 @@ class Lab:
 
     def heal(self):
         while self.filtered:
-            self.filtered.pop().nft("flush ruleset")
+            self.filtered.pop().nft("delete table ip faults")
+        while self.slowed:
+            # Open connections keep their translation while a rule uses connection tracking.
+            self.slowed.pop().nft("flush chain ip proxy redirection")
         stopped = [member for member in self.members if not member.is_running()]
         for member in stopped:
             member.start()
