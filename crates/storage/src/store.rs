@@ -4,6 +4,7 @@
 //! durable local directory, S3, GCS or Azure), [`fault`] injection (tests only), [`instrumented`] for
 //! per-request metrics, and [`retry`] for retries and hedging. Callers see only an `Arc<dyn ObjectStore>`.
 
+mod cloud;
 mod config;
 mod error;
 pub mod fault;

@@ -20,7 +20,7 @@ use skald_runtime::{Clock, LogThrottle, SystemClock, Tasks};
 use skald_storage::cache::CacheMetrics;
 use skald_storage::reader::BlockReader;
 use skald_storage::store::{self, MeteredStore, StoreConfig};
-use skald_storage::table::{self, Catalog};
+use skald_storage::table::{self, Catalog, CatalogConfig};
 
 use super::audit::Audit;
 use super::cluster::{Cluster, NetworkOptions};
@@ -216,8 +216,10 @@ async fn open_catalog(
     caches: &CacheMetrics,
     registry: &Registry,
 ) -> Result<Arc<Catalog>> {
-    let mut catalog = Catalog::new(&config.table, store.clone(), "", registry)?;
-    if targets.has(Role::Querier) && !config.common.storage.store_config().is_directory() {
+    let is_in_bucket = config.common.storage.directory().is_none();
+    let mut catalog =
+        Catalog::new(&CatalogConfig { is_in_bucket, ..config.table }, store.clone(), "", registry)?;
+    if targets.has(Role::Querier) && is_in_bucket {
         let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
         catalog = catalog.with_reader(BlockReader::for_bucket(store, reads, caches).await);
     }

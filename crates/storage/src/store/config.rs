@@ -60,14 +60,13 @@ impl Default for FilesystemConfig {
     }
 }
 
-/// Settings of S3 and S3-compatible stores. Unset credentials come from the environment (`AWS_*`) or the
-/// instance role.
+/// Settings of S3 and S3-compatible stores.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct S3Config {
     /// Host, `host:port` or URL.
     ///
-    /// Default: the region's AWS endpoint.
+    /// Default: `AWS_ENDPOINT_URL`, otherwise the region's AWS endpoint.
     pub endpoint: SecretUrl,
     /// Bucket name. Only one bucket is supported.
     pub bucketnames: String,
@@ -77,11 +76,11 @@ pub struct S3Config {
     pub region: String,
     /// Access key ID.
     ///
-    /// Default: from the environment (`AWS_…`) or the instance role.
+    /// Default: from [variables, a profile or a role](stores.md#credentials).
     pub access_key_id: String,
     /// Secret access key.
     ///
-    /// Default: from the environment (`AWS_…`) or the instance role.
+    /// Default: from [variables, a profile or a role](stores.md#credentials).
     pub secret_access_key: Secret,
     /// Session token for temporary credentials.
     pub session_token: Secret,
@@ -140,6 +139,8 @@ pub struct AzureConfig {
     ///
     /// Default: a managed identity or the environment.
     pub account_key: Secret,
+    /// Connection string, in place of the account's name, key and endpoint. It may have a shared access signature.
+    pub connection_string: Secret,
     /// Blob container name.
     pub container_name: String,
     /// Host name suffix that follows the account name.

@@ -1,6 +1,19 @@
-//! Extracts the cause from the XML error documents of S3, GCS and Azure, which `object_store` passes on as text.
+//! Puts the cause into the errors of `object_store`. It passes on the XML error documents of S3, GCS and Azure as text,
+//! and its message for a failed connection omits why that failed.
 
 use object_store::Error;
+use object_store::client::HttpError;
+use skald_runtime::format_error_chain;
+
+type Source = Box<dyn std::error::Error + Send + Sync>;
+
+/// A failed connection, whose message includes those of all its causes.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct ConnectionError {
+    message: String,
+    source: Source,
+}
 
 /// The remedy for the error codes that a mistake in the configuration causes.
 const REMEDIES: [(&[&str], &str); 7] = [
@@ -16,7 +29,8 @@ const REMEDIES: [(&[&str], &str); 7] = [
     (&["RequestTimeTooSkewed"], "correct the clock of this machine"),
 ];
 
-/// Rewrites an error with an XML document to start with its code, message and remedy. The kind of the error is unchanged.
+/// Rewrites an error with an XML document to start with its code, message and remedy, and adds the cause to that of a
+/// failed connection. The kind of the error is unchanged.
 pub(super) fn clarify(mut error: Error) -> Error {
     if let Error::Generic { source, .. }
     | Error::NotFound { source, .. }
@@ -26,13 +40,24 @@ pub(super) fn clarify(mut error: Error) -> Error {
     {
         *source = summary.into();
     }
-    error
+
+    match error {
+        Error::Generic { store, source } if is_connection_error(source.as_ref()) => {
+            let message = format_error_chain(source.as_ref());
+            Error::Generic { store, source: Box::new(ConnectionError { message, source }) }
+        }
+        other => other,
+    }
+}
+
+fn is_connection_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |cause| cause.source()).any(<dyn std::error::Error>::is::<HttpError>)
 }
 
 /// Like [`clarify`], but returns only the cause, for a request whose path means nothing to the user.
 pub(super) fn describe(error: &Error) -> String {
     let summary = std::error::Error::source(error).and_then(|source| summarize(&source.to_string()));
-    summary.unwrap_or_else(|| error.to_string())
+    summary.unwrap_or_else(|| format_error_chain(error))
 }
 
 fn summarize(description: &str) -> Option<String> {
@@ -68,5 +93,16 @@ mod tests {
         assert_eq!(describe(&error), expected);
         assert!(clarify(error).to_string().ends_with(expected));
         assert_eq!(summarize("502 Bad Gateway: <html>"), None);
+    }
+
+    #[test]
+    fn names_cause_of_failed_connection() {
+        let source = std::io::Error::from(std::io::ErrorKind::ConnectionRefused).into();
+        let request = ConnectionError { message: "error sending request".into(), source };
+        let source = HttpError::new(object_store::client::HttpErrorKind::Connect, request).into();
+
+        let error = Error::Generic { store: "S3", source };
+        assert!(describe(&error).ends_with("error sending request: connection refused"));
+        assert!(clarify(error).to_string().ends_with("error sending request: connection refused"));
     }
 }

@@ -22,6 +22,9 @@ pub struct CatalogConfig {
     /// Memory for the [metadata of all tables](internals/table.md#snapshots), which is loaded and evicted by day.
     #[serde(with = "skald_config::units::bytes")]
     pub snapshot_cache_bytes: u64,
+    /// Whether the tables are in a bucket, which may limit how often one object is overwritten.
+    #[serde(skip)]
+    pub is_in_bucket: bool,
 }
 
 impl Default for CatalogConfig {
@@ -31,6 +34,7 @@ impl Default for CatalogConfig {
             checkpoint_interval: 50,
             log_retention: Duration::from_secs(24 * 3600),
             snapshot_cache_bytes: 256 << 20,
+            is_in_bucket: false,
         }
     }
 }

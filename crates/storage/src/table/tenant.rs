@@ -55,6 +55,8 @@ pub(super) struct TenantTable {
     commit_lock: tokio::sync::Mutex<()>,
     /// When a commit of this process last found its version taken.
     lost_race_at: Mutex<Option<Instant>>,
+    /// When a commit of this process last wrote the head file.
+    head_written_at: Mutex<Option<Instant>>,
 }
 
 /// The latest state that this process has seen.
@@ -122,6 +124,7 @@ impl TenantTable {
             last_successful_refresh: AtomicU64::new(0),
             commit_lock: tokio::sync::Mutex::default(),
             lost_race_at: Mutex::default(),
+            head_written_at: Mutex::default(),
         }
     }
 

@@ -75,7 +75,7 @@ impl TenantTable {
                 timer.observe_duration();
                 // Record the version outside the log, so that readers can detect a lost commit.
                 if !receipt.already_committed {
-                    self.write_head(&receipt.table).await;
+                    self.record_commit_in_head(&receipt.table).await;
                 }
             }
             Err(error) => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use object_store::{ObjectStoreExt as _, PutMode};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::load::{Extent, LogBase};
 use super::{ClockReading, TenantTable};
@@ -21,6 +22,8 @@ use crate::table::snapshot::{NO_VERSION, Snapshot, TableHeader};
 
 /// Bounds how long the best-effort write of the head file delays a commit.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Google Cloud Storage allows one write a second to an object.
+const MIN_BUCKET_HEAD_INTERVAL: Duration = Duration::from_millis(1100);
 /// Log files seed their checksum with their version. A reader of the head file knows no version yet.
 const HEAD_CHECKSUM_SEED: i64 = 0;
 
@@ -115,6 +118,20 @@ impl TenantTable {
     /// Returns true if the directory is a copy of another tenant's table that this tenant never committed to.
     pub(in crate::table) async fn is_copy(&self) -> Result<bool> {
         Ok(self.read_head().await?.tenant.is_some_and(|tenant| tenant != self.tenant.as_str()))
+    }
+
+    /// Like [`Self::write_head`], but skips the write if a bucket might throttle it. The next commit or vacuum makes up for that.
+    pub(super) async fn record_commit_in_head(&self, table: &TableHeader) {
+        {
+            let mut written_at = self.head_written_at.lock();
+            if self.config.is_in_bucket
+                && written_at.is_some_and(|at| at.elapsed() < MIN_BUCKET_HEAD_INTERVAL)
+            {
+                return;
+            }
+            *written_at = Some(Instant::now());
+        }
+        self.write_head(table).await;
     }
 
     /// Records a committed version in the head file. Best effort: after a failure or a race, the head is

@@ -1,0 +1,61 @@
+//! The client of Google Cloud Storage. `object_store` implements Google's Application Default Credentials.
+
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Key};
+
+use super::{Access, Client, Environment, client_options, required, retry_config};
+use crate::store::{GcsConfig, Result};
+
+/// The options that hold credentials, in order of precedence.
+const CREDENTIAL_KEYS: [Key; 4] =
+    [Key::BearerToken, Key::ServiceAccountKey, Key::ServiceAccount, Key::ApplicationCredentials];
+
+/// Configures the client.
+///
+/// # Errors
+/// Fails if the bucket has no name.
+pub(in crate::store) fn client(
+    config: &GcsConfig,
+    environment: &Environment,
+) -> Result<Client<GoogleCloudStorageBuilder>> {
+    let bucket = required("gcs.bucket_name", &config.bucket_name)?;
+    let has_own_key = !config.service_account.is_empty();
+
+    let mut builder = GoogleCloudStorageBuilder::new().with_client_options(client_options());
+    let service_account = environment.get("SERVICE_ACCOUNT").map(|path| (Key::ServiceAccount, path));
+    for (key, value) in service_account.into_iter().chain(environment.options("GOOGLE_")) {
+        if !(has_own_key && CREDENTIAL_KEYS.contains(&key)) {
+            builder = builder.with_config(key, value);
+        }
+    }
+    builder = builder.with_bucket_name(bucket).with_retry(retry_config());
+
+    let variable = CREDENTIAL_KEYS.into_iter().find(|key| builder.get_config_value(key).is_some());
+    let credentials = if has_own_key {
+        builder = builder.with_service_account_key(config.service_account.expose());
+        "the configuration".to_owned()
+    } else if let Some(key) = variable {
+        key.as_ref().to_ascii_uppercase()
+    } else {
+        "the login of gcloud, or else the metadata server".to_owned()
+    };
+
+    let endpoint =
+        builder.get_config_value(&Key::BaseUrl).unwrap_or_else(|| "https://storage.googleapis.com".into());
+    Ok(Client { builder, access: Access { endpoint, bucket: bucket.to_owned(), credentials } })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configured_key_hides_credentials_of_environment() {
+        let environment = Environment::from_pairs(&[("GOOGLE_SERVICE_ACCOUNT", "/other.json")]);
+        let file = |service_account: &str| {
+            let config = GcsConfig { bucket_name: "logs".into(), service_account: service_account.into() };
+            client(&config, &environment).unwrap().builder.get_config_value(&Key::ServiceAccount)
+        };
+        assert_eq!(file(""), Some("/other.json".into()));
+        assert_eq!(file("{}"), None);
+    }
+}
