@@ -1,7 +1,7 @@
-//! Integration test of the store and the catalog against a real S3-compatible server.
+//! Integration test of the store and the catalog against real servers: SeaweedFS, MinIO and Azurite.
 //!
-//! Starts SeaweedFS (`weed` from `PATH`, or the binary in `SKALD_WEED`) on free loopback ports with a
-//! temporary data directory. Run with `cargo test -- --include-ignored`.
+//! Each test starts its server (`weed`, `minio` or `azurite-blob` from `PATH`) on free loopback ports, with a temporary data
+//! directory. Run with `cargo test -- --include-ignored`.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 #![expect(clippy::disallowed_methods, reason = "tests may spawn threads and read the system clock")]
@@ -12,47 +12,56 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use object_store::azure::{AzureAccessKey, AzureAuthorizer, AzureCredential};
+use object_store::client::{HttpConnector as _, HttpRequest, HttpRequestBody, ReqwestConnector};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions};
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use prometheus::Registry;
 use skald_model::{Digest, TenantId, time::DAY};
-use skald_secret::Secret;
-use skald_storage::store::{S3Config, StoreConfig, open};
+use skald_storage::store::{AzureConfig, S3Config, StoreConfig, open};
 use skald_storage::table::{
     BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, block_path,
 };
+use tempfile::TempDir;
 
 const DATE: i32 = 20_000;
 const BUCKET: &str = "skald-test";
+const ACCOUNT: &str = "test";
+/// Azure needs keys in Base64.
+const KEY: &str = "c2VjcmV0";
+const WRONG_KEY: &str = "d3Jvbmch";
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-struct SeaweedFs {
+struct Server {
     child: Child,
-    s3_port: u16,
+    port: u16,
+    /// Returns the settings for a port and a secret key.
+    config: fn(u16, &str) -> StoreConfig,
     // Dropped after the server has stopped.
-    _data: tempfile::TempDir,
+    _data: TempDir,
 }
 
-impl Drop for SeaweedFs {
+impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl SeaweedFs {
-    /// Starts a server and waits until its S3 port accepts connections.
-    fn start() -> Self {
-        let binary = std::env::var("SKALD_WEED").unwrap_or_else(|_| "weed".into());
+impl Server {
+    fn seaweedfs() -> Self {
         let data = tempfile::tempdir().unwrap();
         let identities = serde_json::json!({"identities": [{
-            "name": "test",
-            "credentials": [{"accessKey": "key", "secretKey": "secret"}],
+            "name": ACCOUNT,
+            "credentials": [{"accessKey": ACCOUNT, "secretKey": KEY}],
             "actions": ["Admin", "Read", "Write", "List"],
         }]});
         let config = data.path().join("s3.json");
         std::fs::write(&config, identities.to_string()).unwrap();
+
         let [master, volume, filer, s3] = free_ports();
-        let child = Command::new(&binary)
+        let mut command = Command::new("weed");
+        command
             .args([
                 "server",
                 "-ip=127.0.0.1",
@@ -67,36 +76,74 @@ impl SeaweedFs {
             .arg(format!("-master.port={master}"))
             .arg(format!("-volume.port={volume}"))
             .arg(format!("-filer.port={filer}"))
-            .arg(format!("-s3.port={s3}"))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let server = Self { child, s3_port: s3, _data: data };
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while TcpStream::connect(("127.0.0.1", s3)).is_err() {
-            assert!(Instant::now() < deadline, "timed out waiting for SeaweedFS on port {s3}");
+            .arg(format!("-s3.port={s3}"));
+        Self::start(command, s3, s3_config, data)
+    }
+
+    fn minio() -> Self {
+        let data = tempfile::tempdir().unwrap();
+        std::fs::create_dir(data.path().join(BUCKET)).unwrap();
+
+        let [port, console] = free_ports();
+        let mut command = Command::new("minio");
+        command
+            .args([
+                "server",
+                &format!("--address=127.0.0.1:{port}"),
+                &format!("--console-address=127.0.0.1:{console}"),
+            ])
+            .arg(data.path())
+            .envs([("MINIO_ROOT_USER", ACCOUNT), ("MINIO_ROOT_PASSWORD", KEY), ("MINIO_UPDATE", "off")]);
+        Self::start(command, port, s3_config, data)
+    }
+
+    async fn azurite() -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let [port] = free_ports();
+        let mut command = Command::new("azurite-blob");
+        command
+            .args([
+                "--blobHost",
+                "127.0.0.1",
+                "--blobPort",
+                &port.to_string(),
+                "--disableTelemetry",
+                "--location",
+            ])
+            .arg(data.path())
+            .env("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{KEY}"));
+        let server = Self::start(command, port, azure_config, data);
+
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = "PUT".parse().unwrap();
+        *request.uri_mut() =
+            format!("http://127.0.0.1:{port}/{ACCOUNT}/{BUCKET}?restype=container").parse().unwrap();
+        let key = AzureCredential::AccessKey(AzureAccessKey::try_new(KEY).unwrap());
+        AzureAuthorizer::new(&key, ACCOUNT).authorize(&mut request);
+
+        let client =
+            ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(true)).unwrap();
+        assert_eq!(client.execute(request).await.unwrap().status(), 201);
+        server
+    }
+
+    /// Runs `command`, and waits until `port` accepts connections.
+    fn start(mut command: Command, port: u16, config: fn(u16, &str) -> StoreConfig, data: TempDir) -> Self {
+        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let server = Self { child, port, config, _data: data };
+
+        let deadline = Instant::now() + START_TIMEOUT;
+        while TcpStream::connect(("127.0.0.1", port)).is_err() {
+            assert!(Instant::now() < deadline, "timed out waiting for {command:?}");
             std::thread::sleep(Duration::from_millis(50));
         }
         server
     }
 
-    fn config(&self) -> S3Config {
-        S3Config {
-            endpoint: format!("127.0.0.1:{}", self.s3_port).into(),
-            bucketnames: BUCKET.into(),
-            access_key_id: "key".into(),
-            secret_access_key: Secret::new("secret"),
-            s3forcepathstyle: true,
-            insecure: true,
-            ..Default::default()
-        }
-    }
-
     /// Opens an independent client. Retries until the server accepts writes.
     async fn open(&self) -> Arc<dyn ObjectStore> {
-        let config = StoreConfig { s3: Some(self.config()), ..Default::default() };
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let config = (self.config)(self.port, KEY);
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
             match open(&config, &Registry::new()).await {
                 Ok(store) => return store,
@@ -105,6 +152,28 @@ impl SeaweedFs {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
+}
+
+fn s3_config(port: u16, key: &str) -> StoreConfig {
+    let s3 = S3Config {
+        endpoint: format!("http://127.0.0.1:{port}").into(),
+        bucketnames: BUCKET.into(),
+        access_key_id: ACCOUNT.into(),
+        secret_access_key: key.into(),
+        ..Default::default()
+    };
+    StoreConfig { s3: Some(s3), ..Default::default() }
+}
+
+fn azure_config(port: u16, key: &str) -> StoreConfig {
+    let connection =
+        format!("AccountName={ACCOUNT};AccountKey={key};BlobEndpoint=http://127.0.0.1:{port}/{ACCOUNT}");
+    let azure = AzureConfig {
+        container_name: BUCKET.into(),
+        connection_string: connection.as_str().into(),
+        ..Default::default()
+    };
+    StoreConfig { azure: Some(azure), ..Default::default() }
 }
 
 /// Finds free ports whose gRPC counterparts (port + 10000) are also free.
@@ -156,7 +225,7 @@ async fn conditional_put_works(store: &dyn ObjectStore) {
     store.delete(&path).await.unwrap();
 }
 
-async fn blocks_round_trip(server: &SeaweedFs) {
+async fn blocks_round_trip(server: &Server) {
     let catalog = catalog(server.open().await);
     for length in [8usize, 35 << 20] {
         let bytes = Bytes::from((0..length).map(|n| (n % 251) as u8).collect::<Vec<_>>());
@@ -170,7 +239,7 @@ async fn blocks_round_trip(server: &SeaweedFs) {
     }
 }
 
-async fn concurrent_commits_are_not_lost(server: &SeaweedFs) {
+async fn concurrent_commits_are_not_lost(server: &Server) {
     let mut writers = Vec::new();
     for w in 0..3 {
         let catalog = catalog(server.open().await);
@@ -196,19 +265,33 @@ async fn concurrent_commits_are_not_lost(server: &SeaweedFs) {
     assert_eq!(reopened.tenants().await.unwrap(), [tenant()]);
 }
 
-async fn reports_invalid_credentials(server: &SeaweedFs) {
-    let wrong = S3Config { secret_access_key: Secret::new("wrong"), ..server.config() };
-    let config = StoreConfig { s3: Some(wrong), ..Default::default() };
+async fn reports_invalid_credentials(server: &Server) {
+    let config = (server.config)(server.port, WRONG_KEY);
     let error = open(&config, &Registry::new()).await.unwrap_err().to_string();
-    assert!(error.contains(BUCKET) && error.contains("common.storage.s3"), "{error}");
+    assert!(error.contains(BUCKET) && error.contains("common.storage."), "{error}");
+}
+
+async fn check(server: Server) {
+    conditional_put_works(&*server.open().await).await;
+    blocks_round_trip(&server).await;
+    concurrent_commits_are_not_lost(&server).await;
+    reports_invalid_credentials(&server).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 #[ignore = "needs SeaweedFS"]
 async fn works_on_seaweedfs() {
-    let server = SeaweedFs::start();
-    conditional_put_works(&*server.open().await).await;
-    blocks_round_trip(&server).await;
-    concurrent_commits_are_not_lost(&server).await;
-    reports_invalid_credentials(&server).await;
+    check(Server::seaweedfs()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+#[ignore = "needs MinIO"]
+async fn works_on_minio() {
+    check(Server::minio()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+#[ignore = "needs Azurite"]
+async fn works_on_azurite() {
+    check(Server::azurite().await).await;
 }
