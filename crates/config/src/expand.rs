@@ -30,7 +30,8 @@ pub struct Error {
 pub struct Expanded {
     /// The text without references.
     pub text: String,
-    /// One message for each variable that is unset and has no default, and so became the empty string.
+    /// One message for each variable that is unset and has no default, and so became the empty string, for each
+    /// ambiguous reference, and for the first pair of backslashes that became one.
     pub warnings: Vec<String>,
 }
 
@@ -43,13 +44,27 @@ pub fn expand(
     dialect: Dialect,
     lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Expanded, Error> {
-    let mut expander = Expander { dialect, lookup, unset: BTreeSet::new() };
-    let text = expander.expand(text)?;
+    let mut expander = Expander { dialect, lookup, unset: BTreeSet::new(), ambiguous: BTreeSet::new() };
+    let expanded = expander.expand(text)?;
+
+    // A longer run of backslashes shows that the author knows of the rule.
+    let has_lone_pair = |line: &str| line.split(|c| c != '\\').any(|run| run.len() == 2);
+    let halved_line = if dialect == Dialect::Collector { text.lines().position(has_lone_pair) } else { None };
+    let backslashes = halved_line.map(|index| {
+        format!("line {}: expansion turns two backslashes into one; write four to keep two", index + 1)
+    });
 
     let warnings = expander.unset.iter().map(|name| {
         format!("variable {name} is not set and expands to nothing; set it, or write ${{{name}:-default}}")
     });
-    Ok(Expanded { text, warnings: warnings.collect() })
+    let ambiguous = expander.ambiguous.iter().map(|expression| {
+        let (name, _) = split_name(expression);
+        format!(
+            "${{{name}-…}} is not set and expands to the text after its first hyphen; set the variable, or write \
+             ${{{name}:-default}} for a default"
+        )
+    });
+    Ok(Expanded { text: expanded, warnings: warnings.chain(ambiguous).chain(backslashes).collect() })
 }
 
 /// A `${NAME}` in a document that was not expanded.
@@ -86,6 +101,8 @@ struct Expander<'a> {
     dialect: Dialect,
     lookup: &'a dyn Fn(&str) -> Option<String>,
     unset: BTreeSet<String>,
+    /// Expressions that look like a name with a hyphen, and were read as a name with a default.
+    ambiguous: BTreeSet<String>,
 }
 
 impl Expander<'_> {
@@ -145,6 +162,16 @@ impl Expander<'_> {
         let (name, modifier) = split_name(expression);
         if name.is_empty() {
             return None;
+        }
+
+        // Kubernetes allows hyphens in names, so `${data-dir}` is either that variable, or `data` with a default.
+        if self.dialect == Dialect::Server && modifier.starts_with('-') {
+            if let Some(value) = (self.lookup)(expression) {
+                return Some(value);
+            }
+            if name.contains(char::is_lowercase) && (self.lookup)(name).is_none() {
+                self.ambiguous.insert(expression.to_owned());
+            }
         }
 
         let value = (self.lookup)(name);
@@ -262,6 +289,23 @@ mod tests {
         ] {
             assert_eq!(expand(text, dialect, &lookup).unwrap().text, expected, "{text}");
         }
+    }
+
+    #[test]
+    fn warns_of_halved_backslashes() {
+        let warnings = |text, dialect| expand(text, dialect, &lookup).unwrap().warnings;
+        assert!(warnings("a\nCORP\\\\dan", Dialect::Collector)[0].starts_with("line 2: "));
+        assert!(warnings(r"\d CORP\\\\dan", Dialect::Collector).is_empty());
+        assert!(warnings(r"CORP\\dan", Dialect::Server).is_empty());
+    }
+
+    #[test]
+    fn name_with_hyphen_is_used_or_reported() {
+        let lookup = |name: &str| (name == "data-dir").then(|| "/data".to_owned());
+        let Expanded { text, warnings } =
+            expand("${data-dir} ${PORT-80} ${wal-dir}", Dialect::Server, &lookup).unwrap();
+        assert_eq!(text, "/data 80 dir");
+        assert!(matches!(&warnings[..], [warning] if warning.starts_with("${wal-…}")), "{warnings:?}");
     }
 
     #[test]

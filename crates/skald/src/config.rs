@@ -4,6 +4,7 @@
 //! and flags that Skald ignores are reported once, grouped by reason. Unknown keys are an error. Each crate
 //! defines its own `Config`; this module composes them.
 
+mod adjust;
 mod file;
 mod flags;
 mod ignored;
@@ -188,6 +189,9 @@ impl Config {
         for storage in [&mut self.common.storage, &mut self.ruler_storage.bucket, &mut self.compactor.archive]
         {
             s3_url::extract_credentials(&mut storage.s3);
+            if let Ok(account) = storage.azure.account().map(str::to_owned) {
+                storage.azure.account_name = account;
+            }
         }
     }
 }

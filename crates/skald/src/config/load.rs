@@ -11,7 +11,7 @@ use skald_runtime::format_error_chain;
 use super::file::ConfigFile;
 use super::layer::{self, Layer, PREFIX_POINTER};
 use super::memory::{self, MemoryLimit};
-use super::{Config, LoadedConfig, Sources, loki_file, to_tree, warnings};
+use super::{Config, LoadedConfig, Sources, adjust, loki_file, to_tree, warnings};
 use crate::target;
 
 impl Config {
@@ -93,10 +93,12 @@ impl Layers {
             self.separate_from_loki(&mut config, sources);
         }
         config.derive_defaults();
+        let adjustments = adjust::to_loki_settings(&mut config, |key| self.sets(key));
         config.validate()?;
 
         let ignored = self.iter().flat_map(|layer| layer.ignored.clone()).collect();
         let mut warnings: Vec<_> = self.iter().flat_map(|layer| layer.warnings.clone()).collect();
+        warnings.extend(adjustments);
         warnings.extend(warnings::ineffective_settings(&config));
         Ok(LoadedConfig {
             config,

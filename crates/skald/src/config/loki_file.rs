@@ -48,6 +48,13 @@ pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
             insert_if_absent(tree, to, value);
         }
     }
+    // The older form of a remote write client has no name. As in Loki, it applies only if there is no other.
+    if let Some(client) = remove_path(tree, "ruler.remote_write.client")
+        && !is_off(&client["url"])
+        && is_off(&tree["ruler"]["remote_write"]["clients"])
+    {
+        tree["ruler"]["remote_write"]["clients"] = json!({"default": client});
+    }
     if let Some(attributes) = remove_path(tree, OTLP_LABELS) {
         convert_otlp_labels(tree, &attributes);
     }

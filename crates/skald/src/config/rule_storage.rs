@@ -41,11 +41,14 @@ pub(super) fn normalize(tree: &mut Value) -> Result<()> {
     Ok(())
 }
 
-/// Fills the unset keys of the bucket that `section` selects from the same backend in `common`.
+/// Fills the unset keys of the bucket in `section` from the same backend in `common`. Without a `type`, that is the
+/// backend which has keys in both.
 fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<()> {
-    let selected = section.get("type").and_then(Value::as_str);
-    let kind = ["s3", "gcs", "azure"].into_iter().find(|kind| selected == Some(kind));
-    let Some(kind) = kind else { return Ok(()) };
+    let is_selected = |kind: &&str| match section.get("type").filter(|selected| !is_off(selected)) {
+        Some(selected) => selected == kind,
+        None => !is_off(&common[kind]) && section.get(*kind).is_some_and(|own| !is_off(own)),
+    };
+    let Some(kind) = ["s3", "gcs", "azure"].into_iter().find(is_selected) else { return Ok(()) };
     let Value::Object(mut inherited) = common[kind].clone() else { return Ok(()) };
 
     normalize_keys(kind, &mut inherited)?;
@@ -54,6 +57,7 @@ fn inherit_bucket(section: &mut Map<String, Value>, common: &Value) -> Result<()
         inherited.extend(own.into_iter().filter(|(_, value)| value.is_boolean() || !is_off(value)));
     }
     section.insert(kind.into(), Value::Object(inherited));
+    section.insert("type".into(), kind.into());
     Ok(())
 }
 
@@ -130,9 +134,8 @@ mod tests {
         check(file(json!({"type": "local"})), local("/r"));
         check(file(local("")), local("/r"));
         check(file(local("/own")), local("/own"));
-        check(
-            file(json!({"type": "s3", "s3": {"bucketnames": "rules"}})),
-            json!({"type": "s3", "s3": {"bucketnames": "rules", "region": "r"}}),
-        );
+        let bucket = json!({"type": "s3", "s3": {"bucketnames": "rules", "region": "r"}});
+        check(file(json!({"type": "s3", "s3": {"bucketnames": "rules"}})), bucket.clone());
+        check(file(json!({"s3": {"bucketnames": "rules"}})), bucket);
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), InvalidS3Ur
     if url.is_empty() {
         return Ok(());
     }
-    let url = S3Url::parse(url)?;
+    let url = S3Url::parse(url, section.get("bucketnames").and_then(Value::as_str).unwrap_or_default())?;
 
     if let Some((key, secret)) = url.credentials.split_once(':') {
         set_if_empty(section, "access_key_id", &percent_decode(key));
@@ -50,14 +50,19 @@ pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), InvalidS3Ur
 }
 
 impl<'a> S3Url<'a> {
-    fn parse(url: &'a str) -> Result<Self, InvalidS3Url> {
+    /// `bucket` is the value of `bucketnames`, which may be empty.
+    fn parse(url: &'a str, bucket: &str) -> Result<Self, InvalidS3Url> {
         let (scheme, rest) = url.split_once("://").ok_or(InvalidS3Url)?;
         if !["s3", "http", "https"].contains(&scheme) {
             return Err(InvalidS3Url);
         }
 
         let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (host_or_region, bucket) = location.split_once('/').unwrap_or(("", location));
+        // In Loki, a URL without a path has no bucket. `s3://logs` is accepted too, if it cannot mean anything else.
+        let is_bucket = scheme == "s3"
+            && (location == bucket || (bucket.is_empty() && !is_clearly_host_or_region(location)));
+        let (host_or_region, bucket) =
+            location.split_once('/').unwrap_or(if is_bucket { ("", location) } else { (location, "") });
         Ok(Self { scheme, credentials, host_or_region, bucket: bucket.trim_matches('/') })
     }
 
@@ -76,6 +81,14 @@ impl<'a> S3Url<'a> {
             None => None,
         }
     }
+}
+
+/// Returns `true` for a host with a port, a host of AWS, or a name of the form of `eu-central-1`.
+fn is_clearly_host_or_region(name: &str) -> bool {
+    let parts: Vec<_> = name.split('-').collect();
+    let is_region =
+        matches!(parts[..], [area, _, .., number] if area.len() == 2 && number.parse::<u8>().is_ok());
+    is_region || name.contains(':') || name.ends_with(".amazonaws.com")
 }
 
 fn set_if_empty(section: &mut Map<String, Value>, key: &str, value: &str) {
@@ -144,6 +157,17 @@ mod tests {
         check(
             json!({"s3": "s3://k:s@r/one", "bucketnames": "two", "access_key_id": ""}),
             &json!({"access_key_id": "k", "secret_access_key": "s", "region": "r", "bucketnames": "two"}),
+        );
+    }
+
+    #[test]
+    fn url_without_path_names_host_or_region() {
+        check(json!({"s3": "s3://eu-central-1"}), &json!({"region": "eu-central-1"}));
+        check(json!({"s3": "s3://fra", "bucketnames": "b"}), &json!({"region": "fra", "bucketnames": "b"}));
+        check(json!({"s3": "s3://b", "bucketnames": "b"}), &json!({"bucketnames": "b"}));
+        check(
+            json!({"s3": "http://k:s@minio:9000", "bucketnames": "b"}),
+            &json!({"access_key_id": "k", "secret_access_key": "s", "endpoint": "http://minio:9000", "bucketnames": "b"}),
         );
     }
 

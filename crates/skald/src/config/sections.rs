@@ -3,14 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 use skald_model::QueryBounds;
 use skald_rpc::memory::QueryMemoryConfig;
 use skald_runtime::telemetry::Format;
 use skald_runtime::tls::{ClientTlsConfig, MinVersion, ServerTlsConfig, TlsPolicy};
 use skald_storage::reader::{BucketReadConfig, DiskCacheOptions};
-use skald_storage::store::{AzureConfig, FilesystemConfig, GcsConfig, HedgingConfig, S3Config, StoreConfig};
+use skald_storage::store::{
+    self, AzureConfig, FilesystemConfig, GcsConfig, HedgingConfig, S3Config, StoreConfig,
+};
 
 /// The `server` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -291,9 +293,15 @@ impl Storage {
         if self.s3.bucketnames.contains(',') {
             bail!("invalid {key}.s3.bucketnames {:?}: only one bucket is supported", self.s3.bucketnames);
         }
-        if !self.azure.container_name.is_empty() && self.azure.account_name.is_empty() {
-            bail!("{key}.azure.account_name is not set");
-        }
+        let checked = match buckets.first() {
+            Some(&"s3") => self.s3.validate(),
+            Some(&"azure") => self.azure.account().map(drop),
+            _ => Ok(()),
+        };
+        checked.map_err(|error| match error {
+            store::Error::Config(reason) => anyhow!("{key}: {reason}"),
+            other => other.into(),
+        })?;
 
         self.validate_kind(key, buckets.first().copied())
     }

@@ -110,6 +110,10 @@ fn is_unused_backend(name: &str, section: &Value) -> bool {
 /// # Errors
 /// Fails if an S3 URL is invalid.
 pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Result<()> {
+    // Only the Thanos-style sections of S3 have `bucket_name`, and they choose the style of URLs by the endpoint.
+    let is_thanos_style = section.contains_key("bucket_name") && !section.contains_key("s3forcepathstyle");
+    let default_lookup = is_thanos_style.then(|| Value::from("auto"));
+
     for (_, from, to) in KEY_ALIASES.iter().filter(|(alias_kind, ..)| *alias_kind == kind) {
         if let Some(value) = remove_path(section, from) {
             insert_if_unset(section, to, value);
@@ -118,8 +122,10 @@ pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Re
 
     if kind == "s3" {
         s3_url::expand(section)?;
-        if let Some(style) = section.remove("bucket_lookup_type") {
-            section.insert("s3forcepathstyle".into(), (style == "path").into());
+        if let Some(style) = section.remove("bucket_lookup_type").or(default_lookup) {
+            let endpoint = section.get("endpoint").and_then(Value::as_str).unwrap_or_default();
+            let is_path_style = style == "path" || (style == "auto" && is_self_hosted(endpoint));
+            section.insert("s3forcepathstyle".into(), is_path_style.into());
         }
         if section.remove("sse_encryption").as_ref().is_some_and(is_true) {
             insert_if_unset(section, "sse.type", "SSE-S3".into());
@@ -136,6 +142,12 @@ pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Re
         }
     }
     Ok(())
+}
+
+/// Returns `true` unless `endpoint` belongs to a cloud that is known to give each bucket a host name.
+fn is_self_hosted(endpoint: &str) -> bool {
+    let domains = [".amazonaws.com", ".googleapis.com", ".aliyuncs.com"];
+    !endpoint.is_empty() && !domains.iter().any(|domain| endpoint.contains(domain))
 }
 
 /// Removes `key` from the section at the JSON pointer `section`, and returns its value.

@@ -285,7 +285,10 @@ fn rejects_settings_unsafe_to_ignore() {
     let moved = "storage_config: {aws: {bucketnames: b, sts_endpoint: x}}";
     check_error(moved, &["storage_config.aws.sts_endpoint", "AWS_ENDPOINT_URL_STS"]);
     check_error("common: {storage: {swift: {container_name: b}}}", &["filesystem, s3, gcs or azure"]);
-    check_error("common: {storage: {azure: {connection_string: x}}}", &["account_key"]);
+    check_error(
+        "common: {storage: {azure: {container_name: c, connection_string: x}}}",
+        &["connection_string"],
+    );
     assert!(load_yaml("common: {storage: {s3: {bucketnames: b, sse_encryption: false}}}").is_ok());
     let key = "server: {http_tls_config: {cert_file: a, key_file: b, key: 'secret'}}";
     check_error(key, &["server.http_tls_config.key:", "key_file"]);

@@ -28,6 +28,15 @@ pub(super) fn ineffective_settings(config: &Config) -> Vec<String> {
                 .to_owned(),
         );
     }
+
+    let remote_write = &config.ruler.remote_write;
+    if !remote_write.enabled && !remote_write.clients.is_empty() {
+        warnings.push(
+            "ruler.remote_write.clients has no effect, and recorded samples are discarded; set \
+             ruler.remote_write.enabled to true"
+                .to_owned(),
+        );
+    }
     warnings
 }
 
