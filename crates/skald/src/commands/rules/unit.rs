@@ -23,7 +23,7 @@ use super::queries::HttpQueries;
 use super::report::{Case, Report};
 use super::server::with_server;
 use super::{ReportArgs, print_report};
-use format::{AlertTest, ExpectedAlert, InputLine, QueryTest, Test, TestFile};
+use format::{AlertTest, ExpectedAlert, InputLine, Period, QueryTest, Test, TestFile};
 
 /// Arguments of `skald rules test`.
 #[derive(Clone, Debug, clap::Args)]
@@ -82,11 +82,11 @@ async fn run_test(
     address: SocketAddr,
 ) -> Result<Vec<String>> {
     let session = Session::new(&Connection::for_local_server(address))?;
-    push_input(&session, test, tenant).await?;
+    push_input(&session, test, test.interval.unwrap_or(file.evaluation_interval), tenant).await?;
 
     let queries = Arc::new(HttpQueries::new(session).with_tenant_header());
     let settings = DryRunOptions {
-        interval: test.interval.or(file.evaluation_interval).0,
+        interval: file.evaluation_interval.0,
         external_labels: test.external_labels.clone(),
         external_url: test.external_url.clone(),
     };
@@ -124,13 +124,13 @@ async fn run_alert_tests(mut dry_run: DryRun, checks: &[AlertTest]) -> Vec<Strin
     errors
 }
 
-async fn push_input(session: &Session, test: &Test, tenant: &TenantId) -> Result<()> {
+async fn push_input(session: &Session, test: &Test, interval: Period, tenant: &TenantId) -> Result<()> {
     let mut batch = Batch::default();
     let mut is_empty = true;
     for series in &test.input_series {
         let labels = parse_label_set(&series.series)
             .map_err(|error| anyhow!("input_series {}: {error}", series.series))?;
-        for InputLine { offset, line } in series.lines(test.interval.0) {
+        for InputLine { offset, line } in series.lines(interval.0) {
             batch.add(&labels, Entry { timestamp: START_TIME.plus(offset), line: &line, metadata: &[] });
             is_empty = false;
         }

@@ -34,8 +34,8 @@ pub(super) struct TestFile {
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Test {
     pub(super) name: String,
-    /// The time between consecutive values of an input series.
-    pub(super) interval: Period,
+    /// The time between consecutive values of an input series. Defaults to the file's `evaluation_interval`.
+    pub(super) interval: Option<Period>,
     pub(super) input_series: Vec<InputSeries>,
     pub(super) alert_rule_test: Vec<AlertTest>,
     pub(super) logql_expr_test: Vec<QueryTest>,
@@ -129,13 +129,6 @@ pub(super) struct Period(pub(super) Duration);
 impl Default for Period {
     fn default() -> Self {
         Self(Duration::from_secs(60))
-    }
-}
-
-impl Period {
-    /// Returns `other` if `self` is the default, and `self` otherwise.
-    pub(super) fn or(self, other: Self) -> Self {
-        if self == Self::default() { other } else { self }
     }
 }
 
