@@ -38,6 +38,10 @@ use crate::metadata::TableStreams;
 use crate::replicas::{Replicas, Warnings};
 use crate::{Frontend, batches, metadata};
 
+/// Logs Drilldown draws a series for each value of a field, even of an ID. Without `max_query_series`, it gets as many
+/// as by Loki's default.
+const DEFAULT_PARTIAL_SERIES: usize = 500;
+
 /// Runs a range metric query. Queriers and ingesters receive the canonical `text`, which parses identically
 /// for all tenants.
 pub(crate) async fn run_range(
@@ -201,7 +205,8 @@ async fn evaluate(
         .await?;
 
     if allows_partial {
-        truncate_series(&mut response, limits.max_query_series);
+        let max = if limits.max_query_series == 0 { DEFAULT_PARTIAL_SERIES } else { limits.max_query_series };
+        truncate_series(&mut response, max);
     }
     check_series(&response.data, limits.max_query_series)?;
 
@@ -355,10 +360,9 @@ fn check_series(data: &QueryData, max: usize) -> Result<()> {
     }
 }
 
-/// Truncates the result to `max` series and adds a warning if it had more. A `max` of 0 means unlimited.
+/// Truncates the result to `max` series and adds a warning if it had more.
 fn truncate_series(response: &mut QueryResponse, max: usize) {
     if let QueryData::Matrix(series) | QueryData::Vector(series) = &mut response.data
-        && max > 0
         && series.len() > max
     {
         series.truncate(max);

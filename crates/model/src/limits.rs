@@ -124,7 +124,8 @@ pub struct Limits {
     /// Maximum `[range]` of a range aggregation. 0 disables the limit.
     #[serde(with = "as_nanos")]
     pub max_query_range: Duration,
-    /// Maximum series returned by a metric query. 0 disables the limit.
+    /// Maximum series returned by a metric query. 0 disables the limit, except that Grafana Logs Drilldown then
+    /// gets the first 500 and a warning.
     pub max_query_series: usize,
     /// Maximum concurrent tasks of a log query that no line index serves. Other queries send one task to each querier.
     pub max_query_parallelism: usize,

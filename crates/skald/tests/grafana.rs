@@ -89,6 +89,8 @@ fn serves_grafana_requests() {
         check_data_source(&grafana);
         check_explore(&grafana);
         check_log_context(&grafana);
+        check_completion(&grafana);
+        check_time_splitting(&grafana);
         check_dashboards(&grafana);
         check_drilldown(&grafana);
         grafana.server.flush();
@@ -174,15 +176,30 @@ fn sample_value(value: &Value) -> f64 {
     value.as_str().unwrap().parse().unwrap()
 }
 
+/// Returns the selector for the context of a row: those of its labels that exist at its millisecond.
+fn context_selector(grafana: &Grafana, row: i64) -> String {
+    let time = row.to_string();
+    let names = grafana.get_json("labels", &[("start", &time), ("end", &time)], &[]);
+    let known = names["data"].as_array().unwrap();
+
+    let labels = [("pod", "mail-0"), ("service_name", "mail"), ("detected_level", "info")];
+    let kept = labels.iter().filter(|(name, _)| known.contains(&json!(name)));
+    let matchers: Vec<_> = kept.map(|(name, value)| format!("{name}={value:?}")).collect();
+    format!("{{{}}}", matchers.join(","))
+}
+
 /// Tests the two context queries for a row: forward (including the row) and backward (excluding it).
 fn check_log_context(grafana: &Grafana) {
     let row = grafana.start + 10 * SECOND;
+    let selector = context_selector(grafana, row);
+    assert_eq!(selector, r#"{pod="mail-0",service_name="mail"}"#);
+
     let window = 7200 * SECOND;
     let lines = |direction: &str, start: i64, end: i64| {
         let start = start.to_string();
         let end = end.to_string();
         let params = [
-            ("query", r#"{pod="mail-0",service_name="mail"}"#),
+            ("query", selector.as_str()),
             ("direction", direction),
             ("limit", "3"),
             ("start", &start),
@@ -197,6 +214,46 @@ fn check_log_context(grafana: &Grafana) {
     };
     assert_eq!(lines("forward", row, row + window), ["n=10", "n=11", "n=12"]);
     assert_eq!(lines("backward", row - window, row), ["n=9", "n=8", "n=7"]);
+}
+
+/// Follows the suggestions of the query editor. Each value that it offers must find lines.
+fn check_completion(grafana: &Grafana) {
+    let texts = |list: &Value| -> Vec<String> { serde_json::from_value(list.clone()).unwrap() };
+    let finds_lines = |query: &str| {
+        let response = grafana.explore_request("query_range", &[("query", query), ("limit", "10")], &[]);
+        assert_ne!(response["data"]["result"], json!([]), "{query}");
+    };
+
+    let name = texts(&grafana.explore_request("labels", &[], &[])["data"]).remove(0);
+    for value in texts(&grafana.explore_request(&format!("label/{name}/values"), &[], &[])["data"]) {
+        let selector = format!("{{{name}={value:?}}}");
+        let params = [("query", selector.as_str()), ("limit", "1000")];
+        for field in grafana.explore_request("detected_fields", &params, &[])["fields"].as_array().unwrap() {
+            let label = field["label"].as_str().unwrap();
+            let parser = field["parsers"][0].as_str().map(|parser| format!("| {parser}")).unwrap_or_default();
+            let values = grafana.explore_request(&format!("detected_field/{label}/values"), &params, &[]);
+            finds_lines(&format!("{selector} {parser} | {label}=`{}`", texts(&values["values"])[0]));
+        }
+    }
+}
+
+/// Splits a log query into pieces that share their bounds, newest first. Each asks for the rows that are still missing.
+fn check_time_splitting(grafana: &Grafana) {
+    let mut times = Vec::new();
+    let mut end = grafana.start + 30 * SECOND;
+    for _ in 0..3 {
+        let start = end - 10 * SECOND;
+        let [from, to, limit] = [start, end, 25 - times.len() as i64].map(|number| number.to_string());
+        let params = [("query", r#"{pod="mail-0"}"#), ("start", &from), ("end", &to), ("limit", &limit)];
+        let piece = grafana.get_json("query_range", &params, &[]);
+        times.extend(
+            piece["data"]["result"][0]["values"].as_array().unwrap().iter().map(|row| row[0].clone()),
+        );
+        end = start;
+    }
+
+    let expected: Vec<_> = (5..30).rev().map(|n| json!((grafana.start + n * SECOND).to_string())).collect();
+    assert_eq!(times, expected);
 }
 
 /// Tests template variables and annotations. The latter are plain range queries.
@@ -281,4 +338,21 @@ fn check_drilldown(grafana: &Grafana) {
     );
     let (status, body) = grafana.server.get(&path);
     assert_eq!(status, 400, "{body}");
+}
+
+#[test]
+fn cuts_series_only_for_drilldown_by_default() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() / SECOND * SECOND - 1000 * SECOND;
+    push_services(&server, start, 600);
+    let grafana = Grafana { server, start, end: start + 600 * SECOND };
+
+    let params =
+        [("query", r#"sum by (n) (count_over_time({pod="mail-0"} | logfmt [20m]))"#), ("step", "5m")];
+    let cut = grafana.drilldown_request("query_range", &params);
+    assert_eq!(cut["data"]["result"].as_array().unwrap().len(), 500);
+    assert!(cut["warnings"][0].as_str().unwrap().contains("maximum number of series (500)"));
+
+    let whole = grafana.explore_request("query_range", &params, &[]);
+    assert!(whole["data"]["result"].as_array().unwrap().len() > 500);
 }

@@ -78,7 +78,7 @@ pub(crate) fn instant_query(params: &Params, scope: Scope, now: Timestamp) -> Re
 
 /// Parses the parameters of `labels` and `label/{name}/values`.
 pub(crate) fn labels_request(params: &Params, scope: Scope, now: Timestamp) -> Result<MetadataRequest> {
-    let range = time_bounds(params, now)?;
+    let range = metadata_range(params, now)?;
     let selectors = match params.first("query") {
         "" => Vec::new(),
         query => vec![query.to_owned()],
@@ -88,9 +88,19 @@ pub(crate) fn labels_request(params: &Params, scope: Scope, now: Timestamp) -> R
     Ok(MetadataRequest { tenant, policy, range, selectors })
 }
 
+/// Returns the range of a request for labels or series. An empty one stands for the second that starts then: for the
+/// context of a line, Grafana asks for the label names with `start` and `end` at the line's millisecond.
+fn metadata_range(params: &Params, now: Timestamp) -> Result<TimeRange> {
+    let range = time_bounds(params, now)?;
+    if range.start == range.end {
+        return Ok(TimeRange::new(range.start, range.start.saturating_add(SECOND)));
+    }
+    Ok(range)
+}
+
 /// Parses the parameters of `series`.
 pub(crate) fn series_request(params: &Params, scope: Scope, now: Timestamp) -> Result<MetadataRequest> {
-    let range = time_bounds(params, now)?;
+    let range = metadata_range(params, now)?;
     let mut selectors: Vec<_> = params.all("match").chain(params.all("match[]")).map(str::to_owned).collect();
     selectors.sort();
     selectors.dedup();
