@@ -16,6 +16,7 @@ pub mod json_lines;
 mod mapping;
 mod repair;
 pub mod text;
+mod values;
 
 use std::ops::Range;
 use std::sync::Arc;

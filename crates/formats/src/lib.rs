@@ -2,7 +2,7 @@
 //! yields the same entries wherever it arrives.
 //!
 //! - Requests: [`loki`] pushes, [`otlp`] exports, and [`documents`] (Elasticsearch, JSON lines and plain text).
-//! - Byte streams: [`compression`], [`lines`], [`syslog`] and [`utf8`] repair.
+//! - Byte streams: [`compression`], [`lines`], [`syslog`], [`utf16`] and [`utf8`] repair.
 //! - Timestamps: read from lines by [`line_time`], issued on [`arrival`], and made distinct by [`ties`].
 //! - The [`level`] that a line declares.
 //!
@@ -24,4 +24,5 @@ pub mod otlp;
 mod protobuf;
 pub mod syslog;
 pub mod ties;
+pub mod utf16;
 pub mod utf8;

@@ -2,6 +2,7 @@
 //!
 //! Syslog has no acknowledgments, so whatever a receiver rejects is lost. The framing therefore never fails.
 
+mod cisco;
 mod framing;
 mod message;
 

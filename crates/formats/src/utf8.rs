@@ -25,7 +25,8 @@ pub(crate) fn is_continuation(byte: u8) -> bool {
 }
 
 /// Returns `bytes` without a leading byte order mark.
-pub(crate) fn strip_bom(bytes: &[u8]) -> &[u8] {
+#[inline]
+pub fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 

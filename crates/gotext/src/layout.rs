@@ -365,7 +365,7 @@ impl Components {
             Element::UpperAmPm | Element::LowerAmPm => self.meridiem = Some(parse_meridiem(rest)?),
 
             Element::ZoneName => {
-                if parse_zone_name(rest)? == "UTC" {
+                if matches!(parse_zone_name(rest)?, "UTC" | "GMT") {
                     self.offset_seconds = Some(0);
                 }
             }

@@ -1,8 +1,9 @@
-//! Recognizes compressed and binary input by its first bytes.
+//! Recognizes compressed input, UTF-16 and binary input by its first bytes.
 
 use std::io::{self, BufReader, Cursor, ErrorKind, Read};
 
 use skald_formats::compression::{Compression, Decoder, MAX_LAYERS, is_binary};
+use skald_formats::utf16;
 
 /// The number of bytes that are examined, if they are available without waiting for a pipe.
 const SAMPLE_BYTES: usize = 4096;
@@ -36,18 +37,18 @@ pub(crate) fn decode<'a>(mut input: Box<dyn Read + 'a>, medium: Medium) -> io::R
         let rest = read_sample(input, medium, &mut sample);
 
         let format = Compression::detect(&sample)?;
-        // These are the byte order marks of UTF-16.
-        if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = sample[..] {
-            return Err(unsupported("UTF-16 files are not supported; convert it first"));
-        }
+        let is_utf16 = utf16::detect(&sample).is_some();
         let is_raw_pipe = medium == Medium::Pipe && layer == 0;
-        if format.is_none() && !is_raw_pipe && is_binary(&sample) {
+        if format.is_none() && !is_raw_pipe && !is_utf16 && is_binary(&sample) {
             return Err(unsupported("not a text file"));
         }
 
         let whole = Cursor::new(sample).chain(rest);
         input = match format {
-            None => return Ok(Decoded { text: Box::new(whole), is_compressed: layer > 0 }),
+            None => {
+                let text = if is_utf16 { utf16::to_utf8(Box::new(whole)) } else { Box::new(whole) };
+                return Ok(Decoded { text, is_compressed: layer > 0 });
+            }
             Some(format) => Box::new(Decoder::new(BufReader::new(whole), format)?),
         };
     }
@@ -122,6 +123,14 @@ mod tests {
                 let input = [compress(b"one\n"), compress(b"two\n")].concat();
                 assert_eq!(read(&input, medium), (b"one\ntwo\n".to_vec(), None));
             }
+        }
+    }
+
+    #[test]
+    fn converts_utf16() {
+        let input: Vec<_> = "\u{feff}zwölf\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for input in [gzip(&input), input] {
+            assert_eq!(read(&input, Medium::File), ("zwölf\r\n".into(), None));
         }
     }
 

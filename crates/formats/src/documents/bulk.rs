@@ -81,6 +81,11 @@ enum Failure {
 }
 
 impl Item {
+    /// Returns why the document is not stored, or `None` if nothing is known against it.
+    pub fn failure(&self) -> Option<String> {
+        self.failure.as_ref().map(Failure::to_string)
+    }
+
     /// Records that the server did not store the document.
     pub fn reject(&mut self, status: StatusCode, reason: &'static str) {
         self.failure = Some(Failure::Rejected { status, reason });

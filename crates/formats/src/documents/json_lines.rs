@@ -1,4 +1,4 @@
-//! One JSON object per line.
+//! One JSON object per line. Arrays of objects, and objects of several lines, are accepted too.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use skald_model::Error;
 
 use super::builder::{DocumentPush, PushBuilder};
 use super::repair::repair_json;
-use super::{DecodeContext, json_records};
+use super::values::Values;
+use super::{DecodeContext, Line, json_records};
 use crate::budget::{DecodeBudget, DecodeError};
 
 /// Maximum number of lines that an error names.
@@ -21,7 +22,8 @@ pub struct FailedLines {
     reasons: BTreeMap<u32, String>,
 }
 
-/// Decodes the valid lines. The position of an entry is its line number.
+/// Decodes the valid lines. The position of an entry is its line number, or the number of its document if those are
+/// not one per line.
 ///
 /// # Errors
 /// Fails if `budget` is too small, or the repaired text exceeds 4 GiB.
@@ -31,10 +33,27 @@ pub fn decode(
     budget: &mut DecodeBudget,
 ) -> Result<(DocumentPush, FailedLines), DecodeError> {
     let body = repair_json(body, budget)?;
-    let mut builder = PushBuilder::new(&body, context, json_records(&body).count(), budget)?;
+
+    // Only a body whose first line is not a whole object is parsed an extra time.
+    let first_line = json_records(&body).next().map(|line| body[line.range].trim_ascii());
+    let is_line_delimited = first_line.is_none_or(|line| line.starts_with(b"{") && line.ends_with(b"}"));
+    let values = if is_line_delimited { None } else { Values::new(&body) };
+    match values {
+        Some(values) => decode_documents(&body, values, context, budget),
+        None => decode_documents(&body, json_records(&body), context, budget),
+    }
+}
+
+fn decode_documents(
+    body: &Bytes,
+    documents: impl Iterator<Item = Line> + Clone,
+    context: &DecodeContext,
+    budget: &mut DecodeBudget,
+) -> Result<(DocumentPush, FailedLines), DecodeError> {
+    let mut builder = PushBuilder::new(body, context, documents.clone().count(), budget)?;
 
     let mut failed = FailedLines::default();
-    for line in json_records(&body) {
+    for line in documents {
         if let Err(error) = builder.add(line.number, line.range, &context.mapping.labels, None, budget)? {
             failed.add(line.number, || error.to_string());
         }

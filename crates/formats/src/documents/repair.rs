@@ -1,28 +1,37 @@
-//! Replaces invalid Unicode in a body with U+FFFD. Line numbers stay the same, and a valid body is not copied.
+//! Converts UTF-16, and replaces invalid Unicode with U+FFFD. Line numbers stay the same, and a valid body is not copied.
 
 use bytes::Bytes;
-use skald_model::Error;
 
 use crate::budget::{DecodeBudget, DecodeError, SizeLimit};
 use crate::json::{HIGH_SURROGATES, LOW_SURROGATES};
-use crate::utf8;
+use crate::{utf8, utf16};
 
-/// Replaces each byte of invalid UTF-8.
+/// Converts UTF-16, or replaces each byte of invalid UTF-8.
 pub(super) fn repair_text(body: Bytes, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
     if simdutf8::basic::from_utf8(&body).is_ok() {
         return Ok(body);
     }
-    // Detect a UTF-16 byte order mark, little- or big-endian, followed by a Latin character.
-    if let [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..] = body[..] {
-        return Err(Error::invalid("UTF-16 is not supported; convert the body to UTF-8").into());
+
+    // Damaged UTF-8 can start like a byte order mark too, but has no NUL. UTF-16 has one in each ASCII character.
+    if let Some(encoding) = utf16::detect(&body)
+        && body.contains(&0)
+    {
+        // A code unit of two bytes becomes at most three.
+        reserve(body.len().div_ceil(2) * 3, budget)?;
+        let (text, _) = encoding.decode_with_bom_removal(&body);
+        return Ok(text.into_owned().into());
     }
 
-    let len = utf8::repaired_len(&body);
+    reserve(utf8::repaired_len(&body), budget)?;
+    Ok(utf8::repair(&body).into_owned().into())
+}
+
+fn reserve(len: usize, budget: &mut DecodeBudget) -> Result<(), DecodeError> {
     if len > SizeLimit::ENTRY_OFFSETS.bytes {
         return Err(SizeLimit::ENTRY_OFFSETS.error(len as u64).into());
     }
     budget.try_reserve(len)?;
-    Ok(utf8::repair(&body).into_owned().into())
+    Ok(())
 }
 
 /// Like [`repair_text`], and also replaces escapes of unpaired surrogates, which many JSON parsers reject.

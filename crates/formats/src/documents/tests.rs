@@ -99,6 +99,27 @@ fn json_names_bad_lines_and_keeps_others() {
 }
 
 #[test]
+fn converts_utf16_and_removes_byte_order_mark() {
+    let text = "\u{feff}{\"a\":\"zwölf\"}\r\n";
+    let little_endian = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big_endian = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    for body in [Vec::from(text), little_endian, big_endian] {
+        assert_eq!(decode_text(&body, &context("", Limits::default())), [r#"{} 0 {"a":"zwölf"}"#]);
+        assert_eq!(entries(&decode_json(&body, "").0), [r#"{} 0 {"a":"zwölf"}"#]);
+    }
+}
+
+#[test]
+fn json_accepts_arrays_and_documents_of_several_lines() {
+    let (push, error) = decode_json("\u{feff}[{\"a\":1}, 2,\n {\"a\":[3]}]\n[]\n{\n\"a\":4\n}\n", "");
+    assert_eq!(entries(&push), [r#"{} 0 {"a":1}"#, r#"{} 1 {"a":[3]}"#, "{} 2 {\n\"a\":4\n}"]);
+    assert!(error.unwrap().ends_with("line 2: malformed JSON at byte 0: expected an object"));
+
+    let (push, _) = decode_json("[{\"cut\n{\"a\":1}", "");
+    assert_eq!(entries(&push), [r#"{} 0 {"a":1}"#]);
+}
+
+#[test]
 fn json_stores_what_common_encoders_get_wrong() {
     let unchanged = [
         r#"{"loss":NaN,"max":[Infinity,-Infinity]}"#,

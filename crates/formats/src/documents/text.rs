@@ -11,7 +11,7 @@ use super::builder::entry;
 use super::repair::repair_text;
 use crate::budget::{DecodeBudget, DecodeError};
 use crate::lines::{ranges, split};
-use crate::utf8::MAX_CHAR_BYTES;
+use crate::utf8::{MAX_CHAR_BYTES, strip_bom};
 
 /// Makes an entry of every line, including empty ones, and several of an oversized line.
 ///
@@ -19,6 +19,7 @@ use crate::utf8::MAX_CHAR_BYTES;
 /// Fails if `budget` is too small, or the repaired text exceeds 4 GiB.
 pub fn decode(body: Bytes, context: &DecodeContext, budget: &mut DecodeBudget) -> Result<Push, DecodeError> {
     let body = repair_text(body, budget)?;
+    let body = body.slice_ref(strip_bom(&body));
     let max_bytes = max_piece_bytes(&context.limits);
     let count = pieces(&body, max_bytes).count();
     budget.try_reserve(count * size_of::<EntryRef>())?;

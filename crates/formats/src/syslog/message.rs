@@ -6,15 +6,17 @@
 //! ```
 //!
 //! Both start with the priority. RFC 5424 writes `-` for an absent field. In RFC 3164, any field may be missing,
-//! so the fields are recognized by their shape. Whatever is not recognized stays in the text.
+//! so the fields are recognized by their shape. Whatever is not recognized stays in the text. The module `cisco` has
+//! the headers of network devices.
 
 use std::time::Duration;
 
-use chrono::TimeZone;
+use chrono::{TimeZone, Utc};
 use skald_model::Timestamp;
 use skald_model::time::{DAY, TimestampExt};
 
-use crate::line_time;
+use super::cisco::DeviceMessage;
+use crate::line_time::{self, LineTime};
 
 /// Promtail's names of the severities, by number.
 pub const SEVERITIES: [&str; 8] =
@@ -147,6 +149,7 @@ impl<'a> Message<'a> {
         let header = Header { priority: Priority::parse(message.as_bytes())?, ..Header::default() };
         let (_, rest) = message.split_once('>')?;
         let mut parsed = parse_rfc5424(header.clone(), rest)
+            .or_else(|| parse_device_message(header.clone(), rest, zone, now))
             .unwrap_or_else(|| parse_rfc3164(header.clone(), rest, zone, now));
 
         let plausible = UNSET_CLOCK_UNTIL..=now.plus(MAX_FUTURE);
@@ -231,6 +234,25 @@ fn unescape_value<'t>(text: &'t str, value: &mut String) -> Option<&'t str> {
     }
 }
 
+fn parse_device_message<'a>(
+    mut header: Header,
+    input: &'a str,
+    zone: &impl TimeZone,
+    now: Timestamp,
+) -> Option<Message<'a>> {
+    let message = DeviceMessage::parse(input)?;
+    header.timestamp = match message.zone {
+        "" => resolve_time(message.time, zone, now),
+        "UTC" | "GMT" => resolve_time(message.time, &Utc, now),
+        // Other abbreviations are ambiguous.
+        _ => None,
+    };
+    header.hostname = message.hostname.to_owned();
+    header.app_name = message.code.split('-').next().unwrap_or_default().to_owned();
+    header.msg_id = message.code.to_owned();
+    Some(Message { header, text: message.text })
+}
+
 fn parse_rfc3164<'a>(
     mut header: Header,
     input: &'a str,
@@ -259,12 +281,27 @@ fn parse_time<'a>(
     now: Timestamp,
     header: &mut Header,
 ) -> Option<&'a str> {
-    let len = time_len(input)?;
-    let time = line_time::find(&input.as_bytes()[..len])?;
-    // A time without a zone is partly guessed, so it is ignored if the server would reject it as too old.
-    header.timestamp =
-        time.resolve(zone, now).filter(|resolved| time.has_zone() || *resolved > now.minus(MAX_AGE));
+    let len = time_len(input).filter(|len| *len < input.len())?;
+    find_time(&input[..len])?;
+    header.timestamp = resolve_time(&input[..len], zone, now);
     Some(input[len..].trim_start_matches(' '))
+}
+
+fn resolve_time(text: &str, zone: &impl TimeZone, now: Timestamp) -> Option<Timestamp> {
+    let time = find_time(text)?;
+    // A time without a zone is partly guessed, so it is ignored if the server would reject it as too old.
+    time.resolve(zone, now).filter(|resolved| time.has_zone() || *resolved > now.minus(MAX_AGE))
+}
+
+/// Parses a time of the forms of [`time_len`]. An inserted year is skipped, because a message is recent.
+fn find_time(text: &str) -> Option<LineTime> {
+    let mut words = text.split_whitespace();
+    match (words.next(), words.next(), words.next(), words.next()) {
+        (Some(month), Some(day), Some(_year), Some(clock)) => {
+            line_time::find(format!("{month} {day:>2} {clock}").as_bytes())
+        }
+        _ => line_time::find(text.as_bytes()),
+    }
 }
 
 /// Parses a leading host name into `header`, and returns the remaining input. Local senders omit the host name.
@@ -304,7 +341,7 @@ impl<'a> Tag<'a> {
 
 /// Returns the length of the prefix of `text` that looks like a time: either `Oct 11 22:14:15`, or the RFC 3339
 /// form `2024-10-11T22:14:15Z` that relays put in its place.
-fn time_len(text: &str) -> Option<usize> {
+pub(super) fn time_len(text: &str) -> Option<usize> {
     let starts_with_month = matches!(text.as_bytes(), [b'A'..=b'Z', _, _, b' ', ..]);
     let starts_with_iso_date = matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'T', ..]);
     if !starts_with_month && !starts_with_iso_date {
@@ -313,7 +350,7 @@ fn time_len(text: &str) -> Option<usize> {
 
     // Both forms end at the first space after the colon that follows the hour. Some senders insert a year.
     let colon = text.bytes().take("Mmm dd yyyy hh:".len()).position(|byte| byte == b':')?;
-    Some(colon + text[colon..].find(' ')?)
+    Some(text[colon..].find(' ').map_or(text.len(), |len| colon + len))
 }
 
 #[cfg(test)]
@@ -345,6 +382,22 @@ mod tests {
             ("<11>ValueError: bad", "||ValueError||ValueError: bad"),
             ("<11>1 1970-01-02T00:00:00Z - - - - - text", "||||text"),
             ("<13>1 job has no header", "||||1 job has no header"),
+            (
+                "<189>100: *Jan  1 07:59:00.123: %SYS-5-CONFIG_I: x",
+                "2024-12-31T22:59:00Z||SYS||%SYS-5-CONFIG_I: x",
+            ),
+            ("<189>7: r1: 000123: Dec 31 22:00:00 UTC: %A-5-B: x", "2024-12-31T22:00:00Z|r1|A||%A-5-B: x"),
+            ("<189>7: 1w2d: %LINK-SP-3-UPDOWN: x", "||LINK||%LINK-SP-3-UPDOWN: x"),
+            ("<189>sw: 2025 Jan  1 07:59:00 CET: %A-5-B: x", "|sw|A||%A-5-B: x"),
+            (
+                "<164>Jan 01 2025 07:59:00 asa-1 : %ASA-4-106023: x",
+                "2024-12-31T22:59:00Z|asa-1|ASA||%ASA-4-106023: x",
+            ),
+            (
+                "<164>Jan  1 2025 07:59:00 core %%01SHELL/5/CMD: x",
+                "2024-12-31T22:59:00Z|core|%%01SHELL/5/CMD||x",
+            ),
+            ("<34>Jan  1 07:59:00 db su[42]: %A-5-B: x", "2024-12-31T22:59:00Z|db|su|42|%A-5-B: x"),
             (r#"<13>{"a": 1}"#, r#"||||{"a": 1}"#),
         ] {
             let Message { header, text } = parse(message).unwrap();

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use anyhow::{Context as _, Result};
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16BE_INIT, UTF_16LE, UTF_16LE_INIT};
 
 /// The character encoding of a tailed file.
 #[derive(Clone, Debug)]
@@ -40,6 +40,14 @@ impl LineEncoding {
             b"\n"
         };
         Ok(Some(Self { encoding, newline }))
+    }
+
+    /// Returns the encoding of a file that starts with `head`, if that has a byte order mark of UTF-16.
+    pub(super) fn detect(head: &[u8]) -> Option<&'static Self> {
+        static LITTLE_ENDIAN: LineEncoding = LineEncoding { encoding: &UTF_16LE_INIT, newline: b"\n\0" };
+        static BIG_ENDIAN: LineEncoding = LineEncoding { encoding: &UTF_16BE_INIT, newline: b"\0\n" };
+        let encoding = skald_formats::utf16::detect(head)?;
+        Some(if encoding == UTF_16LE { &LITTLE_ENDIAN } else { &BIG_ENDIAN })
     }
 
     pub(super) fn newline(&self) -> &'static [u8] {

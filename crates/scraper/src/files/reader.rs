@@ -14,10 +14,12 @@
 //! ```
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use memchr::memchr_iter;
+use skald_formats::utf8::strip_bom;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use skald_relabel::TargetLabels;
@@ -101,6 +103,8 @@ pub(super) struct Reader {
     hole: Option<Box<Hole>>,
     /// The label set for replaying chunks that were sent with other labels.
     former_labels: Option<FormerLabels>,
+    /// The encoding that the file's byte order mark names. It outlives the file, like a partial line.
+    detected_encoding: Option<&'static LineEncoding>,
 }
 
 #[derive(Debug)]
@@ -166,6 +170,9 @@ impl Reader {
     pub(super) fn read(&mut self, mut input: Input<'_>, ctx: &mut ReadContext<'_>) -> io::Result<u64> {
         self.has_more = false;
         self.retry_at = None;
+        if let Some(content) = &input.content {
+            self.detected_encoding = LineEncoding::detect(content.head());
+        }
 
         let record = input.record.get();
         let next_chunk = record.chunks.partition_point(|chunk| chunk.end <= self.offset);
@@ -212,6 +219,11 @@ impl Reader {
         Ok(lines)
     }
 
+    /// Returns the encoding of the file, or `None` for UTF-8.
+    fn encoding<'a>(&self, ctx: &ReadContext<'a>) -> Option<&'a LineEncoding> {
+        ctx.encoding.or(self.detected_encoding)
+    }
+
     /// Reads into the shared buffer, up to the end of `replayed` or else to `size`, and finds the first frame.
     fn read_frame(
         &self,
@@ -221,6 +233,7 @@ impl Reader {
         size: u64,
         ctx: &mut ReadContext<'_>,
     ) -> io::Result<FramedBytes> {
+        let encoding = self.encoding(ctx);
         let available = replayed.map_or(size, |chunk| chunk.end).saturating_sub(self.offset);
         let window = self.offset.min(WINDOW_BYTES as u64) as usize;
 
@@ -233,7 +246,7 @@ impl Reader {
             frame = match replayed {
                 Some(_) if len > 0 && len as u64 == available => Frame::Lines(len),
                 Some(_) => Frame::Partial,
-                None => next_frame(&buffer[..window], &buffer[window..window + len], ctx.encoding),
+                None => next_frame(&buffer[..window], &buffer[window..window + len], encoding),
             };
             if frame != Frame::Partial || len < limit {
                 break;
@@ -305,7 +318,7 @@ impl Reader {
             return Some(len);
         }
 
-        let is_wide = ctx.encoding.is_some_and(|encoding| encoding.newline().len() > 1);
+        let is_wide = self.encoding(ctx).is_some_and(|encoding| encoding.newline().len() > 1);
         if !is_wide && let Some(redrawn) = redrawn_len(line) {
             deadline = deadline.min(started_at + REDRAW_INTERVAL);
             if deadline <= ctx.uptime {
@@ -401,16 +414,8 @@ impl Reader {
             None => input.labels.clone(),
         };
 
-        let chunk = ChunkLines {
-            bytes,
-            labels: &labels,
-            feed_id: input.feed_id,
-            offset: first,
-            time,
-            // Promtail strips the `\r` of `\r\n` only in `decompression` jobs.
-            strips_return: input.record.get().lines.is_some(),
-        };
-        let Pushed { lines, bytes: pushed_bytes } = match ctx.encoding {
+        let chunk = ChunkLines { bytes, labels: &labels, feed_id: input.feed_id, offset: first, time };
+        let Pushed { lines, bytes: pushed_bytes } = match self.encoding(ctx) {
             Some(encoding) => chunk.push_decoded(encoding, ctx.feed, ctx.now),
             None => chunk.push(ctx.feed, ctx.now),
         };
@@ -465,7 +470,6 @@ struct ChunkLines<'a> {
     offset: u64,
     /// The timestamp of the first line.
     time: Timestamp,
-    strips_return: bool,
 }
 
 /// How much of a chunk the feed took before it applied backpressure.
@@ -488,9 +492,15 @@ impl ChunkLines<'_> {
             pushed.lines += 1;
             pushed.bytes = (line_end + 1).min(bytes.len());
 
-            let end = start + self.text_len(&bytes[start..line_end]);
+            let text = text_range(&bytes[start..line_end], line_end < bytes.len());
             let next_offset = self.offset + pushed.bytes as u64;
-            if !writer.push(start, end, self.time + start as i64, self.origin(start), next_offset) {
+            if !writer.push(
+                start + text.start,
+                start + text.end,
+                self.time + start as i64,
+                self.origin(start),
+                next_offset,
+            ) {
                 break;
             }
         }
@@ -504,9 +514,15 @@ impl ChunkLines<'_> {
             pushed.bytes = next;
 
             let text = encoding.decode(&self.bytes[start..end]);
-            let len = self.text_len(text.as_bytes());
+            let range = text_range(text.as_bytes(), end < next);
             let mut writer = feed.line_writer(text.as_bytes(), self.labels, now);
-            if !writer.push(0, len, self.time + start as i64, self.origin(start), self.offset + next as u64) {
+            if !writer.push(
+                range.start,
+                range.end,
+                self.time + start as i64,
+                self.origin(start),
+                self.offset + next as u64,
+            ) {
                 break;
             }
         }
@@ -514,14 +530,17 @@ impl ChunkLines<'_> {
     }
 
     #[inline]
-    fn text_len(&self, line: &[u8]) -> usize {
-        if self.strips_return && line.ends_with(b"\r") { line.len() - 1 } else { line.len() }
-    }
-
-    #[inline]
     fn origin(&self, start: usize) -> Origin {
         Origin { file: self.feed_id, start: self.offset + start as u64 }
     }
+}
+
+/// Returns the range of `line` without a byte order mark, and without the CR of a CRLF.
+#[inline]
+fn text_range(line: &[u8], is_terminated: bool) -> Range<usize> {
+    let start = line.len() - strip_bom(line).len();
+    let has_return = is_terminated && line.ends_with(b"\r");
+    start..line.len() - usize::from(has_return)
 }
 
 fn count_zeros(bytes: &[u8]) -> usize {

@@ -59,10 +59,15 @@ impl TimeFormat {
         }
 
         match NAMED_LAYOUTS.iter().find(|(layout_name, _)| *layout_name == name) {
-            Some((_, layout)) => Self::Layout { layout: (*layout).into(), zone: Tz::UTC, has_year: true },
+            Some((_, layout)) => Self::Layout { layout: (*layout).into(), zone, has_year: true },
             // `06` occurs in both of Go's year elements, `2006` and `06`.
             None => Self::Layout { layout: name.into(), zone, has_year: name.contains("06") },
         }
+    }
+
+    /// Returns `true` if only an abbreviation, such as `CET`, gives the zone.
+    fn has_only_zone_name(&self) -> bool {
+        matches!(self, Self::Layout { layout, .. } if layout.contains("MST") && !layout.contains("07"))
     }
 
     pub(super) fn parse(&self, text: &[u8], now: Timestamp) -> Option<Timestamp> {
@@ -198,6 +203,18 @@ pub(super) struct TimestampStage {
     formats: Vec<TimeFormat>,
     action_on_failure: ActionOnFailure,
     last_timestamps: LastTimestamps,
+    /// `None` once the stage has parsed a timestamp, or has warned.
+    unproven: Option<Unproven>,
+}
+
+/// A stage that fails on this many lines before its first success is probably misconfigured.
+const MAX_INITIAL_FAILURES: u32 = 10;
+
+/// The settings of a stage that has not parsed a timestamp yet.
+struct Unproven {
+    source: String,
+    format: String,
+    failures: u32,
 }
 
 impl TimestampStage {
@@ -219,13 +236,38 @@ impl TimestampStage {
             Some(other) => bail!("invalid action on failure: {other}; use skip or fudge"),
         };
 
-        let formats = std::iter::once(&config.format).chain(&config.fallback_formats);
+        let format_names = std::iter::once(&config.format).chain(&config.fallback_formats);
+        let formats: Vec<_> = format_names.map(|name| TimeFormat::new(name, zone)).collect();
+        if location.is_empty() && formats.iter().any(TimeFormat::has_only_zone_name) {
+            tracing::warn!(source = %config.source, "a timestamp stage reads every zone abbreviation as UTC; set its location");
+        }
+
         Ok(Self {
             source: names.intern(&config.source),
-            formats: formats.map(|name| TimeFormat::new(name, zone)).collect(),
+            formats,
             action_on_failure,
             last_timestamps: LastTimestamps::default(),
+            unproven: Some(Unproven { source: config.source, format: config.format, failures: 0 }),
         })
+    }
+
+    /// Warns once if the stage has never worked. The value is not logged, because it may be any part of a line.
+    fn check_first_results(&mut self, is_parsed: bool, has_value: bool) {
+        let Some(Unproven { source, format, failures }) = &mut self.unproven else { return };
+        if !is_parsed {
+            *failures += 1;
+            if *failures < MAX_INITIAL_FAILURES {
+                return;
+            }
+
+            let remedy = if has_value {
+                "write the format as a Go layout, such as 2006-01-02 15:04:05.000"
+            } else {
+                "no earlier stage has extracted its source"
+            };
+            tracing::warn!(%source, %format, lines = *failures, "a timestamp stage has not matched any line yet; {remedy}");
+        }
+        self.unproven = None;
     }
 
     #[inline]
@@ -241,6 +283,10 @@ impl Stage for TimestampStage {
             Some(ValueRef::Number(number)) => self.parse(format_number(number).as_bytes(), ctx.now),
             Some(ValueRef::Null | ValueRef::Bool(_)) | None => None,
         };
+
+        if self.unproven.is_some() {
+            self.check_first_results(time.is_some(), entry.value(self.source).is_some());
+        }
 
         match time {
             Some(time) => self.last_timestamps.set(entry, time),
@@ -284,6 +330,13 @@ mod tests {
             let expected = if text.contains(' ') { None } else { generic };
             assert_eq!(rfc3339::parse(text.as_bytes()), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn named_layout_uses_location_unless_text_says_utc() {
+        let format = TimeFormat::new("RFC1123", Tz::Europe__Berlin);
+        let parse = |zone: &str| format.parse(format!("Thu, 01 Jan 1970 01:00:00 {zone}").as_bytes(), 0);
+        assert_eq!(["CET", "UTC", "GMT"].map(parse), [0, 3600, 3600].map(|seconds| Some(seconds * SECOND)));
     }
 
     #[test]

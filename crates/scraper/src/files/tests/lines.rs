@@ -16,6 +16,24 @@ fn waits_for_end_of_line_despite_clock_jump() {
 }
 
 #[test]
+fn removes_byte_order_mark_and_crlf_in_each_encoding() {
+    let encodings: [fn(&str) -> Vec<u8>; 3] = [
+        |text| text.into(),
+        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ];
+    for encode in encodings {
+        let mut site = Site::new("*.log");
+        site.write("a.log", encode("\u{feff}one\r\nzwölf\r\n"));
+        assert_eq!(site.lines(10), ["one", "zwölf"]);
+
+        site.stop();
+        site.write_to(site.open("a.log", OpenOptions::new().append(true)), &encode("a\rb\r\n"));
+        assert_eq!(site.lines(10), ["a\rb"]);
+    }
+}
+
+#[test]
 fn sends_quiet_line_and_its_rest_once() {
     for (rest, expected) in [(" lost\n", &["device", " lost"][..]), ("\r\nnext\n", &["device", "next"])] {
         let mut site = Site::new("*.log");
