@@ -98,6 +98,10 @@ paths:
     post: {operationId: pushLines, summary: "Push plain lines, timestamped on arrival", tags: [Ingestion], x-access: write,
       requestBody: {$ref: "#/components/requestBodies/Documents"},
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/rejections:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    get: {operationId: listRejections, summary: List why this distributor rejected pushes in the last hour, tags: [Ingestion],
+      x-access: read, responses: {"200": {$ref: "#/components/responses/Rejections"}, default: {$ref: "#/components/responses/Error"}}}
   /elasticsearch/_bulk:
     parameters: &bulkParameters [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
       {$ref: "#/components/parameters/LabelFields"}, {$ref: "#/components/parameters/TimeField"}]
@@ -1111,6 +1115,19 @@ components:
       description: The running queries, oldest first.
       content:
         application/json: {schema: {type: object, properties: {queries: {type: array, items: {$ref: "#/components/schemas/ActiveQuery"}}}}}
+    Rejections:
+      description: One item for each tenant and reason, newest first. Empty for a caller that is limited by selectors.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties:
+              rejections:
+                type: array
+                items:
+                  type: object
+                  properties: {tenant: {type: string}, reason: {type: string}, pushes: {type: integer}, example: {type: string},
+                    first: {type: string, format: date-time}, last: {type: string, format: date-time}}
     LegacyStreams:
       description: The matching entries.
       content:

@@ -9,5 +9,6 @@ pub(crate) mod documents;
 pub(crate) mod elasticsearch;
 pub(crate) mod loki;
 pub mod otlp;
+pub(crate) mod rejections;
 mod report;
 pub(crate) mod state;

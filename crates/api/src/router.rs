@@ -38,6 +38,7 @@ use crate::handlers::tail::TailState;
 use crate::handlers::ui::UiState;
 use crate::metrics::{Metrics, RouteObserver, observe};
 use crate::push::otlp;
+use crate::push::rejections::RejectionLog;
 use crate::push::state::PushState;
 use crate::request::context::{self, Handler, Shared};
 use crate::response::parquet::{PARQUET_MEDIA_TYPE, ResultEncoderFactory};
@@ -178,7 +179,12 @@ impl Builder {
                 budget,
                 otlp_rules: Arc::default(),
             };
-            self.add_routes(routes::distributor_routes(), &push);
+
+            let rejections = Arc::new(RejectionLog::default());
+            for RouteEntry { route, bind } in routes::distributor_routes() {
+                self.add_route(route, rejections.clone().observe(bind(push.clone())));
+            }
+            self.add_routes(routes::rejection_routes(), &rejections);
         }
 
         if let Some(deletes) = &deps.deletes {

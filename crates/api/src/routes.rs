@@ -25,6 +25,7 @@ use crate::handlers::tail::{self, TailState};
 use crate::handlers::ui::{self, UiState};
 use crate::handlers::{active_queries, analysis, detected, drilldown, entries, query, volume};
 use crate::push;
+use crate::push::rejections::{self, RejectionLog};
 use crate::push::state::PushState;
 use crate::push::{documents, elasticsearch};
 use crate::request::context::{Handler, RequestContext};
@@ -79,6 +80,10 @@ pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
         route(Write, GET.or(POST).or(PUT), "/elasticsearch/_{*api}", elasticsearch::probe),
         route(Write, GET.or(POST).or(PUT), "/_{*api}", elasticsearch::probe),
     ]
+}
+
+pub(crate) fn rejection_routes() -> Vec<RouteEntry<Arc<RejectionLog>>> {
+    vec![route(Read, GET, "/api/v1/rejections", rejections::list)]
 }
 
 pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
@@ -272,6 +277,7 @@ mod tests {
         let tables = vec![
             (routes(&process_routes()), Some("query-frontend")),
             (routes(&distributor_routes()), Some("distributor")),
+            (routes(&rejection_routes()), Some("distributor")),
             (routes(&query_frontend_routes()), Some("query-frontend")),
             (routes(&tail_routes()), Some("query-frontend")),
             (routes(&mcp_routes()), Some("query-frontend")),

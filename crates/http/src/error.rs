@@ -1,5 +1,6 @@
 //! HTTP errors in Loki's format: a status code and a plain-text message.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,6 +15,10 @@ pub type HandlerResult = Result<Response, ApiError>;
 /// even without this extension.
 #[derive(Clone)]
 pub struct RefusalReason(pub String);
+
+/// Response extension with the message of an [`ApiError`]. It remains if a protocol replaces the body.
+#[derive(Clone)]
+pub struct ErrorMessage(pub Arc<str>);
 
 /// An error response. The body is the bare message, as written by Go's `http.Error`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +81,7 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = self.status;
+        response.extensions_mut().insert(ErrorMessage(self.message.as_str().into()));
         if matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
             response.extensions_mut().insert(RefusalReason(self.message.clone()));
         }

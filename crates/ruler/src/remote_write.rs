@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use prost::Message as _;
 use skald_model::{Labels, TenantId, TenantLimits, Timestamp};
-use skald_runtime::{CancellationToken, LogThrottle, Tasks};
+use skald_runtime::{CancellationToken, KeyedLogThrottle, LogThrottle, Tasks};
 
 use crate::config::{RemoteWriteConfig, WalConfig, WriteClientConfig};
 use crate::memory::Budget;
@@ -44,6 +44,7 @@ pub(crate) struct RemoteWriter {
     memory: Budget,
     tenants: Mutex<HashMap<TenantId, Arc<TenantWriter>>>,
     error_throttle: LogThrottle,
+    discard_throttle: KeyedLogThrottle,
 }
 
 /// One tenant's WAL and remote write clients.
@@ -75,6 +76,7 @@ impl RemoteWriter {
             memory,
             tenants: Mutex::default(),
             error_throttle: LogThrottle::default(),
+            discard_throttle: KeyedLogThrottle::default(),
         })
     }
 
@@ -110,6 +112,20 @@ impl RemoteWriter {
                 }
             }
             Err(error) => tracing::error!(%tenant, %error, "ruler WAL append task failed, dropping samples"),
+        }
+    }
+
+    /// Warns if the samples of the recording rule `rule` have nowhere to go.
+    pub(crate) fn check_destination(&self, tenant: &TenantId, rule: &str) {
+        let limits = self.limits.for_tenant(tenant);
+        let has_clients = !self.config.clients.is_empty() || !limits.ruler_remote_write_config.is_empty();
+        let is_discarded = !(self.config.enabled && has_clients) && !limits.ruler_remote_write_disabled;
+        if is_discarded && self.discard_throttle.record(tenant).is_some() {
+            tracing::warn!(
+                %tenant,
+                rule,
+                "discarding the samples of a recording rule; set ruler.remote_write.enabled and add a client"
+            );
         }
     }
 

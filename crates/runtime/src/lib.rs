@@ -58,7 +58,7 @@ pub use deterministic::{Deterministic, blocking, random};
 pub use error_chain::format_error_chain;
 pub use fair_queue::{FairQueue, Permit};
 pub use file::{create_dir_durably, replace_file, segment_numbers, sync_dir};
-pub use log_throttle::LogThrottle;
+pub use log_throttle::{KeyedLogThrottle, LogThrottle};
 pub use metric_factory::MetricFactory;
 pub use tasks::Tasks;
 pub use tokio_util::sync::CancellationToken;

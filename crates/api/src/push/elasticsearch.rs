@@ -15,6 +15,7 @@ use skald_model::{Error, Kind};
 use skald_rpc::{DiscardReason, Rejections};
 
 use super::documents::Upload;
+use super::rejections::{BLOCKED, MALFORMED, note};
 use crate::headers::header_text;
 use crate::push::state::PushState;
 use crate::request::context::RequestContext;
@@ -48,8 +49,12 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
     let result = if positions.is_empty() {
         Ok(Rejections::default())
     } else {
-        state.distributor.push(&upload.tenant, push).await
+        state.distribute(&request, &upload.tenant, push).await
     };
+
+    if let Some(failure) = items.iter().find_map(bulk::Item::failure) {
+        note(&request, MALFORMED, &failure);
+    }
 
     let blocked_status = http_status(Kind::Blocked(upload.context.limits.block_ingestion_status_code));
     match result {
@@ -60,7 +65,8 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
             }
         }
         // The status for blocked ingestion may be a 2xx, and clients then expect a result for each item.
-        Err(Error { kind: Kind::Blocked(_), .. }) => {
+        Err(Error { kind: Kind::Blocked(_), message, .. }) => {
+            note(&request, BLOCKED, &message);
             for position in positions {
                 items[position as usize]
                     .reject(blocked_status, "ingestion is blocked (limits_config.block_ingestion_until)");
@@ -114,7 +120,7 @@ async fn store_document(state: &PushState, request: RequestContext) -> Result<St
             bulk::decode_single(body, &index, id.as_deref(), context, budget)
         })
         .await?;
-    state.distributor.push(&upload.tenant, decoded.push).await?.into_result()?;
+    state.distribute(&request, &upload.tenant, decoded.push).await?.into_result()?;
     Ok(response)
 }
 

@@ -15,6 +15,7 @@ use skald_http::response::no_content;
 use skald_model::limits::PushDecoding;
 use skald_model::{Error, Push, TenantId};
 
+use super::rejections::{MALFORMED, note};
 use super::report::{self, PushLayout};
 use super::state::{PushState, RawBody, decode_with_budget, memory_bytes};
 use crate::request::context::RequestContext;
@@ -60,7 +61,7 @@ async fn push(state: PushState, request: RequestContext, version: ApiVersion) ->
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
     }
 
-    store(&state, &tenant, headers, Push { imported, ..push }, &malformed).await
+    store(&state, &request, &tenant, Push { imported, ..push }, &malformed).await
 }
 
 /// Returns whether the push is marked as an import, or 403 if it is and imports are disabled.
@@ -78,13 +79,16 @@ fn is_import(state: &PushState, headers: &HeaderMap) -> Result<bool, ApiError> {
 /// Passes `push` to the distributor, and reports the entries that were malformed or rejected.
 async fn store(
     state: &PushState,
+    request: &RequestContext,
     tenant: &TenantId,
-    headers: &HeaderMap,
     push: Push,
     malformed: &MalformedRecords,
 ) -> HandlerResult {
-    let layout = report::is_requested(headers).then(|| PushLayout::new(&push));
-    let rejections = state.distributor.push(tenant, push).await?;
+    let layout = report::is_requested(&request.parts.headers).then(|| PushLayout::new(&push));
+    let rejections = state.distribute(request, tenant, push).await?;
+    if let Some(error) = malformed.to_error(None) {
+        note(request, MALFORMED, &error.message);
+    }
 
     let Some(error) = malformed.to_error(rejections.to_error()) else { return Ok(no_content()) };
     match layout {

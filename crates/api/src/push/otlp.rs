@@ -21,6 +21,7 @@ use skald_model::limits::PushDecoding;
 use skald_model::{Error, Kind, Push, TenantId};
 
 use self::format::declared_format;
+use super::rejections::{BLOCKED, MALFORMED, note};
 use super::state::{PushState, RawBody, decode_with_budget, memory_bytes};
 use crate::body::budget::BodyReservation;
 use crate::request::context::RequestContext;
@@ -64,7 +65,7 @@ pub(crate) async fn export_http(state: PushState, request: RequestContext) -> Ha
         return Err(Error::invalid("body is a Loki push, not OTLP; send it to /loki/api/v1/push").into());
     }
 
-    let partial = Export { tenant, message, format, reservation }.store(&state).await?;
+    let partial = Export { tenant, message, format, reservation }.store(&state, &request).await?;
     if is_strict {
         return loki_response(partial);
     }
@@ -95,13 +96,17 @@ pub(crate) async fn export_grpc(state: PushState, request: RequestContext) -> Ha
     let message = state.decompress(&mut reservation, body, compression).await?;
 
     let format = Format::Protobuf;
-    let partial = Export { tenant, message, format, reservation }.store(&state).await?;
+    let partial = Export { tenant, message, format, reservation }.store(&state, &request).await?;
     Ok(grpc::response(&partial.unwrap_or_default().into_export_response(format)))
 }
 
 impl Export {
     /// Stores the valid records and reports the others. Returns `None` if the request is empty.
-    async fn store(self, state: &PushState) -> Result<Option<PartialSuccess>, Error> {
+    async fn store(
+        self,
+        state: &PushState,
+        request: &RequestContext,
+    ) -> Result<Option<PartialSuccess>, Error> {
         let Self { tenant, message, format, mut reservation } = self;
         let limits = state.limits.for_tenant(&tenant);
         let rules = state.otlp_rules.get_or_compile(&limits);
@@ -115,6 +120,9 @@ impl Export {
             })
             .await?;
         reservation.resize(memory_bytes(&push)).await?;
+        if partial.rejected_log_records > 0 {
+            note(request, MALFORMED, &partial.error_message);
+        }
 
         if push.streams.is_empty() {
             let is_empty = !has_records && partial == PartialSuccess::default();
@@ -122,7 +130,7 @@ impl Export {
         }
 
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
-        let Refusal { records, error } = distribute(state, &tenant, push).await?;
+        let Refusal { records, error } = distribute(state, request, &tenant, push).await?;
         let Some(error) = error else { return Ok(Some(partial)) };
 
         let is_tolerant = limits.behavior.decoding == PushDecoding::Tolerant;
@@ -143,11 +151,19 @@ struct Refusal {
     error: Option<Error>,
 }
 
-async fn distribute(state: &PushState, tenant: &TenantId, push: Push) -> Result<Refusal, Error> {
+async fn distribute(
+    state: &PushState,
+    request: &RequestContext,
+    tenant: &TenantId,
+    push: Push,
+) -> Result<Refusal, Error> {
     let records = push.entries.refs.len();
-    match state.distributor.push(tenant, push).await {
+    match state.distribute(request, tenant, push).await {
         Ok(rejections) => Ok(Refusal { records: rejections.iter().count(), error: rejections.to_error() }),
-        Err(error) if is_blocked_silently(&error) => Ok(Refusal { records, error: Some(error) }),
+        Err(error) if is_blocked_silently(&error) => {
+            note(request, BLOCKED, &error.message);
+            Ok(Refusal { records, error: Some(error) })
+        }
         Err(error) => Err(error),
     }
 }

@@ -8,11 +8,12 @@ use skald_formats::budget::{DecodeBudget, DecodeError, SizeLimit};
 use skald_formats::compression::Compression;
 use skald_formats::otlp::RuleCache;
 use skald_http::config::Config;
-use skald_model::{Error, Push, PushStream, TenantLimits};
-use skald_rpc::Distributor;
+use skald_model::{Error, Push, PushStream, TenantId, TenantLimits};
+use skald_rpc::{Distributor, Rejections};
 use skald_runtime::Clock;
 
 use super::decompress::decompress;
+use super::rejections;
 use crate::body::budget::{BodyBudget, BodyReservation};
 use crate::request::context::RequestContext;
 
@@ -55,6 +56,18 @@ impl PushState {
             Some(compression) => decompress(reservation, body, compression, self.decompressed_limit()).await,
             None => Ok(body),
         }
+    }
+
+    /// Passes `push` to the distributor, and notes the entries that it rejects.
+    pub(super) async fn distribute(
+        &self,
+        request: &RequestContext,
+        tenant: &TenantId,
+        push: Push,
+    ) -> Result<Rejections, Error> {
+        let rejections = self.distributor.push(tenant, push).await?;
+        rejections::note_entries(request, &rejections);
+        Ok(rejections)
     }
 
     pub(super) fn decompressed_limit(&self) -> SizeLimit {

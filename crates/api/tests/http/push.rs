@@ -307,3 +307,49 @@ proptest::proptest! {
         proptest::prop_assert!(status == 204 || !response.body.is_empty());
     }
 }
+
+#[tokio::test]
+async fn lists_rejections_of_each_format_for_their_tenant() {
+    let services = Arc::new(MockServices::default());
+    let router = test_router_with(&services, Config::default());
+    let post = async |tenant: &str, path: &str, body: &'static str| {
+        let request = Request::post(path).header("x-scope-orgid", tenant).header("content-type", JSON);
+        send(&router, request.body(body.into()).unwrap()).await;
+    };
+    let list = async |tenant: &str| {
+        let request = Request::get("/api/v1/rejections").header("x-scope-orgid", tenant);
+        let response = send(&router, request.body(Body::empty()).unwrap()).await;
+        let list: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+        let describe =
+            |item: &serde_json::Value| format!("{} {} {}", item["reason"], item["pushes"], item["example"]);
+        list["rejections"].as_array().unwrap().iter().map(describe).collect::<Vec<_>>()
+    };
+
+    post("clean", "/loki/api/v1/push", VALID_JSON).await;
+    post("clean", "/_unknown", "").await;
+    assert_eq!(list("clean").await, [""; 0]);
+
+    post("broken", "/loki/api/v1/push", "{").await;
+    post("broken", "/v1/logs", "{").await;
+    post("broken", "/insert/jsonline", "{").await;
+    post("broken", "/_bulk", "{\"delete\":{}}\n{\"create\":{}}\n{}\n").await;
+    assert_eq!(
+        list("broken").await,
+        [r#""malformed" 4 "logs are append-only; use the action index or create""#]
+    );
+
+    services.rejections.lock().unwrap().reject(0..1, DiscardReason::LineTooLong);
+    services.rejections.lock().unwrap().set_error(Error::invalid("too long"));
+    post("limited", "/loki/api/v1/push", VALID_JSON).await;
+    post("limited", "/insert/lines", "x").await;
+    post("limited", "/_bulk", "{\"create\":{}}\n{}\n").await;
+    post(
+        "limited",
+        "/v1/logs",
+        r#"{"resourceLogs":[{"scopeLogs":[{"logRecords":[{"body":{"stringValue":"x"}}]}]}]}"#,
+    )
+    .await;
+    *services.error.lock().unwrap() = Some(Error::unavailable("no quorum"));
+    post("limited", "/index/_doc", "{}").await;
+    assert_eq!(list("limited").await, [r#""line_too_long" 4 "too long""#, r#""unavailable" 1 "no quorum""#]);
+}

@@ -6,7 +6,7 @@ use crate::Access;
 use crate::route::Route;
 
 /// Words in the paths of `Read` routes that do not query entries.
-const INSPECTED: [&str; 5] = ["rules", "alerts", "limits", "active-queries", "format_query"];
+const INSPECTED: [&str; 6] = ["rules", "alerts", "limits", "active-queries", "rejections", "format_query"];
 
 /// What a request did. This is the stream label `action`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

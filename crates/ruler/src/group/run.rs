@@ -245,6 +245,10 @@ impl GroupRunner {
 
         iteration.samples += samples.len();
         if !samples.is_empty() {
+            let rule = &self.group.rules[index].rule;
+            if !rule.is_alerting() {
+                self.context.writer.check_destination(self.tenant(), &rule.record);
+            }
             self.context.writer.append(self.tenant(), samples, self.query_time(time)).await;
         }
 
