@@ -151,6 +151,7 @@ def test_counts_are_exact_at_the_edges(assistant):
     assert "Total: 1 lines" in assistant.call("count", query="app=db", start=at(899), end=at(901))
     assert '| 1080 {status="200"}\n| 120 {status="404"}' in assistant.call("count", query="app=api", by=["status"])
     assert f"\n| {at(900)} 60\n" in assistant.call("count", query="app=db", step="5m")
+    assert f"\n| {at(840)} 60\n" in assistant.call("count", query="app=db", step="5m", start=at(840))
 
 
 def test_context_surrounds_the_line_among_ties(assistant):

@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use skald_config::units::parse_nanos;
-use skald_model::TimeRange;
 use skald_model::label_text::is_sanitized_name;
 use skald_model::time::{DAY, MINUTE, SECOND};
+use skald_model::{TimeRange, Timestamp};
 
 use super::Tool;
 use crate::api::Api;
 use crate::error::{Error, Result};
 use crate::metric::{self, MILLISECOND, MetricResult, Series};
 use crate::response::{Response, Share};
-use crate::selection::{Lookback, Selection, SelectionArgs, round_down, round_up, ui_view};
+use crate::selection::{Lookback, Selection, SelectionArgs, Start, round_down, round_up, ui_view};
 use crate::{lines, no_match};
 
 const MAX_STEPS: i64 = 10_000;
@@ -56,7 +56,10 @@ impl Tool for Count {
     async fn run(self, api: &Api<'_>) -> Result<Response> {
         let step_nanos = self.step.as_deref().map(parse_step).transpose()?;
         let mut selection = self.selection.resolve(api, Lookback::Hour).await?;
-        selection.range = align(selection.range, step_nanos.unwrap_or(MILLISECOND));
+        // A start on a whole minute was chosen with care, for example as the caller's midnight.
+        let is_chosen = selection.start == Start::Requested && selection.range.start % MINUTE == 0;
+        let origin = if is_chosen { selection.range.start } else { 0 };
+        selection.range = align(selection.range, origin, step_nanos.unwrap_or(MILLISECOND));
 
         let is_log_query = selection.selector.is_some();
         if is_log_query {
@@ -80,7 +83,8 @@ impl Count {
         };
         let result = match step_nanos {
             Some(step_nanos) => {
-                self.count_steps(api, selection, align(extent, step_nanos), step_nanos).await?
+                self.count_steps(api, selection, align(extent, selection.range.start, step_nanos), step_nanos)
+                    .await?
             }
             None => {
                 let query = self.to_logql(api, selection, &metric::window(selection.range)).await?;
@@ -273,7 +277,9 @@ fn check_steps(range: TimeRange, step_nanos: i64) -> Result<()> {
     Ok(())
 }
 
-/// Widens `range` to multiples of a step.
-fn align(range: TimeRange, step_nanos: i64) -> TimeRange {
-    TimeRange::new(round_down(range.start, step_nanos), round_up(range.end, step_nanos))
+/// Widens `range` to whole steps from `origin`.
+fn align(range: TimeRange, origin: Timestamp, step_nanos: i64) -> TimeRange {
+    let start = origin + round_down(range.start - origin, step_nanos);
+    let end = origin + round_up(range.end - origin, step_nanos);
+    TimeRange::new(start, end)
 }
