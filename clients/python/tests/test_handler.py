@@ -31,6 +31,14 @@ def test_records_an_exception_once_after_reconfiguration(server):
     assert len(skald.Client().query("ZeroDivisionError").to_pandas()) == 1
 
 
+def test_honors_the_formatter_and_stack_info(server):
+    code = "handler.setFormatter(logging.Formatter('%(funcName)s %(message)s'))\ndef load(): logging.error('x', stack_info=True)\nload()"
+    start(code).communicate()
+    table = skald.Client().query(parser="json")
+    assert table["message"].to_pylist() == ["load x"]
+    assert "in load" in table["stack"].to_pylist()[0]
+
+
 def test_shortens_a_large_field_of_any_type(server):
     start("logging.info('weights', extra={'values': list(range(99999))})").communicate()
     assert len(skald.Client().query("weights omitted").to_pandas()) == 1
@@ -70,6 +78,42 @@ def test_each_process_sends_its_own_records(server, tmp_path, method):
     """))
     subprocess.run([sys.executable, tmp_path / "train.py"], check=True)
     assert sorted(messages()) == ["child"] * 3 + ["parent"]
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_delivers_the_records_of_a_terminated_pool(server, tmp_path, method):
+    (tmp_path / "train.py").write_text(textwrap.dedent(f"""
+        import logging, multiprocessing, skald
+        skald._handler.WORKER_WAIT_SECONDS = 120
+        logging.basicConfig(level="INFO", handlers=[skald.Handler()])
+        if __name__ == "__main__":
+            with multiprocessing.get_context("{method}").Pool(2) as pool:
+                pool.map(logging.info, "abcd")
+    """))
+    subprocess.run([sys.executable, tmp_path / "train.py"], check=True)
+    assert sorted(messages()) == list("abcd")
+
+
+def test_delivers_the_records_of_a_replaced_celery_worker(server, tmp_path):
+    (tmp_path / "tasks.py").write_text(textwrap.dedent("""
+        import logging, os, signal, celery, skald
+        skald._handler.FLUSH_SECONDS = 120
+        skald._handler.WORKER_WAIT_SECONDS = skald._handler.WORKER_WAIT_SHARE = 0
+        log = logging.getLogger("job")
+        log.addHandler(skald.Handler())
+        app = celery.Celery(broker="memory://")
+
+        @app.task(name="work")
+        def work():
+            for number in range(500):
+                log.warning("%d", number)
+            os.kill(os.getppid(), signal.SIGTERM)
+
+        work.delay()
+        app.worker_main(["worker", "--concurrency=1", "--max-tasks-per-child=1", "--without-mingle", "--without-gossip"])
+    """))
+    subprocess.run([sys.executable, tmp_path / "tasks.py"], check=True, timeout=200)
+    assert len(messages()) == 500
 
 
 def test_survives_a_new_logging_configuration(server):

@@ -1,5 +1,7 @@
 """Log records as JSON."""
 
+import contextlib
+import copy
 import json
 import logging
 import time
@@ -23,12 +25,30 @@ class JsonFormatter(logging.Formatter):
 
 
 def record_fields(record: logging.LogRecord) -> dict[str, Any]:
-    """Returns the level, logger, message, extra fields and exception of `record`."""
+    """Returns the level, logger, message, extra fields, exception and stack of `record`."""
     fields = {"level": record.levelname.lower(), "logger": record.name, "message": record.getMessage()}
     fields |= {name: value for name, value in vars(record).items() if name not in STANDARD_ATTRIBUTES}
     if record.exc_info:
         fields["exception"] = logging.Formatter().formatException(record.exc_info)
+    if record.stack_info:
+        fields["stack"] = record.stack_info
     return fields
+
+
+def formatted_fields(record: logging.LogRecord, formatter: logging.Formatter | None) -> dict[str, Any]:
+    """Returns the fields that `formatter` asks for: those of its JSON object, or else its text as the message."""
+    # `logging.basicConfig` sets this format on every handler. It only repeats the other fields.
+    if formatter is None or (type(formatter) is logging.Formatter and formatter._fmt == logging.BASIC_FORMAT):
+        return {}
+
+    # The traceback and the stack have fields of their own.
+    bare = copy.copy(record)
+    bare.exc_info = bare.exc_text = bare.stack_info = None
+    text = formatter.format(bare)
+    if text.startswith("{") and text != record.getMessage():
+        with contextlib.suppress(ValueError):
+            return dict(json.loads(text))
+    return {"message": text}
 
 
 def to_json(fields: dict[str, Any]) -> str:

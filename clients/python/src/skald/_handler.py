@@ -18,19 +18,24 @@ from types import TracebackType
 
 from skald import _environment
 from skald._connection import Connection, Entry
-from skald._formatter import record_fields, to_json
+from skald._formatter import formatted_fields, record_fields, to_json
 from skald._sender import Buffered, Sender
 
 # A longer field loses its middle, so that the line stays below the server's default limit of 256 KiB.
 MAX_FIELD_CHARS = 30_000
 FLUSH_SECONDS = 2
+# A worker process waits for the delivery of its records this long in total, plus this share of its lifetime.
+WORKER_WAIT_SECONDS = 1
+WORKER_WAIT_SHARE = 0.01
+
+_importing_process = os.getpid()
 
 # The newest handler for each server and stream. Only it records exceptions, because reconfiguring leaves the old hooks installed.
 _exception_recorders: dict[str, Handler] = {}
 
 
 class Handler(logging.Handler):
-    """Sends records as JSON from a background thread. Logging never waits for the server, and never raises.
+    """Sends records as JSON from a background thread. Logging never raises, and only a worker process ever waits.
 
     Streams have the labels `app` (the script), `host` and `run_id`, which `labels` overrides or extends. The run and the
     `rank` come from MLflow, Slurm or torchrun. While the server is down, the newest `buffer_bytes` are kept. At exit, the
@@ -88,16 +93,20 @@ class Handler(logging.Handler):
         except RuntimeError:
             self._drops_without_thread += 1
             return
+
+        is_worker = _is_worker()
         try:
-            sender.add(self._convert(record), is_urgent=record.levelno >= logging.ERROR)
+            sender.add(self._convert(record), is_urgent=is_worker or record.levelno >= logging.ERROR)
         except Exception as error:
             sender.count_dropped(1, f"cannot format the record of {record.pathname}:{record.lineno}: {error!r}")
 
+        # Pools end their workers with a signal or `os._exit`, so no hook can send the last records.
+        if is_worker and not _is_configuring():
+            sender.flush_within_budget(WORKER_WAIT_SECONDS, WORKER_WAIT_SHARE)
+
     def flush(self) -> None:
         """Waits up to two seconds until the records are sent, and not at all while the server is failing."""
-        # `logging.config` flushes under a lock that the HTTP library needs.
-        is_configuring = getattr(vars(logging).get("_lock"), "_is_owned", bool)()
-        if not is_configuring and (sender := self._senders.get(os.getpid())):
+        if not _is_configuring() and (sender := self._senders.get(os.getpid())):
             sender.flush(FLUSH_SECONDS, outlasts_outage=False)
 
     def wait_until_sent(self, timeout: float = 10) -> bool:
@@ -122,6 +131,11 @@ class Handler(logging.Handler):
             self._finalizer.cancel()
         # Unlike `atexit`, this also runs in the children of `multiprocessing`.
         self._finalizer = multiprocessing.util.Finalize(None, self._exit, exitpriority=-100)
+        if signals := sys.modules.get("celery.signals"):
+            signals.worker_process_shutdown.connect(self._exit_celery_worker)
+
+    def _exit_celery_worker(self, **_: object) -> None:
+        self.flush()
 
     def _exit(self) -> None:
         sender = self._senders.get(os.getpid())
@@ -144,8 +158,7 @@ class Handler(logging.Handler):
             if self._follows_mlflow and self._labels.get("run_id") != run:
                 self._labels = self._labels | {"run_id": run}
 
-        # The formatter is ignored, because `logging.basicConfig` sets one on every handler.
-        fields = record_fields(record)
+        fields = record_fields(record) | formatted_fields(record, self.formatter)
         line = to_json(fields)
         if len(line) > MAX_FIELD_CHARS:
             line = to_json({name: _shorten(value) for name, value in fields.items()})
@@ -174,6 +187,16 @@ class Handler(logging.Handler):
         if _exception_recorders[self._destination] is not self:
             return
         self.handle(logging.LogRecord("uncaught", level, "", 0, message, None, (type(error), error, error.__traceback__)))
+
+
+def _is_worker() -> bool:
+    """Returns whether this process was forked, or started by `multiprocessing` or Celery."""
+    return os.getpid() != _importing_process or multiprocessing.current_process().name != "MainProcess"
+
+
+def _is_configuring() -> bool:
+    """Returns whether this thread holds the lock of `logging`, as `logging.config` does. The HTTP library needs it to send."""
+    return bool(getattr(vars(logging).get("_lock"), "_is_owned", bool)())
 
 
 def _shorten(value: object) -> object:

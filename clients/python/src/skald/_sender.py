@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import sys
 import threading
+import time
 from collections import deque
 from typing import NamedTuple
 
@@ -42,6 +43,8 @@ class Sender:
         self._is_failing = False
         self._flushes = 0
         self._problem = ""
+        self._started = time.monotonic()
+        self._waited_seconds = 0.0
 
     def add(self, item: Buffered, is_urgent: bool) -> None:
         with self._changed:
@@ -71,6 +74,15 @@ class Sender:
                 self._flushes -= 1
             self._is_failing = self._unsent() > 0
             return not self._is_failing
+
+    def flush_within_budget(self, seconds: float, share: float) -> None:
+        """Flushes, unless these calls have together waited for `seconds` plus a `share` of the sender's lifetime."""
+        began = time.monotonic()
+        remaining = seconds + share * (began - self._started) - self._waited_seconds
+        # A timeout marks the server as failing, so each wait gets the whole time, and may overdraw the budget.
+        if remaining > 0:
+            self.flush(seconds, outlasts_outage=False)
+            self._waited_seconds += time.monotonic() - began
 
     def report_losses(self) -> None:
         """Says how many entries are lost if the process exits now."""
