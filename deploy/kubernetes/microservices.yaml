@@ -607,6 +607,7 @@ data:
     
             location /loki/api/v1/push { proxy_pass http://distributor; }
             location /api/prom/push { proxy_pass http://distributor; }
+            location /api/v1/rejections { proxy_pass http://distributor; }
             location /otlp { proxy_pass http://distributor; }
             location /v1/logs { proxy_pass http://distributor; }
             location /insert { proxy_pass http://distributor; }
@@ -2242,6 +2243,138 @@ data:
           }
         },
         {
+          "type": "timeseries",
+          "title": "Object store requests",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "ops",
+              "min": 0,
+              "custom": {
+                "lineWidth": 1,
+                "fillOpacity": 20,
+                "showPoints": "never"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "tooltip": {
+              "mode": "multi",
+              "sort": "desc"
+            },
+            "legend": {
+              "displayMode": "list",
+              "placement": "bottom"
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum by (operation) (rate(loki_objstore_bucket_operations_total{job=~\"$job\"}[$__rate_interval]))",
+              "legendFormat": "{{operation}}"
+            }
+          ],
+          "id": 22,
+          "gridPos": {
+            "x": 0,
+            "y": 43,
+            "w": 8,
+            "h": 8
+          }
+        },
+        {
+          "type": "timeseries",
+          "title": "Object store errors",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "ops",
+              "min": 0,
+              "custom": {
+                "lineWidth": 1,
+                "fillOpacity": 20,
+                "showPoints": "never"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "tooltip": {
+              "mode": "multi",
+              "sort": "desc"
+            },
+            "legend": {
+              "displayMode": "list",
+              "placement": "bottom"
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum by (operation) (rate(loki_objstore_bucket_operation_failures_total{job=~\"$job\"}[$__rate_interval]))",
+              "legendFormat": "{{operation}}"
+            }
+          ],
+          "id": 23,
+          "gridPos": {
+            "x": 8,
+            "y": 43,
+            "w": 8,
+            "h": 8
+          }
+        },
+        {
+          "type": "timeseries",
+          "title": "Object store latency (p99)",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "s",
+              "min": 0,
+              "custom": {
+                "lineWidth": 1,
+                "fillOpacity": 20,
+                "showPoints": "never"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "tooltip": {
+              "mode": "multi",
+              "sort": "desc"
+            },
+            "legend": {
+              "displayMode": "list",
+              "placement": "bottom"
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "histogram_quantile(0.99, sum by (le, operation) (rate(loki_objstore_bucket_operation_duration_seconds_bucket{job=~\"$job\"}[$__rate_interval])))",
+              "legendFormat": "{{operation}}"
+            }
+          ],
+          "id": 24,
+          "gridPos": {
+            "x": 16,
+            "y": 43,
+            "w": 8,
+            "h": 8
+          }
+        },
+        {
           "type": "row",
           "title": "Processes",
           "collapsed": false,
@@ -2249,7 +2382,7 @@ data:
           "id": 18,
           "gridPos": {
             "x": 0,
-            "y": 43,
+            "y": 51,
             "w": 24,
             "h": 1
           }
@@ -2293,7 +2426,7 @@ data:
           "id": 19,
           "gridPos": {
             "x": 0,
-            "y": 44,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2337,7 +2470,7 @@ data:
           "id": 20,
           "gridPos": {
             "x": 8,
-            "y": 44,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2381,7 +2514,7 @@ data:
           "id": 21,
           "gridPos": {
             "x": 16,
-            "y": 44,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2940,7 +3073,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: 77224f3f896d5e95cce85460955582fe179089b84eb12cce3b24f7adadfafe55
+        checksum/config: b811237753adf7ec226da2bdcd854c194ea0e12820d9da8e2143c4c6d7478cb3
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false
