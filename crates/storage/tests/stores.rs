@@ -119,7 +119,7 @@ impl Server {
         *request.uri_mut() =
             format!("http://127.0.0.1:{port}/{ACCOUNT}/{BUCKET}?restype=container").parse().unwrap();
         let key = AzureCredential::AccessKey(AzureAccessKey::try_new(KEY).unwrap());
-        AzureAuthorizer::new(&key, ACCOUNT).authorize(&mut request);
+        AzureAuthorizer::new(&key, ACCOUNT).try_authorize(&mut request).unwrap();
 
         let client =
             ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(true)).unwrap();
