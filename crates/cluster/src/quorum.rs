@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skald_rpc::ingester::WriteQuorum;
 
+/// In the name of a lost WAL, this follows the name of its ingester.
+const LOST_WAL_SEPARATOR: &str = ".lost-";
+
 /// What an ingester promises about each entry that it has acknowledged, unless that entry is in the table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Guarantee {
@@ -108,14 +111,17 @@ impl Quorums {
     /// Returns `true` if a read that skips the `missing` ingesters still sees every acknowledged entry.
     pub fn can_read_without<'a>(&self, missing: impl IntoIterator<Item = &'a str>) -> bool {
         let mut domains = BTreeSet::new();
+        let mut ingesters = BTreeSet::new();
         let mut smallest_quorum = usize::MAX;
         for name in missing {
             let guarantee = self.guarantees.get(name).copied().unwrap_or_default();
             let factor = guarantee.written_factor.unwrap_or(self.replication_factor);
             domains.insert(self.domain(name, guarantee.spans_zones));
+            // A writer counts an ingester once, so the WALs that it has lost add no further replica.
+            ingesters.insert(name.split_once(LOST_WAL_SEPARATOR).map_or(name, |(ingester, _)| ingester));
             smallest_quorum = smallest_quorum.min(majority(factor));
         }
-        domains.len() < smallest_quorum
+        domains.len().min(ingesters.len()) < smallest_quorum
     }
 
     fn domain<'a>(&'a self, name: &'a str, by_zone: bool) -> FailureDomain<'a> {

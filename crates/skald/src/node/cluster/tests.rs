@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skald_cluster::View;
+use skald_cluster::quorum::Quorums;
 use skald_cluster::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{MemberInfo, Role, State};
 use skald_rpc::ingester::FlushProgress;
@@ -80,4 +81,14 @@ async fn cleanup_requires_all_peers_flushed() {
 async fn no_cleanup_without_replication() {
     let progress = |name: &str| Some(FlushProgress { name: name.into(), oldest_stamp: None });
     assert!(!is_flushed_through(&view(1), "dead", &[progress("a"), progress("b")], 100));
+}
+
+#[test]
+fn ingester_and_its_lost_wals_are_one_missing_replica() {
+    let lost = |incarnation: &str| {
+        Registration { incarnation: incarnation.into(), ..registration("a") }.for_lost_wal().name
+    };
+    let quorums = Quorums::new(3);
+    assert!(quorums.can_read_without(["a", &lost("1"), &lost("2")]));
+    assert!(!quorums.can_read_without(["b", &lost("1")]));
 }
