@@ -113,7 +113,7 @@ mod tests {
         check(json!({"common": {"storage": {"filesystem": {"rules_directory": "/r"}}}}), files);
         check(
             json!({"ruler_storage": {"backend": "s3", "s3": {"bucket_name": "b"}, "storage_prefix": "p"}}),
-            json!({"type": "s3", "s3": {"bucketnames": "b"}, "prefix": "p"}),
+            json!({"type": "s3", "s3": {"bucketnames": "b", "s3forcepathstyle": false}, "prefix": "p"}),
         );
         check(
             json!({"ruler_storage": {"backend": "filesystem", "filesystem": {"dir": "/d"}}}),
