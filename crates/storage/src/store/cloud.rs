@@ -37,6 +37,7 @@ pub(super) struct Access {
 pub(super) struct Environment(BTreeMap<String, String>);
 
 impl Environment {
+    #[expect(clippy::disallowed_methods, reason = "the clouds document these variables")]
     pub(super) fn from_process() -> Self {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
