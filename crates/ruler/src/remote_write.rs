@@ -119,7 +119,8 @@ impl RemoteWriter {
     pub(crate) fn check_destination(&self, tenant: &TenantId, rule: &str) {
         let limits = self.limits.for_tenant(tenant);
         let has_clients = !self.config.clients.is_empty() || !limits.ruler_remote_write_config.is_empty();
-        let is_discarded = !(self.config.enabled && has_clients) && !limits.ruler_remote_write_disabled;
+        let is_sent = self.config.enabled && has_clients;
+        let is_discarded = !is_sent && !limits.ruler_remote_write_disabled;
         if is_discarded && self.discard_throttle.record(tenant).is_some() {
             tracing::warn!(
                 %tenant,

@@ -252,9 +252,9 @@ impl TimestampStage {
     }
 
     /// Warns once if the stage has never worked. The value is not logged, because it may be any part of a line.
-    fn check_first_results(&mut self, is_parsed: bool, has_value: bool) {
+    fn check_first_results(&mut self, time: Option<Timestamp>, has_value: bool) {
         let Some(Unproven { source, format, failures }) = &mut self.unproven else { return };
-        if !is_parsed {
+        if time.is_none() {
             *failures += 1;
             if *failures < MAX_INITIAL_FAILURES {
                 return;
@@ -285,7 +285,7 @@ impl Stage for TimestampStage {
         };
 
         if self.unproven.is_some() {
-            self.check_first_results(time.is_some(), entry.value(self.source).is_some());
+            self.check_first_results(time, entry.value(self.source).is_some());
         }
 
         match time {
