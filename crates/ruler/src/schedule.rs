@@ -16,8 +16,9 @@ pub(crate) const MILLISECOND: i64 = SECOND / 1000;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Evaluations overdue by at most this long are never skipped, however short the interval.
-const MAX_CATCH_UP_LAG: Duration = Duration::from_secs(10);
+/// Evaluations overdue by at most this long are never skipped, however short the interval. Rules with short ranges then
+/// miss nothing in a spell of slow queries, and their results are no older than those of a group with the default interval.
+const MAX_CATCH_UP_LAG: Duration = Duration::from_secs(60);
 
 /// Returns `duration` in seconds. Unlike [`Duration::as_secs_f64`], it rounds once, so `1.14s` prints as 1.14.
 pub(crate) fn seconds(duration: Duration) -> f64 {
@@ -170,8 +171,8 @@ mod tests {
         // The evaluations at seconds 13 to 43 are older than the tolerance of 50 seconds.
         assert_eq!(due(Some(3), 100), (53, 4));
         // The outage is over, but evaluations are slower than the interval.
-        assert_eq!(due(Some(63), 63), (93, 2));
-        assert_eq!(due(Some(83), 63), (93, 0));
+        assert_eq!(due(Some(23), 23), (93, 6));
+        assert_eq!(due(Some(33), 23), (43, 0));
         // The clock went backward.
         assert_eq!(due(Some(1000), 100), (103, 0));
     }
@@ -217,9 +218,11 @@ mod tests {
                 time / SECOND
             })
         };
-        assert_eq!(evaluated([60, 1, 1, 1, 1]), [10, 20, 30, 40, 50]);
-        assert_eq!(evaluated([1, 60, 1, 1, 1]), [10, 20, 30, 40, 50]);
-        assert_eq!(evaluated([1, 60, 60, 60, 60]), [10, 20, 30, 140, 200]);
+        assert_eq!(evaluated([90, 1, 1, 1, 1]), [10, 20, 30, 40, 50]);
+        assert_eq!(evaluated([1, 90, 1, 1, 1]), [10, 20, 30, 40, 50]);
+        assert_eq!(evaluated([1, 90, 90, 90, 90]), [10, 20, 30, 200, 290]);
+        // These fall behind by no more than a minute.
+        assert_eq!(evaluated([25, 25, 25, 25, 1]), [10, 20, 30, 40, 50]);
     }
 
     proptest! {
