@@ -232,7 +232,8 @@ impl Frontend {
     /// If the latest table version no longer has the block, the snapshot was merely stale, and the query is retried.
     /// Otherwise the corruption is real: the query fails or, with `query_partial_data`, is retried without the block.
     ///
-    /// If too many ingesters are unreachable, the query is retried without those that hold nothing in `range`.
+    /// If too many ingesters are unreachable, the query is retried with those that it had left out earlier, and then
+    /// without those that hold nothing in `range`.
     async fn with_snapshot<T, F>(
         &self,
         tenant: &TenantId,
@@ -263,6 +264,7 @@ impl Frontend {
         let mut stale_attempts = 0;
         let mut skipped_blocks = Vec::new();
         let mut unneeded = Vec::new();
+        let mut has_asked_again = false;
         loop {
             let mut view = self.topology.view();
             if !unneeded.is_empty() {
@@ -296,6 +298,7 @@ impl Frontend {
                 // The block has left the table, for example through a compaction, and may have been vacuumed.
                 Some(_) => {}
                 None if error.kind == Kind::SnapshotTooOld => self.metrics.snapshot_too_old.inc(),
+                None if !has_asked_again && replicas.may_regain_read_quorum() => has_asked_again = true,
                 None if unneeded.is_empty() && !replicas.has_read_quorum_without(&[]) => {
                     unneeded = Box::pin(self.ingesters_without_entries(range)).await;
                     if unneeded.is_empty() {

@@ -16,6 +16,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -74,11 +75,13 @@ pub(crate) struct Replicas {
     options: FanOutOptions,
     /// The error of each unreachable ingester, by position in the view.
     missing: Mutex<BTreeMap<usize, Error>>,
+    /// Whether ingesters went missing at different times.
+    has_staggered_losses: AtomicBool,
 }
 
 impl Replicas {
     pub(crate) fn new(view: Arc<View>, options: FanOutOptions) -> Self {
-        Self { view, options, missing: Mutex::default() }
+        Self { view, options, missing: Mutex::default(), has_staggered_losses: AtomicBool::new(false) }
     }
 
     /// Returns the cluster view that ingester positions refer to.
@@ -99,6 +102,12 @@ impl Replicas {
     pub(crate) fn has_read_quorum_without(&self, excluded: &[usize]) -> bool {
         let missing = self.missing.lock();
         self.view.has_read_quorum_without(missing.keys().chain(excluded).copied())
+    }
+
+    /// Returns `true` if the read quorum is lost, but another attempt may have one: an ingester that was left out earlier
+    /// may have been merely slow, or be back by now.
+    pub(crate) fn may_regain_read_quorum(&self) -> bool {
+        self.has_staggered_losses.load(Ordering::Relaxed) && !self.has_read_quorum_without(&[])
     }
 
     /// Lists the streams whose entries are not in the table at `version`, with [`Self::query_all`].
@@ -228,7 +237,13 @@ impl Replicas {
             tracing::debug!(ingester, %error, "ingester is unreachable, excluding it from the query");
         }
         self.options.failures_total.inc_by(failed.len() as u64);
-        self.missing.lock().extend(failed);
+
+        let mut missing = self.missing.lock();
+        if !missing.is_empty() && !failed.is_empty() {
+            self.has_staggered_losses.store(true, Ordering::Relaxed);
+        }
+        missing.extend(failed);
+        drop(missing);
         self.check_quorum()
     }
 

@@ -270,6 +270,23 @@ async fn skips_comparison_for_in_flight_push() {
     assert_eq!(call_counts(&ingesters, "entry_keys"), [1, 0, 1]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn returns_to_slow_ingester_when_another_one_fails() {
+    let all = entries(0, 0..50);
+    let ingesters = [FakeIngester::new(all.clone()), FakeIngester::new(all), FakeIngester::new([])];
+    let (frontend, _) = cluster(&ingesters, &[], 3).await;
+    // The first misses the listing of streams, and the second fails right after it.
+    *ingesters[0].hangs.lock() = true;
+    *ingesters[1].remaining_responses.lock() = Some(1);
+
+    let recover = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        *ingesters[0].hangs.lock() = false;
+    };
+    let (counts, ()) = tokio::join!(counts_by_line(&frontend), recover);
+    assert_eq!(counts.unwrap().len(), 50);
+}
+
 #[tokio::test]
 async fn reuses_speculative_result_unless_table_overlaps() {
     let ingesters = [FakeIngester::new(entries(0, 5..9))];
