@@ -11,10 +11,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skald_model::lost_wal;
 use skald_rpc::ingester::WriteQuorum;
-
-/// In the name of a lost WAL, this follows the name of its ingester.
-const LOST_WAL_SEPARATOR: &str = ".lost-";
 
 /// What an ingester promises about each entry that it has acknowledged, unless that entry is in the table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,6 +101,11 @@ impl Quorums {
         zones.len() >= majority(self.replication_factor)
     }
 
+    /// Returns the zone of the ingester `name`. It is empty if the ingester has none.
+    pub fn zone(&self, name: &str) -> &str {
+        self.zones.get(name).map_or("", String::as_str)
+    }
+
     /// Returns what a copy on the ingester `name` counts as. A write quorum has [`WriteQuorum::size`] distinct values.
     pub fn write_domain<'a>(&'a self, name: &'a str) -> FailureDomain<'a> {
         self.domain(name, self.spans_zones)
@@ -118,17 +121,15 @@ impl Quorums {
             let factor = guarantee.written_factor.unwrap_or(self.replication_factor);
             domains.insert(self.domain(name, guarantee.spans_zones));
             // A writer counts an ingester once, so the WALs that it has lost add no further replica.
-            ingesters.insert(name.split_once(LOST_WAL_SEPARATOR).map_or(name, |(ingester, _)| ingester));
+            ingesters.insert(lost_wal::ingester(name).unwrap_or(name));
             smallest_quorum = smallest_quorum.min(majority(factor));
         }
         domains.len().min(ingesters.len()) < smallest_quorum
     }
 
     fn domain<'a>(&'a self, name: &'a str, by_zone: bool) -> FailureDomain<'a> {
-        match self.zones.get(name) {
-            Some(zone) if by_zone && !zone.is_empty() => FailureDomain::Zone(zone),
-            _ => FailureDomain::Ingester(name),
-        }
+        let zone = self.zone(name);
+        if by_zone && !zone.is_empty() { FailureDomain::Zone(zone) } else { FailureDomain::Ingester(name) }
     }
 }
 

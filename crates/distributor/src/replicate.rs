@@ -96,6 +96,7 @@ impl Replicator {
                 batch,
                 write_through: false,
                 write_quorum: WriteQuorum::ONE,
+                assumed_zone: view.quorums().zone(&only.name).to_owned(),
             };
             return only.service.push(push).await;
         }
@@ -279,14 +280,16 @@ impl ReplicationTask {
                 }
             };
 
+            let member = &self.view.ingesters()[ingester];
             let push = IngesterPush {
                 tenant: self.tenant.clone(),
                 stamp: self.stamp,
                 batch,
                 write_through,
                 write_quorum: self.view.write_quorum(),
+                assumed_zone: self.view.quorums().zone(&member.name).to_owned(),
             };
-            let service = self.view.ingesters()[ingester].service.clone();
+            let service = member.service.clone();
             in_flight.push(Box::pin(async move {
                 if is_retry {
                     tokio::time::sleep(RETRY_DELAY).await;

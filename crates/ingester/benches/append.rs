@@ -166,6 +166,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
                             batch,
                             write_through: false,
                             write_quorum: WriteQuorum::ONE,
+                            assumed_zone: String::new(),
                         };
                         ingester.push(push).await.and_then(Rejections::into_result).expect("push failed");
                     }
@@ -187,6 +188,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
                 batch,
                 write_through: false,
                 write_quorum: WriteQuorum::ONE,
+                assumed_zone: String::new(),
             };
             ingester.push(push).await.and_then(Rejections::into_result).expect("push failed");
         }

@@ -239,9 +239,11 @@ impl Ingester {
     }
 
     /// Returns `true` if queries expect more of this ingester's entries than a push with `quorum` provides.
-    fn is_underreplicated(&self, quorum: WriteQuorum) -> bool {
+    fn is_underreplicated(&self, mut quorum: WriteQuorum, assumed_zone: &str) -> bool {
         let Some(cluster) = self.core.membership.get() else { return false };
         let size = cluster.topology.view().write_quorum().size;
+        // A distributor that has missed a change of zone may count this ingester and its new neighbor as two zones.
+        quorum.spans_zones &= assumed_zone == self.core.config.lifecycler.availability_zone;
 
         let mut zones = self.zones.lock();
         if quorum.satisfies(WriteQuorum { size, spans_zones: *zones == Zones::Required }) {
@@ -408,8 +410,8 @@ impl skald_rpc::Ingester for Ingester {
         }
         self.core.unusable_tables.check(&push.tenant)?;
 
-        let IngesterPush { tenant, stamp, batch, write_through, write_quorum } = push;
-        let write_through = write_through || self.is_underreplicated(write_quorum);
+        let IngesterPush { tenant, stamp, batch, write_through, write_quorum, assumed_zone } = push;
+        let write_through = write_through || self.is_underreplicated(write_quorum, &assumed_zone);
         let Some(oldest) = batch.entries.refs.iter().map(|entry| entry.timestamp).min() else {
             return Ok(Rejections::default());
         };

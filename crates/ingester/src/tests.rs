@@ -253,6 +253,7 @@ impl Node {
             batch: Arc::new(batch),
             write_through: false,
             write_quorum: WriteQuorum::ONE,
+            assumed_zone: String::new(),
         };
         self.ingester.push(push).await?.into_result()
     }
@@ -448,6 +449,7 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
         batch: Arc::new(batch(&tenant("t"), &[("a", &[(START, "late", "")])])),
         write_through: false,
         write_quorum: WriteQuorum::ONE,
+        assumed_zone: String::new(),
     };
     let error = node.ingester.push(push).await.unwrap_err();
     assert_eq!(error.kind, Kind::Unavailable);

@@ -82,6 +82,7 @@ impl Process {
             batch: Arc::new(batch(entries)),
             write_through: false,
             write_quorum: WriteQuorum::ONE,
+            assumed_zone: String::new(),
         };
         self.ingester.push(push).await.unwrap().into_result().unwrap();
     }

@@ -34,6 +34,7 @@ pub mod labels;
 pub mod limits;
 pub mod line_fields;
 pub mod line_filter;
+pub mod lost_wal;
 pub mod matcher;
 pub mod merge;
 pub mod push_report;

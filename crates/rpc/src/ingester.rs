@@ -28,6 +28,9 @@ pub struct IngesterPush {
     /// What the distributor waits for. If queries assume more about this ingester's entries, the ingester treats the
     /// push as if `write_through` were set.
     pub write_quorum: WriteQuorum,
+    /// The zone in which the distributor counts this ingester, or empty for none. If the ingester has moved to another
+    /// zone, it does not believe that `write_quorum` spans zones.
+    pub assumed_zone: String,
 }
 
 /// The replicas that must store a push before it is acknowledged.

@@ -121,6 +121,8 @@ pub(crate) struct Inner {
     replication_factors: Mutex<BTreeMap<String, usize>>,
     /// The processes on the small side of a split. Each side lists the ingesters of the other as absent.
     minority: Mutex<Vec<String>>,
+    /// The processes whose view of the cluster is no longer updated.
+    outdated: Mutex<Vec<String>>,
     pub(crate) distributors: Vec<Distributor>,
     distributor_clocks: [SimClock; DISTRIBUTORS.len()],
     deletes_clock: SimClock,
@@ -254,6 +256,7 @@ impl Cluster {
             views,
             replication_factors: Mutex::default(),
             minority: Mutex::default(),
+            outdated: Mutex::default(),
             distributors,
             distributor_clocks,
             deletes_clock,
@@ -346,6 +349,11 @@ impl Cluster {
         self.propagate_views();
     }
 
+    /// Leaves `process` with its present view of the cluster for the rest of the run.
+    pub fn stop_view_updates(&self, process: &str) {
+        self.0.outdated.lock().push(process.to_owned());
+    }
+
     /// Freezes or thaws an ingester or the reader. A frozen process makes no progress on its simulated I/O.
     pub fn freeze(&self, name: &str, frozen: bool) {
         trace_event!(self.0.trace, "{} {name}", if frozen { "freeze" } else { "thaw" });
@@ -392,7 +400,7 @@ impl Cluster {
         let mut absent = Vec::new();
         let is_in_minority = |process: &str| self.0.minority.lock().iter().any(|name| name == process);
         for (name, member) in members.iter() {
-            let zone = if self.0.config.has_zones { name[..1].to_owned() } else { String::new() };
+            let zone = member.zone.clone();
             if member.running.is_none() || is_in_minority(name) != is_in_minority(caller) {
                 absent.push(AbsentIngester { name: name.clone(), zone });
                 continue;
@@ -433,6 +441,9 @@ impl Cluster {
 
     /// Brings the view of `process` up to date.
     pub(crate) fn publish_view(&self, process: &str) {
+        if self.0.outdated.lock().iter().any(|name| name == process) {
+            return;
+        }
         for (_, topology) in self.topologies().into_iter().filter(|(name, _)| name == process) {
             topology.publish(self.view_for(process));
         }

@@ -53,6 +53,8 @@ pub(crate) struct Member {
     registered_incarnation: Option<String>,
     /// The guarantee recorded in the ingester's registration.
     pub(crate) guarantee: Guarantee,
+    /// Empty in a cluster without zones.
+    pub(crate) zone: String,
     pub(crate) clock: SimClock,
     pub(crate) topology: Arc<Topology>,
     pub(crate) running: Option<RunningIngester>,
@@ -89,6 +91,7 @@ impl Member {
             clock: self.clock.clone(),
             topology: self.topology.clone(),
             start_count: self.start_count,
+            zone: self.zone.clone(),
         })
     }
 }
@@ -99,6 +102,7 @@ struct StartingIngester {
     clock: SimClock,
     topology: Arc<Topology>,
     start_count: u64,
+    zone: String,
 }
 
 #[derive(Clone)]
@@ -217,6 +221,11 @@ impl Cluster {
         });
     }
 
+    /// Changes the zone of a stopped ingester.
+    pub fn move_to_zone(&self, name: &str, zone: &str) {
+        self.update_member(name, |member| zone.clone_into(&mut member.zone));
+    }
+
     /// Adds a stopped ingester `clone` with a copy of the volume of `name`, and thus the same instance ID.
     pub fn clone_volume(&self, name: &str, clone: &str) {
         self.register(clone);
@@ -229,14 +238,16 @@ impl Cluster {
 
     /// Registers a new incarnation. If its lineage does not include the previously registered incarnation,
     /// the volume was replaced and acknowledged pushes may be missing from it. In that case, this registers a
-    /// placeholder ingester `<name>.lost` that never runs, so that queries count the lost WAL as an
+    /// placeholder ingester that never runs, so that queries count the lost WAL as an
     /// unavailable replica. It then waits until every process sees the placeholder, before the new
     /// incarnation can serve queries.
     async fn register_incarnation(&self, name: &str, lineage: &Lineage) {
         let current = lineage.current().to_owned();
         let previous = self.update_member(name, |m| m.registered_incarnation.replace(current)).flatten();
-        if self.0.config.replication_factor > 1 && previous.is_some_and(|id| !lineage.descends_from(&id)) {
-            let lost = format!("{name}.lost");
+        if self.0.config.replication_factor > 1
+            && let Some(previous) = previous.filter(|id| !lineage.descends_from(id))
+        {
+            let lost = skald_model::lost_wal::name(name, &previous);
             self.register(&lost);
             self.lose_disk(&lost).await;
             tokio::time::sleep(MAX_VIEW_DELAY_AFTER_CRASH).await;
@@ -299,7 +310,7 @@ impl Cluster {
     /// starting.
     pub async fn restart(&self, name: &str) {
         let claimed = self.update_member(name, Member::begin_start).flatten();
-        let Some(StartingIngester { dir, clock, topology, start_count }) = claimed else { return };
+        let Some(StartingIngester { dir, clock, topology, start_count, zone }) = claimed else { return };
         trace_event!(self.0.trace, "start {name} (start #{start_count})");
 
         loop {
@@ -325,7 +336,8 @@ impl Cluster {
             let is_standalone = self.0.config.ingesters.len() == 1 && self.0.config.replication_factor == 1;
             let replica_order = (!is_standalone).then(|| Arc::new(replica_order) as Arc<dyn ReplicaOrder>);
 
-            let config = self.ingester_config(name, &dir);
+            let mut config = self.ingester_config(name, &dir);
+            config.lifecycler.availability_zone.clone_from(&zone);
             let memory = QueryMemory::default();
             let start =
                 Ingester::start(config, memory, clock, limits, &registry, open_table, |_| replica_order);
@@ -427,6 +439,7 @@ impl Cluster {
             snapshot: None,
             registered_incarnation: None,
             guarantee: Guarantee::default(),
+            zone: if self.0.config.has_zones { name[..1].to_owned() } else { String::new() },
             clock: self.0.clock.fork(),
             topology: empty_topology(self.0.config.replication_factor),
             running: None,

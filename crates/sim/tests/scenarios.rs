@@ -866,3 +866,23 @@ fn entries_from_before_second_zone_are_not_hidden() {
         assert_eq!(cluster.query(Direction::Forward, NO_LIMIT).await.unwrap().len(), 6);
     });
 }
+
+/// Mutation: let the ingester ignore the zone that the distributor assumes.
+#[test]
+fn distributor_that_missed_change_of_zone_hides_no_entry() {
+    scenario(73, || async {
+        let cluster = start_in_zones(&["a1", "b1", "c1"]).await;
+        cluster.stop_view_updates("distributor-1");
+        cluster.crash("a1").await;
+        cluster.move_to_zone("a1", "b");
+        cluster.restart("a1").await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+
+        cluster.partition("distributor-1", "c1");
+        cluster.push(1, &cluster.entry_per_app()).await.unwrap();
+        cluster.crash("a1").await;
+        cluster.crash("b1").await;
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        assert_eq!(cluster.query(Direction::Forward, NO_LIMIT).await.unwrap().len(), 6);
+    });
+}

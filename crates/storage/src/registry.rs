@@ -56,9 +56,6 @@ pub struct Registration {
     pub floor: Option<i64>,
 }
 
-/// Separates the ingester name from the incarnation in the name of a lost WAL.
-const LOST_SEPARATOR: &str = ".lost-";
-
 impl Registration {
     /// Returns a placeholder that stands for the entries of this incarnation after its WAL was lost.
     ///
@@ -68,15 +65,10 @@ impl Registration {
     #[must_use]
     pub fn for_lost_wal(&self) -> Self {
         Self {
-            name: format!("{}{LOST_SEPARATOR}{}", self.name, self.incarnation),
+            name: skald_model::lost_wal::name(&self.name, &self.incarnation),
             address: String::new(),
             ..self.clone()
         }
-    }
-
-    /// Returns `true` if `name` was created by [`Registration::for_lost_wal`].
-    pub fn is_lost_wal(name: &str) -> bool {
-        name.contains(LOST_SEPARATOR)
     }
 }
 

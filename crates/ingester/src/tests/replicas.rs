@@ -119,6 +119,7 @@ impl Cluster {
                 batch: batch.clone(),
                 write_through: false,
                 write_quorum: WriteQuorum::ONE,
+                assumed_zone: String::new(),
             };
             node.ingester.push(push).await.unwrap().into_result().unwrap();
         }
@@ -295,6 +296,7 @@ async fn write_through_commits_before_acknowledging() {
                     batch,
                     write_through: true,
                     write_quorum: WriteQuorum::ONE,
+                    assumed_zone: String::new(),
                 })
                 .await?
                 .into_result()

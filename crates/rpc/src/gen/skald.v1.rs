@@ -757,6 +757,9 @@ pub struct IngesterPushRequest {
     /// Whether those replicas are in distinct zones.
     #[prost(bool, tag = "6")]
     pub spans_zones: bool,
+    /// The zone in which the distributor counts this ingester. Empty for none.
+    #[prost(string, tag = "7")]
+    pub assumed_zone: ::prost::alloc::string::String,
 }
 /// Identifies a push: the process that received it, its sequence number there, and the Unix time in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -138,7 +138,7 @@ impl Ingester for IngesterClient {
 }
 
 fn push_to_proto(push: &IngesterPush) -> proto::IngesterPushRequest {
-    let IngesterPush { tenant, stamp, batch, write_through, write_quorum } = push;
+    let IngesterPush { tenant, stamp, batch, write_through, write_quorum, assumed_zone } = push;
     // The stamp is the push's ID and receive time. Its `partial` flag says that the ingester rejected
     // some of the entries, so only the ingester sets it, and it is not sent.
     let PushStamp { origin, sequence, second, partial: _, imported } = *stamp;
@@ -149,12 +149,20 @@ fn push_to_proto(push: &IngesterPush) -> proto::IngesterPushRequest {
         write_through: *write_through,
         write_quorum: u32::try_from(write_quorum.size).unwrap_or(u32::MAX),
         spans_zones: write_quorum.spans_zones,
+        assumed_zone: assumed_zone.clone(),
     }
 }
 
 fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> {
-    let proto::IngesterPushRequest { tenant, stamp, batch, write_through, write_quorum, spans_zones } =
-        message;
+    let proto::IngesterPushRequest {
+        tenant,
+        stamp,
+        batch,
+        write_through,
+        write_quorum,
+        spans_zones,
+        assumed_zone,
+    } = message;
     let tenant = convert::parse_tenant(&tenant)?;
     let batch = batch.ok_or_else(|| Error::invalid("request is missing the batch"))?.into_batch()?;
     let proto::PushStamp { origin, sequence, second, imported } =
@@ -166,6 +174,7 @@ fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> 
         batch: Arc::new(batch),
         write_through,
         write_quorum: WriteQuorum { size: write_quorum as usize, spans_zones },
+        assumed_zone,
     })
 }
 

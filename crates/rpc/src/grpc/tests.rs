@@ -590,6 +590,7 @@ async fn ingester_client_matches_local_service() {
         batch: Arc::new(batch()),
         write_through: false,
         write_quorum: WriteQuorum::ONE,
+        assumed_zone: String::new(),
     };
     assert_same_response!(fake, client, Ingester, |s| s.push(push.clone()));
     let push = IngesterPush { write_through: true, ..push };
@@ -738,8 +739,14 @@ async fn push_above_message_limit_is_too_large() {
     connection.limits.send = 1;
     let stamp = PushStamp::default();
     let batch = Arc::new(batch());
-    let push =
-        IngesterPush { tenant: tenant(), stamp, batch, write_through: false, write_quorum: WriteQuorum::ONE };
+    let push = IngesterPush {
+        tenant: tenant(),
+        stamp,
+        batch,
+        write_through: false,
+        write_quorum: WriteQuorum::ONE,
+        assumed_zone: String::new(),
+    };
     let error = IngesterClient::new(connection.clone(), "i").push(push).await.unwrap_err();
     assert_eq!(error.kind, Kind::TooLarge);
     let error = DistributorClient::new(connection).push(&tenant(), Push::default()).await.unwrap_err();

@@ -59,8 +59,6 @@ use crate::target::Targets;
 const NUM_TOKENS: usize = 128;
 /// How long a restarted ingester waits for its peers to flush.
 const PEER_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long distributors may still count an ingester in its former zone. It is far more than a push can take.
-const FORMER_ZONE_LIFETIME: Duration = Duration::from_secs(60);
 const REGISTER_BACKOFF: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// Network settings for communicating with other members.
@@ -209,17 +207,15 @@ impl Cluster {
         ingester: Option<Arc<Ingester>>,
         token: CancellationToken,
     ) {
-        let previous = match &ingester {
+        match &ingester {
             Some(ingester) => {
                 let joining = self.register_ingester(grpc_port, ingester);
-                let Some(previous) = token.run_until_cancelled(joining).await else { return };
-                previous
+                if token.run_until_cancelled(joining).await.is_none() {
+                    return;
+                }
             }
-            None => {
-                self.membership.set_grpc_port(grpc_port).await;
-                None
-            }
-        };
+            None => self.membership.set_grpc_port(grpc_port).await,
+        }
 
         // Shutdown may have begun in the meantime, and a leaving process must not become active.
         let activated = self.state.send_if_modified(|state| {
@@ -240,18 +236,14 @@ impl Cluster {
         let promises = async {
             if let Some(ingester) = &ingester {
                 let publish = |floor| self.publish_floor(floor).boxed();
-                join(
-                    self.strengthen_guarantee(ingester, previous.as_ref()),
-                    ingester.maintain_floor(&publish),
-                )
-                .await;
+                join(self.strengthen_guarantee(ingester), ingester.maintain_floor(&publish)).await;
             }
         };
         token.run_until_cancelled(join(self.become_known(), promises)).await;
     }
 
-    /// Publishes a stronger [`Guarantee`] each time that the ingester can give one. `previous` is its registration before this start.
-    async fn strengthen_guarantee(&self, ingester: &Ingester, previous: Option<&Registration>) {
+    /// Publishes a stronger [`Guarantee`] each time that the ingester can give one.
+    async fn strengthen_guarantee(&self, ingester: &Ingester) {
         let factor = self.topology.view().replication_factor();
         let guarantee = Guarantee { written_factor: Some(factor), spans_zones: false };
         if self.registry_watcher.own_written_factor() != Some(factor) {
@@ -270,9 +262,6 @@ impl Cluster {
         let _ =
             self.topology.subscribe().wait_for(|()| self.topology.view().quorums().has_enough_zones()).await;
         ingester.require_distinct_zones(self.push_timeout).await;
-        if previous.is_some_and(|previous| previous.zone != self.lifecycler.availability_zone) {
-            flush_pushes_for_former_zone(ingester).await;
-        }
         self.publish_guarantee(Guarantee { spans_zones: true, ..guarantee }).await;
         tracing::info!(
             "each entry of this ingester is also in another zone; queries survive the loss of its zone"
@@ -299,9 +288,7 @@ impl Cluster {
     /// that reads the registry after the registration finds the ingester there. A frontend that read it
     /// earlier is already a member, so this process discovers it through gossip within the `join_after`
     /// delay. This process then waits until that frontend announces that it has discovered the ingester.
-    ///
-    /// Returns the registration that this one has replaced.
-    async fn register_ingester(&self, grpc_port: u16, ingester: &Ingester) -> Option<Registration> {
+    async fn register_ingester(&self, grpc_port: u16, ingester: &Ingester) {
         let lineage = &ingester.instance().lineage;
         let name = self.membership.name();
         let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
@@ -345,7 +332,6 @@ impl Cluster {
         if previous.is_some() {
             self.flush_peers().await;
         }
-        previous
     }
 
     /// Makes the other replicas flush after a restart of this ingester.
@@ -507,16 +493,6 @@ fn connector(config: &Config, network: NetworkOptions, cluster_id: Option<Cluste
     };
     let config = config.ingester_client.rpc.clone();
     Connector { config, limits, tls: network.client_tls, tokens: network.tokens, cluster_id }
-}
-
-/// Flushes the pushes of distributors that had not yet seen a change of the ingester's zone. They may have counted it and
-/// another ingester of its new zone as two zones.
-async fn flush_pushes_for_former_zone(ingester: &Ingester) {
-    tokio::time::sleep(FORMER_ZONE_LIFETIME).await;
-    // The flush workers log the errors.
-    while skald_rpc::Ingester::flush(ingester, None).await.is_err() {
-        tokio::time::sleep(REGISTER_BACKOFF.max).await;
-    }
 }
 
 /// Retries a registry request until it succeeds, because no push may be acknowledged before registration.

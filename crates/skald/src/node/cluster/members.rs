@@ -91,7 +91,8 @@ impl Cluster {
 /// wiped disk. Its entries never return, so waiting is futile.
 fn cleanup_candidate(view: &View) -> Option<&AbsentIngester> {
     let absent = view.absent();
-    let are_all_lost = absent.iter().all(|ingester| Registration::is_lost_wal(&ingester.name));
+    let are_all_lost =
+        absent.iter().all(|ingester| skald_model::lost_wal::ingester(&ingester.name).is_some());
     if view.has_read_quorum_without([]) || are_all_lost { absent.first() } else { None }
 }
 

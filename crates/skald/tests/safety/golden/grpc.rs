@@ -100,6 +100,7 @@ impl Calls<'_> {
             batch: Arc::new(Batch { streams, entries: entries() }),
             write_through: false,
             write_quorum: skald_rpc::ingester::WriteQuorum { size: 1, spans_zones: false },
+            assumed_zone: String::new(),
         };
         self.runtime.block_on(self.ingester("ingester-push").push(push)).unwrap().into_result().unwrap();
     }
