@@ -144,6 +144,7 @@ impl ReplaceStage {
         for captures in self.regex.engine().captures_iter(text) {
             let is_first_match = !matched;
             matched = true;
+            let mut replaced_until = None;
 
             for (group, name) in self.groups.iter().enumerate() {
                 let Some(span) = captures.get_group(group + 1) else { continue };
@@ -151,8 +152,9 @@ impl ReplaceStage {
                 replacement.clear();
                 self.template.execute(entry, Some(ValueRef::Text(old)), &mut replacement).ok()?;
 
-                // Skip groups nested in one that was already replaced.
-                if span.start >= written {
+                // Skip groups nested in one that was already replaced, even an empty one at its very end.
+                if span.start >= written && replaced_until != Some(span.end) {
+                    replaced_until = Some(span.end);
                     out.extend_from_slice(&text[written..span.start]);
                     out.extend_from_slice(&replacement);
                     written = span.end;

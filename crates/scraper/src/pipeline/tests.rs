@@ -212,6 +212,12 @@ fn match_extracts_current_labels() {
 }
 
 #[test]
+fn replace_ignores_empty_group_at_end_of_another() {
+    let stages = r"[replace: {expression: '(\w+@\w+(]?))', replace: 'EMAIL'}]";
+    assert_eq!(run(stages, &["from a@b to c@d]"]), ["from EMAIL to EMAIL"]);
+}
+
+#[test]
 fn replace_fills_empty_group_and_extracts_first_match() {
     let stages = r"[replace: {expression: '=(?P<v>\w*)', replace: '<{{ .Value }}>'}, labels: {v: }]";
     assert_eq!(run(stages, &["a=1 b="]), ["a=<1> b=<> {v=<1>}"]);
