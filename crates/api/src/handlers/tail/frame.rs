@@ -30,17 +30,19 @@ impl FrameEncoder {
             if frame.is_empty() && dropped.is_none() {
                 return None;
             }
-            Some(self.encode_frame(frame, &dropped.take().unwrap_or_default()))
+            Some(self.encode_frame(&frame, &dropped.take().unwrap_or_default()))
         })
     }
 
-    fn encode_frame(&self, entries: Vec<LogEntry>, dropped: &DroppedEntries) -> Utf8Bytes {
+    fn encode_frame(&self, entries: &[LogEntry], dropped: &DroppedEntries) -> Utf8Bytes {
         let mut out = b"{\"streams\":[".to_vec();
-        let mut rows: Box<dyn RowWriter> = match self.version {
-            ApiVersion::Legacy => Box::new(LegacyStreamWriter::new(entries)),
-            ApiVersion::V1 => Box::new(StreamWriter::new(entries, self.flags.label_layout())),
-        };
-        while rows.write_next(&mut out) {}
+        // Grafana shows entries in the order of the frame, so a stream appears again after each change of labels.
+        for (i, neighbors) in entries.chunk_by(|a, b| a.labels == b.labels).enumerate() {
+            if i > 0 {
+                out.push(b',');
+            }
+            self.write_stream(&mut out, neighbors.to_vec());
+        }
         out.push(b']');
 
         if !dropped.samples.is_empty() {
@@ -58,6 +60,14 @@ impl FrameEncoder {
 
         // Cannot fail, because the JSON writers only emit valid UTF-8.
         Utf8Bytes::try_from(out).unwrap_or_default()
+    }
+
+    fn write_stream(&self, out: &mut Vec<u8>, entries: Vec<LogEntry>) {
+        let mut rows: Box<dyn RowWriter> = match self.version {
+            ApiVersion::Legacy => Box::new(LegacyStreamWriter::new(entries)),
+            ApiVersion::V1 => Box::new(StreamWriter::new(entries, self.flags.label_layout())),
+        };
+        while rows.write_next(out) {}
     }
 
     fn write_dropped(&self, out: &mut Vec<u8>, dropped: &DroppedEntries) {

@@ -67,3 +67,18 @@ fn splits_large_batch_and_reports_dropped_entries_once() {
     assert_eq!(counts, [100, 100, 50]);
     assert_eq!(frames.iter().filter(|f| f.contains("dropped_entries")).count(), 1);
 }
+
+#[test]
+fn entries_stay_in_order_when_their_metadata_alternates() {
+    let mut batch = batch(4, &[]);
+    let mut labels = EntryLabels::clone(&batch.entries[0].labels);
+    labels.structured_metadata = Labels::from_pairs([("trace", "0")]);
+    batch.entries[2].labels = Arc::new(labels);
+
+    let expected = concat!(
+        r#"{"streams":[{"stream":{"app":"a","trace":"1"},"values":[["0","a \"line\""],["1","a \"line\""]]},"#,
+        r#"{"stream":{"app":"a","trace":"0"},"values":[["2","a \"line\""]]},"#,
+        r#"{"stream":{"app":"a","trace":"1"},"values":[["3","a \"line\""]]}]}"#,
+    );
+    check(None, ApiVersion::V1, batch, expected);
+}
