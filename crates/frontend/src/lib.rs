@@ -358,8 +358,13 @@ impl skald_rpc::QueryFrontend for Frontend {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();
         let limits = self.limits.for_query(&query.tenant);
-        let ParsedQuery { expr, memory: _memory } =
+        let ParsedQuery { mut expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
+        if let Expr::Metric(metric) = &mut expr
+            && skald_rpc::frontend::is_log_volume(&query.tags)
+        {
+            skald_logql::ignore_pipeline_errors(metric);
+        }
 
         let text = canonical(&expr);
         let result = match &expr {

@@ -13,7 +13,7 @@ use skald_model::{Cancellation, EntryLabels, LabelsRef, LogEntry};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ast::Stage;
-use crate::pipeline::{DUPLICATE_SUFFIX, Pipeline, PipelineTask, json_paths};
+use crate::pipeline::{DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, Pipeline, PipelineTask, json_paths};
 use crate::units;
 
 /// Maximum total size of the names of the fields, and of the values returned for one field.
@@ -245,11 +245,16 @@ impl FieldExtractor {
         let from_line = from_json.or_else(|| run_parser(&mut self.logfmt, entry));
         let line_labels = from_line.as_ref().map_or(LabelsRef::EMPTY, |labels| labels.parsed.as_ref());
 
-        for (name, value) in parsed.iter().filter(|(_, value)| !value.is_empty()) {
+        let is_field =
+            |(name, value): &(&str, &str)| !value.is_empty() && ![ERROR, ERROR_DETAILS].contains(name);
+        for (name, value) in parsed.iter().filter(is_field) {
             visit(name, value, Some(parser));
         }
-        for (name, value) in line_labels.iter().filter(|(_, value)| !value.is_empty()) {
-            if stream.get(name).is_none() {
+        for (name, value) in line_labels.iter().filter(is_field) {
+            if structured_metadata.get(name).is_some_and(|shadowing| shadowing != value) {
+                // A filter on `name` would see the metadata, and never find this value.
+                visit(&format!("{name}{DUPLICATE_SUFFIX}"), value, Some(parser));
+            } else if stream.get(name).is_none() {
                 visit(name, value, Some(parser));
             }
         }
@@ -262,7 +267,7 @@ fn parser_task(stage: Stage) -> PipelineTask {
 
 /// Returns the labels that a parser stage extracts from `entry`, or `None` if parsing fails.
 fn run_parser(task: &mut PipelineTask, entry: &LogEntry) -> Option<Arc<EntryLabels>> {
-    // Omit the metadata, so that a metadata key and a line field with the same name count as one field. An
+    // Omit the metadata, so that a metadata key and a line field with the same name and value are one field. An
     // entry that exceeds the parser's limits has no fields.
     task.run(entry.timestamp, &entry.line, &entry.labels.stream, LabelsRef::EMPTY)?;
     if task.state.has_error() { None } else { Some(task.state.finish()) }
@@ -346,9 +351,16 @@ mod tests {
             "n int 1 [logfmt] ",
             "pod_extracted string 1 [] ",
             "req_t_y duration 1 [json] req/t y",
-            "trace string 3 [json] trace",
+            "trace string 2 [] ",
+            "trace_extracted string 1 [json] trace",
         ];
         assert_eq!(format_fields(&detect(&run_query(SELECTOR, &stored), 1000)), expected);
+    }
+
+    #[test]
+    fn pipeline_errors_are_not_fields() {
+        let entries = run_query(r#"{app="a"} | json"#, &[("p", &[], "n=1")]);
+        assert_eq!(format_fields(&detect(&entries, 1000)), ["n int 1 [logfmt] "]);
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub use pipeline::{
 pub use plan::{LogQuery, PushdownFilters};
 pub use skald_literals::units;
 pub use syntax::{
-    ParseOptions, canonical, format_one_line, format_query, parse, parse_canonical, parse_selector,
-    parse_selector_with_budget, parse_with, parse_with_budget, restrict,
+    ParseOptions, canonical, format_one_line, format_query, ignore_pipeline_errors, parse, parse_canonical,
+    parse_selector, parse_selector_with_budget, parse_with, parse_with_budget, restrict,
 };
 pub use used_fields::used_fields;

@@ -13,9 +13,10 @@ use skald_model::limits::Dialect;
 use skald_model::{LabelPolicy, QueryBounds, Selector};
 use skald_regex::RegexBudget;
 
-use crate::ast::{Expr, LogExpr, MetricExpr};
+use crate::ast::{Expr, LogExpr, MetricExpr, NameOrMatcher, Stage};
 use crate::error::ParseError;
 use crate::functions::VectorKind;
+use crate::pipeline::ERROR;
 use grammar::Grammar;
 use lalr::Action;
 
@@ -29,8 +30,8 @@ pub const MAX_DEPTH: u32 = 600;
 /// Parser options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ParseOptions {
-    /// [`Dialect::Loki`] rejects Skald's extensions: selectors without a non-empty matcher, and log queries with a trailing
-    /// range. It also rounds byte sizes to two or three significant digits, as Loki does when its frontend
+    /// [`Dialect::Loki`] rejects Skald's extensions: selectors without a non-empty matcher, log queries with a trailing
+    /// range, and keywords as label names. It also rounds byte sizes to two or three significant digits, as Loki does when its frontend
     /// forwards a query to its queriers.
     pub dialect: Dialect,
 }
@@ -76,8 +77,7 @@ fn parse_within(
         return Err(ParseError::too_large(format!("input size too long ({} > {max_bytes})", query.len())));
     }
 
-    let grammar = if options.dialect == Dialect::Loki { Grammar::strict() } else { Grammar::extended() };
-    let expr = run_parser(grammar, query, options, regex_budget);
+    let expr = parse_syntax(query, options, regex_budget);
     // An exceeded budget takes precedence over any parse error, which it may have caused.
     if regex_budget.is_exceeded() {
         let message = format!("regular expressions exceed the memory limit of {} bytes", regex_budget.max());
@@ -104,6 +104,16 @@ pub fn parse_canonical(text: &str, regex_budget: &mut RegexBudget) -> skald_mode
     let mut expr = parse_within(query, MAX_CANONICAL_BYTES, ParseOptions::default(), regex_budget)?;
     restrict(&mut expr, &policy);
     Ok(expr)
+}
+
+/// Makes a metric query count the entries that have a pipeline error, instead of failing.
+pub fn ignore_pipeline_errors(expr: &mut MetricExpr) {
+    let drop_errors = Stage::Drop(vec![NameOrMatcher::Name(ERROR.to_owned())]);
+    for_each_log_mut(expr, &mut |log| {
+        if log.stages.last().is_some_and(|stage| *stage != drop_errors) {
+            log.stages.push(drop_errors.clone());
+        }
+    });
 }
 
 /// Sets the label policy of every selector of a query. The policy limits the streams that the caller may read.
@@ -144,9 +154,37 @@ pub fn parse_selector_with_budget(
 }
 
 /// Runs the table-driven shift-reduce loop.
+/// Whether a keyword, such as `offset`, may be the name of a label.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keywords {
+    Reserved,
+    Contextual,
+}
+
+/// Parses `query` with reserved keywords first, so that what Loki accepts keeps its meaning, and errors keep Loki's text.
+fn parse_syntax(
+    query: &str,
+    options: ParseOptions,
+    regex_budget: &mut RegexBudget,
+) -> Result<Expr, ParseError> {
+    if options.dialect == Dialect::Loki {
+        return run_parser(Grammar::strict(), query, Keywords::Reserved, options, regex_budget);
+    }
+
+    let unspent = regex_budget.clone();
+    let parsed = run_parser(Grammar::extended(), query, Keywords::Reserved, options, regex_budget);
+    if parsed.is_ok() || regex_budget.is_exceeded() {
+        return parsed;
+    }
+
+    *regex_budget = unspent;
+    run_parser(Grammar::extended(), query, Keywords::Contextual, options, regex_budget).or(parsed)
+}
+
 fn run_parser(
     grammar: &Grammar,
     query: &str,
+    keywords: Keywords,
     options: ParseOptions,
     regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
@@ -158,6 +196,10 @@ fn run_parser(
 
     loop {
         let state = states.last().copied().unwrap_or(0);
+        if keywords == Keywords::Contextual && is_label_name(grammar, state, &lexeme, lexer.rest()) {
+            lexeme.token = grammar.token("IDENTIFIER");
+        }
+
         match grammar.tables.action(state, lexeme.token) {
             Some(Action::Shift(target)) => {
                 states.push(target);
@@ -174,6 +216,25 @@ fn run_parser(
             Some(Action::Accept) => return builder.finish(),
             Some(Action::Default) | None => return Err(syntax_error(grammar, state, &lexeme)),
         }
+    }
+}
+
+/// Returns `true` if `lexeme` is a keyword that stands for a label name in `state`. `rest` is the query after it.
+fn is_label_name(grammar: &Grammar, state: u16, lexeme: &lex::Lexeme<'_>, rest: &str) -> bool {
+    let can_shift = |token| matches!(grammar.tables.action(state, token), Some(Action::Shift(_)));
+    let word = grammar.name(lexeme.token);
+    if grammar.keyword(word).is_none() || !can_shift(grammar.token("IDENTIFIER")) {
+        return false;
+    }
+
+    let rest = rest.trim_start();
+    let is_compared = rest.starts_with(['=', '<', '>', '!']);
+    match word {
+        // These stages need no argument, so `!=` and `!~` begin a line filter.
+        "json" | "logfmt" | "unpack" | "decolorize" if rest.starts_with('!') => !can_shift(lexeme.token),
+        // An operator that ends a label filter is not shifted until that filter is reduced.
+        "and" | "or" | "unless" => is_compared || rest.starts_with([',', ')', '[']),
+        _ => is_compared || !can_shift(lexeme.token),
     }
 }
 

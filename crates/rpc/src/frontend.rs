@@ -70,9 +70,19 @@ pub struct InstantQuery {
 /// Returns `true` if the tags identify Grafana Logs Drilldown, which expects a truncated result with a
 /// warning instead of an error when a query exceeds the series limit.
 pub fn allows_partial_results(tags: &str) -> bool {
+    has_source(tags, "grafana-lokiexplore-app")
+}
+
+/// Returns `true` if the tags identify the histogram above the lines in Grafana Explore, which counts lines that fail to
+/// parse too. Grafana says so in the query only if its own grammar accepts it, which `{}` for one it does not.
+pub fn is_log_volume(tags: &str) -> bool {
+    has_source(tags, "logvolhist")
+}
+
+fn has_source(tags: &str, source: &str) -> bool {
     tags.split(',').any(|tag| {
         let (name, value) = tag.split_once('=').unwrap_or((tag, ""));
-        name.trim().eq_ignore_ascii_case("source") && value.trim() == "grafana-lokiexplore-app"
+        name.trim().eq_ignore_ascii_case("source") && value.trim() == source
     })
 }
 

@@ -158,6 +158,15 @@ fn check_explore(grafana: &Grafana) {
     let count = |s: &Value| s["values"].as_array().unwrap().iter().map(|v| sample_value(&v[1])).sum::<f64>();
     assert_eq!(series.iter().map(count).collect::<Vec<_>>(), [10.0; 3]);
 
+    // Grafana's grammar rejects `{}`, so it does not add `drop __error__`. No line has a duration in `msg`.
+    let query = "sum by (level, detected_level) (count_over_time({} | json | msg > 1s or msg != `` [10s]))";
+    let volume = grafana.explore_request(
+        "query_range",
+        &[("query", query), ("step", "10000ms")],
+        &[("X-Query-Tags", "Source=logvolhist")],
+    );
+    assert!(volume["data"]["result"].as_array().unwrap().iter().map(count).sum::<f64>() >= 30.0);
+
     let sample = grafana.explore_request(
         "query_range",
         &[("query", r#"{service_name="shop"}"#), ("limit", "10"), ("step", "1000ms")],

@@ -177,7 +177,7 @@ impl<'a> Lexer<'a> {
         Lexeme { token: self.grammar.token(token), line, column, value }
     }
 
-    fn rest(&self) -> &'a str {
+    pub(crate) fn rest(&self) -> &'a str {
         &self.source[self.offset..]
     }
 

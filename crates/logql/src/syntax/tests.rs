@@ -258,3 +258,26 @@ mod properties {
         }
     }
 }
+
+#[test]
+fn keywords_can_be_label_names() {
+    let templates = [
+        r#"{NAME="1"} | json | NAME="1" | a="2" and NAME > 3 or NAME=~"x""#,
+        r#"{a="b"} | logfmt != "x" | json NAME="a" | label_format NAME="x" | keep NAME, a"#,
+        r#"sum by (a, NAME) (max_over_time({a="b"} | logfmt | unwrap NAME [1m] offset 1h) by (NAME))"#,
+        r#"rate({a="b"}[1m]) / on (NAME) group_left (a) rate({a="b"} | NAME <= 1s [1m])"#,
+    ];
+    let keywords = "by without bool json regexp logfmt line_format label_format unwrap unpack offset pattern on \
+                    ignoring group_left group_right decolorize drop keep or and unless";
+    for template in templates {
+        let expected = canonical(&parse(&template.replace("NAME", "zzz")).unwrap());
+        for keyword in keywords.split_whitespace() {
+            let query = template.replace("NAME", keyword);
+            let text = canonical(&parse(&query).unwrap_or_else(|error| panic!("{query}: {error}")));
+            assert_eq!(text, expected.replace("zzz", keyword));
+            assert_eq!(canonical(&parse(&text).unwrap()), text);
+            assert!(parse_with(&query, ParseOptions { dialect: Dialect::Loki }).is_err(), "{query}");
+        }
+    }
+    assert!(parse(r#"{a="b"} | logfmt | pattern != "x""#).is_ok());
+}
