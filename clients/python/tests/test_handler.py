@@ -39,6 +39,23 @@ def test_honors_the_formatter_and_stack_info(server):
     assert "in load" in table["stack"].to_pylist()[0]
 
 
+def test_sends_nothing_that_the_formatter_removes(server):
+    code = """
+        class Redacting(logging.Formatter):
+            def format(self, record):
+                return super().format(record).replace("hunter2", "***")
+
+        for formatter in Redacting(), Redacting('{"msg": "%(message)s"}'):
+            handler.setFormatter(formatter)
+            logging.error("hunter2")
+        handler.setFormatter(Redacting())
+        logging.error("failed", exc_info=ValueError("hunter2"))
+    """
+    start(code).communicate()
+    lines = skald.Client().query()["line"].to_pylist()
+    assert len(lines) == 3 and all("***" in line and "hunter2" not in line for line in lines)
+
+
 def test_shortens_a_large_field_of_any_type(server):
     start("logging.info('weights', extra={'values': list(range(99999))})").communicate()
     assert len(skald.Client().query("weights omitted").to_pandas()) == 1

@@ -11,6 +11,8 @@ from skald._environment import mlflow_run
 
 # Built-in `LogRecord` attributes. Any other attribute was passed in `extra`.
 STANDARD_ATTRIBUTES = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+# `logging.basicConfig` sets one of these on every handler, by its `style`. They only repeat the other fields.
+BASIC_FORMATS = (logging.BASIC_FORMAT, "{levelname}:{name}:{message}", "${levelname}:${name}:${message}")
 
 
 class JsonFormatter(logging.Formatter):
@@ -30,25 +32,38 @@ def record_fields(record: logging.LogRecord) -> dict[str, Any]:
     fields |= {name: value for name, value in vars(record).items() if name not in STANDARD_ATTRIBUTES}
     if record.exc_info:
         fields["exception"] = logging.Formatter().formatException(record.exc_info)
+    elif record.exc_text:
+        fields["exception"] = record.exc_text
     if record.stack_info:
         fields["stack"] = record.stack_info
     return fields
 
 
 def formatted_fields(record: logging.LogRecord, formatter: logging.Formatter | None) -> dict[str, Any]:
-    """Returns the fields that `formatter` asks for: those of its JSON object, or else its text as the message."""
-    # `logging.basicConfig` sets this format on every handler. It only repeats the other fields.
-    if formatter is None or (type(formatter) is logging.Formatter and formatter._fmt == logging.BASIC_FORMAT):
-        return {}
+    """Returns the fields of `record` as `formatter` writes them, so that what it removes is not sent."""
+    fields = record_fields(record)
+    if formatter is None or (type(formatter) is logging.Formatter and formatter._fmt in BASIC_FORMATS):
+        return fields
 
-    # The traceback and the stack have fields of their own.
-    bare = copy.copy(record)
-    bare.exc_info = bare.exc_text = bare.stack_info = None
-    text = formatter.format(bare)
-    if text.startswith("{") and text != record.getMessage():
+    def format_with(**parts: Any) -> str:
+        copied = copy.copy(record)
+        vars(copied).update({"exc_info": None, "exc_text": None, "stack_info": None}, **parts)
+        return formatter.format(copied)
+
+    # Another handler's formatter may have cached its own text of the exception.
+    exception = {"exc_info": record.exc_info} if record.exc_info else {"exc_text": record.exc_text}
+    message = format_with()
+    if message.startswith("{") and message != record.getMessage():
         with contextlib.suppress(ValueError):
-            return dict(json.loads(text))
-    return {"message": text}
+            written = dict(json.loads(format_with(**exception, stack_info=record.stack_info)))
+            return {"level": fields["level"], "logger": fields["logger"]} | written
+
+    fields["message"] = message
+    if "exception" in fields:
+        fields["exception"] = format_with(**exception).removeprefix(message).lstrip("\n")
+    if "stack" in fields:
+        fields["stack"] = format_with(stack_info=record.stack_info).removeprefix(message).lstrip("\n")
+    return fields
 
 
 def to_json(fields: dict[str, Any]) -> str:

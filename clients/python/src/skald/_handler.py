@@ -18,7 +18,7 @@ from types import TracebackType
 
 from skald import _environment
 from skald._connection import Connection, Entry
-from skald._formatter import formatted_fields, record_fields, to_json
+from skald._formatter import formatted_fields, to_json
 from skald._sender import Buffered, Sender
 
 # A longer field loses its middle, so that the line stays below the server's default limit of 256 KiB.
@@ -158,7 +158,7 @@ class Handler(logging.Handler):
             if self._follows_mlflow and self._labels.get("run_id") != run:
                 self._labels = self._labels | {"run_id": run}
 
-        fields = record_fields(record) | formatted_fields(record, self.formatter)
+        fields = formatted_fields(record, self.formatter)
         line = to_json(fields)
         if len(line) > MAX_FIELD_CHARS:
             line = to_json({name: _shorten(value) for name, value in fields.items()})
