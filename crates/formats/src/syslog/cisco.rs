@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! IOS     100: router: *Oct 11 22:14:15.123 UTC: %SYS-5-CONFIG_I: text
+//! IOS XR  100: RP/0/CPU0:Oct 11 22:14:15.123 UTC: ifmgr[12]: %PKT_INFRA-LINK-3-UPDOWN : text
 //! NX-OS   switch: 2024 Oct 11 22:14:15 UTC: %ETHPORT-5-IF_UP: text
 //! ASA     Oct 11 2024 22:14:15 firewall : %ASA-4-106023: text
 //! ```
@@ -10,7 +11,7 @@
 
 use std::net::IpAddr;
 
-use super::message::time_len;
+use super::message::{time_len, without_year};
 
 /// The message code must start within this many bytes.
 const MAX_HEADER_BYTES: usize = 128;
@@ -32,7 +33,11 @@ pub(super) struct DeviceMessage<'a> {
 impl<'a> DeviceMessage<'a> {
     /// Parses what follows the priority. Returns `None` for any other header.
     pub(super) fn parse(input: &'a str) -> Option<Self> {
-        let start = input.bytes().take(MAX_HEADER_BYTES).position(|byte| byte == b'%')?;
+        let start = input
+            .as_bytes()
+            .windows(2)
+            .take(MAX_HEADER_BYTES)
+            .position(|pair| pair[0] == b'%' && pair[1] != b'$')?;
         let (header, text) = input.split_at(start);
         let (code, _) = text[1..].split_once(':')?;
         if !is_code(code.trim_end()) {
@@ -40,7 +45,14 @@ impl<'a> DeviceMessage<'a> {
         }
 
         let mut message = Self { code: code.trim_end(), text, ..Self::default() };
+        // NX-OS names its virtual device last, as `%$ VDC-1 %$`.
+        let header = header.split_once("%$").map_or(header, |(before, _)| before);
         for field in header.split(": ") {
+            // IOS XR puts its card before the time, and its process after it.
+            if let Some((_, time)) = field.split_once(':').filter(|(card, _)| is_card(card)) {
+                message.add_field(time.trim_end())?;
+                break;
+            }
             message.add_field(field.trim_matches([' ', ':']))?;
         }
         Some(message)
@@ -48,9 +60,7 @@ impl<'a> DeviceMessage<'a> {
 
     fn add_field(&mut self, field: &'a str) -> Option<()> {
         // `*` and `.` mark a clock that is not synchronized.
-        let field = field.trim_start_matches(['*', '.']);
-        let is_year = |word: &str| word.len() == 4 && word.bytes().all(|byte| byte.is_ascii_digit());
-        let field = field.split_once(' ').filter(|(first, _)| is_year(first)).map_or(field, |(_, rest)| rest);
+        let field = without_year(field.trim_start_matches(['*', '.']));
 
         let (time, rest) = field.split_at(time_len(field).unwrap_or(0));
         if self.time.is_empty() {
@@ -78,6 +88,10 @@ impl<'a> DeviceMessage<'a> {
         }
         Some(())
     }
+}
+
+fn is_card(name: &str) -> bool {
+    name.contains("/CPU") && !name.contains(' ')
 }
 
 fn is_code(code: &str) -> bool {

@@ -151,6 +151,7 @@ impl<'a> Message<'a> {
         let mut parsed = parse_rfc5424(header.clone(), rest)
             .or_else(|| parse_device_message(header.clone(), rest, zone, now))
             .unwrap_or_else(|| parse_rfc3164(header.clone(), rest, zone, now));
+        parsed.text = parsed.text.trim_start_matches('\u{feff}');
 
         let plausible = UNSET_CLOCK_UNTIL..=now.plus(MAX_FUTURE);
         parsed.header.timestamp.take_if(|time| !plausible.contains(time));
@@ -163,24 +164,37 @@ impl<'a> Message<'a> {
 }
 
 fn parse_rfc5424(mut header: Header, text: &str) -> Option<Message<'_>> {
-    // After the version come the time, four named fields, and the rest of the message.
-    let mut fields = text.strip_prefix("1 ")?.splitn(6, ' ');
-    header.timestamp = match fields.next()? {
-        "-" => None,
-        time => Some(line_time::parse(time.as_bytes())?),
-    };
-    for field in [&mut header.hostname, &mut header.app_name, &mut header.proc_id, &mut header.msg_id] {
-        *field = fields.next().filter(|value| *value != "-").unwrap_or_default().to_owned();
+    let (time, mut rest) = next_field(text.strip_prefix("1 ")?);
+    header.timestamp = if time.is_empty() { None } else { Some(line_time::parse(time.as_bytes())?) };
+    for field in [&mut header.hostname, &mut header.app_name] {
+        let (value, after) = next_field(rest);
+        *field = value.to_owned();
+        rest = after;
     }
 
+    let (proc_id, after_proc_id) = next_field(rest);
+    let (msg_id, after_msg_id) = next_field(after_proc_id);
+    // Some devices, such as Meraki's, begin the text right after the application.
+    let has_all_fields = after_msg_id.starts_with(['-', '[']) || after_proc_id.starts_with("- ");
+    if !has_all_fields {
+        return Some(Message { header, text: rest });
+    }
+    header.proc_id = proc_id.to_owned();
+    header.msg_id = msg_id.to_owned();
+
     // Malformed structured data stays in the text.
-    let rest = fields.next().unwrap_or_default();
+    let rest = after_msg_id;
     let text = rest
         .strip_prefix('-')
         .or_else(|| parse_structured_data(rest, &mut header.structured_data))
         .unwrap_or(rest);
-    let text = text.strip_prefix(' ').unwrap_or(text).trim_start_matches('\u{feff}');
-    Some(Message { header, text })
+    Some(Message { header, text: text.strip_prefix(' ').unwrap_or(text) })
+}
+
+/// Splits off a field of RFC 5424, which is empty if it is absent.
+fn next_field(text: &str) -> (&str, &str) {
+    let (field, rest) = text.split_once(' ').unwrap_or((text, ""));
+    (if field == "-" { "" } else { field }, rest)
 }
 
 /// Parses `[id name="value" …]…` into `parameters`, and returns the remaining input.
@@ -284,7 +298,18 @@ fn parse_time<'a>(
     let len = time_len(input).filter(|len| *len < input.len())?;
     find_time(&input[..len])?;
     header.timestamp = resolve_time(&input[..len], zone, now);
-    Some(input[len..].trim_start_matches(' '))
+
+    // H3C writes the year after the time.
+    let rest = input[len..].trim_start_matches(' ');
+    Some(without_year(rest))
+}
+
+/// Removes the first word of `text` if it is a year.
+pub(super) fn without_year(text: &str) -> &str {
+    match text.as_bytes() {
+        [b'2', b'0', b'0'..=b'9', b'0'..=b'9', b' ', ..] => &text["2024 ".len()..],
+        _ => text,
+    }
 }
 
 fn resolve_time(text: &str, zone: &impl TimeZone, now: Timestamp) -> Option<Timestamp> {
@@ -329,7 +354,8 @@ impl<'a> Tag<'a> {
     fn parse(input: &'a str) -> Option<Self> {
         let is_name_byte = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b':' | b'[' | b'"' | b'=');
         let (app_name, after_name) = input.split_at(input.bytes().take_while(is_name_byte).count());
-        if app_name.is_empty() {
+        // A number is a counter, which would make a stream of each message.
+        if app_name.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
 
@@ -398,6 +424,20 @@ mod tests {
                 "2024-12-31T22:59:00Z|core|%%01SHELL/5/CMD||x",
             ),
             ("<34>Jan  1 07:59:00 db su[42]: %A-5-B: x", "2024-12-31T22:59:00Z|db|su|42|%A-5-B: x"),
+            ("<134>1 1735685940 MX84 events dhcp release", "2024-12-31T22:59:00Z|MX84|events||dhcp release"),
+            ("<134>1 - MX84 flows src=a dst=b protocol=udp", "|MX84|flows||src=a dst=b protocol=udp"),
+            ("<13>1 - web app 7 - text", "|web|app|7|text"),
+            (
+                "<189>55: RP/0/CPU0:Dec 31 22:00:00.1 UTC: ifmgr[12]: %A-3-B : x",
+                "2024-12-31T22:00:00Z||A||%A-3-B : x",
+            ),
+            ("<189>55: an unknown header", "||||55: an unknown header"),
+            (
+                "<189>Jan  1 07:59:00 2025 h3c %%10SHELL/5/CMD: x",
+                "2024-12-31T22:59:00Z|h3c|%%10SHELL/5/CMD||x",
+            ),
+            ("<189>2025 Jan  1 07:59:00 nx1 %$ VDC-1 %$ %A-5-B: x", "2024-12-31T22:59:00Z|nx1|A||%A-5-B: x"),
+            ("<34>Jan  1 07:59:00 db su: \u{feff}text", "2024-12-31T22:59:00Z|db|su||text"),
             (r#"<13>{"a": 1}"#, r#"||||{"a": 1}"#),
         ] {
             let Message { header, text } = parse(message).unwrap();
