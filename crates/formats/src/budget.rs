@@ -62,6 +62,14 @@ impl Default for DecodeBudget {
 }
 
 impl DecodeBudget {
+    /// Reserves a copy of a body, which entries must be able to address.
+    pub(crate) fn reserve_body(&mut self, len: usize) -> Result<(), DecodeError> {
+        if len > SizeLimit::ENTRY_OFFSETS.bytes {
+            return Err(SizeLimit::ENTRY_OFFSETS.error(len as u64).into());
+        }
+        Ok(self.try_reserve(len)?)
+    }
+
     /// Creates a budget from a tenant's limits. The caller must set `remaining_bytes`, which starts at zero.
     pub fn from_limits(limits: &Limits) -> Self {
         Self { remaining_bytes: 0, max_label_names: limits.max_parsed_label_names() }

@@ -12,6 +12,7 @@ use skald_model::{Error, Kind, Push};
 use crate::budget::{DecodeBudget, DecodeError, SizeLimit};
 use crate::compression::snappy;
 use crate::utf8::strip_bom;
+use crate::utf16;
 use crate::{arrival, ties};
 
 pub use self::json::ApiVersion;
@@ -131,7 +132,7 @@ impl Decoder {
         &self,
         body: &Bytes,
         version: ApiVersion,
-        budget: DecodeBudget,
+        mut budget: DecodeBudget,
     ) -> Result<Decoded, DecodeError> {
         let mut malformed = MalformedRecords::default();
         let skipped = if self.decoding == PushDecoding::Strict { None } else { Some(&mut malformed) };
@@ -139,7 +140,10 @@ impl Decoder {
             Format::Json if self.decoding == PushDecoding::Strict => {
                 json::decode(body, version, skipped, budget)?
             }
-            Format::Json => json::decode(strip_bom(body), version, skipped, budget)?,
+            Format::Json => {
+                let text = utf16::convert(body, &mut budget)?;
+                json::decode(&text, version, skipped, budget)?
+            }
             Format::Protobuf => protobuf::decode(body.clone(), None, skipped, budget)?,
             Format::SnappyProtobuf => protobuf::decode_snappy(body, self.limit, skipped, budget)
                 .map_err(|error| self.add_remedy(error))?,

@@ -3,7 +3,7 @@
 use std::io::{self, BufReader, Cursor, ErrorKind, Read};
 
 use skald_formats::compression::{Compression, Decoder, MAX_LAYERS, is_binary};
-use skald_formats::utf16;
+use skald_formats::{utf8, utf16};
 
 /// The number of bytes that are examined, if they are available without waiting for a pipe.
 const SAMPLE_BYTES: usize = 4096;
@@ -43,10 +43,11 @@ pub(crate) fn decode<'a>(mut input: Box<dyn Read + 'a>, medium: Medium) -> io::R
             return Err(unsupported("not a text file"));
         }
 
+        let has_mark = is_utf16 || utf8::strip_bom(&sample).len() < sample.len();
         let whole = Cursor::new(sample).chain(rest);
         input = match format {
             None => {
-                let text = if is_utf16 { utf16::to_utf8(Box::new(whole)) } else { Box::new(whole) };
+                let text = if has_mark { utf16::to_utf8(Box::new(whole)) } else { Box::new(whole) };
                 return Ok(Decoded { text, is_compressed: layer > 0 });
             }
             Some(format) => Box::new(Decoder::new(BufReader::new(whole), format)?),
@@ -127,9 +128,9 @@ mod tests {
     }
 
     #[test]
-    fn converts_utf16() {
+    fn converts_utf16_and_removes_byte_order_marks() {
         let input: Vec<_> = "\u{feff}zwölf\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for input in [gzip(&input), input] {
+        for input in [gzip(&input), input, "\u{feff}zwölf\r\n".into()] {
             assert_eq!(read(&input, Medium::File), ("zwölf\r\n".into(), None));
         }
     }

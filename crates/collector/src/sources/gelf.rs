@@ -188,7 +188,7 @@ fn decode(bytes: &[u8]) -> Result<Message> {
         bytes = decompressed.map_err(|error| anyhow!(error.message))?;
     }
 
-    let text = utf8::repair(&bytes).trim_end_matches('\0').trim().to_owned();
+    let text = utf8::repair(utf8::strip_bom(&bytes)).trim_end_matches('\0').trim().to_owned();
     let fields: Value = serde_json::from_str(&text)?;
     if !fields.is_object() {
         bail!("expected a JSON object");

@@ -11,7 +11,7 @@ use http::{HeaderMap, StatusCode};
 use skald_formats::budget::{DecodeBudget, SizeLimit};
 use skald_formats::compression::{Compression, Decompressor};
 use skald_formats::loki::{ApiVersion, Decoded, Decoder};
-use skald_formats::{lines, utf8};
+use skald_formats::{lines, utf8, utf16};
 use skald_model::label_text::parse_pushed_labels;
 use skald_model::{Error, Kind, Labels, PushLabels, PushStream};
 use skald_relabel::{Relabeling, TargetLabels};
@@ -123,7 +123,12 @@ impl PushServer {
     /// Forwards plain text. As in Promtail, empty lines are skipped, and the others get the static labels
     /// without relabeling.
     async fn receive_raw(&self, headers: HeaderMap, body: Bytes) -> Result<(), Error> {
-        let body = run_decoder(move || decompress(Compression::for_request(&headers, &body)?, body)).await?;
+        let body = run_decoder(move || {
+            let body = decompress(Compression::for_request(&headers, &body)?, body)?;
+            let mut budget = DECODE_BUDGET;
+            Ok(utf16::convert(&body, &mut budget)?.into_owned())
+        })
+        .await?;
         let labels: Vec<_> = self.config.labels.clone().into_iter().collect();
         self.forward(&labels, raw_lines(&body)).await
     }

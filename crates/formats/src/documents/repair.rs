@@ -1,8 +1,10 @@
 //! Converts UTF-16, and replaces invalid Unicode with U+FFFD. Line numbers stay the same, and a valid body is not copied.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
-use crate::budget::{DecodeBudget, DecodeError, SizeLimit};
+use crate::budget::{DecodeBudget, DecodeError};
 use crate::json::{HIGH_SURROGATES, LOW_SURROGATES};
 use crate::{utf8, utf16};
 
@@ -12,26 +14,12 @@ pub(super) fn repair_text(body: Bytes, budget: &mut DecodeBudget) -> Result<Byte
         return Ok(body);
     }
 
-    // Damaged UTF-8 can start like a byte order mark too, but has no NUL. UTF-16 has one in each ASCII character.
-    if let Some(encoding) = utf16::detect(&body)
-        && body.contains(&0)
-    {
-        // A code unit of two bytes becomes at most three.
-        reserve(body.len().div_ceil(2) * 3, budget)?;
-        let (text, _) = encoding.decode_with_bom_removal(&body);
-        return Ok(text.into_owned().into());
+    if let Cow::Owned(converted) = utf16::convert(&body, budget)? {
+        return Ok(converted.into());
     }
 
-    reserve(utf8::repaired_len(&body), budget)?;
+    budget.reserve_body(utf8::repaired_len(&body))?;
     Ok(utf8::repair(&body).into_owned().into())
-}
-
-fn reserve(len: usize, budget: &mut DecodeBudget) -> Result<(), DecodeError> {
-    if len > SizeLimit::ENTRY_OFFSETS.bytes {
-        return Err(SizeLimit::ENTRY_OFFSETS.error(len as u64).into());
-    }
-    budget.try_reserve(len)?;
-    Ok(())
 }
 
 /// Like [`repair_text`], and also replaces escapes of unpaired surrogates, which many JSON parsers reject.

@@ -69,7 +69,8 @@ pub fn decode(
     let message = match format {
         Format::Protobuf => message,
         Format::Json => {
-            transcoded = json::transcode(message, &mut budget, &mut partial)?;
+            let text = crate::utf16::convert(message, &mut budget)?;
+            transcoded = json::transcode(&text, &mut budget, &mut partial)?;
             &transcoded
         }
     };

@@ -137,6 +137,12 @@ impl Stage for DockerJoinStage {
         let Some(ValueRef::Text(log)) = entry.value(self.output) else { return Flow::Next };
         // A shorter line without a line feed is the last output of a container.
         let is_partial = log.len() >= DOCKER_FRAGMENT_BYTES && !log.ends_with(b"\n");
+        // A container with a terminal ends its lines with CRLF.
+        if let Some(text) = log.strip_suffix(b"\r\n") {
+            let line = [text, b"\n"].concat();
+            let line = entry.alloc(&line);
+            entry.set_line(line);
+        }
         if is_partial {
             // Do not buffer a second copy of the text.
             entry.set_value(self.output, None);

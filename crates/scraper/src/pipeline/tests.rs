@@ -218,6 +218,12 @@ fn replace_ignores_empty_group_at_end_of_another() {
 }
 
 #[test]
+fn docker_removes_return_of_crlf() {
+    let lines = [r#"{"log":"a\r\n"}"#, r#"{"log":"a\n"}"#];
+    assert_eq!(run("[docker: {}]", &lines[..1]), run("[docker: {}]", &lines[1..]));
+}
+
+#[test]
 fn replace_fills_empty_group_and_extracts_first_match() {
     let stages = r"[replace: {expression: '=(?P<v>\w*)', replace: '<{{ .Value }}>'}, labels: {v: }]";
     assert_eq!(run(stages, &["a=1 b="]), ["a=<1> b=<> {v=<1>}"]);
