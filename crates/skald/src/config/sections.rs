@@ -288,6 +288,10 @@ impl Storage {
             // The name is printed in many places, and a URL may contain credentials.
             let is_url = name.contains(['@', '?']) || name.contains("://");
             ensure!(!is_url, "invalid bucket name in {key}: expected a name, not a URL");
+            ensure!(
+                !name.contains('/'),
+                "invalid bucket name {name:?} in {key}: move the path to {key}.prefix"
+            );
         }
 
         if self.s3.bucketnames.contains(',') {
@@ -310,6 +314,14 @@ impl Storage {
     /// fallback to a local directory.
     fn validate_kind(&self, key: &str, configured_backend: Option<&str>) -> Result<()> {
         let kind = self.kind.as_str();
+        if kind.is_empty()
+            && configured_backend.is_none()
+            && let Some(setting) = self.missing_bucket_setting()
+        {
+            bail!(
+                "{key}.{setting} is not set; set it, or set {key}.type to filesystem to store on local disk"
+            );
+        }
         if kind.is_empty() || kind == configured_backend.unwrap_or("filesystem") {
             return Ok(());
         }
@@ -322,6 +334,18 @@ impl Storage {
             None => "no bucket is configured".to_owned(),
         };
         bail!("{key} should be {kind} ({key}.type or schema_config.configs.object_store), but {found}")
+    }
+
+    /// Returns the setting for the bucket of the backend that has an address or credentials, if there is one.
+    fn missing_bucket_setting(&self) -> Option<&'static str> {
+        let Self { s3, gcs, azure, .. } = self;
+        if !s3.endpoint.is_empty() || !s3.access_key_id.is_empty() {
+            Some("s3.bucketnames")
+        } else if !gcs.service_account.is_empty() {
+            Some("gcs.bucket_name")
+        } else {
+            azure.account().is_ok().then_some("azure.container_name")
+        }
     }
 
     /// Creates the settings for a local directory.

@@ -63,6 +63,16 @@ fn errors_name_the_file_and_the_line() {
 }
 
 #[test]
+fn refuses_store_that_would_not_be_the_intended_bucket() {
+    let s3 = |settings: &str| format!("common: {{storage: {{s3: {{{settings}}}}}}}");
+    check_error(&s3("endpoint: 'minio:9000'"), &["s3.bucketnames is not set"]);
+    check_error(&s3("s3: 'http://key:secret@minio:9000'"), &["s3.bucketnames is not set"]);
+    check_error(&s3("s3: 's3://us-east-1/logs/loki'"), &["move the path to common.storage.prefix"]);
+    check_error(&s3("bucketnames: b, endpoint: b.s3.eu-west-1.amazonaws.com"), &["must not name the bucket"]);
+    load_yaml("common: {storage: {type: filesystem, s3: {endpoint: 'minio:9000'}}}").unwrap();
+}
+
+#[test]
 fn warns_about_retention_that_is_not_enabled() {
     let overrides = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&overrides, "overrides: {a: {retention_period: 7d}}").unwrap();
@@ -355,6 +365,7 @@ fn flags_override_environment_and_file() {
             ("SKALD_AUTH_ENABLED".into(), "true".into()),
             ("SKALD_LIMITS_CONFIG__DISCOVER_SERVICE_NAME".into(), "app, job".into()),
             ("SKALD_COMMON__STORAGE__S3__ACCESS_KEY_ID".into(), "007".into()),
+            ("SKALD_COMMON__STORAGE__S3__BUCKETNAMES".into(), "logs".into()),
             ("SKALD_NO_AUTH_TENANT".into(), "42".into()),
         ],
         flags: vec![flag("-server.http-listen-port", "3"), flag("-server.http-listen-port", "4")],

@@ -153,6 +153,7 @@ fn server_sends_credentials_and_never_shows_them() {
         },
     }});
     let storage = json!({
+        "type": "filesystem",
         "s3": {"endpoint": "http://id:a/CANARYunsent@127.0.0.1:1", "session_token": "CANARYunsent"},
         "gcs": {"service_account": "CANARYunsent"},
         "azure": {"account_key": "CANARYunsent", "client_secret": "CANARYunsent", "connection_string": "AccountKey=CANARYunsent"},

@@ -66,7 +66,7 @@ impl Default for FilesystemConfig {
 pub struct S3Config {
     /// Host, `host:port` or URL.
     ///
-    /// Default: `AWS_ENDPOINT_URL`, otherwise the region's AWS endpoint.
+    /// Default: from [variables or a profile](stores.md#credentials), otherwise the region's AWS endpoint.
     pub endpoint: SecretUrl,
     /// Bucket name. Only one bucket is supported.
     pub bucketnames: String,

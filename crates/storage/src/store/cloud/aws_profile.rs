@@ -25,11 +25,13 @@ impl Profile {
     pub(super) fn read(environment: &Environment) -> Result<Self> {
         let selected = environment.get("AWS_PROFILE").or(environment.get("AWS_DEFAULT_PROFILE"));
         let name = selected.unwrap_or("default");
-        let config_section = if name == "default" { name.to_owned() } else { format!("profile {name}") };
 
         let mut settings = BTreeMap::new();
         if let Some(path) = file_path(environment, "AWS_CONFIG_FILE", "config") {
-            settings.extend(read_section(&path, &config_section)?);
+            if name == "default" {
+                settings.extend(read_section(&path, name)?);
+            }
+            settings.extend(read_section(&path, &format!("profile {name}"))?);
         }
         if let Some(path) = file_path(environment, "AWS_SHARED_CREDENTIALS_FILE", "credentials") {
             settings.extend(read_section(&path, name)?);
@@ -49,9 +51,11 @@ impl Profile {
 }
 
 fn file_path(environment: &Environment, variable: &str, name: &str) -> Option<PathBuf> {
-    match environment.get(variable) {
-        Some(path) => Some(path.into()),
-        None => Some(Path::new(environment.get("HOME")?).join(".aws").join(name)),
+    let default = format!("~/.aws/{name}");
+    let path = environment.get(variable).unwrap_or(&default);
+    match path.strip_prefix("~/") {
+        Some(relative) => Some(Path::new(environment.get("HOME")?).join(relative)),
+        None => Some(path.into()),
     }
 }
 
@@ -74,8 +78,27 @@ fn read_section(path: &Path, section: &str) -> Result<BTreeMap<String, String>> 
     let mut parser = Ini::new_cs();
     // A secret may contain `#` or `;`.
     parser.set_inline_comment_symbols(Some(&[]));
-    let mut sections = parser.read(text).map_err(|error| invalid(&error))?;
+    let mut sections = parser.read(without_nested_settings(&text)).map_err(|error| invalid(&error))?;
 
     let settings = sections.remove(section).into_iter().flatten();
-    Ok(settings.filter_map(|(key, value)| Some((key, value.filter(|value| !value.is_empty())?))).collect())
+    let set = settings.filter_map(|(key, value)| Some((key.to_lowercase(), value?)));
+    Ok(set.filter(|(_, value)| !value.is_empty()).collect())
+}
+
+/// Blanks the settings of single services, which are indented under a line such as `dynamodb =`.
+fn without_nested_settings(text: &str) -> String {
+    let mut kept = String::new();
+    let mut parent_indent = None;
+    for line in text.lines() {
+        let content = line.trim_start();
+        let indent = line.len() - content.len();
+        let is_blank = content.is_empty() || content.starts_with(['#', ';']);
+        if !is_blank && parent_indent.is_none_or(|parent| indent <= parent) {
+            let has_no_value = content.split_once('=').is_some_and(|(_, value)| value.trim().is_empty());
+            parent_indent = has_no_value.then_some(indent);
+            kept.push_str(content);
+        }
+        kept.push('\n');
+    }
+    kept
 }

@@ -13,6 +13,10 @@ const EMULATOR_ACCOUNT: &str = "devstoreaccount1";
 const CREDENTIAL_KEYS: [Key; 6] =
     [Key::Token, Key::AccessKey, Key::FederatedTokenFile, Key::ClientSecret, Key::SasKey, Key::UseAzureCli];
 
+/// Sources of credentials that Azure's own tools have, and `object_store` has not.
+const UNSUPPORTED_VARIABLES: [&str; 3] =
+    ["AZURE_STORAGE_CONNECTION_STRING", "AZURE_STORAGE_KEY", "AZURE_CLIENT_CERTIFICATE_PATH"];
+
 /// The parts of a connection string, such as `AccountName=logs;AccountKey=…;EndpointSuffix=core.windows.net`.
 ///
 /// The source is "Configure Azure Storage connection strings" in the documentation of Azure.
@@ -41,7 +45,7 @@ impl AzureConfig {
 /// Configures the client.
 ///
 /// # Errors
-/// Fails if a setting is missing or malformed.
+/// Fails if a setting is missing or malformed, or the source of credentials is not supported.
 pub(in crate::store) fn client(
     config: &AzureConfig,
     environment: &Environment,
@@ -89,8 +93,7 @@ pub(in crate::store) fn client(
             )
             .with_credential_type("client_secret");
     } else if !connection.uses_emulator {
-        credentials =
-            variable.map_or("a managed identity".to_owned(), |key| key.as_ref().to_ascii_uppercase());
+        credentials = inherited_credentials(variable, &builder, environment)?;
     }
 
     let endpoint = if builder.get_config_value(&Key::UseEmulator).is_some_and(|value| value != "false") {
@@ -101,6 +104,29 @@ pub(in crate::store) fn client(
             .unwrap_or_else(|| format!("https://{account}.{DEFAULT_SUFFIX}"))
     };
     Ok(Client { builder, access: Access { endpoint, bucket: container.to_owned(), credentials } })
+}
+
+/// Names the source of credentials if the configuration has none. `variable` is the first of [`CREDENTIAL_KEYS`] that is set.
+fn inherited_credentials(
+    variable: Option<Key>,
+    builder: &MicrosoftAzureBuilder,
+    environment: &Environment,
+) -> Result<String> {
+    let Some(key) = variable else {
+        return match UNSUPPORTED_VARIABLES.into_iter().find(|name| environment.get(name).is_some()) {
+            Some(name) => Err(Error::Config(format!(
+                "{name} is not supported; unset it, or set azure.connection_string, azure.account_key or azure.client_secret"
+            ))),
+            None => Ok("a managed identity".to_owned()),
+        };
+    };
+
+    // Without these, `object_store` would go on to the managed identity.
+    if matches!(key, Key::FederatedTokenFile | Key::ClientSecret) {
+        required("AZURE_CLIENT_ID", &builder.get_config_value(&Key::ClientId).unwrap_or_default())?;
+        required("AZURE_TENANT_ID", &builder.get_config_value(&Key::AuthorityId).unwrap_or_default())?;
+    }
+    Ok(key.as_ref().to_ascii_uppercase())
 }
 
 /// Returns the URL of the account, if the settings have one.

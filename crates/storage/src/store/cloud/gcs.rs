@@ -1,9 +1,11 @@
 //! The client of Google Cloud Storage. `object_store` implements Google's Application Default Credentials.
 
+use std::path::Path;
+
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 
 use super::{Access, Client, Environment, client_options, required, retry_config};
-use crate::store::{GcsConfig, Result};
+use crate::store::{Error, GcsConfig, Result};
 
 /// The options that hold credentials, in order of precedence.
 const CREDENTIAL_KEYS: [Key; 4] =
@@ -12,7 +14,7 @@ const CREDENTIAL_KEYS: [Key; 4] =
 /// Configures the client.
 ///
 /// # Errors
-/// Fails if the bucket has no name.
+/// Fails if the bucket has no name, or an emulator is asked for in a way that is not supported.
 pub(in crate::store) fn client(
     config: &GcsConfig,
     environment: &Environment,
@@ -35,13 +37,29 @@ pub(in crate::store) fn client(
         "the configuration".to_owned()
     } else if let Some(key) = variable {
         key.as_ref().to_ascii_uppercase()
+    } else if let Some(path) = gcloud_login(environment) {
+        builder = builder.with_application_credentials(path);
+        "the login of gcloud".to_owned()
     } else {
-        "the login of gcloud, or else the metadata server".to_owned()
+        "the metadata server".to_owned()
     };
 
-    let endpoint =
-        builder.get_config_value(&Key::BaseUrl).unwrap_or_else(|| "https://storage.googleapis.com".into());
+    let endpoint = builder.get_config_value(&Key::BaseUrl);
+    if endpoint.is_none() && environment.get("STORAGE_EMULATOR_HOST").is_some() {
+        return Err(Error::Config("STORAGE_EMULATOR_HOST is not supported; set GOOGLE_BASE_URL".into()));
+    }
+    let endpoint = endpoint.unwrap_or_else(|| "https://storage.googleapis.com".into());
     Ok(Client { builder, access: Access { endpoint, bucket: bucket.to_owned(), credentials } })
+}
+
+/// Returns the file that `gcloud auth application-default login` has written, if there is one.
+fn gcloud_login(environment: &Environment) -> Option<String> {
+    let directory = match environment.get("CLOUDSDK_CONFIG") {
+        Some(directory) => directory.to_owned(),
+        None => format!("{}/.config/gcloud", environment.get("HOME")?),
+    };
+    let path = format!("{directory}/application_default_credentials.json");
+    Path::new(&path).is_file().then_some(path)
 }
 
 #[cfg(test)]

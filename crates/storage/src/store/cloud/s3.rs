@@ -15,10 +15,11 @@ use super::{Access, Client, Environment, client_options, required, retry_config}
 use crate::store::{EncryptionConfig, Error, Result, S3Config};
 
 /// The options that are not simply passed on from the environment, because they have other sources too.
-const RESOLVED_KEYS: [Key; 7] = [
+const RESOLVED_KEYS: [Key; 8] = [
     Key::AccessKeyId,
     Key::SecretAccessKey,
     Key::Token,
+    Key::SkipSignature,
     Key::Endpoint,
     Key::S3Endpoint,
     Key::Region,
@@ -56,7 +57,16 @@ impl S3Config {
     /// Fails with the first invalid setting.
     pub fn validate(&self) -> Result<()> {
         with_encryption(AmazonS3Builder::new(), &self.sse)?;
-        check_endpoint(&endpoint_url(self.endpoint.expose(), self.insecure))
+        let url = endpoint_url(self.endpoint.expose(), self.insecure);
+        check_endpoint(&url)?;
+
+        let bucket = &self.bucketnames;
+        if url.contains(&format!("://{bucket}.s3")) && url.contains(".amazonaws.com") {
+            return Err(Error::Config(format!(
+                "s3.endpoint must not name the bucket; remove \"{bucket}.\" from it"
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -144,13 +154,22 @@ impl Sources<'_> {
             return Ok(Some(url));
         }
 
-        if self.environment.is_true("AWS_USE_FIPS_ENDPOINT") || self.profile_setting("services").is_some() {
+        let is_special = self.is_enabled("use_fips_endpoint") || self.is_enabled("use_dualstack_endpoint");
+        if is_special || self.profile_setting("services").is_some() {
             return Err(Error::Config(
-                "AWS_USE_FIPS_ENDPOINT and the services of an AWS profile are not supported; set s3.endpoint"
-                    .into(),
+                "FIPS and dual-stack endpoints, and the services of an AWS profile, are not supported; set s3.endpoint".into(),
             ));
         }
-        Ok(None)
+
+        // `object_store` knows only the domain of the other regions.
+        let region = self.region();
+        Ok(region.starts_with("cn-").then(|| format!("https://s3.{region}.amazonaws.com.cn")))
+    }
+
+    /// Returns `true` if the profile's `setting`, or the variable that overrides it, is true.
+    fn is_enabled(&self, setting: &str) -> bool {
+        let variable = self.environment.get(&format!("AWS_{}", setting.to_ascii_uppercase()));
+        variable.or(self.profile_setting(setting)).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     fn credentials(&self) -> Result<Credentials> {
@@ -179,7 +198,8 @@ impl Sources<'_> {
         }
 
         if self.environment.is_true("AWS_SKIP_SIGNATURE") {
-            return Ok(Credentials::from_variables("none (AWS_SKIP_SIGNATURE)"));
+            let options = vec![(Key::SkipSignature, "true".into())];
+            return Ok(Credentials { source: "none (AWS_SKIP_SIGNATURE)".into(), options });
         }
         if self.variable(Key::WebIdentityTokenFile).is_some() {
             required("AWS_ROLE_ARN", self.variable(Key::RoleArn).unwrap_or_default())?;
@@ -265,8 +285,12 @@ impl Credentials {
             return Ok(Some(Self { source, options }));
         }
 
-        let Some(id) = profile.get("aws_access_key_id") else { return Ok(None) };
+        let id = profile.get("aws_access_key_id").unwrap_or_default();
         let secret = profile.get("aws_secret_access_key").unwrap_or_default();
+        if id.is_empty() && secret.is_empty() {
+            return Ok(None);
+        }
+        required(&format!("aws_access_key_id in {source}"), id)?;
         required(&format!("aws_secret_access_key in {source}"), secret)?;
         Ok(Some(Self::from_key(&source, id, secret, profile.get("aws_session_token"))))
     }
@@ -361,8 +385,10 @@ mod tests {
 
     const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "VARIABLE"), ("AWS_SECRET_ACCESS_KEY", "s")];
     const CREDENTIALS_FILE: &str = "[default]\naws_access_key_id = DEFAULT\naws_secret_access_key = s\n\
-                                    [logs]\naws_access_key_id = PROFILE\naws_secret_access_key = a#b;c=\n";
+                                    [logs]\nAWS_ACCESS_KEY_ID = PROFILE\naws_secret_access_key = a#b;c=\n\
+                                    [half]\naws_secret_access_key = s\n";
     const CONFIG_FILE: &str = "# A comment.\n[profile logs]\nregion = eu-west-3\nendpoint_url = http://profile:9000\n\
+                               dynamodb =\n  endpoint_url = http://other\n[profile default]\nregion = cn-north-1\n\
                                [profile sso]\nsso_session = work\n[profile role]\nrole_arn = arn:aws:iam::1:role/a\n";
 
     fn configure(config: S3Config, variables: &[(&str, &str)]) -> Result<Client<AmazonS3Builder>> {
@@ -393,6 +419,10 @@ mod tests {
         assert_eq!(id(S3Config::default(), &[profile]), "PROFILE");
         assert_eq!(id(S3Config::default(), &[]), "DEFAULT");
         assert_eq!(
+            id(S3Config::default(), &[("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")]),
+            "DEFAULT"
+        );
+        assert_eq!(
             id(S3Config::default(), &[("AWS_WEB_IDENTITY_TOKEN_FILE", "t"), ("AWS_ROLE_ARN", "r")]),
             ""
         );
@@ -405,6 +435,7 @@ mod tests {
     #[test]
     fn does_not_mix_sources_of_credentials() {
         assert_eq!(option(with_own_key(), &[KEYS[0], KEYS[1], ("AWS_SESSION_TOKEN", "t")], Key::Token), "");
+        assert_eq!(option(with_own_key(), &[("AWS_SKIP_SIGNATURE", "true")], Key::SkipSignature), "false");
     }
 
     #[test]
@@ -414,6 +445,8 @@ mod tests {
             (&[("AWS_PROFILE", "missing")][..], "no readable AWS config"),
             (&[("AWS_PROFILE", "sso")], "sso_session"),
             (&[("AWS_PROFILE", "role")], "role_arn"),
+            (&[("AWS_PROFILE", "half")], "aws_access_key_id in"),
+            (&[("AWS_USE_DUALSTACK_ENDPOINT", "true")], "set s3.endpoint"),
             (&[KEYS[0]], "AWS_SECRET_ACCESS_KEY"),
             (&[("AWS_WEB_IDENTITY_TOKEN_FILE", "t")], "AWS_ROLE_ARN"),
             (&[no_files, ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://a")], "TOKEN_FILE"),
@@ -439,6 +472,7 @@ mod tests {
         assert_eq!(endpoint(S3Config::default(), &variables), "http://s3");
         assert_eq!(endpoint(S3Config::default(), &variables[1..]), "http://any");
         assert_eq!(endpoint(S3Config::default(), &variables[2..]), "http://profile:9000");
+        assert_eq!(endpoint(S3Config::default(), &[]), "https://s3.cn-north-1.amazonaws.com.cn");
         assert_eq!(option(S3Config::default(), &variables, Key::Region), "eu-west-3");
         assert_eq!(option(S3Config::default(), &variables, Key::Client(ClientConfigKey::AllowHttp)), "true");
     }
