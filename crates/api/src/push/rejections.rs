@@ -69,16 +69,23 @@ pub(super) fn note(request: &RequestContext, reason: &'static str, example: &str
 
 /// Notes each reason for which the distributor has rejected entries.
 pub(super) fn note_entries(request: &RequestContext, rejections: &Rejections) {
-    let mut noted = Vec::new();
+    let mut reasons = Vec::new();
     for (_, reason) in rejections.iter() {
-        if noted.contains(&reason) {
-            continue;
+        if !reasons.contains(&reason) {
+            reasons.push(reason);
         }
-        noted.push(reason);
+    }
 
-        let error =
-            rejections.errors().find(|error| (error.kind == Kind::LimitExceeded) == reason.is_retryable());
-        note(request, reason.as_str(), error.map_or(reason.description(), |error| &error.message));
+    for reason in &reasons {
+        // The retryable reasons share one message, and so do the others. It may describe only the first of them.
+        let is_retryable = reason.is_retryable();
+        let is_only_reason = reasons.iter().filter(|other| other.is_retryable() == is_retryable).count() == 1;
+        let example =
+            match rejections.errors().find(|error| (error.kind == Kind::LimitExceeded) == is_retryable) {
+                Some(error) if is_only_reason => &error.message,
+                _ => reason.description(),
+            };
+        note(request, reason.as_str(), example);
     }
 }
 

@@ -214,6 +214,8 @@ const MAX_INITIAL_FAILURES: u32 = 10;
 struct Unproven {
     source: String,
     format: String,
+    /// The label that tells which job the stage belongs to.
+    job: NameId,
     failures: u32,
 }
 
@@ -247,25 +249,31 @@ impl TimestampStage {
             formats,
             action_on_failure,
             last_timestamps: LastTimestamps::default(),
-            unproven: Some(Unproven { source: config.source, format: config.format, failures: 0 }),
+            unproven: Some(Unproven {
+                source: config.source,
+                format: config.format,
+                job: names.intern("job"),
+                failures: 0,
+            }),
         })
     }
 
     /// Warns once if the stage has never worked. The value is not logged, because it may be any part of a line.
-    fn check_first_results(&mut self, time: Option<Timestamp>, has_value: bool) {
-        let Some(Unproven { source, format, failures }) = &mut self.unproven else { return };
+    fn check_first_results(&mut self, time: Option<Timestamp>, entry: &Entry<'_>) {
+        let Some(Unproven { source, format, job, failures }) = &mut self.unproven else { return };
         if time.is_none() {
             *failures += 1;
             if *failures < MAX_INITIAL_FAILURES {
                 return;
             }
 
-            let remedy = if has_value {
+            let remedy = if entry.value(self.source).is_some() {
                 "write the format as a Go layout, such as 2006-01-02 15:04:05.000"
             } else {
                 "no earlier stage has extracted its source"
             };
-            tracing::warn!(%source, %format, lines = *failures, "a timestamp stage has not matched any line yet; {remedy}");
+            let job = entry.label(*job).and_then(|job| str::from_utf8(job).ok());
+            tracing::warn!(job, %source, %format, lines = *failures, "a timestamp stage has not matched any line yet; {remedy}");
         }
         self.unproven = None;
     }
@@ -285,7 +293,7 @@ impl Stage for TimestampStage {
         };
 
         if self.unproven.is_some() {
-            self.check_first_results(time, entry.value(self.source).is_some());
+            self.check_first_results(time, entry);
         }
 
         match time {
