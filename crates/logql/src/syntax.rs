@@ -233,7 +233,7 @@ fn is_label_name(grammar: &Grammar, state: u16, lexeme: &lex::Lexeme<'_>, rest: 
         // These stages need no argument, so `!=` and `!~` begin a line filter.
         "json" | "logfmt" | "unpack" | "decolorize" if rest.starts_with('!') => !can_shift(lexeme.token),
         // An operator that ends a label filter is not shifted until that filter is reduced.
-        "and" | "or" | "unless" => is_compared || rest.starts_with([',', ')', '[']),
+        "and" | "or" | "unless" => is_compared || rest.is_empty() || rest.starts_with([',', ')', '[', '|']),
         _ => is_compared || !can_shift(lexeme.token),
     }
 }

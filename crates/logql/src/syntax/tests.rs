@@ -263,7 +263,7 @@ mod properties {
 fn keywords_can_be_label_names() {
     let templates = [
         r#"{NAME="1"} | json | NAME="1" | a="2" and NAME > 3 or NAME=~"x""#,
-        r#"{a="b"} | logfmt != "x" | json NAME="a" | label_format NAME="x" | keep NAME, a"#,
+        r#"{a="b"} | logfmt != "x" | json NAME="a" | label_format NAME="x" | drop NAME | keep a, NAME"#,
         r#"sum by (a, NAME) (max_over_time({a="b"} | logfmt | unwrap NAME [1m] offset 1h) by (NAME))"#,
         r#"rate({a="b"}[1m]) / on (NAME) group_left (a) rate({a="b"} | NAME <= 1s [1m])"#,
     ];
