@@ -149,7 +149,8 @@ impl StoreMetrics {
         match result {
             Ok(_)
             | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
-                if start.elapsed() < LATE_RESPONSE {
+                // The latency of a deletion is unknown, so it says nothing about a slow store.
+                if operation != Operation::Delete && start.elapsed() < LATE_RESPONSE {
                     *self.unanswered_since.lock() = None;
                 }
             }
@@ -288,6 +289,8 @@ mod tests {
 
         assert_eq!(unanswered_after(LATE_RESPONSE).await, LATE_RESPONSE);
         assert_eq!(unanswered_after(LATE_RESPONSE).await, 2 * LATE_RESPONSE);
+        metrics.record(Operation::Delete, Instant::now(), &Ok(()));
+        assert_eq!(metrics.unanswered_for(), 2 * LATE_RESPONSE);
         assert_eq!(unanswered_after(LATE_RESPONSE / 2).await, Duration::ZERO);
     }
 }
