@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{self, StreamExt as _};
+use futures::future::join;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use skald_rpc::Probe as _;
 use skald_rpc::grpc::ProbeClient;
@@ -20,9 +21,10 @@ use crate::topology::Topology;
 use crate::view_builder::Connector;
 use crate::watcher::KnownMember;
 
+/// How soon a member is probed once it is in doubt.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_CONCURRENT_PROBES: usize = 256;
 
 /// The gRPC addresses of members, by name.
 pub type Addresses = BTreeMap<String, String>;
@@ -52,18 +54,32 @@ impl Prober {
         self.unresponsive.lock().clone()
     }
 
-    /// Probes members until the future is dropped.
+    /// Probes members until the future is dropped. Each has at most one probe at a time, and delays no other.
     pub async fn run(&self) {
-        let mut interval = tokio::time::interval(PROBE_INTERVAL);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut checks = tokio::time::interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut probes = FuturesUnordered::new();
+        let mut in_progress = BTreeSet::new();
 
         loop {
-            interval.tick().await;
+            tokio::select! {
+                Some(name) = probes.next() => {
+                    in_progress.remove(&name);
+                    continue;
+                }
+                _ = checks.tick() => {}
+            }
+
             let targets = self.targets();
             self.unresponsive.lock().retain(|name| targets.contains_key(name));
-            stream::iter(targets)
-                .for_each_concurrent(MAX_CONCURRENT_PROBES, |(name, address)| self.probe(name, address))
-                .await;
+            for (name, address) in targets {
+                if in_progress.insert(name.clone()) {
+                    probes.push(async move {
+                        join(self.probe(name.clone(), address), tokio::time::sleep(PROBE_INTERVAL)).await;
+                        name
+                    });
+                }
+            }
         }
     }
 
