@@ -53,17 +53,27 @@ def formatted_fields(record: logging.LogRecord, formatter: logging.Formatter | N
     # Another handler's formatter may have cached its own text of the exception.
     exception = {"exc_info": record.exc_info} if record.exc_info else {"exc_text": record.exc_text}
     message = format_with()
-    if message.startswith("{") and message != record.getMessage():
-        with contextlib.suppress(ValueError):
-            written = dict(json.loads(format_with(**exception, stack_info=record.stack_info)))
-            return {"level": fields["level"], "logger": fields["logger"]} | written
+    is_own_object = message != record.getMessage() and _parse_object(message) is not None
+    basics = {"level": fields["level"], "logger": fields["logger"]}
+    if is_own_object and (whole := _parse_object(format_with(**exception, stack_info=record.stack_info))) is not None:
+        return basics | whole
 
-    fields["message"] = message
+    # The formatter appends the exception and the stack as text.
+    appended = {}
     if "exception" in fields:
-        fields["exception"] = format_with(**exception).removeprefix(message).lstrip("\n")
+        appended["exception"] = format_with(**exception).removeprefix(message).lstrip("\n")
     if "stack" in fields:
-        fields["stack"] = format_with(stack_info=record.stack_info).removeprefix(message).lstrip("\n")
-    return fields
+        appended["stack"] = format_with(stack_info=record.stack_info).removeprefix(message).lstrip("\n")
+    if is_own_object:
+        return basics | dict(json.loads(message)) | appended
+    return fields | {"message": message} | appended
+
+
+def _parse_object(text: str) -> dict[str, Any] | None:
+    if text.startswith("{"):
+        with contextlib.suppress(ValueError):
+            return dict(json.loads(text))
+    return None
 
 
 def to_json(fields: dict[str, Any]) -> str:
