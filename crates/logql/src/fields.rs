@@ -251,10 +251,7 @@ impl FieldExtractor {
             visit(name, value, Some(parser));
         }
         for (name, value) in line_labels.iter().filter(is_field) {
-            if structured_metadata.get(name).is_some_and(|shadowing| shadowing != value) {
-                // A filter on `name` would see the metadata, and never find this value.
-                visit(&format!("{name}{DUPLICATE_SUFFIX}"), value, Some(parser));
-            } else if stream.get(name).is_none() {
+            if stream.get(name).is_none() {
                 visit(name, value, Some(parser));
             }
         }
@@ -267,7 +264,7 @@ fn parser_task(stage: Stage) -> PipelineTask {
 
 /// Returns the labels that a parser stage extracts from `entry`, or `None` if parsing fails.
 fn run_parser(task: &mut PipelineTask, entry: &LogEntry) -> Option<Arc<EntryLabels>> {
-    // Omit the metadata, so that a metadata key and a line field with the same name and value are one field. An
+    // Omit the metadata, so that a metadata key and a line field with the same name are one field, as in Loki. An
     // entry that exceeds the parser's limits has no fields.
     task.run(entry.timestamp, &entry.line, &entry.labels.stream, LabelsRef::EMPTY)?;
     if task.state.has_error() { None } else { Some(task.state.finish()) }
@@ -351,8 +348,7 @@ mod tests {
             "n int 1 [logfmt] ",
             "pod_extracted string 1 [] ",
             "req_t_y duration 1 [json] req/t y",
-            "trace string 2 [] ",
-            "trace_extracted string 1 [json] trace",
+            "trace string 3 [json] trace",
         ];
         assert_eq!(format_fields(&detect(&run_query(SELECTOR, &stored), 1000)), expected);
     }

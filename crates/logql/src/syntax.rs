@@ -153,7 +153,6 @@ pub fn parse_selector_with_budget(
     }
 }
 
-/// Runs the table-driven shift-reduce loop.
 /// Whether a keyword, such as `offset`, may be the name of a label.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keywords {
@@ -181,6 +180,7 @@ fn parse_syntax(
     run_parser(Grammar::extended(), query, Keywords::Contextual, options, regex_budget).or(parsed)
 }
 
+/// Runs the table-driven shift-reduce loop.
 fn run_parser(
     grammar: &Grammar,
     query: &str,
@@ -219,6 +219,12 @@ fn run_parser(
     }
 }
 
+/// Returns `true` if `word` is a stage that needs no argument, and `rest` could begin a line filter, as in `json != "x"`.
+fn is_stage_before_line_filter(word: &str, rest: &str) -> bool {
+    let stages = ["json", "logfmt", "unpack", "decolorize"];
+    rest.starts_with('!') && stages.iter().any(|stage| stage.eq_ignore_ascii_case(word))
+}
+
 /// Returns `true` if `lexeme` is a keyword that stands for a label name in `state`. `rest` is the query after it.
 fn is_label_name(grammar: &Grammar, state: u16, lexeme: &lex::Lexeme<'_>, rest: &str) -> bool {
     let can_shift = |token| matches!(grammar.tables.action(state, token), Some(Action::Shift(_)));
@@ -230,8 +236,7 @@ fn is_label_name(grammar: &Grammar, state: u16, lexeme: &lex::Lexeme<'_>, rest: 
     let rest = rest.trim_start();
     let is_compared = rest.starts_with(['=', '<', '>', '!']);
     match word {
-        // These stages need no argument, so `!=` and `!~` begin a line filter.
-        "json" | "logfmt" | "unpack" | "decolorize" if rest.starts_with('!') => !can_shift(lexeme.token),
+        _ if is_stage_before_line_filter(word, rest) => !can_shift(lexeme.token),
         // An operator that ends a label filter is not shifted until that filter is reduced.
         "and" | "or" | "unless" => is_compared || rest.is_empty() || rest.starts_with([',', ')', '[', '|']),
         _ => is_compared || !can_shift(lexeme.token),

@@ -126,7 +126,15 @@ impl Printer {
             Stage::Regexp(expression) => format!("| regexp {}", quote(expression)),
             Stage::Pattern(expression) => format!("| pattern {}", quote(expression)),
             Stage::Unpack => "| unpack".into(),
-            Stage::LabelFilter(filter) => format!("| {}", self.print_label_filter(filter)),
+            Stage::LabelFilter(filter) => {
+                let text = self.print_label_filter(filter);
+                let (name, rest) = text.split_at(text.find('!').unwrap_or(0));
+                if super::is_stage_before_line_filter(name, rest) {
+                    format!("| ({text})")
+                } else {
+                    format!("| {text}")
+                }
+            }
             Stage::LineFormat(template) => format!("| line_format {}", quote(template)),
             Stage::LabelFormat(formats) => {
                 format!("| label_format {}", join(formats, ",", print_label_format))

@@ -279,5 +279,9 @@ fn keywords_can_be_label_names() {
             assert!(parse_with(&query, ParseOptions { dialect: Dialect::Loki }).is_err(), "{query}");
         }
     }
-    assert!(parse(r#"{a="b"} | logfmt | pattern != "x""#).is_ok());
+
+    for query in [r#"{a="b"} | pattern != "x""#, r#"{a="b"} | (json != "x")"#, r#"{a="b"} | (Unpack != 5)"#] {
+        let expr = parse(query).unwrap();
+        assert_eq!(parse(&canonical(&expr)).unwrap(), expr, "{query}");
+    }
 }
