@@ -164,8 +164,13 @@ impl<'a> Message<'a> {
 }
 
 fn parse_rfc5424(mut header: Header, text: &str) -> Option<Message<'_>> {
-    let (time, mut rest) = next_field(text.strip_prefix("1 ")?);
-    header.timestamp = if time.is_empty() { None } else { Some(line_time::parse(time.as_bytes())?) };
+    let fields = text.strip_prefix("1 ")?;
+    let (time, mut rest) = next_field(fields);
+    header.timestamp = if time.is_empty() && fields.starts_with('-') {
+        None
+    } else {
+        Some(line_time::parse(time.as_bytes())?)
+    };
     for field in [&mut header.hostname, &mut header.app_name] {
         let (value, after) = next_field(rest);
         *field = value.to_owned();
@@ -307,7 +312,7 @@ fn parse_time<'a>(
 /// Removes the first word of `text` if it is a year.
 pub(super) fn without_year(text: &str) -> &str {
     match text.as_bytes() {
-        [b'2', b'0', b'0'..=b'9', b'0'..=b'9', b' ', ..] => &text["2024 ".len()..],
+        [b'1' | b'2', b'9' | b'0', b'0'..=b'9', b'0'..=b'9', b' ', ..] => &text["2024 ".len()..],
         _ => text,
     }
 }
@@ -354,8 +359,9 @@ impl<'a> Tag<'a> {
     fn parse(input: &'a str) -> Option<Self> {
         let is_name_byte = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b':' | b'[' | b'"' | b'=');
         let (app_name, after_name) = input.split_at(input.bytes().take_while(is_name_byte).count());
-        // A number is a counter, which would make a stream of each message.
-        if app_name.bytes().all(|byte| byte.is_ascii_digit()) {
+        // A number without a process ID is a counter, which would make a stream of each message.
+        let is_counter = app_name.bytes().all(|byte| byte.is_ascii_digit()) && !after_name.starts_with('[');
+        if app_name.is_empty() || is_counter {
             return None;
         }
 
@@ -431,6 +437,9 @@ mod tests {
                 "<189>55: RP/0/CPU0:Dec 31 22:00:00.1 UTC: ifmgr[12]: %A-3-B : x",
                 "2024-12-31T22:00:00Z||A||%A-3-B : x",
             ),
+            ("<30>Jan  1 07:59:00 db 123456[8]: x", "2024-12-31T22:59:00Z|db|123456|8|x"),
+            ("<189>sw: 1970 Jan  1 00:00:09 CET: %A-5-B: x", "|sw|A||%A-5-B: x"),
+            ("<13>1  job has no header", "||||1  job has no header"),
             ("<189>55: an unknown header", "||||55: an unknown header"),
             (
                 "<189>Jan  1 07:59:00 2025 h3c %%10SHELL/5/CMD: x",
