@@ -72,6 +72,9 @@ pub(in crate::store) fn client(
     if !config.client_id.is_empty() {
         builder = builder.with_client_id(&config.client_id);
     }
+    if !config.tenant_id.is_empty() {
+        builder = builder.with_tenant_id(&config.tenant_id);
+    }
 
     let variable = CREDENTIAL_KEYS
         .into_iter()

@@ -63,7 +63,8 @@ impl S3Config {
         let bucket = &self.bucketnames;
         if url.contains(&format!("://{bucket}.s3")) && url.contains(".amazonaws.com") {
             return Err(Error::Config(format!(
-                "s3.endpoint must not name the bucket; remove \"{bucket}.\" from it"
+                "s3.endpoint must not name the bucket; remove \"{bucket}.\" from it. If the bucket already has tables in a \
+                 directory {bucket}, also begin the prefix with that"
             )));
         }
         Ok(())
