@@ -46,10 +46,8 @@ impl Steps {
             return Self::instant(start);
         }
 
-        let aligned_start = start.div_euclid(step_nanos) * step_nanos;
-        let last_multiple = end.div_euclid(step_nanos) * step_nanos;
-        let aligned_end = if last_multiple == end { end } else { last_multiple + step_nanos };
-        Self::range(aligned_start, aligned_end, step_nanos)
+        let aligned_start = start.saturating_sub(start.rem_euclid(step_nanos));
+        Self::range(aligned_start, round_up(end, 0, step_nanos), step_nanos)
     }
 
     /// Like [`Self::range`], but shifts the steps by less than a minute. If the step is a whole number of minutes, all
@@ -64,10 +62,8 @@ impl Steps {
         }
 
         let unit = gcd(step_nanos.unsigned_abs(), MINUTE.unsigned_abs()).cast_signed();
-        // Round `start` up to a multiple of `unit`, and `end` up to a whole number of steps after that.
-        let first = start + (-start).rem_euclid(unit);
-        let last = end + (first - end).rem_euclid(step_nanos);
-        Self::range(first, last, step_nanos)
+        let first = round_up(start, 0, unit);
+        Self::range(first, round_up(end, first, step_nanos), step_nanos)
     }
 
     /// Returns `true` for an instant query.
@@ -99,6 +95,12 @@ impl Steps {
     pub fn step(&self) -> i64 {
         self.step_nanos
     }
+}
+
+/// Rounds `time` up to a whole number of `unit_nanos` from `origin`, or to the last timestamp.
+fn round_up(time: Timestamp, origin: Timestamp, unit_nanos: i64) -> Timestamp {
+    let gap = origin.rem_euclid(unit_nanos) - time.rem_euclid(unit_nanos);
+    time.saturating_add(gap.rem_euclid(unit_nanos))
 }
 
 /// The windows of a range aggregation, one per step.
@@ -247,6 +249,14 @@ fn gcd(a: u64, b: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn aligns_extreme_times_without_overflow() {
+        for step in [7, 60 * MINUTE, i64::MAX] {
+            let steps = Steps::minute_aligned(i64::MIN, i64::MAX, step);
+            assert!(steps.start() < i64::MIN + MINUTE && steps.end() == i64::MAX, "{steps:?}");
+        }
+    }
 
     #[test]
     fn minute_alignment_keeps_requested_times() {
