@@ -122,7 +122,7 @@ pub(crate) struct Inner {
     /// The processes on the small side of a split. Each side lists the ingesters of the other as absent.
     minority: Mutex<Vec<String>>,
     /// The processes whose view of the cluster is no longer updated.
-    outdated: Mutex<Vec<String>>,
+    pub(crate) outdated: Mutex<Vec<String>>,
     pub(crate) distributors: Vec<Distributor>,
     distributor_clocks: [SimClock; DISTRIBUTORS.len()],
     deletes_clock: SimClock,
@@ -349,7 +349,7 @@ impl Cluster {
         self.propagate_views();
     }
 
-    /// Leaves `process` with its present view of the cluster for the rest of the run.
+    /// Keeps all further changes of membership from `process`.
     pub fn stop_view_updates(&self, process: &str) {
         self.0.outdated.lock().push(process.to_owned());
     }
@@ -441,9 +441,6 @@ impl Cluster {
 
     /// Brings the view of `process` up to date.
     pub(crate) fn publish_view(&self, process: &str) {
-        if self.0.outdated.lock().iter().any(|name| name == process) {
-            return;
-        }
         for (_, topology) in self.topologies().into_iter().filter(|(name, _)| name == process) {
             topology.publish(self.view_for(process));
         }

@@ -473,7 +473,10 @@ impl Cluster {
             let cluster = self.clone();
             self.0.tasks.spawn(async move {
                 tokio::time::sleep(delay).await;
-                topology.publish(cluster.view_for(&name));
+                let is_outdated = cluster.0.outdated.lock().contains(&name);
+                if !is_outdated {
+                    topology.publish(cluster.view_for(&name));
+                }
             });
         }
     }
