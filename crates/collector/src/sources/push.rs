@@ -1,5 +1,6 @@
 //! HTTP server for Loki's push API and Promtail's raw lines endpoint (`loki_push_api`).
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::Router;
@@ -126,7 +127,10 @@ impl PushServer {
         let body = run_decoder(move || {
             let body = decompress(Compression::for_request(&headers, &body)?, body)?;
             let mut budget = DECODE_BUDGET;
-            Ok(utf16::convert(&body, &mut budget)?.into_owned())
+            match utf16::convert(&body, &mut budget)? {
+                Cow::Borrowed(text) => Ok(body.slice_ref(text)),
+                Cow::Owned(text) => Ok(Bytes::from(text)),
+            }
         })
         .await?;
         let labels: Vec<_> = self.config.labels.clone().into_iter().collect();
