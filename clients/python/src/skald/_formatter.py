@@ -53,10 +53,12 @@ def formatted_fields(record: logging.LogRecord, formatter: logging.Formatter | N
     # Another handler's formatter may have cached its own text of the exception.
     exception = {"exc_info": record.exc_info} if record.exc_info else {"exc_text": record.exc_text}
     message = format_with()
-    is_own_object = message != record.getMessage() and _parse_object(message) is not None
+    written = _parse_object(message) if message != record.getMessage() else None
     basics = {"level": fields["level"], "logger": fields["logger"]}
-    if is_own_object and (whole := _parse_object(format_with(**exception, stack_info=record.stack_info))) is not None:
-        return basics | whole
+    if written is not None and ("exception" in fields or "stack" in fields):
+        whole = _parse_object(format_with(**exception, stack_info=record.stack_info))
+        if whole is not None:
+            return basics | whole
 
     # The formatter appends the exception and the stack as text.
     appended = {}
@@ -64,8 +66,8 @@ def formatted_fields(record: logging.LogRecord, formatter: logging.Formatter | N
         appended["exception"] = format_with(**exception).removeprefix(message).lstrip("\n")
     if "stack" in fields:
         appended["stack"] = format_with(stack_info=record.stack_info).removeprefix(message).lstrip("\n")
-    if is_own_object:
-        return basics | dict(json.loads(message)) | appended
+    if written is not None:
+        return basics | written | appended
     return fields | {"message": message} | appended
 
 
