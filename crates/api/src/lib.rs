@@ -36,4 +36,4 @@ pub use handlers::status::{Flush, Node};
 pub use handlers::{cluster, status};
 pub use response::parquet::{ResultEncoder, ResultEncoderFactory};
 pub use router::{ApiDeps, router};
-pub use skald_http::config::Config;
+pub use skald_http::config::{Config, HostCheck};

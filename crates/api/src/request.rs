@@ -3,7 +3,7 @@
 pub(crate) mod active;
 mod bounds;
 pub(crate) mod context;
-mod form;
+pub(crate) mod form;
 pub(crate) mod limits;
 pub(crate) mod owner;
 pub(crate) mod parse;

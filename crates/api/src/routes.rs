@@ -29,6 +29,7 @@ use crate::push::rejections::{self, RejectionLog};
 use crate::push::state::PushState;
 use crate::push::{documents, elasticsearch};
 use crate::request::context::{Handler, RequestContext};
+use crate::request::form::MCP_PATH;
 
 const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
@@ -129,7 +130,7 @@ pub(crate) fn tail_routes() -> Vec<RouteEntry<TailState>> {
 }
 
 pub(crate) fn mcp_routes() -> Vec<RouteEntry<McpState>> {
-    vec![route(Read, POST, "/mcp", mcp::serve)]
+    vec![route(Read, POST, MCP_PATH, mcp::serve)]
 }
 
 pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteApi>> {

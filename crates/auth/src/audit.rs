@@ -172,7 +172,8 @@ pub async fn admit(extensions: &Extensions, params: &Params, document: &str) -> 
     {
         return Err(Error::limit("too many audited requests (setting audit.account_rate_limit)", delay));
     }
-    let permit = quota.reserve(bytes).await?;
+    let tenant_share = draft.tenant.as_ref().and_then(|tenant| quotas.tenant_share(tenant, class));
+    let permit = quota.reserve(bytes, tenant_share.as_ref()).await?;
 
     if !action.is_change() {
         record.set_admitted(draft, permit);

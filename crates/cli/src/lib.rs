@@ -29,6 +29,7 @@
 
 mod compare;
 mod connection;
+mod console;
 mod context;
 mod cost;
 mod environment;
@@ -62,6 +63,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 pub use connection::{Connection, CredentialFlags};
+pub use console::{write_stderr, write_stdout};
 pub use flags::TimeFlags;
 pub use http::Client;
 pub use session::Session;
@@ -112,7 +114,7 @@ pub fn run(command: &Command) -> ExitCode {
         Ok(Outcome::Interrupted) => ExitCode::from(EXIT_INTERRUPTED),
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            reporter::write_stderr(&format!("error: {}", skald_runtime::format_error_chain(error.as_ref())));
+            write_stderr(&format!("error: {}", skald_runtime::format_error_chain(error.as_ref())));
             ExitCode::FAILURE
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use serde::Serialize;
+use skald_formats::{csv, terminal};
 use skald_model::labels::write_go_quoted;
 
 use crate::flags::OutputFormat;
@@ -204,7 +205,8 @@ impl Printer {
             self.buffer.push_str(&entry.line);
         }
         self.buffer.push('\n');
-        out.write_all(self.buffer.as_bytes())
+        // This format is for people, also if it reaches their terminal through a pipe.
+        out.write_all(terminal::sanitize(self.buffer.as_bytes()).as_bytes())
     }
 
     fn shows_on_each_line(&self, label: &str) -> bool {
@@ -231,17 +233,15 @@ fn level_color(entry: &Entry) -> &'static str {
 
 /// Writes one CSV record (RFC 4180).
 pub(crate) fn write_csv<'a>(out: &mut impl Write, fields: impl Iterator<Item = &'a str>) -> io::Result<()> {
+    let mut record = Vec::new();
     for (index, field) in fields.enumerate() {
         if index > 0 {
-            out.write_all(b",")?;
+            record.push(b',');
         }
-        if field.contains([',', '"', '\n', '\r']) {
-            write!(out, "\"{}\"", field.replace('"', "\"\""))?;
-        } else {
-            out.write_all(field.as_bytes())?;
-        }
+        csv::write_field(&mut record, field.as_bytes());
     }
-    out.write_all(b"\r\n")
+    record.extend_from_slice(b"\r\n");
+    out.write_all(&record)
 }
 
 /// Formats labels as `{name="value", …}`.

@@ -1,12 +1,15 @@
 //! Status messages and the progress line on stderr.
 
-use std::io::{IsTerminal as _, Write as _, stderr};
+use std::io::{IsTerminal as _, stderr};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use indicatif::{HumanCount, ProgressBar, ProgressStyle};
+use skald_formats::terminal::sanitize;
 use tokio::time::Instant;
+
+use crate::console::write_stderr;
 
 /// Callers report progress per entry, which is too often to format a message.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -16,11 +19,6 @@ const PROGRESS_STEPS: u64 = 1000;
 const REPORT_RETRIES_AFTER: Duration = Duration::from_secs(5);
 /// A retry streak ends after this long without a failure.
 const RETRY_RESET_AFTER: Duration = Duration::from_secs(15);
-
-/// Writes one line to stderr. Write errors are ignored, since there is nowhere to report them.
-pub(crate) fn write_stderr(text: &str) {
-    let _ = writeln!(stderr(), "{text}");
-}
 
 /// Writes status messages and progress to stderr. Clones share the progress line and the retry state.
 #[derive(Clone, Debug, Default)]
@@ -122,7 +120,7 @@ impl Reporter {
 
         line.next_update_at = Instant::now() + PROGRESS_INTERVAL;
         line.bar.set_position((fraction.unwrap_or(0.0) * PROGRESS_STEPS as f64) as u64);
-        line.bar.set_message(message());
+        line.bar.set_message(sanitize(message().as_bytes()).into_owned());
     }
 
     /// Erases the progress line. Call this before writing other output.

@@ -1,25 +1,24 @@
 //! Per-command state: the API client, output handles, start time and Ctrl-C cancellation.
 
-use std::io::{BufWriter, ErrorKind, IsTerminal as _, Stdout, stdout};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use skald_model::Timestamp;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 
 use crate::connection::Connection;
+use crate::console::Output;
 use crate::http::Client;
 use crate::reporter::Reporter;
 
 /// How long a command may keep running after Ctrl-C before the process exits.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-const STDOUT_BUFFER_BYTES: usize = 64 << 10;
-
 /// The execution context of one command.
 pub struct Session {
     /// Client for the configured server.
     pub client: Client,
-    pub(crate) out: BufWriter<Stdout>,
+    pub(crate) out: Output,
     pub(crate) reporter: Reporter,
     /// When the command started, in Unix nanoseconds. Relative times are resolved against it.
     pub now: Timestamp,
@@ -45,11 +44,12 @@ impl Session {
     pub(crate) fn without_signal_handler(args: &Connection) -> anyhow::Result<Self> {
         let reporter = Reporter::new(args.quiet);
         let client = Client::new(args.resolve(env_var)?, reporter.clone())?;
-        let use_color = stdout().is_terminal() && env_var("NO_COLOR").is_none_or(|v| v.is_empty());
+        let out = Output::stdout();
+        let use_color = out.is_terminal() && env_var("NO_COLOR").is_none_or(|v| v.is_empty());
 
         Ok(Self {
             client,
-            out: BufWriter::with_capacity(STDOUT_BUFFER_BYTES, stdout()),
+            out,
             reporter,
             now: SystemClock.now(),
             interrupt: CancellationToken::new(),

@@ -6,6 +6,8 @@
 //! - Timestamps: read from lines by [`line_time`], issued on [`arrival`], and made distinct by [`ties`].
 //! - The [`level`] that a line declares.
 //!
+//! It also makes log text safe for a [`terminal`] and for a spreadsheet ([`csv`]).
+//!
 //! A malformed record affects only itself, and a request is decoded within a memory [`budget`].
 //!
 //! The crate opens no file or socket, and never reads the clock. Tenant limits are enforced by the distributor.
@@ -13,6 +15,7 @@
 pub mod arrival;
 pub mod budget;
 pub mod compression;
+pub mod csv;
 pub mod documents;
 mod json;
 pub mod level;
@@ -23,6 +26,7 @@ mod metadata;
 pub mod otlp;
 mod protobuf;
 pub mod syslog;
+pub mod terminal;
 pub mod ties;
 pub mod utf16;
 pub mod utf8;

@@ -1,7 +1,7 @@
 //! Admission control: rejects queries that exceed a limit before any entries are read, and limits the bytes that they read.
 //!
 //! By default (`Enforcement::Skald`), a [`ReadLimit`] counts the bytes as a query reads them. With the `loki_strict`
-//! setting (`Enforcement::Loki`), the size of the selected streams is also checked in advance. A limit of 0 is off.
+//! setting or a label policy, the size of the selected streams is checked in advance; see [`ByteLimits`]. A limit of 0 is off.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl Frontend {
         Ok(())
     }
 
-    /// With `loki_strict`, checks an upper bound on the bytes that a log query reads.
+    /// Checks the size of the streams that a log query selects, if the [`ByteLimits`] apply to it.
     ///
     /// The first estimate is the total size of the candidate blocks. Only if that exceeds a limit are the
     /// blocks' stream indexes read, for the size of the matching streams.
@@ -46,8 +46,8 @@ impl Frontend {
         snapshot: &TableView,
         rules: &RemovalRules,
     ) -> Result<()> {
-        let limits = self.limits.for_tenant(tenant);
-        if limits.behavior.enforcement == Enforcement::Skald {
+        let limits = ByteLimits::new(&self.limits.for_tenant(tenant), [selector]);
+        if !limits.applies_to_selection() {
             return Ok(());
         }
 
@@ -57,14 +57,14 @@ impl Frontend {
             let batch = snapshot.load(dates).await?;
             bytes += batch.select(range, &selectors).map(|block| block.summary.raw_bytes).sum::<u64>();
         }
-        if check_bytes(bytes, &limits).is_ok() {
+        if limits.check_selection(bytes).is_ok() {
             return Ok(());
         }
 
         let task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: None };
         let found =
             metadata::find_streams_at(self, &task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
-        check_bytes(total_bytes(&found.in_memory) + total_bytes(found.table_streams()), &limits)
+        limits.check_selection(total_bytes(&found.in_memory) + total_bytes(found.table_streams()))
     }
 }
 
@@ -87,6 +87,87 @@ pub(crate) fn check_cardinality(selector: &Selector, streams: usize, limits: &Li
     Ok(())
 }
 
+/// What `max_query_bytes_read` and `max_querier_bytes_read` mean for one query.
+#[derive(Clone, Copy)]
+pub(crate) struct ByteLimits {
+    /// Applies in advance, to the size of the selected streams.
+    selected: MaxBytes,
+    /// Applies to the lines that the query does read.
+    read: MaxBytes,
+}
+
+#[derive(Clone, Copy, Default)]
+struct MaxBytes {
+    per_query: u64,
+    per_querier: u64,
+}
+
+impl ByteLimits {
+    /// Returns the limits of a query with `selectors`.
+    ///
+    /// What a query reads depends on the streams that its label policy hides: an index prunes a page only if none of its
+    /// streams has the search term. A restricted query is therefore judged by its selection alone. It is exempt from
+    /// `max_querier_bytes_read`, whose default would refuse an indexed search of a month.
+    pub(crate) fn new<'a>(limits: &Limits, selectors: impl IntoIterator<Item = &'a Selector>) -> Self {
+        let both =
+            MaxBytes { per_query: limits.max_query_bytes_read, per_querier: limits.max_querier_bytes_read };
+        let per_query = MaxBytes { per_querier: 0, ..both };
+        let none = MaxBytes::default();
+
+        let is_restricted = selectors.into_iter().any(|selector| !selector.policy.is_unrestricted());
+        match limits.behavior.enforcement {
+            Enforcement::Skald if is_restricted => Self { selected: per_query, read: none },
+            Enforcement::Skald => Self { selected: none, read: both },
+            Enforcement::Loki if is_restricted => Self { selected: both, read: none },
+            // A task must not fail first, with another message than Loki's.
+            Enforcement::Loki => Self { selected: both, read: per_query },
+        }
+    }
+
+    /// Returns `true` if [`Self::check_selection`] can fail.
+    pub(crate) fn applies_to_selection(self) -> bool {
+        self.selected.per_query > 0 || self.selected.per_querier > 0
+    }
+
+    /// Checks the size of the selected streams.
+    pub(crate) fn check_selection(self, bytes: u64) -> Result<()> {
+        let MaxBytes { per_query, per_querier } = self.selected;
+        if per_query > 0 && bytes > per_query {
+            return Err(Error::invalid(format!(
+                "the query would read too many bytes (query: {}, limit: {}); consider adding more specific stream \
+                 selectors or reduce the time range of the query",
+                format_bytes(bytes),
+                format_bytes(per_query)
+            )));
+        }
+
+        if per_querier > 0 && bytes > per_querier {
+            return Err(Error::invalid(format!(
+                "query too large to execute on a single querier: (query: {}, limit: {}); consider adding more specific \
+                 stream selectors, reduce the time range of the query, or adjust parallelization settings",
+                format_bytes(bytes),
+                format_bytes(per_querier)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the lower of the limit per query and the combined limit of the queriers in `view`.
+    pub(crate) fn read_limit(self, view: &View) -> ReadLimit {
+        let querier_bytes = self.read.per_querier;
+        let all_queriers = querier_bytes.saturating_mul(view.queriers().len().max(1) as u64);
+        let task_bytes = if querier_bytes == 0 { u64::MAX } else { querier_bytes };
+
+        let per_query = ReadLimit { bytes: self.read.per_query, setting: "max_query_bytes_read", task_bytes };
+        let per_querier = ReadLimit { bytes: all_queriers, setting: "max_querier_bytes_read", task_bytes };
+        let lowest = [per_query, per_querier]
+            .into_iter()
+            .filter(|limit| limit.bytes > 0)
+            .min_by_key(|limit| limit.bytes);
+        lowest.unwrap_or(ReadLimit { bytes: u64::MAX, ..per_query })
+    }
+}
+
 /// The uncompressed bytes of lines that a query may read.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadLimit {
@@ -99,24 +180,6 @@ pub(crate) struct ReadLimit {
 }
 
 impl ReadLimit {
-    /// Returns the lower of the limit per query and the combined limit of the queriers in `view`.
-    pub(crate) fn new(limits: &Limits, view: &View) -> Self {
-        // With `loki_strict`, `check_bytes` enforces this limit. A task must not fail first with another message.
-        let querier_bytes =
-            if limits.behavior.enforcement == Enforcement::Loki { 0 } else { limits.max_querier_bytes_read };
-        let all_queriers = querier_bytes.saturating_mul(view.queriers().len().max(1) as u64);
-        let task_bytes = if querier_bytes == 0 { u64::MAX } else { querier_bytes };
-
-        let per_query =
-            Self { bytes: limits.max_query_bytes_read, setting: "max_query_bytes_read", task_bytes };
-        let per_querier = Self { bytes: all_queriers, setting: "max_querier_bytes_read", task_bytes };
-        let lowest = [per_query, per_querier]
-            .into_iter()
-            .filter(|limit| limit.bytes > 0)
-            .min_by_key(|limit| limit.bytes);
-        lowest.unwrap_or(Self { bytes: u64::MAX, ..per_query })
-    }
-
     /// Returns the number of bytes that a task may read when the query has read nothing yet.
     pub(crate) fn bytes(self) -> u64 {
         self.bytes.min(self.task_bytes)
@@ -134,35 +197,6 @@ impl ReadLimit {
             ))
         })
     }
-}
-
-/// With `loki_strict`, checks the size of the selected streams against `max_query_bytes_read` and
-/// `max_querier_bytes_read`. Otherwise only the bytes that a query does read count; see [`ReadLimit`].
-pub(crate) fn check_bytes(bytes: u64, limits: &Limits) -> Result<()> {
-    if limits.behavior.enforcement == Enforcement::Skald {
-        return Ok(());
-    }
-
-    let max_query = limits.max_query_bytes_read;
-    if max_query > 0 && bytes > max_query {
-        return Err(Error::invalid(format!(
-            "the query would read too many bytes (query: {}, limit: {}); consider adding more specific stream selectors or \
-             reduce the time range of the query",
-            format_bytes(bytes),
-            format_bytes(max_query)
-        )));
-    }
-
-    let max_querier = limits.max_querier_bytes_read;
-    if max_querier > 0 && bytes > max_querier {
-        return Err(Error::invalid(format!(
-            "query too large to execute on a single querier: (query: {}, limit: {}); consider adding more specific stream \
-             selectors, reduce the time range of the query, or adjust parallelization settings",
-            format_bytes(bytes),
-            format_bytes(max_querier)
-        )));
-    }
-    Ok(())
 }
 
 /// Returns `true` if the first rule that matches the query applies to its query type.
@@ -234,6 +268,8 @@ mod tests {
     #[test]
     fn enforces_byte_and_cardinality_limits() {
         let limits = Limits { max_query_bytes_read: 10, max_querier_bytes_read: 5, ..Limits::loki() };
+        let check_bytes =
+            |bytes, limits: &Limits| ByteLimits::new(limits, [&Selector::default()]).check_selection(bytes);
         assert!(check_bytes(11, &Limits { behavior: Behavior::SKALD, ..limits.clone() }).is_ok());
         assert!(check_bytes(5, &limits).is_ok());
         assert!(check_bytes(6, &limits).unwrap_err().message.starts_with("query too large to execute"));

@@ -379,7 +379,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         if let Some(forwarder) = self.forwarder(&result) {
             return self.forward(FrontendQuery::Range(query), forwarder).await;
         }
-        self.finish_query(result, started, &query.policy, &query.query, &query.tags, "range")
+        self.finish_query(result, started, &query.query, &query.tags, "range")
     }
 
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
@@ -400,7 +400,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         if let Some(forwarder) = self.forwarder(&result) {
             return self.forward(FrontendQuery::Instant(query), forwarder).await;
         }
-        self.finish_query(result, started, &query.policy, &query.query, &query.tags, "instant")
+        self.finish_query(result, started, &query.query, &query.tags, "instant")
     }
 
     async fn label_names(&self, request: MetadataRequest) -> Result<Vec<String>> {
@@ -501,7 +501,6 @@ impl Frontend {
         &self,
         result: Result<QueryResponse>,
         started: Instant,
-        policy: &LabelPolicy,
         query: &str,
         tags: &str,
         range_type: &'static str,
@@ -510,12 +509,6 @@ impl Frontend {
         let seconds = self.record_query(outcome, started, query, tags, range_type);
 
         let mut response = result?;
-        if !policy.is_unrestricted() {
-            // Streams share blocks, pages and indexes. What a query pruned or read would therefore reveal
-            // whether a hidden stream has a label value or a search term.
-            let QueryStats { entries_returned, queue_seconds, .. } = response.stats;
-            response.stats = QueryStats { entries_returned, queue_seconds, ..QueryStats::default() };
-        }
         response.stats.exec_seconds = seconds;
         Ok(response)
     }

@@ -24,7 +24,7 @@ use skald_rpc::tasks::LogTask;
 use skald_storage::table::BlockEntry;
 
 use self::search::{Plan, Search};
-use crate::admission::ReadLimit;
+use crate::admission::ByteLimits;
 use crate::day_index::Scan;
 use crate::parse::MAX_INLINE_TEXT_BYTES;
 use crate::replicas::Warnings;
@@ -136,7 +136,7 @@ async fn read_page(
             let rules = rules.within(task.range);
             frontend.check_log_bytes(&task.tenant, selector, task.range, &replicas, &table, &rules).await?;
 
-            let read_limit = ReadLimit::new(limits, replicas.view());
+            let read_limit = ByteLimits::new(limits, [selector]).read_limit(replicas.view());
             let search =
                 Search { frontend, plan, replicas: &replicas, table: &table, rules: &rules, read_limit };
             search.run(LogTask { removals: rules.to_spec(), ..task.clone() }).await

@@ -32,7 +32,7 @@ use skald_rpc::tasks::{MetricResult, MetricTask, StreamStats, StreamsTask, Summa
 use skald_storage::table::TableView;
 
 use self::merge::Merged;
-use crate::admission::{ReadLimit, check_bytes, check_cardinality, total_bytes};
+use crate::admission::{ByteLimits, check_cardinality, total_bytes};
 use crate::log_query::apply_range_limits;
 use crate::metadata::TableStreams;
 use crate::replicas::{Replicas, Warnings};
@@ -337,12 +337,13 @@ async fn aggregate_tenant(
 
     let query = &*query;
     let range = read_range(query, steps);
+    let byte_limits = ByteLimits::new(limits, query.leaves().iter().map(|leaf| &leaf.selector));
     frontend
         .with_snapshot(tenant, range, warnings, |replicas, snapshot, rules| {
             let rules = rules.within(range);
-            let max_bytes = ReadLimit::new(limits, replicas.view()).bytes();
+            let max_bytes = byte_limits.read_limit(replicas.view()).bytes();
             let task = MetricTask { removals: rules.to_spec(), max_bytes, ..task.clone() };
-            execute(Attempt { frontend, query, task, steps, limits, replicas, snapshot, rules })
+            execute(Attempt { frontend, query, task, steps, limits, byte_limits, replicas, snapshot, rules })
         })
         .await
 }
@@ -407,7 +408,7 @@ async fn execute(attempt: Attempt<'_>) -> Result<Aggregates> {
     let mut merged = Merged::new(&attempt, stats);
     merged.add(results).await?;
     // Fail if the tasks together have exceeded the read limit.
-    ReadLimit::new(attempt.limits, attempt.replicas.view()).remaining(&merged.stats)?;
+    attempt.byte_limits.read_limit(attempt.replicas.view()).remaining(&merged.stats)?;
     Ok(Aggregates { partials: merged.partials, stats: merged.stats, reservation: merged.reservation })
 }
 
@@ -471,6 +472,7 @@ struct Attempt<'a> {
     task: MetricTask,
     steps: Steps,
     limits: &'a Limits,
+    byte_limits: ByteLimits,
     replicas: Arc<Replicas>,
     snapshot: TableView,
     rules: RemovalRules,
@@ -576,7 +578,7 @@ impl Attempt<'_> {
     /// Returns `true` if the query is within the tenant's limits even if all streams of the candidate blocks
     /// match.
     async fn is_within_limits(&self, listings: &StreamsByIngester) -> Result<bool> {
-        if self.limits.behavior.enforcement == Enforcement::Skald && self.limits.cardinality_limit == 0 {
+        if !self.byte_limits.applies_to_selection() && self.limits.cardinality_limit == 0 {
             return Ok(true);
         }
 
@@ -599,7 +601,7 @@ impl Attempt<'_> {
                 return Ok(false);
             }
         }
-        Ok(check_bytes(bytes, self.limits).is_ok())
+        Ok(self.byte_limits.check_selection(bytes).is_ok())
     }
 
     /// Checks the streams and bytes that the query would read against the tenant's limits.
@@ -627,7 +629,7 @@ impl Attempt<'_> {
             bytes += total_bytes(table.streams());
 
             check_cardinality(&leaf.selector, table.streams().len().max(ingester_streams), self.limits)?;
-            check_bytes(bytes, self.limits)?;
+            self.byte_limits.check_selection(bytes)?;
         }
         Ok(())
     }

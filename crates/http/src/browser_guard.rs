@@ -9,7 +9,8 @@
 //!   affected.
 //! - `GET` routes with side effects. Browsers must use `POST` for these.
 //! - DNS rebinding. An attacker points their own domain at this server, which makes their site same-origin. A
-//!   loopback-only server therefore accepts only host names that an attacker cannot register.
+//!   server without authentication therefore accepts from browsers only the host names that an attacker cannot
+//!   register, those that the operator lists, and those that an ingress has routed.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
-use crate::config::Config;
+use crate::config::{Config, HostCheck};
 use crate::error::ApiError;
 
 /// The original host, added by proxies that rewrite `Host`. A cross-origin script cannot set it without
@@ -28,7 +29,11 @@ use crate::error::ApiError;
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 /// Fetch metadata header. Browsers send it, and scripts cannot change it.
 pub const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const ANY_ORIGIN: &str = "*";
+const ANY_HOST: &str = "*";
+/// Domains that are not in the public DNS.
+const PRIVATE_SUFFIXES: [&str; 4] = [".localhost", ".internal", ".svc", ".cluster.local"];
 
 /// Middleware state for validating the `Host` and `Origin` headers.
 #[derive(Clone)]
@@ -41,8 +46,8 @@ impl BrowserGuard {
     }
 
     fn validate(&self, request: &Request) -> Result<(), ApiError> {
-        if self.0.check_hosts
-            && let Some(host) = request_host(request)
+        if let Some(host) = request_host(request)
+            && self.needs_trusted_host(request, host)
             && !self.is_trusted_host(strip_port(host))
         {
             return Err(forbidden(format!(
@@ -61,20 +66,58 @@ impl BrowserGuard {
         )))
     }
 
+    fn needs_trusted_host(&self, request: &Request, host: &str) -> bool {
+        match self.0.host_check {
+            HostCheck::Off => false,
+            // An operator who lists host names has listed those of the ingress too.
+            HostCheck::Browsers if self.0.allowed_hosts.is_empty() && is_from_ingress(request, host) => false,
+            HostCheck::Browsers => may_be_browser(request.headers()),
+            HostCheck::All => true,
+        }
+    }
+
     fn is_allowed_origin(&self, origin: &str) -> bool {
         self.0.allowed_origins.iter().any(|allowed| allowed == ANY_ORIGIN || allowed == origin)
     }
 
     /// Returns `true` for allowed hosts and for names that an attacker cannot register: IP addresses,
-    /// single-label names, and names under `.localhost` or `.internal`.
+    /// single-label names, and names with one of the [`PRIVATE_SUFFIXES`].
     fn is_trusted_host(&self, name: &str) -> bool {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let last_label = name.rsplit('.').next().unwrap_or_default();
+        let is_listed =
+            |listed: &String| listed == ANY_HOST || strip_port(listed).eq_ignore_ascii_case(&name);
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-            || last_label == name
-            || matches!(last_label, "localhost" | "internal")
-            || self.0.allowed_hosts.iter().any(|allowed| strip_port(allowed).eq_ignore_ascii_case(&name))
+            || !name.contains('.')
+            || PRIVATE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+            || self.0.allowed_hosts.iter().any(is_listed)
     }
+}
+
+/// Returns `true` if a proxy has received the request on port 80 or 443. A script can forge the proxy's headers, but not
+/// the port in `Host`: a site that calls a published port directly must name it.
+fn is_from_ingress(request: &Request, host: &str) -> bool {
+    let has_port = strip_port(host) != host;
+    let proxy_headers = [X_FORWARDED_FOR, X_FORWARDED_HOST, header::FORWARDED];
+    !has_port && proxy_headers.iter().any(|name| request.headers().contains_key(name))
+}
+
+/// Returns `true` if a browser may have sent the request itself, even one whose script disguises it.
+///
+/// A script can replace `User-Agent` and omit `Referer`. It cannot remove `Accept-Language` or `Connection`. Grafana's
+/// proxy passes on the first of these two, and sends no `Connection: keep-alive`. Node.js sends both, and is exempt by
+/// its `Sec-Fetch-Mode`, which a script cannot set and which browsers send only together with `Sec-Fetch-Site`.
+fn may_be_browser(headers: &HeaderMap) -> bool {
+    let is_node = headers.contains_key("sec-fetch-mode") && !headers.contains_key(SEC_FETCH_SITE);
+    let is_keep_alive = header_str(headers, &header::CONNECTION)
+        .is_some_and(|value| value.eq_ignore_ascii_case("keep-alive"));
+
+    headers.contains_key(header::ORIGIN)
+        || has_browser_agent(headers)
+        || (headers.contains_key(header::ACCEPT_LANGUAGE) && is_keep_alive && !is_node)
+}
+
+fn has_browser_agent(headers: &HeaderMap) -> bool {
+    header_str(headers, &header::USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"))
 }
 
 /// Middleware that rejects requests with a disallowed `Host` or `Origin` with 403.
@@ -100,7 +143,7 @@ pub fn is_browser(headers: &HeaderMap) -> bool {
     [header::ORIGIN, header::REFERER, header::COOKIE, SEC_FETCH_SITE]
         .iter()
         .any(|name| headers.contains_key(name))
-        || header_str(headers, &header::USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"))
+        || has_browser_agent(headers)
 }
 
 /// Returns `true` if `Accept` lists HTML.
@@ -178,7 +221,7 @@ mod tests {
     fn guard(hosts: &[&str], origins: &[&str]) -> BrowserGuard {
         let owned = |values: &[&str]| values.iter().map(ToString::to_string).collect();
         BrowserGuard(Arc::new(Config {
-            check_hosts: true,
+            host_check: HostCheck::All,
             allowed_hosts: owned(hosts),
             allowed_origins: owned(origins),
             ..Config::default()
@@ -219,6 +262,43 @@ mod tests {
             assert!(rejection.message.contains("server.http_allowed_hosts"), "{untrusted}: {rejection:?}");
         }
         assert!(guard.validate(&request(&Method::GET, &[])).is_ok(), "HTTP/1.0 clients may omit Host");
+    }
+
+    #[test]
+    fn exposed_server_rejects_only_browsers_with_untrusted_host() {
+        let is_allowed = |hosts: &[&str], host: &str, headers: &[(&str, &str)]| {
+            let config = Config { host_check: HostCheck::Browsers, ..Config::clone(&guard(hosts, &[]).0) };
+            let request = request(&Method::GET, &[&[("host", host)], headers].concat());
+            BrowserGuard(Arc::new(config)).validate(&request).is_ok()
+        };
+        let browser = ("user-agent", "Mozilla/5.0");
+        let grafana = ("user-agent", "Grafana/12.0.0");
+        let language = ("accept-language", "en");
+        let keep_alive = ("connection", "keep-alive");
+        let proxy = ("x-forwarded-for", "10.0.0.1");
+
+        let attacks: [&[_]; 5] = [
+            &[browser],
+            &[browser, proxy],
+            &[browser, ("x-forwarded-host", "localhost")],
+            &[("origin", "http://evil.example:3100")],
+            &[grafana, proxy, language, keep_alive],
+        ];
+        for headers in attacks {
+            assert!(!is_allowed(&[], "evil.example:3100", headers), "{headers:?}");
+            assert!(is_allowed(&["*"], "evil.example:3100", headers), "{headers:?}");
+        }
+        assert!(!is_allowed(&[], "evil.example", &[browser]));
+
+        let node = [language, keep_alive, ("sec-fetch-mode", "cors")];
+        for headers in [&[keep_alive][..], &[grafana, proxy, language], &node] {
+            assert!(is_allowed(&["logs.example.com"], "skald.logging:3100", headers), "{headers:?}");
+        }
+        for service in ["skald:3100", "skald.logging.svc:3100", "skald.logging.svc.cluster.local.:3100"] {
+            assert!(is_allowed(&[], service, &[browser]), "{service}");
+        }
+        assert!(is_allowed(&[], "logs.example.com", &[browser, proxy]));
+        assert!(!is_allowed(&["logs.example.com"], "evil.example", &[browser, proxy]));
     }
 
     #[test]

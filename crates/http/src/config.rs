@@ -29,11 +29,9 @@ pub struct Config {
     pub max_inflight_bytes: usize,
     /// How long a request waits for in-flight memory.
     pub inflight_wait: Duration,
-    /// Enables DNS rebinding protection: `Host` must be an IP address, a single-label name, a name under
-    /// `.localhost` or `.internal`, or one of `allowed_hosts`. Intended for loopback-only servers without
-    /// authentication.
-    pub check_hosts: bool,
-    /// Additional host names accepted by `check_hosts`.
+    /// Which requests must have a trusted `Host`, as a protection against DNS rebinding.
+    pub host_check: HostCheck,
+    /// Additional trusted host names. `*` trusts all.
     pub allowed_hosts: Vec<String>,
     /// Origins allowed to make cross-origin browser requests, as `https://host:port`. `*` allows any origin.
     pub allowed_origins: Vec<String>,
@@ -76,7 +74,7 @@ impl Default for Config {
             max_decompressed_size: 256 << 20,
             max_inflight_bytes: 192 << 20,
             inflight_wait: Duration::from_secs(2),
-            check_hosts: false,
+            host_check: HostCheck::Off,
             allowed_hosts: Vec::new(),
             allowed_origins: Vec::new(),
             max_inflight_form_bytes: 32 << 20,
@@ -94,6 +92,17 @@ impl Default for Config {
             is_tls: false,
         }
     }
+}
+
+/// Which requests must have a trusted `Host`; see [`browser_guard`](crate::browser_guard).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostCheck {
+    /// None.
+    Off,
+    /// Those of browsers. Agents and Grafana may reach the server under any name.
+    Browsers,
+    /// All.
+    All,
 }
 
 /// Whether `/metrics` is served without authentication.

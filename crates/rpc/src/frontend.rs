@@ -130,7 +130,7 @@ impl QueryData {
 pub struct QueryResponse {
     /// The result data.
     pub data: QueryData,
-    /// Execution statistics. Those that depend on the blocks are omitted under a label policy.
+    /// Execution statistics. They depend on the streams that a label policy hides, so the HTTP API withholds most.
     pub stats: QueryStats,
     /// Warnings for the client, for example that the result is incomplete.
     pub warnings: Vec<String>,

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skald_config::units::format_bytes;
-use skald_model::{Error, QueryBounds, Result, TenantId, TimeRange, VolumeCollector, VolumeSpec};
+use skald_model::{Error, Kind, QueryBounds, Result, TenantId, TimeRange, VolumeCollector, VolumeSpec};
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::slow_clients::SlowClients;
 
@@ -152,6 +152,12 @@ impl QueryMemory {
             (*wait).max(Duration::from_secs(1)),
         )
     }
+}
+
+/// Returns `true` if a query failed for lack of memory, in this process or another. One with a smaller result may succeed.
+pub fn is_memory_error(error: &Error) -> bool {
+    matches!(error.kind, Kind::InvalidArgument | Kind::LimitExceeded)
+        && error.message.contains("querier.query_memory_budget")
 }
 
 /// Returns the maximum number of bytes that one tenant's queries may reserve.

@@ -114,7 +114,7 @@ impl<'a> Backup<'a> {
 
         for tenant in tenants {
             if self.manifest.shrunk.contains(tenant) && !self.options.allow_shrink {
-                println!(
+                outln!(
                     "error: tenant {tenant}: an earlier run found that the table had shrunk; to replace its \
                      backup, pass --tenant {tenant} --allow-shrink"
                 );

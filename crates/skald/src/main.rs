@@ -1,6 +1,11 @@
 //! The `skald` binary: command-line interface, configuration loading, and wiring of roles.
 
-#![expect(clippy::print_stdout, reason = "commands write their results to standard output")]
+/// Like `println!`, but the text cannot control a terminal. Names, labels and errors may come from logs.
+macro_rules! outln {
+    ($($argument:tt)*) => {
+        skald_cli::write_stdout(&(format!($($argument)*) + "\n"))
+    };
+}
 
 mod backup;
 mod build_info;
@@ -38,10 +43,7 @@ fn main() -> ExitCode {
     match run(Cli::from_process().command) {
         Ok(code) => code,
         Err(error) => {
-            #[expect(clippy::print_stderr, reason = "logging may not be initialized yet")]
-            {
-                eprintln!("error: {}", skald_runtime::format_error_chain(error.as_ref()));
-            }
+            skald_cli::write_stderr(&format!("error: {}", skald_runtime::format_error_chain(error.as_ref())));
             ExitCode::FAILURE
         }
     }
@@ -66,7 +68,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Retention(command) => build_runtime()?.block_on(commands::retention::run(command))?,
         Command::Block(command) => commands::block::run(command)?,
 
-        Command::Version => println!("skald, {}", skald_build_info::DESCRIPTION),
+        Command::Version => outln!("skald, {}", skald_build_info::DESCRIPTION),
         Command::Completions { shell } => print_completions(shell)?,
         Command::Man { directory } => write_man_pages(&directory)
             .with_context(|| format!("failed to write to {}", directory.display()))?,

@@ -26,6 +26,8 @@ from skald._time import Duration, Time, seconds, time_range
 
 # The server's maximum.
 PAGE_ENTRIES = 10_000
+# Pages of long lines have fewer entries, so that they take about this much memory.
+PAGE_BYTES = 16 << 20
 # For how long a result that has begun outlasts an outage.
 RETRY_SECONDS = 30
 MAX_FRAME_BYTES = 64 << 20
@@ -89,7 +91,7 @@ class Client:
         newest_first: bool = False,
         progress: bool = True,
     ) -> Iterator[pa.Table]:
-        """Like `query`, but yields about 10,000 entries at a time, in constant memory.
+        """Like `query`, but yields up to about 10,000 entries at a time, in constant memory.
 
         Each batch has the columns of its own entries. Those in `types` are in all batches, with the same type.
         """
@@ -208,14 +210,17 @@ class Client:
         read = functools.partial(self.connection.read, "/api/v1/entries", parameters)
 
         remaining = limit
+        page_entries = PAGE_ENTRIES
         with tqdm(total=limit, unit=" entries", unit_scale=True, delay=1, disable=not progress) as bar:
             while remaining != 0:
-                parameters["limit"] = min(remaining or PAGE_ENTRIES, PAGE_ENTRIES)
+                parameters["limit"] = min(remaining or page_entries, page_entries)
                 response = with_retries(read, time.monotonic() + RETRY_SECONDS) if parameters["cursor"] else read()
                 if warning := response.headers.get("X-Warning"):
                     warnings.warn(warning, SkaldWarning, stacklevel=3)
 
                 page = _tables.from_parquet(response.content)[:remaining]
+                if page.nbytes:
+                    page_entries = min(max(PAGE_BYTES * len(page) // page.nbytes, 1), PAGE_ENTRIES)
                 bar.update(len(page))
                 yield page
 

@@ -1,7 +1,8 @@
 //! `/api/v1/entries`: exports the entries of a log query as JSON Lines, text, CSV or Parquet.
 //!
 //! With `limit`, the response is one page and a cursor. Without it, all entries are streamed, with only one
-//! page in memory at a time.
+//! page in memory at a time. Pages are sized by the bytes of the previous one. If lines get so much longer that a page
+//! does not fit in memory, it is read again with fewer entries.
 //!
 //! A request may name a baseline. Only the *distinctive* entries are then exported, which are those that set
 //! the query's result apart from the baseline.
@@ -15,7 +16,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use skald_analysis::distinctive::Distinctive;
 use skald_auth::Reauthenticator;
@@ -26,7 +27,7 @@ use skald_model::time::TimestampExt;
 use skald_model::{Error, LogEntry, Result, TimeRange, Timestamp};
 use skald_regex::RegexBudget;
 use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData, RangeQuery};
-use skald_rpc::memory::QueryReservation;
+use skald_rpc::memory::{QueryReservation, is_memory_error};
 
 use self::format::Format;
 use self::pagination::{Cursor, Paginator};
@@ -47,6 +48,8 @@ const FIRST_PAGE_ENTRIES: usize = 500;
 /// Later pages are sized to about this many bytes, up to [`MAX_PAGE_ENTRIES`] entries.
 const TARGET_PAGE_BYTES: usize = 8 << 20;
 const MAX_PAGE_ENTRIES: usize = 50_000;
+/// A page that does not fit in memory is divided by this factor.
+const SHRINK_DIVISOR: usize = 8;
 
 /// Any of these asks for a comparison with a baseline.
 const BASELINE_PARAMS: [&str; 4] = ["baseline", "baseline_start", "baseline_end", "baseline_offset"];
@@ -244,9 +247,18 @@ impl EntryStream {
         self.page = Page::default();
 
         while let Some(query) = self.paginator.next_query() {
+            let limit = query.limit;
             let request = read_page(&self.state, self.distinctive.as_mut(), query.clone());
             // Boxing keeps the large future of the query out of the futures of the callers.
-            let mut page = self.limits.with_timeout(Box::pin(request)).await?;
+            let fitting = Box::pin(request).map(|result| match result {
+                Err(error) if limit > 1 && is_memory_error(&error) => Ok(None),
+                result => result.map(Some),
+            });
+            let Some(mut page) = self.limits.with_timeout(fitting).await? else {
+                self.paginator.set_limit(limit.div_ceil(SHRINK_DIVISOR));
+                continue;
+            };
+
             page.entries = self.paginator.advance(page.entries);
             if let Some(timestamp) = page.resume_at {
                 self.paginator.seek(Cursor::before(timestamp));

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use skald_auth::Reauthenticator;
-use skald_formats::budget::SizeLimit;
 use skald_http::error::{HandlerResult, http_status};
 use skald_http::forwarded::public_url;
 use skald_mcp::{Backend, BackendError, MAX_RESPONSE_BYTES, Server};
@@ -24,7 +23,6 @@ use url::Url;
 
 use crate::request::context::RequestContext;
 
-const MESSAGE_LIMIT: SizeLimit = SizeLimit::fixed(64 << 10);
 /// The memory for each byte of a message: a tree of JSON values, which the protocol library copies.
 const MESSAGE_EXPANSION: usize = 64;
 /// The memory for each byte of a response that a tool reads: the body, its parsed form, and the rows.
@@ -48,9 +46,8 @@ pub(crate) struct McpState {
 }
 
 /// `POST /mcp`
-pub(crate) async fn serve(state: McpState, request: RequestContext) -> HandlerResult {
-    let mut reservation = request.shared.forms.empty_reservation();
-    let message = reservation.read_body(&request.parts.headers, request.take_body(), MESSAGE_LIMIT).await?;
+pub(crate) async fn serve(state: McpState, mut request: RequestContext) -> HandlerResult {
+    let message = Bytes::from(std::mem::take(&mut request.document));
     request.responder().memory.charge(MESSAGE_EXPANSION * message.len())?;
 
     let server = Server::new(Arc::new(InProcess::new(state.read_api, &request)));

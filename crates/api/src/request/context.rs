@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use http::request::Parts;
 use parking_lot::Mutex;
 use skald_auth::audit::{self, Action};
-use skald_auth::{Caller, Route, label_policy};
+use skald_auth::{Access, Caller, Route, label_policy};
 use skald_http::config::Config;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::{Params, decode_segment};
@@ -68,7 +68,7 @@ pub(crate) struct RequestContext {
     pub(crate) parts: Parts,
     /// The parameters of the form and the URL.
     pub(crate) params: Params,
-    /// The rule group in the body, or empty.
+    /// The rule group or MCP message in the body, or empty.
     pub(crate) document: String,
     path_params: RawPathParams,
     /// The lock only makes the context `Sync`.
@@ -95,7 +95,9 @@ pub(crate) async fn serve(
     let action = Action::for_request(&route, request.method());
     let mut context = RequestContext::read(shared, &route, request).await?;
     context.check_bounds()?;
-    audit::admit(&context.parts.extensions, &context.params, &context.document).await?;
+    // The requests that an MCP tool makes are audited one by one.
+    let rule_group = if route.access == Access::Rules { context.document.as_str() } else { "" };
+    audit::admit(&context.parts.extensions, &context.params, rule_group).await?;
     if !action.is_some_and(Action::reads_entries) {
         return handler(context).await;
     }
@@ -141,7 +143,7 @@ impl RequestContext {
         audit_rule_path(&parts, &path_params);
 
         let Input { params, document, reservation } =
-            Input::read(route.access, &parts, &mut body, &shared.forms).await?;
+            Input::read(route, &parts, &mut body, &shared.forms).await?;
         audit::note_params(&parts.extensions, &params);
 
         Ok(Self {
@@ -246,8 +248,14 @@ impl RequestContext {
 
     /// Returns what encodes the response within the request's memory.
     pub(crate) fn responder(&self) -> &Responder {
-        self.responder
-            .get_or_init(|| Responder::new(self.payer(), &self.shared.memory, self.shared.encoders.clone()))
+        self.responder.get_or_init(|| {
+            Responder::new(
+                self.payer(),
+                self.policy.clone(),
+                &self.shared.memory,
+                self.shared.encoders.clone(),
+            )
+        })
     }
 
     /// Runs CPU-bound `work` on a pool that serves tenants fairly.

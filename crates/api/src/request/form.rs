@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::request::Parts;
 use http::{Method, header};
-use skald_auth::Access;
+use skald_auth::{Access, Route};
 use skald_formats::budget::SizeLimit;
 use skald_http::media_type::media_type;
 use skald_http::params::Params;
@@ -13,35 +13,51 @@ use skald_model::Result;
 
 use crate::body::budget::{BodyBudget, BodyReservation};
 
+/// The route whose body is a message of the Model Context Protocol.
+pub(crate) const MCP_PATH: &str = "/mcp";
+
 /// Maximum size of a form body, as in Go.
 const FORM_LIMIT: SizeLimit = SizeLimit::fixed(10 << 20);
 const RULE_GROUP_LIMIT: SizeLimit = SizeLimit::fixed(10 << 20);
+const MCP_MESSAGE_LIMIT: SizeLimit = SizeLimit::fixed(64 << 10);
 
 /// What the client has sent, apart from the entries of a push.
 pub(super) struct Input {
     pub(super) params: Params,
-    /// A rule group, or empty.
+    /// A rule group or an MCP message, or empty.
     pub(super) document: String,
     /// Reserves the memory of `params` and `document`, if they were read from the body.
     pub(super) reservation: Option<BodyReservation>,
 }
 
 impl Input {
-    /// Takes `body` if it is a form or a rule group. Tools such as `curl` declare any body as a form, so the content
-    /// type is not enough: the permission that the route requires (`access`) tells which kind of body to expect.
+    /// Takes `body` if it is a form or a document. Tools such as `curl` declare any body as a form, so the content
+    /// type is not enough: the `route` tells which kind of body to expect.
+    ///
+    /// An audited request is admitted only afterwards, so that a client that stalls holds no capacity of the audit log.
     ///
     /// # Errors
     /// Fails if the parameters are malformed, or if the body exceeds its size limit or the `budget`.
     pub(super) async fn read(
-        access: Access,
+        route: &Route,
         parts: &Parts,
         body: &mut Body,
         budget: &Arc<BodyBudget>,
     ) -> Result<Self> {
         let has_body = matches!(parts.method, Method::POST | Method::PUT | Method::PATCH);
-        match access {
+        match route.access {
             Access::Rules if has_body => {
-                Self::read_document(parts, std::mem::take(body), budget.empty_reservation()).await
+                Self::read_document(parts, std::mem::take(body), RULE_GROUP_LIMIT, budget.empty_reservation())
+                    .await
+            }
+            Access::Read if route.path == MCP_PATH => {
+                Self::read_document(
+                    parts,
+                    std::mem::take(body),
+                    MCP_MESSAGE_LIMIT,
+                    budget.empty_reservation(),
+                )
+                .await
             }
             Access::Read | Access::Delete | Access::Admin | Access::Operate
                 if has_body && is_form(parts)? =>
@@ -64,9 +80,14 @@ impl Input {
         Ok(Self { params, document: String::new(), reservation: Some(reservation) })
     }
 
-    async fn read_document(parts: &Parts, body: Body, mut reservation: BodyReservation) -> Result<Self> {
-        let text = reservation.read_body(&parts.headers, body, RULE_GROUP_LIMIT).await?;
-        // Reserve memory for both the YAML source and the parsed group.
+    async fn read_document(
+        parts: &Parts,
+        body: Body,
+        limit: SizeLimit,
+        mut reservation: BodyReservation,
+    ) -> Result<Self> {
+        let text = reservation.read_body(&parts.headers, body, limit).await?;
+        // Reserve memory for both the text and its parsed form.
         reservation.grow_to(3 * text.len()).await?;
 
         let document = String::from_utf8_lossy(&text).into_owned();
@@ -95,10 +116,9 @@ mod tests {
         }
         let budget = crate::body::budget::tests::budget(1 << 20);
         let (parts, mut body) = request.body(Body::from(body)).unwrap().into_parts();
-        Input::read(Access::Read, &parts, &mut body, &budget)
-            .await
-            .map(|input| input.params)
-            .map_err(|e| e.message)
+        let methods = axum::routing::MethodFilter::POST;
+        let route = Route { access: Access::Read, methods, path: "/", has_mutating_get: false };
+        Input::read(&route, &parts, &mut body, &budget).await.map(|input| input.params).map_err(|e| e.message)
     }
 
     const FORM: Option<&str> = Some("application/x-www-form-urlencoded; charset=utf-8");

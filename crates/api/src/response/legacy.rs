@@ -6,7 +6,7 @@ use skald_rpc::frontend::{QueryData, QueryResponse};
 
 use super::chunks::{JsonDocument, RowWriter};
 use super::responder::{JSON_MEDIA_TYPE, Responder};
-use super::stats::{self, StatsDetail};
+use super::stats::StatsDetail;
 use super::streams::{EncodingFlags, LabelLayout, StreamGroup, group_by_labels};
 use super::{json, query};
 
@@ -22,7 +22,7 @@ pub(crate) async fn respond(responder: &Responder, response: QueryResponse) -> H
     };
 
     let mut suffix = b"],".to_vec();
-    stats::write(&mut suffix, &response.stats, StatsDetail::Totals);
+    responder.write_stats(&mut suffix, &response.stats, StatsDetail::Totals);
     suffix.extend_from_slice(b"}\n");
 
     responder

@@ -10,7 +10,7 @@ use skald_rpc::frontend::{QueryData, QueryResponse, Series};
 use super::chunks::{JsonDocument, ListWriter, RowWriter};
 use super::json;
 use super::responder::{Cost, JSON_MEDIA_TYPE, Responder};
-use super::stats::{self, StatsDetail};
+use super::stats::StatsDetail;
 use super::streams::{EncodingFlags, LabelLayout, StreamWriter, labels_bytes, merged_labels_bytes};
 
 /// Up to this size, every entry is assumed to have its own labels, which saves counting the distinct ones.
@@ -24,7 +24,11 @@ pub(crate) async fn respond(
     detail: StatsDetail,
 ) -> HandlerResult {
     let cost = cost(&response, &flags);
-    responder.stream(JSON_MEDIA_TYPE, cost, move || document(response, &flags, detail)).await
+    let mut suffix = b"],".to_vec();
+    responder.write_stats(&mut suffix, &response.stats, detail);
+    suffix.extend_from_slice(b"}}\n");
+
+    responder.stream(JSON_MEDIA_TYPE, cost, move || document(response, &flags, suffix)).await
 }
 
 pub(super) fn cost(response: &QueryResponse, flags: &EncodingFlags) -> Cost {
@@ -49,7 +53,7 @@ pub(super) fn cost(response: &QueryResponse, flags: &EncodingFlags) -> Cost {
     }
 }
 
-fn document(response: QueryResponse, flags: &EncodingFlags, detail: StatsDetail) -> JsonDocument {
+fn document(response: QueryResponse, flags: &EncodingFlags, suffix: Vec<u8>) -> JsonDocument {
     let mut prefix = b"{\"status\":\"success\",".to_vec();
     if !response.warnings.is_empty() {
         prefix.extend_from_slice(b"\"warnings\":");
@@ -57,10 +61,6 @@ fn document(response: QueryResponse, flags: &EncodingFlags, detail: StatsDetail)
         prefix.push(b',');
     }
     let rows = open_result(&mut prefix, response.data, flags);
-
-    let mut suffix = b"],".to_vec();
-    stats::write(&mut suffix, &response.stats, detail);
-    suffix.extend_from_slice(b"}}\n");
     JsonDocument { prefix, rows, suffix, _reservation: response.memory }
 }
 

@@ -9,7 +9,7 @@ use futures::{StreamExt as _, stream};
 use serde::Serialize;
 use skald_http::error::HandlerResult;
 use skald_http::response::with_content_type;
-use skald_model::{Cancellation, Error, Result, TenantId};
+use skald_model::{Cancellation, Error, LabelPolicy, Result, TenantId};
 use skald_rpc::memory::{QueryMemory, QueryReservation, RequestMemory, SMALL_RESULT_BYTES};
 use skald_runtime::pool::WorkPool;
 
@@ -24,6 +24,7 @@ const MIN_GROWTH_BYTES: usize = 4 << 10;
 #[derive(Clone)]
 pub(crate) struct Responder {
     tenant: TenantId,
+    pub(super) policy: LabelPolicy,
     budget: QueryMemory,
     pool: Arc<WorkPool>,
     /// Covers a result that is built in memory, and its JSON.
@@ -59,10 +60,16 @@ struct ChargedBuffer {
 }
 
 impl Responder {
-    pub(crate) fn new(tenant: TenantId, budget: &QueryMemory, pool: Arc<WorkPool>) -> Self {
+    pub(crate) fn new(
+        tenant: TenantId,
+        policy: LabelPolicy,
+        budget: &QueryMemory,
+        pool: Arc<WorkPool>,
+    ) -> Self {
         Self {
             memory: RequestMemory::new(budget.new_tenant_reservation(&tenant)),
             tenant,
+            policy,
             budget: budget.clone(),
             pool,
         }

@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use skald_model::{CacheStats, Explain, QueryStats};
 
 use super::json;
+use super::responder::Responder;
 
 /// How much the statistics of a response say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +19,26 @@ pub(crate) enum StatsDetail {
     WithPlan,
 }
 
-/// Appends `"stats":{…}`.
-pub(crate) fn write(out: &mut Vec<u8>, stats: &QueryStats, detail: StatsDetail) {
+impl Responder {
+    /// Appends `"stats":{…}`, without what the request's label policy withholds. No response gets statistics in
+    /// another way.
+    pub(crate) fn write_stats(&self, out: &mut Vec<u8>, stats: &QueryStats, detail: StatsDetail) {
+        if self.policy.is_unrestricted() {
+            return write(out, stats, detail);
+        }
+
+        // Streams share blocks, pages and indexes. What a query pruned or read would therefore reveal whether a
+        // hidden stream has a label value or a search term.
+        let QueryStats { entries_returned, exec_seconds, queue_seconds, .. } = *stats;
+        write(
+            out,
+            &QueryStats { entries_returned, exec_seconds, queue_seconds, ..QueryStats::default() },
+            detail,
+        );
+    }
+}
+
+fn write(out: &mut Vec<u8>, stats: &QueryStats, detail: StatsDetail) {
     write_sections(out, stats, detail).expect("writing to a vector cannot fail");
 }
 

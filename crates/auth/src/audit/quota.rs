@@ -13,6 +13,9 @@ use skald_runtime::memory::{MemoryBudget, Reservation};
 pub(super) const SHARE_BYTES: usize = 4 << 20;
 /// The capacity of the queue of one [`Class`], in bytes.
 pub(super) const QUEUE_BYTES: usize = 4 * SHARE_BYTES;
+/// The share of all accounts of one tenant together. A request holds its capacity while it runs, so slow queries could
+/// otherwise fill the queue.
+const TENANT_SHARE_BYTES: usize = QUEUE_BYTES / 2;
 /// How long a request waits for capacity in the queue.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 const MAX_CLIENTS: u64 = 10_000;
@@ -43,6 +46,7 @@ pub(super) enum Client {
 /// The quotas of the recent clients.
 pub(super) struct Quotas {
     quotas: Cache<(Client, Class), Arc<Quota>>,
+    tenant_shares: Cache<(TenantId, Class), MemoryBudget>,
     /// Indexed by [`Class`].
     queues: [MemoryBudget; 3],
 }
@@ -65,15 +69,22 @@ struct Throttle {
 /// Reserves capacity in the queue for the events of one request.
 pub(super) struct QueuePermit {
     pub(super) class: Class,
-    _reservations: [Reservation; 2],
+    _reservations: Vec<Reservation>,
 }
 
 impl Quotas {
     pub(super) fn new() -> Self {
         Self {
             quotas: Cache::new(Policy::new(MAX_CLIENTS).time_to_idle(IDLE_TIME)),
+            tenant_shares: Cache::new(Policy::new(MAX_CLIENTS).time_to_idle(IDLE_TIME)),
             queues: std::array::from_fn(|_| MemoryBudget::new(QUEUE_BYTES)),
         }
+    }
+
+    /// Returns the share of `tenant`. A request for several tenants counts toward the first.
+    pub(super) fn tenant_share(&self, tenant: &TenantId, class: Class) -> Option<MemoryBudget> {
+        let key = (tenant.tenants().next()?, class);
+        Some(self.tenant_shares.get_or_insert_with(&key, || MemoryBudget::new(TENANT_SHARE_BYTES)))
     }
 
     pub(super) fn get(&self, client: Client, class: Class) -> Arc<Quota> {
@@ -105,18 +116,46 @@ impl Quota {
     }
 
     pub(super) fn try_reserve(&self, bytes: usize) -> Option<Arc<QueuePermit>> {
-        let reservations = [self.share.try_reserve(bytes)?, self.queue.try_reserve(bytes)?];
+        let reservations = vec![self.share.try_reserve(bytes)?, self.queue.try_reserve(bytes)?];
         Some(Arc::new(QueuePermit { class: self.class, _reservations: reservations }))
     }
 
     /// Waits briefly for capacity.
-    pub(super) async fn reserve(&self, bytes: usize) -> Result<Arc<QueuePermit>> {
-        let share = self.share.reserve(bytes, MAX_WAIT).await.ok_or_else(queue_full)?;
-        let queue = self.queue.reserve(bytes, MAX_WAIT).await.ok_or_else(queue_full)?;
-        Ok(Arc::new(QueuePermit { class: self.class, _reservations: [share, queue] }))
+    pub(super) async fn reserve(
+        &self,
+        bytes: usize,
+        tenant_share: Option<&MemoryBudget>,
+    ) -> Result<Arc<QueuePermit>> {
+        let mut reservations = Vec::new();
+        for budget in [Some(&self.share), tenant_share, Some(&self.queue)].into_iter().flatten() {
+            reservations.push(budget.reserve(bytes, MAX_WAIT).await.ok_or_else(queue_full)?);
+        }
+        Ok(Arc::new(QueuePermit { class: self.class, _reservations: reservations }))
     }
 }
 
 fn queue_full() -> Error {
     Error::unavailable("the request was not run because the queue of the audit log is full")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn accounts_of_one_tenant_cannot_fill_the_queue() {
+        let quotas = Quotas::new();
+        let reserve = async |account: usize, tenant: &str| {
+            let share = quotas.tenant_share(&TenantId::new(tenant).unwrap(), Class::Read);
+            let quota = quotas.get(Client::Account(account.to_string()), Class::Read);
+            quota.reserve(SHARE_BYTES, share.as_ref()).await
+        };
+
+        let mut held = Vec::new();
+        for account in 0..8 {
+            held.extend(reserve(account, "busy").await);
+        }
+        assert_eq!(held.len(), 2);
+        assert!(reserve(8, "other").await.is_ok());
+    }
 }

@@ -1,7 +1,10 @@
 //! Output of `-dry-run`, which prints entries instead of sending them.
 
+use std::io::IsTerminal as _;
+
 use futures::future::BoxFuture;
 use http::HeaderMap;
+use skald_formats::terminal::sanitize;
 use skald_gotext::{Time, layout};
 use skald_scraper::{SentEntry, decode_batch};
 use skald_sender::{Destination, Event, Push, PushResponse};
@@ -34,9 +37,11 @@ impl Destination for Printer {
 
 #[expect(clippy::print_stdout, reason = "a dry run writes to standard output")]
 fn print_entries(entries: &[SentEntry]) {
+    let is_terminal = std::io::stdout().is_terminal();
     for SentEntry { labels, line } in entries {
         let time = Time::from_nanos(i128::from(line.timestamp.unwrap_or_default()));
         let time = layout::format(&time, "2006-01-02T15:04:05.999999999-0700");
-        println!("{time}\t{labels}\t{}", String::from_utf8_lossy(&line.text));
+        let text = if is_terminal { sanitize(&line.text) } else { String::from_utf8_lossy(&line.text) };
+        println!("{time}\t{labels}\t{text}");
     }
 }

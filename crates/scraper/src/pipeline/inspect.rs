@@ -81,7 +81,8 @@ fn text(bytes: &[u8]) -> String {
 
 #[expect(clippy::print_stderr, reason = "output requested with -inspect")]
 fn print_diff(stage: &str, before: &BTreeMap<String, String>, after: Option<&BTreeMap<String, String>>) {
-    eprint!("{}", format_diff(stage, before, after, std::io::stderr().is_terminal()));
+    let diff = format_diff(stage, before, after, std::io::stderr().is_terminal());
+    eprint!("{}", skald_formats::terminal::sanitize(diff.as_bytes()));
 }
 
 /// Formats a stage's changes, one per line. `after` is `None` if the stage dropped or buffered the entry.

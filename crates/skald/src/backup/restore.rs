@@ -49,7 +49,7 @@ pub(crate) async fn copy_store(
         "failed to restore the {failures} objects listed above; all others were restored. See \
          `skald table check`"
     );
-    println!("restore to {location} is complete");
+    outln!("restore to {location} is complete");
     Ok(RestoreOutcome::Restored)
 }
 

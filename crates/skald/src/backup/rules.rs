@@ -27,7 +27,7 @@ pub(super) async fn open_rule_store(
     access: Access,
 ) -> Result<Option<Arc<dyn ObjectStore>>> {
     if let Some(directory) = config.ruler_storage.local_directory() {
-        println!("note: skipping rules, because they are configuration files in {}", directory.display());
+        outln!("note: skipping rules, because they are configuration files in {}", directory.display());
         return Ok(None);
     }
     let Some(storage) = config.ruler_storage.bucket() else { return Ok(Some(default_rule_store(catalog))) };
@@ -91,7 +91,7 @@ pub(super) fn discard_unverified_rules(
     for (path, crc) in manifest.rules.iter().filter(|(path, _)| is_selected_rule(path, tenants)) {
         let path = Path::parse(path)?;
         if groups.get(&path).is_none_or(|group| crc32fast::hash(group) != *crc) {
-            println!("error: rule group {path} is missing or corrupt");
+            outln!("error: rule group {path} is missing or corrupt");
             groups.remove(&path);
             failures += 1;
         }
@@ -112,7 +112,7 @@ pub(super) async fn restore_rules(
 
         let backed_up = groups.remove(&path);
         if backed_up.is_some_and(|group| group != existing) {
-            println!("note: keeping rule group {path}, which differs from the backup");
+            outln!("note: keeping rule group {path}, which differs from the backup");
         }
     }
     write_rules(target, &groups).await
@@ -135,7 +135,7 @@ fn discard_corrupt_rules(groups: &mut RuleGroups) -> usize {
     let count = groups.len();
     groups.retain(|path, group| {
         let Err(error) = decode_group(group) else { return true };
-        println!("error: rule group {path} is corrupt: {error}; set it again or delete it through the API");
+        outln!("error: rule group {path} is corrupt: {error}; set it again or delete it through the API");
         false
     });
     count - groups.len()
@@ -150,6 +150,6 @@ async fn write_rules(store: &dyn ObjectStore, groups: &RuleGroups) -> Result<()>
         }
     }
 
-    println!("rules: {} groups", groups.len());
+    outln!("rules: {} groups", groups.len());
     Ok(())
 }

@@ -16,7 +16,7 @@ pub(super) async fn list_tenants(catalog: &Catalog) -> Result<BTreeSet<String>> 
     let mut tenants = BTreeSet::new();
     for tenant in catalog.tenants().await? {
         match stores::TableVersion::read(catalog, &tenant).await {
-            Err(error @ table::Error::Foreign { .. }) => println!("skipped: {error}"),
+            Err(error @ table::Error::Foreign { .. }) => outln!("skipped: {error}"),
             table => tenants.extend(table?.map(|table| table.tenant.to_string())),
         }
     }
@@ -61,7 +61,7 @@ impl TableCopy<'_> {
             Err(error) => error,
         };
 
-        println!("error: tenant {tenant}: {error}");
+        outln!("error: tenant {tenant}: {error}");
         self.failures += 1;
         match error.downcast_ref() {
             Some(table::Error::Shrunk { .. }) => CopyOutcome::Shrunk,
@@ -85,12 +85,12 @@ impl TableCopy<'_> {
         let report = report?;
 
         for file in &report.failed {
-            println!("error: {tenant}/{}: {}", file.path, file.reason);
+            outln!("error: {tenant}/{}: {}", file.path, file.reason);
         }
         self.failures += report.failed.len();
 
         let blocks = &report.snapshot.blocks;
-        println!(
+        outln!(
             "tenant {tenant}: version {}, {} blocks, {} rows; copied and verified {} blocks ({})",
             report.snapshot.version,
             blocks.len(),
@@ -107,7 +107,7 @@ fn show_progress(bar: &ProgressBar, done_bytes: u64, total_bytes: u64) {
     let previous_tenths = bar.position() * 10 / total_bytes.max(1);
     let tenths = done_bytes * 10 / total_bytes.max(1);
     if bar.is_hidden() && tenths > previous_tenths {
-        println!("{}: {} of {}", bar.message(), HumanBytes(done_bytes), HumanBytes(total_bytes));
+        outln!("{}: {} of {}", bar.message(), HumanBytes(done_bytes), HumanBytes(total_bytes));
     }
 
     bar.set_length(total_bytes);

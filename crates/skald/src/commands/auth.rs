@@ -18,9 +18,9 @@ pub(crate) fn run(command: &AuthCommand) -> Result<()> {
     let secret = read_secret()?;
 
     if *token {
-        println!("sha256: \"{}\"", skald_auth::hash_token(&secret)?);
+        outln!("sha256: \"{}\"", skald_auth::hash_token(&secret)?);
     } else {
-        println!("password: \"{}\"", skald_auth::hash_password(&secret)?);
+        outln!("password: \"{}\"", skald_auth::hash_password(&secret)?);
     }
     Ok(())
 }

@@ -54,7 +54,7 @@ pub(crate) async fn run(args: &BackupArgs) -> Result<()> {
     // The future is boxed because it is large.
     let flushed = Box::pin(flush::flush_servers(&config, args, &source)).await;
     if let Err(error) = &flushed {
-        println!("warning: the newest entries are not included: {error:#}");
+        outln!("warning: the newest entries are not included: {error:#}");
     }
 
     let options = Options { tenants: &args.tenants, verify: args.verify, allow_shrink: args.allow_shrink };
@@ -69,6 +69,6 @@ pub(crate) async fn run(args: &BackupArgs) -> Result<()> {
     );
 
     let status = if flushed.is_ok() { "is complete" } else { "has all flushed entries" };
-    println!("backup in {location} {status}");
+    outln!("backup in {location} {status}");
     Ok(())
 }

@@ -27,16 +27,16 @@ pub(crate) fn run(command: BlockCommand) -> Result<()> {
 /// Prints each block, under its name if there are several. An invalid file does not stop the others.
 fn inspect(files: &[PathBuf]) -> Result<()> {
     if let [file] = files {
-        print!("{}", describe(file)?);
+        skald_cli::write_stdout(&describe(file)?);
         return Ok(());
     }
 
     let mut failures = 0;
     for file in files {
         match describe(file) {
-            Ok(description) => println!("==> {} <==\n{description}", file.display()),
+            Ok(description) => outln!("==> {} <==\n{description}", file.display()),
             Err(error) => {
-                eprintln!("error: {error:#}");
+                skald_cli::write_stderr(&format!("error: {error:#}"));
                 failures += 1;
             }
         }

@@ -25,7 +25,7 @@ pub(crate) enum ConfigCommand {
 pub(crate) fn run(command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Check { file, expand_env } => check(file, expand_env)?,
-        ConfigCommand::Show(args) => print!("{}", args.load()?.config.to_yaml()),
+        ConfigCommand::Show(args) => skald_cli::write_stdout(&args.load()?.config.to_yaml()),
     }
     Ok(())
 }
@@ -33,7 +33,7 @@ pub(crate) fn run(command: ConfigCommand) -> Result<()> {
 fn check(file: PathBuf, expand_env: bool) -> Result<()> {
     let environment = config::environment();
     let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
-    println!("{}", validation_report(&Config::load(&sources)?));
+    outln!("{}", validation_report(&Config::load(&sources)?));
     Ok(())
 }
 

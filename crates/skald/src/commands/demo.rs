@@ -43,7 +43,7 @@ async fn serve(loaded: LoadedConfig) -> Result<()> {
         std::future::pending::<()>().await;
     };
 
-    println!("Browse the sample logs at {ui_url} once the server is ready. Press Ctrl-C to stop.");
+    outln!("Browse the sample logs at {ui_url} once the server is ready. Press Ctrl-C to stop.");
     tokio::select! {
         result = Box::pin(node::run(loaded)) => result,
         () = generator => Ok(()),

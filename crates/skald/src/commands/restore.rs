@@ -67,7 +67,7 @@ async fn ensure_servers_stopped(config: &Config) -> Result<()> {
         return Ok(());
     }
 
-    println!("checking that no server uses {}", storage.location());
+    outln!("checking that no server uses {}", storage.location());
     let target = stores::open(config, storage, Access::Write).await?;
     let running = presence::find_running(target.store(), crate::node::presence_interval(storage)).await?;
     ensure!(running.is_empty(), "{} servers use the store ({}); {REMEDY}", running.len(), running.join(", "));

@@ -27,7 +27,7 @@ pub(crate) enum RetentionCommand {
 
 pub(crate) async fn run(command: RetentionCommand) -> Result<()> {
     let RetentionCommand::Plan { tenants, args } = command;
-    print!("{}", describe(args.load()?.config, &tenants).await?);
+    skald_cli::write_stdout(&describe(args.load()?.config, &tenants).await?);
     Ok(())
 }
 

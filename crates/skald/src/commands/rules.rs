@@ -76,6 +76,6 @@ pub(crate) fn run(command: RulesCommand) -> Result<ExitCode> {
 
 /// Prints a report, and returns a failure if it contains an error.
 fn print_report(report: &Report, args: &ReportArgs) -> ExitCode {
-    print!("{}", report.render(args.output));
+    skald_cli::write_stdout(&report.render(args.output));
     if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

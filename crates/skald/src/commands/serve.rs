@@ -28,14 +28,14 @@ pub(crate) struct ServeArgs {
 
 pub(crate) fn run(args: &ServeArgs) -> Result<()> {
     if args.list_targets {
-        println!("{}", target::names().join("\n"));
+        outln!("{}", target::names().join("\n"));
         return Ok(());
     }
 
     let loaded = args.config.load()?;
     if args.verify_config {
         node::verify(&loaded.config)?;
-        println!("{}", validation_report(&loaded));
+        outln!("{}", validation_report(&loaded));
         return Ok(());
     }
     if args.print_config {

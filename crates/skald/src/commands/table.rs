@@ -141,7 +141,7 @@ impl TableContext {
 async fn list_files(args: &TableArgs) -> Result<()> {
     let TableContext { config, catalog, tenant } = TableContext::open(args, Access::Read).await?;
     for block in catalog.snapshot(&tenant).await?.blocks.iter() {
-        println!("{}/{tenant}/{}", config.common.storage.location(), block.path);
+        outln!("{}/{tenant}/{}", config.common.storage.location(), block.path);
     }
     Ok(())
 }
@@ -186,10 +186,10 @@ async fn list_fields(args: &TableArgs) -> Result<()> {
 fn print_fields(fields: &BTreeMap<String, FieldStats>, snapshot: &Snapshot) {
     let table_bytes = snapshot.blocks.iter().map(|block| block.size()).sum();
 
-    println!("{:<32} {:>8} {:>12} {:>9} {:>8}", "field", "usage", "bytes", "of table", "blocks");
+    outln!("{:<32} {:>8} {:>12} {:>9} {:>8}", "field", "usage", "bytes", "of table", "blocks");
     for (name, FieldStats { bytes, blocks, usage }) in fields {
         let percent = percentage(*bytes, table_bytes);
-        println!("{name:<32} {:>8} {bytes:>12} {percent:>8.2}% {blocks:>8}", usage.ceil());
+        outln!("{name:<32} {:>8} {bytes:>12} {percent:>8.2}% {blocks:>8}", usage.ceil());
     }
 
     let with_columns = fields.values().filter(|field| field.blocks > 0).count();
@@ -197,7 +197,7 @@ fn print_fields(fields: &BTreeMap<String, FieldStats>, snapshot: &Snapshot) {
     let percent = percentage(bytes, table_bytes);
     // Blocks are flushed at level 0, and compaction writes higher levels.
     let compacted = snapshot.blocks.iter().filter(|block| block.origin.level > 0).count();
-    println!(
+    outln!(
         "{with_columns} fields have columns, using {bytes} bytes ({percent:.2}% of the table). Compaction adds \
          the columns of queried fields: {compacted} of {} blocks are compacted.",
         snapshot.blocks.len()
@@ -215,9 +215,11 @@ async fn roll_back(args: &TableArgs, version: i64) -> Result<()> {
     let now = SystemClock.now().div_euclid(SECOND);
     let outcome = skald_compactor::roll_back(&catalog, &tenant, version, now, delay).await?;
 
-    println!(
+    outln!(
         "table of tenant {tenant} is at version {}: {} blocks added back, {} removed",
-        outcome.version, outcome.added, outcome.removed
+        outcome.version,
+        outcome.added,
+        outcome.removed
     );
     Ok(())
 }
@@ -256,9 +258,11 @@ async fn export(
     };
 
     let exported = catalog.export(&tenant, blocks, &target, &options).await?;
-    println!(
+    outln!(
         "copied {} blocks, {} rows, {} bytes of tenant {tenant} to {destination}",
-        exported.blocks, exported.rows, exported.bytes
+        exported.blocks,
+        exported.rows,
+        exported.bytes
     );
     Ok(())
 }

@@ -24,8 +24,8 @@ pub(crate) struct Server {
     pub(crate) http_listen_port: u16,
     /// Prefix of all HTTP paths, for a proxy that does not strip it.
     pub(crate) http_path_prefix: String,
-    /// Additional host names to accept, for a local reverse proxy that preserves the `Host` header; see [Browser
-    /// requests](security-model.md#browser-requests).
+    /// Host names under which browsers may reach this server, besides IP addresses and private names. `*` allows
+    /// all. See [DNS rebinding](security-model.md#dns-rebinding).
     pub(crate) http_allowed_hosts: Vec<String>,
     /// Origins allowed to send cross-origin requests (CORS), as `https://host:port`. `*` allows all.
     pub(crate) http_allowed_origins: Vec<String>,

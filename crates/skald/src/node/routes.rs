@@ -11,7 +11,7 @@ use axum::response::Redirect;
 use axum::routing::get;
 use futures::future::join_all;
 use skald_api::cluster::{Lifecycle, Members};
-use skald_api::{DeleteApi, Flush, ResultEncoder, ResultEncoderFactory};
+use skald_api::{DeleteApi, Flush, HostCheck, ResultEncoder, ResultEncoderFactory};
 use skald_auth::Auth;
 use skald_cluster::Topology;
 use skald_model::{ResultRows, TenantId};
@@ -82,8 +82,7 @@ fn api_config(config: &Config, address: SocketAddr) -> skald_api::Config {
         lbac_enabled: config.lbac.enabled,
         metrics_open: config.auth.metrics_open,
 
-        // Checking the `Host` header protects an unauthenticated local server from DNS rebinding.
-        check_hosts: address.ip().is_loopback() && !authenticates,
+        host_check: host_check(config, address),
         allowed_hosts: config.server.http_allowed_hosts.clone(),
         allowed_origins: config.server.http_allowed_origins.clone(),
         max_inflight_form_bytes: config.server.max_inflight_form_bytes,
@@ -102,6 +101,18 @@ fn api_config(config: &Config, address: SocketAddr) -> skald_api::Config {
         query_expression_bytes: config.querier.query_expression_bytes as usize,
         compress_responses: config.frontend.compress_responses,
         patterns_enabled: config.pattern_ingester.enabled,
+    }
+}
+
+/// Protects a server without authentication from DNS rebinding, and any server whose host names are listed.
+fn host_check(config: &Config, address: SocketAddr) -> HostCheck {
+    let authenticates = config.auth.is_enabled();
+    if authenticates && config.server.http_allowed_hosts.is_empty() {
+        HostCheck::Off
+    } else if authenticates || !address.ip().is_loopback() {
+        HostCheck::Browsers
+    } else {
+        HostCheck::All
     }
 }
 

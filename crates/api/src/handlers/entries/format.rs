@@ -1,6 +1,7 @@
 //! Output formats of `/api/v1/entries`.
 
 use http::{HeaderMap, header};
+use skald_formats::csv;
 use skald_http::error::ApiError;
 use skald_http::params::Params;
 use skald_model::{EntryLabels, LogEntry, rfc3339};
@@ -91,10 +92,10 @@ fn write_csv_row(out: &mut Vec<u8>, entry: &LogEntry) {
         out.push(b',');
         let mut text = Vec::new();
         json::write_labels(&mut text, labels.as_ref());
-        write_csv_field(out, &text);
+        csv::write_field(out, &text);
     }
     out.push(b',');
-    write_csv_field(out, &entry.line);
+    csv::write_field(out, &entry.line);
 }
 
 fn write_json_object(out: &mut Vec<u8>, entry: &LogEntry) {
@@ -115,23 +116,6 @@ fn write_json_object(out: &mut Vec<u8>, entry: &LogEntry) {
         json::write_labels(out, parsed.as_ref());
     }
     out.push(b'}');
-}
-
-/// Appends a CSV field, quoting it if necessary (RFC 4180).
-fn write_csv_field(out: &mut Vec<u8>, text: &[u8]) {
-    if !text.iter().any(|b| matches!(b, b'"' | b',' | b'\n' | b'\r')) {
-        out.extend_from_slice(text);
-        return;
-    }
-
-    out.push(b'"');
-    for &byte in text {
-        if byte == b'"' {
-            out.push(b'"');
-        }
-        out.push(byte);
-    }
-    out.push(b'"');
 }
 
 #[cfg(test)]

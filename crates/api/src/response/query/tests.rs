@@ -13,7 +13,12 @@ use super::*;
 use crate::response::chunks::CHUNK_BYTES;
 
 fn responder() -> Responder {
-    Responder::new(TenantId::new("t").unwrap(), &QueryMemory::default(), Arc::new(WorkPool::new(1)))
+    Responder::new(
+        TenantId::new("t").unwrap(),
+        Default::default(),
+        &QueryMemory::default(),
+        Arc::new(WorkPool::new(1)),
+    )
 }
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {

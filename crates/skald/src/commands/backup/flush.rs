@@ -93,7 +93,7 @@ async fn flush_cluster(view: &View, tenants: &[String]) -> Result<()> {
     for (index, result) in results.into_iter().enumerate() {
         if let Err(error) = result {
             let name = &*view.ingesters()[index].name;
-            println!("warning: failed to flush ingester {name}: {error:#}");
+            outln!("warning: failed to flush ingester {name}: {error:#}");
             missing.push(index);
             names.push(name);
         }

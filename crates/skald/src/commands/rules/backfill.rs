@@ -54,7 +54,7 @@ pub(super) async fn run(args: &Args) -> Result<ExitCode> {
         }
     }
 
-    println!("{samples} samples written");
+    outln!("{samples} samples written");
     Ok(ExitCode::SUCCESS)
 }
 

@@ -119,16 +119,16 @@ fn print_history(history: &[AlertRecord], format: OutputFormat) -> Result<()> {
     match format {
         OutputFormat::Default => {
             for alert in history {
-                println!("{}", alert.describe());
+                outln!("{}", alert.describe());
             }
 
             let fired = history.iter().filter(|alert| alert.fired_at.is_some()).count();
             let pending = history.len() - fired;
-            println!("{fired} alerts would have fired; {pending} never left the pending state");
+            outln!("{fired} alerts would have fired; {pending} never left the pending state");
         }
         OutputFormat::Jsonl => {
             for alert in history {
-                println!("{}", serde_json::to_string(alert)?);
+                outln!("{}", serde_json::to_string(alert)?);
             }
         }
     }

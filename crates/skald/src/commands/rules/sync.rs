@@ -64,11 +64,11 @@ pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
     let changes =
         diff_groups(&current, &desired, |namespace| !args.keep_others || namespaces.contains(namespace));
     for change in &changes {
-        print!("{}", change.describe());
+        skald_cli::write_stdout(&change.describe());
     }
 
     if mode == Mode::Diff {
-        println!("{} groups differ", changes.len());
+        outln!("{} groups differ", changes.len());
         let should_fail = args.exit_code && !changes.is_empty();
         return Ok(if should_fail { ExitCode::FAILURE } else { ExitCode::SUCCESS });
     }
@@ -76,7 +76,7 @@ pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
     for change in &changes {
         change.apply(&client).await?;
     }
-    println!("{} groups changed", changes.len());
+    outln!("{} groups changed", changes.len());
     Ok(ExitCode::SUCCESS)
 }
 

@@ -64,12 +64,12 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
             Ok(None) => continue,
             // Skip a table that another application wrote, unless the user asked for it by name.
             Err(error @ table::Error::Foreign { .. }) if args.tenant.is_none() => {
-                println!("skipped: {error}");
+                outln!("skipped: {error}");
                 continue;
             }
             Ok(Some(count)) => problems += count,
             Err(error) => {
-                println!("error: {error}");
+                outln!("error: {error}");
                 errors += 1;
             }
         }
@@ -86,8 +86,8 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
             problems == 0,
             "found {problems} problems; run `skald table repair --dry-run` to see the repair plan"
         ),
-        Mode::DryRun => println!("dry run: nothing was changed"),
-        Mode::Repair => println!("repaired {problems} problems"),
+        Mode::DryRun => outln!("dry run: nothing was changed"),
+        Mode::Repair => outln!("repaired {problems} problems"),
     }
     ensure!(corrupt_rules == 0, "{corrupt_rules} rule groups are corrupt");
     Ok(())
@@ -108,7 +108,7 @@ async fn process_table(
 
     // A broken configuration must not prevent a repair.
     let expiry = expiry_rules(config, tenant).unwrap_or_else(|error| {
-        println!("warning: expired entries may be reported as missing: {error:#}");
+        outln!("warning: expired entries may be reported as missing: {error:#}");
         RemovalRules::default()
     });
 
@@ -166,14 +166,14 @@ fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
     for Problem { path, description, remedy } in
         log_problems(report).into_iter().chain(block_problems(report))
     {
-        println!("{tenant}/{path}: {description}");
+        outln!("{tenant}/{path}: {description}");
         if mode != Mode::Check {
-            println!("  repair: {remedy}");
+            outln!("  repair: {remedy}");
         }
     }
 
     let blocks = &report.snapshot().blocks;
-    println!(
+    outln!(
         "table of tenant {tenant} at version {}: {} blocks, {} rows, {} bytes; {} problems",
         report.snapshot().version,
         blocks.len(),
@@ -184,7 +184,7 @@ fn print_report(tenant: &TenantId, report: &CheckReport, mode: Mode) {
 
     if !report.obsolete.is_empty() {
         let bytes: u64 = report.obsolete.iter().map(|file| file.size).sum();
-        println!("{} obsolete files ({bytes} bytes) await vacuum", report.obsolete.len());
+        outln!("{} obsolete files ({bytes} bytes) await vacuum", report.obsolete.len());
     }
 }
 
