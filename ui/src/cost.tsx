@@ -218,19 +218,17 @@ function Savings({ title, query, savings }: { title: string; query: string; savi
           Show lines
         </button>
       </div>
-      {!savings.length && <p class="muted">No collector stage can select these lines.</p>}
+      {!savings.length && <p class="muted">No rule can select these lines.</p>}
       {savings.map(({ action, description, saved_bytes, snippet, cautions }) => (
         <div key={description} class="saving">
           <div class="heading">
             <p>
               <b>{description}.</b> {saved_bytes > 0 && `Saves about ${formatBytes(saved_bytes)}. `}
-              <span class="muted">
-                Add to {action === 'retention' ? "the server's configuration" : "the collector's pipeline"}.
-              </span>
+              <span class="muted">Add to the server's configuration.</span>
             </p>
             <button class="link" onClick={() => copyToClipboard(snippet, 'Snippet')}>
               <Icon name="copy" />
-              Copy {action} {action === 'retention' ? 'rule' : 'stage'}
+              Copy {action} rule
             </button>
           </div>
           {cautions.map((text) => (

@@ -38,7 +38,7 @@ const expectRanking = async (page, names) => {
 }
 
 export default {
-  async 'task: find what fills the disk, and the stage that saves it'({ page }) {
+  async 'task: find what fills the disk, and the rule that saves it'({ page }) {
     const server = await startServer()
     await page.context().grantPermissions(['clipboard-read', 'clipboard-write'])
     for (const isFlushed of [false, true]) {
@@ -53,10 +53,10 @@ export default {
       await screenshot(page, `cost-${isFlushed ? 'flushed' : 'unflushed'}`)
 
       const savings = page.getByRole('region', { name: 'Save on this pattern' })
-      await act(() => savings.getByRole('button', { name: 'Copy drop stage' }).click())
+      await act(() => savings.getByRole('button', { name: 'Copy drop rule' }).click())
       await waitVisible(page.getByText('Snippet copied'))
       const snippet = await page.evaluate(() => navigator.clipboard.readText())
-      expect(/app="media-store".*- drop:.*checksum/s.test(snippet), `the stage drops the checksums: ${snippet}`)
+      expect(/service_name="media-store".*checksum.*action: drop/s.test(snippet), `the rule drops the checksums: ${snippet}`)
     }
   },
 

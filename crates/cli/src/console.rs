@@ -74,6 +74,17 @@ pub fn write_stderr(text: &str) {
     let _ = writeln!(io::stderr(), "{}", sanitize(text.as_bytes()));
 }
 
+/// Asks `question` on standard error, and returns the trimmed line that the user enters.
+///
+/// # Errors
+/// Fails if standard input cannot be read.
+pub fn confirm(question: &str) -> io::Result<String> {
+    write!(io::stderr(), "{} ", sanitize(question.as_bytes()))?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim().to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

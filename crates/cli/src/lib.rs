@@ -1,5 +1,5 @@
-//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `stats`, `push` and
-//! `import`, and for Skald's analyses `patterns` and `compare`.
+//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `stats`, `push`,
+//! `import` and `delete`, and for Skald's analyses `patterns` and `compare`.
 //!
 //! All but the analyses work against Skald and Loki, because the client uses only the HTTP API. It never reads a
 //! data directory or calls Skald's internal services. Queries are paginated and pushes apply backpressure, so
@@ -32,12 +32,14 @@ mod connection;
 mod console;
 mod context;
 mod cost;
+mod delete;
 mod environment;
 mod explain;
 mod files;
 mod flags;
 mod http;
 mod import;
+mod ingestion;
 mod labels;
 mod mcp;
 mod metric;
@@ -63,7 +65,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 pub use connection::{Connection, CredentialFlags};
-pub use console::{write_stderr, write_stdout};
+pub use console::{confirm, write_stderr, write_stdout};
 pub use flags::TimeFlags;
 pub use http::Client;
 pub use session::Session;
@@ -102,6 +104,12 @@ pub enum Command {
     Push(push::Args),
     /// Copy a time range of logs from another Loki-compatible server.
     Import(import::Args),
+    /// Preview, create, list and cancel delete requests.
+    #[command(subcommand)]
+    Delete(delete::Command),
+    /// Preview the rules that mask, drop and sample incoming logs.
+    #[command(subcommand)]
+    Ingestion(ingestion::Command),
 }
 
 /// Runs `command` to completion on a new Tokio runtime and returns the process exit code.
@@ -170,6 +178,8 @@ impl Command {
             Command::Mcp(args) => &args.connection,
             Command::Push(args) => &args.connection,
             Command::Import(args) => &args.connection,
+            Command::Delete(command) => command.connection(),
+            Command::Ingestion(ingestion::Command::Preview(args)) => &args.connection,
         }
     }
 
@@ -183,6 +193,8 @@ impl Command {
             Command::Compare(args) => compare::run(args, session).await?,
             Command::Cost(args) => cost::run(args, session).await?,
             Command::Runs(args) => runs::run(args, session).await?,
+            Command::Delete(command) => delete::run(command, session).await?,
+            Command::Ingestion(ingestion::Command::Preview(args)) => ingestion::run(args, session).await?,
             Command::Mcp(_) => mcp::run(session).await?,
             Command::Query(args) => return query::run(args, session).await,
             Command::Push(args) => return push::run(args, session).await,

@@ -3,14 +3,15 @@
 //! The entry point is [`Distributor`], which implements [`skald_rpc::Distributor`]. For each push it:
 //!
 //! 1. resolves labels to stream IDs, validates the entries, and detects their log [level](skald_formats::level),
-//! 2. applies the tenant's ingestion rate limit and shards high-volume streams,
-//! 3. sends each ingester the streams for which it is a replica.
+//! 2. masks, drops and samples entries by the tenant's [ingestion rules](skald_ingestion_rules),
+//! 3. applies the tenant's ingestion rate limit and shards high-volume streams,
+//! 4. sends each ingester the streams for which it is a replica.
 //!
 //! # Guarantees
 //!
 //! A push is acknowledged only when every stream is on a write quorum of ingesters or, with
 //! [`Config::write_through`], committed to the table. The exceptions are the invalid and throttled entries,
-//! which the result lists by their index in the push.
+//! which the result lists by their index in the push, and those that a rule discards.
 //!
 //! The distributor has no durable state: its caches and rate counters can be lost at any time. It does not
 //! decode HTTP requests, and it leaves per-stream limits and deduplication to the ingesters.
@@ -181,7 +182,8 @@ impl Distributor {
         prepared: &Arc<PreparedLimits>,
         now: Timestamp,
     ) -> Result<ValidatedPush> {
-        if validation_cost(&push) <= MAX_INLINE_BYTES {
+        // The regular expressions and parsers of a rule can be slow.
+        if validation_cost(&push) <= MAX_INLINE_BYTES && prepared.limits.ingestion_rules.is_empty() {
             return validate::validate(push, &self.stream_cache, tenant, prepared, now);
         }
 
@@ -278,6 +280,7 @@ impl skald_rpc::Distributor for Distributor {
         self.metrics.record_rejections(tenant, &validated.rejections);
         self.metrics.record_truncated(tenant, validated.truncated_lines, validated.truncated_bytes);
         if validated.lines() == 0 {
+            self.metrics.record_rules(tenant, prepared.rules()?, &validated.applied);
             return Ok(validated.rejections.build(Rejections::default(), limits));
         }
 
@@ -287,6 +290,7 @@ impl skald_rpc::Distributor for Distributor {
             self.sharder.shard_streams(tenant, &mut validated.batch, &limits.shard_streams, now);
         }
         self.metrics.record_received(tenant, validated.lines(), validated.bytes);
+        self.metrics.record_rules(tenant, prepared.rules()?, &validated.applied);
 
         let stamp = self.new_stamp(now.div_euclid(SECOND), imported);
         let replicated =
@@ -296,9 +300,11 @@ impl skald_rpc::Distributor for Distributor {
             self.metrics.append_failures.inc();
         }
 
-        // Validation and sharding keep the order of the entries, so the indexes that the ingesters rejected can
+        // Validation, rules and sharding keep the order of the entries, so the indexes that the ingesters rejected can
         // be mapped back to indexes in the client's push.
-        Ok(validated.rejections.build(replicated?, limits))
+        let mut replicated = replicated?;
+        replicated.restore_indexes(&validated.applied.dropped);
+        Ok(validated.rejections.build(replicated, limits))
     }
 }
 

@@ -7,8 +7,10 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prometheus::core::Collector as _;
 use prometheus::{IntCounter, IntCounterVec, Registry};
 use rustc_hash::FxHashSet;
+use skald_ingestion_rules::{Applied, RuleSet};
 use skald_model::time::TimestampExt;
 use skald_model::{Push, TenantId, Timestamp};
 use skald_rpc::DiscardReason;
@@ -27,6 +29,8 @@ const MAX_TENANTS: usize = 10_000;
 const RATE_LIMITED: &str = "rate_limited";
 const BLOCKED: &str = "blocked_ingestion";
 
+const RULE_LABELS: [&str; 3] = ["tenant", "rule", "action"];
+
 pub(crate) struct Metrics {
     tenants: Mutex<TenantTracker>,
     bytes_received: IntCounterVec,
@@ -35,6 +39,8 @@ pub(crate) struct Metrics {
     discarded_bytes: IntCounterVec,
     mutated_samples: IntCounterVec,
     mutated_bytes: IntCounterVec,
+    rule_entries: IntCounterVec,
+    rule_bytes: IntCounterVec,
     pub(crate) append_failures: IntCounter,
     pub(crate) replication: ReplicationMetrics,
 }
@@ -108,6 +114,16 @@ impl Metrics {
                 "Bytes removed from modified entries, by reason.",
                 &["reason", "tenant"],
             )?,
+            rule_entries: factory.counter_vec(
+                "skald_ingestion_rule_entries_total",
+                "Entries that an ingestion rule has masked or discarded.",
+                &RULE_LABELS,
+            )?,
+            rule_bytes: factory.counter_vec(
+                "skald_ingestion_rule_bytes_total",
+                "Bytes of the text that an ingestion rule has masked, or of the lines that it has discarded.",
+                &RULE_LABELS,
+            )?,
             append_failures: factory.counter(
                 "loki_distributor_ingester_append_failures_total",
                 "Pushes that failed to replicate to enough ingesters.",
@@ -132,6 +148,22 @@ impl Metrics {
         for tenant in &evicted {
             self.remove_counters(tenant.as_str());
         }
+        if !evicted.is_empty() {
+            self.remove_rule_counters(&evicted.iter().map(TenantId::as_str).collect());
+        }
+    }
+
+    /// Finds the counters by their labels, because the rules that they belong to may be gone.
+    fn remove_rule_counters(&self, tenants: &FxHashSet<&str>) {
+        for metric in self.rule_entries.collect().iter().flat_map(|family| family.get_metric()) {
+            let value =
+                |name| metric.get_label().iter().find(|pair| pair.name() == name).map(|pair| pair.value());
+            let labels = RULE_LABELS.map(|name| value(name).unwrap_or_default());
+            if tenants.contains(labels[0]) {
+                let _ = self.rule_entries.remove_label_values(&labels);
+                let _ = self.rule_bytes.remove_label_values(&labels);
+            }
+        }
     }
 
     fn remove_counters(&self, tenant: &str) {
@@ -155,6 +187,15 @@ impl Metrics {
         // Loki's labels other than `tenant` have constant values.
         self.bytes_received.with_label_values(&[tenant, "", "false", "", "loki"]).inc_by(bytes);
         self.lines_received.with_label_values(&[tenant, "false", ""]).inc_by(lines);
+    }
+
+    /// Also creates the counters of the rules that have matched nothing, so that they show as 0.
+    pub(crate) fn record_rules(&self, tenant: &TenantId, rules: &RuleSet, applied: &Applied) {
+        for (rule, count) in rules.rules().iter().zip(&applied.counts) {
+            let labels = [tenant.as_str(), &rule.name, rule.action.as_str()];
+            self.rule_entries.with_label_values(&labels).inc_by(count.entries);
+            self.rule_bytes.with_label_values(&labels).inc_by(count.bytes);
+        }
     }
 
     pub(crate) fn record_rate_limited(&self, tenant: &TenantId, lines: u64, bytes: u64) {

@@ -1,4 +1,4 @@
-//! Tenant limits preprocessed for validation, with parsed policy selectors and a level detector.
+//! Tenant limits preprocessed for validation, with parsed policy selectors, a level detector and compiled rules.
 //!
 //! As in Loki, a *policy* is a named group of a tenant's streams (`policy_stream_mapping`). It can have its
 //! own enforced labels, and its ingestion can be blocked.
@@ -10,8 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_formats::level::LevelDetector;
+use skald_ingestion_rules::{InvalidRule, RuleSet};
 use skald_model::label_text::parse_selector;
-use skald_model::{LabelsRef, Limits, Selector, Timestamp};
+use skald_model::{Error, LabelsRef, Limits, Selector, Timestamp};
 
 /// Configuration key for streams that match no policy.
 const NO_POLICY: &str = "*";
@@ -24,6 +25,8 @@ pub(crate) struct PreparedLimits {
     pub(crate) limits: Arc<Limits>,
     /// `None` if level detection is disabled for the tenant.
     pub(crate) level_detector: Option<LevelDetector>,
+    /// Configuration validation rejects invalid rules. If the limits bypassed it, pushes fail rather than go unmasked.
+    rules: Result<RuleSet, InvalidRule>,
     /// Sorted by descending priority.
     policies: Vec<PolicySelector>,
     /// Lazily built result of [`Self::for_imports`].
@@ -43,7 +46,8 @@ impl PreparedLimits {
         let detect_levels = limits.discover_log_levels && limits.allow_structured_metadata;
         let level_detector = detect_levels.then(|| LevelDetector::new(&limits));
         let policies = parse_policies(&limits);
-        Self { level_detector, policies, limits, import_limits: OnceLock::new() }
+        let rules = RuleSet::new(&limits.ingestion_rules, limits.mask_credentials);
+        Self { level_detector, rules, policies, limits, import_limits: OnceLock::new() }
     }
 
     /// Returns relaxed limits for imported entries, which another store has already accepted. No entry is
@@ -68,6 +72,11 @@ impl PreparedLimits {
             };
             Arc::new(Self::new(Arc::new(limits)))
         })
+    }
+
+    /// Returns the tenant's ingestion rules.
+    pub(crate) fn rules(&self) -> skald_model::Result<&RuleSet> {
+        self.rules.as_ref().map_err(|error| Error::internal(error.to_string()))
     }
 
     /// Returns the highest-priority policy whose selector matches `labels`.

@@ -7,8 +7,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use skald_formats::level::{DETECTED_LEVEL, Level, add_detected_levels};
+use skald_ingestion_rules::{Applied, Leftovers};
 use skald_model::batch::Entries;
-use skald_model::limits::PushDecoding;
+use skald_model::limits::{PushDecoding, RuleAction};
 use skald_model::time::TimestampExt as _;
 use skald_model::{
     Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp, rfc3339,
@@ -29,6 +30,8 @@ pub(crate) struct ValidatedPush {
     pub(crate) truncated_lines: u64,
     /// Total bytes removed from truncated lines.
     pub(crate) truncated_bytes: u64,
+    /// What the ingestion rules have done to the valid entries.
+    pub(crate) applied: Applied,
 }
 
 impl ValidatedPush {
@@ -38,7 +41,7 @@ impl ValidatedPush {
     }
 }
 
-/// Resolves the streams of a push and filters out the entries that violate the limits.
+/// Resolves the streams of a push, filters out the entries that violate the limits, and applies the ingestion rules.
 ///
 /// # Errors
 ///
@@ -78,7 +81,7 @@ pub(crate) fn validate(
         }
     }
 
-    Ok(validator.finish(prepared))
+    validator.finish(prepared)
 }
 
 /// Filters the entries of one push in place.
@@ -162,7 +165,13 @@ impl<'a> Validator<'a> {
         self.levels.push(stream.level);
     }
 
-    fn finish(mut self, prepared: &PreparedLimits) -> ValidatedPush {
+    fn finish(mut self, prepared: &PreparedLimits) -> Result<ValidatedPush> {
+        // Only Loki's protobuf keeps its compressed form, and it has no fields that are ignored.
+        let is_whole = self.entries.compressed.is_some()
+            && self.kept == self.refs.len()
+            && self.truncated.ranges.is_empty();
+        let leftovers = if is_whole { Leftovers::None } else { Leftovers::Possible };
+
         self.refs.truncate(self.kept);
         self.entries.refs = self.refs;
         let mut batch = Batch { streams: self.streams, entries: self.entries };
@@ -175,13 +184,21 @@ impl<'a> Validator<'a> {
             add_detected_levels(&mut batch, &self.levels, detector);
         }
 
-        ValidatedPush {
+        // Rules run last, so that they can select by `detected_level`.
+        let rules = prepared.rules()?;
+        let applied = rules.apply(&mut batch, leftovers)?;
+        let discarding =
+            rules.rules().iter().zip(&applied.counts).filter(|(rule, _)| rule.action != RuleAction::Mask);
+        let dropped_bytes: u64 = discarding.map(|(_, count)| count.bytes).sum();
+
+        Ok(ValidatedPush {
             batch,
             rejections: self.rejections,
-            bytes: self.kept_bytes,
+            bytes: self.kept_bytes.saturating_sub(dropped_bytes),
             truncated_lines: self.truncated.ranges.len() as u64,
             truncated_bytes: self.truncated.removed_bytes,
-        }
+            applied,
+        })
     }
 }
 

@@ -280,6 +280,11 @@ pub struct HttpResponse {
 }
 
 impl HttpResponse {
+    /// Returns the headers of the response.
+    pub fn headers(&self) -> &HeaderMap {
+        self.inner.headers()
+    }
+
     /// Returns the next chunk of the body, or `None` at its end. This method is cancel safe.
     ///
     /// # Errors

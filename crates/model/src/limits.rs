@@ -1,6 +1,7 @@
 //! Per-tenant limits with Loki's names.
 
 mod behavior;
+mod ingestion;
 mod otlp;
 mod policy;
 mod rate;
@@ -15,6 +16,7 @@ use skald_secret::Secret;
 pub use self::behavior::{
     Behavior, Dialect, Enforcement, LevelDetection, MetadataPrecision, PushDecoding, StepAlignment,
 };
+pub use self::ingestion::{IngestionRule, RuleAction};
 pub use self::otlp::{AttributeRule, OtlpAction, OtlpConfig, ResourceAttributes};
 pub use self::policy::{BlockedQuery, PolicySelector, RateStrategy, ShardStreams};
 pub use self::rate::{RateLimit, TokenBucket};
@@ -112,6 +114,12 @@ pub struct Limits {
     pub otlp_config: OtlpConfig,
     /// Accept [out-of-order entries](limits.md#late-entries).
     pub unordered_writes: bool,
+    /// Mask [API keys, tokens and passwords](masking.md#built-in-masks) in lines and structured metadata before they are
+    /// stored. Skald only.
+    pub mask_credentials: bool,
+    /// [Rules that mask, drop or sample entries](masking.md) before they are stored, as
+    /// `[{name, query, action, regex, rate}]`. Skald only.
+    pub ingestion_rules: Vec<IngestionRule>,
 
     /// Maximum `limit` of a log query.
     pub max_entries_limit_per_query: usize,
@@ -298,6 +306,8 @@ impl Default for Limits {
             policy_enforced_labels: BTreeMap::new(),
             otlp_config: OtlpConfig::default(),
             unordered_writes: true,
+            mask_credentials: false,
+            ingestion_rules: Vec::new(),
 
             max_entries_limit_per_query: 5000,
             max_query_length: Duration::ZERO,

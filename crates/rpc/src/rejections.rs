@@ -52,6 +52,18 @@ impl Rejections {
         self.retryable_error = later.retryable_error.or(self.retryable_error.take());
     }
 
+    /// Accounts for entries that an earlier stage has removed without rejecting them. `removed` has their indexes before
+    /// the removal, ascending.
+    pub fn restore_indexes(&mut self, removed: &[usize]) {
+        let mut removed = removed.iter().peekable();
+        for reason in std::mem::take(&mut self.reasons) {
+            while removed.next_if_eq(&&self.reasons.len()).is_some() {
+                self.reasons.push(None);
+            }
+            self.reasons.push(reason);
+        }
+    }
+
     /// Reports the entries that were rejected for `reason` as stored.
     pub fn suppress(&mut self, reason: DiscardReason) {
         for slot in &mut self.reasons {

@@ -102,15 +102,14 @@ impl Part<'_> {
         *self.is_evidence.get_or_init(|| examples.any(|line| skald_diagnosis::is_evidence(&line)))
     }
 
-    /// Returns the fraction of the lines for which `matches` returns `true`. It also receives the labels of the
-    /// line's stream, if they are known.
-    pub(super) fn fraction(&self, matches: impl Fn(&[u8], Option<&Labels>) -> bool) -> f64 {
+    /// Returns the fraction of the lines for which `matches` returns `true`.
+    pub(super) fn fraction(&self, matches: impl Fn(&[u8]) -> bool) -> f64 {
         let results: Vec<bool> = if self.sample.is_empty() {
-            self.stats.examples.iter().map(|example| matches(&example.line, None)).collect()
+            self.stats.examples.iter().map(|example| matches(&example.line)).collect()
         } else {
             let stride = self.sample.len().div_ceil(MAX_CHECKED_LINES);
             let sampled = self.sample.iter().step_by(stride);
-            sampled.map(|entry| matches(&entry.line, Some(&entry.stream))).collect()
+            sampled.map(|entry| matches(&entry.line)).collect()
         };
         results.iter().filter(|matches| **matches).count() as f64 / results.len().max(1) as f64
     }

@@ -1,45 +1,42 @@
 //! Rules that save stored bytes, as configuration that is ready to copy.
 //!
-//! Rules apply to a group of streams. A rule is either a shorter retention period, or a pipeline stage with
-//! which the collector drops or samples lines. To estimate what a stage saves and what it loses by mistake, its
+//! Rules apply to a group of streams. A rule is either a shorter retention period, or an ingestion rule that
+//! drops or samples lines. To estimate what such a rule saves and what it loses by mistake, its
 //! condition is run on the sampled lines of each *part* of the group: the lines of one pattern and level.
 
 use std::collections::BTreeSet;
+use std::hash::BuildHasher as _;
 use std::time::Duration;
 
+use rustc_hash::FxBuildHasher;
 use serde::Serialize;
 use skald_logql::syntax::quote;
 use skald_logql::units::format_bytes;
+use skald_model::limits::RuleAction;
 use skald_model::retention::Retention;
 use skald_model::time::{DAY, duration, nanos};
-use skald_model::{Labels, Limits, MatchOp, Matcher, Selector};
+use skald_model::{Labels, Limits, Selector};
 use skald_patterns::{MinedPattern, Pattern};
 use skald_regex::{Mode, Regex};
 
 use super::breakdown::{Breakdown, Part};
 use super::selectors::without_internal_labels;
 
-/// The fraction of lines that a `sampling` stage keeps.
+/// The fraction of lines that a sampling rule keeps.
 const SAMPLING_RATE: f64 = 0.1;
 /// A more readable condition is preferred if it matches this fraction of what the exact one does.
 const MIN_READABLE_COVERAGE: f64 = 0.95;
-/// Losing a line by mistake is this many times worse than keeping one.
-const MISTAKE_WEIGHT: f64 = 100.0;
-/// A stage excludes at most this many overlapping patterns, to stay readable. If more overlap, the stage excludes
+/// A rule excludes at most this many overlapping patterns, to stay readable. If more overlap, the rule excludes
 /// none, and carries a caution that it also matches other lines.
 const MAX_EXCLUSIONS: usize = 3;
+/// How much of the name of a group goes into the name of a rule.
+const MAX_GROUP_NAME_CHARS: usize = 32;
 /// The retention periods to suggest, in days. The first that is shorter than the current one applies.
 const RETENTION_DAYS: [i64; 3] = [7, 3, 1];
 /// Ways to match a masked value, from narrow to wide. The first two keep a line that has `nan` in place of a number.
 const VALUE_EXPRESSIONS: [&str; 3] = [r"\d\S*", r"\S*\d\S*", ".+"];
-/// Common ways in which a line declares the level debug or trace: a field, a word in capitals, and brackets.
-const DEBUG_EXPRESSIONS: [&str; 3] = [
-    r#"(?i)\b(level|lvl|severity|levelname)"?\s*[:=]\s*"?(debug|trace)\b"#,
-    r"^.{0,80}\b(DEBUG|TRACE|DBG)\b",
-    r"(?i)^.{0,80}\[(debug|trace) *\]",
-];
-/// A line that has a higher level, and only mentions debug or trace after it.
-const HIGHER_LEVEL_FIRST: &str = r"(?is)(^[IWEF]\d{4} |\b(info?|notice|warn(ing)?|wrn|err(or)?|crit(ical)?|fatal|ftl|panic)\b).*\b(debug|trace|dbg)\b";
+/// Selects the debug lines. The distributor detects the level before it applies rules.
+const DEBUG_FILTER: &str = r#"| detected_level=~"debug|trace""#;
 
 /// A configuration change and its expected effect.
 #[derive(Debug, Serialize)]
@@ -50,8 +47,7 @@ pub struct Saving {
     pub description: String,
     /// The stored bytes of the time range that the change would have saved.
     pub saved_bytes: u64,
-    /// YAML for the server's configuration with [`Action::Retention`], and otherwise items of the collector's
-    /// `pipeline_stages`.
+    /// YAML for the server's configuration.
     pub snippet: String,
     /// What the change would lose that the user may not expect.
     pub cautions: Vec<String>,
@@ -61,25 +57,25 @@ pub struct Saving {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// A `drop` stage.
+    /// An ingestion rule that drops lines.
     Drop,
-    /// A `sampling` stage.
+    /// An ingestion rule that samples lines.
     Sampling,
     /// A `retention_stream` rule.
     Retention,
 }
 
-/// Suggests collector stages for one group.
+/// Suggests ingestion rules for one group.
 pub(super) struct Advisor<'a> {
     pub(super) breakdown: &'a Breakdown<'a>,
-    /// The group's streams as the collector sees them. Each selector needs its own `match` stage.
-    pub(super) selectors: Vec<Selector>,
+    pub(super) selector: Selector,
+    pub(super) limits: &'a Limits,
 }
 
-/// The entries of a group that a stage applies to. The default is all of them.
+/// The entries of a group that a rule applies to. The default is all of them.
 #[derive(Default)]
 struct Condition {
-    label: Option<Matcher>,
+    is_debug_only: bool,
     line: Option<Regex>,
     except: Vec<Regex>,
 }
@@ -98,10 +94,6 @@ struct Effect {
 }
 
 impl Effect {
-    fn score(&self) -> f64 {
-        self.intended_bytes - MISTAKE_WEIGHT * self.other_bytes
-    }
-
     fn approximates(&self, exact: &Self) -> bool {
         self.other_bytes <= exact.other_bytes
             && self.intended_bytes >= MIN_READABLE_COVERAGE * exact.intended_bytes
@@ -109,8 +101,7 @@ impl Effect {
 }
 
 impl Advisor<'_> {
-    /// Returns the stages that drop and sample `mined`, the pattern at `index`. Returns none if the collector cannot
-    /// select its lines.
+    /// Returns the rules that drop and sample `mined`, the pattern at `index`. Returns none if no filter selects its lines.
     pub(super) fn for_pattern(&self, index: usize, mined: &MinedPattern) -> Vec<Saving> {
         let conditions = Condition::for_pattern(mined).into_iter();
         let mut effects = conditions.map(|condition| self.effect(condition, |part| part.pattern == index));
@@ -126,15 +117,13 @@ impl Advisor<'_> {
         ]
     }
 
-    /// Returns the stages that drop the debug lines of `streams`, if they have any, and that sample all lines.
-    pub(super) fn for_group(&self, streams: &BTreeSet<Labels>, limits: &Limits) -> Vec<Saving> {
+    /// Returns the rules that drop the debug lines of the group, if it has any, and that sample all its lines.
+    pub(super) fn for_group(&self) -> Vec<Saving> {
         let mut savings = Vec::new();
-        let best = Condition::for_debug_level(streams, limits)
-            .into_iter()
-            .map(|condition| self.effect(condition, |part| matches!(part.level, "debug" | "trace")))
-            .filter(|effect| effect.score() > 0.0)
-            .max_by(|a, b| a.score().total_cmp(&b.score()));
-        savings.extend(best.map(|effect| self.saving(Action::Drop, "Drop debug lines", &effect)));
+        let debug = self.effect(Condition { is_debug_only: true, ..Condition::default() }, is_debug);
+        if debug.intended_bytes > 0.0 {
+            savings.push(self.saving(Action::Drop, "Drop debug lines", &debug));
+        }
 
         let all = self.effect(Condition::default(), |_| true);
         savings.push(self.saving(Action::Sampling, "Keep 10% of all lines", &all));
@@ -144,7 +133,7 @@ impl Advisor<'_> {
     fn effect(&self, condition: Condition, is_intended: impl Fn(&Part<'_>) -> bool) -> Effect {
         let mut effect = Effect { condition, ..Effect::default() };
         for part in &self.breakdown.parts {
-            let fraction = part.fraction(|line, stream| effect.condition.matches(line, stream));
+            let fraction = effect.condition.fraction(part);
             let bytes = part.stored_bytes * fraction;
             if is_intended(part) {
                 effect.intended_bytes += bytes;
@@ -176,12 +165,16 @@ impl Advisor<'_> {
             cautions.push(format!("This also matches about {bytes} of other lines."));
         }
 
+        if !self.limits.ingestion_rules.is_empty() {
+            cautions.push("Add the rule to the existing ones in ingestion_rules.".to_owned());
+        }
+
         let discarded = if action == Action::Sampling { 1.0 - SAMPLING_RATE } else { 1.0 };
         Saving {
             action,
             description: description.to_owned(),
             saved_bytes: ((effect.intended_bytes + effect.other_bytes) * discarded) as u64,
-            snippet: self.selectors.iter().map(|selector| effect.condition.stage(action, selector)).collect(),
+            snippet: effect.condition.rule(action, &self.selector),
             cautions,
         }
     }
@@ -206,64 +199,57 @@ impl Condition {
             }
         }
         let line = compile(&to_regex(&mined.pattern))?;
-        Some(Self { label: None, line: Some(line), except })
+        Some(Self { is_debug_only: false, line: Some(line), except })
     }
 
-    /// Returns candidate conditions for debug lines. The collector runs before `detected_level` is added, so the
-    /// conditions test the labels and the text from which the distributor would detect the level.
-    fn for_debug_level(streams: &BTreeSet<Labels>, limits: &Limits) -> Vec<Self> {
-        let mut conditions = Vec::new();
-        for name in &limits.log_level_fields {
-            if streams.iter().any(|stream| stream.get(name).is_some())
-                && let Ok(matcher) = Matcher::new(name, MatchOp::Match, "(?i)debug|trace")
-            {
-                conditions.push(Self { label: Some(matcher), ..Self::default() });
-            }
+    /// Returns the fraction of the lines of `part` that meet the condition.
+    fn fraction(&self, part: &Part<'_>) -> f64 {
+        if self.is_debug_only {
+            return if is_debug(part) { 1.0 } else { 0.0 };
         }
-        conditions.extend(DEBUG_EXPRESSIONS.into_iter().filter_map(Self::debug_lines));
-        conditions
-    }
-
-    fn debug_lines(expression: &str) -> Option<Self> {
-        Some(Self {
-            label: None,
-            line: Some(compile(expression)?),
-            except: vec![compile(HIGHER_LEVEL_FIRST)?],
+        part.fraction(|line| {
+            self.line.as_ref().is_none_or(|regex| regex.is_match(line))
+                && !self.except.iter().any(|regex| regex.is_match(line))
         })
     }
 
-    fn matches(&self, line: &[u8], stream: Option<&Labels>) -> bool {
-        if let Some(matcher) = &self.label {
-            let value = stream.and_then(|labels| labels.get(&matcher.name));
-            if !value.is_some_and(|value| matcher.matches(value)) {
-                return false;
-            }
-        }
-        self.line.as_ref().is_none_or(|regex| regex.is_match(line))
-            && !self.except.iter().any(|regex| regex.is_match(line))
-    }
-
-    /// Returns the `match` stage that applies `action` to the entries of `selector` that meet the condition.
-    fn stage(&self, action: Action, selector: &Selector) -> String {
-        let matchers = selector.matchers.iter().chain(&self.label).cloned().collect();
-        let mut query = Selector::new(matchers).to_string();
-        let line = self.line.as_ref().map(Regex::pattern);
-        if action == Action::Sampling
-            && let Some(text) = line
-        {
-            query += &format!(" |~ {}", quote(text));
+    /// Returns the configuration that applies `action` to the entries of `selector` that meet the condition.
+    fn rule(&self, action: Action, selector: &Selector) -> String {
+        let mut query = selector.to_string();
+        if let Some(regex) = &self.line {
+            query += &format!(" |~ {}", quote(regex.pattern()));
         }
         for regex in &self.except {
             query += &format!(" !~ {}", quote(regex.pattern()));
         }
+        if self.is_debug_only {
+            query += &format!(" {DEBUG_FILTER}");
+        }
 
-        let body = match (action, line) {
-            (Action::Sampling, _) => format!("stages:\n      - sampling:\n          rate: {SAMPLING_RATE}"),
-            (_, Some(text)) => format!("stages:\n      - drop:\n          expression: {}", yaml_string(text)),
-            (_, None) => "action: drop".to_owned(),
-        };
-        format!("- match:\n    selector: {}\n    {body}\n", yaml_string(&query))
+        let is_sampling = action == Action::Sampling;
+        let action = if is_sampling { RuleAction::Sample } else { RuleAction::Drop }.as_str();
+        let name = rule_name(action, selector, &query);
+        let rate = if is_sampling { format!("      rate: {SAMPLING_RATE}\n") } else { String::new() };
+        format!(
+            "limits_config:\n  ingestion_rules:\n    - name: {name}\n      query: {}\n      action: {action}\n{rate}",
+            yaml_string(&query)
+        )
     }
+}
+
+fn is_debug(part: &Part<'_>) -> bool {
+    matches!(part.level, "debug" | "trace")
+}
+
+/// Returns a name such as `drop-checkout-5f3a`, which differs from those of the other suggestions.
+fn rule_name(action: &str, selector: &Selector, query: &str) -> String {
+    let value = selector.matchers.last().map_or("", |matcher| &*matcher.value);
+    let group: String = value
+        .chars()
+        .filter(|c| c.is_ascii_alphanumeric() || "-_".contains(*c))
+        .take(MAX_GROUP_NAME_CHARS)
+        .collect();
+    format!("{action}-{group}-{:04x}", FxBuildHasher.hash_one(query) as u16)
 }
 
 fn compile(expression: &str) -> Option<Regex> {
@@ -368,19 +354,6 @@ mod tests {
         fn yaml_strings_round_trip(text in r#"(?s)(.|['"\\ #:\x00-\x20\x7f-\xa0\u2028\u2029\ufeff\uffff]){0,20}"#) {
             let parsed: Vec<String> = skald_config::yaml::from_str(&format!("- {}", yaml_string(&text))).unwrap();
             prop_assert_eq!(parsed, [text]);
-        }
-    }
-
-    #[test]
-    fn debug_drops_spare_higher_levels() {
-        let conditions = DEBUG_EXPRESSIONS.map(|text| Condition::debug_lines(text).unwrap());
-        let is_dropped = |line: &str| conditions.iter().any(|c| c.matches(line.as_bytes(), None));
-        for line in ["ERROR crashed, set LOG_LEVEL=DEBUG", "level=warn try level=debug", "[info] saw [debug]"]
-        {
-            assert!(!is_dropped(line), "{line}");
-        }
-        for line in ["12:00 DEBUG no ERROR", "level=debug error=none", "[trace] polled"] {
-            assert!(is_dropped(line), "{line}");
         }
     }
 

@@ -1,8 +1,4 @@
 //! Scans one group, to find the cost of its patterns and the rules that would reduce it.
-//!
-//! The collector does not see labels that the server derives, so a rule for the collector needs selectors of
-//! its own. These start as *candidates*, and are then narrowed to exclude the *overlapping* streams of other
-//! groups that they also match.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -12,11 +8,10 @@ use skald_model::time::TimestampExt;
 use skald_model::{Cancellation, Error, Labels, Result, Selector, TimeRange};
 use skald_patterns::Mined;
 use skald_rpc::memory::RequestMemory;
-use skald_rpc::tasks::StreamStats;
 
 use super::breakdown::Breakdown;
 use super::savings::{Advisor, RetentionChange};
-use super::selectors::{self, Candidate};
+use super::selectors;
 use super::{Detail, Group, PatternCost, Request, Saving, Size, volumes};
 use crate::{Analyzer, Selection, Summaries, patterns};
 
@@ -32,9 +27,6 @@ struct Scan {
     group: Group,
     selector: Selector,
     summaries: Summaries,
-    streams: BTreeSet<Labels>,
-    /// Selectors for `streams` as the collector sees them.
-    candidates: Vec<Candidate>,
     retention: Option<RetentionChange>,
 }
 
@@ -45,34 +37,21 @@ pub(super) async fn run(analyzer: &Analyzer, request: Request, group: Group) -> 
     let summaries = patterns::summarize_with_sample(analyzer, &selection).await?;
     let scan = analyzer.compute(move |_| Scan::new(request, group, selector, summaries)).await?;
 
-    let overlapping = scan.overlapping_streams(analyzer).await?;
     let expired_bytes = scan.expired_bytes(analyzer).await?;
 
     let memory = analyzer.memory.clone();
-    analyzer
-        .compute(move |cancellation| scan.finish(&overlapping, expired_bytes, &memory, cancellation))
-        .await
+    analyzer.compute(move |cancellation| scan.finish(expired_bytes, &memory, cancellation)).await
 }
 
 impl Scan {
     fn new(request: Request, group: Group, selector: Selector, summaries: Summaries) -> Result<Self> {
         let streams: BTreeSet<Labels> =
             summaries.groups.iter().flat_map(|(_, summary)| summary.sample.streams().into_keys()).collect();
-        let candidates = selectors::for_collector(&selector, &streams, &request.limits)?;
 
         let current =
             Retention::from_limits(&request.limits).map_err(|error| Error::internal(error.to_string()))?;
         let retention = RetentionChange::new(&current, &streams);
-        Ok(Self { request, group, selector, summaries, streams, candidates, retention })
-    }
-
-    /// Returns the streams that the candidates match, which may belong to other groups.
-    async fn overlapping_streams(&self, analyzer: &Analyzer) -> Result<Vec<StreamStats>> {
-        let queries: Vec<_> = self.candidates.iter().filter_map(Candidate::overlap_query).collect();
-        if queries.is_empty() {
-            return Ok(Vec::new());
-        }
-        analyzer.frontend.series(analyzer.metadata_request(self.request.range, queries)).await
+        Ok(Self { request, group, selector, summaries, retention })
     }
 
     /// Returns the stored bytes of the time range that are older than the suggested retention period.
@@ -90,23 +69,19 @@ impl Scan {
     }
 
     fn finish(
-        mut self,
-        overlapping: &[StreamStats],
+        self,
         expired_bytes: u64,
         memory: &RequestMemory,
         cancellation: &Cancellation,
     ) -> Result<Scanned> {
-        let selectors = self.take_collector_selectors(overlapping)?;
         let mined = patterns::mine_groups(&self.summaries.groups, cancellation)?;
         let breakdown = Breakdown::new(&mined, &self.summaries.groups, self.group.size, cancellation)?;
-        let advisor = selectors.map(|selectors| Advisor { breakdown: &breakdown, selectors });
+        let selector = selectors::without_internal_labels(&self.selector);
+        let advisor = Advisor { breakdown: &breakdown, selector, limits: &self.request.limits };
 
-        let rows = self.pattern_costs(&mined, &breakdown, advisor.as_ref(), memory, cancellation)?;
-        let warnings = self.warnings(&breakdown, advisor.as_ref());
-        let mut savings = match &advisor {
-            Some(advisor) => advisor.for_group(&self.streams, &self.request.limits),
-            None => Vec::new(),
-        };
+        let rows = self.pattern_costs(&mined, &breakdown, &advisor, memory, cancellation)?;
+        let warnings = self.warnings(&breakdown);
+        let mut savings = advisor.for_group();
         savings.extend(self.retention_saving(expired_bytes));
 
         let detail =
@@ -114,21 +89,12 @@ impl Scan {
         Ok(Scanned { detail, warnings })
     }
 
-    /// Returns `None` if the collector cannot tell the group from the other `overlapping` streams.
-    fn take_collector_selectors(&mut self, overlapping: &[StreamStats]) -> Result<Option<Vec<Selector>>> {
-        let labels = overlapping.iter().map(|stream| &stream.labels);
-        self.candidates
-            .drain(..)
-            .map(|candidate| candidate.finish(labels.clone(), &self.request.limits))
-            .collect()
-    }
-
     /// Returns the patterns with the most stored bytes.
     fn pattern_costs(
         &self,
         mined: &Mined,
         breakdown: &Breakdown<'_>,
-        advisor: Option<&Advisor<'_>>,
+        advisor: &Advisor<'_>,
         memory: &RequestMemory,
         cancellation: &Cancellation,
     ) -> Result<Vec<PatternCost>> {
@@ -145,7 +111,7 @@ impl Scan {
                 query: format!("{} {}", self.group.query, patterns::filter(pattern)),
                 level: patterns::main_level(pattern, &self.summaries.groups).to_owned(),
                 size,
-                savings: advisor.map(|advisor| advisor.for_pattern(index, pattern)).unwrap_or_default(),
+                savings: advisor.for_pattern(index, pattern),
             };
 
             let snippet_bytes: usize = row.savings.iter().map(|saving| saving.snippet.capacity()).sum();
@@ -164,14 +130,10 @@ impl Scan {
         Some(change.saving(&self.selector, &self.request.limits, bytes_per_nanosecond, expired_bytes))
     }
 
-    fn warnings(&self, breakdown: &Breakdown<'_>, advisor: Option<&Advisor<'_>>) -> Vec<String> {
+    fn warnings(&self, breakdown: &Breakdown<'_>) -> Vec<String> {
         let mut warnings = patterns::warnings(&self.summaries);
         warnings.extend(breakdown.warning());
 
-        if advisor.is_none() {
-            warnings
-                .push("no collector stages are suggested: they would also match other services".to_owned());
-        }
         if selectors::without_internal_labels(&self.selector).matchers.len() < self.selector.matchers.len() {
             warnings.push(
                 "rules cannot select labels that start with __, so they may match more streams".to_owned(),

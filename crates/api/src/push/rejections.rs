@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skald_http::error::{ErrorMessage, HandlerResult};
 use skald_http::response::json_response;
+use skald_ingestion_rules::credentials;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Kind, TenantId, Timestamp, rfc3339};
 use skald_rpc::Rejections;
@@ -91,6 +92,8 @@ pub(super) fn note_entries(request: &RequestContext, rejections: &Rejections) {
 
 impl Notes {
     fn add(&self, reason: &'static str, example: &str) {
+        // The example is logged, and may quote a malformed record, which no ingestion rule has seen.
+        let example = credentials::mask(&example[..example.floor_char_boundary(2 * MAX_EXAMPLE_BYTES)]);
         let example = &example[..example.floor_char_boundary(MAX_EXAMPLE_BYTES)];
         self.0.lock().entry(reason).or_insert_with(|| example.trim_end().to_owned());
     }

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 use skald_config::units;
+use skald_ingestion_rules::RuleSet;
 use skald_model::label_text::parse_selector;
 use skald_model::limits::Enforcement;
 use skald_model::{Limits, Retention};
@@ -315,6 +316,8 @@ fn deserialize_limits(map: &Map<String, Value>) -> Result<Limits> {
         let Some(slot) = candidate.get_mut(key) else { continue };
         let default = std::mem::replace(slot, value.clone());
         if let Err(error) = Limits::deserialize(&candidate) {
+            // A rule may quote the text that it masks.
+            ensure!(key != "ingestion_rules", "{key}: {error}; expected a list of {{name, query, action}}");
             bail!("invalid value {value} for {key}: {error}; expected a value like {default}");
         }
     }
@@ -345,6 +348,7 @@ fn validate(limits: &Limits) -> Result<()> {
     }
 
     Retention::from_limits(limits)?;
+    RuleSet::new(&limits.ingestion_rules, limits.mask_credentials)?;
     let status = limits.block_ingestion_status_code;
     if !(200..600).contains(&status) {
         bail!("invalid block_ingestion_status_code: expected 200 to 599, got {status}");

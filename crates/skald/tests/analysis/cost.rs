@@ -1,13 +1,13 @@
 //! `/api/v1/cost` and `skald cost`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
 
 use super::url;
-use crate::support::{Server, assert_contains, list_files, now, run, skald};
+use crate::support::{Server, assert_contains, list_files, now, run};
 
 const MILLISECOND: i64 = SECOND / 1000;
 
@@ -98,23 +98,20 @@ fn deleted_entries_are_not_blamed() {
     assert_contains(&report["warnings"].to_string(), &["delete request", "300 stored lines"]);
 }
 
-/// Returns the lines that the collector keeps of a stream with `labels`, when its pipeline is `stages`.
-fn collect(stages: &str, labels: &Value, lines: &[String]) -> Vec<String> {
-    let dir = tempfile::tempdir().unwrap();
-    let config = dir.path().join("config.yaml");
-    let input = dir.path().join("input");
-    let head =
-        "server: {disable: true}\nclients: [{url: 'http://127.0.0.1:1/loki/api/v1/push'}]\nscrape_configs:\n";
-    let job = format!("- job_name: test\n  static_configs: [{{labels: {labels}}}]\n  pipeline_stages:\n");
-    let stages: Vec<_> = stages.lines().map(|line| format!("    {line}\n")).collect();
-    fs::write(&config, format!("{head}{job}{}", stages.concat())).unwrap();
-    fs::write(&input, lines.join("\n")).unwrap();
-    let mut command =
-        skald(&["collect", &format!("-config.file={}", config.display()), "-dry-run", "-stdin"]);
-    let output = command.stdin(File::open(input).unwrap()).output().unwrap();
-    assert!(output.status.success(), "{stages:?}: {output:?}");
-    let printed = String::from_utf8(output.stdout).unwrap();
-    printed.lines().filter_map(|row| Some(row.splitn(3, '\t').nth(2)?.to_owned())).collect()
+/// Returns what a server with the configuration of `saving` stores of `lines`, in each of the `streams`.
+fn stored<const N: usize>(saving: &Value, streams: [&Value; N], lines: &[String]) -> [Vec<String>; N] {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&config, saving["snippet"].as_str().unwrap()).unwrap();
+    let (_dir, server) = Server::start_temp(&["--config.file", config.path().to_str().unwrap()]);
+
+    let mut start = now() - 600 * SECOND;
+    streams.map(|labels| {
+        start += 60 * SECOND;
+        server.push_lines(labels, start, MILLISECOND, lines);
+        let range =
+            [("query", "{}"), ("start", &start.to_string()), ("direction", "forward"), ("format", "text")];
+        server.get(&url("/api/v1/entries", &range)).1.lines().map(str::to_owned).collect()
+    })
 }
 
 #[test]
@@ -137,30 +134,28 @@ fn snippets_do_what_they_say() {
     server.push_lines(&other, now() - 10 * DAY, MILLISECOND, ["started"]);
     let detail = &cost(server.flush(), &[])["detail"];
     assert_eq!(detail["value"], NAME);
-    let snippet = |saving: &Value| saving["snippet"].as_str().unwrap().to_owned();
 
     let blobs = &detail["patterns"][0];
     let drop = &blobs["savings"][0];
     let sampling = &blobs["savings"][1];
     assert_eq!((&blobs["lines"], &drop["cautions"]), (&json!(200), &json!([])), "{detail}");
     assert!(number(&drop["saved_bytes"]) > 0.7 * number(&detail["stored_bytes"]), "{detail}");
-    assert_eq!(collect(&snippet(drop), &labels, &lines), without("blob"));
-    assert_eq!(collect(&snippet(drop), &other, &lines), lines);
-    let (sampled, rest): (Vec<_>, Vec<_>) =
-        collect(&snippet(sampling), &labels, &lines).into_iter().partition(|line| line.contains("blob"));
+    assert_eq!(stored(drop, [&labels, &other], &lines), [without("blob"), lines.clone()]);
+    let [kept] = stored(sampling, [&labels], &lines);
+    let (sampled, rest): (Vec<_>, Vec<_>) = kept.into_iter().partition(|line| line.contains("blob"));
     assert_eq!(rest, without("blob"));
     assert!(sampled.len() < 100);
     let errors = detail["patterns"].as_array().unwrap().iter().find(|p| p["level"] == "error").unwrap();
     assert_contains(&errors["savings"][0]["cautions"].to_string(), &["error lines"]);
 
     let [debug, all, retention] = &detail["savings"].as_array().unwrap()[..] else { panic!("{detail}") };
-    assert_eq!(collect(&snippet(debug), &labels, &lines), without("level=debug"));
-    assert!(collect(&snippet(all), &labels, &lines).len() < 250);
+    assert_eq!(stored(debug, [&labels], &lines), [without("level=debug")]);
+    assert!(stored(all, [&labels], &lines)[0].len() < 250);
     assert_contains(&all["cautions"].to_string(), &["error lines"]);
 
     assert_eq!(retention["saved_bytes"], detail["stored_bytes"]);
     let config = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&config, snippet(retention)).unwrap();
+    fs::write(&config, retention["snippet"].as_str().unwrap()).unwrap();
     server.terminate();
     let server = Server::start(dir.path(), &["--config.file", config.path().to_str().unwrap()]);
     assert_eq!(ranking(&cost(&server, &[])), ["other"]);
@@ -173,7 +168,7 @@ fn dropping_losses_has_a_caution_and_a_short_expression() {
     server.push_lines(&json!({"app": "a"}), now() - 600 * SECOND, MILLISECOND, lines);
     let drop = &cost(&server, &[])["detail"]["patterns"][0]["savings"][0];
     assert_contains(&drop["cautions"].to_string(), &["Curves"]);
-    assert_contains(drop["snippet"].as_str().unwrap(), &[r"'^step=\d\S* loss=\d\S* lr=\d\S*$'"]);
+    assert_contains(drop["snippet"].as_str().unwrap(), &[r"`^step=\d\S* loss=\d\S* lr=\d\S*$`"]);
 }
 
 #[test]
@@ -185,8 +180,8 @@ fn drops_debug_lines_by_their_label() {
     server.push_lines(&debug, now() - SECOND, 1, &lines);
     server.push_lines(&info, now() - SECOND, 1, &lines);
     let report = cost(&server, &[]);
-    let snippet = report["detail"]["savings"][0]["snippet"].as_str().unwrap();
-    assert_eq!([&debug, &info].map(|labels| collect(snippet, labels, &lines).len()), [0, 1], "{snippet}");
+    let saving = &report["detail"]["savings"][0];
+    assert_eq!(stored(saving, [&debug, &info], &lines).map(|kept| kept.len()), [0, 1], "{saving}");
 }
 
 #[test]
@@ -211,6 +206,6 @@ fn selects_groups_and_names_bad_parameters() {
 
     let output = run(&["cost", "--addr", &format!("http://{}", server.address())]);
     let expected =
-        ["STORED", "not flushed yet", r#"Patterns of {service_name="uploads"}"#, r#"'{app="uploads"}'"#];
+        ["STORED", "not flushed yet", r#"Patterns of {service_name="uploads"}"#, "ingestion_rules:"];
     assert_contains(&String::from_utf8(output.stdout).unwrap(), &expected);
 }

@@ -1,0 +1,224 @@
+//! `skald delete`: previews, creates, lists and cancels delete requests.
+
+use std::io::{IsTerminal as _, Write as _};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use http::{HeaderMap, Method};
+use serde::Deserialize;
+use skald_logql::Expr;
+use skald_model::time::SECOND;
+use skald_model::{Direction, TimeRange};
+
+use crate::connection::Connection;
+use crate::console::confirm;
+use crate::flags::{OutputFormat, TimeFlags};
+use crate::http::RetryMode;
+use crate::output::{DisplayFlags, Printer};
+use crate::pagination::{Pager, fetch_next_page};
+use crate::patterns::{ReportFormat, cell};
+use crate::reporter::format_quantity;
+use crate::response::{self, QueryResult};
+use crate::session::Session;
+use crate::table::{Align, write_table};
+use crate::time::format_exact;
+
+const PATH: &str = "/loki/api/v1/delete";
+const REQUEST_ID_HEADER: &str = "x-delete-request-id";
+/// The number of entries that a preview shows.
+const EXAMPLES: u64 = 10;
+const MILLISECOND: i64 = SECOND / 1000;
+
+/// A subcommand of `skald delete`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Count the entries that a request would delete, and show the newest. Changes nothing.
+    Preview(Selection),
+    /// Delete entries. Shows the preview and asks first.
+    Create {
+        #[command(flatten)]
+        selection: Selection,
+        /// Do not preview and do not ask; needs no read permission
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// List the delete requests and their progress.
+    List(ListArgs),
+    /// Cancel a request, which makes its entries visible again.
+    Cancel(CancelArgs),
+}
+
+/// The entries of a request.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Selection {
+    /// A LogQL log query, such as '{app="checkout"} |= "card="'. Needs --since or --from
+    query: String,
+    #[command(flatten)]
+    times: TimeFlags,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `skald delete list`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ListArgs {
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", default_value = "default")]
+    output: ReportFormat,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `skald delete cancel`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct CancelArgs {
+    /// The ID of the request
+    id: String,
+    /// Cancel even if some of its entries are gone for good
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// A listed request. Times are in Unix seconds.
+#[derive(Deserialize)]
+struct Request {
+    request_id: String,
+    start_time: f64,
+    end_time: f64,
+    created_at: f64,
+    query: String,
+    status: String,
+    warning: Option<String>,
+}
+
+impl Command {
+    pub(crate) fn connection(&self) -> &Connection {
+        match self {
+            Self::Preview(selection) | Self::Create { selection, .. } => &selection.connection,
+            Self::List(args) => &args.connection,
+            Self::Cancel(args) => &args.connection,
+        }
+    }
+}
+
+pub(crate) async fn run(command: &Command, mut session: Session) -> Result<()> {
+    match command {
+        Command::Preview(selection) => preview(&mut session, selection).await?,
+        Command::Create { selection, yes: true } => create(&mut session, selection).await?,
+        Command::Create { selection, yes: false } => {
+            preview(&mut session, selection).await?;
+            ensure!(
+                std::io::stdin().is_terminal(),
+                "nothing was deleted; pass --yes to delete without a question"
+            );
+            let answer = skald_runtime::blocking(|| confirm("Delete these entries? [y/N]")).await??;
+            ensure!(matches!(answer.as_str(), "y" | "yes"), "nothing was deleted");
+            create(&mut session, selection).await?;
+        }
+        Command::List(args) => list(&mut session, args).await?,
+        Command::Cancel(CancelArgs { id, force, .. }) => {
+            let parameters = [("request_id", id.clone()), ("force", force.to_string())];
+            session.client.request(Method::DELETE, PATH, &parameters, HeaderMap::new(), Vec::new()).await?;
+            session.reporter.info(&format!("cancelled delete request {id}"));
+        }
+    }
+    session.out.flush().context("failed to write")
+}
+
+impl Selection {
+    /// Validates the query and returns the time range. Neither is guessed, because a deletion soon becomes final.
+    fn range(&self, session: &Session) -> Result<TimeRange> {
+        let Expr::Log(_) = skald_logql::parse(&self.query).context("expected a LogQL log query")? else {
+            bail!("expected a log query, got a metric query");
+        };
+        ensure!(
+            self.times.since.is_some() || self.times.from.is_some(),
+            "say from when to delete, for example with --since 7d or --from 2026-03-01"
+        );
+        self.times.range(session.now)
+    }
+}
+
+async fn preview(session: &mut Session, selection: &Selection) -> Result<()> {
+    let range = selection.range(session)?;
+    let mut pager = Pager::new(Direction::Backward, range, EXAMPLES, EXAMPLES);
+    if let Some(page) =
+        fetch_next_page(&session.client, &mut pager, &selection.query, &[], RetryMode::FailFast).await?
+        && let QueryResult::Streams(streams) = response::parse(&page.body)?.data
+    {
+        let entries = pager.accept(page.request, response::flatten_streams(streams));
+        let mut printer = Printer::new(OutputFormat::Default, DisplayFlags::default(), session.use_color);
+        printer.write(&mut session.out, &entries).context("failed to write")?;
+    }
+
+    let entries = format_quantity(count(session, &selection.query, range).await?, "entry", "entries");
+    writeln!(
+        session.out,
+        "would delete {entries} from {} to {}",
+        format_exact(range.start),
+        format_exact(range.end)
+    )
+    .and_then(|()| session.out.flush())
+    .context("failed to write")
+}
+
+/// Counts the entries of `query`. The start of `range` is rounded down to a whole number of milliseconds before its end.
+async fn count(session: &Session, query: &str, range: TimeRange) -> Result<u64> {
+    let milliseconds = range.end.abs_diff(range.start).div_ceil(MILLISECOND as u64);
+    // A request also deletes the entries that a parser fails on. The line break ends a comment.
+    let query =
+        format!("sum(count_over_time({query}\n| drop __error__, __error_details__ [{milliseconds}ms]))");
+
+    // A range aggregation includes its end and excludes its start.
+    let parameters = [("query", query), ("time", (range.end - 1).to_string())];
+    let body = session.client.get("/loki/api/v1/query", &parameters).await?;
+    let QueryResult::Vector(series) = response::parse(&body)?.data else {
+        bail!("unexpected response: expected a vector");
+    };
+    Ok(series.iter().map(|series| series.value.count()).sum())
+}
+
+async fn create(session: &mut Session, selection: &Selection) -> Result<()> {
+    let range = selection.range(session)?;
+    let mut form = vec![("query", selection.query.clone()), ("start", format_exact(range.start))];
+    // Without an end, the server also covers the senders whose clocks are ahead. Its end is inclusive.
+    if selection.times.to.is_some() {
+        form.push(("end", format_exact(range.end - 1)));
+    }
+
+    let headers = session.client.post_form(PATH, &form).await?;
+    let ids = headers.get(REQUEST_ID_HEADER).and_then(|ids| ids.to_str().ok()).unwrap_or_default();
+    for id in ids.split_terminator(',') {
+        writeln!(session.out, "{id}").context("failed to write")?;
+    }
+    session.reporter.info(
+        "the entries are hidden, and will be erased; until then, `skald delete cancel ID` brings them back",
+    );
+    Ok(())
+}
+
+async fn list(session: &mut Session, args: &ListArgs) -> Result<()> {
+    let body = session.client.get(PATH, &[]).await?;
+    if args.output == ReportFormat::Json {
+        return session.out.write_all(&body).context("failed to write");
+    }
+
+    let requests: Vec<Request> =
+        serde_json::from_slice(&body).context("unexpected response: expected a list of delete requests")?;
+    if requests.is_empty() {
+        session.reporter.info("no delete requests");
+        return Ok(());
+    }
+
+    let time = |seconds: f64| skald_model::rfc3339::format_seconds((seconds as i64).saturating_mul(SECOND));
+    let mut rows = Vec::new();
+    for Request { request_id, start_time, end_time, created_at, query, status, warning } in requests {
+        if let Some(warning) = warning {
+            session.reporter.warn(&format!("warning: request {request_id}: {warning}"));
+        }
+        rows.push([request_id, status, time(created_at), time(start_time), time(end_time), cell(&query)]);
+    }
+    write_table(&mut session.out, ["ID", "STATUS", "CREATED", "FROM", "TO", "QUERY"], &rows, [Align::Left; 6])
+        .context("failed to write")
+}

@@ -1,0 +1,350 @@
+//! Credentials that are known by their name, in the notations that logs have:
+//!
+//! ```text
+//! API_KEY=…    api_key: …    "apiKey": "…"    \"apiKey\":\"…\"    ('API_KEY', '…')    --api-key …    ?api_key=…
+//! ```
+//!
+//! A name alone says little, because `token` and `key` are everyday words in machine learning. So the name decides
+//! what the value must look like.
+
+use std::ops::Range;
+
+use memchr::memmem;
+
+use super::values::{is_placeholder, is_random, is_word, run, short_run};
+
+/// Only this many bytes at the end of a name count.
+const MAX_NAME_BYTES: usize = 64;
+/// The most bytes that follow an anchor in a name, as `ord` follows `assw`.
+const MAX_NAME_SUFFIX_BYTES: usize = 3;
+const MIN_PASSWORD_BYTES: usize = 4;
+const MIN_HEADER_VALUE_BYTES: usize = 8;
+
+/// The ends of the names of secrets that people choose.
+const PASSWORD_NAMES: [&str; 6] =
+    ["password", "passwd", "passphrase", "secretkey", "secretaccesskey", "clientsecret"];
+/// The words before `token` that make it a position or an ID.
+const PUBLIC_TOKENS: [&str; 12] = [
+    "next",
+    "page",
+    "pagination",
+    "continue",
+    "continuation",
+    "resume",
+    "sync",
+    "idempotency",
+    "request",
+    "lock",
+    "fencing",
+    "cluster",
+];
+/// The words before `key` that make it a secret.
+const SECRET_KEYS: [&str; 14] = [
+    "api",
+    "access",
+    "account",
+    "app",
+    "auth",
+    "encryption",
+    "license",
+    "master",
+    "private",
+    "signing",
+    "storage",
+    "subscription",
+    "wandb",
+    "kaggle",
+];
+/// The words before `_KEY` that make an environment variable harmless.
+const PUBLIC_KEYS: [&str; 9] =
+    ["public", "pub", "gpg", "host", "cache", "object", "s3", "partition", "idempotency"];
+const SECRET_SIGNATURES: [&str; 4] = ["amz", "goog", "oauth", "access"];
+const AUTHORIZATION_SCHEMES: [&str; 5] = ["basic ", "bearer ", "token ", "apikey ", "negotiate "];
+
+/// What the value of a name must look like to be masked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Expected {
+    /// Anything but a placeholder.
+    Password,
+    /// Generated text.
+    Random,
+    /// A scheme and a value.
+    Authorization,
+}
+
+/// What stands between a name and its value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Separator {
+    /// Nothing but an assignment has this form.
+    Assignment,
+    /// `name: value`, which may also be a sentence.
+    Colon,
+    /// Spaces or a comma, which are usually not an assignment.
+    Weak,
+}
+
+/// The start of a value.
+struct Value<'a> {
+    separator: Separator,
+    /// The opening quote with its backslashes, or empty.
+    quote: &'a [u8],
+    /// The text from the value on.
+    rest: &'a [u8],
+}
+
+/// Finds the value of the name that contains `anchor`.
+pub(super) fn locate(text: &[u8], anchor: Range<usize>) -> Option<Range<usize>> {
+    let suffix = &text[anchor.end..text.len().min(anchor.end + MAX_NAME_SUFFIX_BYTES)];
+    let name_end = anchor.end + run(suffix, |byte| byte.is_ascii_alphabetic()).len();
+    let value = Value::parse(&text[name_end..])?;
+
+    let before = &text[name_end.saturating_sub(MAX_NAME_BYTES)..name_end];
+    let name_length = before.iter().rev().take_while(|byte| is_name_byte(**byte)).count();
+    let (before, name) = before.split_at(before.len() - name_length);
+    // A path, as in `/etc/passwd:ro`.
+    if before.ends_with(b"/") && value.separator != Separator::Assignment {
+        return None;
+    }
+
+    let name = Name::new(name);
+    let is_url_parameter = matches!(before, [.., b'?' | b'&']);
+    let expected = if is_url_parameter && name.is("signature") { Expected::Random } else { name.expected()? };
+    let secret = value.secret(&name, expected)?;
+
+    let start = text.len() - value.rest.len();
+    Some(start + secret.start..start + secret.end)
+}
+
+/// Finds the secret in the `value` of a field that is called `name`.
+pub(super) fn locate_in_field(name: &[u8], value: &[u8]) -> Option<Range<usize>> {
+    match Name::new(&name[name.len().saturating_sub(MAX_NAME_BYTES)..]).expected()? {
+        Expected::Password => is_password(value).then_some(0..value.len()),
+        Expected::Random => random_value(value),
+        Expected::Authorization => authorization(value),
+    }
+}
+
+fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_-.".contains(&byte)
+}
+
+/// A name as it was written, and its letters and digits in lowercase.
+struct Name<'a> {
+    text: &'a [u8],
+    letters: [u8; MAX_NAME_BYTES],
+    length: usize,
+}
+
+impl<'a> Name<'a> {
+    fn new(text: &'a [u8]) -> Self {
+        let mut name = Self { text, letters: [0; MAX_NAME_BYTES], length: 0 };
+        for byte in text.iter().filter(|byte| byte.is_ascii_alphanumeric()) {
+            name.letters[name.length] = byte.to_ascii_lowercase();
+            name.length += 1;
+        }
+        name
+    }
+
+    fn is(&self, word: &str) -> bool {
+        self.letters[..self.length] == *word.as_bytes()
+    }
+
+    /// Returns `true` for a name in the style of an environment variable.
+    fn is_variable(&self) -> bool {
+        // The `n` is that of an escaped line break.
+        let own = self.text.strip_prefix(b"n").unwrap_or(self.text);
+        !own.iter().any(u8::is_ascii_lowercase)
+    }
+
+    fn is_flag(&self) -> bool {
+        self.text.starts_with(b"--")
+    }
+
+    /// Returns `None` if this is not the name of a secret.
+    fn expected(&self) -> Option<Expected> {
+        let letters = &self.letters[..self.length];
+        let ends_with_any =
+            |text: &[u8], words: &[&str]| words.iter().any(|word| text.ends_with(word.as_bytes()));
+
+        if ends_with_any(letters, &PASSWORD_NAMES) {
+            return Some(Expected::Password);
+        }
+        if letters.ends_with(b"authorization") {
+            return Some(Expected::Authorization);
+        }
+
+        let is_secret = if let Some(qualifier) = letters.strip_suffix(b"token") {
+            !ends_with_any(qualifier, &PUBLIC_TOKENS)
+        } else if let Some(qualifier) = letters.strip_suffix(b"key") {
+            let is_secret_variable =
+                self.text.ends_with(b"_KEY") && self.is_variable() && !ends_with_any(qualifier, &PUBLIC_KEYS);
+            is_secret_variable || ends_with_any(qualifier, &SECRET_KEYS)
+        } else if let Some(qualifier) = letters.strip_suffix(b"signature") {
+            ends_with_any(qualifier, &SECRET_SIGNATURES)
+        } else {
+            ends_with_any(letters, &["secret", "bearer"])
+        };
+        is_secret.then_some(Expected::Random)
+    }
+}
+
+impl<'a> Value<'a> {
+    /// Parses what follows a name. Returns `None` if that is no separator.
+    fn parse(after_name: &'a [u8]) -> Option<Self> {
+        let name_quote = leading_quote(after_name);
+        let rest = &after_name[name_quote.len()..];
+        let rest = skip_colors(rest.strip_prefix(b"]").unwrap_or(rest));
+        let spaced = skip_spaces(rest);
+
+        let (separator, rest) = match spaced {
+            [b'=', b'=', ..] | [b':', b':', ..] => return None,
+            [b'=', b'>', rest @ ..] | [b'=', rest @ ..] | [b'%', b'3', b'D' | b'd', rest @ ..] => {
+                (Separator::Assignment, rest)
+            }
+            [b':', rest @ ..] => (Separator::Colon, rest),
+            [b',', rest @ ..] if !name_quote.is_empty() => match skip_value_key(rest) {
+                Some(rest) => (Separator::Assignment, rest),
+                None => (Separator::Weak, rest),
+            },
+            [b'%', b'2', b'0', rest @ ..] => (Separator::Weak, rest),
+            // Tables of arguments have dots between a name and its value.
+            _ if spaced.len() < rest.len() => (Separator::Weak, skip(spaced, |byte| byte == b'.')),
+            _ => return None,
+        };
+
+        let unspaced = skip_colors(rest);
+        let rest = skip_spaces(unspaced);
+        let is_bytes_literal = rest.starts_with(b"b") && !leading_quote(&rest[1..]).is_empty();
+        let rest = &rest[usize::from(is_bytes_literal)..];
+        let quote = leading_quote(rest);
+
+        // In `password= user=ada`, the value is empty. In `"password": null` or `"password": {`, it is not a string.
+        let is_empty = after_name.starts_with(b"=") && unspaced.starts_with(b" ");
+        if is_empty || (!name_quote.is_empty() && quote.is_empty() && separator != Separator::Assignment) {
+            return None;
+        }
+        let is_quoted_pair = separator == Separator::Colon && !name_quote.is_empty();
+        let separator = if is_quoted_pair { Separator::Assignment } else { separator };
+        Some(Self { separator, quote, rest: &rest[quote.len()..] })
+    }
+
+    /// Returns the position of the secret in `self.rest`.
+    fn secret(&self, name: &Name<'_>, expected: Expected) -> Option<Range<usize>> {
+        if self.separator == Separator::Weak && !name.is_flag() {
+            // A sentence has `secret 3f9a…` for the ID of one.
+            let is_unambiguous =
+                expected != Expected::Random || name.is("bearer") || name.text.contains(&b'_');
+            return if expected == Expected::Authorization {
+                authorization(self.rest)
+            } else {
+                random_value(self.rest).filter(|_| is_unambiguous)
+            };
+        }
+
+        match expected {
+            Expected::Password if self.quote.is_empty() => self.bare_password(name),
+            Expected::Password => self.quoted_password(),
+            Expected::Random => random_value(self.rest),
+            Expected::Authorization => authorization(self.rest),
+        }
+    }
+
+    fn quoted_password(&self) -> Option<Range<usize>> {
+        // Within a string that is quoted itself, each of the value's own escapes has more backslashes than its quotes.
+        let mut length = 0;
+        while length < self.rest.len() && !self.rest[length..].starts_with(self.quote) {
+            let backslashes = run(&self.rest[length..], |byte| byte == b'\\').len();
+            length = self.rest.len().min(length + backslashes + 1);
+        }
+
+        // An unmatched quote ends a string that has only the name, as in `input("Password: ")`.
+        let password = &self.rest[..length];
+        let is_string_end = matches!(password, [b',' | b'}' | b')' | b']' | b' ' | b'\n', ..]);
+        (!is_string_end && is_password(password)).then_some(0..length)
+    }
+
+    fn bare_password(&self, name: &Name<'_>) -> Option<Range<usize>> {
+        // A dump of the environment has no delimiters, and does not escape those in a password.
+        let delimiters: &[u8] = if name.is_variable() { b"\"'\\" } else { b"\"'\\&,;)" };
+        let is_part = |byte: u8| byte > b' ' && !delimiters.contains(&byte);
+        let password = short_run(self.rest, is_part);
+
+        let is_sentence = self.separator == Separator::Colon && !name.is_variable() && is_word(password);
+        let is_next_flag = self.separator == Separator::Weak && password.starts_with(b"-");
+        if !is_password(password) || is_sentence || is_next_flag || is_source_code(password) {
+            return None;
+        }
+        Some(0..run(self.rest, is_part).len())
+    }
+}
+
+fn is_password(value: &[u8]) -> bool {
+    value.len() >= MIN_PASSWORD_BYTES && !is_placeholder(value)
+}
+
+/// Returns `true` for what a traceback shows after `password=`, such as `self.password` or `config[`.
+fn is_source_code(value: &[u8]) -> bool {
+    let identifier = run(value, |byte| byte.is_ascii_alphabetic() || b"_.".contains(&byte));
+    let lowercase = identifier.to_ascii_lowercase();
+    match value.get(identifier.len()) {
+        Some(b'(' | b'[') => is_word(identifier),
+        Some(_) => false,
+        None => ["password", "secret_"].iter().any(|word| {
+            memmem::find(&lowercase, word.as_bytes())
+                .is_some_and(|at| at == 0 || b"_.".contains(&lowercase[at - 1]))
+        }),
+    }
+}
+
+fn is_key_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_-+/=.~%:".contains(&byte)
+}
+
+fn random_value(text: &[u8]) -> Option<Range<usize>> {
+    let inspected = short_run(text, is_key_byte);
+    let is_url = memmem::find(inspected, b"://").is_some();
+    (!is_url && is_random(inspected)).then(|| 0..run(text, is_key_byte).len())
+}
+
+/// Finds the value of an `Authorization` header, after its scheme.
+fn authorization(text: &[u8]) -> Option<Range<usize>> {
+    let has_scheme =
+        |scheme: &&str| text.get(..scheme.len()).is_some_and(|s| s.eq_ignore_ascii_case(scheme.as_bytes()));
+    let Some(scheme) = AUTHORIZATION_SCHEMES.into_iter().find(has_scheme) else { return random_value(text) };
+
+    let rest = &text[scheme.len()..];
+    let inspected = short_run(rest, is_key_byte);
+    let is_secret =
+        inspected.len() >= MIN_HEADER_VALUE_BYTES && !is_word(inspected) && !is_placeholder(inspected);
+    is_secret.then(|| scheme.len()..scheme.len() + run(rest, is_key_byte).len())
+}
+
+/// Returns the quote with which `text` starts, together with the backslashes that escape it.
+fn leading_quote(text: &[u8]) -> &[u8] {
+    let backslashes = short_run(text, |byte| byte == b'\\').len();
+    if matches!(text.get(backslashes), Some(b'"' | b'\'')) { &text[..=backslashes] } else { &[] }
+}
+
+/// Skips the `"value":` of `{"name": "API_KEY", "value": …}`, the form of a variable in a pod.
+fn skip_value_key(text: &[u8]) -> Option<&[u8]> {
+    let text = skip_spaces(text);
+    let quote = leading_quote(text);
+    text[quote.len()..].strip_prefix(b"value")?.strip_prefix(quote)?.strip_prefix(b":")
+}
+
+fn skip(text: &[u8], is_skipped: impl Fn(u8) -> bool) -> &[u8] {
+    &text[short_run(text, is_skipped).len()..]
+}
+
+fn skip_spaces(text: &[u8]) -> &[u8] {
+    skip(text, |byte| matches!(byte, b' ' | b'\t'))
+}
+
+fn skip_colors(mut text: &[u8]) -> &[u8] {
+    while let Some(parameters) = text.strip_prefix(b"\x1b[")
+        && let Some(rest) = skip(parameters, |byte| byte.is_ascii_digit() || byte == b';').strip_prefix(b"m")
+    {
+        text = rest;
+    }
+    text
+}

@@ -1,0 +1,146 @@
+//! The keys are generated, so that this file has none that a scanner would report.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::MASK;
+
+const LETTERS: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+const ALPHANUMERIC: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789";
+const BASE64: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+/";
+const BASE64_URL: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
+const BASE32: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+const HEX: &str = "0123456789abcdef";
+
+/// The usual variable of a key, its prefix, and the alphabet and length of its body.
+const KEYS: [(&str, &str, &str, usize); 16] = [
+    ("HF_TOKEN", "hf_", LETTERS, 34),
+    ("WANDB_API_KEY", "", HEX, 40),
+    ("WANDB_API_KEY", "local-", HEX, 40),
+    ("AWS_ACCESS_KEY_ID", "AKIA", BASE32, 16),
+    ("AWS_SECRET_ACCESS_KEY", "", BASE64, 40),
+    ("AWS_SESSION_TOKEN", "Fwo", BASE64, 400),
+    ("GOOGLE_API_KEY", "AIza", BASE64_URL, 35),
+    ("AZURE_STORAGE_KEY", "", BASE64, 86),
+    ("AZURE_CLIENT_SECRET", "abc8Q~", BASE64_URL, 34),
+    ("OPENAI_API_KEY", "sk-proj-", BASE64_URL, 156),
+    ("DATABRICKS_TOKEN", "dapi", HEX, 32),
+    ("GITHUB_TOKEN", "ghp_", ALPHANUMERIC, 36),
+    ("CI_JOB_TOKEN", "glpat-", BASE64_URL, 20),
+    ("KAGGLE_KEY", "", HEX, 32),
+    ("MLFLOW_TRACKING_TOKEN", "eyJhbGciOiJIUzI1NiJ9.eyJ", BASE64_URL, 80),
+    ("MLFLOW_TRACKING_PASSWORD", "", ALPHANUMERIC, 24),
+];
+
+/// `NAME` stands for the variable, `name` for the same in lowercase, and `@` for the key.
+const NOTATIONS: [&str; 16] = [
+    "NAME=@",
+    "PATH=/bin\\nNAME=@\\nHOME=/root",
+    "+ export NAME='@'",
+    "level=info name=@ step=1",
+    "\x1b[36mname\x1b[0m=\x1b[1m@\x1b[0m",
+    r#"{"name": "@", "step": 1}"#,
+    r#"{"msg":"config {\"name\":\"@\"}"}"#,
+    r#"{"name":"NAME","value":"@"}"#,
+    "environ({'NAME': '@', 'HOME': '/root'})",
+    "[('NAME', b'@')]",
+    "Namespace(name='@', lr=0.1)",
+    "python train.py --name @ --epochs 3",
+    "GET /v1/runs?name=@&page=2",
+    "git clone https://ada:@@example.com/a.git",
+    "Authorization: Bearer @",
+    "  name ........ @",
+];
+
+#[test]
+fn masks_keys_in_common_notations() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut missed = Vec::new();
+    let mut total = 0;
+    for (name, prefix, alphabet, length) in KEYS.repeat(20) {
+        let body: String = (0..length).map(|_| random.choice(alphabet.chars()).unwrap()).collect();
+        for notation in NOTATIONS {
+            let notation =
+                notation.replace("NAME", name).replace("name ", &format!("{} ", name.to_lowercase()));
+            let notation = if notation.contains("value") {
+                notation
+            } else {
+                notation.replace("name", &name.to_lowercase())
+            };
+            let line = notation.replacen('@', &format!("{prefix}{body}"), 1);
+
+            total += 1;
+            if mask(&line) != notation.replacen('@', MASK, 1) {
+                missed.push(mask(&line));
+            }
+        }
+    }
+    assert!(missed.len() * 100 < total, "missed {} of {total}: {missed:#?}", missed.len());
+}
+
+#[test]
+fn masks_passwords_and_keeps_their_surroundings() {
+    let hex = "0123456789abcdef".repeat(3);
+    let pem =
+        format!("-----BEGIN {0}-----\\n{1}\\n{1}\\n-----END {0}-----", "PRIVATE KEY", "QUJD".repeat(16));
+    for (line, expected) in [
+        ("user=ada password=hunter2 db=runs", "user=ada password=@ db=runs"),
+        ("PGPASSWORD=a,b;c&d psql", "PGPASSWORD=@ psql"),
+        ("password: s3cr3t!", "password: @"),
+        (r#"{"password": "two \"words\"", "a": 1}"#, r#"{"password": "@", "a": 1}"#),
+        (r#""{\"password\":\"a\\\"b c\"}""#, r#""{\"password\":\"@\"}""#),
+        ("['mysql', '--password', 'open sesame']", "['mysql', '--password', '@']"),
+        ("redis://:p@ss@cache:6379/0", "redis://:@@cache:6379/0"),
+        ("Authorization: Basic YWRhOmh1bnRlcjI=", "Authorization: Basic @"),
+        (&format!("wandb.login(key='{}')", &hex[..40]), "wandb.login(key='@')"),
+        (&format!("https://a.example/b?sv=1&sig={hex}%3D&sp=r"), "https://a.example/b?sv=1&sig=@&sp=r"),
+        (&format!("?X-Amz-Signature={hex}"), "?X-Amz-Signature=@"),
+        (&pem, concat!("-----BEGIN PRIVATE", " KEY-----@-----END PRIVATE KEY-----")),
+    ] {
+        assert_eq!(mask(line), expected.replacen('@', MASK, 1));
+    }
+}
+
+#[test]
+fn leaves_what_only_resembles_a_credential() {
+    for line in [
+        "eos_token='<|end_of_text|>' max_tokens=4096 pad_token_id=128001 tokenizer=PreTrainedTokenizerFast",
+        r#"{"key": "eval_accuracy", "value": 0.7123456789012345, "password": null}"#,
+        "cache_key=3f9a1c0be47d5a6f8c21e90b7d4a3c55 next_token=3f9a1c0be47d5a6f8c21e90b7d4a3c55",
+        "GPG_KEY=A035C8C19219BA821ECEA86B64E628F8D684696D",
+        r#"secret="default-token-x7k2p" token=/var/run/secrets/3f9a1c0be47d5a6f8c21e90b/token"#,
+        "Created secret 457eb676-33da-42ec-9a8c-9293d545c337",
+        "wandb: git commit 0123456789abcdef0123456789abcdef01234567",
+        "Failed password for root; invalid password: account locked (using password: YES)",
+        "    conn = connect(password=self.password, secret_key=config['key'], passwd=os.getenv('P'))",
+        "ssl.key.password = null password=*** password=${PASSWORD} password= user=ada",
+        r#"{"msg":"Enter password:","level":"info"} ['password', 'username'] -v /etc/passwd:/etc/passwd:ro"#,
+        "docker://nginx:1.27@sha256:3f9a http://host:8080/users/ada@example.com spark://Scheduler@node:7077",
+        "task-sk-learn-baseline-2024 sk-learn-baseline-training-2024 hf_transformers_version",
+        "Authorization: Bearer authentication failed",
+    ] {
+        assert_eq!(mask(line), line);
+    }
+}
+
+#[test]
+fn anchors_fit_the_vectorized_search() {
+    assert!(KEY_FORMATS.len() + CONTEXT_ANCHORS.len() <= 64);
+}
+
+const FRAGMENTS: &str = r#"(password|API_KEY|token|Authorization|Basic|hf_|://|sig=|8Q~|wandb login|aB3dE5fG7hJ9kL1m|[=:"'\\ ,@&é]){0,24}"#;
+
+proptest! {
+    #[test]
+    fn anchor_map_hides_no_credential(before in FRAGMENTS, line in FRAGMENTS) {
+        let map = AnchorMap::new(format!("{before}{line}").as_bytes());
+        prop_assert!(map.may_overlap(before.len() as u32, line.len() as u32) || mask(&line) == line);
+    }
+
+    #[test]
+    fn json_stays_valid(message in FRAGMENTS, password in FRAGMENTS) {
+        let masked = mask(&serde_json::json!({"msg": message, "password": password, "z": 1}).to_string());
+        let parsed = serde_json::from_str::<serde_json::Value>(&masked);
+        prop_assert!(parsed.is_ok_and(|value| value["z"] == 1), "{masked}");
+    }
+}

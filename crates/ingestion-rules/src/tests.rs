@@ -1,0 +1,134 @@
+use serde_json::{Value, json};
+use skald_model::batch::Entries;
+use skald_model::{Batch, BatchStream, EntryRef, Labels, StreamId};
+
+use super::*;
+
+fn rule_set(rules: &Value) -> Result<RuleSet, InvalidRule> {
+    let mask_credentials = true;
+    RuleSet::new(&serde_json::from_value::<Vec<_>>(rules.clone()).unwrap(), mask_credentials)
+}
+
+/// Builds a batch from the `app`, timestamp, line and metadata `note` of each entry. Each entry is its own stream.
+fn batch(entries: &[(&str, i64, &str, &str)]) -> Batch {
+    let mut batch = Batch::default();
+    let mut body = b"framing".to_vec();
+    let mut metadata = Vec::new();
+    for (index, (app, timestamp, line, note)) in (0..).zip(entries) {
+        let packed = Labels::from_pairs(Some(("note", *note)).filter(|_| !note.is_empty()));
+        batch.entries.refs.push(EntryRef {
+            timestamp: *timestamp,
+            line_start: body.len() as u32,
+            line_len: line.len() as u32,
+            metadata_start: metadata.len() as u32,
+            metadata_len: packed.packed().len() as u32,
+        });
+        body.extend_from_slice(line.as_bytes());
+        metadata.extend_from_slice(packed.packed());
+
+        let labels = Labels::from_pairs([("app", *app)]);
+        batch.streams.push(BatchStream { id: StreamId(app.len() as u64), labels, entries: index..index + 1 });
+    }
+
+    let compressed = Some(body.clone().into());
+    batch.entries = Entries { body: body.into(), compressed, metadata: metadata.into(), ..batch.entries };
+    batch
+}
+
+fn stored(batch: &Batch) -> Vec<String> {
+    let describe = |entry: &EntryRef| {
+        let line = String::from_utf8_lossy(batch.entries.line(entry));
+        let note = batch.entries.metadata(entry).get("note").unwrap_or_default();
+        format!("{} {line} {note}", entry.timestamp).trim_end().to_owned()
+    };
+    batch.streams.iter().flat_map(|stream| batch.stream_entries(stream)).map(describe).collect()
+}
+
+#[test]
+fn masks_drops_and_counts_without_keeping_the_text() {
+    let rules = rule_set(&json!([
+        {"name": "mail", "query": r#"{app="web"} != "public""#, "action": "mask", "regex": r"(\w+)@example"},
+        {"name": "debug", "query": r#"{app="web"} | logfmt | level="debug""#, "action": "drop"},
+    ]));
+    let mut batch = batch(&[
+        ("web", 1, "mail to ada@example", "cc grace@example"),
+        ("web", 2, "level=debug ada@example password=hunter2", ""),
+        ("web", 3, "public info@example", "kept"),
+        ("db", 4, "level=debug root@example", "password=hunter2"),
+    ]);
+    let applied = rules.unwrap().apply(&mut batch, Leftovers::None).unwrap();
+
+    let expected = [
+        "1 mail to <masked>@example cc <masked>@example",
+        "3 public info@example kept",
+        "4 level=debug root@example password=<masked>",
+    ];
+    assert_eq!(stored(&batch), expected);
+    assert_eq!(applied.dropped, [1]);
+    assert_eq!(applied.counts, [8, 40, 7].map(|bytes| Count { entries: 1, bytes }));
+
+    let encoded = batch.encode();
+    let bytes = String::from_utf8_lossy(&[&encoded.header, &encoded.body[..]].concat()).into_owned();
+    assert!(["ada", "grace", "hunter2", "framing"].iter().all(|text| !bytes.contains(text)), "{bytes}");
+}
+
+#[test]
+fn copies_an_unchanged_batch_only_to_erase_leftovers() {
+    for (leftovers, is_copied) in [(Leftovers::None, false), (Leftovers::Possible, true)] {
+        let mut batch = batch(&[("web", 1, "line", "")]);
+        rule_set(&json!([])).unwrap().apply(&mut batch, leftovers).unwrap();
+        assert_eq!(batch.entries.compressed.is_none(), is_copied);
+    }
+}
+
+#[test]
+fn entries_that_masks_make_equal_stay_distinct() {
+    let line = |timestamp, password| ("web", timestamp, password, "");
+    let mut batch = batch(&[
+        line(5, "password=first"),
+        line(5, "password=first"),
+        line(5, "password=second"),
+        line(6, "password=third"),
+        line(5, "password=fourth"),
+    ]);
+    rule_set(&json!([])).unwrap().apply(&mut batch, Leftovers::None).unwrap();
+    let timestamps: Vec<_> = batch.entries.refs.iter().map(|entry| entry.timestamp).collect();
+    assert_eq!(timestamps, [5, 5, 6, 7, 8]);
+}
+
+#[test]
+fn samples_the_same_entries_of_any_push() {
+    let rules =
+        rule_set(&json!([{"name": "tenth", "query": "{}", "action": "sample", "rate": 0.1}])).unwrap();
+    let sample = |timestamps: std::ops::Range<i64>| {
+        let mut batch = batch(&timestamps.map(|time| ("web", time, "probe", "")).collect::<Vec<_>>());
+        rules.apply(&mut batch, Leftovers::None).unwrap();
+        stored(&batch)
+    };
+
+    let whole = sample(0..10_000);
+    assert!((900..1100).contains(&whole.len()), "{}", whole.len());
+    assert_eq!([sample(0..3000), sample(3000..10_000)].concat(), whole);
+}
+
+#[test]
+fn names_what_is_wrong_with_a_rule() {
+    for (change, expected) in [
+        (json!({"name": "a b"}), "expected a name"),
+        (json!({"name": "first"}), "another rule"),
+        (json!({"name": "credentials"}), "reserved"),
+        (json!({"query": "{app"}), "query: parse error"),
+        (json!({"query": "rate({}[1m])"}), "expected a stream selector"),
+        (json!({"query": r#"{} | line_format "x""#}), "does not rewrite"),
+        (json!({"regex": "a"}), "drop takes no regex"),
+        (json!({"action": "sample", "rate": 10}), "from 0 to 1"),
+        (json!({"action": "mask"}), "takes a regex"),
+        (json!({"action": "mask", "regex": "("}), "regex: error parsing"),
+    ] {
+        let first = json!({"name": "first", "query": "{}", "action": "drop"});
+        let mut second = json!({"name": "second", "query": "{}", "action": "drop"});
+        second.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+        let error = rule_set(&json!([first, second])).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
