@@ -14,6 +14,10 @@ concurrency:
 
 jobs:
   linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [default, slow]
     runs-on: ubuntu-24.04
     # .ci/run installs Debian packages.
     container:
@@ -31,7 +35,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: bash .ci/run
+      - run: bash .ci/run ${{ matrix.suite }}
 
   test:
     strategy:
