@@ -50,7 +50,7 @@ pub enum Command {
 /// The entries of a request.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Selection {
-    /// A LogQL log query, such as '{app="checkout"} |= "card="'. Needs --since or --from
+    /// A LogQL log query, such as '{app="checkout"} |= "card="'. Needs --since or --from: their defaults do not apply
     query: String,
     #[command(flatten)]
     times: TimeFlags,
@@ -181,11 +181,12 @@ async fn count(session: &Session, query: &str, range: TimeRange) -> Result<u64> 
 
 async fn create(session: &mut Session, selection: &Selection) -> Result<()> {
     let range = selection.range(session)?;
-    let mut form = vec![("query", selection.query.clone()), ("start", format_exact(range.start))];
-    // Without an end, the server also covers the senders whose clocks are ahead. Its end is inclusive.
-    if selection.times.to.is_some() {
-        form.push(("end", format_exact(range.end - 1)));
-    }
+    // The end is inclusive. Without one, the request would reach beyond what the preview has shown.
+    let form = [
+        ("query", selection.query.clone()),
+        ("start", format_exact(range.start)),
+        ("end", format_exact(range.end - 1)),
+    ];
 
     let headers = session.client.post_form(PATH, &form).await?;
     let ids = headers.get(REQUEST_ID_HEADER).and_then(|ids| ids.to_str().ok()).unwrap_or_default();

@@ -83,7 +83,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let rules = RuleSet::new(&settings.ingestion_rules, settings.mask_credentials || args.mask_credentials)?;
     ensure!(
         !rules.rules().is_empty(),
-        "the file sets neither ingestion_rules nor mask_credentials; for a tenant's overrides, pass --tenant"
+        "the file has no ingestion_rules and no mask_credentials for this tenant, which --tenant selects"
     );
 
     let range = args.times.range(session.now)?;

@@ -166,7 +166,7 @@ impl<'a> Validator<'a> {
     }
 
     fn finish(mut self, prepared: &PreparedLimits) -> Result<ValidatedPush> {
-        // Only Loki's protobuf keeps its compressed form, and it has no fields that are ignored.
+        // Only Loki's protobuf keeps its compressed form, and only if no record was skipped.
         let is_whole = self.entries.compressed.is_some()
             && self.kept == self.refs.len()
             && self.truncated.ranges.is_empty();

@@ -23,7 +23,7 @@ pub struct Applied {
     pub dropped: Vec<usize>,
 }
 
-/// Whether the buffers of a batch may hold text that is in none of its entries, and that the masks therefore do not see.
+/// Whether the buffers of a batch may hold text that is in none of its entries, and that the rules therefore do not see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leftovers {
     /// They hold only the entries and their framing.
@@ -50,7 +50,7 @@ impl RuleSet {
 
         let mut evaluator = Evaluator::new(self);
         let changes = self.find_changes(batch, &mut evaluator);
-        if !changes.is_empty() || (leftovers == Leftovers::Possible && self.has_masks()) {
+        if !changes.is_empty() || leftovers == Leftovers::Possible {
             *batch = rebuild(batch, &changes)?;
         }
 
@@ -73,13 +73,15 @@ impl RuleSet {
         for stream in &batch.streams {
             evaluator.start_stream(&stream.labels);
             for (index, entry) in (stream.entries.start as usize..).zip(batch.stream_entries(stream)) {
+                let metadata =
+                    entry.metadata_start as usize..(entry.metadata_start + entry.metadata_len) as usize;
                 let outcome = evaluator.evaluate_entry(&Entry {
                     timestamp: entry.timestamp,
                     line: entries.line(entry),
                     metadata: entries.metadata(entry),
-                    line_has_anchor: line_anchors.may_overlap(entry.line_start, entry.line_len),
-                    metadata_has_anchor: metadata_anchors
-                        .may_overlap(entry.metadata_start, entry.metadata_len),
+                    line_anchors: &line_anchors,
+                    line_offset: entry.line_start as usize,
+                    metadata_has_anchor: metadata_anchors.first_in(metadata).is_some(),
                 });
                 if !matches!(outcome, Outcome::Keep) {
                     changes.push(Change { index, outcome });

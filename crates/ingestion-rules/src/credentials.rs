@@ -1,12 +1,13 @@
 //! Finds API keys, tokens and passwords in text.
 //!
-//! An *anchor* is a literal that is part of a credential or precedes one, such as `hf_` or `assw`. One vectorized search
+//! An *anchor* is a literal that is part of a credential or precedes one, such as `hf_` or `assw`. A vectorized search
 //! finds all anchors, and only their surroundings are inspected:
 //!
 //! - [`formats`] has the keys that are known by their own shape.
 //! - [`assignments`] has the values that are known by their name, such as `api_key=…`.
 //!
-//! An inspection that finds nothing reads a bounded number of bytes, so the search takes linear time.
+//! An inspection that finds nothing reads a bounded number of bytes, or up to the next delimiter of its kind, so
+//! the search takes linear time.
 
 mod assignments;
 mod formats;
@@ -15,7 +16,7 @@ mod values;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use aho_corasick::{AhoCorasick, AhoCorasickKind, Input, MatchKind};
+use aho_corasick::{AhoCorasick, AhoCorasickKind, Anchored, Input, MatchKind, StartKind};
 
 use self::formats::{KEY_FORMATS, KeyFormat};
 use crate::spans;
@@ -23,8 +24,8 @@ use crate::spans;
 /// Finds a credential, given a text and the position of an anchor in it.
 type Locate = fn(&[u8], Range<usize>) -> Option<Range<usize>>;
 
-/// The anchors other than the prefixes of [`KEY_FORMATS`]. With more than 64 in all, the search is not vectorized.
-const CONTEXT_ANCHORS: [(&str, Locate); 19] = [
+/// The anchors other than the prefixes of [`KEY_FORMATS`]. A search for more than 64 is not vectorized.
+const CONTEXT_ANCHORS: [(&str, Locate); 24] = [
     ("://", formats::url_password),
     ("PRIVATE KEY", formats::private_key),
     ("wandb login", formats::wandb_login),
@@ -36,27 +37,46 @@ const CONTEXT_ANCHORS: [(&str, Locate); 19] = [
     ("assw", assignments::locate),
     ("ASSW", assignments::locate),
     ("assphrase", assignments::locate),
+    ("ASSPHRASE", assignments::locate),
+    ("_PASS", assignments::locate),
+    ("_PWD", assignments::locate),
     ("key", assignments::locate),
     ("Key", assignments::locate),
     ("KEY", assignments::locate),
     ("earer", assignments::locate),
+    ("EARER", assignments::locate),
     ("uthorization", assignments::locate),
     ("UTHORIZATION", assignments::locate),
     ("ignature", assignments::locate),
+    ("IGNATURE", assignments::locate),
     ("sig=", formats::shared_access_signature),
 ];
 
-static ANCHORS: LazyLock<AhoCorasick> = LazyLock::new(|| {
+/// The length of the shortest anchors.
+const SHORT_ANCHOR_BYTES: usize = 3;
+
+/// Tells which anchor starts at a position.
+static ANCHORS: LazyLock<AhoCorasick> = LazyLock::new(|| compile(StartKind::Anchored, |_| true));
+
+/// Find all anchors. A search picks its candidates by as many bytes as its shortest anchor has, so two are faster than one.
+static SEARCHES: LazyLock<[AhoCorasick; 2]> = LazyLock::new(|| {
+    [
+        compile(StartKind::Unanchored, |anchor| anchor.len() == SHORT_ANCHOR_BYTES),
+        compile(StartKind::Unanchored, |anchor| anchor.len() > SHORT_ANCHOR_BYTES),
+    ]
+});
+
+const WORD_BITS: usize = u64::BITS as usize;
+
+fn compile(start_kind: StartKind, is_included: fn(&&str) -> bool) -> AhoCorasick {
     let prefixes = KEY_FORMATS.iter().map(|format| format.prefix);
     AhoCorasick::builder()
         .match_kind(MatchKind::LeftmostFirst)
+        .start_kind(start_kind)
         .kind(Some(AhoCorasickKind::DFA))
-        .build(prefixes.chain(CONTEXT_ANCHORS.map(|(anchor, _)| anchor)))
+        .build(prefixes.chain(CONTEXT_ANCHORS.map(|(anchor, _)| anchor)).filter(is_included))
         .expect("the anchors are few and short")
-});
-
-/// The resolution of an [`AnchorMap`].
-const BLOCK_BYTES: usize = 16;
+}
 
 /// Returns `text` with its credentials masked.
 ///
@@ -65,29 +85,13 @@ const BLOCK_BYTES: usize = 16;
 /// assert_eq!(masked, "postgres://ada:<masked>@db/runs");
 /// ```
 pub fn mask(text: &str) -> String {
-    let mut found: Vec<_> = find(text.as_bytes()).collect();
+    let mut found = find(text.as_bytes());
     String::from_utf8_lossy(&spans::replace(text.as_bytes(), &mut found)).into_owned()
 }
 
 /// Returns the positions of the credentials in `text`.
-pub(crate) fn find(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
-    let mut position = 0;
-    std::iter::from_fn(move || {
-        loop {
-            let anchor = ANCHORS.find(Input::new(text).span(position..text.len()))?;
-            let index = anchor.pattern().as_usize();
-            let found = match index.checked_sub(KEY_FORMATS.len()) {
-                Some(index) => CONTEXT_ANCHORS[index].1(text, anchor.range()),
-                None => KeyFormat::locate(&KEY_FORMATS[index], text, anchor.range()),
-            };
-
-            position = anchor.start() + 1;
-            if let Some(span) = found {
-                position = position.max(span.end);
-                return Some(span);
-            }
-        }
-    })
+fn find(text: &[u8]) -> Vec<Range<usize>> {
+    AnchorMap::new(text).find(text, 0).collect()
 }
 
 /// Returns the positions of the credentials in the `value` of a field.
@@ -95,30 +99,67 @@ pub(crate) fn find_in_field(name: &[u8], value: &[u8]) -> impl Iterator<Item = R
     assignments::locate_in_field(name, value).into_iter().chain(find(value))
 }
 
-/// Where a buffer has anchors. Searching a whole request is much faster than searching each of its lines.
+/// Finds the credential that belongs to the anchor at `start`.
+fn locate(text: &[u8], start: usize) -> Option<Range<usize>> {
+    let anchor = ANCHORS.find(Input::new(text).span(start..text.len()).anchored(Anchored::Yes))?;
+    let index = anchor.pattern().as_usize();
+    match index.checked_sub(KEY_FORMATS.len()) {
+        Some(index) => CONTEXT_ANCHORS[index].1(text, anchor.range()),
+        None => KeyFormat::locate(&KEY_FORMATS[index], text, anchor.range()),
+    }
+}
+
+/// Where the anchors of a buffer start. Searching a whole request is much faster than searching each of its lines.
 #[derive(Default)]
 pub(crate) struct AnchorMap {
-    /// One element for every [`BLOCK_BYTES`]. Empty if there is no anchor.
-    blocks: Vec<bool>,
+    /// One bit for each byte, up to the last anchor.
+    words: Vec<u64>,
 }
 
 impl AnchorMap {
     pub(crate) fn new(buffer: &[u8]) -> Self {
-        let mut blocks = Vec::new();
-        for anchor in ANCHORS.find_iter(buffer) {
-            blocks.resize(buffer.len() / BLOCK_BYTES + 1, false);
-            // A match that starts in the framing before a line may conceal one in the line.
-            blocks[anchor.start() / BLOCK_BYTES..=anchor.end() / BLOCK_BYTES].fill(true);
+        let mut words = Vec::new();
+        for search in &*SEARCHES {
+            let mut position = 0;
+            while let Some(anchor) = search.find(Input::new(buffer).span(position..buffer.len())) {
+                let word = anchor.start() / WORD_BITS;
+                words.resize(words.len().max(word + 1), 0);
+                words[word] |= 1 << (anchor.start() % WORD_BITS);
+                // Anchors may overlap.
+                position = anchor.start() + 1;
+            }
         }
-        Self { blocks }
+        Self { words }
     }
 
-    /// Returns `false` if the `len` bytes at `start` have no anchor.
+    /// Returns the start of the first anchor in `range` of the buffer.
     #[inline]
-    pub(crate) fn may_overlap(&self, start: u32, len: u32) -> bool {
-        let start = start as usize;
-        let blocks = self.blocks.get(start / BLOCK_BYTES..(start + len as usize).div_ceil(BLOCK_BYTES));
-        blocks.is_some_and(|blocks| blocks.contains(&true))
+    pub(crate) fn first_in(&self, range: Range<usize>) -> Option<usize> {
+        let mut position = range.start;
+        while position < range.end {
+            let bits = self.words.get(position / WORD_BITS)? >> (position % WORD_BITS);
+            if bits != 0 {
+                return Some(position + bits.trailing_zeros() as usize).filter(|start| *start < range.end);
+            }
+            position = (position + 1).next_multiple_of(WORD_BITS);
+        }
+        None
+    }
+
+    /// Returns the positions of the credentials in `text`, which is the part of the buffer from `offset` on.
+    #[inline]
+    pub(crate) fn find(&self, text: &[u8], offset: usize) -> impl Iterator<Item = Range<usize>> {
+        let mut position = 0;
+        std::iter::from_fn(move || {
+            loop {
+                let start = self.first_in(offset + position..offset + text.len())? - offset;
+                position = start + 1;
+                if let Some(span) = locate(text, start) {
+                    position = position.max(span.end);
+                    return Some(span);
+                }
+            }
+        })
     }
 }
 

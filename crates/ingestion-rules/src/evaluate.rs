@@ -8,8 +8,12 @@ use skald_model::{Labels, LabelsRef, Timestamp};
 use skald_regex::Regex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::credentials::{self, AnchorMap};
 use crate::rules::{Effect, Rule, RuleSet};
-use crate::{credentials, spans};
+use crate::spans;
+
+/// After this many matches of a rule, the rest of a text is masked as a whole. That bounds how much a line grows.
+const MAX_MATCHES: usize = 1000;
 
 /// What happens to an entry.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,7 +58,9 @@ pub(crate) struct Entry<'a> {
     pub(crate) timestamp: Timestamp,
     pub(crate) line: &'a [u8],
     pub(crate) metadata: LabelsRef<'a>,
-    pub(crate) line_has_anchor: bool,
+    /// The anchors of a buffer that has the line at `line_offset`.
+    pub(crate) line_anchors: &'a AnchorMap,
+    pub(crate) line_offset: usize,
     pub(crate) metadata_has_anchor: bool,
 }
 
@@ -107,7 +113,8 @@ impl<'a> Evaluator<'a> {
             timestamp,
             line,
             metadata,
-            line_has_anchor: true,
+            line_anchors: &AnchorMap::new(line),
+            line_offset: 0,
             metadata_has_anchor: true,
         })
     }
@@ -190,11 +197,9 @@ impl Findings {
     #[inline]
     fn add_credentials(&mut self, entry: &Entry<'_>) -> usize {
         let mut bytes = 0;
-        if entry.line_has_anchor {
-            for span in credentials::find(entry.line) {
-                bytes += span.len();
-                self.line.push(span);
-            }
+        for span in entry.line_anchors.find(entry.line, entry.line_offset) {
+            bytes += span.len();
+            self.line.push(span);
         }
 
         if entry.metadata_has_anchor {
@@ -229,8 +234,13 @@ fn find_matches(regex: &Regex, text: &[u8], mut report: impl FnMut(Range<usize>)
     }
 
     let first_group = usize::from(!regex.groups().is_empty());
+    let mut reported = 0;
     for captures in regex.engine().captures_iter(text) {
         for span in captures.iter().skip(first_group).flatten().filter(|span| !span.is_empty()) {
+            reported += 1;
+            if reported > MAX_MATCHES {
+                return report(span.start..text.len());
+            }
             report(span.range());
         }
     }

@@ -13,6 +13,7 @@ const MAX_NAME_BYTES: usize = 64;
 const MAX_REGEX_BYTES: usize = 8 << 20;
 /// The name of the rule that stands for the setting `mask_credentials`.
 const CREDENTIALS_RULE: &str = "credentials";
+const ERROR_LABEL: &str = "__error__";
 
 /// The compiled rules of a tenant, in the order of their configuration. The built-in masks are the last rule.
 #[derive(Debug, Default)]
@@ -89,11 +90,6 @@ impl RuleSet {
         &self.rules
     }
 
-    /// Returns `true` if a rule masks text.
-    pub fn has_masks(&self) -> bool {
-        self.rules.iter().any(|rule| rule.action == RuleAction::Mask)
-    }
-
     pub(crate) fn masks_credentials(&self) -> bool {
         self.rules.last().is_some_and(|rule| matches!(rule.effect, Effect::MaskCredentials))
     }
@@ -119,6 +115,12 @@ impl Rule {
                 &"only filters and the parsers json, logfmt, regexp and pattern are allowed; a rule does not \
                   rewrite entries",
             ));
+        }
+
+        // A filter such as `status < 400` passes the entries that it cannot evaluate, which must not be discarded for that.
+        let has_label_filter = log.stages.iter().any(|stage| matches!(stage, Stage::LabelFilter(_)));
+        if action != RuleAction::Mask && has_label_filter && !query.contains(ERROR_LABEL) {
+            return Self::new(name, &format!("{query}\n| {ERROR_LABEL}=\"\""), action, effect, budget);
         }
 
         let compiled = LogQuery::compile(&log);

@@ -132,3 +132,11 @@ fn names_what_is_wrong_with_a_rule() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn keeps_entries_that_a_filter_cannot_evaluate() {
+    let rules = rule_set(&json!([{"name": "ok", "query": "{} | logfmt | status < 400", "action": "drop"}]));
+    let mut batch = batch(&[("web", 1, "status=200", ""), ("web", 2, "status=failed", "")]);
+    rules.unwrap().apply(&mut batch, Leftovers::None).unwrap();
+    assert_eq!(stored(&batch), ["2 status=failed"]);
+}

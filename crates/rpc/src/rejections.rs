@@ -195,6 +195,13 @@ mod tests {
     }
 
     #[test]
+    fn restored_indexes_count_the_removed_entries() {
+        let mut rejected = rejections(&[false, true, true], LineTooLong);
+        rejected.restore_indexes(&[0, 3, 4, 9]);
+        assert_eq!(rejected.iter().map(|(index, _)| index).collect::<Vec<_>>(), [2, 5]);
+    }
+
+    #[test]
     fn retryable_error_takes_precedence() {
         let mut both = rejections(&[true], LineTooLong);
         both.set_error(Error::invalid("too long"));

@@ -217,10 +217,10 @@ impl Condition {
     fn rule(&self, action: Action, selector: &Selector) -> String {
         let mut query = selector.to_string();
         if let Some(regex) = &self.line {
-            query += &format!(" |~ {}", quote(regex.pattern()));
+            query += &format!(" |~ {}", quote_regex(regex.pattern()));
         }
         for regex in &self.except {
-            query += &format!(" !~ {}", quote(regex.pattern()));
+            query += &format!(" !~ {}", quote_regex(regex.pattern()));
         }
         if self.is_debug_only {
             query += &format!(" {DEBUG_FILTER}");
@@ -319,6 +319,15 @@ impl RetentionChange {
 /// Formats the size of what is stored during `period`.
 fn format_size(bytes_per_nanosecond: f64, period: Duration) -> String {
     format_bytes((bytes_per_nanosecond * nanos(period) as f64) as u64)
+}
+
+/// Quotes `pattern` as a LogQL string. Backticks leave its backslashes readable.
+fn quote_regex(pattern: &str) -> String {
+    if pattern.contains(|c: char| c == '`' || c.is_control()) {
+        quote(pattern)
+    } else {
+        format!("`{pattern}`")
+    }
 }
 
 /// Quotes `text` as a YAML scalar. Single quotes leave backslashes readable, but have no escape for line breaks

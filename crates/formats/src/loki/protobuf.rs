@@ -72,7 +72,7 @@ pub fn decode(
         error => Error::invalid(error.to_string()).into(),
     })?;
 
-    let Decoder { refs, streams, metadata, repaired_lines, mut budget, .. } = decoder;
+    let Decoder { refs, streams, metadata, repaired_lines, has_skipped, mut budget, .. } = decoder;
     if body.len() + repaired_lines.len() > u32::MAX as usize || metadata.len() > u32::MAX as usize {
         return Err(SizeLimit::ENTRY_OFFSETS.error(body.len() as u64).into());
     }
@@ -84,6 +84,8 @@ pub fn decode(
             entries: stream.entries,
         })
         .collect();
+    // The compressed form stands for a request whose text is all in the entries, where ingestion rules see it.
+    let compressed = if has_skipped { None } else { compressed };
     let mut entries = Entries { body, compressed, metadata: metadata.into_packed().into(), refs };
 
     if !repaired_lines.is_empty() {
@@ -103,6 +105,8 @@ struct Decoder<'a> {
     repaired_lines: Vec<u8>,
     /// `None` if the decoder emulates Loki, and fails instead of skipping.
     malformed: Option<&'a mut MalformedRecords>,
+    /// Whether a malformed record was skipped.
+    has_skipped: bool,
     budget: DecodeBudget,
 }
 
@@ -129,6 +133,7 @@ impl<'a> Decoder<'a> {
             metadata: MetadataPacker::default(),
             repaired_lines: Vec::new(),
             malformed,
+            has_skipped: false,
             budget,
         })
     }
@@ -207,6 +212,7 @@ impl<'a> Decoder<'a> {
         }
         let Some(malformed) = &mut self.malformed else { return Err(error) };
 
+        self.has_skipped = true;
         malformed.add_error(&error);
         malformed.add_entries(self.streams.len(), entries, bytes);
 

@@ -17,12 +17,23 @@ use super::values::{is_placeholder, is_random, is_word, run, short_run};
 const MAX_NAME_BYTES: usize = 64;
 /// The most bytes that follow an anchor in a name, as `ord` follows `assw`.
 const MAX_NAME_SUFFIX_BYTES: usize = 3;
+/// The backslashes before a quote in a string that has been quoted three more times.
+const MAX_QUOTE_ESCAPES: usize = 7;
 const MIN_PASSWORD_BYTES: usize = 4;
 const MIN_HEADER_VALUE_BYTES: usize = 8;
 
 /// The ends of the names of secrets that people choose.
-const PASSWORD_NAMES: [&str; 6] =
-    ["password", "passwd", "passphrase", "secretkey", "secretaccesskey", "clientsecret"];
+const PASSWORD_NAMES: [&str; 9] = [
+    "dbpass",
+    "dbpwd",
+    "mysqlpwd",
+    "password",
+    "passwd",
+    "passphrase",
+    "secretkey",
+    "secretaccesskey",
+    "clientsecret",
+];
 /// The words before `token` that make it a position or an ID.
 const PUBLIC_TOKENS: [&str; 12] = [
     "next",
@@ -39,7 +50,7 @@ const PUBLIC_TOKENS: [&str; 12] = [
     "cluster",
 ];
 /// The words before `key` that make it a secret.
-const SECRET_KEYS: [&str; 14] = [
+const SECRET_KEYS: [&str; 15] = [
     "api",
     "access",
     "account",
@@ -48,6 +59,7 @@ const SECRET_KEYS: [&str; 14] = [
     "encryption",
     "license",
     "master",
+    "openai",
     "private",
     "signing",
     "storage",
@@ -58,6 +70,9 @@ const SECRET_KEYS: [&str; 14] = [
 /// The words before `_KEY` that make an environment variable harmless.
 const PUBLIC_KEYS: [&str; 9] =
     ["public", "pub", "gpg", "host", "cache", "object", "s3", "partition", "idempotency"];
+/// The ends of the variables that only refer to a secret.
+const REFERENCE_SUFFIXES: [&str; 9] =
+    ["_ID", "_NAME", "_FILE", "_PATH", "_DIR", "_ARN", "_REF", "_HASH", "_VERSION"];
 const SECRET_SIGNATURES: [&str; 4] = ["amz", "goog", "oauth", "access"];
 const AUTHORIZATION_SCHEMES: [&str; 5] = ["basic ", "bearer ", "token ", "apikey ", "negotiate "];
 
@@ -96,7 +111,8 @@ struct Value<'a> {
 pub(super) fn locate(text: &[u8], anchor: Range<usize>) -> Option<Range<usize>> {
     let suffix = &text[anchor.end..text.len().min(anchor.end + MAX_NAME_SUFFIX_BYTES)];
     let name_end = anchor.end + run(suffix, |byte| byte.is_ascii_alphabetic()).len();
-    let value = Value::parse(&text[name_end..])?;
+    let variant = variant_suffix(&text[name_end..]);
+    let value = Value::parse(&text[name_end + variant.len()..])?;
 
     let before = &text[name_end.saturating_sub(MAX_NAME_BYTES)..name_end];
     let name_length = before.iter().rev().take_while(|byte| is_name_byte(**byte)).count();
@@ -108,19 +124,33 @@ pub(super) fn locate(text: &[u8], anchor: Range<usize>) -> Option<Range<usize>> 
 
     let name = Name::new(name);
     let is_url_parameter = matches!(before, [.., b'?' | b'&']);
-    let expected = if is_url_parameter && name.is("signature") { Expected::Random } else { name.expected()? };
+    let is_spelled_out = name.is("key") && (before.ends_with(b"API ") || before.ends_with(b"api "));
+    let expected = match name.expected() {
+        Some(expected) if variant.is_empty() => expected,
+        // `PASSWORD_POLICY` has no password.
+        Some(_) => Expected::Random,
+        None if is_spelled_out || (is_url_parameter && name.is("signature")) => Expected::Random,
+        None => return None,
+    };
     let secret = value.secret(&name, expected)?;
 
     let start = text.len() - value.rest.len();
     Some(start + secret.start..start + secret.end)
 }
 
+/// Returns the `_PROD` of `API_KEY_PROD`, given the text after `KEY`.
+fn variant_suffix(text: &[u8]) -> &[u8] {
+    let suffix = short_run(text, |byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_');
+    let is_reference = REFERENCE_SUFFIXES.iter().any(|word| suffix.ends_with(word.as_bytes()));
+    if suffix.starts_with(b"_") && !is_reference { suffix } else { &[] }
+}
+
 /// Finds the secret in the `value` of a field that is called `name`.
 pub(super) fn locate_in_field(name: &[u8], value: &[u8]) -> Option<Range<usize>> {
     match Name::new(&name[name.len().saturating_sub(MAX_NAME_BYTES)..]).expected()? {
         Expected::Password => is_password(value).then_some(0..value.len()),
-        Expected::Random => random_value(value),
-        Expected::Authorization => authorization(value),
+        Expected::Random => first_element(value, random_value),
+        Expected::Authorization => first_element(value, authorization),
     }
 }
 
@@ -206,16 +236,21 @@ impl<'a> Value<'a> {
                 Some(rest) => (Separator::Assignment, rest),
                 None => (Separator::Weak, rest),
             },
-            [b'%', b'2', b'0', rest @ ..] => (Separator::Weak, rest),
+            // A space in a URL, the end of an XML tag, or a border in a table.
+            [b'%', b'2', b'0', rest @ ..] | [b'>' | b'|', rest @ ..] | [0xe2, 0x94, 0x82, rest @ ..] => {
+                (Separator::Weak, rest)
+            }
             // Tables of arguments have dots between a name and its value.
             _ if spaced.len() < rest.len() => (Separator::Weak, skip(spaced, |byte| byte == b'.')),
             _ => return None,
         };
 
         let unspaced = skip_colors(rest);
-        let rest = skip_spaces(unspaced);
-        let is_bytes_literal = rest.starts_with(b"b") && !leading_quote(&rest[1..]).is_empty();
-        let rest = &rest[usize::from(is_bytes_literal)..];
+        // A bytes literal, or a list, as HTTP headers often are.
+        let rest = match skip_colors(skip_spaces(unspaced)) {
+            [b'b' | b'[', rest @ ..] if !leading_quote(rest).is_empty() => rest,
+            rest => rest,
+        };
         let quote = leading_quote(rest);
 
         // In `password= user=ada`, the value is empty. In `"password": null` or `"password": {`, it is not a string.
@@ -236,31 +271,38 @@ impl<'a> Value<'a> {
                 expected != Expected::Random || name.is("bearer") || name.text.contains(&b'_');
             return if expected == Expected::Authorization {
                 authorization(self.rest)
+            } else if is_unambiguous {
+                random_value(self.rest)
             } else {
-                random_value(self.rest).filter(|_| is_unambiguous)
+                None
             };
         }
 
         match expected {
             Expected::Password if self.quote.is_empty() => self.bare_password(name),
             Expected::Password => self.quoted_password(),
-            Expected::Random => random_value(self.rest),
-            Expected::Authorization => authorization(self.rest),
+            Expected::Random => first_element(self.rest, random_value),
+            Expected::Authorization => first_element(self.rest, authorization),
         }
     }
 
     fn quoted_password(&self) -> Option<Range<usize>> {
-        // Within a string that is quoted itself, each of the value's own escapes has more backslashes than its quotes.
-        let mut length = 0;
-        while length < self.rest.len() && !self.rest[length..].starts_with(self.quote) {
-            let backslashes = run(&self.rest[length..], |byte| byte == b'\\').len();
-            length = self.rest.len().min(length + backslashes + 1);
-        }
+        let length = self.closing_quote().unwrap_or(self.rest.len());
 
         // An unmatched quote ends a string that has only the name, as in `input("Password: ")`.
         let password = &self.rest[..length];
         let is_string_end = matches!(password, [b',' | b'}' | b')' | b']' | b' ' | b'\n', ..]);
         (!is_string_end && is_password(password)).then_some(0..length)
+    }
+
+    /// Returns the position of the quote that ends the value.
+    fn closing_quote(&self) -> Option<usize> {
+        // Each level of quoting doubles the backslashes. So one that the value ends with takes twice the quote's length.
+        let (&mark, escapes) = self.quote.split_last()?;
+        memchr::memchr_iter(mark, self.rest).find_map(|position| {
+            let backslashes = self.rest[..position].iter().rev().take_while(|byte| **byte == b'\\').count();
+            (backslashes % (2 * self.quote.len()) == escapes.len()).then(|| position - escapes.len())
+        })
     }
 
     fn bare_password(&self, name: &Name<'_>) -> Option<Range<usize>> {
@@ -300,6 +342,12 @@ fn is_key_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_-+/=.~%:".contains(&byte)
 }
 
+/// Applies `locate` to `text`, or to its first element if it is a list.
+fn first_element(text: &[u8], locate: fn(&[u8]) -> Option<Range<usize>>) -> Option<Range<usize>> {
+    let start = text.strip_prefix(b"[").map_or(0, |rest| 1 + leading_quote(rest).len());
+    locate(&text[start..]).map(|span| start + span.start..start + span.end)
+}
+
 fn random_value(text: &[u8]) -> Option<Range<usize>> {
     let inspected = short_run(text, is_key_byte);
     let is_url = memmem::find(inspected, b"://").is_some();
@@ -321,7 +369,7 @@ fn authorization(text: &[u8]) -> Option<Range<usize>> {
 
 /// Returns the quote with which `text` starts, together with the backslashes that escape it.
 fn leading_quote(text: &[u8]) -> &[u8] {
-    let backslashes = short_run(text, |byte| byte == b'\\').len();
+    let backslashes = text.iter().take(MAX_QUOTE_ESCAPES).take_while(|byte| **byte == b'\\').count();
     if matches!(text.get(backslashes), Some(b'"' | b'\'')) { &text[..=backslashes] } else { &[] }
 }
 

@@ -107,7 +107,7 @@ fn is_access_key_id(body: &[u8]) -> bool {
 /// Finds the password in `scheme://user:password@host`, or a token in place of the user.
 pub(super) fn url_password(text: &[u8], anchor: Range<usize>) -> Option<Range<usize>> {
     let url = short_run(&text[anchor.end..], |byte| byte.is_ascii_graphic() && !b"\"'`\\".contains(&byte));
-    let first_at = memchr::memchr(b'@', url)?;
+    let Some(first_at) = memchr::memchr(b'@', url) else { return long_url_password(text, anchor.end) };
     // A password may have an unescaped `@` of its own.
     let host = run(&url[first_at..], |byte| !b"/?,;".contains(&byte));
     let at = first_at + memchr::memrchr(b'@', host)?;
@@ -129,6 +129,17 @@ pub(super) fn url_password(text: &[u8], anchor: Range<usize>) -> Option<Range<us
         _ => return None,
     };
     Some(anchor.end + span.start..anchor.end + span.end)
+}
+
+/// Finds a password that reaches beyond the inspected part of a URL, such as the token of a package index. The user
+/// begins at `start`.
+fn long_url_password(text: &[u8], start: usize) -> Option<Range<usize>> {
+    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.=+%".contains(&byte);
+    let colon = start + short_run(&text[start..], is_part).len();
+    let password = run(text[colon..].strip_prefix(b":")?, is_part);
+
+    let end = colon + 1 + password.len();
+    (text.get(end) == Some(&b'@')).then_some(colon + 1..end)
 }
 
 /// Finds the body of a PEM private key, if it is in the same text as its header.

@@ -33,8 +33,14 @@ const KEYS: [(&str, &str, &str, usize); 16] = [
 ];
 
 /// `NAME` stands for the variable, `name` for the same in lowercase, and `@` for the key.
-const NOTATIONS: [&str; 16] = [
+const NOTATIONS: [&str; 22] = [
     "NAME=@",
+    "NAME_PROD=@",
+    r#"{"name": ["@"]}"#,
+    "map[Authorization:[Bearer @]]",
+    "\x1b[32m'NAME'\x1b[0m: \x1b[32m'@'\x1b[0m",
+    "│ NAME │ @ │",
+    "<name>@</name>",
     "PATH=/bin\\nNAME=@\\nHOME=/root",
     "+ export NAME='@'",
     "level=info name=@ step=1",
@@ -58,7 +64,8 @@ fn masks_keys_in_common_notations() {
     let mut missed = Vec::new();
     let mut total = 0;
     for (name, prefix, alphabet, length) in KEYS.repeat(20) {
-        let body: String = (0..length).map(|_| random.choice(alphabet.chars()).unwrap()).collect();
+        let body: String =
+            (0..length).map(|_| char::from(random.choice(alphabet.bytes()).unwrap())).collect();
         for notation in NOTATIONS {
             let notation =
                 notation.replace("NAME", name).replace("name ", &format!("{} ", name.to_lowercase()));
@@ -128,13 +135,33 @@ fn anchors_fit_the_vectorized_search() {
     assert!(KEY_FORMATS.len() + CONTEXT_ANCHORS.len() <= 64);
 }
 
+#[test]
+fn masks_long_and_escaped_passwords() {
+    assert_eq!(
+        mask(&format!("https://aws:{}@example.com", "aB3".repeat(400))),
+        "https://aws:<masked>@example.com"
+    );
+    assert_eq!(mask(r#"{"password":"ab\"cd\\","z":1}"#), r#"{"password":"<masked>","z":1}"#);
+    assert_eq!(mask(r#"{\"password\":\"ab\\\"cd\\\\\",\"z\":1}"#), r#"{\"password\":\"<masked>\",\"z\":1}"#);
+    assert_eq!(mask("GPG_PASSPHRASE=hunter22"), "GPG_PASSPHRASE=<masked>");
+}
+
+#[test]
+fn keeps_measurements_and_class_names() {
+    for line in
+        ["time_per_token=0.012345678901234ms", "token: Qwen2TokenizerFast", "token=0x7f3a9c0b1d20e4f8"]
+    {
+        assert_eq!(mask(line), line);
+    }
+}
+
 const FRAGMENTS: &str = r#"(password|API_KEY|token|Authorization|Basic|hf_|://|sig=|8Q~|wandb login|aB3dE5fG7hJ9kL1m|[=:"'\\ ,@&é]){0,24}"#;
 
 proptest! {
     #[test]
     fn anchor_map_hides_no_credential(before in FRAGMENTS, line in FRAGMENTS) {
         let map = AnchorMap::new(format!("{before}{line}").as_bytes());
-        prop_assert!(map.may_overlap(before.len() as u32, line.len() as u32) || mask(&line) == line);
+        prop_assert_eq!(map.find(line.as_bytes(), before.len()).collect::<Vec<_>>(), find(line.as_bytes()));
     }
 
     #[test]

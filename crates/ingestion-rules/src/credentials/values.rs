@@ -5,6 +5,8 @@ pub(super) const MAX_INSPECTED_BYTES: usize = 256;
 /// A shorter value cannot be told from a name.
 const MIN_RANDOM_BYTES: usize = 16;
 const UUID_BYTES: usize = 36;
+/// A 64-bit pointer in hexadecimal, with its prefix.
+const MAX_ADDRESS_BYTES: usize = 18;
 
 /// Values that say that there is no secret, or that it was removed.
 const PLACEHOLDERS: [&str; 8] =
@@ -24,20 +26,30 @@ pub(super) fn short_run(text: &[u8], is_part: impl Fn(u8) -> bool) -> &[u8] {
 pub(super) fn is_random(value: &[u8]) -> bool {
     let has = |text: &[u8], class: fn(&u8) -> bool| text.iter().any(class);
     let is_path = value.starts_with(b"/") && !has(value, u8::is_ascii_uppercase);
-    if value.len() < MIN_RANDOM_BYTES || is_path {
+    let is_address = value.starts_with(b"0x") && value.len() <= MAX_ADDRESS_BYTES;
+    if value.len() < MIN_RANDOM_BYTES || is_path || is_address || is_class_name(value) {
         return false;
     }
 
     let is_uuid =
         value.len() == UUID_BYTES && value.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-');
     let has_mixed_part = value.split(|byte| !byte.is_ascii_alphanumeric()).any(|part| {
-        part.len() >= MIN_RANDOM_BYTES && has(part, u8::is_ascii_digit) && has(part, u8::is_ascii_alphabetic)
+        // A number with a unit has one word start.
+        part.len() >= MIN_RANDOM_BYTES && has(part, u8::is_ascii_digit) && word_starts(part) > 1
     });
     // Nearly every second byte of Base64 starts a new word, and about every sixth of a name in camel case.
     let bytes_per_word = if has(value, u8::is_ascii_digit) { 5 } else { 4 };
     let has_short_words =
         has(value, u8::is_ascii_uppercase) && word_starts(value) * bytes_per_word >= value.len();
     is_uuid || has_mixed_part || has_short_words
+}
+
+/// Returns `true` for a name such as `Qwen2TokenizerFast`.
+fn is_class_name(value: &[u8]) -> bool {
+    let lowercase = value.iter().filter(|byte| byte.is_ascii_lowercase()).count();
+    value.first().is_some_and(u8::is_ascii_uppercase)
+        && lowercase * 5 >= value.len() * 3
+        && word_starts(value) * 4 < value.len()
 }
 
 /// Counts the changes between digits and letters, and from lowercase to uppercase.

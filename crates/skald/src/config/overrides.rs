@@ -28,6 +28,8 @@ use super::{Config, LimitsSection, RuntimeConfig, keys, to_tree, tree_to_yaml};
 /// The top-level keys of a file. Only the first has an effect: Loki's other runtime settings, such as
 /// per-tenant logging in `configs`, do not apply to Skald.
 const KNOWN_SECTIONS: [&str; 3] = ["overrides", "configs", "multi_kv_config"];
+/// The HTTP status on which clients keep a push and send it again.
+const RETRYABLE_STATUS: u16 = 503;
 
 /// Provides the limits of each tenant. If a reload fails, the last valid overrides stay in effect.
 pub(crate) struct Overrides(Arc<FileWatcher<OverrideFiles>>);
@@ -174,9 +176,14 @@ impl FileSource for OverrideFiles {
 
         // Disable retention: the ignored overrides may specify longer periods than the defaults.
         for tenant in invalid.iter().filter_map(|tenant| TenantId::new(tenant).ok()) {
-            let no_retention = without_retention(&self.base_for(&tenant).limits);
+            let mut fallback = without_retention(&self.base_for(&tenant).limits);
+            if self.sets_ingestion_rules(contents, &tenant)? {
+                tracing::error!(%tenant, "rejecting pushes until the overrides are valid, because they set ingestion rules");
+                fallback.block_ingestion_until = i64::MAX;
+                fallback.block_ingestion_status_code = RETRYABLE_STATUS;
+            }
             tenants.overrides.remove(&tenant);
-            tenants.limits.insert(tenant, Arc::new(no_retention));
+            tenants.limits.insert(tenant, Arc::new(fallback));
         }
 
         if contents.iter().any(|text| looks_truncated(text)) {
@@ -201,6 +208,21 @@ impl OverrideFiles {
     /// Returns the limits that the overrides of `tenant` apply to.
     fn base_for(&self, tenant: &TenantId) -> &LimitsSection {
         if tenant.is_audit() { &self.audit_base } else { &self.base }
+    }
+
+    /// Returns `true` if the overrides of `tenant` seem meant to keep text from being stored, even with a misspelled key.
+    fn sets_ingestion_rules(&self, contents: &[String], tenant: &TenantId) -> Result<bool> {
+        let is_rule_key = |key: &String| key.starts_with("mask") || key.starts_with("ingestion_rule");
+        for (path, text) in self.paths.iter().zip(contents) {
+            for (name, section) in tenant_sections(&ConfigFile::parse(path, text)?)? {
+                if name == tenant.as_str()
+                    && section.as_object().is_some_and(|limits| limits.keys().any(is_rule_key))
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Builds the limits of all tenants. Calls `on_invalid` for each tenant with invalid overrides, and
