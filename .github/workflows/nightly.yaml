@@ -49,7 +49,7 @@ jobs:
       - run: >-
           TZ=UTC faketime -m --exclude-monotonic "tomorrow ${{ matrix.start }}" cargo test --workspace --tests --
           --skip reads_generation_of_path_that_appeared_during_downtime --skip truncates_by_position_size_and_age
-          --skip exports_process_metrics
+          --skip exports_process_metrics --skip safety::tenants --skip deletes_a_tenant
 
   advisories:
     runs-on: ubuntu-24.04

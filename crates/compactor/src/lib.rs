@@ -118,6 +118,8 @@ pub struct Compactor {
     pub(crate) queried_fields: QueriedFieldsCache,
     /// The days that need no work until they change.
     pub(crate) settled_days: SettledDays,
+    /// Held during a pass over the tenant's table.
+    pub(crate) pass_locks: Mutex<HashMap<TenantId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Compactor {
@@ -141,6 +143,7 @@ impl Compactor {
             wakeup: Notify::new(),
             queried_fields: QueriedFieldsCache::default(),
             settled_days: SettledDays::default(),
+            pass_locks: Mutex::default(),
         }))
     }
 
@@ -155,6 +158,15 @@ impl Compactor {
                 );
             }
             self.wakeup.notify_one();
+        }
+    }
+
+    /// Waits until the running pass over the tenant's table, if any, has ended. Nothing that the compactor writes
+    /// afterwards comes from blocks that were removed before the call.
+    pub async fn finish_pass(&self, tenant: &TenantId) {
+        let lock = self.pass_locks.lock().get(tenant).cloned();
+        if let Some(lock) = lock {
+            drop(lock.lock().await);
         }
     }
 

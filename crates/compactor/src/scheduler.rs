@@ -105,7 +105,11 @@ impl Compactor {
 
     async fn run_pass_at(&self, tenant: TenantId, start: Instant) -> FinishedPass {
         tokio::time::sleep_until(start).await;
+
+        let lock = self.pass_locks.lock().entry(tenant.clone()).or_default().clone();
+        let _guard = lock.lock().await;
         let outcome = self.run_and_record_pass(&tenant).await;
+        self.pass_locks.lock().remove(&tenant);
         FinishedPass { tenant, started: start, outcome }
     }
 

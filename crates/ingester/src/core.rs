@@ -471,6 +471,13 @@ impl Core {
         self.tenants.read().values().cloned().collect()
     }
 
+    /// Returns the receive time of the oldest unflushed push, in Unix seconds.
+    pub(crate) fn oldest_stamp(&self) -> Option<i64> {
+        let tenants = self.all_tenants();
+        let buffered = tenants.iter().filter_map(|tenant| tenant.lock().oldest_second());
+        buffered.chain(self.unusable_tables.oldest_unreplayed_second()).min()
+    }
+
     /// Returns the tenant if it is in memory.
     pub(crate) fn get_tenant(&self, id: &TenantId) -> Option<Arc<Tenant>> {
         self.tenants.read().get(id).cloned()

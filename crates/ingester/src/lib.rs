@@ -54,6 +54,7 @@ mod config;
 mod core;
 mod deletes;
 pub mod delta;
+mod erase;
 mod fence;
 mod floor;
 mod flush;

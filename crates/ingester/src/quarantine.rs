@@ -6,6 +6,7 @@
 //! operator decides. Undecodable records are quarantined as raw bytes.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
@@ -57,6 +58,22 @@ pub(crate) fn write_raw_record(
     let path = create_tenant_dir(wal_dir, tenant)?.join(format!("{lsn:020}.record"));
     replace_file(&path, encoded)?;
     Ok(path)
+}
+
+/// Deletes the tenant's files that were written up to the Unix time `second`.
+pub(crate) fn remove_until(wal_dir: &Path, tenant: &TenantId, second: i64) -> io::Result<()> {
+    let files = match std::fs::read_dir(wal_dir.join(QUARANTINE_DIR).join(tenant.as_str())) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        files => files?,
+    };
+
+    for file in files {
+        let file = file?;
+        if file.metadata()?.mtime() <= second {
+            std::fs::remove_file(file.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn create_tenant_dir(wal_dir: &Path, tenant: &TenantId) -> io::Result<PathBuf> {

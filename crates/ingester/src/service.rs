@@ -48,7 +48,7 @@ use crate::tail::TailExecutor;
 use crate::takeover::ReplicaOrder;
 use crate::tenant::Tenant;
 use crate::wal::{self, Wal};
-use crate::{fence, flush, housekeeping, query, replay, tail, write_through};
+use crate::{erase, fence, flush, housekeeping, query, replay, tail, write_through};
 
 /// How long shutdown waits for background tasks to finish.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -233,9 +233,16 @@ impl Ingester {
 
     /// Returns the receive time of the oldest unflushed push, in Unix seconds.
     pub fn oldest_stamp(&self) -> Option<i64> {
-        let tenants = self.core.all_tenants();
-        let buffered = tenants.iter().filter_map(|tenant| tenant.lock().oldest_second());
-        buffered.chain(self.core.unusable_tables.oldest_unreplayed_second()).min()
+        self.core.oldest_stamp()
+    }
+
+    /// Erases the entries of a tenant that was deleted at `deleted_at` from memory and disk. `fence` is that of its
+    /// delete request. Both are in Unix seconds. Does little if the entries are long gone.
+    ///
+    /// # Errors
+    /// Fails if a tenant that shares WAL files with it cannot be flushed, or if a file cannot be deleted.
+    pub async fn erase_tenant(&self, tenant: &TenantId, deleted_at: i64, fence: i64) -> Result<()> {
+        erase::erase_tenant(&self.core, tenant, deleted_at, fence).await
     }
 
     /// Returns `true` if queries expect more of this ingester's entries than a push with `quorum` provides.

@@ -381,6 +381,11 @@ impl Wal {
         self.files.tenants_pinning_excess(max_bytes)
     }
 
+    /// Returns the segment files.
+    pub(crate) fn files(&self) -> &SegmentFiles {
+        &self.files
+    }
+
     /// Returns the failure reason if the WAL has failed and rejects writes.
     pub fn failure(&self) -> Option<String> {
         self.queue.failure()

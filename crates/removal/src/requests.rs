@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use skald_model::removal::DeleteRule;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, Kind, Result, TimeRange, Timestamp};
+use skald_storage::table::BlockOrigin;
 
 /// How long processed requests stay in the list. An ingester that replays an old WAL can bring back entries
 /// that were already deleted, and it needs the requests to delete those entries again.
@@ -63,6 +64,12 @@ pub struct DeleteList {
     /// The Unix second at which the newest purged request was accepted; 0 if none has been purged.
     #[serde(default)]
     pub forgotten: i64,
+    /// The generation of the request that deleted the whole tenant, if any. That request is never purged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant_deleted: Option<u64>,
+    /// The generation of the newest ordinary request that a deletion of the tenant has replaced, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_replaced: Option<u64>,
 }
 
 /// The leading requests of a list that can no longer be cancelled.
@@ -87,7 +94,14 @@ pub enum ParseError {
 
 impl Default for DeleteList {
     fn default() -> Self {
-        Self { format: FORMAT_VERSION, generation: 0, requests: Vec::new(), forgotten: 0 }
+        Self {
+            format: FORMAT_VERSION,
+            generation: 0,
+            requests: Vec::new(),
+            forgotten: 0,
+            tenant_deleted: None,
+            last_replaced: None,
+        }
     }
 }
 
@@ -110,6 +124,11 @@ impl DeleteRequest {
     /// Returns the latest receive time to which the request applies, in Unix seconds.
     pub fn accepted(&self) -> i64 {
         self.fence.unwrap_or(self.created.div_euclid(SECOND))
+    }
+
+    /// Returns whether a block with `origin` was received before the request, and has not been rewritten for it.
+    pub fn covers(&self, origin: &BlockOrigin) -> bool {
+        origin.delete_generation < self.generation && origin.min_received <= self.accepted()
     }
 
     /// Returns whether the cancel period has ended at `now`, so matching entries may be physically removed.
@@ -181,6 +200,46 @@ impl DeleteList {
         Ok(Some(next))
     }
 
+    /// Returns the next list, which has only one request: the final one `id`, for all entries that were received up to
+    /// the Unix second `fence`. The earlier requests go, because their queries may quote the tenant's text. Returns
+    /// `None` if the list already has the request.
+    pub fn with_tenant_deleted(&self, id: &str, fence: i64, now: Timestamp) -> Option<Self> {
+        if self.find(id).is_some() {
+            return None;
+        }
+
+        // The pushes that follow a request are stamped with the second after its fence.
+        let after_requests = self.requests.iter().map(|request| request.accepted().saturating_add(1));
+        let generation = self.generation + 1;
+        let request = DeleteRequest {
+            id: id.to_owned(),
+            query: "{}".to_owned(),
+            start: 0,
+            end: Timestamp::MAX,
+            is_open_ended: false,
+            created: now,
+            fence: Some(after_requests.fold(fence, i64::max)),
+            generation,
+            processed: Some(now),
+        };
+
+        let generations = self.requests.iter().map(|request| Some(request.generation));
+        let last_replaced =
+            generations.filter(|other| *other != self.tenant_deleted).fold(self.last_replaced, Option::max);
+        Some(Self {
+            generation,
+            requests: vec![request],
+            tenant_deleted: Some(generation),
+            last_replaced,
+            ..Self::default()
+        })
+    }
+
+    /// Returns the request that deleted the whole tenant, if any.
+    pub fn tenant_request(&self) -> Option<&DeleteRequest> {
+        self.requests.iter().find(|request| Some(request.generation) == self.tenant_deleted)
+    }
+
     /// Cancels the request with `id` and returns the next list. `has_started` reports whether a request is
     /// partly processed.
     ///
@@ -247,6 +306,9 @@ impl DeleteList {
                 request.generation = generation;
             }
         }
+        if self.tenant_deleted == Some(self.generation) {
+            self.tenant_deleted = Some(generation);
+        }
         Self { generation, ..self }
     }
 
@@ -256,8 +318,10 @@ impl DeleteList {
         next.generation += 1;
 
         let oldest = now.minus(PROCESSED_RETENTION);
-        for purged in next.requests.extract_if(.., |request| request.processed.is_some_and(|at| at < oldest))
-        {
+        let is_expired = |request: &mut DeleteRequest| {
+            request.processed.is_some_and(|at| at < oldest) && Some(request.generation) != self.tenant_deleted
+        };
+        for purged in next.requests.extract_if(.., is_expired) {
             next.forgotten = next.forgotten.max(purged.accepted());
         }
         next

@@ -148,6 +148,22 @@ impl RemoteWriter {
         Ok(())
     }
 
+    /// Stops the tenant's clients, and deletes its WAL with the samples that they have not sent.
+    pub(crate) async fn erase(&self, tenant: &TenantId) -> io::Result<()> {
+        if let Some(writer) = self.tenants.lock().remove(tenant) {
+            writer.stop.cancel();
+        }
+
+        let directory = self.wal_config.dir.join(tenant.as_str());
+        match skald_runtime::blocking(|| std::fs::remove_dir_all(directory))
+            .await
+            .map_err(io::Error::other)?
+        {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     /// Updates the tenant's active series gauge.
     pub(crate) fn set_active_series(&self, tenant: &TenantId, series: usize) {
         if self.tenants.lock().contains_key(tenant) {

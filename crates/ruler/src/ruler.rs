@@ -193,7 +193,7 @@ impl Ruler {
     }
 
     /// Syncs the tenant's rules immediately instead of at the next poll.
-    pub(crate) fn notify_rules_changed(&self, tenant: &TenantId) {
+    pub fn notify_rules_changed(&self, tenant: &TenantId) {
         self.changed_tenants.lock().insert(tenant.clone());
         self.wake.notify_one();
     }

@@ -5,6 +5,7 @@
 //! server that starts on a backup promotes it to a live store by deleting the manifest.
 
 mod manifest;
+mod merge;
 mod restore;
 mod rules;
 mod tables;
@@ -14,17 +15,19 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use futures::TryStreamExt as _;
 use object_store::path::Path;
+use skald_model::TenantId;
+use skald_removal::DeleteList;
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use self::manifest::{Manifest, ManifestState};
 use self::rules::{RuleGroups, back_up_rules, is_selected_rule, open_rule_store, read_rules};
-use self::tables::{CopyOutcome, TableCopy, list_tenants, select_tenants};
+use self::tables::{CopyOutcome, TableCopy, Tables, list_tables, select_tenants};
 use crate::config::{Config, Storage};
 use crate::stores::{self, Access, default_rule_store};
 
 pub(crate) use self::manifest::{is_restoring, take_over};
-pub(crate) use self::restore::{RestoreOutcome, copy_store};
-pub(crate) use self::rules::{check_rules, find_missing_rule};
+pub(crate) use self::restore::{RestoreOutcome, copy_store, merge_tenants};
+pub(crate) use self::rules::{check_rules, delete_rules, find_missing_rule};
 
 /// The scope of a backup run, and how it treats what earlier runs copied.
 pub(crate) struct Options<'a> {
@@ -44,8 +47,9 @@ pub(crate) async fn update(
     storage: &Storage,
     options: &Options<'_>,
 ) -> Result<usize> {
-    let Selection { tenants, rules } = Selection::read(config, source, options.tenants).await?;
+    let Selection { tenants, skipped, rules } = Selection::read(config, source, options.tenants).await?;
     let mut backup = Backup::begin(config, storage, options).await?;
+    backup.failures += skipped;
     backup.copy_tables(source, &tenants).await;
     if let Some(rules) = rules {
         backup.copy_rules(rules).await?;
@@ -56,6 +60,8 @@ pub(crate) async fn update(
 /// What a backup copies.
 struct Selection {
     tenants: BTreeSet<String>,
+    /// The number of selected tables that cannot be copied, and were printed as errors.
+    skipped: usize,
     /// `None` if there is no rule store.
     rules: Option<RuleGroups>,
 }
@@ -63,12 +69,19 @@ struct Selection {
 impl Selection {
     /// Finds the tables and rules of the `selected` tenants (all if empty). Fails if there are none.
     async fn read(config: &Config, source: &Catalog, selected: &[String]) -> Result<Self> {
-        let all_tenants = list_tenants(source).await?;
+        let Tables { readable, mut foreign } = list_tables(source).await?;
+        foreign.retain(|tenant, _| selected.is_empty() || selected.contains(tenant));
+        for (tenant, error) in &foreign {
+            outln!(
+                "error: skipped {tenant}: {error}; if it is not Skald's, select the other tables with --tenant"
+            );
+        }
+
         let rules = match open_rule_store(config, source, Access::Read).await? {
             Some(store) => Some(read_rules(&store, selected).await?),
             None => None,
         };
-        let tenants = select_tenants(all_tenants, selected)?;
+        let tenants = select_tenants(readable, selected)?;
 
         let has_rules = rules.as_ref().is_some_and(|rules| !rules.is_empty());
         ensure!(
@@ -76,7 +89,7 @@ impl Selection {
             "nothing to back up in {}",
             config.common.storage.location()
         );
-        Ok(Self { tenants, rules })
+        Ok(Self { tenants, skipped: foreign.len(), rules })
     }
 }
 
@@ -111,6 +124,14 @@ impl<'a> Backup<'a> {
     async fn copy_tables(&mut self, source: &Catalog, tenants: &BTreeSet<String>) {
         let missing = self.manifest.tables.keys().filter(|tenant| !tenants.contains(*tenant));
         self.frozen_tenants.extend(missing.cloned());
+        if self.options.tenants.is_empty() {
+            for tenant in &self.frozen_tenants {
+                outln!(
+                    "error: tenant {tenant}: the store has no readable table any more; its backup is kept"
+                );
+                self.failures += 1;
+            }
+        }
 
         for tenant in tenants {
             if self.manifest.shrunk.contains(tenant) && !self.options.allow_shrink {
@@ -120,10 +141,34 @@ impl<'a> Backup<'a> {
                 );
                 self.failures += 1;
                 self.frozen_tenants.push(tenant.clone());
+            } else if !self.options.allow_shrink
+                && self.predates_deletion(source, tenant).await.unwrap_or(false)
+            {
+                outln!(
+                    "error: tenant {tenant}: it has been deleted since its backup, which was left unchanged; to \
+                     replace the backup, pass --tenant {tenant} --allow-shrink"
+                );
+                self.failures += 1;
+                self.frozen_tenants.push(tenant.clone());
             } else {
                 self.copy_table(source, tenant).await;
             }
         }
+    }
+
+    /// Returns `true` if the backup has entries of `tenant` from before `skald tenant delete`. An error here recurs in
+    /// the copy, which reports it.
+    async fn predates_deletion(&self, source: &Catalog, tenant: &str) -> Result<bool> {
+        let tenant = TenantId::new(tenant)?;
+        let generation = source.view(&tenant).await?.delete_generation();
+        if generation == 0 {
+            return Ok(false);
+        }
+
+        let list = DeleteList::parse(&source.read_delete_list(&tenant, generation).await?)?;
+        let Some(deleted) = list.tenant_deleted else { return Ok(false) };
+        let backup = self.target.snapshot(&tenant).await?;
+        Ok(backup.delete_generation() < deleted && !backup.blocks.is_empty())
     }
 
     async fn copy_table(&mut self, source: &Catalog, tenant: &str) {
@@ -166,10 +211,14 @@ impl<'a> Backup<'a> {
     }
 }
 
+/// Returns `true` if the store has any object in `_skald`.
+pub(crate) async fn has_server_state(catalog: &Catalog) -> Result<bool> {
+    Ok(catalog.store().list(Some(&Path::from("_skald"))).try_next().await?.is_some())
+}
+
 async fn ensure_unused(target: &Catalog, location: &str) -> Result<()> {
-    let has_server_state = target.store().list(Some(&Path::from("_skald"))).try_next().await?.is_some();
     ensure!(
-        !has_server_state && stores::list_tables(target).await?.is_empty(),
+        !has_server_state(target).await? && stores::list_tables(target).await?.is_empty(),
         "{location} is or was used by a server and is not a backup; choose another location"
     );
     Ok(())

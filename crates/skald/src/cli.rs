@@ -19,6 +19,7 @@ use crate::commands::retention::RetentionCommand;
 use crate::commands::rules::RulesCommand;
 use crate::commands::serve::ServeArgs;
 use crate::commands::table::TableCommand;
+use crate::commands::tenant::TenantCommand;
 use crate::config::is_flag;
 
 /// Query, tail, push and store logs. The client commands work with Skald or any Loki-compatible server.
@@ -81,13 +82,18 @@ pub(crate) enum Command {
     /// Accesses the store directly, using the server's configuration.
     #[command(subcommand)]
     Table(TableCommand),
+    /// Delete a whole tenant.
+    ///
+    /// Accesses the store directly, using the server's configuration.
+    #[command(subcommand)]
+    Tenant(TenantCommand),
     /// Copy tables, delete requests and rules to another directory or bucket.
     ///
     /// Incremental, verified, and safe while servers run.
     Backup(BackupArgs),
     /// Copy a backup into the configured storage and verify it.
     ///
-    /// Existing tables are never overwritten.
+    /// With --tenant, the servers may run, and the backup is added to what the tenant has. Nothing is overwritten.
     Restore(RestoreArgs),
     /// Lint, test, sync and backfill alerting and recording rules.
     #[command(subcommand)]

@@ -12,6 +12,7 @@ pub(crate) mod retention;
 pub(crate) mod rules;
 pub(crate) mod serve;
 pub(crate) mod table;
+pub(crate) mod tenant;
 
 use anyhow::{Context as _, Result};
 

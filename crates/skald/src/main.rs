@@ -19,6 +19,7 @@ mod format_level;
 mod inflation_tests;
 mod last_start;
 mod node;
+mod servers;
 mod stores;
 mod target;
 
@@ -62,6 +63,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Auth(command) => commands::auth::run(&command)?,
         Command::Health(args) => commands::health::run(&args)?,
 
+        Command::Tenant(command) => build_runtime()?.block_on(commands::tenant::run(&command))?,
         Command::Backup(args) => build_runtime()?.block_on(commands::backup::run(&args))?,
         Command::Restore(args) => build_runtime()?.block_on(commands::restore::run(&args))?,
         Command::Table(command) => build_runtime()?.block_on(commands::table::run(command))?,

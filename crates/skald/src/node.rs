@@ -11,6 +11,7 @@ mod cluster;
 mod context;
 mod lifecycle;
 mod listeners;
+mod notices;
 mod otlp;
 mod peers;
 mod process;
@@ -339,7 +340,8 @@ impl Node {
         if ingester.is_some() {
             LastStart::record(config, self.address)?;
         }
-        safeguards::start(config, context, ingester)?;
+        let process = safeguards::start(config, context, ingester)?;
+        notices::watch(context, roles, process, presence_interval(&config.common.storage));
 
         // In a cluster, the ingester rejects pushes until every query frontend has discovered it, because
         // queries could otherwise miss its entries. `Cluster::activate` lifts that restriction.

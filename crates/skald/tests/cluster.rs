@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use serde_json::Value;
 
-use crate::support::{Server, assert_contains, expect_failure, list_files, now, poll_until, skald};
+use crate::support::{
+    Server, assert_contains, expect_failure, files_containing, list_files, now, poll_until, skald,
+};
 
 /// State shared by all processes of a test cluster.
 struct Cluster {
@@ -173,6 +175,70 @@ fn reads_exactly_once_while_ingesters_crash_restart_and_leave() {
         assert!(!log.contains("level=error"), "{log}");
     }
     assert!(registered_ingesters(cluster.dir.path()).is_empty());
+}
+
+#[test]
+fn deletes_a_tenant_under_load_while_an_ingester_is_down() {
+    const SECRET: &str = "Swordfish";
+    let cluster = Cluster::new();
+    let start = |name, target, port| {
+        Server::spawn(cluster.command(name, target, port).arg("--set=auth_enabled=true"))
+    };
+    let a = start("a", "all", cluster.seed_port);
+    let [b, c] = ["b", "c"].map(|name| start(name, "ingester", 0));
+    wait_for_ring(&a, &[("a", "ACTIVE"), ("b", "ACTIVE"), ("c", "ACTIVE")]);
+    a.wait_for_status("/ready", 200);
+
+    // Each tenant has one stream, which is named after it.
+    let push = |tenant: &str, app: &str| {
+        let body =
+            serde_json::json!({"streams": [{"stream": {"app": app}, "values": [[now().to_string(), app]]}]});
+        let headers = [("X-Scope-OrgID", tenant), ("Content-Type", "application/json")];
+        assert_eq!(a.send("POST", "/loki/api/v1/push", &headers, Some(&body.to_string())).status, 204);
+    };
+    let count = |tenant: &str| {
+        let path = "/loki/api/v1/query?query=sum(count_over_time(%7B%7D%5B1h%5D))";
+        let (status, body) = a.get_with_headers(path, &[("X-Scope-OrgID", tenant)]);
+        assert_eq!(status, 200, "{body}");
+        let response: Value = serde_json::from_str(&body).unwrap();
+        response["data"]["result"][0]["value"][1].as_str().map_or(0, |count| count.parse::<u64>().unwrap())
+    };
+    push("leaving", SECRET);
+    a.flush();
+    push("leaving", SECRET);
+    push("staying", "test");
+    poll_until(|| !files_containing(&cluster.data("c"), SECRET).is_empty(), || c.log());
+    c.kill();
+
+    let is_done = AtomicBool::new(false);
+    let (output, pushed) = std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            let mut pushed = 1;
+            while !is_done.load(Ordering::Relaxed) {
+                push("staying", "test");
+                pushed += 1;
+                assert_eq!(count("staying"), pushed);
+                std::thread::sleep(std::time::Duration::from_millis(20));
+            }
+            pushed
+        });
+        let output = cluster.run(&["tenant", "delete", "leaving", "--yes"]);
+        is_done.store(true, Ordering::Relaxed);
+        (output, load.join().unwrap())
+    });
+    assert!(output.status.success(), "{output:?}");
+    assert_contains(&String::from_utf8_lossy(&output.stdout), &["no reply from ingester-c;"]);
+    let left = files_containing(cluster.dir.path(), SECRET);
+    assert!(!left.is_empty() && left.iter().all(|file| file.contains("c/wal/")), "{left:?}");
+
+    let c = start("c", "ingester", 0);
+    wait_for_ring(&a, &[("a", "ACTIVE"), ("b", "ACTIVE"), ("c", "ACTIVE")]);
+    assert_eq!(count("leaving"), 0);
+    poll_until(|| files_containing(cluster.dir.path(), SECRET).is_empty(), || c.log());
+    assert_eq!((count("leaving"), count("staying")), (0, pushed));
+    for server in [&a, &b, &c] {
+        assert!(!server.log().contains("level=error"), "{}", server.log());
+    }
 }
 
 #[test]

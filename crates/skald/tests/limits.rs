@@ -308,3 +308,18 @@ fn ingests_elasticsearch_bulk_and_line_formats() {
     assert_eq!(server.tenant_request("a", "/_bulk", Some("x")).0, 400);
     assert_eq!(server.get("/elasticsearch").0, 200);
 }
+
+#[test]
+fn export_continues_when_lines_get_longer() {
+    let (_dir, server) = Server::start_temp(&["--set=querier.max_query_memory=32MB"]);
+    let start = now() - 60 * 1_000_000_000;
+    let lengths = std::iter::repeat_n(10, 3000).chain(std::iter::repeat_n(16 << 10, 3000));
+    let lines: Vec<_> = lengths.map(|length| "x".repeat(length)).collect();
+    let entries: Vec<_> = (start..).zip(lines.iter().map(String::as_str)).collect();
+    for chunk in entries.chunks(100) {
+        server.push(chunk);
+    }
+
+    let (status, body) = server.flush().get("/api/v1/entries?direction=forward&query=%7B%7D");
+    assert_eq!((status, body.lines().count()), (200, lines.len()));
+}

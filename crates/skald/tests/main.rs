@@ -14,6 +14,7 @@ mod grafana;
 mod import;
 mod inputs;
 mod limits;
+mod masking;
 mod push_input;
 mod push_outage;
 mod safety;

@@ -7,6 +7,7 @@ mod day_index;
 mod erasure;
 mod golden;
 mod operations;
+mod tenants;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::{Value, json};
 use skald_model::time::{DAY, SECOND};
 
-use crate::support::{Server, now};
+use crate::support::{Server, files_containing, now};
 
 const NO_COMPACTION: &str = "--set=compactor.compaction_interval=10000h";
 const FAST_COMPACTION: [&str; 3] = [

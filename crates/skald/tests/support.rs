@@ -253,7 +253,12 @@ pub(crate) fn list_files(dir: &Path) -> Vec<(String, u64)> {
     let mut files = Vec::new();
     let mut pending = vec![dir.to_owned()];
     while let Some(directory) = pending.pop() {
-        for entry in std::fs::read_dir(directory).unwrap() {
+        let entries = match std::fs::read_dir(directory) {
+            // A running server may not have created the directory yet.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            entries => entries.unwrap(),
+        };
+        for entry in entries {
             let entry = entry.unwrap();
             match entry.metadata() {
                 Ok(metadata) if metadata.is_dir() => pending.push(entry.path()),
@@ -265,6 +270,15 @@ pub(crate) fn list_files(dir: &Path) -> Vec<(String, u64)> {
     }
     files.sort();
     files
+}
+
+/// Returns the names of the files under `dir` that have `text` among their bytes.
+pub(crate) fn files_containing(dir: &Path, text: &str) -> Vec<String> {
+    let has_text = |name: &String| {
+        // A server may delete the file meanwhile.
+        String::from_utf8_lossy(&std::fs::read(name).unwrap_or_default()).contains(text)
+    };
+    list_files(dir).into_iter().map(|(name, _)| name).filter(has_text).collect()
 }
 
 /// Atomically replaces a file.

@@ -42,6 +42,7 @@ pub mod cache;
 pub mod checksum;
 pub mod day_index;
 pub mod field_usage;
+pub mod notice;
 pub mod presence;
 pub mod reader;
 pub mod registry;

@@ -9,12 +9,14 @@
 //! entries, it leaves that second in `_skald/unflushed/<identity>/<incarnation>`. A successor with another WAL can thus
 //! tell what was lost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::store::{delete_if_exists, read_if_exists};
@@ -24,7 +26,7 @@ const UNFLUSHED_DIRECTORY: &str = "_skald/unflushed";
 const SUFFIX: &str = ".alive";
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
 /// A heartbeat this much older than the process's own belongs to a dead process.
-const EXPIRY: Duration = Duration::from_secs(75);
+pub const EXPIRY: Duration = Duration::from_secs(75);
 
 /// The heartbeat of one process.
 #[derive(Debug)]
@@ -42,6 +44,15 @@ pub struct Presence {
     /// `None` until [`Self::claim_identity`].
     silent: Option<Vec<ObjectMeta>>,
     last_refresh: Option<Instant>,
+}
+
+/// One run of a server.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Process {
+    /// `standalone`, `ingester-<name>`, or `member` for a process without an ingester.
+    pub identity: String,
+    /// Differs for each start.
+    pub incarnation: String,
 }
 
 /// An earlier process with the same identity that has stopped without flushing, and whose WAL this process lacks.
@@ -78,6 +89,11 @@ impl Presence {
             silent: None,
             last_refresh: None,
         }
+    }
+
+    /// Returns the process that the heartbeat stands for.
+    pub fn process(&self) -> Process {
+        Process { identity: self.identity.clone(), incarnation: self.incarnation.clone() }
     }
 
     /// Starts to tell running processes from stopped ones. The heartbeats that exist now are *silent* until they
@@ -199,18 +215,30 @@ impl Presence {
     }
 }
 
-/// Returns the identity of each heartbeat in `store`. A process that was killed leaves its heartbeat behind.
+/// Returns the process of each heartbeat in `store`, with the Unix second of its last refresh. A process
+/// that was killed leaves its heartbeat behind.
+///
+/// # Errors
+/// Fails if the store fails.
+pub async fn processes(store: &dyn ObjectStore) -> Result<BTreeMap<Process, i64>> {
+    let heartbeats = list_all(store).await?;
+    let parse =
+        |object: &ObjectMeta| Some((parse_process(&object.location)?, object.last_modified.timestamp()));
+    Ok(heartbeats.iter().filter_map(parse).collect())
+}
+
+/// Returns the identities of [`processes`].
 ///
 /// # Errors
 /// Fails if the store fails.
 pub async fn identities(store: &dyn ObjectStore) -> Result<Vec<String>> {
-    let heartbeats = list_all(store).await?;
-    Ok(heartbeats.iter().filter_map(|object| parse_identity(&object.location)).collect())
+    Ok(processes(store).await?.into_keys().map(|process| process.identity).collect())
 }
 
-fn parse_identity(heartbeat: &Path) -> Option<String> {
+fn parse_process(heartbeat: &Path) -> Option<Process> {
     let identity = heartbeat.parts().nth(DIRECTORY.split('/').count())?;
-    Some(identity.as_ref().to_owned())
+    let incarnation = heartbeat.filename()?.trim_end_matches(SUFFIX);
+    Some(Process { identity: identity.as_ref().to_owned(), incarnation: incarnation.to_owned() })
 }
 
 /// Returns the identities of the running processes, which call [`Presence::poll`] every `poll_interval`. Deletes all

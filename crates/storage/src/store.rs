@@ -23,8 +23,9 @@ pub use config::{
 pub(crate) use error::is_full;
 pub use error::{Error, Result};
 pub use hedge::HedgingConfig;
+pub(crate) use objects::MAX_CONCURRENT_DELETES;
 pub(crate) use objects::put_object_with;
-pub use objects::{delete_if_exists, put_object, read_if_exists, read_range_if_exists};
+pub use objects::{delete_all, delete_if_exists, put_object, read_if_exists, read_range_if_exists};
 pub use open::{MeteredStore, open, open_when_usable};
 pub(crate) use space::use_reserve;
 pub use space::{DiskSpace, disk_space, is_nearly_full};

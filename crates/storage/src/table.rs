@@ -32,6 +32,7 @@ mod commit;
 mod config;
 mod delete_lists;
 mod entry;
+mod erase;
 mod error;
 mod files;
 mod metrics;
@@ -57,6 +58,7 @@ pub use entry::{BlockEntry, BlockOrigin, NewBlock};
 
 pub use crate::block::BlockSummary;
 pub use delete_lists::DeleteListCodec;
+pub use erase::Dropped;
 pub use error::{Error, Result};
 pub use files::DataFile;
 pub(crate) use files::Footer;

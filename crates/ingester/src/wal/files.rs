@@ -2,7 +2,7 @@
 //!
 //! Watermarks are persisted together with the WAL's end position (see [`watermarks`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::Lsn;
 use super::error::{Error, Operation, Result};
+use super::format::FILE_HEADER_LEN;
 use super::watermarks::{self, WalEnd, WalWatermark, Watermarks};
 use crate::metrics::WalMetrics;
 
@@ -202,6 +203,21 @@ impl SegmentFiles {
     /// Returns the total size of all files in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.state.lock().files.values().map(|file| file.bytes).sum()
+    }
+
+    /// Returns the sequence number of the newest file that has records, or 0 if none has.
+    pub(crate) fn last_with_records(&self) -> u64 {
+        let state = self.state.lock();
+        let last = state.files.iter().rfind(|(_, file)| file.bytes > FILE_HEADER_LEN as u64);
+        last.map_or(0, |(sequence, _)| *sequence)
+    }
+
+    /// Returns the tenants that pin the files up to `sequence`, or `None` if all of those files are deleted.
+    pub(crate) fn tenants_pinning_until(&self, sequence: u64) -> Option<BTreeSet<TenantId>> {
+        let state = self.state.lock();
+        let mut files = state.files.range(..=sequence).peekable();
+        files.peek()?;
+        Some(files.flat_map(|(_, file)| file.pins.keys().cloned()).collect())
     }
 
     /// Returns the tenants that pin the oldest files, considering only as many files as must be deleted to

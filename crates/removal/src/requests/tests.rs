@@ -118,3 +118,17 @@ fn rejects_newer_format() {
     assert!(DeleteList::parse(json(2).as_bytes()).unwrap_err().to_string().contains("format 2"));
     assert!(DeleteList::parse(b"{").is_err());
 }
+
+#[test]
+fn tenant_deletion_replaces_all_requests_and_is_never_purged() {
+    let earlier = DeleteRequest { fence: Some(500), ..request("a", 0) };
+    let list = DeleteList::default().with_request(earlier, 0).unwrap().unwrap();
+    let list = list.with_tenant_deleted("all", 100, 0).unwrap().renumbered(7);
+
+    let [request] = &list.requests[..] else { panic!("{list:?}") };
+    assert_eq!(list.tenant_request(), Some(request));
+    assert_eq!((request.generation, request.accepted()), (7, 501));
+    assert_eq!(list.with_tenant_deleted("all", 100, 0), None);
+    assert!(list.without_request("all", true, 0, |_| false).is_err());
+    assert_eq!(list.without_expired(0.plus(PROCESSED_RETENTION * 2)), None);
+}

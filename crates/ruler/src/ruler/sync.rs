@@ -78,6 +78,23 @@ impl Ruler {
         }
     }
 
+    /// Stops the groups of a deleted tenant, and erases their alerts and unsent samples. Does nothing if the tenant has
+    /// rules: it has been created again, or they come from files or Kubernetes.
+    ///
+    /// # Errors
+    /// Fails if the rule store or the disk fails.
+    pub async fn erase_tenant(&self, tenant: &TenantId) -> Result<()> {
+        if !self.rules.groups(tenant).await?.is_empty() {
+            return Ok(());
+        }
+
+        // The series of its rules get no stale markers, which would have their labels.
+        self.reconcile(tenant, GroupsByName::new(), None);
+        self.state_store.save(tenant, &[]).await?;
+        let erased = self.context.writer.erase(tenant).await;
+        erased.map_err(|error| Error::internal(format!("failed to delete the ruler's WAL: {error}")))
+    }
+
     /// Takes the tenants that are due for a sync. Those that are already `syncing` stay due, and are taken later.
     fn take_changed_tenants(&self, syncing: &BTreeSet<TenantId>) -> Vec<TenantId> {
         self.changed_tenants.lock().extract_if(.., |tenant| !syncing.contains(tenant)).collect()

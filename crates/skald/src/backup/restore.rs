@@ -4,15 +4,18 @@
 //! there, and lets a later run resume.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use skald_model::TenantId;
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use super::manifest::{Manifest, ManifestState};
+use super::merge::merge_table;
 use super::rules::{RuleGroups, discard_unverified_rules, open_rule_store, read_rules, restore_rules};
-use super::tables::{CopyOutcome, TableCopy, list_tenants, select_tenants};
+use super::tables::{CopyOutcome, TableCopy, list_tables, select_tenants};
 use crate::config::{Config, Storage};
+use crate::servers::{self, Change};
 use crate::stores::{self, Access, default_rule_store};
 
 /// How a successful [`copy_store`] ended.
@@ -53,9 +56,35 @@ pub(crate) async fn copy_store(
     Ok(RestoreOutcome::Restored)
 }
 
+/// Adds the entries and rules of the `selected` tenants in `storage` to the configured store, which servers may be
+/// using, and prints progress.
+pub(crate) async fn merge_tenants(config: &Config, storage: &Storage, selected: &[String]) -> Result<()> {
+    let mut source = Source::open(config, storage, selected).await?;
+    source.check_tables().await?;
+
+    let location = config.common.storage.location();
+    let target = Arc::new(stores::open(config, &config.common.storage, Access::Write).await?);
+    ensure!(Manifest::read(&target).await?.is_none(), "cannot restore into {location}: it is a backup");
+
+    for tenant in &source.tenants {
+        merge_table(&source.catalog, &target, &TenantId::new(tenant)?).await?;
+    }
+    let failures = source.copy_rules(config, &target).await?;
+    for tenant in &source.tenants {
+        servers::notify(config, &target, &TenantId::new(tenant)?, Change::Restored).await?;
+    }
+
+    ensure!(
+        failures == 0,
+        "failed to restore the {failures} rule groups listed above; all else was restored"
+    );
+    outln!("restore to {location} is complete");
+    Ok(())
+}
+
 /// The part of a backup that is to be restored.
 struct Source<'a> {
-    catalog: Catalog,
+    catalog: Arc<Catalog>,
     location: String,
     manifest: Manifest,
     /// The tenants that the user has selected, or none for all.
@@ -67,12 +96,12 @@ struct Source<'a> {
 
 impl<'a> Source<'a> {
     async fn open(config: &Config, storage: &Storage, selected: &'a [String]) -> Result<Self> {
-        let catalog = stores::open(config, storage, Access::Read).await?;
+        let catalog = Arc::new(stores::open(config, storage, Access::Read).await?);
         let location = storage.location();
         let manifest = Manifest::read_or(&catalog, ManifestState::Complete).await?;
         ensure!(manifest.state == ManifestState::Complete, "the copy in {location} is unfinished");
 
-        let mut all_tenants = list_tenants(&catalog).await?;
+        let mut all_tenants = list_tables(&catalog).await?.readable;
         all_tenants.extend(manifest.tables.keys().cloned());
         let tenants = select_tenants(all_tenants, selected)?;
 
@@ -116,17 +145,23 @@ impl<'a> Source<'a> {
             }
         }
 
-        let failed_rules = discard_unverified_rules(&mut self.rules, &self.manifest, self.selected)?;
-        if let Some(store) = open_rule_store(config, target, Access::Write).await? {
-            restore_rules(self.rules, &store, self.selected).await?;
-        }
-
+        let failed_files = copy.failures;
+        let failed_rules = self.copy_rules(config, target).await?;
         ensure!(
             is_finished,
             "the restore is unfinished; fix the errors above and run it again, or select the other tenants \
              with --tenant"
         );
-        Ok(copy.failures + failed_rules)
+        Ok(failed_files + failed_rules)
+    }
+
+    /// Copies the rule groups. Returns the number of those that are missing or corrupt.
+    async fn copy_rules(&mut self, config: &Config, target: &Catalog) -> Result<usize> {
+        let failures = discard_unverified_rules(&mut self.rules, &self.manifest, self.selected)?;
+        if let Some(store) = open_rule_store(config, target, Access::Write).await? {
+            restore_rules(std::mem::take(&mut self.rules), &store, self.selected).await?;
+        }
+        Ok(failures)
     }
 }
 
@@ -156,8 +191,8 @@ async fn begin_restore(target: &Catalog, tenants: &BTreeSet<String>, location: &
         let is_resumed = manifest.tables.insert(name.clone(), 0).is_some();
         if !is_resumed && has_data(target, &tenant).await? {
             bail!(
-                "{location} already has data for tenant {tenant}; move the tenant's directory out of the store \
-                 or restore to another location"
+                "{location} already has data for tenant {tenant}; to add the backup to it, pass --tenant {tenant}; \
+                 otherwise restore to another location"
             );
         }
     }

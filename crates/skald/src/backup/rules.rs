@@ -8,8 +8,9 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
+use skald_model::TenantId;
 use skald_ruler::store::decode_group;
-use skald_storage::store::{delete_if_exists, read_if_exists};
+use skald_storage::store::{delete_all, delete_if_exists, read_if_exists};
 use skald_storage::table::Catalog;
 
 use super::manifest::Manifest;
@@ -116,6 +117,12 @@ pub(super) async fn restore_rules(
         }
     }
     write_rules(target, &groups).await
+}
+
+/// Deletes the rule groups of `tenant`.
+pub(crate) async fn delete_rules(config: &Config, catalog: &Catalog, tenant: &TenantId) -> Result<()> {
+    let Some(store) = open_rule_store(config, catalog, Access::Write).await? else { return Ok(()) };
+    Ok(delete_all(&store, &Path::from("rules").join(tenant.as_str())).await?)
 }
 
 /// Returns the path of a rule group that the default rule store of `previous` has and `current` lacks.

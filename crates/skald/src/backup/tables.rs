@@ -1,6 +1,6 @@
 //! Copies tables between two stores, and prints the progress.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
@@ -11,16 +11,26 @@ use crate::stores;
 
 const PROGRESS_TEMPLATE: &str = "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}, {eta} left";
 
-/// Returns the tenants that have a table in `catalog`. Prints the tables of other applications.
-pub(super) async fn list_tenants(catalog: &Catalog) -> Result<BTreeSet<String>> {
-    let mut tenants = BTreeSet::new();
+/// The tables of a store, by tenant.
+#[derive(Default)]
+pub(super) struct Tables {
+    pub(super) readable: BTreeSet<String>,
+    /// The tables that are not in Skald's format, each with the reason.
+    pub(super) foreign: BTreeMap<String, table::Error>,
+}
+
+/// Lists the tables in `catalog`.
+pub(super) async fn list_tables(catalog: &Catalog) -> Result<Tables> {
+    let mut tables = Tables::default();
     for tenant in catalog.tenants().await? {
         match stores::TableVersion::read(catalog, &tenant).await {
-            Err(error @ table::Error::Foreign { .. }) => outln!("skipped: {error}"),
-            table => tenants.extend(table?.map(|table| table.tenant.to_string())),
+            Err(error @ table::Error::Foreign { .. }) => {
+                tables.foreign.insert(tenant.to_string(), error);
+            }
+            table => tables.readable.extend(table?.map(|table| table.tenant.to_string())),
         }
     }
-    Ok(tenants)
+    Ok(tables)
 }
 
 /// Returns the `selected` tenants, or `all` if none are selected.

@@ -16,7 +16,7 @@ const GROUPS: [Group; 7] = [
     Group { heading: "Alert", commands: &["rules"] },
     Group {
         heading: "Manage stored data",
-        commands: &["delete", "backup", "restore", "table", "retention", "block"],
+        commands: &["delete", "tenant", "backup", "restore", "table", "retention", "block"],
     },
     Group { heading: "Other", commands: &["version", "completions", "man"] },
 ];

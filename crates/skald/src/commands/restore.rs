@@ -1,4 +1,4 @@
-//! `skald restore`: copies a backup into the configured store, which no server may be using.
+//! `skald restore`: copies a backup into the configured store.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use skald_ingester::Instance;
 use skald_storage::presence;
 
 use super::config_args::ConfigArgs;
-use crate::backup::{RestoreOutcome, copy_store};
+use crate::backup::{RestoreOutcome, copy_store, has_server_state, is_restoring, merge_tenants};
 use crate::config::Config;
 use crate::stores::{self, Access};
 
@@ -25,7 +25,7 @@ pub(crate) struct RestoreArgs {
     /// A configuration file whose common.storage is the location of the backup.
     #[arg(long, value_name = "FILE")]
     from_config: Option<PathBuf>,
-    /// Restrict to this tenant; may be repeated.
+    /// Restore only this tenant, even while servers run; may be repeated.
     #[arg(long = "tenant", value_name = "NAME")]
     tenants: Vec<String>,
     #[command(flatten)]
@@ -38,6 +38,9 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<()> {
     let storage = stores::resolve(&config, args.from.as_deref(), args.from_config.as_deref())?;
 
     // These futures are boxed because they are large.
+    if !args.tenants.is_empty() && Box::pin(is_in_service(&config)).await? {
+        return Box::pin(merge_tenants(&config, &storage, &args.tenants)).await;
+    }
     Box::pin(ensure_servers_stopped(&config)).await?;
 
     match Box::pin(copy_store(&config, &storage, &args.tenants)).await? {
@@ -46,10 +49,16 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<()> {
     }
 }
 
+/// Returns `true` if servers use the configured store or have used it, and no unfinished restore keeps them out.
+async fn is_in_service(config: &Config) -> Result<bool> {
+    let target = stores::open(config, &config.common.storage, Access::Write).await?;
+    Ok(has_server_state(&target).await? && !is_restoring(&target).await?)
+}
+
 /// Fails if a server uses the configured store. Such a server would commit on top of the table version that it
 /// has cached, and so corrupt the Delta log of the restored table.
 async fn ensure_servers_stopped(config: &Config) -> Result<()> {
-    const REMEDY: &str = "stop all servers before a restore";
+    const REMEDY: &str = "stop all servers before a restore, or restore single tenants with --tenant";
     let storage = &config.common.storage;
     ensure!(
         !Instance::is_running(&config.ingester.wal.dir),

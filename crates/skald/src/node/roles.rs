@@ -15,8 +15,10 @@ use anyhow::Result;
 use async_trait::async_trait;
 use skald_cluster::Role;
 use skald_ingester::Ingester;
+use skald_model::TenantId;
 use skald_rpc::grpc::Services;
 use skald_rpc::{Compaction, Rules};
+use skald_storage::notice::DeletedTenant;
 
 use super::context::NodeContext;
 use crate::config::Config;
@@ -26,7 +28,7 @@ use crate::target::Targets;
 #[derive(Default)]
 pub(super) struct Roles {
     /// In start order.
-    running: Vec<Arc<dyn RunningRole>>,
+    pub(super) running: Vec<Arc<dyn RunningRole>>,
     pub(super) handles: RoleHandles,
 }
 
@@ -41,9 +43,17 @@ pub(super) struct RoleHandles {
 
 /// A started role, which runs until the process shuts down.
 #[async_trait]
-trait RunningRole: Send + Sync {
+pub(super) trait RunningRole: Send + Sync {
     /// Adds this role's services to `handles`.
     fn register(self: Arc<Self>, handles: &mut RoleHandles);
+
+    /// Catches up with a command's change to a tenant's table or rules.
+    fn reload_tenant(&self, _tenant: &TenantId) {}
+
+    /// Erases what the role holds of a deleted tenant. Must be idempotent, and leave what the tenant got since.
+    async fn erase_tenant(&self, _tenant: &TenantId, _deleted: &DeletedTenant) -> skald_model::Result<()> {
+        Ok(())
+    }
 
     /// Closes unbounded streaming responses, such as tails, so that requests can drain.
     fn close_streams(&self) {}

@@ -13,7 +13,7 @@ use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
 use skald_runtime::{Clock, LogThrottle, MetricFactory};
-use skald_storage::presence::{LostWal, Presence};
+use skald_storage::presence::{LostWal, Presence, Process};
 use skald_storage::store::is_nearly_full;
 use skald_storage::table::Catalog;
 use tokio::time::{sleep, timeout};
@@ -40,16 +40,18 @@ const DUPLICATE_INGESTER: &str =
 const DUPLICATE_STANDALONE: &str = "another standalone Skald uses this store; stop one of them, or form a \
                                     cluster with memberlist.join_members";
 
-/// Starts the process-wide safeguards.
-pub(super) fn start(config: &Config, context: &NodeContext, ingester: Option<&Arc<Ingester>>) -> Result<()> {
+/// Starts the process-wide safeguards. Returns how the heartbeat names this process.
+pub(super) fn start(
+    config: &Config,
+    context: &NodeContext,
+    ingester: Option<&Arc<Ingester>>,
+) -> Result<Process> {
     watch_clock(context)?;
-    if let Some(ingester) = ingester {
-        watch_duplicates(config, context, ingester.clone())?;
-    } else if context.targets.has(Role::Compactor) || context.cluster.is_some() {
-        announce_presence(config, context);
-    }
     purge_disk_cache_periodically(config, context);
-    Ok(())
+    match ingester {
+        Some(ingester) => watch_duplicates(config, context, ingester.clone()),
+        None => Ok(announce_presence(config, context)),
+    }
 }
 
 /// Removes the blocks that the vacuum has deleted from the disk cache too.
@@ -96,7 +98,7 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
             let ahead_seconds = guard.advance(clock.now(), elapsed).await.as_secs() as i64;
             let is_save_tick = tick.is_multiple_of(CLOCK_CHECKS_PER_SAVE);
 
-// Log a jump when it is first seen, and repeat the message at the interval of the saves.
+            // Log a jump when it is first seen, and repeat the message at the interval of the saves.
             if ahead_seconds > 0 && (is_save_tick || gauge.get() == 0) {
                 tracing::error!(
                     ahead_seconds,
@@ -123,7 +125,7 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
 /// the other, so this process flushes continuously while the duplicate exists.
 ///
 /// The heartbeat of a process that has stopped means that its WAL was lost, which is reported too.
-fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<()> {
+fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<Process> {
     let help = "Other standalone processes on this store, or other ingesters with this name.";
     let gauge = MetricFactory(&context.registry).gauge("skald_duplicate_processes", help)?;
 
@@ -136,6 +138,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
     let predecessors = instance.lineage.predecessors().map(str::to_owned).collect();
     let store = context.catalog.store().clone();
     let presence = Presence::new(store, &identity, instance.lineage.current(), predecessors);
+    let process = presence.process();
 
     let mut watcher = DuplicateWatcher {
         presence,
@@ -151,7 +154,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
         watcher.presence.set_unflushed_since(watcher.ingester.oldest_stamp());
         withdraw(watcher.presence).await;
     });
-    Ok(())
+    Ok(process)
 }
 
 /// The task of [`watch_duplicates`].
@@ -228,10 +231,11 @@ impl DuplicateWatcher {
     }
 }
 
-/// Keeps a heartbeat of a process without an ingester in the store, where `skald restore` looks for it.
-fn announce_presence(config: &Config, context: &NodeContext) {
+/// Keeps a heartbeat of a process without an ingester in the store, where commands look for it.
+fn announce_presence(config: &Config, context: &NodeContext) -> Process {
     let incarnation = format!("{:016x}", skald_runtime::random());
     let mut presence = Presence::new(context.catalog.store().clone(), "member", &incarnation, Vec::new());
+    let process = presence.process();
     let period = presence_interval(&config.common.storage);
 
     context.tasks.spawn("presence", move |token| async move {
@@ -247,6 +251,7 @@ fn announce_presence(config: &Config, context: &NodeContext) {
         token.run_until_cancelled(refresh).await;
         withdraw(presence).await;
     });
+    process
 }
 
 /// Deletes the heartbeat if the store allows it in time. A heartbeat that is left behind is harmless.

@@ -15,12 +15,13 @@ const CANARY: &str = "canary";
 const ALL: &str = r#"{app=~".+"}"#;
 const HEADER: &str = "X-Prom-Label-Policy";
 const JSON: (&str, &str) = ("Content-Type", "application/json");
-/// The tenant `alone` holds only the streams that `team` may see in `shared`.
-const ACCOUNTS: [(&str, &str); 5] = [
+/// The tenant `alone` holds only the streams that `team` may see in `shared`. `twin` has the same policy there.
+const ACCOUNTS: [(&str, &str); 6] = [
     ("operator", "permissions: [operate]"),
     ("owner", "tenants: [shared], permissions: [read, write]"),
     ("alone", "tenants: [alone], permissions: [read, write]"),
     ("team", r#"tenants: [shared], permissions: [read], selectors: ['{ns="a"}', '{ns=~"a|b", app!="db"}']"#),
+    ("twin", r#"tenants: [alone], permissions: [read], selectors: ['{ns="a"}', '{ns=~"a|b", app!="db"}']"#),
     (
         "both",
         r#"grants: [{tenants: [shared], permissions: [read], selectors: ['{ns="b"}']},
@@ -30,8 +31,12 @@ const ACCOUNTS: [(&str, &str); 5] = [
 
 /// Starts a server with entries in the two minutes before the returned time.
 fn start() -> (TempDir, Server, i64) {
+    start_with(&[])
+}
+
+fn start_with(extra_settings: &[&str]) -> (TempDir, Server, i64) {
     let settings = ["--set=lbac.enabled=true", "--set=querier.multi_tenant_queries_enabled=true"];
-    let (dir, server) = Server::with_accounts(&ACCOUNTS, &settings);
+    let (dir, server) = Server::with_accounts(&ACCOUNTS, &[&settings, extra_settings].concat());
     let end = now();
     let stream = |offset: i64, labels: Value, word: &str| {
         // Structured metadata and fields claim the namespace, which must not make an entry visible.
@@ -122,6 +127,91 @@ fn every_read_route_responds_as_if_hidden_streams_did_not_exist() {
             }
         }
         assert!(revealing >= 18, "the canary is in only {revealing} unrestricted responses");
+    }
+}
+
+/// Sets the durations in the statistics of a response to null. Other responses stay as they are.
+fn without_durations(body: &str) -> Value {
+    fn clear(value: &mut Value) {
+        for (name, value) in value.as_object_mut().into_iter().flatten() {
+            if name.ends_with("Time") { *value = Value::Null } else { clear(value) }
+        }
+    }
+
+    let mut value = serde_json::from_str(body).unwrap_or_else(|_| json!(body));
+    clear(&mut value);
+    value
+}
+
+/// Returns the names of the MCP tools, each with its parameters.
+fn mcp_tools(server: &Server) -> Vec<(String, Vec<String>)> {
+    let (_, body) = call_mcp(server, "team", "tools/list", &json!({}));
+    let tools = serde_json::from_str::<Value>(&body).unwrap()["result"]["tools"].take();
+    let describe = |tool: &Value| {
+        let parameters = tool["inputSchema"]["properties"].as_object().unwrap().keys();
+        (tool["name"].as_str().unwrap().to_owned(), parameters.cloned().collect())
+    };
+    tools.as_array().unwrap().iter().map(describe).collect()
+}
+
+fn call_mcp(server: &Server, account: &str, method: &str, params: &Value) -> (u16, String) {
+    let body = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params }).to_string();
+    let headers = [JSON, ("Accept", "application/json, text/event-stream")];
+    server.send_as(account, "POST", "/mcp", &headers, Some(&body))
+}
+
+/// Asks about the hidden streams in every way, and expects the status and the body that the twin account gets.
+fn assert_guesses_reveal_nothing(server: &Server, end: i64) {
+    let start = skald_model::rfc3339::format(end - 300 * SECOND);
+    let end = skald_model::rfc3339::format(end);
+    let guesses = [ALL.to_owned(), format!(r#"{{app="{CANARY}"}}"#), format!(r#"{ALL} |= "{CANARY}""#)];
+
+    let mut paths = read_paths();
+    // Tails and rules have tests of their own. The others describe the storage, which streams share.
+    let excluded = ["/tail", "/rules", "/alerts", "/api/v1/cost", "/api/v1/field-columns"];
+    paths.retain(|path| !excluded.iter().any(|part| path.contains(part)));
+
+    for guess in &guesses {
+        let parameters = [
+            ("start", start.as_str()),
+            ("end", &end),
+            ("time", &end),
+            ("run", "r1"),
+            ("field", "loss"),
+            ("text", CANARY),
+        ];
+        for path in &paths {
+            for query in [guess, &format!("sum(count_over_time({guess}[5m]))")] {
+                let extra = [("query", query.as_str()), ("explain", "true")];
+                let request = url(&path.replace("{name}", "app"), &[&parameters[..], &extra].concat());
+                let [team, twin] = ["team", "twin"].map(|account| {
+                    let (status, body) = server.get_as(account, &request);
+                    (status, without_durations(&body))
+                });
+                assert_eq!(team, twin, "{path}, {query}");
+            }
+        }
+
+        for (tool, accepted) in mcp_tools(server) {
+            let arguments = parameters.into_iter().chain([("query", guess.as_str())]);
+            let arguments = arguments.filter(|(name, _)| accepted.iter().any(|accepted| accepted == name));
+            let call = json!({ "name": tool, "arguments": Value::from_iter(arguments) });
+            let [team, twin] = ["team", "twin"].map(|account| call_mcp(server, account, "tools/call", &call));
+            assert!(team.1.contains(r#""content""#), "{tool}: {team:?}");
+            assert_eq!(team, twin, "{tool}, {guess}");
+        }
+    }
+}
+
+#[test]
+fn no_route_or_tool_confirms_a_guess_about_hidden_streams() {
+    // The visible streams have 14 kB, and the hidden ones as much.
+    let limits = ["max_query_series=1", "max_query_bytes_read=20000", "max_querier_bytes_read=1"];
+    for limit in limits {
+        let (_dir, server, end) = start_with(&[&format!("--set=limits_config.{limit}")]);
+        assert_guesses_reveal_nothing(&server, end);
+        flush(&server);
+        assert_guesses_reveal_nothing(&server, end);
     }
 }
 

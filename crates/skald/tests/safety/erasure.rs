@@ -8,10 +8,8 @@ use super::*;
 
 const SECRET: &str = "Swordfish";
 
-fn files_with_secret(dir: &Path) -> Vec<PathBuf> {
-    let has_secret =
-        |file: &PathBuf| String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).contains(SECRET);
-    walk(dir).into_iter().filter(has_secret).collect()
+fn files_with_secret(dir: &Path) -> Vec<String> {
+    files_containing(dir, SECRET)
 }
 
 #[test]

@@ -3,12 +3,15 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{
     Error, Extensions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMultipartOptions, PutOptions,
     Result,
 };
+
+pub(crate) const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// Larger objects use a multipart upload.
 const MAX_SINGLE_PUT_BYTES: usize = 32 << 20;
@@ -101,4 +104,14 @@ pub async fn read_range_if_exists(
         Err(_) if store.head(path).await.is_ok_and(|object| object.size <= start) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Deletes all objects under `directory`.
+///
+/// # Errors
+/// Fails if the store fails.
+pub async fn delete_all(store: &dyn ObjectStore, directory: &Path) -> Result<()> {
+    let objects = store.list(Some(directory));
+    let deletes = objects.map(|object| async move { delete_if_exists(store, &object?.location).await });
+    deletes.buffer_unordered(MAX_CONCURRENT_DELETES).try_collect().await
 }

@@ -536,7 +536,7 @@ impl Catalog {
         })
     }
 
-    async fn commit(&self, tenant: &TenantId, commit: &impl Commit) -> Result<CommitReceipt> {
+    pub(super) async fn commit(&self, tenant: &TenantId, commit: &impl Commit) -> Result<CommitReceipt> {
         let table = self.table(tenant);
         let before = table.cached();
         let committed = table.commit(commit).await?;

@@ -4,6 +4,7 @@
 //! action stores a version number under an *application ID*. Skald uses these as named counters, for example to
 //! recognize a flush that is already committed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::action::{Action, CommitInfo, Metadata, Protocol, Remove, Txn};
@@ -76,6 +77,10 @@ pub struct RewriteCommit {
 
 /// A rewrite that undoes others. It depends on the entire table, so it conflicts with every concurrent rewrite.
 pub(super) struct RestoreCommit<'a>(pub(super) &'a RewriteCommit);
+
+/// A rewrite that also removes the field columns that no remaining block has from the schema. It depends on the entire
+/// table, so it conflicts with every commit after its base, which must have all blocks.
+pub(super) struct EraseCommit<'a>(pub(super) &'a RewriteCommit);
 
 /// Records that more delete requests were applied to blocks and matched no entries. The files are unchanged.
 #[derive(Clone, Debug)]
@@ -300,6 +305,36 @@ impl Commit for RestoreCommit<'_> {
 
     fn actions(&self, snapshot: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
         self.0.actions(snapshot, now_ms)
+    }
+}
+
+impl Commit for EraseCommit<'_> {
+    fn adds(&self) -> &[NewBlock] {
+        &[]
+    }
+
+    fn base_version(&self) -> i64 {
+        self.0.base_version()
+    }
+
+    fn state(&self, snapshot: &Snapshot) -> CommitState {
+        if snapshot.version == self.base_version() {
+            return CommitState::Pending;
+        }
+        CommitState::Conflict(format!("the table has advanced to version {}", snapshot.version))
+    }
+
+    fn actions(&self, _: &Snapshot, now_ms: i64) -> serde_json::Result<Vec<Action>> {
+        let RewriteCommit { base, removes, .. } = self.0;
+        let removed: BTreeSet<&String> = removes.iter().collect();
+        let remaining = base.blocks.iter().filter(|block| !removed.contains(&block.path));
+
+        let mut actions = self.0.actions(base, now_ms)?;
+        if let Some(metadata) = &base.metadata {
+            let metadata = metadata.with_only_fields(remaining.flat_map(|block| &block.summary.fields))?;
+            actions.insert(1, Action::MetaData(metadata));
+        }
+        Ok(actions)
     }
 }
 

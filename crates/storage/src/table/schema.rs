@@ -124,6 +124,15 @@ impl Metadata {
         self.schema_string.contains(&format!("\"{SLOT_NAMES_COLUMN}\""))
     }
 
+    /// Returns the metadata with only the columns that every table has, and those of `fields`.
+    pub(super) fn with_only_fields<'f>(
+        &self,
+        fields: impl IntoIterator<Item = &'f String>,
+    ) -> serde_json::Result<Self> {
+        let base = Self { schema_string: SCHEMA.to_owned(), ..self.clone() };
+        Ok(base.with_fields(fields)?.unwrap_or(base))
+    }
+
     /// Schema evolution: returns the metadata with the metadata slots, and with a column for each new field, up to
     /// [`MAX_FIELDS`]. Returns `None` if no column was added.
     pub(super) fn with_fields<'f>(

@@ -207,6 +207,15 @@ impl TenantTable {
         })
     }
 
+    /// Bases the cached state, if there is one, on the latest checkpoint.
+    pub(super) async fn reload(&self) -> Result<()> {
+        if self.cached().is_some() {
+            let started_at = ClockReading::now();
+            self.publish(Box::pin(self.load()).await?, started_at);
+        }
+        Ok(())
+    }
+
     /// Reads the latest state from the store, incrementally if possible.
     async fn read_latest(&self) -> Result<Arc<TableState>> {
         if let Some(cached) = self.cached() {

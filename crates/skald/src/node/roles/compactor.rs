@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use anyhow::Result;
+use async_trait::async_trait;
 use skald_cluster::Ownership;
 use skald_compactor::{Compactor, Dependencies, RetentionAndDeletes};
+use skald_model::TenantId;
+use skald_storage::notice::DeletedTenant;
 use skald_storage::table::CatalogConfig;
 
 use super::{Role, RoleHandles, RunningRole};
@@ -59,9 +62,15 @@ pub(super) async fn create(
     Ok(compactor)
 }
 
+#[async_trait]
 impl RunningRole for Compactor {
     fn register(self: Arc<Self>, handles: &mut RoleHandles) {
         handles.compaction = Some(self);
+    }
+
+    async fn erase_tenant(&self, tenant: &TenantId, _: &DeletedTenant) -> skald_model::Result<()> {
+        self.finish_pass(tenant).await;
+        Ok(())
     }
 }
 

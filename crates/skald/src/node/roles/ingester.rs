@@ -8,7 +8,9 @@ use async_trait::async_trait;
 use skald_ingester::delta::{DeltaTable, FlushDeletes};
 use skald_ingester::takeover::{ReplicaOrder, RingOrder};
 use skald_ingester::{Config, Ingester, Instance};
+use skald_model::TenantId;
 use skald_storage::block::BlockOptions;
+use skald_storage::notice::DeletedTenant;
 
 use super::{RoleHandles, RunningRole};
 use crate::config::CompactorSection;
@@ -97,6 +99,10 @@ impl RunningRole for Ingester {
 
     fn close_streams(&self) {
         self.close_tails();
+    }
+
+    async fn erase_tenant(&self, tenant: &TenantId, deleted: &DeletedTenant) -> skald_model::Result<()> {
+        Ingester::erase_tenant(self, tenant, deleted.deleted_at, deleted.fence).await
     }
 
     async fn stop(&self) {

@@ -9,6 +9,7 @@ use skald_cluster::Ownership;
 use skald_model::TenantId;
 use skald_ruler::store::{BucketRuleStore, KubernetesRuleWatcher, LocalRuleStore, RuleStore};
 use skald_ruler::{Config, Dependencies, FrontendQueryClient, KubernetesConfig, Ruler};
+use skald_storage::notice::DeletedTenant;
 use skald_storage::store;
 
 use super::compactor::sanitize_file_name;
@@ -49,6 +50,14 @@ impl RunningRole for Ruler {
         if self.is_api_enabled() {
             handles.rules = Some(self);
         }
+    }
+
+    fn reload_tenant(&self, tenant: &TenantId) {
+        self.notify_rules_changed(tenant);
+    }
+
+    async fn erase_tenant(&self, tenant: &TenantId, _: &DeletedTenant) -> skald_model::Result<()> {
+        Ruler::erase_tenant(self, tenant).await
     }
 
     async fn stop(&self) {

@@ -15,7 +15,7 @@ use object_store::{ObjectMeta, ObjectStoreExt as _};
 
 use super::{ClockReading, LogScan, TenantTable, Tombstones};
 use crate::checksum;
-use crate::store::{delete_if_exists, put_object};
+use crate::store::{MAX_CONCURRENT_DELETES, delete_if_exists, put_object};
 use crate::table::action::{Action, Protocol, Remove};
 use crate::table::checkpoint::{self, Checkpoint, LastCheckpoint};
 use crate::table::commit::txn;
@@ -33,8 +33,6 @@ const MAX_UNCHECKPOINTED_AGE: Duration = Duration::from_secs(3600);
 /// How long checkpoints retain tombstones. This is the default of `delta.deletedFileRetentionDuration`, which
 /// Skald does not override and which other engines' vacuum relies on.
 const TOMBSTONE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-
-const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The result of [`Catalog::maintain`](crate::table::Catalog::maintain).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,7 +105,7 @@ impl TenantTable {
 
     /// Writes a checkpoint of `table`'s version. Builds it from the log, which has more file statistics
     /// than `table`, unless the log is corrupt.
-    async fn write_checkpoint(&self, table: &TableView) -> Result<()> {
+    pub(in crate::table) async fn write_checkpoint(&self, table: &TableView) -> Result<()> {
         match self.build_checkpoint(table.version).await {
             Err(error @ Error::Corrupt { .. }) => {
                 self.metrics.count_corruption(ObjectKind::DeltaLog);

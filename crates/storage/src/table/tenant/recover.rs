@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::{ObjectStoreExt as _, PutMode};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use super::load::{Extent, LogBase};
 use super::{ClockReading, TenantTable};
 use crate::checksum;
-use crate::store::delete_if_exists;
+use crate::store::{MAX_CONCURRENT_DELETES, delete_if_exists};
 use crate::table::action::{self, Action, Metadata};
 use crate::table::checkpoint::{self, LastCheckpoint};
 use crate::table::commit::reset_actions;
@@ -324,6 +325,35 @@ impl TenantTable {
             }
         }
         Ok(())
+    }
+
+    /// Erases what the log says about the versions before `table`, which must have a checkpoint.
+    ///
+    /// Their commits are overwritten instead of deleted. A lagging process would mistake a gap for the end of the log
+    /// and commit into it.
+    pub(in crate::table) async fn erase_history(&self, table: &TableHeader) -> Result<()> {
+        let Some(metadata) = &table.metadata else { return Ok(()) };
+        // A compactor may have finished an older checkpoint in the meantime.
+        if self.read_checkpoint_hint().await? < Some(table.version) {
+            let deleted = delete_if_exists(&self.store, &last_checkpoint_path(&self.path)).await;
+            deleted.map_err(|e| self.store_error("clean up the log", e))?;
+        }
+
+        let objects = self.list_objects(None).await?;
+        let erasures = futures::stream::iter(objects).map(|object| async move {
+            match LogFile::from_object(&object).filter(|file| file.version() < table.version) {
+                None => {}
+                Some(LogFile::Commit { version }) => {
+                    self.put_reset(metadata, version, PutMode::Overwrite).await?;
+                }
+                Some(LogFile::Checkpoint { .. } | LogFile::UnknownCheckpoint { .. }) => {
+                    let deleted = delete_if_exists(&self.store, &object.location).await;
+                    deleted.map_err(|e| self.store_error("clean up the log", e))?;
+                }
+            }
+            Ok(())
+        });
+        erasures.buffer_unordered(MAX_CONCURRENT_DELETES).try_collect().await
     }
 
     /// Returns the snapshot's metadata, or new metadata if it was lost, with the field columns of all blocks.
