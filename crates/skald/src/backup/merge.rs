@@ -10,9 +10,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use skald_model::TenantId;
 use skald_model::removal::DeleteRule;
 use skald_model::retention::Retention;
-use skald_removal::{CompiledDelete, CompiledList, DeleteLists, RemovalRules};
+use skald_model::time::SECOND;
+use skald_removal::{CompiledDelete, CompiledList, DELETE_LIST_CODEC, DeleteLists, RemovalRules};
+use skald_runtime::{Clock as _, SystemClock};
 use skald_storage::rewrite::{Removal, RewriteOptions, block_name, rewrite};
-use skald_storage::table::{AppendCommit, BlockEntry, BlockOrigin, Catalog, NewBlock, Snapshot, block_path};
+use skald_storage::table::{
+    AppendCommit, BlockEntry, BlockOrigin, Catalog, NO_VERSION, NewBlock, Snapshot, block_path, format_date,
+};
 
 /// The writer of the copies, and the application ID of their commits.
 const WRITER: &str = "restore";
@@ -25,12 +29,16 @@ pub(super) async fn merge_table(
     target: &Arc<Catalog>,
     tenant: &TenantId,
 ) -> Result<()> {
-    let merge = Merge {
-        tenant,
-        backup: Table::read(backup, tenant).await?,
-        target: Table::read(target, tenant).await?,
-        salt: skald_runtime::random(),
-    };
+    let backup = Table::read(backup, tenant).await?;
+    if target.view(tenant).await?.version == NO_VERSION {
+        // A table gets less than one version a second, so the time exceeds all that the lost one had.
+        let serial = u32::try_from((SystemClock.now() / SECOND).max(backup.snapshot.version + 1))?;
+        let list = (DELETE_LIST_CODEC.renumber)(Some(&backup.deletes.list.encode()), serial.into());
+        target.recreate_table(tenant, &backup.snapshot, &list, serial).await?;
+    }
+
+    let merge =
+        Merge { tenant, backup, target: Table::read(target, tenant).await?, salt: skald_runtime::random() };
     if merge.has_forgotten_requests() {
         outln!(
             "warning: tenant {tenant}: entries may return that were deleted after the backup, because their delete \
@@ -54,11 +62,7 @@ pub(super) async fn merge_table(
         }
 
         rows += blocks.iter().map(|block| block.summary.rows).sum::<u64>();
-        outln!(
-            "tenant {tenant}: {}: {} blocks",
-            skald_storage::table::format_date(day[0].date),
-            blocks.len()
-        );
+        outln!("tenant {tenant}: {}: {} blocks", format_date(day[0].date), blocks.len());
         target
             .commit_append(tenant, &AppendCommit { blocks, app_id: WRITER.into(), app_version: None })
             .await?;

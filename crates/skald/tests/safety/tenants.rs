@@ -92,6 +92,24 @@ fn restore_of_one_tenant_replaces_a_lost_block_after_a_repair() {
 }
 
 #[test]
+fn restores_a_tenant_whose_directory_was_lost_under_a_running_server() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
+    let backup_args = ["backup", "--to", path_str(&backup)];
+    let server = Server::start(&data, &[NO_COMPACTION]);
+    server.push_aged("a", 0, &["backed up", "deleted"]).flush().request_delete(r#"{app="a"} |= "deleted""#);
+    assert_succeeds(&data, &backup_args);
+    server.push_aged("a", 0, &["lost"]).flush().push_aged("a", 0, &["unflushed"]);
+
+    fs::remove_dir_all(data.join("tables/fake")).unwrap();
+    assert_succeeds(&data, &["restore", "--from", path_str(&backup), "--tenant", "fake"]);
+    assert_eq!(server.all_lines().unwrap(), ["backed up", "unflushed"]);
+    assert_eq!(server.flush().all_lines().unwrap(), ["backed up", "unflushed"]);
+    assert_succeeds(&data, &["table", "check"]);
+    assert_succeeds(&data, &backup_args);
+}
+
+#[test]
 fn deletion_of_a_tenant_covers_its_archive() {
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("archive");

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use skald_model::TenantId;
 
@@ -18,7 +19,8 @@ use super::catalog::Catalog;
 use super::entry::{BlockEntry, BlockOrigin};
 use super::error::{Error, Result};
 use super::files::DataFile;
-use super::snapshot::{Changes, Snapshot, new_fork_id};
+use super::snapshot::{Changes, DELETES_APP_ID, Snapshot, TableHeader, new_fork_id};
+use super::tenant::Tombstones;
 use super::verify::{Checked, UnreadableFile, VerifyDepth, split_corruption};
 
 /// Maximum number of blocks copied concurrently. Each buffers at most 24 MiB.
@@ -171,6 +173,36 @@ impl Catalog {
         }
         target.vacuum_delete_lists(tenant, installed.delete_generation(), i64::MAX).await?;
         Ok(report)
+    }
+
+    /// Creates the tenant's table without blocks, with the ID of `lost` and the delete requests in `list`.
+    ///
+    /// Running processes may have cached later versions of the lost table, and of its list. So `serial` must exceed all of
+    /// those. It becomes the version, and must be the generation of `list`.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn recreate_table(
+        &self,
+        tenant: &TenantId,
+        lost: &TableHeader,
+        list: &Bytes,
+        serial: u32,
+    ) -> Result<()> {
+        self.replace_delete_list(tenant, serial.into(), list).await?;
+
+        let changes = Changes {
+            version: serial.into(),
+            adds: Vec::new(),
+            removes: Vec::new(),
+            // The fork marker protects the backups that are newer than `lost`.
+            txns: vec![(DELETES_APP_ID.to_owned(), serial.into()), (new_fork_id(), lost.version + 1)],
+            metadata: None,
+        };
+        let empty = Snapshot { header: lost.apply(&[changes]), blocks: Arc::default() };
+        let table = self.table(tenant);
+        table.reset(empty, Tombstones::new()).await?;
+        table.reload().await
     }
 
     /// Deletes the block files that are not in `snapshot`, except those of other writers.

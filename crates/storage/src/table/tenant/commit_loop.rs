@@ -185,8 +185,11 @@ impl TenantTable {
         if base.version != NO_VERSION && !is_log_growing {
             match self.store.head(&commit_path(&self.path, base.version)).await {
                 Ok(_) => {}
-                Err(object_store::Error::NotFound { .. }) => {
-                    self.ensure_not_rolled_back(base.version).await?;
+                Err(error @ object_store::Error::NotFound { .. }) => {
+                    // The versions between may be unused, and a commit among them would be lost.
+                    if self.ensure_not_rolled_back(base.version).await? > base.version {
+                        return Ok(PutOutcome::Failed(error));
+                    }
                 }
                 Err(error) => return Ok(PutOutcome::Failed(error)),
             }
@@ -217,16 +220,20 @@ impl TenantTable {
 
     /// Fails if the log ends before `version`, whose commit file is gone. This fences a process that was paused
     /// while its table was restored: its next commit would leave a gap in the log.
-    async fn ensure_not_rolled_back(&self, version: i64) -> Result<()> {
+    ///
+    /// Otherwise caches the latest state, and returns its version.
+    async fn ensure_not_rolled_back(&self, version: i64) -> Result<i64> {
+        let started_at = ClockReading::now();
         // Boxing keeps the large future of this rare path out of the future of every commit.
-        let latest = Box::pin(self.load()).await?.version;
+        let state = Box::pin(self.load()).await?;
+        let latest = state.version;
         if latest < version {
             return Err(self.corrupt(format!(
                 "it went back from version {version} to {latest} while this process was running; if it was \
                  restored, restart the process"
             )));
         }
-        Ok(())
+        Ok(self.publish(state, started_at).version)
     }
 
     /// Encodes the commit file for `version`. Version 0 also gets `protocol` and `metaData` actions. A later
