@@ -3,8 +3,8 @@
 //! An *anchor* is a literal that is part of a credential or precedes one, such as `hf_` or `assw`. A vectorized search
 //! finds all anchors, and only their surroundings are inspected:
 //!
-//! - [`formats`] has the keys that are known by their own shape.
-//! - [`assignments`] has the values that are known by their name, such as `api_key=…`.
+//! - `formats` has the keys that are known by their own shape.
+//! - `assignments` has the values that are known by their name, such as `api_key=…`.
 //!
 //! An inspection that finds nothing reads a bounded number of bytes, or up to the next delimiter of its kind, so
 //! the search takes linear time.
