@@ -17,12 +17,12 @@ use futures::TryStreamExt as _;
 use object_store::path::Path;
 use skald_model::TenantId;
 use skald_removal::DeleteList;
+use skald_server_config::{Config, Storage};
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use self::manifest::{Manifest, ManifestState};
 use self::rules::{RuleGroups, back_up_rules, is_selected_rule, open_rule_store, read_rules};
 use self::tables::{CopyOutcome, TableCopy, Tables, list_tables, select_tenants};
-use crate::config::{Config, Storage};
 use crate::stores::{self, Access, default_rule_store};
 
 pub(crate) use self::manifest::{is_restoring, take_over};

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use skald_config::flags;
+use skald_server_config::is_flag;
 
 use crate::commands::auth::AuthCommand;
 use crate::commands::backup::BackupArgs;
@@ -20,7 +21,6 @@ use crate::commands::rules::RulesCommand;
 use crate::commands::serve::ServeArgs;
 use crate::commands::table::TableCommand;
 use crate::commands::tenant::TenantCommand;
-use crate::config::is_flag;
 
 /// Query, tail, push and store logs. The client commands work with Skald or any Loki-compatible server.
 #[derive(Debug, Parser)]

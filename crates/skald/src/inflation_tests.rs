@@ -14,9 +14,9 @@ use std::time::Duration;
 use peak_alloc::PeakAlloc;
 use skald_harness::push::{Entry, Stream, encode_json};
 use skald_harness::server::Client;
+use skald_server_config::{Config, Flag, Sources};
 
 use self::requests::{Operation, Request};
-use crate::config::{Config, Flag, Sources};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;

@@ -11,10 +11,10 @@ use anyhow::{Context as _, Result, bail};
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use skald_ingester::wal::flushed_versions;
+use skald_server_config::{Config, Storage};
 use skald_storage::checksum;
 use skald_storage::table::Catalog;
 
-use crate::config::{Config, Storage};
 use crate::stores::{self, Access, TableVersion};
 
 /// Stored in the WAL directory.

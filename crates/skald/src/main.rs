@@ -11,7 +11,6 @@ mod backup;
 mod build_info;
 mod cli;
 mod commands;
-mod config;
 mod disk;
 mod fd_limit;
 mod format_level;
@@ -21,7 +20,6 @@ mod last_start;
 mod node;
 mod servers;
 mod stores;
-mod target;
 
 use std::io::Write as _;
 use std::path::Path;
@@ -54,7 +52,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         // These commands have their own exit codes.
         Command::Client(command) => return Ok(skald_cli::run(&command)),
-        Command::Collect { arguments } => return Ok(skald_collector::run(arguments, config::env_var)),
+        Command::Collect { arguments } => {
+            return Ok(skald_collector::run(arguments, skald_server_config::env_var));
+        }
         Command::Rules(command) => return commands::rules::run(*command),
 
         Command::Serve(args) => commands::serve::run(&args)?,

@@ -42,14 +42,16 @@ use skald_runtime::http::{Server, ServerMetrics};
 use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::telemetry::{LogConfig, LogLevel, Telemetry};
 use skald_runtime::tls::{ClientTls, ServerTls};
+use skald_server_config::target::Targets;
+use skald_server_config::{
+    self as config, Config, IgnoredSetting, IgnoredSummary, LoadedConfig, UnsupportedSetting,
+};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::build_info;
-use crate::config::{self, Config, IgnoredSetting, IgnoredSummary, LoadedConfig, UnsupportedSetting};
 use crate::last_start::LastStart;
-use crate::target::Targets;
 
 pub(crate) use peers::load_tokens;
 pub(crate) use safeguards::{STANDALONE_IDENTITY, presence_interval};

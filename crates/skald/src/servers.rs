@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use skald_model::TenantId;
+use skald_server_config::Config;
 use skald_storage::notice::{Notice, Notices, Reply};
 use skald_storage::presence::{self, Process};
 use skald_storage::table::Catalog;
 use tokio::time::{Instant, sleep};
 
-use crate::config::Config;
 use crate::node::presence_interval;
 
 /// How often the replies are read in the time between two polls of a server.

@@ -8,10 +8,10 @@ use object_store::ObjectStore;
 use object_store::prefix::PrefixStore;
 use prometheus::Registry;
 use skald_model::TenantId;
+use skald_server_config::{Config, Sources, Storage, env_var, environment};
 use skald_storage::store::{self, StoreConfig};
 use skald_storage::table::{self, Catalog, NO_VERSION};
 
-use crate::config::{Config, Sources, Storage, env_var, environment};
 use crate::format_level;
 
 /// How a store is opened. Opening for writing creates a missing directory and runs a write probe.

@@ -150,7 +150,8 @@ fn applies_http_path_prefix() {
 #[test]
 fn starts_with_loki_config() {
     let dir = tempfile::tempdir().unwrap();
-    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/single-binary-filesystem.yaml");
+    let fixture =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../server-config/tests/fixtures/single-binary-filesystem.yaml");
     let text = std::fs::read_to_string(fixture).unwrap().replace("/tmp/loki", dir.path().to_str().unwrap());
     let file = dir.path().join("loki.yaml");
     std::fs::write(&file, text).unwrap();
@@ -286,7 +287,7 @@ fn runs_offline_commands() {
     assert!(stdout(&["version"]).starts_with("skald, version "));
     assert_eq!(stdout(&["-version"]), stdout(&["version"]));
     assert!(stdout(&["config", "show", "--listen", "0.0.0.0:80"]).contains("http_listen_port: 80"));
-    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/docker-compose.yaml");
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/../server-config/tests/fixtures/docker-compose.yaml");
     assert!(stdout(&["config", "check", fixture]).contains("ingester.lifecycler.{address, ring}"));
     assert!(stdout(&[&format!("-config.file={fixture}"), "-verify-config"]).contains("is valid"));
     assert!(expect_failure(&["health", "--addr", "http://127.0.0.1:1"]).contains("failed to connect"));

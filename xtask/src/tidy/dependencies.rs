@@ -139,6 +139,30 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("mcp", &["model", "config", "diagnosis", "logql"]),
+    (
+        "server-config",
+        &[
+            "model",
+            "config",
+            "api",
+            "auth",
+            "cluster",
+            "compactor",
+            "distributor",
+            "frontend",
+            "ingester",
+            "ingestion-rules",
+            "logql",
+            "querier",
+            "regex",
+            "removal",
+            "rpc",
+            "ruler",
+            "runtime",
+            "secret",
+            "storage",
+        ],
+    ),
 ];
 
 /// Packages that may depend on any crate, and that no other crate may depend on.

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use skald_model::TenantId;
+use skald_server_config::{Config, Storage};
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use super::manifest::{Manifest, ManifestState};
 use super::merge::merge_table;
 use super::rules::{RuleGroups, discard_unverified_rules, open_rule_store, read_rules, restore_rules};
 use super::tables::{CopyOutcome, TableCopy, list_tables, select_tenants};
-use crate::config::{Config, Storage};
 use crate::servers::{self, Change};
 use crate::stores::{self, Access, default_rule_store};
 

@@ -10,11 +10,11 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use skald_model::TenantId;
 use skald_ruler::store::decode_group;
+use skald_server_config::Config;
 use skald_storage::store::{delete_all, delete_if_exists, read_if_exists};
 use skald_storage::table::Catalog;
 
 use super::manifest::Manifest;
-use crate::config::Config;
 use crate::stores::{self, Access, default_rule_store};
 
 /// Encoded rule groups, by path.

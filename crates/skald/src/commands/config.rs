@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Subcommand;
+use skald_server_config::{self as config, Config, IgnoredSummary, LoadedConfig, Sources};
 
 use super::config_args::{ArgExt as _, ConfigArgs};
-use crate::config::{self, Config, IgnoredSummary, LoadedConfig, Sources};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Arg, ArgAction, Args};
-
-use crate::config::{self, Config, Flag, LoadedConfig, Sources};
+use skald_server_config::{self as config, Config, Flag, LoadedConfig, Sources};
 
 /// Flags that determine the configuration.
 #[derive(Clone, Debug, Default, Args)]

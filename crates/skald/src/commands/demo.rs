@@ -10,10 +10,10 @@ use skald_http_client::{HttpClient, HttpSettings, RetryPolicy};
 use skald_model::time::SECOND;
 use skald_runtime::{Backoff, Clock as _, SystemClock};
 use skald_sender::{Batch, Entry, PUSH_PATH, PushClient, PushOutcome};
+use skald_server_config::{Config, LoadedConfig};
 
 use super::config_args::ConfigArgs;
 use super::{build_runtime, temp_dir};
-use crate::config::{Config, LoadedConfig};
 use crate::node;
 
 /// How much history is backfilled at startup.

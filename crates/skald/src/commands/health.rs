@@ -12,8 +12,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use skald_cli::TlsFlags;
 use skald_secret::SecretUrl;
-
-use crate::config::env_var;
+use skald_server_config::env_var;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The rest of a longer response is not read.

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use skald_ingester::Instance;
+use skald_server_config::Config;
 use skald_storage::presence;
 
 use super::config_args::ConfigArgs;
 use crate::backup::{RestoreOutcome, copy_store, has_server_state, is_restoring, merge_tenants};
-use crate::config::Config;
 use crate::stores::{self, Access};
 
 #[derive(Debug, Args)]

@@ -8,9 +8,9 @@ use prometheus::Registry;
 use skald_model::{TenantId, TenantLimits as _};
 use skald_removal::plan::{RetentionPlan, plan};
 use skald_runtime::{Clock as _, SystemClock};
+use skald_server_config::{Config, Overrides};
 
 use super::config_args::ConfigArgs;
-use crate::config::{Config, Overrides};
 use crate::stores::{self, Access};
 
 #[derive(Debug, Subcommand)]

@@ -2,11 +2,12 @@
 
 use anyhow::Result;
 use clap::Args;
+use skald_server_config::target;
 
 use super::build_runtime;
 use super::config::validation_report;
 use super::config_args::{ArgExt as _, ConfigArgs};
-use crate::{fd_limit, node, target};
+use crate::{fd_limit, node};
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {

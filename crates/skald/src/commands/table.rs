@@ -15,12 +15,12 @@ use skald_model::time::SECOND;
 use skald_model::{TenantId, TimeRange, Timestamp};
 use skald_removal::Resolver;
 use skald_runtime::{Clock as _, SystemClock};
+use skald_server_config::{Config, Overrides};
 use skald_storage::rewrite::ExportOptions;
 use skald_storage::table::{Catalog, Snapshot};
 use skald_storage::usage::UsageStore;
 
 use super::config_args::ConfigArgs;
-use crate::config::{Config, Overrides};
 use crate::stores::{self, Access};
 
 #[derive(Debug, Subcommand)]

@@ -14,6 +14,7 @@ use skald_model::time::SECOND;
 use skald_model::{TenantId, TenantLimits as _};
 use skald_removal::{DeleteLists, DeleteRequest};
 use skald_runtime::{Clock as _, SystemClock};
+use skald_server_config::{Config, Overrides};
 use skald_storage::notice::{DeletedTenant, Notice, Notices};
 use skald_storage::registry::Registry as IngesterRegistry;
 use skald_storage::store::delete_all;
@@ -21,7 +22,6 @@ use skald_storage::table::{BlockOrigin, Catalog, NO_VERSION};
 
 use super::config_args::ConfigArgs;
 use crate::backup::delete_rules;
-use crate::config::{Config, Overrides};
 use crate::servers::{self, Audience, Change};
 use crate::stores::{self, Access};
 

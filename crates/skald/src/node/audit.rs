@@ -10,8 +10,7 @@ use skald_cluster::Topology;
 use skald_distributor::Distributor;
 use skald_model::TenantLimits;
 use skald_runtime::{Clock, Tasks};
-
-use crate::config::Config;
+use skald_server_config::Config;
 
 /// How long shutdown waits for acknowledged events to reach their remaining replicas.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);

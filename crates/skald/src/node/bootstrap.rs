@@ -10,11 +10,11 @@ use anyhow::{Context as _, Result};
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 use skald_runtime::LogThrottle;
+use skald_server_config::Config;
 use skald_storage::store::read_if_exists;
 use skald_storage::table::Catalog;
 
 use super::process::ProcessStatus;
-use crate::config::Config;
 use crate::{backup, last_start, stores};
 
 /// Marks a store as initialized even if it has no tables.

@@ -46,14 +46,13 @@ use skald_rpc::grpc::Services;
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
 use skald_runtime::{Backoff, CancellationToken, Clock, Tasks};
+use skald_server_config::Config;
+use skald_server_config::target::Targets;
 use skald_storage::registry::Registration;
 use skald_storage::store::MeteredStore;
 use store_monitor::StoreMonitor;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use crate::config::Config;
-use crate::target::Targets;
 
 /// Ring tokens per ingester, the same as in Loki.
 const NUM_TOKENS: usize = 128;

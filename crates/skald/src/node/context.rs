@@ -17,6 +17,8 @@ use skald_removal::{ClockGuard, DELETE_LIST_CODEC, DeleteLists};
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::{Clock, LogThrottle, SystemClock, Tasks};
+use skald_server_config::Config;
+use skald_server_config::target::Targets;
 use skald_storage::cache::CacheMetrics;
 use skald_storage::reader::BlockReader;
 use skald_storage::store::{self, MeteredStore, StoreConfig};
@@ -26,9 +28,7 @@ use super::audit::Audit;
 use super::cluster::{Cluster, NetworkOptions};
 use super::process::ProcessStatus;
 use super::{bootstrap, standalone};
-use crate::config::Config;
 use crate::stores::{self, Access};
-use crate::target::Targets;
 use crate::{backup, disk, format_level, last_start};
 
 /// Maximum number of table snapshots that are loaded at startup.

@@ -11,12 +11,13 @@ use skald_runtime::http::{ConnectionLimits, PublicPortLimits, Server, ServerMetr
 use skald_runtime::slow_clients::SlowClients;
 use skald_runtime::tls::{ServerTls, ServerTlsConfig};
 use skald_runtime::{CancellationToken, Tasks};
+use skald_server_config as config;
 use tokio::task::JoinHandle;
 use tower::ServiceExt as _;
 
 use super::otlp;
 use super::process::ProcessStatus;
-use crate::{config, fd_limit};
+use crate::fd_limit;
 
 /// Maximum number of concurrent HTTP/2 streams per connection.
 const MAX_HTTP_STREAMS: u32 = 250;

@@ -4,8 +4,7 @@ use axum::Router;
 use axum::routing::any_service;
 use skald_api::push::otlp::GRPC_PATH;
 use skald_runtime::http::{BindError, Server};
-
-use crate::config::{self, OtlpPort};
+use skald_server_config::{self as config, OtlpPort};
 
 /// The port that OpenTelemetry's gRPC exporters use by default.
 const DEFAULT_PORT: u16 = 4317;

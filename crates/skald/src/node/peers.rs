@@ -12,9 +12,8 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use skald_cluster::{ClusterId, PeerTokens};
 use skald_rpc::grpc::{CLUSTER_ID_KEY, TOKEN_KEY};
-
-use crate::config::Config;
-use crate::target::Targets;
+use skald_server_config::Config;
+use skald_server_config::target::Targets;
 
 /// A gRPC response with the status `UNAUTHENTICATED`.
 const WRONG_TOKEN: [(&str, &str); 3] = [

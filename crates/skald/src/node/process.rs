@@ -9,10 +9,10 @@ use skald_ingester::Ingester;
 use skald_model::TenantId;
 use skald_runtime::metrics::BuildInfo;
 use skald_runtime::telemetry::LogLevel;
+use skald_server_config::{Config, LimitsView, Overrides};
 
 use super::cluster::Cluster;
 use crate::build_info;
-use crate::config::{Config, LimitsView, Overrides};
 
 /// The lifecycle phase of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,11 +18,11 @@ use skald_ingester::Ingester;
 use skald_model::TenantId;
 use skald_rpc::grpc::Services;
 use skald_rpc::{Compaction, Rules};
+use skald_server_config::Config;
+use skald_server_config::target::Targets;
 use skald_storage::notice::DeletedTenant;
 
 use super::context::NodeContext;
-use crate::config::Config;
-use crate::target::Targets;
 
 /// The roles that run in this process.
 #[derive(Default)]

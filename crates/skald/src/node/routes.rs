@@ -17,6 +17,7 @@ use skald_cluster::Topology;
 use skald_model::{ResultRows, TenantId};
 use skald_rpc::grpc::Services;
 use skald_runtime::grpc::MessageLimits;
+use skald_server_config::{Config, Server};
 use skald_storage::response::ParquetResponseWriter;
 
 use super::context::NodeContext;
@@ -24,7 +25,6 @@ use super::lifecycle::ShutdownHandler;
 use super::process::ProcessStatus;
 use super::roles::RoleHandles;
 use super::standalone::StandaloneMembers;
-use crate::config::{Config, Server};
 
 /// Builds the HTTP router. `address` is the address that it will be served on.
 pub(super) fn http_router(

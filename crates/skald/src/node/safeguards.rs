@@ -13,13 +13,13 @@ use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
 use skald_runtime::{Clock, LogThrottle, MetricFactory};
+use skald_server_config::{Config, Storage};
 use skald_storage::presence::{LostWal, Presence, Process};
 use skald_storage::store::is_nearly_full;
 use skald_storage::table::Catalog;
 use tokio::time::{sleep, timeout};
 
 use super::context::NodeContext;
-use crate::config::{Config, Storage};
 
 /// The identity in the heartbeat of a process that is not part of a cluster.
 pub(crate) const STANDALONE_IDENTITY: &str = "standalone";

@@ -17,13 +17,13 @@ use skald_ingester::Instance;
 use skald_model::TenantId;
 use skald_rpc::Ingester;
 use skald_runtime::tls::ClientTls;
+use skald_server_config::{CLIENT_TLS, Config, env_var};
 use skald_storage::presence;
 use skald_storage::registry::{Registration, Registry};
 use skald_storage::table::Catalog;
 
 use super::BackupArgs;
 use crate::commands::health;
-use crate::config::{CLIENT_TLS, Config, env_var};
 use crate::last_start::LastStart;
 use crate::node::{STANDALONE_IDENTITY, load_tokens};
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
+use skald_server_config::{Config, Flag, Sources};
 
-use crate::config::{Config, Flag, Sources};
 use crate::node;
 
 /// Relaxes the limits, so that the server accepts entries of any age.

@@ -13,11 +13,11 @@ use skald_model::time::SECOND;
 use skald_model::{Labels, Retention, TenantId, TenantLimits as _};
 use skald_removal::{DELETE_LIST_CODEC, RemovalRules};
 use skald_runtime::{Clock as _, SystemClock};
+use skald_server_config::{Config, Overrides};
 use skald_storage::table::check::{CheckReport, CorruptBlock, Remedy};
 use skald_storage::table::{self, BlockEntry, Catalog, QUARANTINE_DIR, RepairOptions, VerifyDepth};
 
 use super::TableArgs;
-use crate::config::{Config, Overrides};
 use crate::stores::{self, Access};
 
 /// How many times a repair restarts after conflicting with a concurrent commit.

@@ -7,11 +7,11 @@ use async_trait::async_trait;
 use skald_cluster::Ownership;
 use skald_compactor::{Compactor, Dependencies, RetentionAndDeletes};
 use skald_model::TenantId;
+use skald_server_config::{CompactorSection, Storage};
 use skald_storage::notice::DeletedTenant;
 use skald_storage::table::CatalogConfig;
 
 use super::{Role, RoleHandles, RunningRole};
-use crate::config::{CompactorSection, Storage};
 use crate::node::context::NodeContext;
 
 /// Starts the compactor. Assumes that all ingesters use the same flush settings as this process.

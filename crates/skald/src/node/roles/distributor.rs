@@ -5,9 +5,9 @@ use std::sync::Arc;
 use anyhow::Result;
 use async_trait::async_trait;
 use skald_distributor::{Config, Distributor};
+use skald_server_config::DistributorSection;
 
 use super::{RoleHandles, RunningRole};
-use crate::config::DistributorSection;
 use crate::node::context::NodeContext;
 
 pub(super) async fn create(section: &DistributorSection, context: &NodeContext) -> Result<Arc<Distributor>> {

@@ -9,11 +9,11 @@ use skald_ingester::delta::{DeltaTable, FlushDeletes};
 use skald_ingester::takeover::{ReplicaOrder, RingOrder};
 use skald_ingester::{Config, Ingester, Instance};
 use skald_model::TenantId;
+use skald_server_config::CompactorSection;
 use skald_storage::block::BlockOptions;
 use skald_storage::notice::DeletedTenant;
 
 use super::{RoleHandles, RunningRole};
-use crate::config::CompactorSection;
 use crate::node::context::NodeContext;
 
 /// Timeout for the ingester to sync its WAL or flush its entries at shutdown.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use skald_querier::Querier;
+use skald_server_config::{QuerierSection, QueryRangeSection};
 
 use super::{RoleHandles, RunningRole};
-use crate::config::{QuerierSection, QueryRangeSection};
 use crate::node::context::NodeContext;
 
 pub(super) async fn create(

@@ -6,10 +6,10 @@ use anyhow::Result;
 use async_trait::async_trait;
 use skald_frontend::{Config, Frontend};
 use skald_model::TenantId;
+use skald_server_config::{CompactorSection, FrontendSection, QuerierSection, QueryRangeSection};
 
 use super::compactor::sanitize_file_name;
 use super::{DeletedTenant, RoleHandles, RunningRole};
-use crate::config::{CompactorSection, FrontendSection, QuerierSection, QueryRangeSection};
 use crate::node::context::NodeContext;
 
 pub(super) async fn create(

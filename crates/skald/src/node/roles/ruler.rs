@@ -9,12 +9,12 @@ use skald_cluster::Ownership;
 use skald_model::TenantId;
 use skald_ruler::store::{BucketRuleStore, KubernetesRuleWatcher, LocalRuleStore, RuleStore};
 use skald_ruler::{Config, Dependencies, FrontendQueryClient, KubernetesConfig, Ruler};
+use skald_server_config::RulerStorage;
 use skald_storage::notice::DeletedTenant;
 use skald_storage::store;
 
 use super::compactor::sanitize_file_name;
 use super::{Role, RoleHandles, RunningRole};
-use crate::config::RulerStorage;
 use crate::node::context::NodeContext;
 
 /// Starts the ruler, which queries the frontends in the cluster view, possibly including the local one.

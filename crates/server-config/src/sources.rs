@@ -4,45 +4,46 @@ use std::path::PathBuf;
 
 /// The inputs from which the configuration is loaded.
 #[derive(Debug, Default)]
-pub(crate) struct Sources {
+pub struct Sources {
     /// Candidate files. Only the first one that exists is read. If empty, no file is read.
-    pub(crate) files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
     /// Expands `${NAME}` and `${NAME:-default}` in the file from the environment.
-    pub(crate) expand_env: bool,
+    pub expand_env: bool,
     /// Environment variables. Those with the prefix `SKALD_` set keys.
-    pub(crate) environment: Vec<(String, String)>,
+    pub environment: Vec<(String, String)>,
     /// Command-line flags, which have the highest precedence.
-    pub(crate) flags: Vec<Flag>,
+    pub flags: Vec<Flag>,
     /// The memory limit of the process's cgroup, in bytes.
-    pub(crate) cgroup_limit: Option<u64>,
+    pub cgroup_limit: Option<u64>,
 }
 
 /// A flag that sets a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Flag {
+pub struct Flag {
     /// The flag as the user typed it, for error messages.
-    pub(crate) name: String,
+    pub name: String,
     /// The dotted key, or `None` for a Loki flag, whose key is derived from its name.
-    pub(crate) key: Option<String>,
-    pub(crate) value: String,
+    pub key: Option<String>,
+    /// The value as it was given.
+    pub value: String,
 }
 
 impl Flag {
     /// Creates the flag `name`, which sets the dotted `key`.
-    pub(crate) fn for_key(name: &str, key: &str, value: &str) -> Self {
+    pub fn for_key(name: &str, key: &str, value: &str) -> Self {
         Self { name: name.into(), key: Some(key.into()), value: value.into() }
     }
 }
 
 /// Returns the environment variables of the process, except those that are not valid UTF-8.
 #[expect(clippy::disallowed_methods, reason = "the environment is a configuration layer")]
-pub(crate) fn environment() -> Vec<(String, String)> {
+pub fn environment() -> Vec<(String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
 }
 
 /// Returns the value of the environment variable `name`.
-pub(crate) fn env_var(name: &str) -> Option<String> {
+pub fn env_var(name: &str) -> Option<String> {
     environment().into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
 }

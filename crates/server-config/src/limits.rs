@@ -47,26 +47,27 @@ const RETENTION_RULES: &str = "retention_stream";
 const TIMESTAMPS: [&str; 2] = ["block_ingestion_until", "block_ingestion_policy_until"];
 
 /// Per-tenant ruler settings, which `Limits` stores as a secret JSON string (empty if unset).
-pub(super) const RULER_SETTINGS: [&str; 2] = ["ruler_alertmanager_config", "ruler_remote_write_config"];
+pub(crate) const RULER_SETTINGS: [&str; 2] = ["ruler_alertmanager_config", "ruler_remote_write_config"];
 
 /// Nested sections, which are merged key by key instead of being replaced.
 const SECTIONS: [&str; 2] = ["shard_streams", "otlp_config"];
 
 /// The default limits, for tenants without overrides.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LimitsSection {
-    pub(crate) limits: Arc<Limits>,
+pub struct LimitsSection {
+    /// The limits that apply.
+    pub limits: Arc<Limits>,
     /// The keys that the configuration sets, in the file format. The defaults of the other keys depend on them,
     /// and on a tenant's overrides.
     explicit: Map<String, Value>,
     /// A copy of `audit.retention_period`.
-    pub(super) audit_retention: Duration,
+    pub(crate) audit_retention: Duration,
 }
 
 impl LimitsSection {
     /// Returns the limits of the tenant that stores the audit log. They ignore the configured limits, so that no
     /// limit meant for ordinary tenants can reject, change or expire an audit event.
-    pub(super) fn for_audit(&self) -> Result<Self, serde_json::Error> {
+    pub(crate) fn for_audit(&self) -> Result<Self, serde_json::Error> {
         Self::deserialize(serde_json::json!({
             "reject_old_samples": false,
             "max_line_size": "8MB",
@@ -83,7 +84,7 @@ impl LimitsSection {
     ///
     /// # Errors
     /// Fails if a value is invalid. The error names the limit.
-    pub(crate) fn with_overrides(&self, overrides: &Map<String, Value>) -> Result<Limits> {
+    pub fn with_overrides(&self, overrides: &Map<String, Value>) -> Result<Limits> {
         let mut map = self.explicit.clone();
         for (key, value) in overrides {
             match map.get_mut(key) {
@@ -139,7 +140,7 @@ fn get_path_mut<'a>(map: &'a mut Map<String, Value>, key: &str) -> Option<&'a mu
 }
 
 /// Converts `limits` to the file format, with secrets redacted.
-pub(super) fn to_config_map(limits: &Limits) -> Map<String, Value> {
+pub(crate) fn to_config_map(limits: &Limits) -> Map<String, Value> {
     let Ok(Value::Object(mut map)) = serde_json::to_value(limits) else { return Map::new() };
 
     for key in DURATIONS {

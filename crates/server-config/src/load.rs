@@ -20,7 +20,7 @@ impl Config {
     /// # Errors
     /// Fails if a file cannot be read, a key is unknown, or a value is invalid or conflicts with another. The
     /// message names the key and the file, variable or flag that set it.
-    pub(crate) fn load(sources: &Sources) -> Result<LoadedConfig> {
+    pub fn load(sources: &Sources) -> Result<LoadedConfig> {
         read_and_merge(sources).map_err(|error| {
             // An unexpanded `${VARIABLE}` can cause any kind of error, so look for one in the message.
             let quotes_reference = format_error_chain(error.as_ref()).contains("${");

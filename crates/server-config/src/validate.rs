@@ -11,7 +11,7 @@ use super::{CLIENT_TLS, Config, GRPC_TLS, HTTP_TLS};
 
 impl Config {
     /// Fails with the first invalid setting. The message names its key.
-    pub(super) fn validate(&self) -> Result<()> {
+    pub(crate) fn validate(&self) -> Result<()> {
         self.validate_default_tenant()?;
         self.validate_server()?;
         self.validate_ingester()?;

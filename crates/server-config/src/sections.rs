@@ -17,83 +17,83 @@ use skald_storage::store::{
 /// The `server` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Server {
+pub struct Server {
     /// HTTP listen address. The default accepts only local connections; `0.0.0.0` listens on all interfaces.
-    pub(crate) http_listen_address: String,
+    pub http_listen_address: String,
     /// HTTP listen port.
-    pub(crate) http_listen_port: u16,
+    pub http_listen_port: u16,
     /// Prefix of all HTTP paths, for a proxy that does not strip it.
-    pub(crate) http_path_prefix: String,
+    pub http_path_prefix: String,
     /// Host names under which browsers may reach this server, besides IP addresses and private names. `*` allows
     /// all. See [DNS rebinding](security-model.md#dns-rebinding).
-    pub(crate) http_allowed_hosts: Vec<String>,
+    pub http_allowed_hosts: Vec<String>,
     /// Origins allowed to send cross-origin requests (CORS), as `https://host:port`. `*` allows all.
-    pub(crate) http_allowed_origins: Vec<String>,
+    pub http_allowed_origins: Vec<String>,
     /// Serve the [web UI](ui.md) at `/` if this process serves queries.
-    pub(crate) ui_enabled: bool,
+    pub ui_enabled: bool,
     /// Maximum concurrent connections, capped at half of the open file limit. At the limit, a new connection evicts an
     /// idle one; see [Slow clients](resources.md#slow-clients). With 0, only the cap applies.
-    pub(crate) http_listen_conn_limit: usize,
+    pub http_listen_conn_limit: usize,
     /// Timeout for the first request on a connection. Also how far a client may fall behind while sending a body or
     /// reading a response.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) http_server_read_timeout: Duration,
+    pub http_server_read_timeout: Duration,
     /// How long a connection may be idle between requests.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) http_server_idle_timeout: Duration,
+    pub http_server_idle_timeout: Duration,
     /// Memory budget for the form bodies of requests other than pushes, such as `POST` queries. When it is exhausted,
     /// requests wait and then fail with 429.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_inflight_form_bytes: usize,
+    pub max_inflight_form_bytes: usize,
     /// Memory budget for the headers of in-flight requests, each of which counts as at least 4 KB. When it is
     /// exhausted, slow clients are disconnected and requests fail with 503.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_inflight_header_bytes: usize,
+    pub max_inflight_header_bytes: usize,
     /// Memory budget for all responses that clients have not read yet. When it is exhausted, the slowest client is
     /// disconnected.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_response_bytes: usize,
+    pub max_response_bytes: usize,
     /// A second port on `http_listen_address` that serves only [OTLP over gRPC](pushing.md#send-from-opentelemetry), if
     /// this process is a distributor. It shares the HTTP server's TLS settings and limits. `auto` uses 4317 if it is
     /// free and `http_listen_port` is 3100. With a number, startup fails if the port is in use. `off` disables it, and
     /// is the default in a Loki configuration.
-    pub(crate) otlp_grpc_listen_port: OtlpPort,
+    pub otlp_grpc_listen_port: OtlpPort,
     /// gRPC listen address. The gRPC server runs if the process is in a cluster or `target` is not `all`.
-    pub(crate) grpc_listen_address: String,
+    pub grpc_listen_address: String,
     /// gRPC listen port.
-    pub(crate) grpc_listen_port: u16,
+    pub grpc_listen_port: u16,
     /// Maximum concurrent gRPC connections, capped at a quarter of the open file limit.
-    pub(crate) grpc_listen_conn_limit: usize,
+    pub grpc_listen_conn_limit: usize,
     /// Maximum size of a received gRPC message.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) grpc_server_max_recv_msg_size: usize,
+    pub grpc_server_max_recv_msg_size: usize,
     /// Maximum size of a sent gRPC message.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) grpc_server_max_send_msg_size: usize,
+    pub grpc_server_max_send_msg_size: usize,
     /// Maximum concurrent calls per connection. 0 disables the limit.
-    pub(crate) grpc_server_max_concurrent_streams: u32,
+    pub grpc_server_max_concurrent_streams: u32,
     /// TLS for the HTTP server. Without a certificate, it serves plain HTTP.
-    pub(crate) http_tls_config: ServerTlsConfig,
+    pub http_tls_config: ServerTlsConfig,
     /// TLS for the gRPC server.
-    pub(crate) grpc_tls_config: ServerTlsConfig,
+    pub grpc_tls_config: ServerTlsConfig,
     /// Minimum TLS version: `VersionTLS12` or `VersionTLS13`. Loki's values for older versions are treated as
     /// `VersionTLS12`.
-    pub(crate) tls_min_version: MinVersion,
+    pub tls_min_version: MinVersion,
     /// Comma-separated cipher suites for TLS 1.2, by their Go names. Does not affect TLS 1.3.
     ///
     /// Default: all.
-    pub(crate) tls_cipher_suites: String,
+    pub tls_cipher_suites: String,
     /// How often certificate files, including those of `ingester_client`, are checked for changes.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) tls_reload_period: Duration,
+    pub tls_reload_period: Duration,
     /// Deadline for shutdown, after which the process exits unconditionally. In-flight requests are aborted after five
     /// sixths of it. Leaving a cluster and [flushing on shutdown](#ingester) have separate timeouts.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) graceful_shutdown_timeout: Duration,
+    pub graceful_shutdown_timeout: Duration,
     /// `debug`, `info`, `warn` or `error`. `POST /log_level` changes it at runtime.
-    pub(crate) log_level: String,
+    pub log_level: String,
     /// `logfmt` or `json`.
-    pub(crate) log_format: Format,
+    pub log_format: Format,
 }
 
 impl Default for Server {
@@ -131,7 +131,8 @@ impl Default for Server {
 }
 
 impl Server {
-    pub(crate) fn tls_policy(&self) -> TlsPolicy {
+    /// Returns the TLS versions and cipher suites that the listeners accept.
+    pub fn tls_policy(&self) -> TlsPolicy {
         TlsPolicy { min_version: self.tls_min_version, cipher_suites: self.tls_cipher_suites.clone() }
     }
 }
@@ -139,9 +140,10 @@ impl Server {
 /// The value of `server.otlp_grpc_listen_port`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) enum OtlpPort {
+pub enum OtlpPort {
     /// OpenTelemetry's default port, if it is free and the HTTP port is the default too.
     Auto,
+    /// No such port.
     Off,
     /// Startup fails if this port cannot be bound.
     Number(u16),
@@ -176,43 +178,44 @@ impl From<OtlpPort> for String {
 /// The `ingester_client` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct IngesterClientSection {
+pub struct IngesterClientSection {
     /// Timeouts for calls to remote ingesters and queriers.
     #[serde(flatten)]
-    pub(crate) rpc: skald_rpc::grpc::ClientConfig,
+    pub rpc: skald_rpc::grpc::ClientConfig,
     /// TLS for calls to all other Skald processes. Loki has a separate section for each role.
-    pub(crate) grpc_client_config: ClientTlsConfig,
+    pub grpc_client_config: ClientTlsConfig,
 }
 
 /// The `common` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Common {
+pub struct Common {
     /// Data directory. It holds the write-ahead log (WAL), and the tables unless `storage` is set.
-    pub(crate) path_prefix: PathBuf,
+    pub path_prefix: PathBuf,
     /// Number of ingesters that store each entry.
     ///
     /// Default: 3 in a [cluster](cluster.md), otherwise 1.
-    pub(crate) replication_factor: usize,
+    pub replication_factor: usize,
     /// Address at which other processes reach this one; see `memberlist.advertise_addr`.
     ///
     /// Default: detected at startup.
-    pub(crate) instance_addr: String,
-    pub(crate) storage: Storage,
+    pub instance_addr: String,
+    /// Where the tables are stored.
+    pub storage: Storage,
     /// Start even if the store was emptied, or if `storage` has changed and the previous location holds data that is
     /// missing from the new one; see [Moving to another store](recovery.md#move-to-another-store).
-    pub(crate) abandon_previous_storage: bool,
+    pub abandon_previous_storage: bool,
     /// `memberlist.node_name` of the member that initializes an empty store. If that member previously stored its
     /// tables in a local directory, it copies them to the store. The other members wait for it.
-    pub(crate) bootstrap_member: String,
+    pub bootstrap_member: String,
     /// Memory limit from which the default [budgets](resources.md#memory) are derived. With 0, Skald uses the cgroup
     /// limit, which can only lower them.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) memory_limit: u64,
+    pub memory_limit: u64,
     /// The location of Loki's own data, if the file is a Loki configuration and the tables were moved to a
     /// separate location.
     #[serde(skip)]
-    pub(crate) loki_storage: Option<Storage>,
+    pub loki_storage: Option<Storage>,
 }
 
 impl Default for Common {
@@ -235,29 +238,33 @@ impl Default for Common {
 /// directory.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Storage {
+pub struct Storage {
     /// `s3`, `gcs`, `azure` or `filesystem`. Any other value is a startup error.
     ///
     /// Default: from `schema_config`.
     #[serde(rename = "type")]
-    pub(crate) kind: String,
-    pub(crate) filesystem: Filesystem,
-    pub(crate) s3: S3Config,
-    pub(crate) gcs: GcsConfig,
-    pub(crate) azure: AzureConfig,
+    pub kind: String,
+    /// A local directory.
+    pub filesystem: Filesystem,
+    /// A bucket of Amazon S3, or of a compatible store.
+    pub s3: S3Config,
+    /// A bucket of Google Cloud Storage.
+    pub gcs: GcsConfig,
+    /// A container of Azure Blob Storage.
+    pub azure: AzureConfig,
     /// Prefix of all object names, for a shared bucket. With a Loki configuration it is `skald`, under Loki's
     /// `storage_prefix` or `object_prefix`.
-    pub(crate) prefix: String,
+    pub prefix: String,
 }
 
 /// The `filesystem` subsection of [`Storage`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Filesystem {
+pub struct Filesystem {
     /// Directory of the tables, with one subdirectory per tenant. Only processes on the same machine can share it.
     ///
     /// Default: `tables` under `path_prefix`.
-    pub(crate) chunks_directory: PathBuf,
+    pub chunks_directory: PathBuf,
 }
 
 impl Storage {
@@ -271,12 +278,12 @@ impl Storage {
     }
 
     /// Returns true if a bucket or a directory is configured.
-    pub(super) fn is_configured(&self) -> bool {
+    pub(crate) fn is_configured(&self) -> bool {
         !self.filesystem.chunks_directory.as_os_str().is_empty() || !self.configured_buckets().is_empty()
     }
 
     /// Checks that the settings select one usable store. `key` is the path of this section.
-    pub(crate) fn validate(&self, key: &str) -> Result<()> {
+    pub fn validate(&self, key: &str) -> Result<()> {
         let buckets = self.configured_buckets();
         ensure!(
             buckets.len() <= 1,
@@ -349,17 +356,17 @@ impl Storage {
     }
 
     /// Creates the settings for a local directory.
-    pub(crate) fn from_directory(chunks_directory: PathBuf) -> Self {
+    pub fn from_directory(chunks_directory: PathBuf) -> Self {
         Self { filesystem: Filesystem { chunks_directory }, ..Self::default() }
     }
 
     /// Returns the directory of the tables, including the prefix; `None` for a bucket.
-    pub(crate) fn directory(&self) -> Option<PathBuf> {
+    pub fn directory(&self) -> Option<PathBuf> {
         self.configured_buckets().is_empty().then(|| self.location().into())
     }
 
     /// Returns the settings for opening the object store.
-    pub(crate) fn store_config(&self) -> StoreConfig {
+    pub fn store_config(&self) -> StoreConfig {
         let Self { kind: _, filesystem: Filesystem { chunks_directory }, s3, gcs, azure, prefix } =
             self.clone();
         let mut config = StoreConfig {
@@ -383,7 +390,7 @@ impl Storage {
     }
 
     /// Returns the URL or path of the tables, including the prefix.
-    pub(crate) fn location(&self) -> String {
+    pub fn location(&self) -> String {
         let store = match self.configured_buckets().first() {
             Some(&"s3") => format!("s3://{}", self.s3.bucketnames),
             Some(&"gcs") => format!("gs://{}", self.gcs.bucket_name),
@@ -400,17 +407,17 @@ impl Storage {
 /// The `runtime_config` section: per-tenant overrides that are reloaded at runtime.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct RuntimeConfig {
+pub struct RuntimeConfig {
     /// Comma-separated files of [per-tenant overrides](limits.md#per-tenant-limits), as `overrides: {tenant: {limit:
     /// value}}`. Later files take precedence.
-    pub(crate) file: String,
+    pub file: String,
     /// Reload interval. If a file is invalid, Skald logs an error and keeps the last valid overrides.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) period: Duration,
+    pub period: Duration,
 }
 
 impl RuntimeConfig {
-    pub(super) fn paths(&self) -> Vec<PathBuf> {
+    pub(crate) fn paths(&self) -> Vec<PathBuf> {
         self.file.split(',').map(str::trim).filter(|path| !path.is_empty()).map(PathBuf::from).collect()
     }
 }
@@ -424,35 +431,35 @@ impl Default for RuntimeConfig {
 /// The `distributor` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct DistributorSection {
+pub struct DistributorSection {
     /// Maximum size of a push body as sent. Larger pushes fail with 413.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_recv_msg_size: usize,
+    pub max_recv_msg_size: usize,
     /// Maximum size of a push body after decompression.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_decompressed_size: usize,
+    pub max_decompressed_size: usize,
     /// Memory budget for in-flight pushes, including their decompressed and decoded bodies. When it is exhausted,
     /// pushes wait and then fail with 429. A quarter is reserved for small pushes, so a push that needs more than three
     /// quarters fails with 413.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_inflight_bytes: usize,
+    pub max_inflight_bytes: usize,
     /// How long a push waits for this budget.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) inflight_wait: Duration,
+    pub inflight_wait: Duration,
     /// Size of the cache of parsed label sets. A larger cache saves CPU when there are many streams.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) stream_cache_bytes: usize,
+    pub stream_cache_bytes: usize,
     /// Delay before a hedged push. If a stream's quorum still depends on a slow replica after this time, its entries
     /// are also sent to the next ingester on the ring.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) hedge_after: Duration,
+    pub hedge_after: Duration,
     /// Enable [write-through](failures.md#write-through): without a write quorum, an ingester commits the push to the
     /// table before it is acknowledged. If `false`, such pushes fail with 503.
-    pub(crate) write_through: bool,
+    pub write_through: bool,
     /// Memory budget for acknowledged pushes that are still being sent to their remaining replicas. When it is
     /// exhausted, pushes wait for all replicas before they are acknowledged.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_background_bytes: usize,
+    pub max_background_bytes: usize,
 }
 
 impl Default for DistributorSection {
@@ -481,46 +488,46 @@ impl Default for DistributorSection {
 /// The `querier` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct QuerierSection {
+pub struct QuerierSection {
     /// Maximum concurrent scans. 0 uses the number of cores.
-    pub(crate) max_concurrent: usize,
+    pub max_concurrent: usize,
     /// Allow queries across several tenants: `X-Scope-OrgID: a|b`.
-    pub(crate) multi_tenant_queries_enabled: bool,
+    pub multi_tenant_queries_enabled: bool,
     /// Allow a request to lower its own limits with the header `X-Loki-Query-Limits`.
-    pub(crate) per_request_limits_enabled: bool,
+    pub per_request_limits_enabled: bool,
     /// Size of the cache for block footers, line indexes and rollups.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) block_cache_bytes: u64,
+    pub block_cache_bytes: u64,
     /// Memory budget for compressed block data fetched by running scans.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_fetch_bytes: u64,
+    pub max_fetch_bytes: u64,
     /// Memory budget for all other query data: partial aggregates, matching entries and responses. When it is
     /// exhausted, queries wait and then fail with 429.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) query_memory_budget: u64,
+    pub query_memory_budget: u64,
     /// Maximum part of this budget that one query can use in each role (query frontend, querier, ingester). A query
     /// that needs more fails with 400.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_query_memory: u64,
+    pub max_query_memory: u64,
     /// How long a query waits for this budget.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) query_memory_wait: Duration,
+    pub query_memory_wait: Duration,
     /// Maximum memory for all regular expressions of a query. It also limits the time to parse their character classes:
     /// by default, to about 60 case-insensitive classes that span all of Unicode.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) query_expression_bytes: u64,
+    pub query_expression_bytes: u64,
     /// Maximum bytes that a query's pipeline can produce per entry, including labels, lines and intermediate template
     /// values. Long lines get a higher limit.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) query_entry_bytes: u64,
+    pub query_entry_bytes: u64,
     /// Maximum template evaluation steps per entry.
-    pub(crate) query_entry_steps: u64,
+    pub query_entry_steps: u64,
     /// Maximum duration of a live tail.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) tail_max_duration: Duration,
+    pub tail_max_duration: Duration,
     /// Buffer size for entries that a live tail delays because of `delay_for`. When it is full, entries are sent early.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) tail_buffer_bytes: u64,
+    pub tail_buffer_bytes: u64,
 }
 
 impl Default for QuerierSection {
@@ -553,7 +560,8 @@ impl Default for QuerierSection {
 }
 
 impl QuerierSection {
-    pub(crate) fn into_config(self, query_range: &QueryRangeSection) -> skald_querier::Config {
+    /// Returns the configuration of the querier.
+    pub fn into_config(self, query_range: &QueryRangeSection) -> skald_querier::Config {
         // The destructuring is exhaustive, so that a new setting cannot be forgotten here.
         let QuerierSection {
             max_concurrent,
@@ -576,7 +584,7 @@ impl QuerierSection {
     }
 
     /// Returns the settings of the query memory budget, which all roles share.
-    pub(crate) fn query_memory(&self) -> QueryMemoryConfig {
+    pub fn query_memory(&self) -> QueryMemoryConfig {
         QueryMemoryConfig {
             budget: self.query_memory_budget,
             max_query_bytes: self.max_query_memory,
@@ -596,18 +604,18 @@ impl QuerierSection {
 /// The `lbac` section: label-based access control.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct LbacSection {
+pub struct LbacSection {
     /// Enforce the header [`X-Prom-Label-Policy`](access.md#policies-from-a-gateway). If `false`, reads with the header
     /// are refused. The selectors of accounts apply regardless.
-    pub(crate) enabled: bool,
+    pub enabled: bool,
 }
 
 /// The `pattern_ingester` section. Patterns are mined at query time, so Skald has no such component.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct PatternSection {
+pub struct PatternSection {
     /// Show the patterns tab in Grafana Logs Drilldown. Loki defaults to `false`.
-    pub(crate) enabled: bool,
+    pub enabled: bool,
 }
 
 impl Default for PatternSection {
@@ -619,34 +627,35 @@ impl Default for PatternSection {
 /// The `query_range` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct QueryRangeSection {
+pub struct QueryRangeSection {
     /// Enable the results cache, including the [aggregates that it stores](slow-queries.md#repeated-queries) in the bucket. Loki defaults to `false`.
-    pub(crate) cache_results: bool,
-    pub(crate) results_cache: ResultsCacheSection,
+    pub cache_results: bool,
+    /// The cache of query results.
+    pub results_cache: ResultsCacheSection,
 }
 
 /// The `query_range.results_cache` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ResultsCacheSection {
-    pub(crate) cache: CacheSection,
+pub struct ResultsCacheSection {
+    pub cache: CacheSection,
 }
 
 /// The `query_range.results_cache.cache` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct CacheSection {
-    pub(crate) embedded_cache: EmbeddedCache,
+pub struct CacheSection {
+    pub embedded_cache: EmbeddedCache,
 }
 
 /// The in-memory results cache.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct EmbeddedCache {
+pub struct EmbeddedCache {
     /// Setting this to `false` also disables the results cache.
-    pub(crate) enabled: bool,
+    pub enabled: bool,
     /// Cache size in MB, in each querier and each query frontend.
-    pub(crate) max_size_mb: u64,
+    pub max_size_mb: u64,
 }
 
 impl Default for QueryRangeSection {
@@ -662,7 +671,8 @@ impl Default for EmbeddedCache {
 }
 
 impl QueryRangeSection {
-    pub(crate) fn results_cache_bytes(&self) -> u64 {
+    /// Returns the size of the results cache, or 0 if it is disabled.
+    pub fn results_cache_bytes(&self) -> u64 {
         let EmbeddedCache { enabled, max_size_mb } = self.results_cache.cache.embedded_cache;
         if self.cache_results && enabled { max_size_mb.saturating_mul(1 << 20) } else { 0 }
     }
@@ -671,11 +681,11 @@ impl QueryRangeSection {
 /// The `storage_config` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct StorageSection {
+pub struct StorageSection {
     /// Hedged requests for slow object store reads.
-    pub(crate) hedging: HedgingConfig,
+    pub hedging: HedgingConfig,
     /// Maximum concurrent block range requests per querier.
-    pub(crate) max_parallel_get_chunk: usize,
+    pub max_parallel_get_chunk: usize,
 }
 
 impl Default for StorageSection {
@@ -687,30 +697,31 @@ impl Default for StorageSection {
 /// The `chunk_store_config` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ChunkStoreSection {
-    pub(crate) chunk_cache_config: ChunkCacheSection,
+pub struct ChunkStoreSection {
+    /// The caches for reads from a bucket.
+    pub chunk_cache_config: ChunkCacheSection,
 }
 
 /// The `chunk_store_config.chunk_cache_config` section: the querier's caches for block data read from a
 /// bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ChunkCacheSection {
-    pub(crate) embedded_cache: PageCache,
-    pub(crate) disk_cache: DiskCache,
+pub struct ChunkCacheSection {
+    pub embedded_cache: PageCache,
+    pub disk_cache: DiskCache,
 }
 
 /// The `chunk_store_config.chunk_cache_config.embedded_cache` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct PageCache {
+pub struct PageCache {
     /// Enable the in-memory cache.
-    pub(crate) enabled: bool,
+    pub enabled: bool,
     /// Size of the in-memory cache, in MB.
-    pub(crate) max_size_mb: u64,
+    pub max_size_mb: u64,
     /// Idle time after which cached data is evicted from memory.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) ttl: Duration,
+    pub ttl: Duration,
 }
 
 impl Default for PageCache {
@@ -722,17 +733,17 @@ impl Default for PageCache {
 /// The `chunk_store_config.chunk_cache_config.disk_cache` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct DiskCache {
+pub struct DiskCache {
     /// Enable the disk cache, which persists across restarts. Only one process can use a directory at a time; others
     /// run without a disk cache.
-    pub(crate) enabled: bool,
+    pub enabled: bool,
     /// Directory of the disk cache. It is safe to delete while Skald is stopped.
     ///
     /// Default: `cache` under `path_prefix`.
-    pub(crate) directory: PathBuf,
+    pub directory: PathBuf,
     /// Maximum size of the disk cache. The cache stays smaller if free disk space would fall below 10% or 4 GB.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) max_size: u64,
+    pub max_size: u64,
 }
 
 impl Default for DiskCache {
@@ -742,7 +753,7 @@ impl Default for DiskCache {
 }
 
 impl ChunkCacheSection {
-    pub(crate) fn bucket_read_config(&self, storage: &StorageSection) -> BucketReadConfig {
+    pub fn bucket_read_config(&self, storage: &StorageSection) -> BucketReadConfig {
         let Self { embedded_cache: memory, disk_cache: disk } = self;
         BucketReadConfig {
             max_requests: storage.max_parallel_get_chunk,
@@ -758,23 +769,23 @@ impl ChunkCacheSection {
 /// The `compactor` section.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct CompactorSection {
+pub struct CompactorSection {
     /// Compaction and vacuum settings.
     #[serde(flatten)]
-    pub(crate) compaction: skald_compactor::Config,
+    pub compaction: skald_compactor::Config,
     /// Retention and delete request settings.
     #[serde(flatten)]
-    pub(crate) removal: skald_removal::Config,
+    pub removal: skald_removal::Config,
     /// Second store that receives expired entries, with the keys of `common.storage`; see
     /// [Archiving](archive.md).
     ///
     /// Default: no archive.
-    pub(crate) archive: Storage,
+    pub archive: Storage,
 }
 
 impl CompactorSection {
     /// Returns the archive storage, if one is configured.
-    pub(crate) fn archive(&self) -> Option<&Storage> {
+    pub fn archive(&self) -> Option<&Storage> {
         self.archive.is_configured().then_some(&self.archive)
     }
 }
@@ -782,37 +793,42 @@ impl CompactorSection {
 /// The `ruler_storage` section. By default, rules are stored in the same store as the tables.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct RulerStorage {
-    pub(crate) local: RuleFiles,
+pub struct RulerStorage {
+    /// Rule files in a directory.
+    pub local: RuleFiles,
     /// Separate store for rules, with the keys of `common.storage`. `type` may also be `local`, and Loki's key
     /// `backend` is an alias for it.
     ///
     /// Default: no separate store.
     #[serde(flatten)]
-    pub(super) bucket: Storage,
+    pub(crate) bucket: Storage,
 }
 
 /// The `ruler_storage.local` section: read-only rule files that are managed externally.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct RuleFiles {
+pub struct RuleFiles {
     /// Directory with one subdirectory per tenant and one file per namespace. These rules are read-only in the API.
-    pub(crate) directory: PathBuf,
+    pub directory: PathBuf,
 }
 
 impl RulerStorage {
     /// Returns the directory of the rule files, if one is configured.
-    pub(crate) fn local_directory(&self) -> Option<&Path> {
+    pub fn local_directory(&self) -> Option<&Path> {
         let directory = &self.local.directory;
         if directory.as_os_str().is_empty() { None } else { Some(directory) }
     }
 
     /// Returns the dedicated rule store, if one is configured.
-    pub(crate) fn bucket(&self) -> Option<&Storage> {
+    pub fn bucket(&self) -> Option<&Storage> {
         self.bucket.is_configured().then_some(&self.bucket)
     }
 
-    pub(crate) fn validate(&self) -> Result<()> {
+    /// Checks that the settings name one valid store.
+    ///
+    /// # Errors
+    /// Fails if they do not.
+    pub fn validate(&self) -> Result<()> {
         match (self.local_directory(), self.bucket.kind.as_str()) {
             (Some(_), "" | "local") => Ok(()),
             (None, "local") => bail!("ruler_storage.local.directory is not set"),
@@ -830,21 +846,21 @@ impl RulerStorage {
 /// The `frontend` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct FrontendSection {
+pub struct FrontendSection {
     /// Compress responses with gzip if the client accepts it.
-    pub(crate) compress_responses: bool,
+    pub compress_responses: bool,
     /// Size of the cache for label, series and volume results. A cached result is valid for one table version.
     #[serde(with = "skald_config::units::bytes")]
-    pub(crate) metadata_cache_bytes: u64,
+    pub metadata_cache_bytes: u64,
     /// Maximum wait for an ingester whose response a query does not require. Once enough ingesters have responded, the
     /// query waits for the rest as long again as those took, and at least 500 ms.
     #[serde(with = "skald_config::units::duration")]
-    pub(crate) ingester_timeout: Duration,
+    pub ingester_timeout: Duration,
     /// Maximum queued tasks per tenant. Beyond it, queries fail with 429.
-    pub(crate) max_outstanding_per_tenant: usize,
+    pub max_outstanding_per_tenant: usize,
     /// Maximum concurrent tasks that this query frontend sends to one querier. Further tasks go to the next querier.
     /// When all queriers are at the limit, tasks wait in a per-tenant fair queue.
-    pub(crate) max_tasks_per_querier: usize,
+    pub max_tasks_per_querier: usize,
 }
 
 impl Default for FrontendSection {

@@ -36,7 +36,7 @@ const OTLP_LABELS: &str = "distributor.otlp_config.default_resource_attributes_a
 ///
 /// # Errors
 /// Fails if the file selects an unsupported object store.
-pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
+pub(crate) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
     if is_loki_config(tree) {
         apply_loki_defaults(tree);
     }
@@ -67,7 +67,7 @@ pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
 }
 
 /// Returns `true` for a Loki configuration file. Loki requires `schema_config`, and Skald does not need it.
-pub(super) fn is_loki_config(tree: &Value) -> bool {
+pub(crate) fn is_loki_config(tree: &Value) -> bool {
     tree.get("schema_config").is_some_and(|schema| !is_off(schema))
 }
 
@@ -75,7 +75,7 @@ pub(super) fn is_loki_config(tree: &Value) -> bool {
 ///
 /// This normally appends `skald` to the storage prefix. If the user passed `--data` (`uses_data_flag`) and
 /// Loki's store is a local directory, the tables go into that data directory instead.
-pub(super) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
+pub(crate) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
     let storage = &mut common.storage;
     if !storage.is_configured() {
         return;

@@ -32,7 +32,7 @@ const KNOWN_SECTIONS: [&str; 3] = ["overrides", "configs", "multi_kv_config"];
 const RETRYABLE_STATUS: u16 = 503;
 
 /// Provides the limits of each tenant. If a reload fails, the last valid overrides stay in effect.
-pub(crate) struct Overrides(Arc<FileWatcher<OverrideFiles>>);
+pub struct Overrides(Arc<FileWatcher<OverrideFiles>>);
 
 /// The override files and the default limits that they apply to.
 struct OverrideFiles {
@@ -58,7 +58,7 @@ struct TenantOverrides {
 
 /// The limits that `/runtime_config` shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LimitsView {
+pub enum LimitsView {
     /// All effective limits of each tenant that has overrides.
     All,
     /// Only the overridden limits.
@@ -71,11 +71,7 @@ impl Overrides {
     ///
     /// # Errors
     /// Fails if a file cannot be read or parsed, because there is no earlier version to fall back to.
-    pub(crate) fn load(
-        base: LimitsSection,
-        config: &RuntimeConfig,
-        registry: &Registry,
-    ) -> Result<Arc<Self>> {
+    pub fn load(base: LimitsSection, config: &RuntimeConfig, registry: &Registry) -> Result<Arc<Self>> {
         let metrics = MetricFactory(registry);
         let last_reload_successful = metrics.gauge(
             "loki_runtime_config_last_reload_successful",
@@ -102,26 +98,26 @@ impl Overrides {
     ///
     /// # Errors
     /// Fails if a file cannot be read, or with the first invalid limit.
-    pub(crate) fn verify(&self) -> Result<()> {
+    pub fn verify(&self) -> Result<()> {
         let files = self.0.source();
         files.build(&files.read()?)?;
         Ok(())
     }
 
     /// Polls the files every `period` and reloads them when they change, until `tasks` shuts down.
-    pub(crate) fn watch(&self, tasks: &Tasks, period: std::time::Duration) {
+    pub fn watch(&self, tasks: &Tasks, period: std::time::Duration) {
         if !self.0.source().paths.is_empty() && !period.is_zero() {
             self.0.clone().watch(tasks, period);
         }
     }
 
     /// Returns the limits of one tenant as YAML.
-    pub(crate) fn limits_to_yaml(&self, tenant: &TenantId) -> String {
+    pub fn limits_to_yaml(&self, tenant: &TenantId) -> String {
         tree_to_yaml(&Value::Object(to_config_map(&self.for_tenant(tenant))))
     }
 
     /// Returns the limits of all tenants with overrides as YAML.
-    pub(crate) fn to_yaml(&self, view: LimitsView) -> String {
+    pub fn to_yaml(&self, view: LimitsView) -> String {
         let mut tenants = Map::new();
         for (tenant, overrides) in &self.0.current().overrides {
             let effective = to_config_map(&self.for_tenant(tenant));

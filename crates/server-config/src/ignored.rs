@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 /// A Loki key, variable or flag that was set but has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct IgnoredSetting {
+pub struct IgnoredSetting {
     /// The name as the user wrote it.
-    pub(crate) name: String,
-    pub(crate) reason: IgnoreReason,
+    pub name: String,
+    /// Why it has no effect.
+    pub reason: IgnoreReason,
 }
 
 /// Why a setting is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IgnoreReason {
+pub enum IgnoreReason {
     /// Skald does not need the setting, or provides the behavior automatically.
     Unneeded,
     /// The setting tunes Loki's performance. Skald has its own tuning settings.
@@ -23,23 +24,27 @@ pub(crate) enum IgnoreReason {
 
 /// Ignored settings, grouped by reason.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct IgnoredSummary {
+pub struct IgnoredSummary {
     /// Comma-separated names of the settings that Skald does not need.
-    pub(crate) unneeded: String,
+    pub unneeded: String,
     /// Comma-separated names of the performance tuning settings.
-    pub(crate) tuning: String,
-    pub(crate) unsupported: Vec<UnsupportedSetting>,
+    pub tuning: String,
+    /// The settings whose feature Skald lacks.
+    pub unsupported: Vec<UnsupportedSetting>,
 }
 
 /// A setting whose feature is missing, or is configured by another key.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct UnsupportedSetting {
-    pub(crate) name: String,
-    pub(crate) explanation: &'static str,
+pub struct UnsupportedSetting {
+    /// The key or flag.
+    pub name: String,
+    /// What the user loses, or can use instead.
+    pub explanation: &'static str,
 }
 
 impl IgnoredSummary {
-    pub(crate) fn new(ignored: &[IgnoredSetting]) -> Self {
+    /// Groups `ignored` by reason.
+    pub fn new(ignored: &[IgnoredSetting]) -> Self {
         let mut unneeded = Vec::new();
         let mut tuning = Vec::new();
         let mut unsupported = Vec::new();
@@ -58,7 +63,7 @@ impl IgnoredSummary {
     }
 
     /// Formats the summary as human-readable lines.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for UnsupportedSetting { name, explanation } in &self.unsupported {
             lines.push(format!("{name}: {explanation}"));

@@ -8,7 +8,7 @@ use skald_storage::store::S3Config;
 #[error(
     "invalid S3 URL in key s3: expected s3://key:secret@region/bucket or http://key:secret@host:9000/bucket"
 )]
-pub(super) struct InvalidS3Url;
+pub(crate) struct InvalidS3Url;
 
 /// The parts of the shorthand. An absent part is empty.
 struct S3Url<'a> {
@@ -24,7 +24,7 @@ struct S3Url<'a> {
 ///
 /// # Errors
 /// Fails if the URL has no `s3`, `http` or `https` scheme.
-pub(super) fn expand(section: &mut Map<String, Value>) -> Result<(), InvalidS3Url> {
+pub(crate) fn expand(section: &mut Map<String, Value>) -> Result<(), InvalidS3Url> {
     let Some(url) = section.remove("s3") else { return Ok(()) };
     let url = url.as_str().unwrap_or_default().trim();
     if url.is_empty() {
@@ -99,7 +99,7 @@ fn set_if_empty(section: &mut Map<String, Value>, key: &str, value: &str) {
 }
 
 /// Strips the credentials from the endpoint URL and uses them as the access key, unless one is already set.
-pub(super) fn extract_credentials(s3: &mut S3Config) {
+pub(crate) fn extract_credentials(s3: &mut S3Config) {
     let endpoint = s3.endpoint.clone();
     let url = endpoint.expose();
     let scheme_len = url.find("://").map_or(0, |name_len| name_len + "://".len());

@@ -11,7 +11,7 @@ use super::{Config, to_tree};
 const RETENTION_LIMITS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
 
 /// Returns one message, with the remedy, for each such setting.
-pub(super) fn ineffective_settings(config: &Config) -> Vec<String> {
+pub(crate) fn ineffective_settings(config: &Config) -> Vec<String> {
     let mut warnings = Vec::new();
     if !config.compactor.removal.retention_enabled {
         for name in retention_settings(config) {

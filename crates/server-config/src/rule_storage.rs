@@ -14,7 +14,7 @@ use super::storage::{normalize_keys, take_key};
 ///
 /// # Errors
 /// Fails if the file selects an unsupported backend.
-pub(super) fn normalize(tree: &mut Value) -> Result<()> {
+pub(crate) fn normalize(tree: &mut Value) -> Result<()> {
     let mut legacy = take_key(tree, "/ruler", "storage");
     let directory =
         take_key(tree, "/common/storage/filesystem", "rules_directory").filter(|path| !is_off(path));

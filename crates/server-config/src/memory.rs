@@ -58,7 +58,7 @@ const SUB_LIMITS: [(&str, &str); 2] = [
 
 /// The memory that a process may use, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum MemoryLimit {
+pub(crate) enum MemoryLimit {
     /// `common.memory_limit`. Budgets may grow to use it.
     Configured(u64),
     /// The cgroup's limit, which other processes may share. Budgets only shrink.
@@ -66,7 +66,7 @@ pub(super) enum MemoryLimit {
 }
 
 impl MemoryLimit {
-    pub(super) fn bytes(self) -> u64 {
+    pub(crate) fn bytes(self) -> u64 {
         match self {
             Self::Configured(bytes) | Self::Detected(bytes) => bytes,
         }
@@ -82,7 +82,7 @@ impl MemoryLimit {
 
 /// Returns scaled values for the budgets of `roles` in the configuration `tree`. Skips keys that the user set
 /// explicitly, as reported by `is_set`.
-pub(super) fn derive_budgets(
+pub(crate) fn derive_budgets(
     limit: MemoryLimit,
     roles: &[Role],
     tree: &Value,
@@ -120,12 +120,12 @@ fn peak_bytes(roles: &[Role], tree: &Value) -> u64 {
 
 impl Config {
     /// Returns the memory usage of this process, in bytes, when all its budgets are exhausted.
-    pub(crate) fn peak_memory_bytes(&self) -> u64 {
+    pub fn peak_memory_bytes(&self) -> u64 {
         peak_bytes(&target::roles(&self.target), &to_tree(self))
     }
 
     /// Returns the size of the allocator's pool of freed buffers. It is smaller in a process with smaller budgets.
-    pub(crate) fn buffer_pool_bytes(&self) -> usize {
+    pub fn buffer_pool_bytes(&self) -> usize {
         (self.peak_memory_bytes() / POOL_DIVISOR).min(MAX_POOL_BYTES) as usize
     }
 }
@@ -147,7 +147,7 @@ fn budget_bytes(tree: &Value, key: &str) -> u64 {
 }
 
 /// Returns the lowest memory limit, in bytes, of this process's cgroup and its ancestors; `None` without cgroups.
-pub(crate) fn cgroup_limit() -> Option<u64> {
+pub fn cgroup_limit() -> Option<u64> {
     let memberships = std::fs::read_to_string("/proc/self/cgroup").ok()?;
     lowest_limit(&memberships, Path::new("/sys/fs/cgroup"))
 }
@@ -180,7 +180,7 @@ fn read_limit(file: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{LoadedConfig, Sources};
+    use crate::{LoadedConfig, Sources};
 
     fn load(cgroup_limit: Option<u64>, variables: &[(&str, &str)]) -> LoadedConfig {
         let environment =

@@ -73,7 +73,7 @@ struct ResolvedStore {
 ///
 /// # Errors
 /// Fails if the store is unsupported or ambiguous, or if an S3 URL is invalid.
-pub(super) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
+pub(crate) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
     let active_store = active_store_name(tree);
     let use_object_store = take_key(tree, "/storage_config", "use_thanos_objstore");
 
@@ -109,7 +109,7 @@ fn is_unused_backend(name: &str, section: &Value) -> bool {
 ///
 /// # Errors
 /// Fails if an S3 URL is invalid.
-pub(super) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Result<()> {
+pub(crate) fn normalize_keys(kind: &str, section: &mut Map<String, Value>) -> Result<()> {
     // Only the Thanos-style sections of S3 have `bucket_name`, and they choose the style of URLs by the endpoint.
     let is_thanos_style = section.contains_key("bucket_name") && !section.contains_key("s3forcepathstyle");
     let default_lookup = is_thanos_style.then(|| Value::from("auto"));
@@ -151,7 +151,7 @@ fn is_self_hosted(endpoint: &str) -> bool {
 }
 
 /// Removes `key` from the section at the JSON pointer `section`, and returns its value.
-pub(super) fn take_key(tree: &mut Value, section: &str, key: &str) -> Option<Value> {
+pub(crate) fn take_key(tree: &mut Value, section: &str, key: &str) -> Option<Value> {
     tree.pointer_mut(section)?.as_object_mut()?.remove(key)
 }
 

@@ -10,7 +10,7 @@ use super::Config;
 const FAILURE_INTERVALS: u32 = 5;
 
 /// Changes `config` to resolve such conflicts, and returns a warning for each. `is_set` tells whether the user has set a key.
-pub(super) fn to_loki_settings(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Vec<String> {
+pub(crate) fn to_loki_settings(config: &mut Config, is_set: impl Fn(&str) -> bool) -> Vec<String> {
     let mut warnings = Vec::new();
 
     let memberlist = &mut config.memberlist;

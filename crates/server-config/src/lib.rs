@@ -20,6 +20,7 @@ mod s3_url;
 mod sections;
 mod sources;
 mod storage;
+pub mod target;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -30,57 +31,80 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(crate) use flags::is_known as is_flag;
-pub(crate) use ignored::{IgnoredSetting, IgnoredSummary, UnsupportedSetting};
-pub(crate) use limits::LimitsSection;
-pub(crate) use memory::cgroup_limit;
-pub(crate) use overrides::{LimitsView, Overrides};
-pub(crate) use sections::{
+pub use flags::is_known as is_flag;
+pub use ignored::{IgnoredSetting, IgnoredSummary, UnsupportedSetting};
+pub use limits::LimitsSection;
+pub use memory::cgroup_limit;
+pub use overrides::{LimitsView, Overrides};
+pub use sections::{
     ChunkStoreSection, Common, CompactorSection, DistributorSection, FrontendSection, IngesterClientSection,
     LbacSection, OtlpPort, PatternSection, QuerierSection, QueryRangeSection, RulerStorage, RuntimeConfig,
     Server, Storage, StorageSection,
 };
-pub(crate) use sources::{Flag, Sources, env_var, environment};
+pub use sources::{Flag, Sources, env_var, environment};
 
 /// Names of the TLS sections, for error messages.
-pub(crate) const HTTP_TLS: &str = "server.http_tls_config";
-pub(crate) const GRPC_TLS: &str = "server.grpc_tls_config";
-pub(crate) const CLIENT_TLS: &str = "ingester_client.grpc_client_config";
+pub const HTTP_TLS: &str = "server.http_tls_config";
+/// See [`HTTP_TLS`].
+pub const GRPC_TLS: &str = "server.grpc_tls_config";
+/// See [`HTTP_TLS`].
+pub const CLIENT_TLS: &str = "ingester_client.grpc_client_config";
 
 /// The root of the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Config {
+pub struct Config {
     /// Roles that this process runs.
-    pub(crate) target: String,
+    pub target: String,
     /// Require the tenant header `X-Scope-OrgID` on every request. Loki defaults to `true`; Skald's default lets it run
     /// without a configuration file.
-    pub(crate) auth_enabled: bool,
+    pub auth_enabled: bool,
     /// Tenant of all requests when `auth_enabled` is `false`.
-    pub(crate) no_auth_tenant: String,
+    pub no_auth_tenant: String,
     /// Users and their permissions.
-    pub(crate) auth: skald_auth::AuthConfig,
-    pub(crate) audit: skald_auth::audit::AuditConfig,
-    pub(crate) lbac: LbacSection,
-    pub(crate) server: Server,
-    pub(crate) common: Common,
-    pub(crate) memberlist: skald_cluster::MemberlistConfig,
-    pub(crate) limits_config: LimitsSection,
-    pub(crate) runtime_config: RuntimeConfig,
-    pub(crate) distributor: DistributorSection,
-    pub(crate) ingester: skald_ingester::Config,
-    pub(crate) ingester_client: IngesterClientSection,
-    pub(crate) pattern_ingester: PatternSection,
-    pub(crate) querier: QuerierSection,
-    pub(crate) query_range: QueryRangeSection,
-    pub(crate) storage_config: StorageSection,
-    pub(crate) chunk_store_config: ChunkStoreSection,
-    pub(crate) frontend: FrontendSection,
-    pub(crate) compactor: CompactorSection,
-    pub(crate) ruler: skald_ruler::Config,
-    pub(crate) ruler_storage: RulerStorage,
-    pub(crate) table: skald_storage::table::CatalogConfig,
-    pub(crate) tracing: skald_runtime::telemetry::TracingConfig,
+    pub auth: skald_auth::AuthConfig,
+    /// The audit log.
+    pub audit: skald_auth::audit::AuditConfig,
+    /// Label policies from a proxy.
+    pub lbac: LbacSection,
+    /// Listeners, TLS and logging.
+    pub server: Server,
+    /// Storage, paths and replication.
+    pub common: Common,
+    /// Gossip between the members of a cluster.
+    pub memberlist: skald_cluster::MemberlistConfig,
+    /// The default limits of all tenants.
+    pub limits_config: LimitsSection,
+    /// The file of limits for single tenants.
+    pub runtime_config: RuntimeConfig,
+    /// The distributor role.
+    pub distributor: DistributorSection,
+    /// The ingester role.
+    pub ingester: skald_ingester::Config,
+    /// The gRPC client for all peers.
+    pub ingester_client: IngesterClientSection,
+    /// Loki's API for patterns.
+    pub pattern_ingester: PatternSection,
+    /// The querier role.
+    pub querier: QuerierSection,
+    /// The results cache.
+    pub query_range: QueryRangeSection,
+    /// Requests to the object store.
+    pub storage_config: StorageSection,
+    /// The caches of blocks.
+    pub chunk_store_config: ChunkStoreSection,
+    /// The query frontend role.
+    pub frontend: FrontendSection,
+    /// The compactor role, with retention and deletes.
+    pub compactor: CompactorSection,
+    /// The ruler role.
+    pub ruler: skald_ruler::Config,
+    /// Where rules are stored.
+    pub ruler_storage: RulerStorage,
+    /// Commits to the Delta tables.
+    pub table: skald_storage::table::CatalogConfig,
+    /// The export of traces.
+    pub tracing: skald_runtime::telemetry::TracingConfig,
 }
 
 impl Default for Config {
@@ -121,31 +145,32 @@ impl Default for Config {
 
 /// A loaded configuration, with details about its sources.
 #[derive(Debug)]
-pub(crate) struct LoadedConfig {
-    pub(crate) config: Config,
+pub struct LoadedConfig {
+    /// The settings.
+    pub config: Config,
     /// Loki keys, variables and flags that were set but have no effect in Skald.
-    pub(crate) ignored: Vec<IgnoredSetting>,
+    pub ignored: Vec<IgnoredSetting>,
     /// Probable mistakes, each with its remedy.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// The file that was read.
-    pub(crate) file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
     /// The configured or detected memory limit, in bytes.
-    pub(crate) memory_limit: Option<u64>,
+    pub memory_limit: Option<u64>,
 }
 
 impl Config {
     /// Returns the configuration as YAML, with secrets redacted.
-    pub(crate) fn to_yaml(&self) -> String {
+    pub fn to_yaml(&self) -> String {
         tree_to_yaml(&to_tree(self))
     }
 
     /// Returns the keys that differ from the defaults as YAML.
-    pub(crate) fn diff_to_yaml(&self) -> String {
+    pub fn diff_to_yaml(&self) -> String {
         tree_to_yaml(&self.diff())
     }
 
     /// Returns the keys that differ from the defaults as `key=value` pairs, separated by commas, for the log.
-    pub(crate) fn diff_to_line(&self) -> String {
+    pub fn diff_to_line(&self) -> String {
         let mut pairs = Vec::new();
         collect_pairs(&self.diff(), "", &mut pairs);
         pairs.join(", ")
@@ -160,7 +185,7 @@ impl Config {
 
     /// Returns `true` if this process is part of a cluster: either it lists members to join (the first
     /// process may list itself), or it runs only some roles and sets any `memberlist` key.
-    pub(crate) fn is_clustered(&self) -> bool {
+    pub fn is_clustered(&self) -> bool {
         !self.memberlist.join_members.is_empty()
             || (self.memberlist != skald_cluster::MemberlistConfig::default()
                 && !crate::target::is_all(&self.target))
@@ -168,7 +193,7 @@ impl Config {
 
     /// Fills in defaults that depend on other keys: paths under `common.path_prefix`, the replication factor
     /// (3 in a cluster), and S3 credentials from the endpoint URL.
-    pub(crate) fn derive_defaults(&mut self) {
+    pub fn derive_defaults(&mut self) {
         if self.common.replication_factor == 0 {
             self.common.replication_factor = if self.is_clustered() { 3 } else { 1 };
         }

@@ -43,27 +43,27 @@ const ROLE_DEPENDENCIES: [(Role, &[Role]); 3] = [
 ];
 
 /// Returns the names of all targets.
-pub(crate) fn names() -> Vec<&'static str> {
+pub fn names() -> Vec<&'static str> {
     TARGETS.iter().map(|(name, _)| *name).collect()
 }
 
 /// Returns `true` if `target` is valid and includes all roles required to serve pushes and queries.
-pub(crate) fn is_all(target: &str) -> bool {
+pub fn is_all(target: &str) -> bool {
     Targets::parse(target).is_ok_and(|targets| targets.is_all())
 }
 
 /// Returns the roles of `target`, or none if it is invalid. Startup reports that error.
-pub(crate) fn roles(target: &str) -> Vec<Role> {
+pub fn roles(target: &str) -> Vec<Role> {
     Targets::parse(target).map(|targets| targets.roles()).unwrap_or_default()
 }
 
 /// The roles of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Targets(BTreeSet<Role>);
+pub struct Targets(BTreeSet<Role>);
 
 impl Targets {
     /// Parses a comma-separated list of target names.
-    pub(crate) fn parse(text: &str) -> Result<Self> {
+    pub fn parse(text: &str) -> Result<Self> {
         let mut roles = BTreeSet::new();
         for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
             match TARGETS.iter().find(|(target, _)| *target == name) {
@@ -82,7 +82,7 @@ impl Targets {
     }
 
     /// Fails if a role depends on one that this process does not run.
-    pub(crate) fn check_standalone(&self, target: &str) -> Result<()> {
+    pub fn check_standalone(&self, target: &str) -> Result<()> {
         for (role, dependencies) in ROLE_DEPENDENCIES.iter().filter(|(role, _)| self.has(*role)) {
             if let Some(needed) = dependencies.iter().find(|dependency| !self.has(**dependency)) {
                 let role = role.name();
@@ -98,21 +98,22 @@ impl Targets {
     }
 
     /// Returns the roles in sorted order.
-    pub(crate) fn roles(&self) -> Vec<Role> {
+    pub fn roles(&self) -> Vec<Role> {
         self.0.iter().copied().collect()
     }
 
-    pub(crate) fn has(&self, role: Role) -> bool {
+    /// Returns `true` if the process runs `role`.
+    pub fn has(&self, role: Role) -> bool {
         self.0.contains(&role)
     }
 
     /// Returns `true` if this process runs a role that other processes can call over gRPC.
-    pub(crate) fn has_services(&self) -> bool {
+    pub fn has_services(&self) -> bool {
         SERVING_ROLES.iter().any(|role| self.has(*role))
     }
 
     /// Returns `true` if this process runs all roles required to serve pushes and queries.
-    pub(crate) fn is_all(&self) -> bool {
+    pub fn is_all(&self) -> bool {
         SERVING_ROLES.iter().all(|role| self.has(*role))
     }
 }

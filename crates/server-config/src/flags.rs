@@ -49,7 +49,7 @@ fn parse(table: &'static str) -> Vec<FlagMapping> {
 ///
 /// An exact entry in `loki_flags.txt` takes precedence, then a known key that is spelled like the flag, and
 /// then the longest matching prefix entry.
-pub(super) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
+pub(crate) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
     if let Some(key) = &flag.key {
         return Some(key.clone());
     }
@@ -73,7 +73,7 @@ pub(super) fn resolve_key(flag: &Flag, defaults: &Value) -> Option<String> {
 }
 
 /// Returns `true` if `name` is treated as a Loki flag: it contains a dot, or `loki_flags.txt` lists it.
-pub(crate) fn is_known(name: &str) -> bool {
+pub fn is_known(name: &str) -> bool {
     name.contains('.') || find_exact(name).is_some()
 }
 

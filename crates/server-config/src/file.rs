@@ -12,18 +12,18 @@ use skald_config::yaml::{self, Node, Options};
 use super::Sources;
 
 /// A configuration file or a file of per-tenant overrides.
-pub(super) struct ConfigFile {
-    pub(super) name: String,
+pub(crate) struct ConfigFile {
+    pub(crate) name: String,
     root: Node,
     /// Whether references to environment variables were replaced.
-    pub(super) is_expanded: bool,
+    pub(crate) is_expanded: bool,
     /// Warnings from the expansion of environment variables.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl ConfigFile {
     /// Reads and parses a file. Expands variables if `sources` asks for that.
-    pub(super) fn read(path: &Path, sources: &Sources) -> Result<Self> {
+    pub(crate) fn read(path: &Path, sources: &Sources) -> Result<Self> {
         let text = read_file(path)?;
         if !sources.expand_env {
             return Self::parse(path, &text);
@@ -37,14 +37,14 @@ impl ConfigFile {
         Ok(Self { is_expanded: true, warnings, ..Self::parse(path, &text)? })
     }
 
-    pub(super) fn parse(path: &Path, text: &str) -> Result<Self> {
+    pub(crate) fn parse(path: &Path, text: &str) -> Result<Self> {
         let name = path.display().to_string();
         let root = yaml::parse(text, Options::default()).map_err(|error| anyhow!("{name}: {error}"))?;
         Ok(Self { name, root, is_expanded: false, warnings: Vec::new() })
     }
 
     /// Returns the top-level mapping, without the keys whose value is null.
-    pub(super) fn to_tree(&self) -> Result<Value> {
+    pub(crate) fn to_tree(&self) -> Result<Value> {
         let map = Map::deserialize(&self.root).map_err(|error| anyhow!("{}: {error}", self.name))?;
         let mut tree = Value::Object(map);
         remove_nulls(&mut tree);
@@ -52,7 +52,7 @@ impl ConfigFile {
     }
 
     /// Returns `problem` as an error in this file, with the line of each key that it names.
-    pub(super) fn error(&self, problem: impl Display) -> Error {
+    pub(crate) fn error(&self, problem: impl Display) -> Error {
         self.locate(format_args!("{}: {problem}", self.name), |_| false)
     }
 
@@ -61,7 +61,7 @@ impl ConfigFile {
     ///
     /// Settings are validated after the file, the environment and the flags are merged, by crates that do not know
     /// where a value came from. The key in the text of a message is therefore the only link back to the file.
-    pub(super) fn locate(&self, error: impl Display, is_overridden: impl Fn(&str) -> bool) -> Error {
+    pub(crate) fn locate(&self, error: impl Display, is_overridden: impl Fn(&str) -> bool) -> Error {
         let prefix = format!("{}: ", self.name);
         let text = error.to_string();
 
@@ -106,7 +106,7 @@ impl ConfigFile {
     }
 
     /// Fails if a value in `applied`, the part of the file that has an effect, refers to an environment variable.
-    pub(super) fn reject_references(&self, applied: &Value) -> Result<()> {
+    pub(crate) fn reject_references(&self, applied: &Value) -> Result<()> {
         let applied = applied.to_string();
         for Reference { name, line } in find_references(&self.root) {
             let is_applied = applied.contains(&format!("${{{name}"));
@@ -122,7 +122,7 @@ struct Key<'a> {
     line: usize,
 }
 
-pub(super) fn read_file(path: &Path) -> Result<String> {
+pub(crate) fn read_file(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).map_err(|error| anyhow!("failed to read {}: {error}", path.display()))
 }
 

@@ -14,16 +14,16 @@ use super::keys::{Effect, Variable};
 use super::{Flag, flags, keys, loki_file, storage};
 
 /// A tree of keys from a single source. `Config::load` merges the layers in order of precedence.
-pub(super) struct Layer {
+pub(crate) struct Layer {
     /// The source, for error messages.
     origin: Origin,
     tree: Value,
     /// Whether this is a Loki configuration file that sets no prefix for Skald's tables.
-    pub(super) shares_loki_store: bool,
+    pub(crate) shares_loki_store: bool,
     /// The Loki settings in the source that Skald ignores.
-    pub(super) ignored: Vec<IgnoredSetting>,
+    pub(crate) ignored: Vec<IgnoredSetting>,
     /// Probable mistakes in the source.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -49,22 +49,22 @@ const VARIABLE_PREFIX: &str = "SKALD_";
 const DEFAULT_PREFIX: &str = "SKALD_DEFAULT_";
 
 /// The JSON pointer of `common.storage.prefix`.
-pub(super) const PREFIX_POINTER: &str = "/common/storage/prefix";
+pub(crate) const PREFIX_POINTER: &str = "/common/storage/prefix";
 
 impl Layer {
     /// Returns `true` if this layer is not the file and sets the key at the JSON `pointer`.
-    pub(super) fn overrides(&self, pointer: &str) -> bool {
+    pub(crate) fn overrides(&self, pointer: &str) -> bool {
         !matches!(self.origin, Origin::File(_)) && self.tree.pointer(pointer).is_some()
     }
 
     /// Returns `true` if this layer sets the dotted `key`.
-    pub(super) fn sets(&self, key: &str) -> bool {
+    pub(crate) fn sets(&self, key: &str) -> bool {
         !key.split('.').fold(&self.tree, |tree, name| &tree[name]).is_null()
     }
 
     /// Converts a file from Loki's layout to Skald's. Here and below, `defaults` is the default
     /// configuration as a JSON tree, which defines the known keys and their types.
-    pub(super) fn from_file(file: &ConfigFile, defaults: &Value) -> Result<Self> {
+    pub(crate) fn from_file(file: &ConfigFile, defaults: &Value) -> Result<Self> {
         let mut tree = file.to_tree()?;
         let shares_loki_store = loki_file::is_loki_config(&tree) && tree.pointer(PREFIX_POINTER).is_none();
 
@@ -80,13 +80,13 @@ impl Layer {
     }
 
     /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`.
-    pub(super) fn from_environment(variables: &[(String, String)], defaults: &Value) -> Result<Self> {
+    pub(crate) fn from_environment(variables: &[(String, String)], defaults: &Value) -> Result<Self> {
         let overrides = variables.iter().filter(|(name, _)| !name.starts_with(DEFAULT_PREFIX));
         Self::from_variables(overrides, VARIABLE_PREFIX, defaults)
     }
 
     /// Like [`Layer::from_environment`], for variables such as `SKALD_DEFAULT_SERVER__HTTP_LISTEN_PORT`.
-    pub(super) fn from_default_environment(variables: &[(String, String)], defaults: &Value) -> Result<Self> {
+    pub(crate) fn from_default_environment(variables: &[(String, String)], defaults: &Value) -> Result<Self> {
         Self::from_variables(variables.iter(), DEFAULT_PREFIX, defaults)
     }
 
@@ -121,7 +121,7 @@ impl Layer {
     }
 
     /// Reads command-line flags.
-    pub(super) fn from_flags(given: &[Flag], defaults: &Value) -> Result<Self> {
+    pub(crate) fn from_flags(given: &[Flag], defaults: &Value) -> Result<Self> {
         let mut builder = LayerBuilder::default();
         let mut names = HashMap::new();
         for flag in given {
@@ -209,7 +209,7 @@ impl Provider for Layer {
 }
 
 /// Describes an invalid value, prefixed with its source.
-pub(super) fn describe_error(error: &figment::Error) -> String {
+pub(crate) fn describe_error(error: &figment::Error) -> String {
     let path: Vec<&str> = error.path.iter().map(String::as_str).collect();
     let source = match &error.metadata {
         Some(metadata) => metadata.interpolate(&Profile::Default, &path),

@@ -110,7 +110,7 @@ impl IgnoredKey {
 }
 
 /// Returns the lines of `loki_keys.txt` or `loki_flags.txt` that are neither blank nor comments.
-pub(super) fn table_lines(table: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn table_lines(table: &str) -> impl Iterator<Item = &str> {
     table.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
@@ -124,7 +124,7 @@ fn listed_path(path: &str) -> String {
 
 /// Returns `true` if `value` is empty, zero or false. A section is off if its `enabled` key is, or if all its
 /// values are.
-pub(super) fn is_off(value: &Value) -> bool {
+pub(crate) fn is_off(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(on) => !on,
@@ -137,9 +137,9 @@ pub(super) fn is_off(value: &Value) -> bool {
 
 /// The original and new path of a relocated section, so that messages can use the path that the user wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct MovedSection {
-    pub(super) from: String,
-    pub(super) to: String,
+pub(crate) struct MovedSection {
+    pub(crate) from: String,
+    pub(crate) to: String,
 }
 
 /// Validates the keys of a file, then removes and returns the ignored ones. `moved` maps a relocated section
@@ -148,7 +148,7 @@ pub(super) struct MovedSection {
 /// # Errors
 /// Fails if any key is unknown or rejected. The error lists all such keys and suggests the closest match for
 /// unknown ones.
-pub(super) fn check(
+pub(crate) fn check(
     tree: &mut Value,
     defaults: &Value,
     moved: Option<&MovedSection>,
@@ -165,7 +165,7 @@ pub(super) fn check(
 
 /// The effect of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(crate) enum Effect {
     /// Skald uses the key.
     Applied,
     /// Only Loki uses the key.
@@ -176,7 +176,7 @@ pub(super) enum Effect {
 ///
 /// # Errors
 /// Fails if the key is unknown, names a section, or enables a rejected setting, or if a list has brackets.
-pub(super) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect> {
+pub(crate) fn effect(key: &str, value: &str, defaults: &Value) -> Result<Effect> {
     match key.split('.').try_fold(defaults, |node, part| node.get(part)) {
         Some(Value::Object(_)) => bail!("{key} is a section, not a key"),
         Some(Value::Array(_)) if has_list_brackets(value) => {
@@ -204,12 +204,12 @@ fn has_list_brackets(value: &str) -> bool {
 }
 
 /// Returns `true` if the dotted `key` is a Skald or Loki key.
-pub(super) fn is_known(key: &str, defaults: &Value) -> bool {
+pub(crate) fn is_known(key: &str, defaults: &Value) -> bool {
     effect(key, "", defaults).is_ok()
 }
 
 /// What an environment variable means.
-pub(super) enum Variable {
+pub(crate) enum Variable {
     /// It sets this dotted key, which may be unknown.
     Key(String),
     /// It was probably meant to set this key.
@@ -220,7 +220,7 @@ pub(super) enum Variable {
 
 /// Resolves the `name` of a variable without its prefix. Double underscores separate sections, as in
 /// `SERVER__LOG_LEVEL`. `SERVER_LOG_LEVEL` is accepted too, provided that it matches only one key.
-pub(super) fn resolve_variable(name: &str, defaults: &Value) -> Variable {
+pub(crate) fn resolve_variable(name: &str, defaults: &Value) -> Variable {
     let name = name.to_ascii_lowercase();
     let dotted = name.replace("__", ".");
     if is_injected_by_kubernetes(&name) {
@@ -370,7 +370,7 @@ fn collect_paths(tree: &Value, parent: &str, out: &mut Vec<String>) {
 }
 
 /// Returns the dotted path of `key` in the section `parent`, which is empty at the top level.
-pub(super) fn child_path(parent: &str, key: &str) -> String {
+pub(crate) fn child_path(parent: &str, key: &str) -> String {
     if parent.is_empty() { key.to_owned() } else { format!("{parent}.{key}") }
 }
 
@@ -384,7 +384,7 @@ fn last_name(path: &str) -> &str {
 }
 
 /// Returns the section `key`, creating it if it is missing or not an object.
-pub(super) fn ensure_object<'a>(tree: &'a mut Value, key: &str) -> &'a mut Value {
+pub(crate) fn ensure_object<'a>(tree: &'a mut Value, key: &str) -> &'a mut Value {
     let slot = &mut tree[key];
     if !slot.is_object() {
         *slot = Value::Object(Map::new());
