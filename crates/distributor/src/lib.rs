@@ -123,6 +123,8 @@ pub struct Distributor {
     origin: u64,
     next_sequence: AtomicU64,
     limits_cache: PreparedLimitsCache,
+    /// Replaces the tenants' limits in a distributor [for events](Self::for_events).
+    event_limits: Option<Arc<PreparedLimits>>,
     stream_cache: Arc<StreamCache>,
     /// Validates large pushes.
     pool: Arc<WorkPool>,
@@ -158,6 +160,7 @@ impl Distributor {
             origin: skald_runtime::random().max(1),
             next_sequence: AtomicU64::new(1),
             limits_cache: PreparedLimitsCache::default(),
+            event_limits: None,
             stream_cache: Arc::new(StreamCache::new(config.stream_cache_bytes)),
             pool,
             rate_limiter: RateLimiter::default(),
@@ -167,9 +170,20 @@ impl Distributor {
         })
     }
 
+    /// Makes the distributor accept [events](skald_model::events), without the tenants' limits and ingestion rules. It must not
+    /// serve clients.
+    #[must_use]
+    pub fn for_events(self) -> Self {
+        Self { event_limits: Some(Arc::new(PreparedLimits::for_events())), ..self }
+    }
+
     /// Returns the limits for `push`. An imported push contains entries that `skald import` copies from another
     /// server. That server has already accepted them, so they get relaxed limits.
     fn limits_for(&self, tenant: &TenantId, push: &Push) -> Arc<PreparedLimits> {
+        if let Some(limits) = &self.event_limits {
+            return limits.clone();
+        }
+
         let prepared = self.limits_cache.get_or_prepare(&self.limits.for_tenant(tenant));
         if push.imported { prepared.for_imports().clone() } else { prepared }
     }
@@ -293,8 +307,9 @@ impl skald_rpc::Distributor for Distributor {
         self.metrics.record_rules(tenant, prepared.rules()?, &validated.applied);
 
         let stamp = self.new_stamp(now.div_euclid(SECOND), imported);
-        let replicated =
-            self.replicate(&view, tenant, stamp, validated.batch, limits.ingestion_tenant_shard_size).await;
+        // Readers look for all entries of a tenant in its own shard.
+        let shard_size = self.limits.for_tenant(tenant).ingestion_tenant_shard_size;
+        let replicated = self.replicate(&view, tenant, stamp, validated.batch, shard_size).await;
         let is_fully_stored = replicated.as_ref().is_ok_and(|rejections| rejections.iter().next().is_none());
         if !is_fully_stored {
             self.metrics.append_failures.inc();

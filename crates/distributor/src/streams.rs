@@ -8,7 +8,7 @@ use skald_formats::level::Level;
 use skald_formats::utf8;
 use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited, parse_pushed_labels};
 use skald_model::limits::PushDecoding;
-use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId};
+use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId, events};
 use skald_rpc::DiscardReason;
 
 use crate::prepared_limits::PreparedLimits;
@@ -163,6 +163,12 @@ fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> R
             return Err(duplicate_label_error(pairs, name, limits));
         }
     };
+
+    if !prepared.allows_events
+        && let Some((name, _)) = parsed.iter().find(|(name, _)| events::is_reserved(name))
+    {
+        return Err(Error::invalid(format!("the label {name} is reserved for the events that Skald writes")));
+    }
 
     let pushed_label_count = parsed.len();
     let labels = with_service_name(parsed, limits);

@@ -72,9 +72,9 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Kind, LabelPolicy, Limits, QueryStats, Result, TenantId, TenantLimits, TimeRange};
 use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
-    DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
-    PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, StoredVolumes, SummaryQuery,
-    SummaryResponse, VolumeQuery,
+    DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MONITOR_TAGS,
+    MetadataRequest, PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, StoredVolumes,
+    SummaryQuery, SummaryResponse, VolumeQuery,
 };
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tail::{TailQuery, TailStream};
@@ -562,6 +562,11 @@ impl Frontend {
         range_type: &'static str,
     ) -> f64 {
         let seconds = started.elapsed().as_secs_f64();
+        // The monitor reports its own failures. Its many small queries would drown those of users.
+        if tags == MONITOR_TAGS {
+            return seconds;
+        }
+
         let kind = outcome.map_or("unknown", |(kind, _)| kind);
         let status = match outcome.map_err(|error| error.kind) {
             Ok(_) => "200",

@@ -14,7 +14,7 @@ use skald_cluster::View;
 use skald_logql::ParseOptions;
 use skald_model::limits::MetadataPrecision;
 use skald_model::time::{TimestampExt as _, epoch_day, nanos};
-use skald_model::{Error, Labels, Limits, Result, TenantId, TimeRange, VolumeGroups, VolumeSpec};
+use skald_model::{Error, Labels, Limits, Result, Selector, TenantId, TimeRange, VolumeGroups, VolumeSpec};
 use skald_removal::RemovalRules;
 use skald_rpc::Querier;
 use skald_rpc::frontend::{DetectedLabel, MetadataRequest};
@@ -280,7 +280,13 @@ async fn streams_task(frontend: &Frontend, request: MetadataRequest) -> Result<P
     let options = ParseOptions { dialect: frontend.limits.for_tenant(&tenant).behavior.dialect };
     let parsed =
         frontend.parse_selectors(&tenant, &policy, &selectors, options, EmptySelector::Allow).await?;
-    Ok(parsed.map(|selectors| StreamsTask { tenant, range, selectors: selectors.into(), removals: None }))
+    Ok(parsed.map(|mut selectors| {
+        if selectors.is_empty() {
+            // A task without selectors would also match events.
+            selectors.push(Selector::default());
+        }
+        StreamsTask { tenant, range, selectors: selectors.into(), removals: None }
+    }))
 }
 
 /// Runs `attempt` with [`Frontend::with_snapshot`], under the tenant's query timeout.

@@ -297,7 +297,7 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: &MetadataRequest) 
 pub(crate) fn selector_for(selector: &Selector, tenant: &TenantId) -> Option<Selector> {
     let (tenant_matchers, rest): (Vec<_>, Vec<_>) =
         selector.matchers.iter().cloned().partition(|m| &*m.name == TENANT_LABEL);
-    let selector = Selector { matchers: rest, policy: selector.policy.for_tenant(tenant) };
+    let selector = Selector { policy: selector.policy.for_tenant(tenant), ..Selector::new(rest) };
     tenant_matchers.iter().all(|m| m.matches(tenant.as_str())).then_some(selector)
 }
 

@@ -4,12 +4,12 @@
 //! All selectors in the frontend come from this module, which gives them the request's label policy.
 
 use skald_logql::ast::Expr;
-use skald_logql::syntax::MAX_INPUT_BYTES;
+use skald_logql::syntax::{MAX_INPUT_BYTES, try_for_each_selector};
 use skald_logql::{
     ParseError, ParseOptions, emulate_loki_bugs, parse_selector_with_budget, parse_with_budget,
 };
 use skald_model::limits::Dialect;
-use skald_model::{LabelPolicy, Limits, Result, Selector, TenantId};
+use skald_model::{LabelPolicy, Limits, Result, Selector, TenantId, events};
 use skald_regex::RegexBudget;
 use skald_rpc::memory::QueryReservation;
 
@@ -64,7 +64,8 @@ impl Frontend {
         });
 
         let Parsed { value: mut expr, memory } = parsing.await?;
-        skald_logql::restrict(&mut expr, &policy.for_tenant(tenant));
+        let reads_events = names_events(&expr);
+        skald_logql::restrict(&mut expr, &effective_policy(policy, tenant, reads_events));
         Ok(ParsedQuery { expr, memory })
     }
 
@@ -88,7 +89,10 @@ impl Frontend {
                 .map(|selector| parse_selector_with_budget(selector, options, allow_empty, budget))
                 .collect()
         });
-        Ok(parsing.await?.map(|selectors| policy.apply(tenant, selectors)))
+        Ok(parsing.await?.map(|selectors: Vec<Selector>| {
+            let reads_events = selectors.iter().any(Selector::names_events);
+            effective_policy(policy, tenant, reads_events).apply(tenant, selectors)
+        }))
     }
 
     /// Runs `parse` inline with a small regex budget. If it exceeds that or the text is long, runs it on the work
@@ -123,4 +127,17 @@ impl Frontend {
         memory.resize(memory.bytes() + regex_bytes).await?;
         Ok(Parsed { value, memory })
     }
+}
+
+/// Returns the policy for a request of `tenant`. One that names the label of events can match them itself.
+fn effective_policy(policy: &LabelPolicy, tenant: &TenantId, reads_events: bool) -> LabelPolicy {
+    let policy = policy.for_tenant(tenant);
+    let grants_events = policy.unions().flatten().any(Selector::names_events);
+    if reads_events || grants_events { events::policy_for_events(&policy, tenant) } else { policy }
+}
+
+fn names_events(expr: &Expr) -> bool {
+    let search =
+        try_for_each_selector(expr, &mut |selector| if selector.names_events() { Err(()) } else { Ok(()) });
+    search.is_err()
 }

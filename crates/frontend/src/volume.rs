@@ -430,9 +430,15 @@ pub(crate) async fn block_volumes(
     Ok(volumes)
 }
 
-/// Returns `true` if a delete request has a filter. A query without one ends with the closing brace of its selector.
+/// Returns `true` if a delete request for logs has a filter. A query without one ends with the closing brace of its selector.
 fn has_filtered_delete(removals: &skald_model::RemovalSpec) -> bool {
-    removals.deletes.iter().any(|delete| !delete.query.trim_end().ends_with('}'))
+    let is_for_events = |query: &str| {
+        query.strip_prefix('{').is_some_and(|query| query.starts_with(skald_model::events::LABEL))
+    };
+    removals
+        .deletes
+        .iter()
+        .any(|delete| !delete.query.trim_end().ends_with('}') && !is_for_events(&delete.query))
 }
 
 /// Computes the volumes of unflushed entries. Each stream is counted by the replica with the most entries.

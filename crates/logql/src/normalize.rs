@@ -20,7 +20,7 @@ pub(crate) fn normalize_selector(selector: &Selector) -> Selector {
     let mut matchers: Vec<_> = selector.matchers.iter().map(normalize_matcher).collect();
     matchers.sort_by_cached_key(Matcher::to_string);
     matchers.dedup();
-    Selector { matchers, policy: selector.policy.clone() }
+    Selector { matchers, policy: selector.policy.clone(), includes_events: selector.includes_events }
 }
 
 /// Returns stages with the same result. A stage that may be invalid keeps its text, which its error quotes.

@@ -64,8 +64,7 @@ impl LabelPolicy {
     /// Returns `true` if the stream of `tenant` with `labels` is visible. For a multi-tenant ID, it must be
     /// visible in all of the tenants.
     pub fn allows(&self, tenant: &TenantId, labels: LabelsRef<'_>) -> bool {
-        self.tenant_clauses(tenant)
-            .all(|clause| clause.any_of.iter().any(|selector| selector.matches(labels)))
+        self.for_tenant(tenant).evaluate(|matcher| matcher.matches(labels.get(&matcher.name).unwrap_or("")))
     }
 
     /// Returns the part of the policy that concerns `tenant`, which may be a multi-tenant ID.

@@ -27,6 +27,7 @@ pub mod bounds;
 pub mod columns;
 pub mod digest;
 pub mod error;
+pub mod events;
 pub mod explain;
 pub mod hazard;
 pub mod interner;

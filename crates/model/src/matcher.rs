@@ -4,6 +4,7 @@ use std::fmt;
 
 use skald_regex::{Mode, Regex, RegexBudget, RegexError};
 
+use crate::events;
 use crate::label_policy::LabelPolicy;
 use crate::labels::{LabelsRef, write_go_quoted};
 
@@ -58,6 +59,16 @@ impl Matcher {
     /// Fails if `op` is a regex operator and `value` is not a valid regular expression.
     pub fn new(name: &str, op: MatchOp, value: &str) -> Result<Self, RegexError> {
         Self::compile(name, op, || Regex::new(value, Mode::Anchored), value)
+    }
+
+    /// Creates the matcher `name="value"`.
+    pub fn equal(name: &str, value: &str) -> Self {
+        Self { name: name.into(), op: MatchOp::Equal, value: value.into(), regex: None }
+    }
+
+    /// Creates the matcher `name!="value"`.
+    pub fn not_equal(name: &str, value: &str) -> Self {
+        Self { op: MatchOp::NotEqual, ..Self::equal(name, value) }
     }
 
     /// Creates a matcher and charges its regex to the query's `budget`.
@@ -128,23 +139,43 @@ impl fmt::Display for Matcher {
     }
 }
 
-/// A conjunction of label matchers, within a label policy. The default matches every stream.
+/// A conjunction of label matchers, within a label policy. The default matches every stream of logs.
 ///
-/// Every read selects its streams with a selector, so this is where a policy is enforced. Code that evaluates
-/// a selector must use [`Self::matches`] or [`Self::evaluate`], or handle both fields. The policy is part of
-/// the hash and of the printed form, and so of cache keys and remote calls.
+/// Every read selects its streams with a selector, so this is where a policy is enforced, and where [`events`] are
+/// hidden. Code that evaluates a selector must use [`Self::matches`] or [`Self::evaluate`], or handle both
+/// [`Self::conjuncts`] and the policy. The policy is part of the hash and of the printed form, and so of cache keys
+/// and remote calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Selector {
     /// The matchers, in source order.
     pub matchers: Vec<Matcher>,
     /// The streams that the caller may see. All of its clauses apply, whatever their tenant.
     pub policy: LabelPolicy,
+    /// Whether it matches events without naming them. The printed form omits this.
+    pub includes_events: bool,
 }
 
 impl Selector {
     /// Creates an unrestricted selector.
     pub fn new(matchers: Vec<Matcher>) -> Self {
-        Self { matchers, policy: LabelPolicy::default() }
+        Self { matchers, ..Self::default() }
+    }
+
+    /// Makes the selector match streams of events like any others.
+    #[must_use]
+    pub fn with_events(self) -> Self {
+        Self { includes_events: true, ..self }
+    }
+
+    /// Returns `true` if a matcher or the policy names the label of events.
+    pub fn names_events(&self) -> bool {
+        self.names(events::LABEL)
+    }
+
+    /// Returns the matchers, and the implicit one that hides events.
+    pub fn conjuncts(&self) -> impl Iterator<Item = &Matcher> {
+        let hides_events = !self.includes_events && !self.names_events();
+        self.matchers.iter().chain(hides_events.then(|| &*events::NO_EVENTS))
     }
 
     /// Returns `true` if `labels` satisfies all matchers and the policy.
@@ -157,11 +188,15 @@ impl Selector {
     /// Matchers are combined only by AND and OR. So if `test` errs only towards `true` ("may match"), or only
     /// towards `false` ("must match"), the result does too.
     pub fn evaluate(&self, test: impl Fn(&Matcher) -> bool) -> bool {
-        self.matchers.iter().all(&test) && self.policy.evaluate(test)
+        self.conjuncts().all(&test) && self.policy.evaluate(test)
     }
 
-    /// Returns `true` if a matcher or the policy reads the label `name`.
+    /// Returns `true` if the label `name` can decide whether a stream matches.
     pub fn reads(&self, name: &str) -> bool {
+        name == events::LABEL || self.names(name)
+    }
+
+    fn names(&self, name: &str) -> bool {
         let selectors = self.policy.unions().flatten().chain([self]);
         selectors.flat_map(|selector| &selector.matchers).any(|matcher| *matcher.name == *name)
     }

@@ -95,7 +95,7 @@ impl RetentionRule {
                 format_seconds(rule.period)
             )));
         }
-        Ok(Self { selector, period: rule.period })
+        Ok(Self { selector: selector.with_events(), period: rule.period })
     }
 }
 

@@ -102,6 +102,19 @@ impl TimeRange {
     pub fn hull(&self, other: &TimeRange) -> TimeRange {
         TimeRange { start: self.start.min(other.start), end: self.end.max(other.end) }
     }
+
+    /// Returns the union of `ranges` as sorted ranges that neither overlap nor touch.
+    pub fn merge(mut ranges: Vec<TimeRange>) -> Vec<TimeRange> {
+        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.dedup_by(|next, previous| {
+            let touches = next.start <= previous.end;
+            if touches {
+                *previous = previous.hull(next);
+            }
+            touches
+        });
+        ranges
+    }
 }
 
 /// The order in which a log query returns entries.

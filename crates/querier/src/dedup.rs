@@ -124,7 +124,7 @@ impl BlockTask<'_> {
 
         // `streams` decides which rows count. In the other blocks, the matchers only narrow the search for
         // these streams, so the label policy is not evaluated again for each of them.
-        let matchers = Arc::new(Selector::new(selector.matchers.clone()));
+        let matchers = Arc::new(Selector::new(selector.matchers.clone()).with_events());
         let mut duplicates = Vec::new();
         for other in earlier {
             let other_opened = self.querier.blocks.open(self.tenant, other, &mut self.stats).await?;
@@ -278,7 +278,7 @@ fn select_candidates(
     range: TimeRange,
 ) -> Result<Candidates> {
     let index = block.meta.streams();
-    let mut streams = block.check(index.select(&Selector::default(), range))?;
+    let mut streams = block.check(index.select(&Selector::default().with_events(), range))?;
     streams.retain(|stream| index.id(*stream).is_ok_and(|id| probes.contains_key(&id)));
     let RemainingStreams { streams, range, delete_filter } =
         RemainingStreams::new(rules, block, source, streams, range)?;

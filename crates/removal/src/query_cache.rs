@@ -157,7 +157,8 @@ impl CompiledQuery {
             return Err(invalid_query("a range is not allowed; use the start and end parameters"));
         }
 
-        let query = LogQuery::compile(&log);
+        let mut query = LogQuery::compile(&log);
+        query.selector.includes_events = true;
         if let Some(error) = &query.deferred_error {
             return Err(invalid_query(error));
         }

@@ -3,13 +3,17 @@
 //!
 //! A request can be cancelled during its cancel period, and is *final* afterwards. It is *processed* once its entries
 //! have been removed from all blocks, and is *purged* from the list [`PROCESSED_RETENTION`] later.
+//!
+//! A client's request is followed in the list by its *companion*, which erases the [events] that may quote the deleted
+//! entries. Clients see the two as one request.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use skald_logql::Expr;
 use skald_model::removal::DeleteRule;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Error, Kind, Result, TimeRange, Timestamp};
+use skald_model::{Error, Kind, Result, TimeRange, Timestamp, events};
 use skald_storage::table::BlockOrigin;
 
 /// How long processed requests stay in the list. An ingester that replays an old WAL can bring back entries
@@ -22,6 +26,8 @@ pub const MAX_QUERY_BYTES: usize = 16 << 10;
 /// How far the clocks of senders may be ahead: the default of `creation_grace_period`.
 pub const OPEN_END_ALLOWANCE: Duration = Duration::from_secs(600);
 
+/// The ID of a companion is that of its request with this suffix.
+const COMPANION_SUFFIX: &str = "-events";
 const FORMAT_VERSION: u32 = 1;
 /// The retry delay suggested to a client whose tenant has too many pending requests.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -141,6 +147,38 @@ impl DeleteRequest {
         self.created.plus(cancel_period)
     }
 
+    /// Returns `true` if this is the companion of another request.
+    pub fn is_companion(&self) -> bool {
+        self.id.ends_with(COMPANION_SUFFIX)
+    }
+
+    /// Returns the companion of the request, or `None` if the request is invalid or selects events itself.
+    ///
+    /// An event does not have the whole lines that it quotes, so the request's filters cannot be evaluated on it. The companion
+    /// therefore erases the events of every run that overlaps the request in labels and time, and the monitor writes them again
+    /// from what remains. A filter spares the events without a cause, which quote nothing.
+    pub(crate) fn companion(&self) -> Option<Self> {
+        let Ok(Expr::Log(log)) = skald_logql::parse(&self.query) else { return None };
+        if log.selector.names_events() {
+            return None;
+        }
+
+        let mut matchers = vec![format!(r#"{}=~"{}|{}""#, events::LABEL, events::RUN, events::RUN_STATUS)];
+        matchers.extend(events::may_derive_from(&log.selector));
+        let with_cause = if log.stages.is_empty() { "" } else { r#" != `"cause":""`"# };
+        let last_second = self.rule().range.end.div_euclid(SECOND);
+        let overlap = format!(r#"| json first_second="first_second" | first_second <= {last_second}"#);
+
+        Some(Self {
+            id: format!("{}{COMPANION_SUFFIX}", self.id),
+            query: format!("{{{}}}{with_cause} {overlap}", matchers.join(", ")),
+            // An event is never older than the lines that it quotes.
+            end: self.end.max(self.created),
+            is_open_ended: true,
+            ..self.clone()
+        })
+    }
+
     fn is_unprocessed_among(&self, ids: &[String]) -> bool {
         self.processed.is_none() && ids.contains(&self.id)
     }
@@ -186,7 +224,7 @@ impl DeleteList {
             return Ok(None);
         }
 
-        let pending = self.requests.iter().filter(|r| r.processed.is_none()).count();
+        let pending = self.requests.iter().filter(|r| r.processed.is_none() && !r.is_companion()).count();
         if pending >= MAX_PENDING {
             let message = format!(
                 "too many pending delete requests ({pending}, limit {MAX_PENDING}); cancel some, or use fewer requests \
@@ -197,6 +235,18 @@ impl DeleteList {
 
         let mut next = self.next(now);
         next.requests.push(DeleteRequest { generation: next.generation, ..request });
+        Ok(Some(next))
+    }
+
+    /// Like [`Self::with_request`], but also adds the request's companion.
+    pub(crate) fn with_client_request(
+        &self,
+        request: &DeleteRequest,
+        now: Timestamp,
+    ) -> Result<Option<Self>> {
+        let Some(mut next) = self.with_request(request.clone(), now)? else { return Ok(None) };
+        let generation = next.generation;
+        next.requests.extend(request.companion().map(|companion| DeleteRequest { generation, ..companion }));
         Ok(Some(next))
     }
 
@@ -255,6 +305,7 @@ impl DeleteList {
     ) -> Result<Self> {
         let request = self
             .find(id)
+            .filter(|request| !request.is_companion())
             .ok_or_else(|| Error::new(Kind::NotFound, "could not find delete request with given id"))?;
         if request.processed.is_some() {
             return Err(Error::invalid(
@@ -268,7 +319,7 @@ impl DeleteList {
         }
 
         let mut next = self.next(now);
-        next.requests.retain(|r| r.id != id);
+        next.requests.retain(|r| r.id.trim_end_matches(COMPANION_SUFFIX) != id);
         Ok(next)
     }
 

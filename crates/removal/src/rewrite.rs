@@ -208,6 +208,8 @@ impl Resolver {
             let requests = compiled.list.requests.iter().zip(&progress);
             let unprocessed = requests.filter(|(_, progress)| **progress != DeleteProgress::Processed);
             rules.unprocessed_times = unprocessed.map(|(request, _)| request.created).collect();
+            // A request and its companion count once.
+            rules.unprocessed_times.dedup();
             if limits.deletion_mode == DeletionMode::FilterAndDelete {
                 rules.completed = completed_ids(&compiled, &progress, now, cancel_period, flush_drain_time);
             }

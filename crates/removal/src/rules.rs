@@ -246,6 +246,7 @@ impl RemovalRules {
 
 fn retention_selector(rule: &CutoffRule) -> Result<Selector> {
     parse_selector(&rule.selector)
+        .map(Selector::with_events)
         .map_err(|e| Error::invalid(format!("invalid retention selector {}: {e}", rule.selector)))
 }
 

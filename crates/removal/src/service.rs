@@ -135,7 +135,7 @@ impl DeleteRequests for Service {
         self.lists
             .update(&tenant, |compiled| {
                 CompiledQueryCache::check_regex_budget(&compiled.deletes, &new)?;
-                compiled.list.with_request(request.clone(), created)
+                compiled.list.with_client_request(&request, created)
             })
             .await?;
         self.metrics.received.with_label_values(&[tenant.as_str()]).inc();
@@ -155,8 +155,17 @@ impl DeleteRequests for Service {
         let progress = progress(&compiled, &table, self.clock.now(), self.cancel_period).await?;
         let archived = self.archived_bytes(tenant, &compiled).await;
 
-        let mut statuses = Vec::new();
+        let mut statuses = Vec::<DeleteStatus>::new();
         for (index, (request, progress)) in compiled.list.requests.iter().zip(progress).enumerate() {
+            if request.is_companion() {
+                if let Some(status) = statuses.last_mut().filter(|status| request.id.starts_with(&status.id))
+                    && status.progress == DeleteProgress::Processed
+                {
+                    status.progress = progress;
+                }
+                continue;
+            }
+
             statuses.push(DeleteStatus {
                 id: request.id.clone(),
                 start: request.start,

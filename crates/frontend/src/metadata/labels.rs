@@ -10,7 +10,7 @@ use futures::future::try_join;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use skald_cluster::View;
 use skald_model::limits::MetadataPrecision;
-use skald_model::{Labels, Result, Verdict, VolumeGroups};
+use skald_model::{Labels, Result, Selector, Verdict, VolumeGroups, events};
 use skald_removal::RemovalRules;
 use skald_rpc::frontend::MetadataRequest;
 use skald_rpc::tasks::StreamsTask;
@@ -135,7 +135,9 @@ async fn run_on_day(
         !is_answered
     });
 
-    remaining.blocks.retain(|block| query.may_add(block, &results));
+    if !task.selectors.iter().any(Selector::names_events) {
+        remaining.blocks.retain(|block| query.may_add(block, &results));
+    }
 
     // In a block that extends past both ends of the range, a stream may overlap the range without an entry in it.
     // Set such blocks aside to count their entries, unless deletes or retention would make the counts estimates.
@@ -157,24 +159,31 @@ async fn run_on_day(
     Ok(results.into_iter().map(String::from).collect())
 }
 
-/// Returns `true` if `task` selects every stream of the block, over the block's entire time range.
+/// Returns `true` if `task` selects every stream of logs in the block, over the block's entire time range.
+///
+/// Most blocks of a tenant with runs also have events. Their labels are copied from logs, so they need not keep the summary from
+/// being used.
 fn selects_all_streams(block: &BlockEntry, task: &StreamsTask) -> bool {
     let summary = &block.summary;
+    let mut for_logs = task.selectors.iter().filter(|selector| !selector.names_events());
     task.range.covers(summary.min_ts, summary.max_ts)
-        && (task.selectors.is_empty() || task.selectors.iter().any(|s| summary.matches_all(s)))
+        && for_logs.any(|selector| summary.matches_all(&selector.clone().with_events()))
 }
 
 impl LabelQuery<'_> {
-    /// Adds the results for all streams of a block from its summary. Returns `false` if the summary omits
+    /// Adds the results for all streams of logs in a block from its summary. Returns `false` if the summary omits
     /// some of them.
     fn try_add_summary<'b>(self, block: &'b BlockEntry, results: &mut HashSet<&'b str>) -> bool {
         let labels = &block.summary.label_values;
         match self {
-            Self::Names if labels.has_all_names() => results.extend(labels.names()),
+            Self::Names if labels.has_all_names() => {
+                results.extend(labels.names().filter(|name| !events::is_reserved(name)));
+            }
             Self::Names => return false,
+            Self::Values(name) if events::is_reserved(name) => {}
             Self::Values(name) => match labels.values(name) {
                 // The empty value represents streams without the label.
-                Some(values) => results.extend(values.filter(|value| !value.is_empty())),
+                Some(values) => results.extend(values.filter(|value| !["", events::MIXED].contains(value))),
                 None => return false,
             },
         }

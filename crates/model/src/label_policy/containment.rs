@@ -73,6 +73,7 @@ fn conjunction(first: &Selector, second: &Selector) -> Option<Selector> {
     let both = Selector {
         matchers: first.matchers.iter().chain(additional).cloned().collect(),
         policy: first.policy.clone(),
+        includes_events: first.includes_events,
     };
     if is_contradictory(&both) { None } else { Some(both) }
 }

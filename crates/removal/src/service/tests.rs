@@ -114,7 +114,7 @@ async fn request_progresses_from_received_to_processed() {
     assert_eq!(fixture.completed().await, [] as [String; 0]);
     fixture.clock.set(CREATED + 3660 * SECOND);
     let ids = fixture.completed().await;
-    assert_eq!(ids, std::slice::from_ref(&id));
+    assert_eq!(ids, [id.clone(), format!("{id}-events")]);
     fixture.lists.mark_processed(&tenant(), &ids, fixture.clock.now()).await.unwrap();
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Processed);
     assert_eq!(fixture.completed().await, [] as [String; 0]);
@@ -131,7 +131,7 @@ async fn request_without_matches_completes_after_drain_time() {
     fixture.clock.set(CREATED + 3659 * SECOND);
     assert_eq!(fixture.completed().await, [] as [String; 0]);
     fixture.clock.set(CREATED + 3660 * SECOND);
-    assert_eq!(fixture.completed().await, [id]);
+    assert_eq!(fixture.completed().await, [id.clone(), format!("{id}-events")]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -147,7 +147,7 @@ impl StreamIndex {
     /// Fails if an index page is corrupt.
     pub fn select_any(&self, selectors: &[Selector], range: TimeRange) -> Result<Vec<u32>> {
         if selectors.is_empty() {
-            return self.select(&Selector::default(), range);
+            return self.select(&Selector::default().with_events(), range);
         }
 
         let mut out = Vec::new();

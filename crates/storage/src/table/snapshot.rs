@@ -231,7 +231,7 @@ impl Snapshot {
 
 fn may_contain_any(summary: &BlockSummary, selectors: &[Selector], range: TimeRange) -> bool {
     if selectors.is_empty() {
-        return summary.may_contain(&Selector::default(), range);
+        return summary.may_contain(&Selector::default().with_events(), range);
     }
     selectors.iter().any(|selector| summary.may_contain(selector, range))
 }

@@ -156,7 +156,7 @@ impl StreamPage {
     /// Appends the ordinals of the streams that match `selector` and overlap `range`. `base` is the ordinal
     /// of the page's first stream.
     pub(super) fn select(&self, selector: &Selector, range: TimeRange, base: u32, out: &mut Vec<u32>) {
-        let mut set = self.streams_matching_all(&selector.matchers);
+        let mut set = self.streams_matching_all(selector.conjuncts());
         // The access policy consists of lists of selectors. A stream must also match one selector of each list.
         for any_of in selector.policy.unions() {
             let mut allowed = StreamSet::EMPTY;
@@ -178,7 +178,7 @@ impl StreamPage {
         }
     }
 
-    fn streams_matching_all(&self, matchers: &[Matcher]) -> StreamSet {
+    fn streams_matching_all<'m>(&self, matchers: impl IntoIterator<Item = &'m Matcher>) -> StreamSet {
         let mut set = StreamSet::FULL;
         for matcher in matchers {
             set.intersect_with(&self.matching_streams(matcher));
