@@ -262,3 +262,27 @@ fn is_rust_symbol(text: &[u8]) -> bool {
         || [&b"0x"[..], b"<", b"_", b"rust_"].iter().any(|start| word.starts_with(start))
         || text == b"main"
 }
+
+/// Returns the length of a leading tag that identifies a process without giving its rank, or 0: Ray's and vLLM's `(Worker pid=1)`, or
+/// pdsh's `node0:`.
+pub fn process_tag_len(text: &[u8]) -> usize {
+    const MAX_TAG_BYTES: usize = 256;
+
+    let head = &text[..text.len().min(MAX_TAG_BYTES)];
+    let end = if head.starts_with(b"(") {
+        memchr::memchr(b')', head).filter(|end| memchr::memmem::find(&head[..*end], b"pid=").is_some())
+    } else {
+        memchr::memchr(b':', head)
+            .filter(|end| is_host(&head[..*end]) && text.get(*end + 1).is_none_or(|byte| *byte == b' '))
+    };
+    end.map_or(0, |end| end + 1)
+}
+
+/// A name must end with a digit, to tell it from that of an exception. `python3:` begins a message of the interpreter.
+fn is_host(name: &[u8]) -> bool {
+    let is_name = name.first().is_some_and(u8::is_ascii_lowercase) && !name.starts_with(b"python");
+    let is_address = name.split(|byte| *byte == b'.').count() == 4;
+    (is_name || is_address)
+        && name.last().is_some_and(u8::is_ascii_digit)
+        && name.iter().all(|byte| matches!(*byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
+}

@@ -20,13 +20,13 @@ use std::time::Duration;
 
 use memchr::{memchr, memchr_iter, memchr2, memchr2_iter, memmem};
 use skald_formats::launcher::Prefix;
+use skald_formats::traceback::strip_header;
 use skald_model::time::TimestampExt as _;
 use smallvec::{SmallVec, smallvec};
 
 use super::buffer::{Buffer, BufferView, ClockTime, Pending, Release};
 use super::entry::{BufferedEntry, Entry, EntryTime};
 use super::stage::{Context, Flow, Stage};
-use super::traceback::strip_header;
 
 /// Text that marks a frame as a message, however much it resembles the next one.
 const ERROR_MARKERS: [&[u8]; 9] =

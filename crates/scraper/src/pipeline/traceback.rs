@@ -24,10 +24,11 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use memchr::{memchr, memmem};
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_formats::launcher::Prefix;
+use skald_formats::launcher::{Prefix, process_tag_len};
+use skald_formats::progress_bar;
+use skald_formats::traceback::{is_exception, is_frame, is_link, strip_header};
 
 use super::buffer::{Buffer, BufferView, ClockTime, Keyed, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};
@@ -35,16 +36,8 @@ use super::launcher::RANK;
 use super::multiline_entry::{MultilineEntry, parse_max_wait};
 use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
-const HEADER: &[u8] = b"Traceback (most recent call last):";
-
 /// What precedes the header of an exception group.
 const GROUP_MARKER: &[u8] = b"  + Exception Group ";
-
-/// The lines between chained exceptions.
-const CHAIN_LINES: [&[u8]; 2] = [
-    b"During handling of the above exception, another exception occurred:",
-    b"The above exception was the direct cause of the following exception:",
-];
 
 /// The beginnings of lines that continue a message of PyTorch, CUDA, NCCL or `multiprocessing`.
 const MESSAGE_LINES: [&[u8]; 15] = [
@@ -117,7 +110,7 @@ enum Section {
     OpenMessage,
     /// The tree of an exception group.
     Group,
-    /// One of [`CHAIN_LINES`].
+    /// The line between two chained exceptions.
     Chain,
     /// torchrun's failure report.
     Report,
@@ -288,14 +281,15 @@ impl Traceback {
             return if blanks < self.max_blanks { Step::Blank } else { Step::End };
         }
 
-        let is_indented = (line.starts_with(b" ") || line.starts_with(b"\t")) && !is_percentage(text);
+        let is_indented =
+            (line.starts_with(b" ") || line.starts_with(b"\t")) && !progress_bar::is_untitled(text);
         let header = strip_header(line);
         match (self.section, header) {
             (Section::Chain, Some(lead)) if lead.ends_with(GROUP_MARKER) => Step::Append(Section::Group),
             (Section::Chain, Some(_)) => Step::Append(Section::Header),
             (Section::Chain, None) if is_exception(text) => Step::Append(Section::Message),
             (Section::Chain, None) => Step::Unrelated,
-            _ if CHAIN_LINES.contains(&text) => Step::Append(Section::Chain),
+            _ if is_link(text) => Step::Append(Section::Chain),
 
             (Section::Group, _) if is_indented && !after_blank && is_group_line(text) => {
                 Step::Append(Section::Group)
@@ -308,9 +302,7 @@ impl Traceback {
             (Section::Report, _) => Step::Append(Section::Report),
             (_, Some(_)) => Step::End,
 
-            (Section::Header | Section::Frames, None) if is_indented => Step::Append(Section::Frames),
-            // loguru marks the frame that caught the exception.
-            (Section::Header | Section::Frames, None) if text.starts_with(b"> File \"") => {
+            (Section::Header | Section::Frames, None) if is_indented || is_frame(text) => {
                 Step::Append(Section::Frames)
             }
             (Section::Frames, None) if is_exception(text) => {
@@ -340,46 +332,6 @@ impl Traceback {
     }
 }
 
-/// Returns the text before the header if the line ends with it.
-pub(super) fn strip_header(line: &[u8]) -> Option<&[u8]> {
-    let line = line.trim_ascii_end();
-    // loguru colors the header.
-    line.strip_suffix(b"\x1b[0m").unwrap_or(line).strip_suffix(HEADER)
-}
-
-/// Returns the length of a leading tag that identifies a process without giving its rank, or 0: Ray's and
-/// vLLM's `(Worker pid=1)`, or pdsh's `node0:`. A host name must end with a digit, to tell it from an
-/// exception's name.
-fn process_tag_len(text: &[u8]) -> usize {
-    let head = &text[..text.len().min(MAX_LEAD_BYTES)];
-    let end = if head.starts_with(b"(") {
-        memchr(b')', head).filter(|end| memmem::find(&head[..*end], b"pid=").is_some())
-    } else {
-        memchr(b':', head).filter(|end| {
-            let host = &head[..*end];
-            host.last().is_some_and(u8::is_ascii_digit)
-                && host.iter().all(|byte| matches!(*byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_'))
-                && text.get(*end + 1).is_none_or(|byte| *byte == b' ')
-        })
-    };
-    end.map_or(0, |end| end + 1)
-}
-
-/// Returns `true` if `text` starts with the name of an exception class, as opposed to a word or a log level.
-fn is_exception(text: &[u8]) -> bool {
-    let name = &text[..text.iter().position(|byte| b":\x1b".contains(byte)).unwrap_or(text.len())];
-    name.first().is_some_and(|byte| byte.is_ascii_alphabetic() || *byte == b'_')
-        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.<>".contains(byte))
-        && name.iter().any(u8::is_ascii_lowercase)
-        && name.iter().any(|byte| byte.is_ascii_uppercase() || *byte == b'.')
-}
-
 fn is_group_line(text: &[u8]) -> bool {
     text.starts_with(b"|") || text.starts_with(b"+-")
-}
-
-/// Returns `true` for a progress bar without a description, which pads its percentage with spaces.
-fn is_percentage(text: &[u8]) -> bool {
-    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    text[digits..].starts_with(b"%|")
 }
