@@ -2,37 +2,29 @@
 
 use std::collections::BTreeMap;
 
+use skald_formats::job_facts::{JobFacts, State, count_gpus};
 use skald_model::Timestamp;
+use skald_model::time::SECOND;
 
+use crate::Job;
+use crate::facts::written_time;
 use crate::identify::{RunFile, suffixes};
 use crate::pattern::Pattern;
 
-const JOB_STATES: [&str; 12] = [
-    "COMPLETED",
-    "FAILED",
-    "CANCELLED",
-    "TIMEOUT",
-    "DEADLINE",
-    "OUT_OF_MEMORY",
-    "NODE_FAIL",
-    "BOOT_FAIL",
-    "PREEMPTED",
-    "RUNNING",
-    "PENDING",
-    "REQUEUED",
+/// The states that a narrow column cuts off, by what remains of them.
+const CUT_STATES: [(&str, State); 6] = [
+    ("OUT_OF", State::OutOfMemory),
+    ("CANCEL", State::Cancelled),
+    ("COMPLETE", State::Completed),
+    ("NODE_F", State::NodeFail),
+    ("BOOT_F", State::BootFail),
+    ("PREEMP", State::Preempted),
 ];
-/// The shortest abbreviation of a state that is recognized.
-const MIN_STATE_LEN: usize = 6;
-/// Bounds the expansion of a list such as `gpu[1-999999999]`.
-const MAX_NODES: usize = 16_384;
-const MAX_NODE_NAME_BYTES: usize = 64;
-const MAX_NODE_LIST_BYTES: usize = 8 << 10;
+const MAX_FIELD_BYTES: usize = 8 << 10;
 
 static LONG_NUMBER: Pattern = Pattern::new(r"\d{3,}(?:[_-]\d+)?");
-/// One name of a host list, with its ranges.
-static HOST_RANGE: Pattern = Pattern::new(r"(?:[^,\[]|\[[^\]]*\])+");
 
-/// The states of Slurm jobs, from the output of `sacct`.
+/// The facts of Slurm jobs, from the output of `sacct`.
 #[derive(Debug, Default)]
 pub struct Accounting {
     /// By the directory of the file, with a final slash. Clusters number their jobs independently.
@@ -43,55 +35,21 @@ pub struct Accounting {
 struct Table {
     /// The position of the job ID among the fields of a row.
     id_column: usize,
-    nodes_column: Option<usize>,
-    jobs: BTreeMap<String, Job>,
+    /// The header, if it is delimited by `|`. Aligned columns are cut off, and commas also occur within fields.
+    columns: Vec<String>,
+    jobs: BTreeMap<String, Observation>,
 }
 
-/// What the accounting says about one job.
-#[derive(Clone, Debug)]
-pub struct Job {
-    id: String,
-    state: &'static str,
-    /// A host list, such as `gpu[01-04,9],cpu1`.
-    node_list: String,
-    /// When the job had this state.
-    pub(crate) observed: Timestamp,
-}
-
-impl Job {
-    /// Returns the state as a line, which `messages.txt` knows as a verdict.
-    pub(crate) fn verdict(&self) -> String {
-        format!("sacct: job {} has the state {}", self.id, self.state)
-    }
-
-    /// Returns `true` if the job must have started again after a requeue, preemption or failure of a node at `time`.
-    pub(crate) fn has_outlived(&self, time: Timestamp) -> bool {
-        ["COMPLETED", "TIMEOUT"].contains(&self.state) || (self.state == "RUNNING" && self.observed >= time)
-    }
-
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = String> {
-        HOST_RANGE.find_all(&self.node_list).flat_map(|name| expand(&self.node_list[name])).take(MAX_NODES)
-    }
-}
-
-/// Expands a name with at most one list of ranges, such as `gpu[01-04,9]`.
-fn expand(name: &str) -> Vec<String> {
-    let Some((prefix, rest)) = name.split_once('[') else { return vec![name.to_owned()] };
-    let (ranges, suffix) = rest.split_once(']').unwrap_or_default();
-    if prefix.len() + suffix.len() > MAX_NODE_NAME_BYTES {
-        return Vec::new();
-    }
-
-    let ranges = ranges.split(',').filter_map(|range| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let width = first.len().min(MAX_NODE_NAME_BYTES);
-        let numbers = first.parse::<u32>().ok()?..=last.parse().ok()?;
-        Some(numbers.map(move |number| format!("{prefix}{number:0width$}{suffix}")))
-    });
-    ranges.flatten().take(MAX_NODES).collect()
+#[derive(Debug)]
+struct Observation {
+    time: Timestamp,
+    facts: JobFacts,
 }
 
 impl Accounting {
+    /// The columns of `sacct --format` that are read. Only the first two are required.
+    pub const FORMAT: &str = "JobID,State,NodeList,User,Account,AllocTRES,Start,End,JobName";
+
     /// Adds the next row of the file at `path`, which describes the logs in its directory and below. `written` is the time
     /// of the row, or else of the file.
     pub fn add(&mut self, path: &str, row: &str, written: Timestamp) {
@@ -100,75 +58,98 @@ impl Accounting {
     }
 
     /// Returns the job that wrote `file`.
-    pub fn job(&self, file: &RunFile) -> Option<&Job> {
-        let ids = candidate_job_ids(file)?;
+    pub fn job(&self, file: &RunFile) -> Option<Job> {
+        let ids = Self::job_ids(file);
         // In reverse order, the innermost directory that contains the file comes first.
         let mut tables =
             self.tables.iter().rev().filter(|(directory, _)| file.source.file.starts_with(*directory));
-        tables.find_map(|(_, table)| ids.iter().find_map(|id| table.jobs.get(id)))
+        let found = tables.find_map(|(_, table)| ids.iter().find_map(|id| table.jobs.get(id)))?;
+        Job::new([(found.time, found.facts.clone())])
     }
-}
 
-/// Returns the numbers in the name and the directory of a run that may be its job ID, most specific first.
-fn candidate_job_ids(file: &RunFile) -> Option<Vec<String>> {
-    let name = suffixes(&file.run).take(2).last()?;
+    /// Returns the numbers in the name and the directory of a run that may be its job ID, most specific first.
+    pub fn job_ids(file: &RunFile) -> Vec<String> {
+        let name = suffixes(&file.run).take(2).last().unwrap_or_default();
 
-    let mut ids = Vec::new();
-    for number in LONG_NUMBER.find_all(name) {
-        let id = name[number].replace('-', "_");
-        if let Some((array_id, _)) = id.split_once('_') {
-            ids.push(array_id.to_owned());
+        let mut ids = Vec::new();
+        for number in LONG_NUMBER.find_all(name) {
+            let id = name[number].replace('-', "_");
+            if let Some((array_id, _)) = id.split_once('_') {
+                ids.push(array_id.to_owned());
+            }
+            ids.push(id);
         }
-        ids.push(id);
-    }
 
-    ids.reverse();
-    ids.extend(file.job_id.clone());
-    Some(ids)
+        ids.reverse();
+        ids.extend(file.job_id.clone());
+        ids
+    }
 }
 
 impl Table {
     /// Adds the next row, which may be aligned or delimited. A later state of a job replaces an earlier one.
-    fn add(&mut self, row: &str, observed: Timestamp) {
-        let fields: Vec<&str> = if row.contains('|') {
+    fn add(&mut self, row: &str, time: Timestamp) {
+        let is_delimited = row.contains('|');
+        let fields: Vec<&str> = if is_delimited {
             row.split('|').collect()
         } else {
             row.split([' ', '\t', ',']).filter(|field| !field.is_empty()).collect()
         };
-        if let Some(column) = fields.iter().position(|field| field.starts_with("JobID")) {
+        if let Some(column) = fields.iter().position(|field| ["JobID", "JobIDRaw"].contains(field)) {
             self.id_column = column;
-            // In aligned rows, the list is cut off, and its commas look like delimiters.
-            self.nodes_column = row.split('|').position(|field| field == "NodeList");
+            self.columns =
+                if is_delimited { row.split('|').map(str::to_owned).collect() } else { Vec::new() };
             return;
         }
 
         let Some(id) = fields.get(self.id_column) else { return };
-        let Some(state) = fields.iter().rev().find_map(|field| parse_state(field)) else { return };
+        let state = parse_state(self.field(&fields, "State"));
+        let Some(state) = state.or_else(|| fields.iter().rev().find_map(|field| parse_state(field))) else {
+            return;
+        };
 
         // `4711+0` is the first component of job 4711, and `4711.0` is one of its steps. Steps are ignored unless one
         // ran out of memory, because the row of the job itself then says only `FAILED`.
         let id = id.trim_end_matches("+0");
         let job = id.split('.').next().unwrap_or(id);
-        let explains_job =
-            state == "OUT_OF_MEMORY" && self.jobs.get(job).is_some_and(|job| job.state == "FAILED");
-        if job == id || explains_job {
-            let nodes = self
-                .nodes_column
-                .and_then(|column| fields.get(column))
-                .filter(|nodes| **nodes != "None assigned" && nodes.len() <= MAX_NODE_LIST_BYTES);
-            let node_list = nodes.copied().unwrap_or_default().to_owned();
-            self.jobs.insert(job.to_owned(), Job { id: job.to_owned(), state, node_list, observed });
+        if job == id {
+            let facts = JobFacts { job: job.to_owned(), state, ..self.details(&fields) };
+            self.jobs.insert(job.to_owned(), Observation { time, facts });
+        } else if state == State::OutOfMemory
+            && let Some(known) = self.jobs.get_mut(job).filter(|known| known.facts.state == State::Failed)
+        {
+            known.facts.state = state;
         }
+    }
+
+    fn details(&self, fields: &[&str]) -> JobFacts {
+        let field = |name| self.field(fields, name);
+        JobFacts {
+            name: field("JobName").to_owned(),
+            owner: field("User").to_owned(),
+            account: field("Account").to_owned(),
+            nodes: field("NodeList").replace("None assigned", ""),
+            gpus: count_gpus(field("AllocTRES")),
+            start_second: parse_time(field("Start")),
+            end_second: parse_time(field("End")),
+            ..JobFacts::default()
+        }
+    }
+
+    fn field<'a>(&self, fields: &[&'a str], name: &str) -> &'a str {
+        let value = self.columns.iter().zip(fields).find(|(column, _)| *column == name);
+        value.map(|(_, value)| *value).filter(|value| value.len() <= MAX_FIELD_BYTES).unwrap_or_default()
     }
 }
 
-fn parse_state(field: &str) -> Option<&'static str> {
-    // A narrow column ends in `+`, and a wide one may continue with `by UID`.
-    let word = field.split([' ', '+']).next()?;
-    if word.len() < MIN_STATE_LEN {
-        return None;
-    }
-    JOB_STATES.into_iter().find(|state| state.starts_with(word))
+fn parse_state(field: &str) -> Option<State> {
+    let Some(remainder) = field.strip_suffix('+') else { return State::from_slurm(field) };
+    CUT_STATES.into_iter().find(|(start, _)| remainder.starts_with(start)).map(|(_, state)| state)
+}
+
+/// Reads Unix seconds, or a time without a zone as UTC.
+fn parse_time(field: &str) -> Option<i64> {
+    field.parse().ok().or_else(|| Some(written_time(field)?.div_euclid(SECOND)))
 }
 
 #[cfg(test)]
@@ -185,16 +166,27 @@ mod tests {
         ] {
             let mut accounting = Accounting::default();
             output.lines().for_each(|row| accounting.add("/a/sacct", row, 0));
-            assert_eq!(accounting.job(&RunFile::new("/a/l/slurm-7.out")).unwrap().state, state);
+            assert_eq!(
+                accounting.job(&RunFile::new("/a/l/slurm-7.out")).unwrap().latest().state.to_string(),
+                state
+            );
             assert!(accounting.job(&RunFile::new("/b/slurm-7.out")).is_none());
         }
     }
 
     #[test]
-    fn expands_host_lists() {
-        let job = |list: &str| Job { id: String::new(), state: "", node_list: list.to_owned(), observed: 0 };
-        assert_eq!(Vec::from_iter(job("g[09-10,3]a,c1").nodes()), ["g09a", "g10a", "g3a", "c1"]);
-        assert_eq!(job("g[1-4000000000]").nodes().count(), MAX_NODES);
-        assert_eq!(job(&format!("{}[1-9]", "g".repeat(99))).nodes().count(), 0);
+    fn reads_owners_gpus_and_times() {
+        let mut accounting = Accounting::default();
+        accounting.add("/sacct", &Accounting::FORMAT.replace(',', "|"), 0);
+        accounting.add(
+            "/sacct",
+            "7|FAILED|g1|ada|lab|cpu=8,gres/gpu=4|1970-01-01T01:00:00|7200|COMPLETED",
+            0,
+        );
+
+        let job = accounting.job(&RunFile::new("/slurm-7.out")).unwrap();
+        let JobFacts { state, owner, gpus, start_second, end_second, .. } = job.latest();
+        assert_eq!((*state, owner.as_str(), *gpus), (State::Failed, "ada", 4));
+        assert_eq!((*start_second, *end_second), (Some(3600), Some(7200)));
     }
 }

@@ -16,7 +16,7 @@ use crate::recovery::Faults;
 use crate::report::signature;
 use crate::timeline::{Liveness, MAX_SHUTDOWN_TIME, Timeline};
 use crate::workers::Roster;
-use crate::{Diagnosis, Evidence, Finding, Status, WorkerId, WorkerStats};
+use crate::{Diagnosis, Evidence, Finding, Status, Usage, WorkerId, WorkerStats};
 
 const MAX_FINDINGS: usize = 64;
 
@@ -77,6 +77,8 @@ pub(crate) fn diagnose(
         last_progress,
         nodes: BTreeSet::new(),
         node: String::new(),
+        usage: Usage::default(),
+        kernel_fault: None,
     }
 }
 

@@ -4,12 +4,15 @@
 //!
 //! 1. A worker announces it, as in `Training completed`.
 //! 2. The *counter* of the main loop reaches its total, as in `epoch 10/10`.
-//! 3. A log ends with *closing words* such as `Total time`, a single word such as `done`, or a full progress bar.
+//! 3. A log ends with *closing words* such as `Total time`, a single word such as `done`, a full progress bar, or a score
+//!    that it has not logged before.
 //!
 //! The weaker a [`Claim`] of completion is, the fewer lines may follow it. The rules are also stricter while the log
 //! is still live. A [`Trail`] holds the routine lines and the progress of one worker or one source (log file).
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use skald_formats::progress_bar::has_full_bar;
 
 use crate::WorkerId;
 use crate::event::{Claim, Event, Kind};
@@ -23,6 +26,8 @@ use crate::timeline::{Liveness, MAX_CLOCK_SKEW, Timeline, Trail, after};
 const MAX_EPILOGUE_LINES: usize = 12;
 /// The number of lines that may follow a single word, or closing words if the main loop did not reach its end.
 const MAX_LAST_LINES: usize = 4;
+/// The first result of a run that evaluates after each epoch comes by this epoch.
+const MAX_FIRST_EPOCH: u64 = 2;
 /// A counter up to this number may count the stages of a script.
 const MAX_STAGES: u64 = 9;
 
@@ -74,6 +79,7 @@ fn has_an_ending(
             has_closing_words(timeline, trail, Claim::Closing, MAX_EPILOGUE_LINES)
                 || has_closing_words(timeline, trail, Claim::Word, MAX_LAST_LINES)
                 || (counter.is_none_or(|counter| counter.total.is_some()) && ends_with_full_bar(trail))
+                || ends_with_new_result(timeline, trail)
         }
     }
 }
@@ -258,8 +264,28 @@ fn recurs(timeline: &Timeline<'_>, words: &Event<'_>) -> bool {
     repetitions > 1
 }
 
+/// Returns `true` if several epochs are followed by a result such as `Test accuracy: 0.93`. One that was logged before may end just an epoch.
+fn ends_with_new_result(timeline: &Timeline<'_>, trail: &Trail<'_>) -> bool {
+    let mut last_lines = trail.routine.iter().rev().filter(|line| !is_warning(line)).take(MAX_LAST_LINES);
+    let Some(result) = last_lines.find(|line| Meanings::details(&line.text).has(Meaning::Result)) else {
+        return false;
+    };
+
+    let later = after(&trail.routine, result);
+    let wording = signature(&result.text);
+    let is_new =
+        !timeline.events.iter().any(|event| result.follows(event) && signature(&event.text) == wording);
+    let epochs =
+        counters(timeline).filter(|counter| counter.unit == Unit::Epoch).map(|counter| counter.position);
+
+    is_new
+        && epochs.max() > Some(MAX_FIRST_EPOCH)
+        && !trail.advances_after(result)
+        && !begins_more_work(later, Claim::Word)
+}
+
 fn ends_with_full_bar(trail: &Trail<'_>) -> bool {
     trail.progress.last().is_some_and(|bar| {
-        bar.text.contains("100%|") && after(&trail.routine, bar).len() <= MAX_EPILOGUE_LINES
+        has_full_bar(bar.text.as_bytes()) && after(&trail.routine, bar).len() <= MAX_EPILOGUE_LINES
     })
 }

@@ -21,7 +21,7 @@ static ABOUT_NAN: Pattern = Pattern::new(r"(?i)\b(?:nan|finite|inf)\b");
 
 /// Returns `true` if `text` has a loss that is not finite.
 pub fn has_nan(text: &str) -> bool {
-    NAN.is_match(text) && !BEST_LOSS.is_match(text)
+    NAN.is_match(text) && NAN.is_match(&BEST_LOSS.replace_all(text, ""))
 }
 
 /// Returns `true` if `finding` is an error that a loss of NaN explains.

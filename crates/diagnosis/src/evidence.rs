@@ -90,11 +90,18 @@ impl Evidence {
         evidence
     }
 
-    /// Adds what the accounting says about a run whose last line has this `time`.
-    pub fn add_job(&mut self, job: &Job, time: Timestamp) {
-        let source = Source { file: ACCOUNTING_FILE.to_owned(), ..Source::default() };
-        self.lines.push(Line { time, source: source.into(), text: job.verdict(), ..Line::default() });
-        self.job = Some(job.clone());
+    /// Adds what the scheduler says about a run whose last line has this `time`.
+    pub fn add_job(&mut self, job: Job, time: Timestamp) {
+        if let Some(text) = job.verdict() {
+            let source = Source { file: ACCOUNTING_FILE.to_owned(), ..Source::default() };
+            self.lines.push(Line { time, source: source.into(), text, ..Line::default() });
+        }
+        self.job = Some(job);
+    }
+
+    /// Returns what the scheduler says about the run.
+    pub fn job(&self) -> Option<&Job> {
+        self.job.as_ref()
     }
 
     /// Learns how long the run usually pauses from `times`: those of consecutive lines, or of the minutes that have lines.
@@ -117,6 +124,10 @@ impl Evidence {
 
         let mut diagnosis = attempts::diagnose(self, &roster, events, now);
         placement.locate(self, &mut diagnosis);
+        if let Some(job) = &self.job {
+            diagnosis.restarts = diagnosis.restarts.max(job.latest().requeues as usize);
+            diagnosis.usage = job.usage(&diagnosis, now);
+        }
         diagnosis
     }
 }

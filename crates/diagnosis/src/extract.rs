@@ -267,6 +267,6 @@ pub fn is_stack_frame(text: &str) -> bool {
     normalize::rows(&lines).iter().all(|row| {
         Meanings::for_row(&row.text).has_any(&[Meaning::Frame, Meaning::TraceHeader])
             || row.text.starts_with("    ")
-            || row.text.contains("%|")
+            || skald_formats::progress_bar::has_bar(row.text.as_bytes())
     })
 }

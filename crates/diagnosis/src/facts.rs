@@ -29,7 +29,7 @@ static LOSS: Pattern = Pattern::new("(?i)loss");
 static ELAPSED: Pattern = Pattern::new(r"\[(?:\d+:)?\d\d:\d\d<|Wall-clock time: \d\d:\d\d:\d\d");
 
 /// Figures that describe a run.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Facts {
     /// How long it ran. `None` for a file that tells nothing about time.
     pub duration_seconds: Option<f64>,

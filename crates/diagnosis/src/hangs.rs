@@ -30,6 +30,8 @@ const AFTER_ANNOUNCEMENT: Duration = Duration::from_hours(2);
 const WITHOUT_RHYTHM: Duration = Duration::from_hours(4);
 /// A hang is also this many times as long as any earlier pause.
 const PAUSE_FACTOR: u32 = 3;
+/// And this many times as long as the usual time between steps, which a busy file system can multiply.
+const STEP_FACTOR: u32 = 10;
 /// A process that is killed loses its buffered output, so its log seems to end earlier than it did.
 const MIN_SILENCE_BEFORE_STOP: Duration = Duration::from_hours(1);
 
@@ -39,8 +41,6 @@ const RECENT_LINES: usize = 50;
 const MIN_REPETITIONS: usize = 5;
 /// Lines that span less time were printed or loaded at once.
 const MIN_RHYTHM_TIME: Duration = Duration::from_secs(10);
-/// For this long, a state in the accounting is taken to hold still.
-const MAX_STATE_AGE: Duration = Duration::from_mins(6);
 /// A gap this close to whole hours may be the difference between two time zones.
 const ZONE_MARGIN_SECONDS: u64 = 300;
 
@@ -59,10 +59,10 @@ fn length(pause: TimeRange) -> Duration {
     pause.end.since(pause.start)
 }
 
-/// Returns the hang of a job that the accounting calls running.
+/// Returns the hang of a job that its scheduler calls running.
 pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstances<'_>) -> Option<Finding> {
-    let observed = circumstances.evidence.job.as_ref()?.observed;
-    let alive = if circumstances.now.since(observed) <= MAX_STATE_AGE { circumstances.now } else { observed };
+    let job = circumstances.evidence.job.as_ref()?;
+    let alive = job.known_until(circumstances.now);
     let last_write = circumstances.workers.values().map(|stats| stats.extent.last).max()?;
     let last = timeline.events.iter().rfind(|event| event.is_routine())?;
 
@@ -74,6 +74,14 @@ pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstanc
         return None;
     }
 
+    // A job that was requeued has been waiting, not hanging.
+    if let Some(restart) = job.start().filter(|start| *start > last_write)
+        && job.latest().requeues > 0
+    {
+        let silence = alive.since(restart);
+        return (silence > WITHOUT_RHYTHM).then(|| finding(timeline, last, silence));
+    }
+
     let silence = alive.since(last_write);
     (silence > allowed_silence(timeline, circumstances.evidence, last))
         .then(|| finding(timeline, last, silence))
@@ -83,15 +91,21 @@ pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstanc
 pub(crate) fn before_stop(timeline: &Timeline<'_>, evidence: &Evidence, stop: &Event<'_>) -> Option<Finding> {
     let working = timeline.sources.values().filter(|trail| trail.shows_work());
     let ends = working.filter_map(|trail| trail.routine.iter().rfind(|line| !line.follows(stop)));
-    let silences: Option<Vec<_>> =
-        ends.map(|last| Some((silence_until(timeline, last, stop)?, *last))).collect();
+    // The pauses of a job that was followed include those in which its output was buffered.
+    let was_followed = evidence.job.as_ref().is_some_and(|job| job.was_followed);
+    let silence =
+        |last| if was_followed { Some(stop.since(last)) } else { silence_until(timeline, last, stop) };
+    let minimum = if was_followed { Duration::ZERO } else { MIN_SILENCE_BEFORE_STOP };
+
+    let silences: Option<Vec<_>> = ends.map(|last| Some((silence(last)?, *last))).collect();
     let (silence, last) = silences?.into_iter().min_by_key(|(silence, _)| *silence)?;
-    if silence <= MIN_SILENCE_BEFORE_STOP.max(allowed_silence(timeline, evidence, last)) {
+    if silence <= minimum.max(allowed_silence(timeline, evidence, last)) {
         return None;
     }
 
     let mut finding = finding(timeline, last, silence);
-    if !has_arrival_times(timeline, last)
+    if !was_followed
+        && !has_arrival_times(timeline, last)
         && silence.as_secs() % Duration::from_hours(1).as_secs() < ZONE_MARGIN_SECONDS
     {
         finding.message += ", unless it logs in another time zone than the scheduler";
@@ -147,7 +161,18 @@ fn allowed_silence(timeline: &Timeline<'_>, evidence: &Evidence, last: &Event<'_
 
     let has_times = !written.is_empty() || last.time().since(start.min(lines[0].time())) >= MIN_RHYTHM_TIME;
     let minimum = if has_times { silence_after(timeline, recent, last) } else { WITHOUT_RHYTHM };
-    minimum.max(longest.saturating_mul(PAUSE_FACTOR))
+    let slow_step = usual_step_time(recent).saturating_mul(STEP_FACTOR).min(AFTER_ANNOUNCEMENT);
+    minimum.max(slow_step).max(longest.saturating_mul(PAUSE_FACTOR))
+}
+
+/// Returns the median time between the `recent` lines that have progress.
+fn usual_step_time(recent: &[&Event<'_>]) -> Duration {
+    let steps = recent.iter().filter(|line| line.progress.is_some());
+    let times: Vec<_> = steps.map(|line| written_time(&line.line.text).unwrap_or(line.time())).collect();
+
+    let mut gaps: Vec<_> = times.windows(2).map(|pair| pair[1].since(pair[0])).collect();
+    gaps.sort_unstable();
+    gaps.get(gaps.len() / 2).copied().unwrap_or_default()
 }
 
 /// Returns how long any run may be silent after `last`, the last of its `recent` lines.

@@ -11,6 +11,7 @@ use skald_model::{TimeRange, Timestamp};
 use crate::event::shorten;
 use crate::messages::{Meaning, Meanings};
 pub use crate::nodes::short_name;
+use crate::pattern::Pattern;
 use crate::{Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Status};
 
 /// Each line that can explain a run contains one of these.
@@ -26,6 +27,8 @@ const MAX_DELAY: Duration = Duration::from_mins(35);
 const MARGIN: Duration = Duration::from_mins(1);
 /// A hang begins some time after the last line.
 const MAX_LOGGING_INTERVAL: Duration = Duration::from_mins(10);
+
+static XID: Pattern = Pattern::new(r"Xid \([^)]*\): (\d{1,5})");
 
 /// A line of a kernel log.
 #[derive(Debug)]
@@ -80,6 +83,7 @@ impl Diagnosis {
             recovered: false,
         };
         self.findings.insert(0, cause);
+        self.kernel_fault = Some(describe(category, &line.text));
         self.node.clone_from(&line.node);
         self.category = (self.status == Status::Failed).then_some(category);
     }
@@ -95,5 +99,15 @@ impl Diagnosis {
             || self.findings.first()?.kind == FindingKind::Silent;
         (meanings.has(Meaning::KernelKill) && has_vanished && line.node == self.node)
             .then_some(Category::OutOfMemory)
+    }
+}
+
+fn describe(category: Category, line: &str) -> String {
+    match XID.capture(line) {
+        Some(xid) => format!("the kernel reported Xid {xid}"),
+        None if category == Category::OutOfMemory => {
+            "the kernel ran out of memory and killed a process".to_owned()
+        }
+        None => "the kernel reported a hardware fault".to_owned(),
     }
 }

@@ -9,7 +9,7 @@
 //! 5. `cause` ranks the remaining errors. It asks `silence` and `collectives` which ranks the others waited for.
 //!
 //! Beside them, `hangs` judges the silence of a whole run, `nodes` finds where the cause occurred, and [`kernel`] adds what
-//! the kernels of those nodes logged.
+//! the kernels of those nodes logged. [`summary`] adds up many runs by node, owner or category.
 //!
 //! The crate does no I/O. The server feeds it stored entries, and `skald runs PATH` feeds it files.
 //!
@@ -37,6 +37,7 @@ mod facts;
 mod hangs;
 mod heartbeats;
 pub mod identify;
+mod job;
 pub mod kernel;
 mod messages;
 pub mod metrics;
@@ -49,17 +50,19 @@ mod recovery;
 mod report;
 pub mod settings;
 mod silence;
+pub mod summary;
 #[cfg(test)]
 mod tests;
 mod timeline;
 mod workers;
 
-pub use accounting::{Accounting, Job};
+pub use accounting::Accounting;
 pub use divergence::{NAN_PATTERN, has_nan};
 pub use evidence::{Evidence, Level, Line, Source};
 pub use extract::{has_progress, is_evidence, is_stack_frame};
 pub use facts::Facts;
 pub use heartbeats::Heartbeats;
+pub use job::{Job, Usage};
 pub use ranks::{parse_rank, rank_patterns};
 pub use report::{
     Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Run, RunList, RunReport, Status, Worker,

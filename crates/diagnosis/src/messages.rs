@@ -67,6 +67,7 @@ pub(crate) enum Meaning {
     Wrapper,
     Quotation,
     Partial,
+    Result,
     QuotesOutput,
     Transport,
     LongStage,

@@ -67,7 +67,19 @@ impl Placement {
             placement.by_task.clear();
         }
         placement.nodes.extend(placement.by_rank.values().cloned());
+
+        // A job can print any name, so only its scheduler decides where it ran.
+        let allocated = evidence.job.as_ref().map(Job::nodes).unwrap_or_default();
         placement
+            .retain(|node| if allocated.is_empty() { node != "localhost" } else { allocated.contains(node) });
+        placement
+    }
+
+    fn retain(&mut self, is_real: impl Fn(&String) -> bool) {
+        self.nodes.retain(&is_real);
+        self.failed.retain(&is_real);
+        self.by_rank.retain(|_, node| is_real(node));
+        self.by_task.retain(|_, node| is_real(node));
     }
 
     fn add_row(&mut self, row: &Row<'_>) {
@@ -86,9 +98,10 @@ impl Placement {
 
     /// Sets the nodes of `diagnosis`, and the hosts of its workers.
     pub(crate) fn locate(mut self, evidence: &Evidence, diagnosis: &mut Diagnosis) {
-        let mut allocated: BTreeSet<_> = evidence.job.iter().flat_map(Job::nodes).collect();
+        let mut allocated = evidence.job.as_ref().map(Job::nodes).unwrap_or_default();
         // The label of a file on a shared file system names the host of the collector, so labels count last.
-        let uses_labels = allocated.is_empty() && self.nodes.is_empty();
+        let has_pods = evidence.nodes.iter().any(|(host, node)| host != node);
+        let uses_labels = has_pods || (allocated.is_empty() && self.nodes.is_empty());
         if uses_labels {
             allocated.extend(
                 evidence
@@ -107,7 +120,8 @@ impl Placement {
                 stats.host.clone_from(node);
             }
             if id.to_string() == culprit {
-                culprit_node = if uses_labels { evidence.nodes.get(&stats.host) } else { stated };
+                let labeled = evidence.nodes.get(&stats.host).filter(|node| !node.is_empty());
+                culprit_node = if uses_labels { labeled } else { stated };
             }
         }
 

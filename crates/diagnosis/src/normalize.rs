@@ -13,12 +13,12 @@ use std::hash::{Hash as _, Hasher as _};
 
 use rustc_hash::FxHasher;
 use serde_json::{Map, Value};
-use skald_formats::launcher::Prefix;
+use skald_formats::launcher::{Prefix, process_tag_len};
+use skald_formats::traceback::{FRAME, HEADER as TRACEBACK};
 
 use crate::pattern::Pattern;
 use crate::{Level, Line, parse_rank, ranks};
 
-const TRACEBACK: &str = "Traceback (most recent call last)";
 /// A longer row is shortened by cutting out its middle.
 const MAX_ROW_BYTES: usize = 1200;
 /// The lengths of the start and the end that remain of a shortened row.
@@ -38,8 +38,6 @@ static BAR_END: Pattern = Pattern::new(r"\[[\d:]+(?:<[\d:?]+)?, +[\d.?]+ ?[\w ]*
 static INTERJECTION: Pattern = Pattern::new(
     r"(?:Original )?Traceback \(most recent call last\)|slurmstepd[\w.-]*: |srun: |\*\*\* (?:JOB|STEP) \d",
 );
-/// The prefixes that name a process without its rank: `(Worker pid=7)` and `node0:`.
-static PROCESS_NAME: Pattern = Pattern::new(r"^(?:\([^)]*pid=\d+[^)]*\)|[a-z][a-z0-9.-]*\d:)(?: |$)");
 /// What loggers put before a message: times, levels, logger names and source locations, in any order.
 static HEADER: Pattern = Pattern::new(concat!(
     r"^(?: *(?:",
@@ -166,7 +164,7 @@ fn strip_learned_prefixes(rows: &mut [Row<'_>]) {
         return;
     }
 
-    let before_frames = prefixes_before(rows, "File \"");
+    let before_frames = prefixes_before(rows, FRAME);
     let mut prefixes: Vec<_> =
         before_headers.intersection(&before_frames).take(MAX_LEARNED_PREFIXES).collect();
     prefixes.sort_by_key(|prefix| std::cmp::Reverse(prefix.len()));
@@ -254,15 +252,13 @@ impl Row<'_> {
 
 /// Returns the length of the outermost process prefix, with the space after it.
 fn process_prefix_len(text: &str) -> Option<usize> {
-    // `python3:` looks like the prefix of a host, but begins a message of the interpreter.
-    if let Some(name) = PROCESS_NAME.find(text)
-        && !text.starts_with("python")
-    {
-        return Some(name.end);
-    }
+    let len = match process_tag_len(text.as_bytes()) {
+        // The `[Rank 2]` of a program is a part of its message.
+        0 => Prefix::parse_launcher(text.as_bytes())?.len,
+        len => len,
+    };
 
-    // The `[Rank 2]` of a program is a part of its message, and MPI writes no space.
-    let len = Prefix::parse_launcher(text.as_bytes())?.len;
+    // MPI writes no space.
     let has_space = text[len..].starts_with(' ') && !text[..len].ends_with(">:");
     Some(len + usize::from(has_space))
 }

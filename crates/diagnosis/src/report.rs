@@ -8,9 +8,12 @@ use skald_model::{Timestamp, rfc3339};
 use skald_patterns::Extent;
 
 use crate::pattern::Pattern;
-use crate::{Evidence, Facts, WorkerId, WorkerStats};
+use crate::{Evidence, Facts, Usage, WorkerId, WorkerStats};
 
 const MAX_SIGNATURE_CHARS: usize = 100;
+/// The signatures of hangs.
+const RUN_HUNG: &str = "the run hung";
+const RANK_SILENT: &str = "a rank went silent";
 
 /// Paths, and words with digits other than the name of an exception.
 static VARIABLE: Pattern = Pattern::new(r#"[^\s'"(]*/[^\s'")]*|\b\d[\w.:-]*|\b[\w-]*\d[\w-]*( |$)"#);
@@ -37,6 +40,10 @@ pub struct Diagnosis {
     pub nodes: BTreeSet<String>,
     /// See [`Run::node`].
     pub node: String,
+    /// See [`Run::usage`].
+    pub usage: Usage,
+    /// What a kernel log has contributed, in words that quote nothing of it.
+    pub kernel_fault: Option<String>,
     /// The time of the last progress, or the smallest timestamp.
     pub(crate) last_progress: Timestamp,
 }
@@ -69,7 +76,7 @@ pub struct RunReport {
 }
 
 /// One run.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Run {
     /// The value of `by`, or for `filename`, the [name](crate::identify::short_names) of the run.
     pub id: String,
@@ -108,6 +115,9 @@ pub struct Run {
     /// Its duration, loss and settings.
     #[serde(flatten)]
     pub facts: Facts,
+    /// Its owner and GPU hours.
+    #[serde(flatten)]
+    pub usage: Usage,
     /// Its files, if their paths identify it.
     pub files: Vec<String>,
     /// The LogQL query for its lines between `first` and `last`.
@@ -263,6 +273,7 @@ impl Diagnosis {
             restarts: self.restarts,
             ranks: self.workers.keys().filter(|worker| worker.is_known()).count(),
             facts: Facts::new(evidence, extent),
+            usage: self.usage.clone(),
             ..Run::default()
         }
     }
@@ -270,6 +281,11 @@ impl Diagnosis {
     /// Returns `true` if a finding rests on the silence of the whole run, and so on [`Evidence::set_rhythm`].
     pub fn depends_on_rhythm(&self) -> bool {
         self.findings.iter().any(Finding::is_hang)
+    }
+
+    /// Returns `true` if the run has logged a step, a loss or a progress bar.
+    pub fn has_progress(&self) -> bool {
+        self.last_progress > Timestamp::MIN
     }
 
     /// Returns the known workers, without their queries.
@@ -309,9 +325,9 @@ impl Finding {
 
     fn signature(&self) -> String {
         match self.kind {
-            _ if self.is_hang() => "the run hung".to_owned(),
+            _ if self.is_hang() => RUN_HUNG.to_owned(),
             FindingKind::Nan => "the loss is not finite".to_owned(),
-            FindingKind::Silent => "a rank went silent".to_owned(),
+            FindingKind::Silent => RANK_SILENT.to_owned(),
             _ => signature(&self.message),
         }
     }
@@ -325,6 +341,20 @@ pub(crate) fn signature(message: &str) -> String {
         None => &message,
     };
     VARIABLE.replace_all(sentence, "…$1").chars().take(MAX_SIGNATURE_CHARS).collect()
+}
+
+impl Status {
+    /// Returns `true` if the run's work is in vain.
+    pub fn is_failure(self) -> bool {
+        matches!(self, Self::Failed | Self::Diverged)
+    }
+}
+
+impl Run {
+    /// Returns `true` if a rank or the whole run hangs, or did until it ended.
+    pub fn has_hung(&self) -> bool {
+        self.status == Status::Stalled || [RUN_HUNG, RANK_SILENT].contains(&self.signature.as_str())
+    }
 }
 
 impl Category {

@@ -19,8 +19,10 @@ use skald_formats::level::LevelDetector;
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Limits, Timestamp};
+use tokio::runtime::Handle;
 
 use super::excerpt::Excerpt;
+use super::sacct;
 use crate::files::decode::{Medium, decode};
 use crate::files::walk::{self, STDIN};
 
@@ -31,6 +33,8 @@ const RUN_BYTES: usize = 128 << 20;
 /// A file that was last modified within this time of its creation is taken to be a copy, which no job writes to.
 const MAX_COPY_TIME: Duration = Duration::from_secs(2);
 const READ_BUFFER_BYTES: usize = 64 << 10;
+/// The upper bound of Slurm's `MaxJobId`.
+const MAX_JOB_ID: u32 = (1 << 26) - 1;
 
 pub(super) struct Reports {
     /// In the order of their paths.
@@ -47,7 +51,7 @@ struct Folder {
     warnings: Vec<String>,
 }
 
-/// Diagnoses the runs in `paths`, or only those named `wanted`.
+/// Diagnoses the runs in `paths`, or only those named `wanted`. Blocks a thread of the runtime.
 ///
 /// # Errors
 /// Fails if one of `paths` does not exist. A file that cannot be read only causes a warning.
@@ -56,13 +60,24 @@ pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) 
     let names = short_names(&runs.keys().map(String::as_str).collect::<Vec<_>>());
     let detector = LevelDetector::new(&Limits::default());
 
-    let mut reports = Vec::new();
-    for ((run_path, files), name) in runs.iter().zip(names) {
+    let mut runs: Vec<_> = runs.iter().zip(names).collect();
+    runs.retain(|((run_path, files), _)| {
         let job_id = files.values().find_map(|file| file.job_id.as_deref());
-        if wanted.is_some_and(|wanted| !has_name(run_path, wanted) && job_id != Some(wanted)) {
-            continue;
-        }
+        wanted.is_none_or(|wanted| has_name(run_path, wanted) || job_id == Some(wanted))
+    });
 
+    let unaccounted = runs
+        .iter()
+        .flat_map(|((_, files), _)| files.values())
+        .filter(|file| file.job_id.is_some() && accounting.job(file).is_none());
+    let ids: BTreeSet<_> = unaccounted.flat_map(Accounting::job_ids).filter(|id| is_job_id(id)).collect();
+    let cluster = Handle::current().block_on(sacct::ask(&Vec::from_iter(ids), now)).unwrap_or_else(|error| {
+        warnings.push(format!("failed to ask sacct how the jobs ended: {error}"));
+        Accounting::default()
+    });
+
+    let mut reports = Vec::new();
+    for ((_, files), name) in runs {
         let mut reader = RunReader::new(files, &detector, now);
         // What the small files leave of the budget goes to the large ones.
         let mut by_size = Vec::from_iter(files);
@@ -72,7 +87,12 @@ pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) 
                 warnings.push(format!("failed to read {}: {error}", path.display()));
             }
         }
-        let job = files.values().find_map(|file| accounting.job(file));
+        let job = files.values().find_map(|file| accounting.job(file)).or_else(|| {
+            files.iter().find_map(|(path, file)| {
+                let written = to_timestamp(path.metadata().ok()?.modified())?;
+                cluster.job(file).filter(|job| sacct::ran_at(job, written))
+            })
+        });
         let Some(mut report) = reader.finish(job) else { continue };
 
         let files = files.keys().map(|path| path.display().to_string()).collect();
@@ -161,6 +181,13 @@ impl Folder {
             self.warnings.push(format!("failed to read {}: {error}", path.display()));
         }
     }
+}
+
+/// `sacct` rejects a whole request that has a number beyond Slurm's range, such as a timestamp.
+fn is_job_id(id: &str) -> bool {
+    let mut numbers =
+        id.split('_').map(|number| number.parse::<u32>().ok().filter(|number| *number <= MAX_JOB_ID));
+    numbers.next().flatten().is_some_and(|job| job > 0) && numbers.all(|task| task.is_some())
 }
 
 fn identify(path: &Path) -> RunFile {
@@ -257,7 +284,7 @@ impl<'a> RunReader<'a> {
     }
 
     /// Diagnoses the run, or returns `None` if it has no lines. `job` is its state in an accounting file.
-    fn finish(mut self, job: Option<&Job>) -> Option<RunReport> {
+    fn finish(mut self, job: Option<Job>) -> Option<RunReport> {
         let evidence = &mut self.evidence;
         evidence.lines.sort_by(|a, b| (a.time, &a.source.file).cmp(&(b.time, &b.source.file)));
         evidence.drop_doubtful_ranks();

@@ -15,6 +15,7 @@
 
 use std::time::Duration;
 
+use skald_formats::{progress_bar, traceback};
 use skald_model::time::{Timestamp, TimestampExt};
 
 use super::progress::Progress;
@@ -192,7 +193,9 @@ impl Trace {
             Some(Part::Message)
         } else if meanings.has(Meaning::Chain) {
             Some(Part::Link)
-        } else if is_in_frames && ((is_indented && !row.text.contains("%|")) || self.expects_code(row)) {
+        } else if is_in_frames
+            && ((is_indented && !progress_bar::has_bar(row.text.as_bytes())) || self.expects_code(row))
+        {
             Some(Part::Code)
         } else {
             None
@@ -201,7 +204,7 @@ impl Trace {
 
     /// Returns `true` if `row` is the source code of a frame, relayed by a logger that removed its indentation.
     fn expects_code(&self, row: &Row<'_>) -> bool {
-        row.has_header && self.rows.last().is_some_and(|last| last.starts_with("File "))
+        row.has_header && self.rows.last().is_some_and(|last| last.starts_with(traceback::FRAME))
     }
 
     /// Returns `true` if a row of the kind `part` starts another error instead of continuing this one.
