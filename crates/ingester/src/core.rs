@@ -24,6 +24,7 @@ use skald_runtime::{Clock, LogThrottle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use crate::arrivals::ArrivalLog;
 use crate::config::Config;
 use crate::flush::FlushLimiter;
 use crate::memtable::{BufferedBatch, Memtable, memory_cost};
@@ -58,6 +59,7 @@ pub(crate) struct Core {
     /// Set until every query frontend is known to have this ingester in its cluster view.
     pub(crate) joining: AtomicBool,
     pub(crate) tails: Arc<TailRegistry>,
+    pub(crate) arrivals: ArrivalLog,
     pub(crate) write_through: WriteThroughQueue,
     pub(crate) unusable_tables: UnusableTables,
     pub(crate) stalled: StalledUsage,
@@ -132,6 +134,7 @@ impl Core {
             shutting_down: AtomicBool::new(false),
             joining: AtomicBool::new(false),
             tails: Arc::default(),
+            arrivals: ArrivalLog::default(),
             write_through: WriteThroughQueue::default(),
             unusable_tables: UnusableTables::default(),
             stalled: StalledUsage::default(),
@@ -223,7 +226,7 @@ impl Core {
                 if !buffered.stamp.imported && self.tails.has_tail(&tenant.id) {
                     to_publish.push(buffered.clone());
                 }
-                self.insert(&mut state, buffered, self.clock.now());
+                self.insert(&tenant.id, &mut state, buffered, self.clock.now());
             }
         }
 
@@ -271,7 +274,8 @@ impl Core {
         Ok(PushOutcome { lsn: Some(lsn), ack, rejections })
     }
 
-    fn insert(&self, state: &mut TenantState, buffered: Arc<BufferedBatch>, now: Timestamp) {
+    fn insert(&self, id: &TenantId, state: &mut TenantState, buffered: Arc<BufferedBatch>, now: Timestamp) {
+        self.arrivals.record(id, &buffered.batch, now);
         let inserted = state.insert(buffered, now);
         self.metrics.bytes_received.inc_by(inserted.bytes);
         self.metrics.entries_received.inc_by(inserted.entries);
@@ -297,7 +301,7 @@ impl Core {
             let new_streams = state.track_replayed(&batch, now);
             self.record_new_streams(id, state, new_streams);
             let buffered = Arc::new(BufferedBatch::new(batch, lsn, stamp, reservation));
-            self.insert(state, buffered, now);
+            self.insert(id, state, buffered, now);
         });
         self.schedule_flush(&tenant);
     }

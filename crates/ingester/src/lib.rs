@@ -50,6 +50,7 @@
     allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the clock directly")
 )]
 
+mod arrivals;
 mod config;
 mod core;
 mod deletes;

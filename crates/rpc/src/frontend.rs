@@ -79,6 +79,9 @@ pub fn is_log_volume(tags: &str) -> bool {
     has_source(tags, "logvolhist")
 }
 
+/// The tags of the queries of the monitor of runs.
+pub const MONITOR_TAGS: &str = "source=run-monitor";
+
 fn has_source(tags: &str, source: &str) -> bool {
     tags.split(',').any(|tag| {
         let (name, value) = tag.split_once('=').unwrap_or((tag, ""));

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use skald_model::{Batch, GroupVolume, PushStamp, Result, StreamId, TenantId, TimeRange};
@@ -95,6 +96,15 @@ pub struct FlushProgress {
     pub oldest_stamp: Option<i64>,
 }
 
+/// The timestamps of the entries that a tenant has recently pushed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Arrivals {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// Ranges that cover the timestamps, to within 10 seconds. For entries that were over an hour old, to within an hour.
+    pub ranges: Vec<TimeRange>,
+}
+
 /// What an ingester knows about the time of a tenant's pushes, in Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReceiveTimes {
@@ -150,6 +160,11 @@ pub trait Ingester: Send + Sync + 'static {
 
     /// Returns how far the ingester has flushed its entries.
     async fn flush_progress(&self) -> Result<FlushProgress>;
+
+    /// Returns the tenants whose logs this ingester has received `within` the given time, of at most an hour.
+    async fn arrivals(&self, _within: Duration) -> Result<Vec<Arrivals>> {
+        Ok(Vec::new())
+    }
 
     /// Raises the tenant's fence to the Unix `second` of a committed delete request, if one is given. Later
     /// pushes must be stamped after the fence, so that the request does not apply to them.

@@ -849,6 +849,25 @@ pub struct FenceResponse {
     #[prost(sint64, tag = "2")]
     pub latest_stamp: i64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArrivalsRequest {
+    /// How far to look back, by the ingester's clock.
+    #[prost(uint64, tag = "1")]
+    pub within_millis: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArrivalsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub tenants: ::prost::alloc::vec::Vec<TenantArrivals>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TenantArrivals {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    /// These cover the timestamps of the entries.
+    #[prost(message, repeated, tag = "2")]
+    pub ranges: ::prost::alloc::vec::Vec<TimeRange>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailTask {
     #[prost(string, tag = "1")]
@@ -1115,6 +1134,30 @@ pub mod ingester_client {
             req.extensions_mut().insert(GrpcMethod::new("skald.v1.Ingester", "Fence"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn arrivals(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ArrivalsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ArrivalsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skald.v1.Ingester/Arrivals",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skald.v1.Ingester", "Arrivals"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Streams newly appended entries. No entry appended after the response headers are sent is missed.
         pub async fn tail(
             &mut self,
@@ -1259,6 +1302,13 @@ pub mod ingester_server {
             &self,
             request: tonic::Request<super::FenceRequest>,
         ) -> std::result::Result<tonic::Response<super::FenceResponse>, tonic::Status>;
+        async fn arrivals(
+            &self,
+            request: tonic::Request<super::ArrivalsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ArrivalsResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Tail method.
         type TailStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::TailChunk, tonic::Status>,
@@ -1665,6 +1715,49 @@ pub mod ingester_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FenceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/skald.v1.Ingester/Arrivals" => {
+                    #[allow(non_camel_case_types)]
+                    struct ArrivalsSvc<T: Ingester>(pub Arc<T>);
+                    impl<T: Ingester> tonic::server::UnaryService<super::ArrivalsRequest>
+                    for ArrivalsSvc<T> {
+                        type Response = super::ArrivalsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ArrivalsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ingester>::arrivals(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ArrivalsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId};
@@ -20,7 +21,7 @@ use super::{
     volumes,
 };
 use crate::ingester::{
-    FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
+    Arrivals, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
 };
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
@@ -98,6 +99,15 @@ impl Ingester for IngesterClient {
         let response = self.connection.call("ingester fence", deadline, response).await?;
         let proto::FenceResponse { now, latest_stamp } = response.into_inner();
         Ok(ReceiveTimes { now, latest_stamp })
+    }
+
+    async fn arrivals(&self, within: Duration) -> Result<Vec<Arrivals>> {
+        let deadline = self.connection.config.remote_timeout;
+        let message = proto::ArrivalsRequest { within_millis: within.as_millis() as u64 };
+        let mut client = self.client.clone();
+        let response = client.arrivals(request_with_deadline(message, deadline));
+        let response = self.connection.call("ingester arrivals", deadline, response).await?;
+        response.into_inner().tenants.into_iter().map(arrivals_from_proto).collect()
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
@@ -241,6 +251,14 @@ impl ingester_server::Ingester for Adapter {
         Ok(Response::new(proto::FlushProgressResponse { name, oldest_stamp }))
     }
 
+    async fn arrivals(&self, req: Request<proto::ArrivalsRequest>) -> Reply<proto::ArrivalsResponse> {
+        let within = Duration::from_millis(req.into_inner().within_millis);
+        let arrivals = self.0.arrivals(within).await.map_err(to_status)?;
+        Ok(Response::new(proto::ArrivalsResponse {
+            tenants: arrivals.into_iter().map(arrivals_to_proto).collect(),
+        }))
+    }
+
     async fn fence(&self, req: Request<proto::FenceRequest>) -> Reply<proto::FenceResponse> {
         let proto::FenceRequest { tenant, second } = req.into_inner();
         let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
@@ -269,4 +287,14 @@ impl ingester_server::Ingester for Adapter {
         self.0.flush(tenant).await.map_err(to_status)?;
         Ok(Response::new(proto::FlushResponse {}))
     }
+}
+
+fn arrivals_to_proto(arrivals: Arrivals) -> proto::TenantArrivals {
+    let ranges = arrivals.ranges.into_iter().filter_map(convert::range_to_proto).collect();
+    proto::TenantArrivals { tenant: arrivals.tenant.as_str().to_owned(), ranges }
+}
+
+fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
+    let ranges = arrivals.ranges.into_iter().map(|range| convert::range_from_proto(Some(range)));
+    Ok(Arrivals { tenant: convert::parse_tenant(&arrivals.tenant)?, ranges: ranges.collect::<Result<_>>()? })
 }

@@ -465,7 +465,7 @@ fn streams_task() -> StreamsTask {
         selectors: [
             Selector::new(matchers),
             Selector::default(),
-            Selector { policy: policy(), matchers: vec![] },
+            Selector { policy: policy(), ..Selector::default() },
         ]
         .into(),
         removals: Some(removals()),
