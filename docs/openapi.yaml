@@ -307,6 +307,17 @@ paths:
     post: {operationId: listRunsPost, summary: List runs and how they ended (form), tags: [Analysis], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/RunList"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/runs/summary:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
+      {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
+      {name: by, in: query, description: The label or field that identifies a run. Detected by default., schema: {type: string}},
+      {name: group_by, in: query, required: true, description: What the runs are grouped by., schema: {enum: [node, owner, category]}}]
+    get: {operationId: summarizeRuns, summary: "Add up failures, hangs and GPU hours", tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/RunSummary"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: summarizeRunsPost, summary: "Add up failures, hangs and GPU hours (form)", tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/RunSummary"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/runs/diagnosis:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
       {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
@@ -1010,6 +1021,26 @@ components:
               total_runs: {type: integer}
               runs: {type: array, items: {$ref: "#/components/schemas/Run"}}
               warnings: {type: array, items: {type: string}}
+    RunSummary:
+      description: The totals of all runs, and of each group. Suspect nodes come first, then the groups that lost the most.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties:
+              group_by: {enum: [node, owner, category]}
+              totals: {$ref: "#/components/schemas/RunTotals"}
+              groups:
+                type: array
+                items:
+                  allOf:
+                    - {$ref: "#/components/schemas/RunTotals"}
+                    - type: object
+                      properties:
+                        name: {type: string}
+                        suspicion: {type: [object, "null"], properties: {is_suspect: {type: boolean}, failures: {type: integer},
+                          expected: {type: number}, sources: {type: integer}, chance: {type: number}}}
+              warnings: {type: array, items: {type: string}}
     RunReport:
       description: A run, what went wrong in it, and its ranks.
       content:
@@ -1220,7 +1251,13 @@ components:
         duration_seconds: {type: [number, "null"]}, loss: {type: [number, "null"]}, settings: {$ref: "#/components/schemas/Labels"},
         files: {$ref: "#/components/schemas/Strings"},
         first: {type: string, format: date-time}, last: {type: string, format: date-time}, lines: {type: integer},
-        errors: {type: integer}, restarts: {type: integer}, ranks: {type: integer}, query: {type: string}, context_query: {type: string}}
+        errors: {type: integer}, restarts: {type: integer}, ranks: {type: integer}, query: {type: string}, context_query: {type: string},
+        owner: {type: string}, account: {type: string}, job_name: {type: string}, job_state: {type: [string, "null"]}, gpus: {type: integer},
+        gpu_hours: {type: number}, lost_gpu_hours: {type: number}, hung_gpu_hours: {type: number}}
+    RunTotals:
+      type: object
+      properties: {runs: {type: integer}, failed: {type: integer}, hung: {type: integer}, unmetered: {type: integer},
+        gpu_hours: {type: number}, lost_gpu_hours: {type: number}, hung_gpu_hours: {type: number}}
     ComparedSide:
       type: object
       properties:

@@ -20,7 +20,7 @@ use skald_model::{
 use skald_patterns::Summary;
 
 pub use self::axes::Axis;
-use self::axes::{BAR, Tracks};
+use self::axes::Tracks;
 pub use self::downsample::{Point, Value};
 use crate::patterns::mine_groups;
 use crate::{Analyzer, Selection};
@@ -178,7 +178,11 @@ fn lines_with_field(run: &Selection, survey: &Survey, name: &str) -> Selection {
     }
 
     let has_bars = survey.fields.contains_key(PROGRESS);
-    let bars = if has_bars { format!("|{}", regex::escape(BAR)) } else { String::new() };
+    let bars = if has_bars {
+        format!("|{}", regex::escape(skald_formats::progress_bar::MARK))
+    } else {
+        String::new()
+    };
     let filters: Vec<_> = name.split('_').map(|word| format!("|~ `(?i){word}{bars}`")).collect();
     run.with_stages(&filters.join(" "))
 }

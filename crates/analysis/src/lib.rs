@@ -33,3 +33,4 @@ pub mod search;
 
 pub use analyzer::{Analyzer, Selection, Summaries};
 pub use skald_diagnosis::Rfc3339;
+pub use skald_diagnosis::summary::GroupBy;

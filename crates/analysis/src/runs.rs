@@ -1,23 +1,27 @@
 //! Runs of batch and training jobs: which ones there are, and how each ended.
 //!
 //! `discovery` finds the runs with two summaries. For each run, `reader` then reads a bounded number of lines, from
-//! which [`skald_diagnosis`] draws the conclusions.
+//! which [`skald_diagnosis`] draws the conclusions. The monitor does the same in the background, through [`watch`], and records the
+//! results as [`events`]. A list of very many or very large runs is read from those.
 
 mod candidate;
 mod discovery;
+pub mod events;
 mod reader;
+pub mod watch;
 
 use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
+use skald_diagnosis::summary::{GroupBy, RunSummary, Tally};
 use skald_diagnosis::{Accounting, Run, RunList, RunReport, Worker};
-use skald_logql::syntax::quote;
-use skald_model::{Cancellation, Direction, LogEntry, Result, Timestamp};
+use skald_model::{Cancellation, MatchOp, Result, Timestamp};
 use skald_rpc::memory::RequestMemory;
 
-use self::candidate::{Candidate, FILENAME, Scope};
+use self::candidate::{Candidate, Scope, add_matcher, facts_matcher};
 use self::discovery::{Discovery, Wanted};
-use self::reader::{Depth, Examined, Reader};
+use self::events::history::History;
+use self::reader::{Depth, Examined, Reader, job};
 use crate::{Analyzer, Selection};
 
 /// In a selection that is too large to read, a list diagnoses runs until they have this many lines together.
@@ -25,8 +29,8 @@ const MAX_DIAGNOSED_LINES: u64 = 5_000_000;
 /// A list diagnoses at least this many runs, however large they are.
 const MIN_DIAGNOSED_RUNS: usize = 20;
 const MAX_CONCURRENT_DIAGNOSES: usize = 8;
-/// How many of the latest rows of Slurm's accounting (the output of `sacct`) are read.
-const ACCOUNTING_ROWS: usize = 50_000;
+/// A summary that cannot use events diagnoses at most this many runs.
+const MAX_SUMMARIZED_RUNS: usize = 2000;
 /// The memory of a listed run as a multiple of its query's length. It covers two queries, spare capacity and the ID.
 const QUERY_COPIES: usize = 4;
 /// The estimated memory of a setting or a node.
@@ -53,12 +57,53 @@ pub async fn list(
     limit: usize,
     now: Timestamp,
 ) -> Result<RunList> {
+    if by.is_none()
+        && let Some(history) = History::open(analyzer, selection, now).await?
+    {
+        return history.list(limit).await;
+    }
+    list_from_logs(analyzer, selection, by, limit, now).await
+}
+
+/// Adds up the runs of `selection`. See [`list`] for `by`.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn summarize(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    by: Option<&str>,
+    group_by: GroupBy,
+    now: Timestamp,
+) -> Result<RunSummary> {
+    let mut tally = Tally::new(group_by);
+    let history = if by.is_none() { History::open(analyzer, selection, now).await? } else { None };
+    let warnings = match history {
+        Some(history) => history.add_to(&mut tally).await?,
+        None => {
+            let list = list_from_logs(analyzer, selection, by, MAX_SUMMARIZED_RUNS, now).await?;
+            for run in &list.runs {
+                tally.add(run);
+            }
+            list.warnings
+        }
+    };
+    analyzer.compute(move |_| Ok(RunSummary { warnings, ..tally.finish() })).await
+}
+
+async fn list_from_logs(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    by: Option<&str>,
+    limit: usize,
+    now: Timestamp,
+) -> Result<RunList> {
     let Discovery { keys, runs: candidates, total_runs, is_from_labels, mut warnings } =
         discovery::run(analyzer, selection, by, Wanted::Newest(limit)).await?;
     let listed = &candidates[..candidates.len().min(limit)];
     let diagnosed = if is_from_labels { affordable_runs(listed) } else { listed.len() };
 
-    let evaluator = Evaluator::new(analyzer, selection, &candidates, now).await?;
+    let evaluator = Evaluator::new(analyzer, selection, &candidates, &Vec::from_iter(listed), now).await?;
     let runs = evaluator.list(listed, diagnosed, &mut warnings).await?;
 
     if is_from_labels {
@@ -72,15 +117,17 @@ pub async fn list(
         warnings
             .push(format!("the runs are large, so only the latest {diagnosed} were diagnosed in advance"));
     }
-    if total_runs > limit {
-        warnings.push(format!(
-            "only the latest {limit} of {total_runs} runs are listed; narrow the query or the time range"
-        ));
-    }
+    warnings.extend(limit_warning(limit, total_runs));
 
     warnings.sort();
     warnings.dedup();
     Ok(RunList { keys, total_runs, runs, warnings })
+}
+
+fn limit_warning(limit: usize, total_runs: usize) -> Option<String> {
+    (total_runs > limit).then(|| {
+        format!("only the latest {limit} of {total_runs} runs are listed; narrow the query or the time range")
+    })
 }
 
 /// Returns how many of the first `runs` can be diagnosed within the budget of lines.
@@ -110,7 +157,7 @@ pub async fn diagnose(
         return Ok(None);
     };
 
-    let evaluator = Evaluator::new(analyzer, selection, &runs, now).await?;
+    let evaluator = Evaluator::new(analyzer, selection, &runs, &[run], now).await?;
     // Boxing keeps the large future of the report out of the futures of the callers.
     let mut report = Box::pin(evaluator.report(run, Depth::Full)).await?;
     report.warnings.extend(warnings);
@@ -138,21 +185,15 @@ pub fn to_prometheus(list: &RunList) -> String {
 }
 
 impl<'a> Evaluator<'a> {
+    /// Prepares to diagnose `wanted`. `runs` are all that may share processes with them.
     async fn new(
         analyzer: &'a Analyzer,
         selection: &'a Selection,
         runs: &'a [Candidate],
+        wanted: &[&Candidate],
         now: Timestamp,
     ) -> Result<Self> {
-        let mut accounting = Accounting::default();
-        if runs.iter().any(|run| !run.files.is_empty()) {
-            let files = Selection {
-                query: format!("{{{FILENAME}=~{}}}", quote(".*sacct[^/]*")),
-                range: selection.range,
-            };
-            let rows = analyzer.entries(&files, Direction::Backward, ACCOUNTING_ROWS).await?;
-            accounting = analyzer.compute(move |_| Ok(parse_accounting(&rows))).await?;
-        }
+        let accounting = job::accounting(analyzer, wanted, selection.range).await?;
         Ok(Self { analyzer, selection, runs, accounting, now: now.min(selection.range.end) })
     }
 
@@ -189,34 +230,45 @@ impl<'a> Evaluator<'a> {
 
     async fn report(&self, candidate: &Candidate, depth: Depth) -> Result<RunReport> {
         let scope = candidate.scope(self.selection, self.runs);
-        let job = candidate.only_job().and_then(|file| self.accounting.job(file));
-        let reader = Reader { analyzer: self.analyzer, run: candidate, scope: &scope, depth, now: self.now };
-        let examined = reader.examine(job).await?;
+        let examined = self.examine(candidate, &scope, depth).await?;
 
-        let named = candidate.to_run(self.selection);
+        let named = name_run(candidate, self.selection, scope);
         let memory = self.analyzer.memory.clone();
         self.analyzer
             .compute(move |cancellation| {
-                let run = describe_run(&examined, named, scope);
+                let run = describe_run(&examined, examined.to_run(), named);
                 let workers = match depth {
                     // A list shows no workers, and their queries take time that is quadratic in their number.
                     Depth::List => Vec::new(),
                     Depth::Full => describe_workers(&examined, &run.context_query, &memory, cancellation)?,
                 };
-                let Examined { collected, diagnosis } = examined;
+                let Examined { collected, diagnosis, .. } = examined;
                 Ok(RunReport { run, findings: diagnosis.findings, workers, warnings: collected.warnings })
             })
             .await
     }
-}
 
-fn parse_accounting(newest_first: &[LogEntry]) -> Accounting {
-    let mut accounting = Accounting::default();
-    for row in newest_first.iter().rev() {
-        let path = row.labels.stream.get(FILENAME).unwrap_or_default();
-        accounting.add(path, &String::from_utf8_lossy(&row.line), row.timestamp);
+    async fn examine(&self, candidate: &Candidate, scope: &Scope, depth: Depth) -> Result<Examined> {
+        let mut job = None;
+        if !scope.shares_processes {
+            job = job::from_facts(self.analyzer, candidate, self.selection.range).await?;
+        }
+        let job = job.or_else(|| self.accounting.job(candidate.only_job()?));
+
+        let mut context = scope.context.clone();
+        if candidate.facts_query().is_some() {
+            context.query = add_matcher(&context.query, &facts_matcher(MatchOp::NotEqual));
+        }
+        let reader = Reader {
+            analyzer: self.analyzer,
+            run: candidate,
+            context: &context,
+            counts_named_lines: scope.query != scope.context.query,
+            depth,
+            now: self.now,
+        };
+        reader.examine(job).await
     }
-    accounting
 }
 
 fn memory_bytes(run: &Run) -> usize {
@@ -225,9 +277,13 @@ fn memory_bytes(run: &Run) -> usize {
         + SETTING_BYTES * (run.facts.settings.len() + run.nodes.len())
 }
 
-/// Adds the diagnosis and the queries to `named`, the run as it was discovered.
-fn describe_run(examined: &Examined, named: Run, scope: Scope) -> Run {
-    let diagnosed = examined.diagnosis.to_run(&examined.collected.evidence);
+/// Returns the run as it was discovered, with its queries.
+fn name_run(candidate: &Candidate, selection: &Selection, scope: Scope) -> Run {
+    Run { query: scope.query, context_query: scope.context.query, ..candidate.to_run(selection) }
+}
+
+/// Combines what the diagnosis and the discovery know about a run.
+fn describe_run(examined: &Examined, diagnosed: Run, named: Run) -> Run {
     Run {
         id: named.id,
         by: named.by,
@@ -236,8 +292,8 @@ fn describe_run(examined: &Examined, named: Run, scope: Scope) -> Run {
         first: named.first.min(diagnosed.first),
         last: named.last.max(diagnosed.last),
         lines: examined.collected.line_count,
-        query: scope.query,
-        context_query: scope.context.query,
+        query: named.query,
+        context_query: named.context_query,
         ..diagnosed
     }
 }
@@ -248,7 +304,7 @@ fn describe_workers(
     memory: &RequestMemory,
     cancellation: &Cancellation,
 ) -> Result<Vec<Worker>> {
-    let Examined { collected, diagnosis } = examined;
+    let Examined { collected, diagnosis, .. } = examined;
     let mut workers = Vec::new();
     for (id, worker) in diagnosis.to_workers() {
         cancellation.check()?;

@@ -109,6 +109,7 @@ pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
         route(Read, GET.or(POST), "/api/v1/compare", analysis::compare::compare),
         route(Read, GET.or(POST), "/api/v1/cost", analysis::cost::cost),
         route(Read, GET.or(POST), "/api/v1/runs", analysis::runs::list),
+        route(Read, GET.or(POST), "/api/v1/runs/summary", analysis::runs::summary),
         route(Read, GET.or(POST), "/api/v1/runs/diagnosis", analysis::runs::diagnosis),
         route(Read, GET.or(POST), "/api/v1/field-columns", detected::field_columns),
         route(Read, GET.or(POST), "/api/v1/curves", analysis::curves::curves),

@@ -32,6 +32,9 @@ pub struct Config {
     /// limits](limits.md#rules). Skald only.
     #[serde(with = "skald_config::units::bytes")]
     pub memory_budget: u64,
+    /// How often the monitor looks for changes in the state of runs. `0s` turns it off.
+    #[serde(with = "skald_config::units::duration")]
+    pub run_monitor_interval: Duration,
     /// Maximum age of missed evaluations that are backfilled, for example after a restart.
     #[serde(with = "skald_config::units::duration")]
     pub for_outage_tolerance: Duration,
@@ -77,6 +80,7 @@ impl Default for Config {
             poll_interval: Duration::from_secs(60),
             max_concurrent: 8,
             memory_budget: 256 << 20,
+            run_monitor_interval: Duration::from_secs(10),
             for_outage_tolerance: Duration::from_secs(3600),
             for_grace_period: Duration::from_secs(600),
             resend_delay: Duration::from_secs(60),

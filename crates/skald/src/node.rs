@@ -9,6 +9,7 @@ mod audit;
 mod bootstrap;
 mod cluster;
 mod context;
+mod internal_distributor;
 mod lifecycle;
 mod listeners;
 mod notices;

@@ -4,6 +4,7 @@ mod compare;
 mod cost;
 mod curves;
 mod distinctive;
+mod events;
 mod patterns;
 mod runs;
 mod search;

@@ -362,6 +362,38 @@ fn stores_audit_events_of_every_role_without_a_distributor() {
     poll_until(is_complete, || format!("{:?}\n{}", read(), frontend.log()));
 }
 
+#[test]
+fn rulers_hand_the_events_of_runs_over_without_a_gap_or_a_repeat() {
+    let cluster = Cluster::new();
+    let start = |name: &str, target: &str, gossip_port| {
+        let settings = ["--set=ruler.run_monitor_interval=100ms", "--set=common.replication_factor=1"];
+        Server::spawn(cluster.command(name, target, gossip_port).args(settings))
+    };
+    let server = start("server", "distributor,ingester,querier,query-frontend,compactor", cluster.seed_port);
+    server.wait_for_status("/ready", 200);
+    let fail = |job: usize| {
+        let values = [[now().to_string(), "RuntimeError: bad batch".to_owned()]];
+        let body =
+            serde_json::json!({ "streams": [{ "stream": { "job_id": job.to_string() }, "values": values }] });
+        assert_eq!(server.post("/loki/api/v1/push", "application/json", &body.to_string()).0, 204);
+    };
+    let query = crate::support::url_encode(r#"{__event__="run"} |= `"status":"failed"`"#);
+    let ends = || server.get(&format!("/api/v1/entries?query={query}")).1;
+
+    let mut ruler = start("ruler-0", "ruler", 0);
+    for job in 0..3 {
+        fail(job);
+        let successor = start(&format!("ruler-{}", job + 1), "ruler", 0);
+        successor.wait_for_status("/ready", 200);
+        poll_until(|| ends().lines().count() == job + 1, || format!("{}\n{}", ends(), successor.log()));
+        std::mem::replace(&mut ruler, successor).terminate();
+    }
+
+    fail(3);
+    poll_until(|| ends().contains(r#""job_id":"3""#), || format!("{}\n{}", ends(), ruler.log()));
+    assert_eq!(ends().lines().count(), 4, "{}", ends());
+}
+
 /// A standalone server becomes the first member of a cluster and copies its tables to the shared store. The
 /// second member must wait for the copy.
 #[test]

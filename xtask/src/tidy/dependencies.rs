@@ -28,7 +28,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("storage", &["model", "cache", "config", "runtime", "regex", "secret"]),
     ("removal", &["model", "cache", "config", "logql", "rpc", "storage", "cluster", "runtime", "regex"]),
     ("cluster", &["model", "config", "runtime", "rpc"]),
-    ("analysis", &["model", "config", "diagnosis", "logql", "patterns", "rpc", "runtime", "regex"]),
+    (
+        "analysis",
+        &["model", "config", "diagnosis", "formats", "logql", "patterns", "rpc", "runtime", "regex"],
+    ),
     ("http", &["model"]),
     ("auth", &["model", "cache", "config", "http", "logql", "rpc", "runtime", "regex", "secret"]),
     (
@@ -94,6 +97,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "testkit",
         ],
     ),
+    ("monitor", &["model", "analysis", "cluster", "diagnosis", "formats", "rpc", "runtime", "storage"]),
     ("sender", &["model", "config", "runtime", "http-client", "testkit"]),
     ("kubernetes", &["model", "runtime", "secret", "testkit"]),
     (

@@ -10,8 +10,6 @@ use skald_model::{EntryLabels, Timestamp};
 
 use super::downsample::{Downsampler, Observation};
 
-/// Every tqdm bar with a total has this text.
-pub(super) const BAR: &str = "%|";
 /// The maximum number of ranks whose values are numbered separately.
 const MAX_RANKS: u64 = 65_536;
 /// The epoch axis is too coarse for a run that logs more than this many values per epoch.
@@ -127,7 +125,7 @@ impl Tracks {
 
     /// Adds the values of an entry. Entries must be added oldest first.
     pub(super) fn add(&mut self, timestamp: Timestamp, line: &[u8], labels: &EntryLabels) {
-        let has_bar = memchr::memmem::find(line, BAR.as_bytes()).is_some();
+        let has_bar = skald_formats::progress_bar::has_bar(line);
         self.extractor.extract(line, labels, |fields| {
             let Some(y) = find_value(fields, &self.field) else {
                 if has_bar {

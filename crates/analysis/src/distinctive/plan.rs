@@ -34,7 +34,7 @@ pub(super) struct Read<'a> {
 
 impl Plan {
     pub(super) fn new(targets: &[Target], windows: Vec<TimeRange>) -> Self {
-        let windows = union(windows);
+        let windows = TimeRange::merge(windows);
         let mut spans = windows.clone();
         let mut words = BTreeSet::new();
 
@@ -52,7 +52,7 @@ impl Plan {
             words.insert(word.as_deref());
         }
 
-        Self { spans: union(spans), windows, filter: line_filter(words).unwrap_or_default() }
+        Self { spans: TimeRange::merge(spans), windows, filter: line_filter(words).unwrap_or_default() }
     }
 
     /// Returns the first part of `range` in `direction` that may have entries of the result.
@@ -86,18 +86,6 @@ fn line_filter(words: BTreeSet<Option<&str>>) -> Option<String> {
     }
     let quoted: Vec<_> = words.into_iter().map(|word| word.map(quote)).collect::<Option<_>>()?;
     Some(format!("|= {}", quoted.join(" or ")))
-}
-
-fn union(mut ranges: Vec<TimeRange>) -> Vec<TimeRange> {
-    ranges.sort_unstable_by_key(|range| range.start);
-    ranges.dedup_by(|next, previous| {
-        let touches = next.start <= previous.end;
-        if touches {
-            *previous = previous.hull(next);
-        }
-        touches
-    });
-    ranges
 }
 
 /// Returns those of the sorted, disjoint `ranges` that overlap `range`.

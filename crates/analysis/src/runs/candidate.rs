@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use skald_diagnosis::identify::{self, Content, RunFile};
 use skald_diagnosis::{Level, Rfc3339, Run};
+use skald_formats::job_facts;
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt;
 use skald_model::{Labels, MatchOp, TimeRange, Timestamp};
@@ -17,19 +18,21 @@ use crate::Selection;
 use crate::patterns::LEVEL;
 
 pub(super) const FILENAME: &str = "filename";
+pub(super) const JOB_ID: &str = "job_id";
 pub(super) const JOB_NAME: &str = "job_name";
 pub(super) const NAMESPACE: &str = "namespace";
+pub(super) const CLUSTER: &str = "cluster";
 pub(super) const RANK: &str = "rank";
 pub(super) const SERVICE: &str = "service_name";
 /// Labels that tell processes apart. The service comes first.
 pub(super) const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
 /// The selector with which the web UI and the command line select all streams.
-const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
+pub(super) const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
 /// If at most this many lines per process or rank have the ID, the run only announces its ID instead of putting it
 /// on every line.
 const MAX_ANNOUNCEMENTS: u64 = 2;
 /// How long after a run's last line an error can belong to it. PyTorch's collectives time out after 30 minutes.
-const MAX_ERROR_DELAY: Duration = Duration::from_mins(35);
+pub(super) const MAX_ERROR_DELAY: Duration = Duration::from_mins(35);
 /// The maximum number of alternatives in a generated matcher.
 const MAX_MATCHER_VALUES: usize = 256;
 
@@ -37,12 +40,19 @@ const MAX_MATCHER_VALUES: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     pub(super) key: String,
-    /// The value of the key. For [`JOB_NAME`], it is `NAMESPACE/NAME`, and for [`FILENAME`], [`RunFile::run`].
+    /// The value of the key. With a [`qualifier`], it is `QUALIFIER/NAME`, and for [`FILENAME`], [`RunFile::run`].
     pub(super) value: String,
     /// The name that users see: `value`, or a shortened form of it.
     pub(super) id: String,
+    /// All its lines, including the scheduler's facts.
     pub(super) extent: Extent,
-    errors: u64,
+    /// The lines that it has logged itself.
+    pub(super) output: Extent,
+    pub(super) errors: Extent,
+    /// The lines that have new facts, as opposed to repeated ones.
+    pub(super) fact_changes: Extent,
+    /// The selector for the facts of its pods, if those lack its ID.
+    pub(super) facts_selector: Option<String>,
     pub(super) source: Source,
     /// Whether the key describes whole streams, as opposed to single lines.
     pub(super) is_label: bool,
@@ -52,6 +62,8 @@ pub(super) struct Candidate {
     pub(super) has_stream_processes: bool,
     pub(super) processes: BTreeMap<Process, Extent>,
     pub(super) ranks: BTreeSet<String>,
+    /// The number of ranks that it is otherwise known to have.
+    pub(super) known_ranks: usize,
     /// The files of its processes, by path.
     pub(super) files: BTreeMap<String, RunFile>,
 }
@@ -66,8 +78,13 @@ pub(super) struct Process {
 }
 
 impl Process {
-    fn service(&self) -> &str {
+    pub(super) fn service(&self) -> &str {
         &self.labels[0]
+    }
+
+    /// Returns the values of `job` and `pod`.
+    pub(super) fn job_and_pod(&self) -> [&str; 2] {
+        [&self.labels[1], &self.labels[2]]
     }
 }
 
@@ -89,6 +106,27 @@ pub(super) struct Scope {
     pub(super) query: String,
     /// Those lines, and the ones that its processes logged meanwhile without naming a run.
     pub(super) context: Selection,
+    /// Whether its processes have gone on to another run, or work on one beside it.
+    pub(super) shares_processes: bool,
+}
+
+/// Returns the label within whose values those of `key` are unique.
+pub(super) fn qualifier(key: &str) -> Option<&'static str> {
+    match key {
+        JOB_NAME => Some(NAMESPACE),
+        JOB_ID => Some(CLUSTER),
+        _ => None,
+    }
+}
+
+/// Returns `true` for the labels of a scheduler's facts.
+pub(super) fn is_facts(labels: &Labels) -> bool {
+    labels.get(job_facts::LABEL) == Some(job_facts::LABEL_VALUE)
+}
+
+/// Returns the matcher for the streams of facts, or with [`MatchOp::NotEqual`], for all others.
+pub(super) fn facts_matcher(op: MatchOp) -> String {
+    format!("{}{}{}", job_facts::LABEL, op.as_str(), quote(job_facts::LABEL_VALUE))
 }
 
 pub(super) fn process_labels(labels: &Labels) -> [&str; PROCESS_KEYS.len()] {
@@ -134,8 +172,13 @@ impl Candidate {
     /// Adds a group of lines.
     pub(super) fn add(&mut self, labels: &Labels, file: Option<&RunFile>, extent: Extent) {
         self.extent.merge(extent);
+        if !is_facts(labels) {
+            self.output.merge(extent);
+        } else if labels.get(LEVEL) != Some("debug") {
+            self.fact_changes.merge(extent);
+        }
         if Level::new(labels.get(LEVEL)).is_error() {
-            self.errors += extent.lines;
+            self.errors.merge(extent);
         }
         self.ranks.extend(labels.get(RANK).map(str::to_owned));
 
@@ -165,9 +208,23 @@ impl Candidate {
         self.id == name || has_job_id || (self.is_path() && identify::has_name(&self.value, name))
     }
 
+    /// Returns the lines that it has logged itself, or its facts if it has logged nothing.
+    pub(super) fn own_extent(&self) -> Extent {
+        if self.output.lines > 0 { self.output } else { self.extent }
+    }
+
+    /// Returns the selector for its facts, if it has any.
+    pub(super) fn facts_query(&self) -> Option<String> {
+        let has_own_facts = self.selects_streams && self.extent.lines > self.output.lines;
+        if has_own_facts {
+            return Some(format!("{{{}, {}}}", self.condition(), facts_matcher(MatchOp::Equal)));
+        }
+        self.facts_selector.clone()
+    }
+
     /// Returns `true` if `value` is a path. The ID is then a suffix of that path.
     pub(super) fn is_path(&self) -> bool {
-        [FILENAME, JOB_NAME].contains(&self.key.as_str())
+        self.key == FILENAME || qualifier(&self.key).is_some()
     }
 
     /// Returns the run without a diagnosis.
@@ -177,10 +234,10 @@ impl Candidate {
             id: self.id.clone(),
             by: self.key.clone(),
             service: self.service().to_owned(),
-            first: Rfc3339(self.extent.first),
-            last: Rfc3339(self.extent.last),
-            lines: self.extent.lines,
-            errors: self.errors,
+            first: Rfc3339(self.own_extent().first),
+            last: Rfc3339(self.own_extent().last),
+            lines: self.output.lines,
+            errors: self.errors.lines,
             files: if self.key == FILENAME { self.files.keys().cloned().collect() } else { Vec::new() },
             context_query: query.clone(),
             query,
@@ -222,16 +279,15 @@ impl Candidate {
     }
 
     /// Returns the matchers for the value of the key.
-    fn condition(&self) -> String {
+    pub(super) fn condition(&self) -> String {
         if self.key == FILENAME {
             return self.file_matcher();
         }
-        match self.value.split_once('/') {
-            Some(("", name)) if self.key == JOB_NAME => format!("{JOB_NAME}={}", quote(name)),
-            Some((namespace, name)) if self.key == JOB_NAME => {
-                format!("{JOB_NAME}={}, {NAMESPACE}={}", quote(name), quote(namespace))
-            }
-            _ => format!("{}={}", self.key, quote(&self.value)),
+        let key = &self.key;
+        match qualifier(key).zip(self.value.split_once('/')) {
+            Some((_, ("", name))) => format!("{key}={}", quote(name)),
+            Some((label, (value, name))) => format!("{key}={}, {label}={}", quote(name), quote(value)),
+            None => format!("{key}={}", quote(&self.value)),
         }
     }
 
@@ -241,32 +297,40 @@ impl Candidate {
     /// belong to the run that their process was working on, unless it worked on several at once.
     pub(super) fn scope(&self, selection: &Selection, all: &[Self]) -> Scope {
         let query = self.query(selection);
-        let Extent { lines, first, last } = self.extent;
+        let Extent { first, last, .. } = self.extent;
         let range = TimeRange::new(first, last.saturating_add(1));
-        let strict = Scope { context: Selection { query: query.clone(), range }, query };
+        let strict =
+            Scope { context: Selection { query: query.clone(), range }, query, shares_processes: false };
 
         let service = self.service();
         let own: Vec<_> = self.processes.keys().filter(|process| process.service() == service).collect();
         if self.is_label || own.len() > MAX_MATCHER_VALUES {
             return strict;
         }
-        let end = self.next_run_start(&own, all).unwrap_or(selection.range.end);
+        let next_run_start = self.next_run_start(&own, all);
+        let shares_processes = next_run_start.is_some();
+        let end = next_run_start.unwrap_or(selection.range.end);
         if end <= last {
             // Another run overlaps this one, so lines without an ID cannot be attributed.
-            return strict;
+            return Scope { shares_processes, ..strict };
         }
 
         let query = format!("{} or ({})", strict.query, self.unnamed_lines_filter(&own));
-        let is_announced = lines <= MAX_ANNOUNCEMENTS * own.len().max(self.ranks.len()) as u64;
-        if is_announced {
+        if self.is_announced(own.len()) {
             return Scope {
                 query: query.clone(),
                 context: Selection { query, range: TimeRange::new(first, end) },
+                shares_processes,
             };
         }
 
         let range = TimeRange::new(first, end.min(last.plus(MAX_ERROR_DELAY)));
-        Scope { query: strict.query, context: Selection { query, range } }
+        Scope { query: strict.query, context: Selection { query, range }, shares_processes }
+    }
+
+    /// Returns `true` if a run of this many `processes` logs its ID only at its start.
+    pub(super) fn is_announced(&self, processes: usize) -> bool {
+        self.extent.lines <= MAX_ANNOUNCEMENTS * processes.max(self.ranks.len()) as u64
     }
 
     /// Returns the earliest start of another run on the `own` processes, ignoring runs that ended before this one
@@ -293,7 +357,7 @@ impl Candidate {
     }
 
     /// Restricts the selector of `query` to the run's services and pods, so that no other stream is read.
-    fn narrow(&self, query: &str) -> String {
+    pub(super) fn narrow(&self, query: &str) -> String {
         let needs_processes = self.has_stream_processes && !self.selects_streams;
         // The first process key is the service.
         let names = if needs_processes { &PROCESS_KEYS[..] } else { &PROCESS_KEYS[..1] };

@@ -7,21 +7,24 @@
 //!    a list, [`choose`] keeps the candidates of the key with the best [`Reason`].
 
 mod labels;
+pub(super) mod stable;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skald_diagnosis::identify::{Content, RunFile, join_task_files, short_names};
+use skald_formats::job_facts;
 use skald_logql::Expr;
 use skald_logql::syntax::quote;
-use skald_model::{Error, Labels, Result, SummarySpec};
+use skald_model::{Error, Labels, MatchOp, Result, SummarySpec, TimeRange};
 use skald_patterns::{Extent, Summary};
 use skald_rpc::tasks::StreamStats;
 
+pub(super) use self::labels::is_too_large;
 use super::candidate::{
-    Candidate, FILENAME, JOB_NAME, NAMESPACE, PROCESS_KEYS, Process, RANK, SERVICE, Source, process_labels,
-    run_file,
+    CLUSTER, Candidate, FILENAME, JOB_ID, JOB_NAME, NAMESPACE, PROCESS_KEYS, Process, RANK, SERVICE, Source,
+    any_of, facts_matcher, is_facts, process_labels, qualifier, run_file,
 };
 use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection, Summaries};
@@ -29,7 +32,7 @@ use crate::{Analyzer, Selection, Summaries};
 /// Keys that name a run, as a label, as structured metadata or in the line. Earlier ones take precedence.
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];
 /// Labels by which schedulers name a job.
-const JOB_KEYS: [&str; 4] = ["job_id", JOB_NAME, "k8s_job_name", FILENAME];
+const JOB_KEYS: [&str; 4] = [JOB_ID, JOB_NAME, "k8s_job_name", FILENAME];
 /// Labels that may name a job, but that long-running services have too.
 const FALLBACK_KEYS: [&str; 3] = ["job", "pod", SERVICE];
 /// The label `job` of `skald push`.
@@ -91,7 +94,7 @@ pub(super) async fn run(
         None => [ID_KEYS, JOB_KEYS].concat(),
     };
     run_labels.retain(|key| labels.iter().any(|label| label == key));
-    if !run_labels.is_empty() && labels::is_too_large(analyzer, selection).await {
+    if !run_labels.is_empty() && is_too_large(analyzer, selection).await {
         let labeled = labels::discover(analyzer, selection, &run_labels, wanted).await?;
         if !labeled.runs.is_empty() {
             return Ok(labeled);
@@ -176,6 +179,7 @@ impl Scan {
             &groups(&self.parsed.groups),
         );
         find_stream_labels(&mut runs, &self.streams);
+        find_facts_of_pods(&mut runs, &self.streams);
         // A `filename` in structured metadata is not the path of a log, unless it is a scheduler's, as with Airflow.
         runs.retain(|run| {
             run.key != FILENAME || run.selects_streams || run.files.values().any(|file| file.is_scheduled)
@@ -193,8 +197,12 @@ impl Scan {
 }
 
 fn spec(keys: &[String]) -> SummarySpec {
-    let names: BTreeSet<_> =
-        keys.iter().map(String::as_str).chain(PROCESS_KEYS).chain([RANK, LEVEL, NAMESPACE]).collect();
+    let names: BTreeSet<_> = keys
+        .iter()
+        .map(String::as_str)
+        .chain(PROCESS_KEYS)
+        .chain([RANK, LEVEL, NAMESPACE, CLUSTER, job_facts::LABEL])
+        .collect();
     SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() }
 }
 
@@ -259,10 +267,14 @@ fn group_by_key(key: &str, stored: &[Group<'_>], parsed: &[Group<'_>]) -> Vec<Ca
 
 /// See [`Candidate::value`].
 fn stored_id<'a>(key: &str, labels: &'a Labels, file: Option<&'a RunFile>) -> Option<Cow<'a, str>> {
-    Some(match key {
-        FILENAME => file.filter(|file| is_log(file))?.run.as_str().into(),
-        JOB_NAME => format!("{}/{}", labels.get(NAMESPACE).unwrap_or_default(), labels.get(key)?).into(),
-        _ => labels.get(key)?.into(),
+    if key == FILENAME {
+        return Some(file.filter(|file| is_log(file))?.run.as_str().into());
+    }
+
+    let name = labels.get(key)?;
+    Some(match qualifier(key) {
+        Some(qualifier) => format!("{}/{name}", labels.get(qualifier).unwrap_or_default()).into(),
+        None => name.into(),
     })
 }
 
@@ -309,8 +321,33 @@ fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
     }
 }
 
-/// Shortens the IDs that are file paths or `NAMESPACE/NAME`, as far as they stay unique.
-fn shorten_paths(runs: &mut [Candidate]) {
+/// Gives the runs whose ID is only in their lines the facts of their pods.
+fn find_facts_of_pods(runs: &mut [Candidate], streams: &[StreamStats]) {
+    let facts = streams.iter().map(|stream| &stream.labels).filter(|labels| is_facts(labels));
+    let pods: BTreeSet<_> =
+        facts.filter_map(|labels| Some([labels.get("job")?, labels.get("pod")?])).collect();
+
+    for run in runs.iter_mut().filter(|run| !run.is_label) {
+        let own = run.processes.keys().map(Process::job_and_pod).filter(|pod| pods.contains(pod));
+        let (jobs, pods): (BTreeSet<_>, BTreeSet<_>) = own.map(|[job, pod]| (job, pod)).unzip();
+        if !pods.is_empty() {
+            let matchers = [any_of("job", &jobs), any_of("pod", &pods), facts_matcher(MatchOp::Equal)];
+            run.facts_selector = Some(format!("{{{}}}", matchers.join(", ")));
+        }
+    }
+}
+
+/// Returns the part of `stream` that is within `range`. It may count lines outside.
+fn stream_extent(stream: &StreamStats, range: TimeRange) -> Extent {
+    Extent {
+        lines: stream.entries,
+        first: stream.min_ts.max(range.start),
+        last: stream.max_ts.min(range.end - 1),
+    }
+}
+
+/// Shortens the IDs that are file paths or `QUALIFIER/NAME`, as far as they stay unique.
+pub(super) fn shorten_paths(runs: &mut [Candidate]) {
     let paths: Vec<_> = runs.iter().filter(|run| run.key == FILENAME).map(|run| run.id.as_str()).collect();
     let names: Vec<_> = short_names(&paths).into_iter().map(str::to_owned).collect();
     for (run, name) in runs.iter_mut().filter(|run| run.key == FILENAME).zip(names) {
@@ -318,11 +355,11 @@ fn shorten_paths(runs: &mut [Candidate]) {
     }
 
     let mut namesakes = BTreeMap::<_, Vec<_>>::new();
-    for run in runs.iter_mut().filter(|run| run.key == JOB_NAME) {
+    for run in runs.iter_mut().filter(|run| qualifier(&run.key).is_some()) {
         let (_, name) = run.value.split_once('/').unwrap_or_default();
-        namesakes.entry(name.to_owned()).or_default().push(run);
+        namesakes.entry((run.key.clone(), name.to_owned())).or_default().push(run);
     }
-    for (name, mut jobs) in namesakes {
+    for ((_, name), mut jobs) in namesakes {
         if let [only] = &mut jobs[..] {
             only.id = name;
         }
@@ -334,23 +371,34 @@ fn shorten_paths(runs: &mut [Candidate]) {
 fn choose(candidates: Vec<Candidate>, labels: &[String]) -> Vec<Candidate> {
     let neighbors = Neighbors::new(&candidates);
     let reasons: Vec<_> = candidates.iter().map(|run| neighbors.reason(run, labels)).collect();
-    let mut ranked: Vec<_> =
+    let ranked: Vec<_> =
         reasons.into_iter().zip(candidates).filter_map(|(reason, run)| Some((reason?, run))).collect();
+    let has_better = ranked.iter().any(|(reason, _)| *reason < Reason::Fallback);
+
+    let runs = ranked.into_iter().filter(|(reason, run)| {
+        *reason < Reason::Fallback
+            || !run.ranks.is_empty()
+            || ((has_users_files(run) || !has_better) && run.key != SERVICE)
+    });
+    claim_processes(runs.collect()).into_iter().map(|(_, run)| run).collect()
+}
+
+fn has_users_files(run: &Candidate) -> bool {
+    !run.files.is_empty() && !run.files.values().any(RunFile::is_system_log)
+}
+
+/// Drops the runs that share a process with one of another key and a better reason.
+fn claim_processes(mut ranked: Vec<(Reason, Candidate)>) -> Vec<(Reason, Candidate)> {
     ranked.sort_by_key(|(reason, _)| *reason);
-    let has_better = ranked.first().is_some_and(|(reason, _)| *reason < Reason::Fallback);
 
     let mut chosen = Vec::new();
     // The key that has claimed each process. Candidates of other keys cannot use that process.
     let mut keys = BTreeMap::<Process, String>::new();
     for (reason, run) in ranked {
-        let has_users_files = !run.files.is_empty() && !run.files.values().any(RunFile::is_system_log);
-        let is_run = reason < Reason::Fallback
-            || !run.ranks.is_empty()
-            || ((has_users_files || !has_better) && run.key != SERVICE);
         let is_free = run.processes.keys().all(|process| keys.get(process).is_none_or(|key| *key == run.key));
-        if is_run && is_free {
+        if is_free {
             keys.extend(run.processes.keys().map(|process| (process.clone(), run.key.clone())));
-            chosen.push(run);
+            chosen.push((reason, run));
         }
     }
     chosen
@@ -404,7 +452,7 @@ impl<'a> Neighbors<'a> {
         let named_lines: u64 = run.processes.keys().filter_map(|process| self.named_lines.get(process)).sum();
         if !JOB_KEYS.contains(&key)
             || !labels.contains(&run.key)
-            || named_lines * MAX_LINES_PER_ID >= run.extent.lines
+            || named_lines * MAX_LINES_PER_ID >= run.own_extent().lines
         {
             return Some(Reason::Fallback);
         }

@@ -9,15 +9,16 @@
 //! A suspected hang is then checked against the run's earlier pauses, and a failure against the kernel logs of its nodes.
 
 mod collected;
+pub(super) mod job;
 mod kernel;
 
-use skald_diagnosis::{Category, Diagnosis, Facts, Heartbeats, Job, NAN_PATTERN, Status, has_nan};
+use skald_diagnosis::{Category, Diagnosis, Facts, Heartbeats, Job, NAN_PATTERN, Run, Status, has_nan};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt};
 use skald_model::{Direction, Result, TimeRange, Timestamp};
 
 use self::collected::Collected;
-use super::candidate::{Candidate, Scope};
+use super::candidate::Candidate;
 use crate::patterns::LEVEL;
 use crate::{Analyzer, Selection};
 
@@ -51,7 +52,10 @@ pub(super) enum Depth {
 pub(super) struct Reader<'a> {
     pub(super) analyzer: &'a Analyzer,
     pub(super) run: &'a Candidate,
-    pub(super) scope: &'a Scope,
+    /// Its lines, and those of its processes that name no run, without the scheduler's facts.
+    pub(super) context: &'a Selection,
+    /// Whether only the lines with its ID count as its own.
+    pub(super) counts_named_lines: bool,
     pub(super) depth: Depth,
     pub(super) now: Timestamp,
 }
@@ -60,6 +64,8 @@ pub(super) struct Reader<'a> {
 pub(super) struct Examined {
     pub(super) collected: Collected,
     pub(super) diagnosis: Diagnosis,
+    /// The run as it was diagnosed before a kernel log changed its cause, if one did.
+    pub(super) without_kernel: Option<Run>,
 }
 
 /// A query for more lines.
@@ -69,27 +75,45 @@ struct Read {
     limit: usize,
 }
 
+impl Examined {
+    /// Returns the run, without its name and queries.
+    pub(super) fn to_run(&self) -> Run {
+        self.diagnosis.to_run(&self.collected.evidence)
+    }
+}
+
 impl Reader<'_> {
-    /// Collects the evidence of the run and diagnoses it. `job` is its state in the scheduler's accounting.
-    pub(super) async fn examine(&self, job: Option<&Job>) -> Result<Examined> {
+    /// Collects the evidence of the run and diagnoses it. `job` is what its scheduler says.
+    pub(super) async fn examine(&self, job: Option<Job>) -> Result<Examined> {
         let mut examined = self.examine_lines(job).await?;
         if examined.diagnosis.depends_on_rhythm() {
-            let times = self.analyzer.active_minutes(&self.scope.context).await?;
+            let times = self.analyzer.active_minutes(self.context).await?;
             examined.collected.evidence.set_rhythm(times);
             examined = self.diagnose(examined.collected).await?;
         }
 
-        if let Err(error) = kernel::consult(self.analyzer, &mut examined.diagnosis).await {
-            examined.collected.warnings.push(format!("failed to search the kernel logs: {}", error.message));
+        match kernel::search(self.analyzer, &examined.diagnosis).await {
+            Ok(lines) if lines.is_empty() => {}
+            Ok(lines) => {
+                let own = examined.to_run();
+                examined.diagnosis.add_kernel_log(&lines);
+                examined.without_kernel = examined.diagnosis.kernel_fault.is_some().then_some(own);
+            }
+            Err(error) => {
+                examined
+                    .collected
+                    .warnings
+                    .push(format!("failed to search the kernel logs: {}", error.message));
+            }
         }
         Ok(examined)
     }
 
-    async fn examine_lines(&self, job: Option<&Job>) -> Result<Examined> {
+    async fn examine_lines(&self, job: Option<Job>) -> Result<Examined> {
         let mut collected = self.count_and_read_tail().await?;
         collected.reserve().await?;
         if let Some(job) = job {
-            collected.evidence.add_job(job, self.run.extent.last);
+            collected.evidence.add_job(job, self.run.own_extent().last);
         }
         if collected.is_complete {
             return self.diagnose(collected).await;
@@ -98,7 +122,7 @@ impl Reader<'_> {
         self.read_heads(&mut collected).await?;
         let reads = self.first_reads(&mut collected);
         let collected = self.read(collected, reads).await?;
-        let Examined { collected, diagnosis } = self.diagnose(collected).await?;
+        let Examined { collected, diagnosis, .. } = self.diagnose(collected).await?;
 
         let mut reads = self.worker_reads(&collected, &diagnosis);
         match diagnosis.status {
@@ -111,18 +135,18 @@ impl Reader<'_> {
         let known_lines = collected.evidence.lines.len();
         let collected = self.read(collected, reads).await?;
         if collected.evidence.lines.len() == known_lines {
-            return Ok(Examined { collected, diagnosis });
+            return Ok(Examined { collected, diagnosis, without_kernel: None });
         }
         self.diagnose(collected).await
     }
 
     async fn count_and_read_tail(&self) -> Result<Collected> {
-        let context = &self.scope.context;
-        let limit = self.tail_length(self.run.extent.lines);
+        let context = self.context;
+        let limit = self.tail_length(self.run.output.lines);
         let mut tail = self.analyzer.entries(context, Direction::Backward, limit).await?;
         tail.reverse();
 
-        let only_named = (self.scope.query != context.query).then(|| self.run.key.clone());
+        let only_named = self.counts_named_lines.then(|| self.run.key.clone());
         let memory = self.analyzer.memory.new_tenant_reservation(&self.analyzer.tenant);
         let mut collected = Collected::new(self.run, only_named, &tail, memory);
         collected.is_complete = tail.len() < limit;
@@ -147,7 +171,7 @@ impl Reader<'_> {
 
     /// Returns how many of `lines` to read from the end. If their head and tail would meet, one query reads all.
     fn tail_length(&self, lines: u64) -> usize {
-        let ranks = self.run.ranks.len().max(self.run.processes.len());
+        let ranks = self.run.ranks.len().max(self.run.known_ranks).max(self.run.processes.len());
         let tail = LONG_TAIL_LINES.min(TAIL_LINES + RANK_LINES * ranks);
         let whole = tail + Facts::HEAD_LINES;
         if lines < whole as u64 { whole } else { tail }
@@ -157,7 +181,7 @@ impl Reader<'_> {
         let mut sources = collected.sources();
         sources.retain(|source| source.extent.lines >= self.tail_length(source.extent.lines) as u64);
         for source in sources.iter().take(MAX_HEADS) {
-            let selection = self.scope.context.with_stages(&source.filter);
+            let selection = self.context.with_stages(&source.filter);
             let entries = self.analyzer.entries(&selection, Direction::Forward, Facts::HEAD_LINES).await?;
             collected.add_head(&entries);
             collected.reserve().await?;
@@ -167,7 +191,7 @@ impl Reader<'_> {
 
     /// Plans to read the end of each source, the errors, and the first NaN.
     fn first_reads(&self, collected: &mut Collected) -> Vec<Read> {
-        let context = &self.scope.context;
+        let context = self.context;
         let mut reads = self.source_tail_reads(collected);
         reads.extend(self.error_read(collected));
 
@@ -190,7 +214,7 @@ impl Reader<'_> {
         let mut reads = Vec::new();
         for source in sources.iter().take(MAX_SOURCES) {
             if source.extent.first < collected.tail_start {
-                let selection = self.scope.context.with_stages(&source.filter);
+                let selection = self.context.with_stages(&source.filter);
                 reads.push(Read::last(self.tail_length(source.extent.lines), selection));
             }
         }
@@ -210,12 +234,12 @@ impl Reader<'_> {
             return None;
         }
         let filter = format!(r#"| {LEVEL}=~"error|critical|fatal""#);
-        Some(Read::last(ERROR_LINES, self.scope.context.with_stages(&filter)))
+        Some(Read::last(ERROR_LINES, self.context.with_stages(&filter)))
     }
 
     /// Plans to read the last lines of the workers that stopped before the tail, and those around the cause.
     fn worker_reads(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
-        let context = &self.scope.context;
+        let context = self.context;
         let workers = &diagnosis.workers;
         let mut ends: Vec<_> = workers.iter().map(|(id, stats)| (stats.extent.last, id)).collect();
         ends.retain(|(last, _)| (context.range.start..collected.tail_start).contains(last));
@@ -246,7 +270,7 @@ impl Reader<'_> {
             return Vec::new();
         }
 
-        let Selection { query, range } = &self.scope.context;
+        let Selection { query, range } = self.context;
         let before = Selection { query: query.clone(), range: TimeRange::new(range.start, time) };
         let after = Selection { query: query.clone(), range: TimeRange::new(time, range.end) };
         vec![Read::last(WORKER_LINES, before), Read::first(TAIL_LINES, after)]
@@ -259,7 +283,7 @@ impl Reader<'_> {
             return Vec::new();
         }
         let filters: Vec<_> = heartbeats.patterns().map(|pattern| format!("!~ {}", quote(pattern))).collect();
-        let work = self.scope.context.with_stages(&filters.join(" "));
+        let work = self.context.with_stages(&filters.join(" "));
 
         let mut reads = vec![Read::last(TAIL_LINES, work.clone())];
         for (id, stats) in &diagnosis.workers {
@@ -287,7 +311,7 @@ impl Reader<'_> {
         if !may_be_displaced {
             return None;
         }
-        Some(Read::last(LONG_TAIL_LINES, self.scope.context.with_stages(&collected::source_filter(source))))
+        Some(Read::last(LONG_TAIL_LINES, self.context.with_stages(&collected::source_filter(source))))
     }
 
     async fn read(&self, mut collected: Collected, reads: Vec<Read>) -> Result<Collected> {
@@ -323,7 +347,7 @@ impl Reader<'_> {
                     evidence.heartbeats = Heartbeats::new(&evidence.lines);
                 }
                 let diagnosis = evidence.diagnose(now);
-                Ok(Examined { collected, diagnosis })
+                Ok(Examined { collected, diagnosis, without_kernel: None })
             })
             .await
     }

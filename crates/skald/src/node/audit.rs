@@ -12,6 +12,8 @@ use skald_model::TenantLimits;
 use skald_runtime::{Clock, Tasks};
 use skald_server_config::Config;
 
+use super::internal_distributor;
+
 /// How long shutdown waits for acknowledged events to reach their remaining replicas.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -31,16 +33,7 @@ impl Audit {
         registry: &Registry,
     ) -> Result<Self> {
         let rate_limit = config.audit.account_rate_limit;
-        let config = skald_distributor::Config {
-            stream_cache_bytes: 1 << 20,
-            hedge_after: config.distributor.hedge_after,
-            write_through: config.distributor.write_through,
-            max_background_bytes: 4 << 20,
-        };
-
-        // The metrics are not exported, because their names would collide with those of the distributor role.
-        let distributor =
-            Distributor::new(&config, clock.clone(), limits.clone(), topology.clone(), &Registry::new())?;
+        let distributor = internal_distributor::create(&config.distributor, clock, limits, topology)?;
         let distributor = Arc::new(distributor);
 
         let log = AuditLog::start(distributor.clone(), rate_limit, tasks, registry)?;

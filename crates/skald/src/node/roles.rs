@@ -114,7 +114,10 @@ impl Roles {
             )
             .await?;
         starter
-            .add(Role::Ruler, ruler::create(ruler, ruler_storage, no_auth_tenant, only_tenant, context))
+            .add(
+                Role::Ruler,
+                ruler::create(ruler, ruler_storage, distributor, no_auth_tenant, only_tenant, context),
+            )
             .await?;
         Ok(starter.roles)
     }

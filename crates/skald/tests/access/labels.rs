@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio_tungstenite::tungstenite::client::{IntoClientRequest as _, client};
 
 use super::{token, url};
-use crate::support::{Server, WAIT_TIMEOUT, now, url_encode};
+use crate::support::{Server, WAIT_TIMEOUT, now, poll_until, url_encode};
 
 /// Occurs in the label names, label values, field names and lines of hidden streams, and in no request.
 const CANARY: &str = "canary";
@@ -105,6 +105,7 @@ fn every_read_route_responds_as_if_hidden_streams_did_not_exist() {
                 ("time", &end),
                 ("run", "r1"),
                 ("text", "x"),
+                ("group_by", "node"),
             ];
             let request = url(&path.replace("{name}", name), &parameters);
             let get = |account| {
@@ -320,4 +321,37 @@ fn header_is_enforced_without_authentication_or_refused() {
         let response = server.get_with_headers(&request, &[(HEADER, &policy)]);
         assert_eq!((response.0, response.1.contains(CANARY)), (status, false), "{}", response.1);
     }
+}
+
+#[test]
+fn events_quote_only_what_the_reader_may_see() {
+    let (_dir, server) = Server::with_accounts(&ACCOUNTS, &["--set=ruler.run_monitor_interval=100ms"]);
+    let time = now() - 20 * SECOND;
+    let stream =
+        |labels: Value, line: &str| json!({ "stream": labels, "values": [[time.to_string(), line]] });
+    let facts = json!({ "job": "1", "state": "FAILED", "nodes": "gpu1" }).to_string();
+    let streams = [
+        stream(
+            json!({ "host": "gpu1" }),
+            &format!("NVRM: Xid (PCI:0000:3b:00): 79, pid=7, name={CANARY}, GPU has fallen off the bus."),
+        ),
+        stream(json!({ "ns": "a", "job_id": "1", "stream": "scheduler" }), &facts),
+        stream(json!({ "ns": "a", "job_id": "1" }), "RuntimeError: CUDA error: unspecified launch failure"),
+        // A run of which the reader sees a part, and one that is hidden.
+        stream(json!({ "ns": "b", "app": "web", "job_id": "2" }), "step=1"),
+        stream(json!({ "ns": "b", "app": "db", "job_id": "2" }), &format!("RuntimeError: {CANARY}")),
+        stream(json!({ "ns": "c", "job_id": CANARY }), "RuntimeError: hidden"),
+    ];
+    let body = json!({ "streams": streams }).to_string();
+    assert_eq!(server.send_as("owner", "POST", "/loki/api/v1/push", &[JSON], Some(&body)).0, 204);
+
+    let events = |account| {
+        server.get_as(account, &url("/api/v1/entries", &[("query", r#"{__event__=~".+"} |= "ended""#)])).1
+    };
+    poll_until(|| events("owner").lines().count() == 3, || events("owner"));
+    assert!(events("owner").contains("Xid 79"), "{}", events("owner"));
+
+    let visible = events("team");
+    assert!(visible.lines().count() == 1 && visible.contains("launch failure"), "{visible}");
+    assert!(!visible.contains(CANARY) && !visible.contains("Xid"), "{visible}");
 }

@@ -6,12 +6,11 @@ use std::cmp::Reverse;
 use rustc_hash::FxHashMap;
 use skald_logql::syntax::quote;
 use skald_model::{Labels, Result, TimeRange, Timestamp};
-use skald_patterns::Extent;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 use skald_rpc::tasks::StreamStats;
 
-use super::{Discovery, PUSHED_JOB, Wanted, is_log, shorten_paths, stored_id};
-use crate::runs::candidate::{Candidate, FILENAME, JOB_NAME, SERVICE, add_matcher, run_file};
+use super::{Discovery, PUSHED_JOB, Wanted, is_log, shorten_paths, stored_id, stream_extent};
+use crate::runs::candidate::{Candidate, FILENAME, SERVICE, add_matcher, qualifier, run_file};
 use crate::{Analyzer, Selection};
 
 /// Reading more than this takes a querier most of the default query timeout.
@@ -29,7 +28,12 @@ struct LabeledRun<'a> {
 
 /// Returns `true` if `selection` is a plain stream selector with more than [`MAX_SCANNED_BYTES`] or
 /// [`MAX_SCANNED_BLOCKS`].
-pub(super) async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> bool {
+pub(crate) async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> bool {
+    exceeds(analyzer, selection, MAX_SCANNED_BYTES).await
+}
+
+/// Like [`is_too_large`], with another limit of bytes.
+pub(super) async fn exceeds(analyzer: &Analyzer, selection: &Selection, max_bytes: u64) -> bool {
     if !selection.query.trim_end().ends_with('}') {
         return false;
     }
@@ -54,7 +58,7 @@ pub(super) async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> 
     };
 
     let bytes: f64 = names.iter().flat_map(|name| &name.samples).map(|(_, bytes)| bytes).sum();
-    bytes as u64 > MAX_SCANNED_BYTES || stats.blocks > MAX_SCANNED_BLOCKS
+    bytes as u64 > max_bytes || stats.blocks > MAX_SCANNED_BLOCKS
 }
 
 /// Finds the runs that one of the stream labels `keys` identifies. Earlier keys take precedence.
@@ -90,7 +94,9 @@ fn condition(key: &str, wanted: Wanted<'_>) -> String {
     }
     match wanted {
         Wanted::Newest(_) => format!(r#"{key}!="""#),
-        Wanted::Id(id) if key == JOB_NAME => format!("{key}={}", quote(id.rsplit('/').next().unwrap_or(id))),
+        Wanted::Id(id) if qualifier(key).is_some() => {
+            format!("{key}={}", quote(id.rsplit('/').next().unwrap_or(id)))
+        }
         Wanted::Id(id) => format!("{key}={}", quote(id)),
     }
 }
@@ -131,12 +137,7 @@ impl LabeledRun<'_> {
         run.is_label = true;
         run.selects_streams = true;
         for stream in &self.streams {
-            let extent = Extent {
-                lines: stream.entries,
-                first: stream.min_ts.max(range.start),
-                last: stream.max_ts.min(range.end - 1),
-            };
-            run.add(&stream.labels, run_file(&stream.labels).as_ref(), extent);
+            run.add(&stream.labels, run_file(&stream.labels).as_ref(), stream_extent(stream, range));
         }
         run
     }

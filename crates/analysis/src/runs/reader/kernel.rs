@@ -18,9 +18,9 @@ const MAX_LINES: usize = 500;
 const NO_WORKLOAD: &str =
     r#"pod="", k8s_pod_name="", container="", container_name="", run_id="", job_id="", job_name="""#;
 
-/// Adds to `diagnosis` what the kernels logged when the run failed or hung.
-pub(super) async fn consult(analyzer: &Analyzer, diagnosis: &mut Diagnosis) -> Result<()> {
-    let Some(range) = diagnosis.kernel_range() else { return Ok(()) };
+/// Returns what the kernels logged when the run failed or hung.
+pub(super) async fn search(analyzer: &Analyzer, diagnosis: &Diagnosis) -> Result<Vec<KernelLine>> {
+    let Some(range) = diagnosis.kernel_range() else { return Ok(Vec::new()) };
     let labels = analyzer.frontend.label_names(analyzer.metadata_request(range, Vec::new())).await?;
     let hosts = quote(&host_pattern(diagnosis));
     let keywords = KEYWORDS.map(quote).join(" or ");
@@ -35,8 +35,7 @@ pub(super) async fn consult(analyzer: &Analyzer, diagnosis: &mut Diagnosis) -> R
     }
 
     lines.retain(|line| diagnosis.nodes.contains(&line.node));
-    diagnosis.add_kernel_log(&lines);
-    Ok(())
+    Ok(lines)
 }
 
 fn host_pattern(diagnosis: &Diagnosis) -> String {

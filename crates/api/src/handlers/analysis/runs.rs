@@ -2,7 +2,7 @@
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
-use skald_analysis::runs;
+use skald_analysis::{GroupBy, runs};
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_model::label_text::is_sanitized_name;
 
@@ -39,6 +39,22 @@ pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerR
             Ok((headers, runs::to_prometheus(&list)).into_response())
         }
     }
+}
+
+/// `GET` and `POST /api/v1/runs/summary`
+pub(crate) async fn summary(state: QueryState, request: RequestContext) -> HandlerResult {
+    let request = AnalysisRequest::new(&state, &request)?;
+    let selection = request.selection().await?;
+    let by = key(&request)?;
+    let group_by = match request.params.first("group_by") {
+        "node" => GroupBy::Node,
+        "owner" => GroupBy::Owner,
+        "category" => GroupBy::Category,
+        other => return Err(invalid("group_by", format!("expected node, owner or category, got {other:?}"))),
+    };
+
+    let summary = runs::summarize(&request.analyzer, &selection, by, group_by, request.now).await?;
+    request.responder().json(summary).await
 }
 
 /// `GET` and `POST /api/v1/runs/diagnosis`

@@ -1,27 +1,31 @@
-//! Wires up the ruler, which evaluates alerting and recording rules.
+//! Wires up the ruler, which evaluates alerting and recording rules, and the monitor of runs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
 use prometheus::Registry;
 use skald_cluster::Ownership;
 use skald_model::TenantId;
+use skald_monitor::Monitor;
 use skald_ruler::store::{BucketRuleStore, KubernetesRuleWatcher, LocalRuleStore, RuleStore};
 use skald_ruler::{Config, Dependencies, FrontendQueryClient, KubernetesConfig, Ruler};
-use skald_server_config::RulerStorage;
+use skald_server_config::{DistributorSection, RulerStorage};
 use skald_storage::notice::DeletedTenant;
 use skald_storage::store;
 
 use super::compactor::sanitize_file_name;
 use super::{Role, RoleHandles, RunningRole};
 use crate::node::context::NodeContext;
+use crate::node::internal_distributor;
 
 /// Starts the ruler, which queries the frontends in the cluster view, possibly including the local one.
 /// `only_tenant` is set unless the server has several tenants.
 pub(super) async fn create(
     config: &Config,
     storage: &RulerStorage,
+    distributor: &DistributorSection,
     no_auth_tenant: &str,
     only_tenant: Option<String>,
     context: &NodeContext,
@@ -41,7 +45,27 @@ pub(super) async fn create(
 
     let ruler = Ruler::new(config, dependencies, &context.tasks, &context.registry)?;
     ruler.start(&context.tasks);
+    if !config.run_monitor_interval.is_zero() {
+        start_monitor(config.run_monitor_interval, distributor, context)?;
+    }
     Ok(ruler)
+}
+
+fn start_monitor(interval: Duration, section: &DistributorSection, context: &NodeContext) -> Result<()> {
+    let distributor =
+        internal_distributor::create(section, &context.clock, &context.limits, &context.topology)?
+            .for_events();
+    let dependencies = skald_monitor::Dependencies {
+        clock: context.clock.clone(),
+        topology: context.topology.clone(),
+        ownership: Ownership::new(context.topology.clone(), Role::Ruler, context.member_name().to_owned()),
+        catalog: context.catalog.clone(),
+        deletes: context.deletes.clone(),
+        distributor: Arc::new(distributor),
+        query_memory: context.query_memory.clone(),
+    };
+    Monitor::new(interval, dependencies, &context.registry)?.start(&context.tasks);
+    Ok(())
 }
 
 #[async_trait]

@@ -1,0 +1,240 @@
+//! The lines that the monitor writes, and how they are read back. `docs/analyses.md` describes them for users.
+//!
+//! | Stream | Line | Written |
+//! |---|---|---|
+//! | `{__event__="run", …}` | [`RunEvent`] | When the state of a run changes |
+//! | `{__event__="run_status", …}` | [`RunEvent`] | Each [`STATUS_INTERVAL`], for each run that has not ended |
+//! | `{__event__="run_monitor"}` | [`Progress`] | At least each [`STATUS_INTERVAL`] in which the tenant got logs, once it has had a run |
+
+pub(super) mod history;
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skald_diagnosis::{Run, Status};
+use skald_logql::syntax::quote;
+use skald_model::time::{SECOND, TimestampExt as _};
+use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp, events};
+
+use super::watch::{Locator, RunKey};
+use crate::{Analyzer, Selection};
+
+/// How often the state of an unfinished run is repeated. Whoever looks for such runs need not read further back.
+pub const STATUS_INTERVAL: Duration = Duration::from_hours(1);
+/// [`STATUS_INTERVAL`], with time for the monitor to be late.
+pub const STATUS_VALIDITY: Duration = Duration::from_mins(70);
+/// How far back the monitor's progress is looked for.
+const PROGRESS_LOOKBACK: Duration = Duration::from_hours(7 * 24);
+const PAGE_EVENTS: usize = 10_000;
+
+/// What has happened to a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EventKind {
+    /// It has its first line.
+    Started,
+    /// It hangs.
+    Stalled,
+    /// It runs again, after a hang or after its end.
+    Resumed,
+    /// Its loss is no longer finite.
+    Diverged,
+    /// It has ended, with any status.
+    Ended,
+    /// More is known about how it ended.
+    Revised,
+    /// Nothing, for an hour.
+    Ongoing,
+}
+
+/// The state of a run after a change.
+#[derive(Clone, Debug)]
+pub struct RunEvent {
+    /// The timestamp of the entry.
+    pub time: Timestamp,
+    /// The change.
+    pub kind: EventKind,
+    /// Identifies and finds the run.
+    pub locator: Locator,
+    /// The run, without its settings.
+    pub run: Run,
+}
+
+/// The fields of an event other than those of its run.
+#[derive(Serialize, Deserialize)]
+struct Header {
+    event: EventKind,
+    level: String,
+    /// See [`RunKey::run`].
+    run: String,
+    /// `first` in Unix seconds, which LogQL can compare.
+    first_second: i64,
+    locator: String,
+}
+
+/// How far the monitor has got in a tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    /// Logs that had arrived by this time were seen.
+    pub seen_until: Timestamp,
+    /// Older logs were examined only if they arrived late.
+    pub history_start: Timestamp,
+    /// The start and end of each time range that is yet to be examined.
+    pub backlog: Vec<[Timestamp; 2]>,
+    /// The time of the last delete request whose erased events are written again or in the backlog.
+    pub deletes_until: Timestamp,
+}
+
+/// Reads events page by page, newest first.
+pub struct EventReader<'a> {
+    analyzer: &'a Analyzer,
+    /// What is left to read.
+    selection: Selection,
+}
+
+impl EventKind {
+    /// Returns `true` if the run has ended as of such an event.
+    pub fn is_final(self) -> bool {
+        matches!(self, Self::Ended | Self::Revised)
+    }
+}
+
+impl fmt::Display for EventKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl RunEvent {
+    /// Returns the event as a JSON object.
+    pub fn to_line(&self) -> String {
+        #[derive(Serialize)]
+        struct Line<'a> {
+            #[serde(flatten)]
+            header: Header,
+            #[serde(flatten)]
+            run: &'a Run,
+        }
+
+        let level = match self.run.status {
+            Status::Failed | Status::Diverged => "error",
+            Status::Stalled => "warn",
+            _ => "info",
+        };
+        let header = Header {
+            event: self.kind,
+            level: level.to_owned(),
+            run: self.locator.key.run.clone(),
+            first_second: self.locator.first.div_euclid(SECOND),
+            locator: self.locator.query.clone(),
+        };
+        serde_json::to_string(&Line { header, run: &self.run }).expect("a run is serializable")
+    }
+
+    /// Reads an entry, or returns `None` if a later release wrote a kind of event that this one does not know.
+    pub fn parse(time: Timestamp, line: &[u8]) -> Option<Self> {
+        let header: Header = serde_json::from_slice(line).ok()?;
+        let run: Run = serde_json::from_slice(line).ok()?;
+        let locator = Locator {
+            key: RunKey { by: run.by.clone(), run: header.run },
+            query: header.locator,
+            first: header.first_second.saturating_mul(SECOND),
+            last: run.last.0,
+            ranks: run.ranks,
+        };
+        Some(Self { time, kind: header.event, locator, run })
+    }
+
+    /// Returns the latest event of the run `key` in `range`.
+    ///
+    /// # Errors
+    /// See [`Analyzer::summarize`].
+    pub async fn latest(analyzer: &Analyzer, key: &RunKey, range: TimeRange) -> Result<Option<Self>> {
+        let fields = [("run", &key.run), ("by", &key.by)];
+        let filters = fields.map(|(name, value)| {
+            format!("|= {}", quote(&format!(r#""{name}":{}"#, serde_json::json!(value))))
+        });
+        let selection =
+            Selection { query: format!("{} {}", selector(Kinds::All, &[]), filters.join(" ")), range };
+
+        let entries = analyzer.entries(&selection, Direction::Backward, 1).await?;
+        Ok(entries.first().and_then(|entry| Self::parse(entry.timestamp, &entry.line)))
+    }
+}
+
+impl Progress {
+    /// Returns the latest progress in the analyzer's tenant, whatever its label policy.
+    ///
+    /// # Errors
+    /// See [`Analyzer::summarize`].
+    pub async fn load(analyzer: &Analyzer, now: Timestamp) -> Result<Option<Self>> {
+        let selection = Selection {
+            query: format!("{{{}={}}}", events::LABEL, quote(events::RUN_MONITOR)),
+            range: TimeRange::new(now.minus(PROGRESS_LOOKBACK), now.plus(STATUS_INTERVAL)),
+        };
+        let entries = unrestricted(analyzer).entries(&selection, Direction::Backward, 1).await?;
+        Ok(entries.first().and_then(|entry| serde_json::from_slice(&entry.line).ok()))
+    }
+
+    /// Returns the progress as a JSON object.
+    pub fn to_line(&self) -> String {
+        serde_json::to_string(self).expect("numbers are serializable")
+    }
+}
+
+/// Which events of runs are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kinds {
+    /// Those of changes.
+    Changes,
+    /// Also the repeated states.
+    All,
+}
+
+impl<'a> EventReader<'a> {
+    /// Prepares to read the events in `range` whose labels satisfy the LogQL `matchers`.
+    pub fn new(analyzer: &'a Analyzer, kinds: Kinds, matchers: &[String], range: TimeRange) -> Self {
+        Self { analyzer, selection: Selection { query: selector(kinds, matchers), range } }
+    }
+
+    /// Returns the next events, or `None` after the last.
+    ///
+    /// # Errors
+    /// See [`Analyzer::summarize`].
+    pub async fn next_page(&mut self) -> Result<Option<Vec<RunEvent>>> {
+        self.next_page_of(PAGE_EVENTS).await
+    }
+
+    async fn next_page_of(&mut self, limit: usize) -> Result<Option<Vec<RunEvent>>> {
+        let entries = self.analyzer.entries(&self.selection, Direction::Backward, limit).await?;
+        let Some(oldest) = entries.last() else { return Ok(None) };
+        self.selection.range.end =
+            if entries.len() < limit { self.selection.range.start } else { oldest.timestamp };
+
+        self.analyzer
+            .compute(move |_| {
+                Ok(Some(
+                    entries
+                        .iter()
+                        .filter_map(|entry| RunEvent::parse(entry.timestamp, &entry.line))
+                        .collect(),
+                ))
+            })
+            .await
+    }
+}
+
+fn selector(kinds: Kinds, matchers: &[String]) -> String {
+    let mut all = vec![match kinds {
+        Kinds::Changes => format!(r#"{}="{}""#, events::LABEL, events::RUN),
+        Kinds::All => format!(r#"{}=~"{}|{}""#, events::LABEL, events::RUN, events::RUN_STATUS),
+    }];
+    all.extend_from_slice(matchers);
+    format!("{{{}}}", all.join(", "))
+}
+
+fn unrestricted(analyzer: &Analyzer) -> Analyzer {
+    Analyzer { policy: LabelPolicy::default(), ..analyzer.clone() }
+}

@@ -1,0 +1,93 @@
+//! Reads what the scheduler says about a run: the facts that the collector writes, or the output of `sacct`.
+
+use skald_diagnosis::{Accounting, Job};
+use skald_formats::job_facts::{JobFacts, REPEAT_INTERVAL, REPETITION_TEXT};
+use skald_logql::syntax::quote;
+use skald_model::time::TimestampExt as _;
+use skald_model::{Direction, LogEntry, Result, TimeRange};
+
+use crate::runs::candidate::{Candidate, FILENAME};
+use crate::{Analyzer, Selection};
+
+/// Selects the files that `sacct` has written.
+pub(crate) const ACCOUNTING_FILES: &str = r#"{filename=~".*sacct[^/]*"}"#;
+/// How many of the latest rows of the accounting are read for a list of runs.
+const ACCOUNTING_ROWS: usize = 50_000;
+/// How many are read for one run, and how many headers.
+const OWN_ROWS: usize = 100;
+/// How many of the latest lines of facts are read for each process.
+const FACTS_PER_PROCESS: usize = 16;
+/// The maximum number of changes of facts that are read.
+const MAX_CHANGES: usize = 10_000;
+
+/// Returns the job in the facts of `run` up to the end of `range`.
+pub(crate) async fn from_facts(
+    analyzer: &Analyzer,
+    run: &Candidate,
+    range: TimeRange,
+) -> Result<Option<Job>> {
+    let Some(query) = run.facts_query() else { return Ok(None) };
+    // The facts of a pod precede the first line with the ID of its run.
+    let range = TimeRange::new(run.extent.first.minus(REPEAT_INTERVAL), range.end);
+    let all = Selection { query, range };
+
+    let limit = MAX_CHANGES.min(FACTS_PER_PROCESS * run.processes.len());
+    let mut entries = analyzer.entries(&all, Direction::Backward, limit).await?;
+    if let Some(oldest) = entries.get(limit - 1) {
+        let mut changes = all.with_stages(&format!("!= {}", quote(REPETITION_TEXT)));
+        changes.range.end = oldest.timestamp;
+        entries.extend(analyzer.entries(&changes, Direction::Backward, MAX_CHANGES).await?);
+    }
+
+    analyzer
+        .compute(move |_| {
+            let oldest_first = entries.iter().rev();
+            Ok(Job::new(
+                oldest_first.filter_map(|entry| Some((entry.timestamp, JobFacts::parse(&entry.line)?))),
+            ))
+        })
+        .await
+}
+
+/// Reads the rows of the accounting in `range` that `runs` may need.
+pub(crate) async fn accounting(
+    analyzer: &Analyzer,
+    runs: &[&Candidate],
+    range: TimeRange,
+) -> Result<Accounting> {
+    let files = Selection { query: ACCOUNTING_FILES.to_owned(), range };
+    let mut jobs = runs.iter().filter(|run| run.facts_query().is_none()).filter_map(|run| run.only_job());
+
+    let rows = match (jobs.next(), jobs.next()) {
+        (None, _) => Vec::new(),
+        (Some(file), None) => own_rows(analyzer, &files, &Accounting::job_ids(file)).await?,
+        (Some(_), Some(_)) => analyzer.entries(&files, Direction::Backward, ACCOUNTING_ROWS).await?,
+    };
+    analyzer.compute(move |_| Ok(parse_accounting(&rows))).await
+}
+
+/// Returns the rows that have one of `ids`, and the headers before them, newest first.
+async fn own_rows(analyzer: &Analyzer, files: &Selection, ids: &[String]) -> Result<Vec<LogEntry>> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    // An ID has only digits and underscores.
+    let with_id = files.with_stages(&format!("|~ `(^|\\D)({})(\\D|$)`", ids.join("|")));
+    let mut rows = analyzer.entries(&with_id, Direction::Backward, OWN_ROWS).await?;
+    let Some(newest) = rows.first() else { return Ok(rows) };
+
+    let mut headers = files.with_stages(r#"|= "JobID""#);
+    headers.range.end = newest.timestamp.saturating_add(1);
+    let headers = analyzer.entries(&headers, Direction::Backward, OWN_ROWS).await?;
+    rows.extend(headers);
+    Ok(rows)
+}
+
+fn parse_accounting(newest_first: &[LogEntry]) -> Accounting {
+    let mut accounting = Accounting::default();
+    for row in newest_first.iter().rev() {
+        let path = row.labels.stream.get(FILENAME).unwrap_or_default();
+        accounting.add(path, &String::from_utf8_lossy(&row.line), row.timestamp);
+    }
+    accounting
+}

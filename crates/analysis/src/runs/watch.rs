@@ -1,0 +1,312 @@
+//! The reads of the monitor: which runs have lines in a time range, and what the state of one run is.
+//!
+//! The monitor keeps only a [`Locator`] for each run, and finds the run's streams anew for each examination.
+
+use std::collections::BTreeSet;
+use std::hash::BuildHasher as _;
+use std::time::Duration;
+
+use rustc_hash::FxBuildHasher;
+use serde::{Deserialize, Serialize};
+use skald_diagnosis::Run;
+use skald_logql::Expr;
+use skald_logql::syntax::quote;
+use skald_model::time::TimestampExt as _;
+use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
+use skald_patterns::Extent;
+
+use super::candidate::{Candidate, FILENAME, MATCH_ALL, MAX_ERROR_DELAY, SERVICE, Source, any_of};
+use super::discovery::stable::{self, Found};
+use super::reader::job::ACCOUNTING_FILES;
+use super::reader::{Depth, Examined};
+use super::{Evaluator, describe_run, name_run};
+use crate::{Analyzer, Selection};
+
+/// How far around its known lines a run is first looked for.
+const MARGIN: Duration = Duration::from_hours(24);
+/// How far a run is followed that reaches well into the margin.
+const MAX_REACH: Duration = Duration::from_hours(28 * 24);
+/// Clocks may be this far ahead.
+const MAX_CLOCK_LEAD: Duration = Duration::from_mins(10);
+/// How many words of a path find its files.
+const PATH_WORDS: usize = 6;
+
+// These keep an event well below the 64 KiB up to which delete requests evaluate a line.
+const MAX_NODES: usize = 1024;
+const MAX_FILES: usize = 16;
+const MAX_QUERY_BYTES: usize = 4 << 10;
+
+/// Identifies a run within its tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RunKey {
+    /// The label or field that identifies the run.
+    pub by: String,
+    /// Its value. Unlike the run's ID, it is never shortened.
+    pub run: String,
+}
+
+/// What it takes to find a run again.
+#[derive(Clone, Debug, Default)]
+pub struct Locator {
+    /// The run.
+    pub key: RunKey,
+    /// A log query for all its lines that have its ID. It may select other runs too.
+    pub query: String,
+    /// The time of the oldest line that it is known to have.
+    pub first: Timestamp,
+    /// The time of the newest.
+    pub last: Timestamp,
+    /// The number of ranks that it is known to have.
+    pub ranks: usize,
+}
+
+/// The lines of a run in one time range.
+#[derive(Clone, Debug, Default)]
+pub struct Sighting {
+    /// The run.
+    pub locator: Locator,
+    /// The lines that it has logged itself.
+    pub output: Extent,
+    /// Its error lines.
+    pub errors: Extent,
+    /// The lines in which the scheduler has new facts.
+    pub fact_changes: Extent,
+    /// Whether it may as well be a service.
+    pub is_doubtful: bool,
+    /// The hashes of its processes, unless a scheduler names them.
+    pub processes: Vec<u64>,
+}
+
+/// How much of a run is examined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// All its lines, including any before and after those of its locator.
+    Unknown,
+    /// All lines from its locator's first one.
+    Whole,
+    /// The lines of the last so long before its last one.
+    Recent(Duration),
+}
+
+/// The state of a run.
+#[derive(Clone, Debug, Default)]
+pub struct Examination {
+    /// The run, without its settings, and with at most 1,024 nodes. Its cause quotes no kernel log.
+    pub run: Run,
+    /// The run for readers who may not see the kernel logs, if one of those explains it.
+    pub without_kernel: Option<Run>,
+    /// All its lines, including the scheduler's facts.
+    pub extent: Extent,
+    /// When the scheduler last told about it.
+    pub observed: Option<Timestamp>,
+    /// Whether that was in the output of `sacct`.
+    pub uses_accounting: bool,
+    /// Whether it has logged a step, a loss or a progress bar.
+    pub has_progress: bool,
+    /// Whether all of it was examined.
+    pub is_whole: bool,
+}
+
+/// Returns the runs that have lines in `range`.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn sightings(analyzer: &Analyzer, range: TimeRange) -> Result<Vec<Sighting>> {
+    let found = stable::find_all(analyzer, range).await?;
+    analyzer.compute(move |_| Ok(found.iter().map(Sighting::new).collect())).await
+}
+
+/// Diagnoses a run as of `now`. Returns `None` if it has no lines, or if they have turned out to be part of another run.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn examine(
+    analyzer: &Analyzer,
+    locator: &Locator,
+    reach: Reach,
+    now: Timestamp,
+) -> Result<Option<Examination>> {
+    let Some((run, range)) = locate(analyzer, locator, reach, now).await? else { return Ok(None) };
+    let selection = Selection { query: MATCH_ALL.to_owned(), range };
+    let neighbors = neighbors(analyzer, &run, &selection).await?;
+
+    let mut scope = run.scope(&selection, &neighbors);
+    let mut is_whole = true;
+    if let Reach::Recent(length) = reach {
+        let start = run.own_extent().last.minus(length);
+        is_whole = start <= scope.context.range.start;
+        scope.context.range.start = scope.context.range.start.max(start);
+    }
+
+    let evaluator = Evaluator::new(analyzer, &selection, &neighbors, &[&run], now).await?;
+    let examined = Box::pin(evaluator.examine(&run, &scope, Depth::List)).await?;
+    let uses_accounting = run.only_job().is_some_and(|file| evaluator.accounting.job(file).is_some());
+    let partial = Examination { extent: run.extent, uses_accounting, is_whole, ..Examination::default() };
+
+    let mut named = name_run(&run, &selection, scope);
+    for query in [&mut named.query, &mut named.context_query] {
+        if query.len() > MAX_QUERY_BYTES {
+            query.clone_from(&locator.query);
+        }
+    }
+    analyzer.compute(move |_| Ok(Some(partial.complete(&examined, named)))).await
+}
+
+/// Returns the [labels](events::shared_labels) for the events of a run.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn event_labels(analyzer: &Analyzer, examination: &Examination) -> Result<Labels> {
+    let Examination { run, extent, .. } = examination;
+    let Expr::Log(log) = skald_logql::parse(&run.context_query)? else {
+        return Err(Error::internal("the query of a run is no log query"));
+    };
+    let mut selectors = vec![log.selector.to_string()];
+    if examination.uses_accounting {
+        selectors.push(ACCOUNTING_FILES.to_owned());
+    }
+
+    let last = extent.last.max(run.last.0).max(examination.observed.unwrap_or_default());
+    let range = TimeRange::inclusive(extent.first, last);
+    let streams = analyzer.frontend.series(analyzer.metadata_request(range, selectors)).await?;
+    if streams.is_empty() {
+        return Err(Error::unavailable("the lines of a run were deleted while it was examined"));
+    }
+    Ok(events::shared_labels(streams.iter().map(|stream| &stream.labels)))
+}
+
+/// Returns the run with the range in which it was found.
+async fn locate(
+    analyzer: &Analyzer,
+    locator: &Locator,
+    reach: Reach,
+    now: Timestamp,
+) -> Result<Option<(Candidate, TimeRange)>> {
+    let latest = now.plus(MAX_CLOCK_LEAD).max(locator.last.saturating_add(1));
+    let start = if reach == Reach::Unknown { locator.first.minus(MARGIN) } else { locator.first };
+    let end = latest.min(locator.last.plus(MARGIN));
+    // A query may span only about a month.
+    let mut range = TimeRange::new(start.max(end.minus(MAX_REACH)), end);
+    let Some(mut run) = find(analyzer, locator, range).await? else { return Ok(None) };
+
+    if run.extent.last > locator.last.plus(MARGIN / 2) && end < latest {
+        range.end = latest.min(range.start.plus(MAX_REACH));
+        run = find(analyzer, locator, range).await?.unwrap_or(run);
+    }
+    if run.extent.first < locator.first.minus(MARGIN / 2) {
+        range.end = range.end.min(run.extent.last.plus(MARGIN));
+        range.start = range.end.minus(MAX_REACH);
+        run = find(analyzer, locator, range).await?.unwrap_or(run);
+    }
+
+    run.known_ranks = locator.ranks;
+    Ok(Some((run, range)))
+}
+
+async fn find(analyzer: &Analyzer, locator: &Locator, range: TimeRange) -> Result<Option<Candidate>> {
+    let selection = Selection { query: locator.query.clone(), range };
+    let runs = stable::find_by_key(analyzer, &selection, &locator.key.by).await?;
+    Ok(runs.into_iter().find(|run| run.value == locator.key.run))
+}
+
+/// Returns the runs that may have followed `run` in its processes.
+async fn neighbors(analyzer: &Analyzer, run: &Candidate, all: &Selection) -> Result<Vec<Candidate>> {
+    if run.is_label {
+        return Ok(Vec::new());
+    }
+
+    let is_announced = run.is_announced(run.processes.len());
+    let end =
+        if is_announced { all.range.end } else { all.range.end.min(run.extent.last.plus(MAX_ERROR_DELAY)) };
+    let range = TimeRange::new(run.extent.last.minus(Duration::from_mins(1)), end);
+    stable::find_in_lines(analyzer, &Selection { query: run.narrow(&all.query), range }, &run.key).await
+}
+
+impl Sighting {
+    fn new(Found { run, is_doubtful }: &Found) -> Self {
+        let locator = Locator {
+            key: RunKey { by: run.key.clone(), run: run.value.clone() },
+            query: locating_query(run),
+            first: run.extent.first,
+            last: run.extent.last,
+            ranks: run.ranks.len(),
+        };
+
+        let mut processes = Vec::new();
+        if *is_doubtful || !run.selects_streams {
+            processes.extend(
+                run.processes.keys().map(|process| FxBuildHasher.hash_one((&process.labels, &process.path))),
+            );
+        }
+        Self {
+            locator,
+            output: run.output,
+            errors: run.errors,
+            fact_changes: run.fact_changes,
+            is_doubtful: *is_doubtful,
+            processes,
+        }
+    }
+}
+
+/// Returns a query that will also find the files and pods that `run` does not have yet.
+fn locating_query(run: &Candidate) -> String {
+    let services: BTreeSet<_> = run.processes.keys().map(|process| process.service()).collect();
+    let services = format!("{{{}}}", any_of(SERVICE, &services));
+
+    if run.key == FILENAME {
+        // The path of each file has the words of the run's path, in order.
+        let mut words: Vec<_> =
+            run.value.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
+        // In `fit-4711-3`, the last number may be that of a task. Only the other files of the job can tell.
+        if let [.., job, task] = words[..]
+            && [job, task].iter().all(|word| word.parse::<u64>().is_ok())
+        {
+            words.pop();
+        }
+        let pattern = quote(&format!(".*{}.*", words[words.len().saturating_sub(PATH_WORDS)..].join(".*")));
+        let matcher = format!("{FILENAME}=~{pattern}");
+        return if run.selects_streams {
+            format!("{{{matcher}}}")
+        } else {
+            format!("{services} | {matcher}")
+        };
+    }
+
+    match run.source {
+        Source::Stored if run.selects_streams => format!("{{{}}}", run.condition()),
+        Source::Stored => format!("{services} | {}", run.condition()),
+        Source::Json | Source::Text => format!("{services} |= {}", quote(&run.value)),
+    }
+}
+
+impl Examination {
+    fn complete(self, examined: &Examined, named: Run) -> Self {
+        let without_kernel =
+            examined.without_kernel.clone().map(|own| describe_run(examined, own, named.clone()));
+        let mut run = describe_run(examined, examined.to_run(), named);
+        // A request to delete the kernel's line would not reach an event that has the labels of the run.
+        if let Some((fault, own)) = examined.diagnosis.kernel_fault.as_ref().zip(without_kernel.as_ref()) {
+            run.cause = format!("{fault} on {}; then {}", run.node, own.cause);
+            run.signature.clone_from(fault);
+        }
+
+        Self {
+            run: abridge(run),
+            without_kernel: without_kernel.map(abridge),
+            observed: examined.collected.evidence.job().map(|job| job.observed),
+            has_progress: examined.diagnosis.has_progress(),
+            ..self
+        }
+    }
+}
+
+fn abridge(mut run: Run) -> Run {
+    run.facts.settings.clear();
+    run.files.truncate(MAX_FILES);
+    if run.nodes.len() > MAX_NODES {
+        let culprit = run.nodes.take(&run.node);
+        run.nodes = run.nodes.into_iter().take(MAX_NODES - 1).chain(culprit).collect();
+    }
+    run
+}

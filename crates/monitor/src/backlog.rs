@@ -1,0 +1,72 @@
+//! The time ranges of old logs that are yet to be examined.
+
+use skald_model::time::epoch_day;
+use skald_model::{TimeRange, Timestamp};
+
+/// More ranges are merged with what lies between them, which bounds the stored progress.
+const MAX_RANGES: usize = 64;
+
+/// Sorted, disjoint time ranges.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog(Vec<TimeRange>);
+
+impl Backlog {
+    pub(crate) fn add(&mut self, range: TimeRange) {
+        if range.is_empty() {
+            return;
+        }
+        self.0.push(range);
+        self.0 = TimeRange::merge(std::mem::take(&mut self.0));
+
+        if self.0.len() > MAX_RANGES {
+            let oldest = self.0.remove(0);
+            self.0[0].start = oldest.start;
+        }
+    }
+
+    /// Removes and returns the newest part that lies within one day.
+    pub(crate) fn pop_day(&mut self) -> Option<TimeRange> {
+        let newest = self.0.last_mut()?;
+        let part = newest.intersect(&TimeRange::for_day(epoch_day(newest.end - 1)));
+        newest.end = part.start;
+        self.0.pop_if(|rest| rest.is_empty());
+        Some(part)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the start and end of each range.
+    pub(crate) fn bounds(&self) -> impl Iterator<Item = [Timestamp; 2]> {
+        self.0.iter().map(|range| [range.start, range.end])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::time::DAY;
+
+    use super::*;
+
+    #[test]
+    fn yields_days_newest_first() {
+        let mut backlog = Backlog::default();
+        backlog.add(TimeRange::new(5, DAY + 7));
+        backlog.add(TimeRange::new(DAY, 2 * DAY));
+        backlog.add(TimeRange::new(9 * DAY, 9 * DAY + 1));
+
+        let parts = std::iter::from_fn(|| backlog.pop_day()).map(|part| [part.start, part.end]);
+        assert_eq!(Vec::from_iter(parts), [[9 * DAY, 9 * DAY + 1], [DAY, 2 * DAY], [5, DAY]]);
+    }
+
+    #[test]
+    fn loses_no_time_when_it_has_too_many_ranges() {
+        let mut backlog = Backlog::default();
+        for start in (0..1000).step_by(10) {
+            backlog.add(TimeRange::new(start, start + 1));
+        }
+        assert_eq!(backlog.bounds().count(), MAX_RANGES);
+        assert!((0..1000).step_by(10).all(|time| backlog.0.iter().any(|range| range.contains(time))));
+    }
+}

@@ -1,0 +1,121 @@
+//! What the passes of all tenants share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus::Registry;
+use skald_analysis::Analyzer;
+use skald_cluster::{Ownership, Role, Topology, View};
+use skald_model::{Error, LabelPolicy, Result, TenantId};
+use skald_rpc::Distributor;
+use skald_rpc::deletes::DeleteRequests;
+use skald_rpc::frontend::MONITOR_TAGS;
+use skald_rpc::memory::{QueryMemory, RequestMemory};
+use skald_runtime::memory::MemoryBudget;
+use skald_runtime::pool::WorkPool;
+use skald_runtime::{Clock, LogThrottle};
+use skald_storage::table::Catalog;
+use tokio::sync::Semaphore;
+
+use crate::metrics::Metrics;
+
+/// The memory for the watched runs of all tenants.
+const WATCH_BUDGET_BYTES: usize = 64 << 20;
+/// The number of tenants whose new lines are examined at once.
+const MAX_PASSES: usize = 4;
+/// How long the store has to list the tenants.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The services that a [`Monitor`](crate::Monitor) needs.
+pub struct Dependencies {
+    /// The wall clock.
+    pub clock: Arc<dyn Clock>,
+    /// Leads to the ingesters and the query frontends.
+    pub topology: Arc<Topology>,
+    /// Decides which tenants this process monitors.
+    pub ownership: Ownership,
+    /// Lists the tenants.
+    pub catalog: Arc<Catalog>,
+    /// Tells when events have been erased.
+    pub deletes: Arc<dyn DeleteRequests>,
+    /// Stores the events. It must accept their reserved labels.
+    pub distributor: Arc<dyn Distributor>,
+    /// Is charged for the lines that are being examined.
+    pub query_memory: QueryMemory,
+}
+
+pub(crate) struct Context {
+    pub(crate) interval: Duration,
+    pub(crate) services: Dependencies,
+    pub(crate) metrics: Metrics,
+    pub(crate) watch_memory: MemoryBudget,
+    pub(crate) passes: Semaphore,
+    /// Lets one tenant at a time examine old logs.
+    pub(crate) sweeps: Semaphore,
+    pool: Arc<WorkPool>,
+    throttle: LogThrottle,
+}
+
+impl Context {
+    pub(crate) fn new(
+        interval: Duration,
+        services: Dependencies,
+        registry: &Registry,
+    ) -> prometheus::Result<Self> {
+        Ok(Self {
+            interval,
+            services,
+            metrics: Metrics::new(registry)?,
+            watch_memory: MemoryBudget::new(WATCH_BUDGET_BYTES),
+            passes: Semaphore::new(MAX_PASSES),
+            sweeps: Semaphore::new(1),
+            pool: Arc::new(WorkPool::new(MAX_PASSES)),
+            throttle: LogThrottle::default(),
+        })
+    }
+
+    pub(crate) fn view(&self) -> Arc<View> {
+        self.services.topology.view()
+    }
+
+    pub(crate) fn rulers(&self) -> Vec<String> {
+        self.view().active(Role::Ruler).to_vec()
+    }
+
+    pub(crate) fn owns(&self, tenant: &TenantId) -> bool {
+        self.services.ownership.owns(tenant.as_str())
+    }
+
+    pub(crate) async fn stored_tenants(&self) -> Result<Vec<TenantId>> {
+        match tokio::time::timeout(LIST_TIMEOUT, self.services.catalog.tenants()).await {
+            Ok(tenants) => Ok(tenants?),
+            Err(_) => Err(Error::unavailable("the object store did not respond in time")),
+        }
+    }
+
+    /// Returns an analyzer that reads all streams of `tenant` through one of the query frontends.
+    pub(crate) fn analyzer(&self, tenant: &TenantId) -> Result<Analyzer> {
+        let view = self.view();
+        let frontends = view.frontends();
+        let chosen = frontends.get(skald_runtime::random() as usize % frontends.len().max(1));
+        let frontend = chosen.ok_or_else(|| Error::unavailable("no query frontend is available"))?;
+
+        Ok(Analyzer {
+            frontend: frontend.service.clone(),
+            pool: self.pool.clone(),
+            memory: RequestMemory::new(self.services.query_memory.new_tenant_reservation(tenant)),
+            tenant: tenant.clone(),
+            policy: LabelPolicy::default(),
+            tags: MONITOR_TAGS.to_owned(),
+        })
+    }
+
+    /// Counts and logs a failure to do `action`.
+    pub(crate) fn report(&self, tenant: Option<&TenantId>, action: &str, error: &Error) {
+        self.metrics.failures.inc();
+        if let Some(failures) = self.throttle.record() {
+            let tenant = tenant.map(TenantId::as_str);
+            tracing::warn!(tenant, action, %error, failures, "the monitor of runs failed; events may be late or missing");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Decides whether a run has ended, and which events lead from its recorded state to its present one.
+
+use std::time::Duration;
+
+use skald_analysis::runs::events::{EventKind, RunEvent};
+use skald_analysis::runs::watch::{Examination, Locator};
+use skald_diagnosis::{Rfc3339, Run, Status, Usage};
+use skald_model::Timestamp;
+use skald_model::time::TimestampExt as _;
+
+/// A run that neither logs nor is mentioned by a scheduler for this long has ended, even if it seemed to hang.
+const MAX_ABSENCE: Duration = Duration::from_hours(1);
+/// The same for a run whose loss has diverged.
+const MAX_ABSENCE_AFTER_DIVERGENCE: Duration = Duration::from_mins(5);
+/// The events of a run that ended longer ago get the time of its end, so that no rule takes them for news.
+const MAX_NEWS_AGE: Duration = Duration::from_hours(1);
+
+/// The state of a run, without its details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Phase {
+    pub(crate) status: Status,
+    pub(crate) has_ended: bool,
+}
+
+/// A run in a phase.
+#[derive(Clone, Copy)]
+pub(crate) struct State<'a> {
+    pub(crate) run: &'a Run,
+    pub(crate) phase: Phase,
+}
+
+impl Phase {
+    pub(crate) fn new(examination: &Examination, now: Timestamp) -> Self {
+        let Examination { run, observed, .. } = examination;
+        let is_scheduled = run.usage.job_state.map(|state| state.is_active());
+        let absence = now.since(run.last.0.max(observed.unwrap_or(Timestamp::MIN)));
+        let is_gone = absence > MAX_ABSENCE;
+
+        let has_ended = match run.status {
+            Status::Failed | Status::Cancelled | Status::Stopped | Status::Unknown => true,
+            // A script may go on to its next program.
+            Status::Succeeded => is_scheduled != Some(true) || is_gone,
+            Status::Diverged if is_scheduled.is_none() => absence > MAX_ABSENCE_AFTER_DIVERGENCE,
+            Status::Diverged | Status::Stalled => is_scheduled == Some(false) || is_gone,
+            // A job can wait in the queue for days, and its facts are not repeated meanwhile.
+            Status::Running => is_scheduled == Some(false) || (is_gone && run.usage.is_allocated()),
+        };
+
+        let status = match run.status {
+            Status::Succeeded if !has_ended => Status::Running,
+            Status::Running if has_ended => Status::Stopped,
+            status => status,
+        };
+        Self { status, has_ended }
+    }
+}
+
+impl<'a> State<'a> {
+    pub(crate) fn from_event(event: &'a RunEvent) -> Self {
+        Self { run: &event.run, phase: Phase { status: event.run.status, has_ended: event.kind.is_final() } }
+    }
+
+    /// Returns the event that leads to this state from the `previous` one, or from the start of the run.
+    pub(crate) fn change_from(self, previous: Option<State<'_>>) -> Option<EventKind> {
+        let before =
+            previous.map_or(Phase { status: Status::Running, has_ended: false }, |previous| previous.phase);
+        if before != self.phase {
+            return Some(match self.phase.status {
+                _ if self.phase.has_ended => EventKind::Ended,
+                Status::Stalled => EventKind::Stalled,
+                Status::Diverged => EventKind::Diverged,
+                _ => EventKind::Resumed,
+            });
+        }
+
+        let previous = previous?.run;
+        if !self.phase.has_ended {
+            None
+        } else if self.run.restarts > previous.restarts && self.run.last > previous.last {
+            Some(EventKind::Ended)
+        } else {
+            (verdict(self.run) != verdict(previous)).then_some(EventKind::Revised)
+        }
+    }
+}
+
+/// Returns the details of a run's end for which an event is revised.
+fn verdict(run: &Run) -> impl PartialEq {
+    (run.category, &run.signature, &run.node, run.usage.job_state)
+}
+
+/// Returns the events to write for `run` in `phase`, whose latest stored event is `stored`.
+pub(crate) fn new_events(
+    stored: Option<&RunEvent>,
+    state: State<'_>,
+    locator: &Locator,
+    now: Timestamp,
+) -> Vec<RunEvent> {
+    let mut events = Vec::new();
+    if stored.is_none() {
+        let run = at_start(state.run);
+        events.push(RunEvent {
+            time: locator.first,
+            kind: EventKind::Started,
+            locator: locator.clone(),
+            run,
+        });
+    }
+
+    if let Some(kind) = state.change_from(stored.map(State::from_event)) {
+        let is_news = !state.phase.has_ended || now.since(locator.last) < MAX_NEWS_AGE;
+        // A delete request finds an event only if it is not older than the lines that it quotes.
+        let time = if is_news { now.max(locator.last) } else { locator.last };
+        let after_previous = stored.map_or(locator.first, |stored| stored.time).saturating_add(1);
+
+        let run = Run { status: state.phase.status, ..state.run.clone() };
+        events.push(RunEvent { time: time.max(after_previous), kind, locator: locator.clone(), run });
+    }
+    events
+}
+
+/// Returns what is true of `run` from its first line on.
+fn at_start(run: &Run) -> Run {
+    let Usage { owner, account, job_name, gpus, .. } = run.usage.clone();
+    Run {
+        id: run.id.clone(),
+        by: run.by.clone(),
+        service: run.service.clone(),
+        status: Status::Running,
+        nodes: run.nodes.clone(),
+        first: run.first,
+        last: Rfc3339(run.first.0),
+        usage: Usage { owner, account, job_name, gpus, ..Usage::default() },
+        files: run.files.clone(),
+        query: run.query.clone(),
+        context_query: run.context_query.clone(),
+        ..Run::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_formats::job_facts::State as JobState;
+    use skald_model::time::{DAY, MINUTE};
+
+    use super::*;
+
+    const START: Timestamp = 100 * DAY;
+
+    /// What an examination finds: the minute, that of the last line, the status, and the scheduler's state.
+    type Finding = (i64, i64, Status, Option<JobState>);
+
+    /// Returns the kind, status and minute of each event. Each examination is done twice, as by two rulers in turn.
+    fn events(findings: &[Finding]) -> Vec<String> {
+        let mut stored = Vec::new();
+        for (minute, last, status, job_state) in findings.iter().flat_map(|finding| [*finding; 2]) {
+            let now = START + minute * MINUTE;
+            let last = START + last * MINUTE;
+            let run = Run {
+                status,
+                last: Rfc3339(last),
+                usage: Usage { job_state, ..Usage::default() },
+                ..Run::default()
+            };
+            let examination =
+                Examination { run, observed: job_state.and(Some(now)), ..Examination::default() };
+
+            let state = State { run: &examination.run, phase: Phase::new(&examination, now) };
+            let locator = Locator { first: START, last, ..Locator::default() };
+            stored.extend(new_events(stored.last(), state, &locator, now));
+        }
+
+        let stored =
+            stored.iter().map(|event| RunEvent::parse(event.time, event.to_line().as_bytes()).unwrap());
+        stored
+            .map(|event| format!("{:?} {} {}", event.kind, event.run.status, (event.time - START) / MINUTE))
+            .collect()
+    }
+
+    #[test]
+    fn each_change_has_one_event() {
+        let running = Some(JobState::Running);
+        let findings = [
+            (1, 1, Status::Running, running),
+            (10, 1, Status::Stalled, running),
+            (600, 1, Status::Stalled, running),
+            (601, 601, Status::Running, running),
+            (602, 602, Status::Failed, running),
+            (603, 602, Status::Failed, Some(JobState::Failed)),
+        ];
+        let expected = [
+            "Started running 0",
+            "Stalled stalled 10",
+            "Resumed running 601",
+            "Ended failed 602",
+            "Revised failed 603",
+        ];
+        assert_eq!(events(&findings), expected);
+    }
+
+    #[test]
+    fn completed_stage_does_not_end_a_job_that_still_runs() {
+        let findings = [
+            (5, 5, Status::Succeeded, Some(JobState::Running)),
+            (9, 9, Status::Succeeded, Some(JobState::Completed)),
+        ];
+        assert_eq!(events(&findings), ["Started running 0", "Ended succeeded 9"]);
+    }
+
+    #[test]
+    fn old_run_has_events_at_its_own_time() {
+        assert_eq!(events(&[(5000, 20, Status::Failed, None)]), ["Started running 0", "Ended failed 20"]);
+    }
+
+    #[test]
+    fn hang_without_a_scheduler_ends_after_an_hour() {
+        let findings = [(6, 1, Status::Stalled, None), (62, 1, Status::Stalled, None)];
+        assert_eq!(events(&findings), ["Started running 0", "Stalled stalled 6", "Ended stalled 6"]);
+    }
+}

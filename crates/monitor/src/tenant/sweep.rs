@@ -1,0 +1,98 @@
+//! Works off the backlog of old logs, a day at a time.
+
+use std::collections::BTreeMap;
+
+use skald_analysis::runs::events::{EventReader, Kinds};
+use skald_analysis::runs::watch::{self, Reach, Sighting};
+use skald_model::time::TimestampExt as _;
+use skald_model::{Result, TimeRange};
+use tokio::time::Instant;
+
+use super::Tenant;
+use super::check::{MAX_EVENT_DELAY, Watch};
+use crate::schedule::{Schedule, Standing};
+
+/// The part of each interval that the backlog may take.
+const TIME_SHARE: f64 = 0.4;
+
+/// A part of the backlog that has been searched for runs.
+pub(super) struct Sweep {
+    pub(super) range: TimeRange,
+    /// Its runs that are yet to be examined.
+    runs: Vec<Sighting>,
+}
+
+impl Tenant {
+    pub(super) async fn sweep(&mut self) -> Result<()> {
+        let deadline = Instant::now() + self.context.interval.mul_f64(TIME_SHARE);
+        while Instant::now() < deadline {
+            if let Some(sighting) = self.sweep.as_ref().and_then(|sweep| sweep.runs.last()) {
+                self.check_old_run(&sighting.clone()).await?;
+                self.sweep.as_mut().and_then(|sweep| sweep.runs.pop());
+                continue;
+            }
+
+            self.sweep = None;
+            let Some(range) = self.backlog.pop_day() else { break };
+            let runs = self.unrecorded_runs(range).await;
+            match self.unless_permanent(runs, "find old runs") {
+                Ok(runs) => self.sweep = Some(Sweep { range, runs: runs.unwrap_or_default() }),
+                Err(error) => {
+                    self.backlog.add(range);
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the runs in `range`, other than those whose recorded end accounts for their lines.
+    async fn unrecorded_runs(&self, range: TimeRange) -> Result<Vec<Sighting>> {
+        let analyzer = self.analyzer()?;
+        let mut runs = watch::sightings(&analyzer, range).await?;
+        if runs.is_empty() {
+            return Ok(runs);
+        }
+
+        let mut latest = BTreeMap::new();
+        let mut reader = EventReader::new(
+            &analyzer,
+            Kinds::Changes,
+            &[],
+            TimeRange::new(range.start, range.end.plus(MAX_EVENT_DELAY)),
+        );
+        while let Some(events) = reader.next_page().await? {
+            for event in events {
+                let recorded = event.kind.is_final().then_some((event.time, event.run.lines));
+                latest.entry(event.locator.key).or_insert(recorded);
+            }
+        }
+
+        runs.retain(|run| match latest.get(&run.locator.key) {
+            Some(Some((time, lines))) => run.locator.last > *time || run.output.lines > *lines,
+            _ => true,
+        });
+        runs.sort_by_key(|run| run.locator.last);
+        Ok(runs)
+    }
+
+    async fn check_old_run(&mut self, sighting: &Sighting) -> Result<()> {
+        let now = self.now();
+        if let Some(watch) = self.watched.get_mut(&sighting.locator.key) {
+            watch.add_sighting(sighting, now);
+            watch.schedule.follow_up(now);
+            return Ok(());
+        }
+
+        let standing = if sighting.is_doubtful { Standing::Doubtful } else { Standing::New };
+        let mut watch = Watch::new(Schedule::new(sighting.locator.clone(), standing, now));
+        watch.add_sighting(sighting, now);
+        let reach = watch.schedule.due(now).map_or(Reach::Unknown, |due| due.reach);
+        self.check(&mut watch, reach).await?;
+
+        if matches!(watch.schedule.standing, Standing::New | Standing::Open) {
+            self.keep(watch);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,134 @@
+//! The events that the monitor writes about runs.
+
+use serde_json::{Value, json};
+use skald_model::time::{DAY, MINUTE, SECOND};
+
+use super::url;
+use crate::support::{Server, assert_contains, now, poll_until};
+
+const FAST: &str = "--set=ruler.run_monitor_interval=100ms";
+const CRASH: [&str; 3] =
+    ["Traceback (most recent call last):", "  File \"t.py\", line 3, in main", "RuntimeError: canary"];
+
+impl Server {
+    /// Returns the kind and status of each event of `job`, oldest first.
+    fn events(&self, job: &str) -> Vec<String> {
+        let query = format!(r#"{{__event__="run", job_id="{job}"}}"#);
+        let lines = self.export_lines(&[("query", &query), ("since", "240h")]);
+        let describe = |line: &String| {
+            let event: Value = serde_json::from_str(line).unwrap();
+            format!("{} {}", event["event"].as_str().unwrap(), event["status"].as_str().unwrap())
+        };
+        lines.iter().map(describe).collect()
+    }
+
+    #[track_caller]
+    fn wait_for_events(&self, job: &str, expected: &[&str]) {
+        poll_until(
+            || self.events(job) == expected,
+            || format!("job {job}: {:?}\n{}", self.events(job), self.log()),
+        );
+    }
+
+    /// Pushes 100 steps of `job`, a second apart, and then the `last` lines at `end`.
+    fn push_job(&self, job: &str, end: i64, last: &[&str]) {
+        let labels = json!({ "job": "slurm", "job_id": job });
+        let steps = (1..=100).map(|step| format!("step={step} loss=0.5"));
+        self.push_lines(&labels, end - 100 * SECOND, SECOND, steps);
+        self.push_lines(&labels, end, 1, last);
+    }
+
+    fn push_facts(&self, job: &str, state: &str, start: i64, end: Option<i64>) {
+        let facts = json!({
+            "job": job, "state": state, "owner": "ada", "nodes": "gpu1", "gpus": 6,
+            "start_second": start / SECOND, "end_second": end.map(|end| end / SECOND),
+        });
+        self.push_lines(
+            &json!({ "job": "slurm", "job_id": job, "stream": "scheduler" }),
+            now(),
+            1,
+            [facts.to_string()],
+        );
+    }
+}
+
+#[test]
+fn a_hang_is_recorded_once_across_a_crash_of_the_server() {
+    let (dir, server) = Server::start_temp(&[FAST]);
+    let start = now() - 30 * MINUTE;
+    server.push_facts("7", "RUNNING", start, None);
+    server.push_job("7", start + 10 * MINUTE, &["step=101 loss=0.5"]);
+    server.wait_for_events("7", &["started running", "stalled stalled"]);
+    server.kill();
+
+    // What happens while no monitor runs is recorded later.
+    let server = Server::start(dir.path(), &["--set=ruler.run_monitor_interval=0s"]);
+    server.push_facts("7", "TIMEOUT", start, Some(start + 30 * MINUTE));
+    server.push_job("8", now() - MINUTE, &CRASH);
+    server.kill();
+
+    let server = Server::start(dir.path(), &[FAST]);
+    server.wait_for_events("8", &["started running", "ended failed"]);
+    server.wait_for_events("7", &["started running", "stalled stalled", "ended failed"]);
+
+    let path = url(
+        "/api/v1/runs/summary",
+        &[("query", r#"{job="slurm"}"#), ("since", "2h"), ("group_by", "category")],
+    );
+    let hangs = &server.get_json(&path)["groups"][0];
+    assert_eq!(
+        (&hangs["name"], &hangs["lost_gpu_hours"], &hangs["hung_gpu_hours"]),
+        (&json!("hang"), &json!(3.0), &json!(2.0))
+    );
+}
+
+#[test]
+fn events_are_invisible_to_other_queries_and_cannot_be_pushed() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    server.push_job("7", now() - MINUTE, &CRASH);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+
+    for is_flushed in [false, true] {
+        if is_flushed {
+            server.flush();
+        }
+        let all = [("query", r#"{job="slurm"}"#), ("since", "1h")];
+        assert_eq!(server.export_lines(&all).len(), 103);
+        assert_eq!(server.get_json(&url("/loki/api/v1/index/stats", &all))["entries"], 103);
+        for path in ["labels", "series", "label/__event__/values"] {
+            let body = server.get_json(&format!("/loki/api/v1/{path}")).to_string();
+            assert!(!body.contains("__event__") && !body.contains("run"), "{path}: {body}");
+        }
+    }
+
+    let forged = json!({ "streams": [{ "stream": { "__event__": "run", "a": "b" }, "values": [[now().to_string(), "{}"]] }] });
+    let (status, body) = server.post("/loki/api/v1/push", "application/json", &forged.to_string());
+    assert_eq!(status, 400);
+    assert_contains(&body, &["__event__"]);
+}
+
+#[test]
+fn a_delete_erases_the_events_that_quote_its_lines_and_the_others_return() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let end = now() - 2 * DAY;
+    server.push_job("7", end, &CRASH);
+    server.push_job("8", end, &["RuntimeError: other"]);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+    server.wait_for_events("8", &["started running", "ended failed"]);
+
+    let start = ((end - DAY) / SECOND).to_string();
+    let query = r#"{job="slurm"} |~ "canary|Traceback|File""#;
+    assert_eq!(
+        server.post(&url("/loki/api/v1/delete", &[("query", query), ("start", &start)]), "text/plain", "").0,
+        204
+    );
+    let quoting = || server.export_lines(&[("query", r#"{__event__=~".+"} |= "canary""#), ("since", "240h")]);
+    assert_eq!(quoting(), [""; 0]);
+    assert!(!server.get("/loki/api/v1/delete").1.contains("first_second"));
+
+    // A new line wakes the monitor, which otherwise looks for deletes every few minutes.
+    server.push(&[(now(), "later")]);
+    server.wait_for_events("7", &["started running", "ended stopped"]);
+    server.wait_for_events("8", &["started running", "ended failed"]);
+    assert_eq!(quoting(), [""; 0]);
+}
