@@ -25,7 +25,7 @@ pub(crate) use discovery::{
 };
 pub(crate) use foreign::explain_foreign_file;
 pub(crate) use http::{HttpConfig, TlsConfig};
-pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Syslog};
+pub(crate) use scrape::{FileDiscovery, Gelf, Journal, PushApi, ScrapeConfig, Slurm, Syslog};
 pub(crate) use server::ServerConfig;
 pub(crate) use skald_config::units::{Period, Size};
 

@@ -8,6 +8,7 @@ mod dns;
 mod files;
 mod groups;
 mod kubernetes;
+mod slurm;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use files::FileDiscoverer;
 use groups::SharedGroups;
 use kubernetes::KubernetesDiscoverer;
 pub(crate) use kubernetes::pod_labels;
+pub(crate) use slurm::SlurmDiscoverer;
 
 /// Minimum time between publications. Updates within this interval are coalesced.
 const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
@@ -41,6 +43,7 @@ pub(crate) struct Discovery {
     kubernetes: Vec<KubernetesDiscoverer>,
     consul: Vec<ConsulDiscoverer>,
     dns: Vec<DnsDiscoverer>,
+    pub(crate) slurm: Option<SlurmDiscoverer>,
     publisher: Publisher,
 }
 
@@ -70,6 +73,7 @@ impl Discovery {
             kubernetes: kubernetes.collect::<Result<_>>().context("kubernetes_sd_configs")?,
             consul: consul.collect::<Result<_>>().context("consul_sd_configs")?,
             dns: scrape.dns_sd_configs.iter().cloned().map(DnsDiscoverer::new).collect(),
+            slurm: None,
             publisher: Publisher { relabeling, host: host.to_owned(), registry, active_targets },
         })
     }
@@ -91,6 +95,9 @@ impl Discovery {
         }
         for dns in self.dns {
             discoverers.push(Box::pin(dns.run(shared.new_sink())));
+        }
+        if let Some(slurm) = self.slurm {
+            discoverers.push(Box::pin(slurm.run(shared.new_sink())));
         }
 
         // Publish the static groups without waiting for a discoverer.

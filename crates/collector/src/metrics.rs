@@ -31,6 +31,7 @@ pub(crate) struct Metrics {
     pub(crate) gelf_entries: IntCounter,
     pub(crate) gelf_errors: IntCounter,
     pub(crate) docker_entries: IntCounter,
+    pub(crate) slurm_failures: IntCounter,
 }
 
 /// Push metrics, labeled by client host.
@@ -105,6 +106,8 @@ impl Metrics {
             )?,
             docker_entries: factory
                 .counter("promtail_docker_target_entries_total", "Lines read from Docker.")?,
+            slurm_failures: factory
+                .counter("skald_collector_slurm_failures_total", "Calls of squeue that failed.")?,
             gelf_entries: factory.counter("promtail_gelf_target_entries_total", "GELF messages received.")?,
             gelf_errors: factory.counter(
                 "promtail_gelf_target_parsing_errors_total",

@@ -15,15 +15,15 @@ use skald_relabel::Relabeling;
 use skald_runtime::http::ServerMetrics;
 use skald_runtime::{CancellationToken, Tasks, blocking};
 use skald_scraper::{
-    BatchConfig, Feed, FileSource, FileSourceConfig, Job, JobContext, LineLimit, Orphan, Pipeline, Positions,
-    ReceiverSpool, SpooledJob, TargetRegistry, channel,
+    BatchConfig, Feed, FileSource, FileSourceConfig, Job, JobContext, LineLimit, Orphan, Outbox, Pipeline,
+    Positions, ReceiverSpool, SpooledJob, TargetRegistry, channel,
 };
 use skald_sender::{InputKind, Sender};
 use tokio::sync::Notify;
 
 use crate::clients::Clients;
 use crate::config::{Config, ScrapeConfig};
-use crate::discovery::Discovery;
+use crate::discovery::{Discovery, SlurmDiscoverer};
 use crate::metrics::Metrics;
 use crate::sources::stdin;
 use receivers::Receivers;
@@ -70,6 +70,8 @@ struct JobPlan {
     scrape: ScrapeConfig,
     relabeling: Relabeling,
     feed: Feed,
+    /// For the facts of Slurm's jobs.
+    facts_feed: Option<Feed>,
 }
 
 /// The running jobs and background tasks of one configuration.
@@ -123,10 +125,15 @@ impl ServicePlan {
             }
 
             let relabeling = Relabeling::compile(&scrape.relabel_configs).with_context(failure)?;
-            let pipeline = Pipeline::compile(&scrape.pipeline_stages, &metrics.jobs, options.inspect)
-                .with_context(failure)?;
-            let feed = Feed::new(pipeline, batch_config.clone(), line_limit.clone(), metrics.jobs.clone());
-            jobs.push(JobPlan { scrape: scrape.clone(), relabeling, feed });
+            let new_feed = || -> Result<Feed> {
+                let pipeline = Pipeline::compile(&scrape.pipeline_stages, &metrics.jobs, options.inspect)
+                    .with_context(failure)?;
+                Ok(Feed::new(pipeline, batch_config.clone(), line_limit.clone(), metrics.jobs.clone()))
+            };
+
+            let feed = new_feed()?;
+            let facts_feed = scrape.slurm.is_some().then(new_feed).transpose()?;
+            jobs.push(JobPlan { scrape: scrape.clone(), relabeling, feed, facts_feed });
         }
 
         Ok(Self { clients: Arc::new(clients), batch_config, jobs, config })
@@ -249,15 +256,11 @@ impl Service {
         spool: Option<Arc<ReceiverSpool>>,
         process: &ProcessContext,
     ) -> Result<()> {
-        let JobPlan { scrape, relabeling, feed } = job;
+        let JobPlan { scrape, relabeling, feed, facts_feed } = job;
         let name = scrape.job_name.clone();
-        let wake = Arc::new(Notify::new());
 
         if scrape.has_receivers() {
-            let (outbox, inbox) = channel(&wake, spool);
-            let is_at_risk = inbox.is_at_risk.clone();
-            self.spawn_job(&name, Job::for_inbox(inbox, feed), wake, is_at_risk);
-            self.has_receivers = true;
+            let outbox = self.start_inbox(&name, feed, spool);
             let receivers = Receivers { service: self, process, job_name: &name, relabeling, outbox };
             return receivers.start(scrape).await;
         }
@@ -280,13 +283,35 @@ impl Service {
         )?;
 
         let active = process.metrics.targets_active.clone();
-        let discovery = Discovery::new(&scrape, relabeling, &process.host_name, registry.clone(), active);
-        let discovery = discovery.with_context(|| format!("job {name:?}"))?;
+        let discovery =
+            Discovery::new(&scrape, relabeling.clone(), &process.host_name, registry.clone(), active);
+        let mut discovery = discovery.with_context(|| format!("job {name:?}"))?;
+        discovery.slurm = scrape.slurm.zip(facts_feed).map(|(config, feed)| SlurmDiscoverer {
+            outbox: self.start_inbox(&format!("{name} (facts)"), feed, spool),
+            job_name: name.clone(),
+            config,
+            relabeling,
+            positions: self.positions.clone(),
+            registry: registry.clone(),
+            failures: process.metrics.slurm_failures.clone(),
+        });
 
+        let wake = Arc::new(Notify::new());
         self.registries.push((name.clone(), registry));
         self.spawn_job(&name, Job::for_files(source, feed), wake.clone(), files_at_risk);
         self.tasks.spawn(format!("discovery for {name}"), move |stop| discovery.run(wake, stop));
         Ok(())
+    }
+
+    /// Starts a job for the lines that are sent to the returned outbox.
+    fn start_inbox(&mut self, name: &str, feed: Feed, spool: Option<Arc<ReceiverSpool>>) -> Outbox {
+        let wake = Arc::new(Notify::new());
+        let (outbox, inbox) = channel(&wake, spool);
+        let is_at_risk = inbox.is_at_risk.clone();
+
+        self.spawn_job(name, Job::for_inbox(inbox, feed), wake, is_at_risk);
+        self.has_receivers = true;
+        outbox
     }
 
     fn save_positions_every(&self, period: Duration) {

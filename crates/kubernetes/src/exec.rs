@@ -3,24 +3,20 @@
 //! `kube` can run them too, but it does so three times per client, cannot kill one that hangs, and quotes
 //! their output, which may be a token, in its errors.
 
-use std::io;
-use std::os::fd::OwnedFd;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kube::config::{AuthInfo, ExecConfig};
 use serde::Deserialize;
 use serde_json::json;
 use skald_model::{Timestamp, rfc3339};
-use tokio::io::AsyncReadExt as _;
-use tokio::net::unix::pipe;
+use skald_runtime::process::Process;
 
 /// Shorter than the request timeout, so that the error names the plugin.
 const TIMEOUT: Duration = Duration::from_secs(45);
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
-const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A plugin did not issue a credential.
 #[derive(Debug, thiserror::Error)]
@@ -44,22 +40,12 @@ struct Credential {
     expiration_timestamp: Option<String>,
 }
 
-/// Kills the process when dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 /// Replaces the plugin in `auth`, if any, with the credential that it issues. Returns the credential's expiry
 /// time.
 pub(crate) async fn resolve(auth: &mut AuthInfo) -> Result<Option<Timestamp>, PluginError> {
     let Some(plugin) = auth.exec.take() else { return Ok(None) };
-    let credential = tokio::time::timeout(TIMEOUT, run(&plugin))
+    let credential = run(&plugin)
         .await
-        .unwrap_or_else(|_| Err(anyhow!("timed out after {TIMEOUT:?}")))
         .map_err(|failure| PluginError { command: plugin.command.unwrap_or_default(), failure })?;
 
     if let Some(token) = credential.token {
@@ -73,21 +59,7 @@ pub(crate) async fn resolve(auth: &mut AuthInfo) -> Result<Option<Timestamp>, Pl
 }
 
 async fn run(plugin: &ExecConfig) -> anyhow::Result<Credential> {
-    let mut process = spawn(plugin)?;
-    let (stdout, stderr) = tokio::try_join!(read(process.0.stdout.take()), read(process.0.stderr.take()))?;
-
-    // Both pipes are closed, so the process is about to exit. Poll for that, because `wait` would block.
-    let status = loop {
-        match process.0.try_wait()? {
-            Some(status) => break status,
-            None => tokio::time::sleep(EXIT_POLL_INTERVAL).await,
-        }
-    };
-    if !status.success() {
-        let stderr = String::from_utf8_lossy(&stderr).trim().to_owned();
-        bail!("{status}: {stderr}");
-    }
-
+    let stdout = spawn(plugin)?.output(TIMEOUT, MAX_OUTPUT_BYTES).await?;
     let output: ExecCredential =
         serde_json::from_slice(&stdout).map_err(|_| anyhow!("its output is not an ExecCredential"))?;
     Ok(output.status)
@@ -104,27 +76,12 @@ fn spawn(plugin: &ExecConfig) -> anyhow::Result<Process> {
     }
     let info = json!({"apiVersion": plugin.api_version, "kind": "ExecCredential", "spec": spec});
 
-    let child = Command::new(command)
-        .args(plugin.args.iter().flatten())
-        .envs(variables)
-        .env("KUBERNETES_EXEC_INFO", info.to_string())
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(|error| match &plugin.install_hint {
-            Some(install_hint) => anyhow!("{error}; {install_hint}"),
-            None => error.into(),
-        })?;
-    Ok(Process(child))
-}
-
-async fn read(pipe: Option<impl Into<OwnedFd>>) -> io::Result<Vec<u8>> {
-    let mut output = Vec::new();
-    if let Some(pipe) = pipe {
-        pipe::Receiver::from_owned_fd(pipe.into())?.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
-    }
-    Ok(output)
+    let mut command = Command::new(command);
+    command.args(plugin.args.iter().flatten()).envs(variables).env("KUBERNETES_EXEC_INFO", info.to_string());
+    Process::spawn(&mut command).map_err(|error| match &plugin.install_hint {
+        Some(install_hint) => anyhow!("{error}; {install_hint}"),
+        None => error.into(),
+    })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! - Networking: [`http::Server`] for HTTP and gRPC, and [`tls`].
 //! - Observability: [`telemetry`] for logs and traces, [`MetricFactory`] and [`metrics`] for Prometheus
 //!   metrics.
+//! - Other programs: [`process::Process`].
 //! - Deterministic simulation: [`deterministic`].
 //!
 //! Services receive these as arguments. The only global state is the tracing subscriber, the panic hook and
@@ -45,6 +46,7 @@ pub mod memory;
 mod metric_factory;
 pub mod metrics;
 pub mod pool;
+pub mod process;
 pub mod reload;
 pub mod slow_clients;
 pub mod tasks;

@@ -64,7 +64,8 @@ pub use glob::find_files;
 pub use identity::FileId;
 pub use positions::{Positions, PositionsConfig};
 pub use targets::{
-    DroppedTarget, FileProgress, FileTarget, RegistrySnapshot, TailedFile, TargetGroup, TargetRegistry,
+    DroppedTarget, FileProgress, FileTarget, OWNER_LABEL, RegistrySnapshot, TailedFile, TargetGroup,
+    TargetRegistry,
 };
 
 /// A poll of the source yields after this many lines, so that other work is not starved.

@@ -59,8 +59,9 @@ mod source;
 pub use decode::{SentEntry, decode_batch, stream_lines};
 pub use feed::{BatchConfig, Checkpoint, ClientLabels, FALLBACK_LEVEL, Feed, LineLimit};
 pub use files::{
-    Decompression, DroppedTarget, FileId, FileProgress, FileSource, FileSourceConfig, FileTarget, Positions,
-    PositionsConfig, RegistrySnapshot, TailedFile, TargetGroup, TargetRegistry, find_files,
+    Decompression, DroppedTarget, FileId, FileProgress, FileSource, FileSourceConfig, FileTarget,
+    OWNER_LABEL, Positions, PositionsConfig, RegistrySnapshot, TailedFile, TargetGroup, TargetRegistry,
+    find_files,
 };
 pub use inbox::{
     AckPosition, Inbox, IncomingLine, LineBatch, Orphan, Outbox, ReceiverSpool, SpooledJob, channel,

@@ -59,6 +59,8 @@ enum Command {
     PowerLoss(script_tests::Args),
     /// Take away the bucket, members, disk space and Alertmanager, and check which health alerts fire.
     Outages(script_tests::Args),
+    /// Run jobs that fail and hang on a real Slurm cluster, and check their events.
+    Slurm(script_tests::Args),
     /// Break the links and members of a cluster on several hosts, and check safety and availability.
     Partitions(script_tests::Args),
     /// Kill, pause, restart, add and remove cluster members while verifying query results.
@@ -115,6 +117,7 @@ fn main() -> ExitCode {
         Command::Crash(args) => crash::run(&args),
         Command::PowerLoss(args) => script_tests::run("power_loss.py", &args),
         Command::Outages(args) => script_tests::run("outages.py", &args),
+        Command::Slurm(args) => script_tests::run("slurm.py", &args),
         Command::Partitions(args) => script_tests::run("partitions", &args),
         Command::Cluster(args) => cluster::run(&args),
         Command::Upgrade(args) => cluster::upgrade::run(&args),

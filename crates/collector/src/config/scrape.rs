@@ -43,6 +43,8 @@ pub(crate) struct ScrapeConfig {
     pub(crate) journal: Option<Journal>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) gelf: Option<Gelf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) slurm: Option<Slurm>,
     // Fields of type `Ignored` below are parsed only so that `unsupported` can report them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kafka: Option<Ignored>,
@@ -139,6 +141,7 @@ impl ScrapeConfig {
             || !self.kubernetes_sd_configs.is_empty()
             || !self.consul_sd_configs.is_empty()
             || !self.dns_sd_configs.is_empty()
+            || self.slurm.is_some()
     }
 
     /// Returns `true` if the job has a *receiver*: any source other than files.
@@ -153,7 +156,7 @@ impl ScrapeConfig {
 
     /// Returns `true` if the job receives lines that cannot be read again, and therefore spools them.
     pub(crate) fn has_push_sources(&self) -> bool {
-        self.loki_push_api.is_some() || self.syslog.is_some() || self.gelf.is_some()
+        self.loki_push_api.is_some() || self.syslog.is_some() || self.gelf.is_some() || self.slurm.is_some()
     }
 
     /// Returns the configured but unsupported sources and service discoveries, each with an alternative.
@@ -303,5 +306,20 @@ impl Default for Gelf {
     fn default() -> Self {
         let listen_address = "0.0.0.0:12201".into();
         Self { listen_address, labels: BTreeMap::new(), use_incoming_timestamp: false }
+    }
+}
+
+/// The batch jobs of a Slurm cluster.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Slurm {
+    /// How often `squeue` is asked.
+    pub(crate) refresh_interval: Period,
+    pub(crate) labels: BTreeMap<String, String>,
+}
+
+impl Default for Slurm {
+    fn default() -> Self {
+        Self { refresh_interval: Period::seconds(15), labels: BTreeMap::new() }
     }
 }

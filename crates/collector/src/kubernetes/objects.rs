@@ -27,6 +27,8 @@ objects! {
 
     PodSpec {
         node_name: String,
+        restart_policy: String,
+        service_account_name: String,
         containers: Vec<Container>,
         init_containers: Vec<Container>,
     }
@@ -35,6 +37,11 @@ objects! {
         name: String,
         image: String,
         ports: Vec<ContainerPort>,
+        resources: Resources,
+    }
+
+    Resources {
+        limits: BTreeMap<String, String>,
     }
 
     ContainerPort {
@@ -45,6 +52,7 @@ objects! {
 
     PodStatus {
         phase: String,
+        start_time: String,
         #[serde(rename = "podIP")]
         pod_ip: String,
         #[serde(rename = "hostIP")]

@@ -1,6 +1,6 @@
-//! Kubernetes events source: writes events and container exits to the log streams of their pods.
+//! Kubernetes events source: writes events, container exits and scheduler facts to the log streams of their pods.
 //!
-//! Every collector reports the container exits on its own node. Cluster events are reported by a single
+//! Every collector reports the container exits and facts on its own node. Cluster events are reported by a single
 //! collector, chosen by leader election. Entries carry the time of the occurrence, so the store deduplicates
 //! those that are sent twice.
 //!
@@ -8,6 +8,7 @@
 //! watermark of container exits is saved in the positions file, and that of cluster events in the leader
 //! election lease.
 
+mod facts;
 mod lines;
 
 use std::collections::{HashMap, HashSet};
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kube::{Api, Client};
+use skald_formats::job_facts;
 use skald_kubernetes::{Change, Metadata, Selection, Watch};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
@@ -28,6 +30,10 @@ use crate::discovery::pod_labels;
 use crate::kubernetes::ApiServerConfig;
 use crate::kubernetes::leader_election::LeaderElector;
 use crate::kubernetes::objects::{Event, Pod};
+use facts::{Report, Reports};
+
+/// The `stream` label of events and container exits.
+const EVENTS: &str = "events";
 
 /// How far back to start if there is no saved watermark.
 const LOOKBACK: Duration = Duration::from_hours(1);
@@ -79,12 +85,12 @@ impl EventSource {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            ((), ()) = futures::future::join(self.watch_container_exits(), self.run_leader_election()) => {}
+            ((), ()) = futures::future::join(self.watch_pods(), self.run_leader_election()) => {}
         }
     }
 
-    /// Emits the exits of containers on this node.
-    async fn watch_container_exits(&self) {
+    /// Emits the container exits and the facts of the pods on this node.
+    async fn watch_pods(&self) {
         let watermark = self.positions.cursor(&self.cursor_key).and_then(|text| text.parse::<i64>().ok());
         let mut emitter = Emitter::resume(watermark);
 
@@ -93,32 +99,53 @@ impl EventSource {
         let mut watch: Watch<Pod> = Watch::new(self.client.clone(), &selection);
 
         let mut seen_exits: HashMap<String, HashSet<String>> = HashMap::new();
+        let mut reports = Reports::default();
         loop {
             let change = tokio::select! {
-                change = watch.next() => change,
-                () = tokio::time::sleep(WATERMARK_SAVE_DELAY) => {
+                change = watch.next() => Some(change),
+                () = tokio::time::sleep(WATERMARK_SAVE_DELAY) => None,
+            };
+
+            let now = SystemClock.now();
+            let mut due = Vec::new();
+            match change {
+                Some(Change::All(pods)) => {
+                    let uids: HashSet<&str> = pods.iter().map(|pod| pod.metadata.uid.as_str()).collect();
+                    seen_exits.retain(|uid, _| uids.contains(uid.as_str()));
+                    due.extend(reports.remove(now, |uid| !uids.contains(uid)));
+                    for pod in &pods {
+                        self.emit_new_exits(pod, &mut seen_exits, &mut emitter).await;
+                        due.extend(reports.update(pod, now, || self.facts_labels(pod)));
+                    }
+                }
+                Some(Change::Applied(pod)) => {
+                    self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await;
+                    due.extend(reports.update(&pod, now, || self.facts_labels(&pod)));
+                }
+                Some(Change::Deleted(pod)) => {
+                    self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await;
+                    seen_exits.remove(&pod.metadata.uid);
+                    due.extend(reports.update(&pod, now, || self.facts_labels(&pod)));
+                    due.extend(reports.remove(now, |uid| uid == pod.metadata.uid));
+                }
+                None => {
                     if let Some(timestamp) = emitter.watermark() {
                         self.positions.set_cursor(&self.cursor_key, &timestamp.to_string());
                     }
-                    continue;
-                }
-            };
-
-            match change {
-                Change::All(pods) => {
-                    let uids: HashSet<&str> = pods.iter().map(|pod| pod.metadata.uid.as_str()).collect();
-                    seen_exits.retain(|uid, _| uids.contains(uid.as_str()));
-                    for pod in &pods {
-                        self.emit_new_exits(pod, &mut seen_exits, &mut emitter).await;
-                    }
-                }
-                Change::Applied(pod) => self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await,
-                Change::Deleted(pod) => {
-                    self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await;
-                    seen_exits.remove(&pod.metadata.uid);
                 }
             }
+
+            due.extend(reports.repeat(now));
+            for Report { labels, timestamp, facts, occasion } in due {
+                emitter.emit(&self.outbox, labels, timestamp, facts.to_line(occasion)).await;
+            }
         }
+    }
+
+    /// The facts of a pod get the labels of its first container.
+    fn facts_labels(&self, pod: &Pod) -> Vec<(String, String)> {
+        let container = pod.spec.containers.first().map(|container| container.name.as_str());
+        self.relabel(pod_labels(pod, container.unwrap_or_default()), job_facts::LABEL_VALUE)
     }
 
     /// Emits the pod's container exits that are not yet in `seen_exits` (container IDs by pod UID).
@@ -138,7 +165,7 @@ impl EventSource {
         seen_ids.retain(|id| exits.iter().any(|exit| exit.container_id == *id));
         for exit in exits {
             if seen_ids.insert(exit.container_id.to_owned()) {
-                let labels = self.relabel(pod_labels(pod, exit.container));
+                let labels = self.relabel(pod_labels(pod, exit.container), EVENTS);
                 emitter.emit(&self.outbox, labels, exit.timestamp, exit.line).await;
             }
         }
@@ -227,7 +254,7 @@ impl EventSource {
         }
 
         labels.extend(lines::event_labels(event));
-        self.relabel(labels)
+        self.relabel(labels, EVENTS)
     }
 
     /// Fetches a pod's meta labels. If the pod is unavailable, builds them from its namespace, name and UID.
@@ -249,11 +276,11 @@ impl EventSource {
     }
 
     /// Relabels, then adds the configured static labels. Returns no labels if relabeling drops the entry.
-    fn relabel(&self, mut labels: TargetLabels) -> Vec<(String, String)> {
+    fn relabel(&self, mut labels: TargetLabels, stream: &str) -> Vec<(String, String)> {
         if !self.relabeling.apply(&mut labels) {
             return vec![];
         }
-        labels.insert("stream".into(), "events".into());
+        labels.insert(job_facts::LABEL.into(), stream.into());
         labels.extend(self.config.labels.clone());
         labels.retain(|name, value| !name.starts_with("__") && !value.is_empty());
         labels.into_iter().collect()

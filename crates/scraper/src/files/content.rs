@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -45,11 +45,26 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// Opens the file at `path`. Fails with `NotFound` if that is no longer the inode `id`.
-    pub(super) fn open(path: &Path, id: FileId, format: Option<Compression>) -> io::Result<Self> {
+    /// Opens the file at `path`. Fails with `NotFound` if that is no longer the inode `id`, and with `PermissionDenied` if there is
+    /// an `owner` and the file belongs to another user.
+    pub(super) fn open(
+        path: &Path,
+        id: FileId,
+        format: Option<Compression>,
+        owner: Option<u32>,
+    ) -> io::Result<Self> {
         let file = open_for_tailing(path)?;
-        if FileId::from_metadata(&file.metadata()?) != id {
+        let metadata = file.metadata()?;
+        if FileId::from_metadata(&metadata) != id {
             return Err(io::ErrorKind::NotFound.into());
+        }
+        // The open file is checked, because the owner can make the path lead elsewhere at any time.
+        if let Some(owner) = owner.filter(|owner| *owner != metadata.uid()) {
+            let message = format!(
+                "it belongs to user {}, and the target allows only files of user {owner}",
+                metadata.uid()
+            );
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
         }
 
         let mut content = Self { file: Arc::new(file), format, layers: vec![], head: vec![], decoder: None };
@@ -323,7 +338,7 @@ mod tests {
     fn open(bytes: &[u8]) -> io::Result<Content> {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, bytes).unwrap();
-        Content::open(file.path(), FileId::from_metadata(&fs::metadata(&file).unwrap()), None)
+        Content::open(file.path(), FileId::from_metadata(&fs::metadata(&file).unwrap()), None, None)
     }
 
     #[test]

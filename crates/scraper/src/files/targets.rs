@@ -16,6 +16,9 @@ use super::dir_cache::DirCache;
 use super::glob::{ExcludePattern, GlobPattern};
 use super::identity::Selection;
 
+/// The label that restricts a target to the files of one user, by numeric ID.
+pub const OWNER_LABEL: &str = "__owner__";
+
 /// Targets with common labels, from `static_configs` or from a `file_sd_configs` file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -35,6 +38,8 @@ pub struct FileTarget {
     pub labels: Arc<TargetLabels>,
     /// The glob pattern.
     pub path: String,
+    /// The user ID that its files must belong to, from the label `__owner__`.
+    pub(crate) owner: Option<u32>,
     pattern: GlobPattern,
     exclude: Option<ExcludePattern>,
 }
@@ -45,15 +50,20 @@ impl FileTarget {
         let excluded = labels.get("__path_exclude__");
         let exclude = excluded.map(|pattern| ExcludePattern::new(pattern)).transpose()?;
 
+        let owner = labels.get(OWNER_LABEL).map(|owner| owner.parse()).transpose()?;
+
         let mut labels = labels.clone();
         labels.retain(|name, _| !name.starts_with("__"));
         // `FxHasher` has no random seed, so the hash is stable across restarts.
         let mut hasher = FxHasher::default();
         (&labels, &path, excluded).hash(&mut hasher);
+        if let Some(owner) = owner {
+            hasher.write_u32(owner);
+        }
 
         let labels = Arc::new(labels);
         let pattern = GlobPattern::new(&path)?;
-        Ok(Self { hash: hasher.finish(), labels, pattern, path, exclude })
+        Ok(Self { hash: hasher.finish(), labels, owner, pattern, path, exclude })
     }
 
     /// Returns `true` if `path` matches the target and is not excluded.
@@ -102,6 +112,8 @@ enum DropReason {
     NoPath,
     #[error(transparent)]
     InvalidPattern(#[from] globset::Error),
+    #[error("{OWNER_LABEL} is not a numeric user ID")]
+    InvalidOwner(#[from] std::num::ParseIntError),
 }
 
 /// A discovered target that is not tailed, and the reason.
@@ -315,9 +327,13 @@ fn relabel(
     relabeling: &Relabeling,
     host: &str,
 ) -> Result<Arc<FileTarget>, DropReason> {
+    // A rule such as `labelkeep` must not lift the restriction.
+    let owner = labels.get(OWNER_LABEL).cloned();
     if !relabeling.apply(&mut labels) {
         return Err(DropReason::Relabeling);
     }
+    labels.extend(owner.map(|owner| (OWNER_LABEL.to_owned(), owner)));
+
     if labels.get("__host__").is_some_and(|target_host| target_host != host) {
         return Err(DropReason::WrongHost(host.to_owned()));
     }

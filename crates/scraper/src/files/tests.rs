@@ -396,3 +396,20 @@ fn two_targets_read_one_file_independently() {
     site.rename("a.log", "a.log.1");
     site.expect(&["2", "2"]);
 }
+
+#[test]
+fn target_with_an_owner_reads_no_file_of_another() {
+    use std::os::unix::fs::{MetadataExt as _, symlink};
+
+    let mut site = Site::new("*.log");
+    site.append("secret", "1\n");
+    symlink(site.path("secret"), site.path("a.log")).unwrap();
+    let owner = fs::metadata(site.path("secret")).unwrap().uid();
+
+    site.targets[0].push((OWNER_LABEL, (owner + 1).to_string()));
+    site.expect(&[]);
+
+    site.targets[0][1].1 = owner.to_string();
+    site.sync_targets();
+    site.expect(&["1"]);
+}

@@ -395,7 +395,7 @@ impl TrackedFile {
     fn open(&mut self) -> io::Result<&mut Content> {
         let content = match self.content.take() {
             Some(content) => content,
-            None => Content::open(&self.location, self.stat().id, self.format)?,
+            None => Content::open(&self.location, self.stat().id, self.format, self.target.owner)?,
         };
         Ok(self.content.insert(content))
     }

@@ -106,7 +106,7 @@ impl Tracker {
         let records = self.positions.claim(&self.job, target.hash, |record| self.can_resume(target, record));
         for mut record in records {
             let location: Arc<Path> = Path::new(&**record.location()).into();
-            if record.is_bare() && self.complete_record(&mut record, &location).is_none() {
+            if record.is_bare() && self.complete_record(&mut record, target, &location).is_none() {
                 continue;
             }
             self.insert(record, target, location);
@@ -136,14 +136,14 @@ impl Tracker {
     }
 
     /// Identifies the file that an entry of the positions file refers to. Returns `None` if there is none.
-    fn complete_record(&self, record: &mut Record, location: &Path) -> Option<()> {
+    fn complete_record(&self, record: &mut Record, target: &FileTarget, location: &Path) -> Option<()> {
         let stat = stat_file(location)?;
         let position = record.fingerprint.offset;
         record.stat = stat;
         record.written_at = stat.modified;
         record.link_target = link_target(location);
 
-        if let Ok(mut content) = Content::open(location, stat.id, self.format) {
+        if let Ok(mut content) = Content::open(location, stat.id, self.format, target.owner) {
             record.lines = self.format.map(|_| position);
             // In a `decompression` job, the position counts lines instead of bytes.
             let offset = if self.format.is_some() { content.skip_lines(position).ok()? } else { position };
@@ -388,9 +388,9 @@ fn is_copy(path: &Path, stat: Stat, original: &Path) -> bool {
         return false;
     }
 
-    let Ok(mut copy) = Content::open(path, stat.id, None) else { return false };
+    let Ok(mut copy) = Content::open(path, stat.id, None, None) else { return false };
     let Ok(len) = copy.len() else { return false };
-    let Ok(mut original) = Content::open(original, id, None) else { return false };
+    let Ok(mut original) = Content::open(original, id, None, None) else { return false };
     let Ok(Some(fingerprint)) = copy.fingerprint(len) else { return false };
     matches!(original.compare(&fingerprint), Ok(Comparison::Same))
 }

@@ -120,7 +120,7 @@ impl Tracker {
 /// Returns `true` unless the first bytes of `copy` show that it is no copy of `original`.
 fn starts_like(copy: &TrackedFile, original: &TrackedFile) -> bool {
     let fingerprint = original.record.get().fingerprint;
-    let is_different = Content::open(&copy.location, copy.stat().id, None)
+    let is_different = Content::open(&copy.location, copy.stat().id, None, copy.target.owner)
         .is_ok_and(|content| fingerprint.compare_head(content.head()) == Comparison::Different);
     !fingerprint.is_empty() && !is_different
 }

@@ -149,7 +149,9 @@ impl Tracker {
             let mut content = None;
             let mut comparison = Comparison::Same;
             if evidence != Evidence::SameInode || stat != original.stat {
-                let Ok(mut opened) = Content::open(path, stat.id, self.format) else { continue };
+                let Ok(mut opened) = Content::open(path, stat.id, self.format, file.target.owner) else {
+                    continue;
+                };
                 comparison = opened.compare_fully(fingerprint).unwrap_or(Comparison::Different);
                 content = Some(opened);
             }
@@ -210,7 +212,7 @@ impl Tracker {
                 return true;
             }
             let fingerprint = other.record.get().fingerprint;
-            Content::open(path, stat.id, self.format)
+            Content::open(path, stat.id, self.format, file.target.owner)
                 .and_then(|mut content| content.compare_fully(&fingerprint))
                 .is_ok_and(|comparison| comparison == Comparison::Same)
         })
