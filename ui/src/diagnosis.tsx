@@ -13,7 +13,15 @@ export interface Run {
   status: string
   cause: string
   category: string | null
+  confidence: 'high' | 'medium' | 'low' | null
   signature: string
+  node: string
+  nodes: string[]
+  owner: string
+  job_name: string
+  gpus: number
+  gpu_hours: number
+  lost_gpu_hours: number
   files: string[]
   duration_seconds: number | null
   loss: number | null
@@ -76,6 +84,8 @@ export const toNanos = (time: string) => BigInt(rfc3339ToNanos(time))
 export const formatMoment = (time: string, span: TimeSpan) =>
   formatTimeInput(toNanos(time), utc.value).slice(needsDate(span, utc.value) ? 0 : 11)
 
+export const formatHours = (hours: number) => (hours < 100 ? hours.toFixed(2) : formatCount(Math.round(hours)))
+
 const runRange = (run: Run) => ({ from: String(toNanos(run.first)), to: String(toNanos(run.last) + 1n) })
 
 export const showRunLines = (run: Run, query: string) => showLines(query, runRange(run).from, runRange(run).to)
@@ -94,6 +104,20 @@ export function ErrorCount({ run, query, errors }: { run: Run; query: string; er
   ) : (
     <>–</>
   )
+}
+
+/** Where the cause occurred, how sure it is, and what the scheduler says. */
+function Circumstances({ run }: { run: Run }) {
+  const lost = run.lost_gpu_hours ? `, ${formatHours(run.lost_gpu_hours)} of them lost` : ''
+  const sentences = [
+    run.node && `The cause occurred on ${run.node}.`,
+    run.confidence &&
+      run.confidence !== 'high' &&
+      `No line states the cause outright, so the confidence in it is ${run.confidence}.`,
+    run.owner && `Job ${run.job_name} of ${run.owner}.`,
+    run.gpus && `${formatHours(run.gpu_hours)} GPU hours${lost}.`,
+  ].filter(Boolean)
+  return sentences.length ? <p class="muted">{sentences.join(' ')}</p> : null
 }
 
 export function Diagnosis({ id, by, baseline }: { id: string; by: string; baseline?: Run }) {
@@ -149,6 +173,7 @@ export function Diagnosis({ id, by, baseline }: { id: string; by: string; baseli
       <Warnings warnings={report.warnings} />
       {findings.every(({ recovered }) => recovered) && <p>{EXPLANATIONS[report.status]}</p>}
       {findings.filter(({ kind, recovered }) => kind !== 'follow_up' && !recovered).map(explain)}
+      <Circumstances run={report} />
       {followUps.length > 0 && (
         <div class="follow-ups">
           <h2>Follow-up errors</h2>

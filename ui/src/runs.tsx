@@ -5,10 +5,11 @@ import type { ComponentChildren } from 'preact'
 import { useEffect, useMemo } from 'preact/hooks'
 import { request } from './api'
 import { Curves } from './curves'
-import { Diagnosis, ErrorCount, type Run, formatMoment, showRunLines, toNanos } from './diagnosis'
+import { Diagnosis, ErrorCount, type Run, formatHours, formatMoment, showRunLines, toNanos } from './diagnosis'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { Pending, Warnings, useReport } from './report'
+import { RunSums } from './runsums'
 import {
   PROBLEMS,
   STATUSES,
@@ -38,6 +39,7 @@ interface Column {
 }
 
 const PAGE_ROWS = 200
+const GROUPINGS = ['node', 'owner', 'category']
 const ALL_TIME = { from: 'now-1000w', to: 'now' }
 
 // These outlive the tab, so that the table is the same after a look at a run's lines.
@@ -92,6 +94,12 @@ function detailColumns(runs: Run[], span: TimeSpan): Column[] {
       value: (run: Run) => run.settings[name],
       class: 'number optional setting',
     })),
+    { name: 'Owner', value: (run) => run.owner || null, class: 'optional' },
+    numeric(
+      'GPU hours',
+      (run) => (run.gpus ? run.gpu_hours : null),
+      (run) => formatHours(run.gpu_hours),
+    ),
     { ...numeric('Workers', (run) => run.ranks || null), class: 'number optional minor' },
     { ...numeric('Restarts', (run) => run.restarts || null), class: 'number optional minor' },
     numeric(
@@ -137,6 +145,31 @@ function useDiagnosed(listed: Run[], span: TimeSpan): Run[] {
 export function Runs() {
   /** The key that the user chose. Empty lets the server detect it. */
   const by = useSignal('')
+  const { sums } = view.value
+  const listGroup = (name: string) => {
+    search.value = `${sums}=${name}`
+    status.value = category.value = ''
+    navigate({ sums: '' })
+  }
+  return (
+    <>
+      <div class="run-views" role="group" aria-label="View">
+        {['', ...GROUPINGS].map((name) => (
+          <button aria-pressed={sums === name} onClick={() => navigate({ sums: name })}>
+            {name ? `By ${name}` : 'List'}
+          </button>
+        ))}
+      </div>
+      {GROUPINGS.includes(sums) ? (
+        <RunSums groupBy={sums} by={by.value} onOpen={listGroup} />
+      ) : (
+        <ListedRuns by={by} />
+      )}
+    </>
+  )
+}
+
+function ListedRuns({ by }: { by: Signal<string> }) {
   const { report, error, span } = useReport<RunList>('api/v1/runs', () => ({ by: by.value }), [by.value])
   return report ? <LoadedRuns report={report} by={by} span={span} /> : <Pending error={error} />
 }

@@ -6,6 +6,9 @@ import type { Run } from './diagnosis'
 export const STATUSES = ['failed', 'diverged', 'stalled', 'running', 'cancelled', 'stopped', 'succeeded', 'unknown']
 export const PROBLEMS = STATUSES.slice(0, 3)
 
+/** The signatures of runs that hung before they ended. */
+const HANGS = ['the run hung', 'a rank went silent']
+
 const MAX_SETTING_COLUMNS = 3
 const COMMON_SETTINGS = /batch.?size|^lr$|learning.rate/i
 
@@ -13,15 +16,33 @@ export type SortValue = string | number | null | undefined
 
 export const categoryName = (category: string) => category.replaceAll('_', ' ')
 
-/** Returns true if each word of `search` is in the run's name, outcome, service or path, or is a setting as `name=value`. */
+/** Returns the groups of the server's summaries that `run` is in, as `node=gpu1`. */
+function groupNames(run: Run): string[] {
+  const hasHung = run.status === 'stalled' || HANGS.includes(run.signature)
+  const category = hasHung ? 'hang' : (run.category ?? run.status)
+  return [`owner=${run.owner}`, `category=${category}`, ...run.nodes.map((node) => `node=${node}`)]
+}
+
+/** Returns true if each word of `search` is in the run's name, outcome, owner, service or path, or is a group or setting as `name=value`. */
 export function matchesSearch(run: Run, search: string): boolean {
   const words = search.toLowerCase().split(/\s+/).filter(Boolean)
   if (!words.length) return true
-  const text = [run.id, run.status, categoryName(run.category ?? ''), run.cause, run.service, run.files[0]]
+  const text = [
+    run.id,
+    run.status,
+    categoryName(run.category ?? ''),
+    run.cause,
+    run.owner,
+    run.job_name,
+    run.service,
+    run.files[0],
+  ]
     .join(' ')
     .toLowerCase()
   const hasSetting = (word: string) =>
-    Object.entries(run.settings).some((pair) => pair.join('=').toLowerCase() === word)
+    [...Object.entries(run.settings).map((pair) => pair.join('=')), ...groupNames(run)].some(
+      (pair) => pair.toLowerCase() === word,
+    )
   return words.every((word) => text.includes(word) || (word.includes('=') && hasSetting(word)))
 }
 

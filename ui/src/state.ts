@@ -25,6 +25,8 @@ export interface View {
   at: string
   /** The runs whose curves are charted, each as `key=ID`. */
   charted: string[]
+  /** What the Runs tab adds up by, such as `node`. Empty lists the runs. */
+  sums: string
   /** The field and the horizontal axis of the curves of runs. Empty selects the server's default. */
   field: string
   x: string
@@ -48,6 +50,7 @@ function viewFromUrl(): View {
     query: get('query', ''),
     range: { from: get('from', 'now-1h'), to: get('to', 'now') },
     charted: params.getAll('chart'),
+    sums: get('sums', ''),
     field: get('field', ''),
     x: get('x', ''),
     scale: get('scale', ''),
@@ -64,6 +67,7 @@ export function viewToUrl({
   query,
   range,
   charted,
+  sums,
   field,
   x,
   scale,
@@ -81,7 +85,7 @@ export function viewToUrl({
     params.set('to', range.to)
   }
   for (const run of charted) params.append('chart', run)
-  for (const [name, value] of Object.entries({ field, x, scale })) if (value) params.set(name, value)
+  for (const [name, value] of Object.entries({ sums, field, x, scale })) if (value) params.set(name, value)
   if (at) params.set('at', at)
   if (tab !== 'lines') params.set('tab', tab)
   if (by) params.set('by', by)

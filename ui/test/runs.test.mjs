@@ -54,6 +54,32 @@ export default {
     await waitVisible(rows(page, 'Traceback'))
   },
 
+  async 'task: find the node that fails jobs'({ page }) {
+    const server = await Server.start('nodes')
+    const second = Number(START / SECOND)
+    const jobs = Array.from({ length: 48 }, (_, id) => {
+      const node = `gpu${id % 12}`
+      const state = node === 'gpu7' ? 'FAILED' : 'COMPLETED'
+      const owner = `user${Math.floor(id / 12)}`
+      const times = { start_second: second - 1860, end_second: second - 60 }
+      const facts = { job: String(id), state, name: 'fit', owner, nodes: node, gpus: 2, ...times }
+      const stream = { job: 'slurm', job_id: String(id), stream: 'scheduler' }
+      return { stream, values: [[String(START - 60n * SECOND), JSON.stringify(facts)]] }
+    })
+    await server.push(jobs)
+
+    const act = await startTask(page, server)
+    await act(() => page.getByRole('tab', { name: 'Runs' }).click())
+    await act(() => page.getByRole('button', { name: 'By node' }).click())
+    await waitVisible(page.getByText('4.00 of 48.00 GPU hours'))
+    const first = await runRow(page, 'gpu').innerText()
+    expect(/^gpu7 suspect 4 failures of 4 owners/.test(first), `the bad node comes first: ${first}`)
+    await checkAccessibility(page)
+    await screenshot(page, 'runs-by-node')
+    await act(() => page.getByRole('button', { name: 'gpu7' }).click())
+    await waitVisible(page.getByText('4 of 48 runs'))
+  },
+
   async 'a diagnosis links to comparisons, and ticked runs are charted'({ page }) {
     const server = await startWithJobs()
     for (const [link, baseline] of [

@@ -69,6 +69,8 @@ def test_reports_escape_log_text(server):
         assert "&lt;script&gt;" in report._repr_html_() and "<script>" not in report._repr_html_()
     with pytest.warns(skald.SkaldWarning, match="1 of 2 runs"):
         client.runs(limit=1)
+    assert sum(client.runs_by("category")["runs"].to_pylist()) == 2
+    assert client.runs_by("node").select(["node", "unmetered", "is_suspect"]).to_pylist() == [{"node": "", "unmetered": 2, "is_suspect": False}]
 
 
 def test_errors_and_accounts(server, tmp_path, monkeypatch):

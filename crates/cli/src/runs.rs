@@ -5,6 +5,7 @@
 mod excerpt;
 mod local;
 mod print;
+mod sacct;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use serde::{Deserialize, Serialize};
+use skald_diagnosis::summary::{GroupBy, RunSummary, Tally};
 use skald_diagnosis::{Category, Run, RunList, RunReport, Status};
 use skald_model::TimeRange;
 use skald_model::time::DAY;
@@ -27,10 +29,12 @@ use crate::time::Zone;
 /// [`MAX_DEFAULT_BYTES`] of logs is used.
 const DEFAULT_DAYS: [i64; 4] = [1, 7, 30, 20 * 365];
 const MAX_DEFAULT_BYTES: u64 = 4 << 30;
+/// The default lookback of a summary.
+const SUMMARY_DAYS: i64 = 30;
 
 /// Arguments of `skald runs`.
 #[derive(Clone, Debug, clap::Args)]
-#[command(mut_arg("since", |arg| arg.help("Lookback from --to (6h, 7d), or a start time [default: as far as 4 GB of logs reach]")))]
+#[command(mut_arg("since", |arg| arg.help("Lookback from --to (6h, 7d), or a start time [default: as far as 4 GB of logs reach, or 30d for sums]")))]
 pub struct Args {
     /// Log files and directories to read without a server, or the ID of a run on the server [default: list the server's runs]
     #[arg(value_name = "PATH|RUN")]
@@ -58,9 +62,10 @@ pub struct Args {
     /// The logs of the server in which to look for runs
     #[arg(long, value_name = "LOGQL", default_value = r#"{service_name=~".+"}"#)]
     query: String,
-    /// The label or field that identifies a run on the server [default: detected]
+    /// Add up failures and GPU hours by node, owner or category. Any other name is the label or field that identifies a run
+    /// on the server [default: detected]
     #[arg(long, value_name = "NAME")]
-    by: Option<String>,
+    by: Vec<String>,
     /// Maximum number of runs to request from the server
     #[arg(short = 'n', long, value_name = "N", default_value_t = 1000)]
     limit: usize,
@@ -75,6 +80,7 @@ pub struct Args {
 enum Response {
     List(RunList),
     Diagnosis(Box<RunReport>),
+    Summary(RunSummary),
 }
 
 fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, serde::de::value::Error> {
@@ -82,6 +88,14 @@ fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, serde::de::value:
 }
 
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
+    let has_filter =
+        args.causes || args.run.is_some() || !args.status.is_empty() || !args.category.is_empty();
+    if args.group_by().is_some() && has_filter {
+        bail!(
+            "--by node, owner or category counts all runs, and cannot be combined with --run, --status, --category or --causes"
+        );
+    }
+
     let mut response = match &args.targets[..] {
         [] => request(args, &session, args.run.as_deref()).await?,
         [name] if !is_path(name) => {
@@ -99,6 +113,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
             &list.warnings
         }
         Response::Diagnosis(report) => &report.warnings,
+        Response::Summary(summary) => &summary.warnings,
     };
     for warning in warnings {
         session.reporter.warn(&format!("warning: {warning}"));
@@ -109,14 +124,17 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     match &response {
         _ if args.output == ReportFormat::Json => writeln!(out, "{}", serde_json::to_string(&response)?)?,
         Response::Diagnosis(report) => print::diagnosis(out, report, zone)?,
+        Response::Summary(summary) => print::summary(out, summary)?,
         Response::List(list) if list.runs.is_empty() => {}
         Response::List(list) if args.causes => print::causes(out, &list.runs)?,
         Response::List(list) => print::list(out, &list.runs, zone)?,
     }
     out.flush().context("failed to write")?;
 
-    if let Response::List(list) = &response {
-        session.reporter.info(&print::totals(&list.runs));
+    match &response {
+        Response::List(list) => session.reporter.info(&print::totals(&list.runs)),
+        Response::Summary(summary) => session.reporter.info(&print::summary_totals(&summary.totals)),
+        Response::Diagnosis(_) => {}
     }
     Ok(())
 }
@@ -134,6 +152,15 @@ impl Args {
         let matches_category = self.category.is_empty()
             || run.category.is_some_and(|category| self.category.contains(&category));
         matches_status && matches_category
+    }
+
+    fn group_by(&self) -> Option<GroupBy> {
+        self.by.iter().rev().find_map(|name| parse_variant(name).ok())
+    }
+
+    /// Returns the label or field that identifies a run.
+    fn key(&self) -> Option<&String> {
+        self.by.iter().rfind(|name| parse_variant::<GroupBy>(name).is_err())
     }
 
     fn has_start(&self) -> bool {
@@ -162,6 +189,14 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
         bail!("these files have no run {name:?}");
     }
 
+    if let Some(group_by) = args.group_by() {
+        let mut tally = Tally::new(group_by);
+        for report in &reports {
+            tally.add(&report.run);
+        }
+        return Ok(Response::Summary(RunSummary { warnings, ..tally.finish() }));
+    }
+
     // A single run is shown as a diagnosis, unless a flag implies a list. JSON does, so that its shape is stable.
     let wants_list = args.output == ReportFormat::Json
         || args.causes
@@ -176,12 +211,20 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
 
 async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Response> {
     let mut range = args.times.range(session.now)?;
+    let group_by = if run.is_none() { args.group_by() } else { None };
     if !args.has_start() {
-        range = widen(args, session, range).await;
+        range = match group_by {
+            Some(_) => TimeRange::new(range.end - SUMMARY_DAYS * DAY, range.end),
+            None => widen(args, session, range).await,
+        };
     }
     let mut parameters = selection(args, range);
-    parameters.extend(args.by.clone().map(|by| ("by", by)));
+    parameters.extend(args.key().map(|key| ("by", key.clone())));
 
+    if let Some(group_by) = group_by {
+        parameters.push(("group_by", group_by.to_string()));
+        return get(session, "/api/v1/runs/summary", &parameters).await.map(Response::Summary);
+    }
     if let Some(run) = run {
         parameters.push(("run", run.to_owned()));
         return get(session, "/api/v1/runs/diagnosis", &parameters).await.map(Response::Diagnosis);

@@ -34,6 +34,7 @@ MAX_FRAME_BYTES = 64 << 20
 
 Parser = Literal["json", "logfmt"]
 Status = Literal["failed", "diverged", "stalled", "cancelled", "running", "stopped", "succeeded"]
+GroupBy = Literal["node", "owner", "category"]
 
 
 @dataclass(frozen=True)
@@ -125,6 +126,23 @@ class Client:
         response = self._json("/api/v1/runs", {**self._selection(query, since, start, end), "by": by, "limit": limit})
         runs = _tables.from_records(response["runs"], _tables.RUN_SCHEMA)
         return runs.filter(pc.equal(runs["status"], status)) if status else runs
+
+    def runs_by(
+        self,
+        group: GroupBy,
+        query: str = "",
+        *,
+        since: Duration = "30d",
+        start: Time | None = None,
+        end: Time | None = None,
+        by: str | None = None,
+    ) -> pa.Table:
+        """Adds up failures, hangs and GPU hours by `group`. Suspect nodes come first, then the groups that lost the most."""
+        _check_choice("group", group, get_args(GroupBy))
+        response = self._json("/api/v1/runs/summary", {**self._selection(query, since, start, end), "group_by": group, "by": by})
+        rows = [{**row, **(row["suspicion"] or {"is_suspect": False})} for row in response["groups"]]
+        table = _tables.from_records(rows, _tables.NODE_SCHEMA if group == "node" else _tables.GROUP_SCHEMA)
+        return table.rename_columns([group, *table.column_names[1:]])
 
     def diagnose(
         self, run: str, query: str = "", *, since: Duration = "7d", start: Time | None = None, end: Time | None = None, by: str | None = None

@@ -36,6 +36,10 @@ class Diagnosis:
         self.status: str = response["status"]
         self.category: str | None = response["category"]
         self.cause: str = response["cause"]
+        #: How sure the cause is: `high`, `medium` or `low`.
+        self.confidence: str | None = response["confidence"]
+        #: The node on which the cause occurred, or empty.
+        self.node: str = response["node"]
         #: LogQL for the lines of the run.
         self.query: str = response["context_query"]
         #: The cause first.
@@ -57,7 +61,8 @@ class Diagnosis:
         return CONTAINER.format("".join(parts))
 
     def _title(self) -> str:
-        return f"{self.id}: {self.status}" + (f" ({self.category.replace('_', ' ')})" if self.category else "")
+        category = f" ({self.category.replace('_', ' ')})" if self.category else ""
+        return f"{self.id}: {self.status}{category}" + (f" on {self.node}" if self.node else "")
 
 
 class Comparison:

@@ -14,8 +14,15 @@ RUN_SCHEMA = pa.schema({
     "id": pa.string(), "status": pa.string(), "category": pa.string(), "cause": pa.string(), "first": TIMESTAMP, "last": TIMESTAMP,
     "duration_seconds": pa.float64(), "loss": pa.float64(), "lines": pa.int64(), "errors": pa.int64(), "restarts": pa.int64(),
     "ranks": pa.int64(), "service": pa.string(), "signature": pa.string(), "settings": pa.map_(pa.string(), pa.string()),
-    "query": pa.string(), "context_query": pa.string(),
+    "query": pa.string(), "context_query": pa.string(), "confidence": pa.string(), "node": pa.string(), "nodes": pa.list_(pa.string()),
+    "owner": pa.string(), "account": pa.string(), "job_name": pa.string(), "gpus": pa.int64(), "gpu_hours": pa.float64(),
+    "lost_gpu_hours": pa.float64(), "hung_gpu_hours": pa.float64(),
 })
+GROUP_SCHEMA = pa.schema({
+    "name": pa.string(), "runs": pa.int64(), "failed": pa.int64(), "hung": pa.int64(), "unmetered": pa.int64(), "gpu_hours": pa.float64(),
+    "lost_gpu_hours": pa.float64(), "hung_gpu_hours": pa.float64(),
+})
+NODE_SCHEMA = pa.schema([*GROUP_SCHEMA, ("is_suspect", pa.bool_()), ("expected", pa.float64()), ("chance", pa.float64())])
 CURVE_SCHEMA = pa.schema({
     "run": pa.string(), "x": pa.float64(), "y": pa.float64(), "min": pa.float64(), "max": pa.float64(), "count": pa.int64(),
     "timestamp": TIMESTAMP,

@@ -1,9 +1,10 @@
-//! Prints runs as text: a list, a table of causes, or the diagnosis of one run.
+//! Prints runs as text: a list, a table of causes, a summary, or the diagnosis of one run.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use skald_diagnosis::summary::{Group, RunSummary, Totals};
 use skald_diagnosis::{Confidence, FindingKind, Run, RunReport, Status, Worker};
 
 use crate::reporter::{format_count, format_quantity};
@@ -78,11 +79,67 @@ pub(super) fn totals(runs: &[Run]) -> String {
     )
 }
 
+pub(super) fn summary(out: &mut impl Write, summary: &RunSummary) -> io::Result<()> {
+    if summary.groups.is_empty() {
+        return Ok(());
+    }
+
+    let rows = summary.groups.iter().map(|Group { name, totals, suspicion }| {
+        let hours = |hours| or_dash((totals.unmetered < totals.runs).then(|| format_hours(hours)));
+        let suspicion = suspicion.as_ref().filter(|suspicion| suspicion.is_suspect);
+        [
+            if name.is_empty() { "(unknown)".to_owned() } else { printable(name) },
+            format_count(totals.runs),
+            format_count(totals.failed),
+            format_count(totals.hung),
+            hours(totals.gpu_hours),
+            hours(totals.lost_gpu_hours),
+            hours(totals.hung_gpu_hours),
+            suspicion.map(|suspicion| format!("suspect: {suspicion}")).unwrap_or_default(),
+        ]
+    });
+
+    let group = summary.group_by.to_string().to_uppercase();
+    let header = [&group, "RUNS", "FAILED", "HUNG", "GPU HOURS", "LOST", "IN HANGS", ""];
+    write_table(
+        out,
+        header,
+        &rows.collect::<Vec<_>>(),
+        [Left, Right, Right, Right, Right, Right, Right, Left],
+    )
+}
+
+/// Returns the totals of a summary, and says how they are counted.
+pub(super) fn summary_totals(totals: &Totals) -> String {
+    if totals.runs == 0 {
+        return "no runs found".to_owned();
+    }
+
+    let runs = format_quantity(totals.runs, "run", "runs");
+    let mut parts =
+        vec![format!("{runs}: {} failed, {} hung", format_count(totals.failed), format_count(totals.hung))];
+    if totals.unmetered < totals.runs {
+        let lost = format_hours(totals.lost_gpu_hours);
+        let all = format_hours(totals.gpu_hours);
+        parts.push(format!(
+            "{lost} of {all} GPU hours were lost (all hours of a failed run, and those since a hang began)"
+        ));
+    }
+    if totals.unmetered > 0 {
+        let unmetered = format_quantity(totals.unmetered, "run", "runs");
+        parts.push(format!("no scheduler told the GPU hours of {unmetered}"));
+    }
+    parts.join("; ")
+}
+
 pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) -> io::Result<()> {
     let run = &report.run;
     let category = run.category.map(|category| format!(" ({category})")).unwrap_or_default();
     let node = if run.node.is_empty() { String::new() } else { format!(" on {}", printable(&run.node)) };
     writeln!(out, "{}: {}{category}{node}", printable(&run.id), run.status)?;
+    if let Some(job) = run.usage.describe() {
+        writeln!(out, "{}", printable(&job))?;
+    }
     if run.status == Status::Stopped {
         writeln!(out, "The log ends, and no line says whether the run completed or failed.")?;
     }
@@ -144,6 +201,10 @@ fn format_duration(seconds: f64) -> String {
         seconds @ ..3600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
         seconds => format!("{}h{:02}m", seconds / 3600, seconds / 60 % 60),
     }
+}
+
+fn format_hours(hours: f64) -> String {
+    if hours < 100.0 { format!("{hours:.2}") } else { format_count(hours.round() as u64) }
 }
 
 fn format_loss(loss: f64) -> String {

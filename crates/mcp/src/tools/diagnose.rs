@@ -58,6 +58,9 @@ impl Tool for DiagnoseRun {
         if !run.node.is_empty() {
             response.row(&format!("node of the cause: {}", run.node));
         }
+        if let Some(job) = run.usage.describe() {
+            response.row(&lines::indent(&job));
+        }
         if run.status == Status::Stopped {
             response.note("No line was recognized as a success or a failure. Judge by the last lines.");
         }

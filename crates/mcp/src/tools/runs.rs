@@ -6,13 +6,14 @@ use std::fmt::Write as _;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
+use skald_diagnosis::summary::{Group, GroupBy, RunSummary, Totals};
 use skald_diagnosis::{Run, RunList, Status};
 use skald_logql::syntax::quote;
 use skald_model::Direction;
 
 use super::Tool;
 use crate::api::{Api, Form};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::response::{Response, Share};
 use crate::selection::{Lookback, Selection, SelectionArgs};
 use crate::{lines, no_match};
@@ -35,6 +36,9 @@ pub(super) struct Runs {
     contains: Option<String>,
     /// Label or field that identifies a run. Default: detected
     by: Option<String>,
+    /// node, owner or category: instead of a list, add up failures, hangs and lost GPU hours, and name suspect nodes
+    #[schemars(with = "Option<String>")]
+    group_by: Option<GroupBy>,
     /// Runs to skip
     #[serde(default)]
     offset: usize,
@@ -43,6 +47,10 @@ pub(super) struct Runs {
 impl Tool for Runs {
     async fn run(self, api: &Api<'_>) -> Result<Response> {
         let selection = self.selection.resolve_logs(api, Lookback::Week).await?;
+        if let Some(group_by) = self.group_by {
+            return self.summarize(api, &selection, group_by).await;
+        }
+
         let list = fetch(api, &selection, self.by.as_deref()).await?;
         if list.runs.is_empty()
             && api.first_entry(&selection.query, selection.range, Direction::Backward).await?.is_none()
@@ -78,6 +86,35 @@ impl Tool for Runs {
 }
 
 impl Runs {
+    async fn summarize(&self, api: &Api<'_>, selection: &Selection, group_by: GroupBy) -> Result<Response> {
+        if self.status.is_some() || self.contains.is_some() {
+            return Err(Error::argument("group_by", "it counts all runs, so leave out status and contains"));
+        }
+        let form =
+            Form::new(&selection.query, selection.range).with("by", self.by.as_deref().unwrap_or_default());
+        let summary: RunSummary =
+            api.json("/api/v1/runs/summary", form.with("group_by", group_by.to_string())).await?;
+
+        let mut response = selection.respond(api, "runs");
+        response.warnings(&summary.warnings);
+        warn_of_line_filters(&mut response, selection);
+        response.note(format!(
+            "In all: {}. Lost are all GPU hours of a failed run, and those since a hang began.",
+            sums(&summary.totals)
+        ));
+
+        response.note(format!("By {group_by}, the worst first:"));
+        let rows: Vec<_> =
+            summary.groups.iter().skip(self.offset).take(RUNS_PER_PAGE).map(group_row).collect();
+        let next = self.offset + response.rows(&rows, Share::All);
+        response.omitted(
+            summary.groups.len().saturating_sub(next),
+            "groups",
+            format!("Repeat with offset={next}"),
+        );
+        Ok(response)
+    }
+
     fn passes_filters(&self, run: &Run) -> bool {
         if self.status.is_some_and(|status| status != run.status) {
             return false;
@@ -132,6 +169,28 @@ pub(super) fn row(run: &Run) -> String {
         let _ = write!(row, ": {}", lines::indent(&run.cause));
     }
     row
+}
+
+fn group_row(group: &Group) -> String {
+    let name = if group.name.is_empty() { "unknown".to_owned() } else { quote(&group.name) };
+    let suspicion = group.suspicion.as_ref().filter(|suspicion| suspicion.is_suspect);
+    let verdict = suspicion.map(|suspicion| format!(". SUSPECT: {suspicion}")).unwrap_or_default();
+    format!("{name}: {}{verdict}", sums(&group.totals))
+}
+
+fn sums(totals: &Totals) -> String {
+    let Totals { runs, failed, hung, unmetered, gpu_hours, lost_gpu_hours, hung_gpu_hours } = totals;
+    let mut text = format!("{runs} runs, {failed} failed, {hung} hung");
+    if unmetered < runs {
+        let _ = write!(
+            text,
+            ", {lost_gpu_hours:.1} of {gpu_hours:.1} GPU hours lost, {hung_gpu_hours:.1} in hangs"
+        );
+    }
+    if *unmetered > 0 {
+        let _ = write!(text, ", GPU hours unknown for {unmetered} runs");
+    }
+    text
 }
 
 fn write_totals(response: &mut Response, list: &RunList) {
