@@ -128,6 +128,8 @@ services:
     volumes:
       - ./deploy/docker/promtail.yaml:/etc/skald/promtail.yaml:ro
       - /var/run/docker.sock:/var/run/docker.sock:ro
+      # For the kernel log. Naming /var/log/journal would create it, which makes journald keep its logs on disk.
+      - /var/log:/var/log:ro
       - collector:/var/lib/collector
     healthcheck:
       test: ["CMD", "/usr/bin/wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9080/ready"]

@@ -30,3 +30,12 @@ scrape_configs:
         target_label: stream
       - target_label: job
         replacement: containers
+
+  # The host's kernel log, which has the faults of its GPUs and memory.
+  - job_name: kernel
+    journal:
+      matches: _TRANSPORT=kernel
+      labels: {job: kernel}
+    relabel_configs:
+      - source_labels: [__journal__hostname]
+        target_label: host

@@ -111,6 +111,15 @@ spec:
         > 0
       labels:
         severity: warning
+    - alert: SkaldRunMonitorFailing
+      annotations:
+        runbook: docs/runbooks.md#skaldrunmonitorfailing
+        summary: '{{ $labels.job }}: runs cannot be examined, so the events of failures
+          and hangs are late'
+      expr: sum by (namespace, job) (rate(skald_run_monitor_failures_total[5m])) > 0
+      for: 15m
+      labels:
+        severity: warning
     - alert: SkaldAlertDeliveryFailing
       annotations:
         runbook: docs/runbooks.md#skaldalertdeliveryfailing

@@ -143,6 +143,15 @@ data:
         - __meta_kubernetes_pod_annotation_kubernetes_io_config_hash
         - __meta_kubernetes_pod_container_name
         target_label: __path__
+    - job_name: kernel
+      journal:
+        labels:
+          job: kernel
+        matches: _TRANSPORT=kernel
+      relabel_configs:
+      - source_labels:
+        - __journal__hostname
+        target_label: host
     - job_name: kubernetes-events
       kubernetes_events: {}
       relabel_configs:
@@ -1120,6 +1129,390 @@ data:
             "y": 24,
             "w": 24,
             "h": 16
+          }
+        }
+      ]
+    }
+  runs.json: |
+    {
+      "uid": "skald-runs",
+      "title": "ML platform: runs",
+      "description": "Failures, hangs and lost GPU hours, from the events that Skald writes about runs.",
+      "tags": [
+        "logs",
+        "ml-platform"
+      ],
+      "editable": true,
+      "graphTooltip": 1,
+      "schemaVersion": 39,
+      "time": {
+        "from": "now-7d",
+        "to": "now"
+      },
+      "refresh": "5m",
+      "templating": {
+        "list": [
+          {
+            "type": "datasource",
+            "name": "loki",
+            "label": "Logs",
+            "query": "loki",
+            "current": {},
+            "refresh": 1
+          },
+          {
+            "type": "textbox",
+            "name": "owner",
+            "label": "Owner",
+            "query": ".*",
+            "current": {
+              "text": ".*",
+              "value": ".*"
+            }
+          }
+        ]
+      },
+      "panels": [
+        {
+          "type": "stat",
+          "title": "GPU hours",
+          "description": "GPUs times the hours for which a job held them, for the runs that were active in the time range, from their start.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "text"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "graphMode": "none",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, gpu_hours | owner=~`$owner` | unwrap gpu_hours [$__range]) by (run))",
+              "queryType": "instant"
+            }
+          ],
+          "id": 1,
+          "gridPos": {
+            "x": 0,
+            "y": 0,
+            "w": 8,
+            "h": 4
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Lost GPU hours",
+          "description": "All GPU hours of a run that failed or diverged, and otherwise those since a hang began.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "text"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "graphMode": "none",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, lost_gpu_hours | owner=~`$owner` | unwrap lost_gpu_hours [$__range]) by (run))",
+              "queryType": "instant"
+            }
+          ],
+          "id": 2,
+          "gridPos": {
+            "x": 8,
+            "y": 0,
+            "w": 8,
+            "h": 4
+          }
+        },
+        {
+          "type": "stat",
+          "title": "GPU hours in hangs",
+          "description": "The part of the lost hours in which a job held its GPUs without progress.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "text"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "graphMode": "none",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, hung_gpu_hours | owner=~`$owner` | unwrap hung_gpu_hours [$__range]) by (run))",
+              "queryType": "instant"
+            }
+          ],
+          "id": 3,
+          "gridPos": {
+            "x": 16,
+            "y": 0,
+            "w": 8,
+            "h": 4
+          }
+        },
+        {
+          "type": "bargauge",
+          "title": "Failures by node",
+          "description": "Failures whose cause occurred on a node, without errors of code, data, memory and time. To tell a bad node from chance, use `skald runs --by node`.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "orange"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "orientation": "horizontal",
+            "displayMode": "basic",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": true
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "topk(15, count by (node) (sum by (run, node) (count_over_time({__event__=\"run\"} | json run, owner, status, category, node | owner=~`$owner` | status=~\"failed|stalled\" | category=~\"hardware|network|unknown|\" | node!=\"\" [$__range]))))",
+              "queryType": "instant",
+              "legendFormat": "{{node}}"
+            }
+          ],
+          "id": 4,
+          "gridPos": {
+            "x": 0,
+            "y": 4,
+            "w": 8,
+            "h": 9
+          }
+        },
+        {
+          "type": "bargauge",
+          "title": "Lost GPU hours by owner",
+          "description": "The 15 owners who lost the most.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "orange"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "orientation": "horizontal",
+            "displayMode": "basic",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": true
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "topk(15, sum by (owner) (last_over_time({__event__=~\"run|run_status\"} | json run, owner, lost_gpu_hours | owner=~`$owner` | unwrap lost_gpu_hours [$__range]) by (run, owner)) > 0)",
+              "queryType": "instant",
+              "legendFormat": "{{owner}}"
+            }
+          ],
+          "id": 5,
+          "gridPos": {
+            "x": 8,
+            "y": 4,
+            "w": 8,
+            "h": 9
+          }
+        },
+        {
+          "type": "bargauge",
+          "title": "Lost GPU hours by category",
+          "description": "Failed runs only. One whose category was revised counts in both.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "orange"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "orientation": "horizontal",
+            "displayMode": "basic",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": true
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum by (category) (last_over_time({__event__=\"run\"} | json run, owner, category, lost_gpu_hours | owner=~`$owner` | category!=\"\" | unwrap lost_gpu_hours [$__range]) by (run, category))",
+              "queryType": "instant",
+              "legendFormat": "{{category}}"
+            }
+          ],
+          "id": 6,
+          "gridPos": {
+            "x": 16,
+            "y": 4,
+            "w": 8,
+            "h": 9
+          }
+        },
+        {
+          "type": "timeseries",
+          "title": "Runs that ended or stalled",
+          "description": "By their status at that time.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "custom": {
+                "drawStyle": "bars",
+                "fillOpacity": 80,
+                "lineWidth": 1,
+                "stacking": {
+                  "mode": "normal"
+                }
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "legend": {
+              "displayMode": "list",
+              "placement": "bottom"
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum by (status) (count_over_time({__event__=\"run\"} | json event, owner, status | owner=~`$owner` | event=~\"ended|stalled\" [$__auto]))",
+              "queryType": "range",
+              "legendFormat": "{{status}}"
+            }
+          ],
+          "id": 7,
+          "gridPos": {
+            "x": 0,
+            "y": 13,
+            "w": 24,
+            "h": 7
+          }
+        },
+        {
+          "type": "logs",
+          "title": "Failures and hangs",
+          "description": "Newest first.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {},
+            "overrides": []
+          },
+          "options": {
+            "showTime": true,
+            "wrapLogMessage": true,
+            "enableLogDetails": true,
+            "sortOrder": "Descending"
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "{__event__=\"run\"} | json id, owner, status, cause | owner=~`$owner` | status=~\"failed|stalled|diverged\" | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
+              "queryType": "range"
+            }
+          ],
+          "id": 8,
+          "gridPos": {
+            "x": 0,
+            "y": 20,
+            "w": 24,
+            "h": 12
           }
         }
       ]
@@ -2412,7 +2805,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: 56ba2832ff2accbf56309668302e38606aea69d190b915102c6d0103c95773b9
+        checksum/config: f4a727463611a9a82a533579fe4eb0d14b2bf85caf073d17eab459b210fe6727
         checksum/secrets: 7e9a0f0eceb609457af2a8ebefde1cf832ccdd8a0bee6bf48f5cf1f875aa47bb
         prometheus.io/port: "9080"
         prometheus.io/scrape: "true"
@@ -2478,6 +2871,12 @@ spec:
             - name: docker
               mountPath: /var/lib/docker/containers
               readOnly: true
+            - name: journal-run-log
+              mountPath: /run/log
+              readOnly: true
+            - name: journal-var-log
+              mountPath: /var/log
+              readOnly: true
             - name: positions
               mountPath: /run/promtail
       volumes:
@@ -2491,6 +2890,14 @@ spec:
         - name: docker
           hostPath:
             path: /var/lib/docker/containers
+            type: DirectoryOrCreate
+        - name: journal-run-log
+          hostPath:
+            path: /run/log
+            type: DirectoryOrCreate
+        - name: journal-var-log
+          hostPath:
+            path: /var/log
             type: DirectoryOrCreate
         # The positions file and the spool must outlive the pod.
         - name: positions

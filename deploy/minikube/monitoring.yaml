@@ -926,6 +926,390 @@ data:
         }
       ]
     }
+  runs.json: |
+    {
+      "uid": "skald-runs",
+      "title": "ML platform: runs",
+      "description": "Failures, hangs and lost GPU hours, from the events that Skald writes about runs.",
+      "tags": [
+        "logs",
+        "ml-platform"
+      ],
+      "editable": true,
+      "graphTooltip": 1,
+      "schemaVersion": 39,
+      "time": {
+        "from": "now-7d",
+        "to": "now"
+      },
+      "refresh": "5m",
+      "templating": {
+        "list": [
+          {
+            "type": "datasource",
+            "name": "loki",
+            "label": "Logs",
+            "query": "loki",
+            "current": {},
+            "refresh": 1
+          },
+          {
+            "type": "textbox",
+            "name": "owner",
+            "label": "Owner",
+            "query": ".*",
+            "current": {
+              "text": ".*",
+              "value": ".*"
+            }
+          }
+        ]
+      },
+      "panels": [
+        {
+          "type": "stat",
+          "title": "GPU hours",
+          "description": "GPUs times the hours for which a job held them, for the runs that were active in the time range, from their start.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "text"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "graphMode": "none",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, gpu_hours | owner=~`$owner` | unwrap gpu_hours [$__range]) by (run))",
+              "queryType": "instant"
+            }
+          ],
+          "id": 1,
+          "gridPos": {
+            "x": 0,
+            "y": 0,
+            "w": 8,
+            "h": 4
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Lost GPU hours",
+          "description": "All GPU hours of a run that failed or diverged, and otherwise those since a hang began.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "text"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "graphMode": "none",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, lost_gpu_hours | owner=~`$owner` | unwrap lost_gpu_hours [$__range]) by (run))",
+              "queryType": "instant"
+            }
+          ],
+          "id": 2,
+          "gridPos": {
+            "x": 8,
+            "y": 0,
+            "w": 8,
+            "h": 4
+          }
+        },
+        {
+          "type": "stat",
+          "title": "GPU hours in hangs",
+          "description": "The part of the lost hours in which a job held its GPUs without progress.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "text"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "graphMode": "none",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(last_over_time({__event__=~\"run|run_status\"} | json run, owner, hung_gpu_hours | owner=~`$owner` | unwrap hung_gpu_hours [$__range]) by (run))",
+              "queryType": "instant"
+            }
+          ],
+          "id": 3,
+          "gridPos": {
+            "x": 16,
+            "y": 0,
+            "w": 8,
+            "h": 4
+          }
+        },
+        {
+          "type": "bargauge",
+          "title": "Failures by node",
+          "description": "Failures whose cause occurred on a node, without errors of code, data, memory and time. To tell a bad node from chance, use `skald runs --by node`.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "orange"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "orientation": "horizontal",
+            "displayMode": "basic",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": true
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "topk(15, count by (node) (sum by (run, node) (count_over_time({__event__=\"run\"} | json run, owner, status, category, node | owner=~`$owner` | status=~\"failed|stalled\" | category=~\"hardware|network|unknown|\" | node!=\"\" [$__range]))))",
+              "queryType": "instant",
+              "legendFormat": "{{node}}"
+            }
+          ],
+          "id": 4,
+          "gridPos": {
+            "x": 0,
+            "y": 4,
+            "w": 8,
+            "h": 9
+          }
+        },
+        {
+          "type": "bargauge",
+          "title": "Lost GPU hours by owner",
+          "description": "The 15 owners who lost the most.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "orange"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "orientation": "horizontal",
+            "displayMode": "basic",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": true
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "topk(15, sum by (owner) (last_over_time({__event__=~\"run|run_status\"} | json run, owner, lost_gpu_hours | owner=~`$owner` | unwrap lost_gpu_hours [$__range]) by (run, owner)) > 0)",
+              "queryType": "instant",
+              "legendFormat": "{{owner}}"
+            }
+          ],
+          "id": 5,
+          "gridPos": {
+            "x": 8,
+            "y": 4,
+            "w": 8,
+            "h": 9
+          }
+        },
+        {
+          "type": "bargauge",
+          "title": "Lost GPU hours by category",
+          "description": "Failed runs only. One whose category was revised counts in both.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "orange"
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "orientation": "horizontal",
+            "displayMode": "basic",
+            "reduceOptions": {
+              "calcs": [
+                "lastNotNull"
+              ],
+              "values": true
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum by (category) (last_over_time({__event__=\"run\"} | json run, owner, category, lost_gpu_hours | owner=~`$owner` | category!=\"\" | unwrap lost_gpu_hours [$__range]) by (run, category))",
+              "queryType": "instant",
+              "legendFormat": "{{category}}"
+            }
+          ],
+          "id": 6,
+          "gridPos": {
+            "x": 16,
+            "y": 4,
+            "w": 8,
+            "h": 9
+          }
+        },
+        {
+          "type": "timeseries",
+          "title": "Runs that ended or stalled",
+          "description": "By their status at that time.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "unit": "short",
+              "min": 0,
+              "custom": {
+                "drawStyle": "bars",
+                "fillOpacity": 80,
+                "lineWidth": 1,
+                "stacking": {
+                  "mode": "normal"
+                }
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "legend": {
+              "displayMode": "list",
+              "placement": "bottom"
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum by (status) (count_over_time({__event__=\"run\"} | json event, owner, status | owner=~`$owner` | event=~\"ended|stalled\" [$__auto]))",
+              "queryType": "range",
+              "legendFormat": "{{status}}"
+            }
+          ],
+          "id": 7,
+          "gridPos": {
+            "x": 0,
+            "y": 13,
+            "w": 24,
+            "h": 7
+          }
+        },
+        {
+          "type": "logs",
+          "title": "Failures and hangs",
+          "description": "Newest first.",
+          "datasource": {
+            "type": "loki",
+            "uid": "${loki}"
+          },
+          "fieldConfig": {
+            "defaults": {},
+            "overrides": []
+          },
+          "options": {
+            "showTime": true,
+            "wrapLogMessage": true,
+            "enableLogDetails": true,
+            "sortOrder": "Descending"
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "{__event__=\"run\"} | json id, owner, status, cause | owner=~`$owner` | status=~\"failed|stalled|diverged\" | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
+              "queryType": "range"
+            }
+          ],
+          "id": 8,
+          "gridPos": {
+            "x": 0,
+            "y": 20,
+            "w": 24,
+            "h": 12
+          }
+        }
+      ]
+    }
   skald.json: |
     {
       "uid": "skald-operation",
@@ -2051,6 +2435,15 @@ data:
             may not have fired'
         expr: sum by (user, rule_group) (increase(loki_prometheus_rule_group_iterations_missed_total[10m]))
           > 0
+        labels:
+          severity: warning
+      - alert: SkaldRunMonitorFailing
+        annotations:
+          runbook: docs/runbooks.md#skaldrunmonitorfailing
+          summary: '{{ $labels.job }}: runs cannot be examined, so the events of failures
+            and hangs are late'
+        expr: sum by (namespace, job) (rate(skald_run_monitor_failures_total[5m])) > 0
+        for: 15m
         labels:
           severity: warning
       - alert: SkaldAlertDeliveryFailing

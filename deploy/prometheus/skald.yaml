@@ -77,6 +77,13 @@ groups:
     annotations:
       summary: "{{ $labels.rule_group }}: rule evaluations were missed, so alerts may not have fired"
       runbook: docs/runbooks.md#skaldrulesmissed
+  - alert: SkaldRunMonitorFailing
+    expr: sum by (namespace, job) (rate(skald_run_monitor_failures_total[5m])) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.job }}: runs cannot be examined, so the events of failures and hangs are late"
+      runbook: docs/runbooks.md#skaldrunmonitorfailing
   - alert: SkaldAlertDeliveryFailing
     expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m])) > 0
     for: 5m

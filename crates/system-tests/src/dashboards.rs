@@ -34,11 +34,18 @@ const PUBLIC_QUERIES: [&str; 6] = [
     r#"sum(rate({container="main", pod=~".*", stream=~".*"} |~ "(?i)error" [1m])) by (pod)"#,
 ];
 /// The default values of the dashboard variables.
-const VARIABLES: [(&str, &str); 5] =
-    [("$namespace", ".+"), ("$app", ".+"), ("$search", ""), ("$__auto", "1m"), ("$__rate_interval", "1m")];
+const VARIABLES: [(&str, &str); 7] = [
+    ("$namespace", ".+"),
+    ("$app", ".+"),
+    ("$search", ""),
+    ("$owner", ".*"),
+    ("$__auto", "1m"),
+    ("$__range", "1h"),
+    ("$__rate_interval", "1m"),
+];
 const METRIC_PREFIXES: [&str; 4] = ["loki_", "skald_", "promtail_", "process_"];
-/// Maximum time for the collector to send its line.
-const COLLECTOR_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time for the collector to send its line, and for the event of a run.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the check. Returns `true` if every panel gets data.
 pub(crate) fn run(args: &Args) -> Result<bool> {
@@ -48,6 +55,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let server = setup.start()?;
     let client = setup.client();
     push(&client)?;
+    push_failed_run(&client)?;
     let collector = Collector::start(&binary, directory.path(), client.base_url())?;
 
     let mut findings = Vec::new();
@@ -173,6 +181,25 @@ fn push(client: &Client) -> Result<()> {
     client.flush()
 }
 
+/// Pushes the facts of a Slurm job whose node has failed, and waits for its event.
+fn push_failed_run(client: &Client) -> Result<()> {
+    let end = clock::now() / 1_000_000_000 - 120;
+    let facts = serde_json::json!({
+        "job": "7", "state": "NODE_FAIL", "owner": "ada", "nodes": "gpu1", "gpus": 8, "start_second": end - 1800, "end_second": end,
+    });
+    let labels = [("job", "slurm"), ("job_id", "7"), ("stream", "scheduler")];
+    let entry = Entry::new(end * 1_000_000_000, facts.to_string());
+    let response = client.push(&encode_json(&[Stream::new(&labels, vec![entry])])?)?;
+    ensure!(response.status == 204, "push returned status {}: {}", response.status, response.text());
+
+    let start = Instant::now();
+    while check_logql(client, r#"{__event__="run"} |= "NODE_FAIL""#)?.is_some() {
+        ensure!(start.elapsed() < TIMEOUT, "the run got no event within {TIMEOUT:?}");
+        sleep(Duration::from_millis(200));
+    }
+    Ok(())
+}
+
 /// A running collector that has sent a line. It is killed on drop.
 struct Collector {
     _process: KillOnDrop,
@@ -206,8 +233,8 @@ impl Collector {
 
         let start = Instant::now();
         while collector.client.metric("promtail_sent_entries_total").unwrap_or(0.0) < 1.0 {
-            if start.elapsed() > COLLECTOR_TIMEOUT {
-                bail!("the collector sent nothing within {COLLECTOR_TIMEOUT:?}");
+            if start.elapsed() > TIMEOUT {
+                bail!("the collector sent nothing within {TIMEOUT:?}");
             }
             sleep(Duration::from_millis(100));
         }

@@ -85,8 +85,18 @@ scrape_configs:
         replacement: /var/log/pods/*$1/*.log
         target_label: __path__
 
+  # The node's kernel log, which has the faults of its GPUs and memory. It explains the failures of runs on that node.
+  - job_name: kernel
+    journal:
+      matches: _TRANSPORT=kernel
+      labels: {job: kernel}
+    relabel_configs:
+      - source_labels: [__journal__hostname]
+        target_label: host
+
   # Kubernetes events, and container terminations with their reason (such as OOMKilled) and exit code. The streams have
-  # the pod's labels and stream="events". Promtail does not support this source.
+  # the pod's labels and stream="events". Those with the facts of batch pods have stream="scheduler".
+  # Promtail does not support this source.
   - job_name: kubernetes-events
     kubernetes_events: {}
     relabel_configs: *labels

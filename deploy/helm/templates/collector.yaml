@@ -9,6 +9,9 @@
 {{- with .Values.tls.existingSecret }}
 {{- $_ := set $secrets "tls" (dict "secretName" . "items" (list (dict "key" "ca.crt" "path" "ca.crt"))) }}
 {{- end }}
+{{- /* The journal is below one of these. Creating /var/log/journal itself would make journald keep its logs on disk. */}}
+{{- $journals := dict "var-log" "/var/log" "run-log" "/run/log" }}
+{{- range $values.extraVolumeMounts }}{{ $_ := unset $journals (trimAll "/" .mountPath | replace "/" "-") }}{{ end }}
 {{- $labels := dict "app" $name "app.kubernetes.io/component" "collector" }}
 apiVersion: apps/v1
 kind: DaemonSet
@@ -58,6 +61,11 @@ spec:
             - name: docker
               mountPath: /var/lib/docker/containers
               readOnly: true
+            {{- range $volume, $path := $journals }}
+            - name: journal-{{ $volume }}
+              mountPath: {{ $path }}
+              readOnly: true
+            {{- end }}
             - name: positions
               mountPath: /run/promtail
             {{- range $volume, $_ := $secrets }}
@@ -79,6 +87,12 @@ spec:
           hostPath:
             path: /var/lib/docker/containers
             type: DirectoryOrCreate
+        {{- range $volume, $path := $journals }}
+        - name: journal-{{ $volume }}
+          hostPath:
+            path: {{ $path }}
+            type: DirectoryOrCreate
+        {{- end }}
         # The positions file and the spool must outlive the pod.
         - name: positions
           hostPath:
