@@ -1,0 +1,126 @@
+"""Measures the monitor of runs: its CPU time with active runs and without any, and the list of a month's runs.
+
+The CPU time is the difference between two servers that get the same pushes, one of them with the monitor turned off.
+"""
+import contextlib, json, random, time
+
+import rig
+
+SECOND = 10**9
+STEP_SECONDS = 5
+HISTORY_SECONDS = 1800
+REPEAT_SECONDS = 300
+ALL = '{service_name=~".+"}'
+
+
+def add_arguments(p):
+    p.add_argument("parts", nargs="*", default=list(PARTS), help=f"any of {', '.join(PARTS)}")
+    p.add_argument("--active", type=int, default=1000, help="the number of active runs")
+    p.add_argument("--finished", type=int, default=14_400, help="the number of runs in the month")
+    p.add_argument("--seconds", type=int, default=120, help="how long the CPU time is measured")
+
+
+def run(o):
+    for part in o.parts:
+        PARTS[part](o)
+
+
+def stream(labels, entries):
+    return {"stream": labels, "values": [[str(int(second * SECOND)), line] for second, line in entries]}
+
+
+def encode(streams):
+    return json.dumps({"streams": streams}).encode()
+
+
+def steps(job, start, seconds):
+    lines = [(second, f"step={int(second - start) // STEP_SECONDS} loss={random.random():.4f} lr=0.0003") for second in seconds]
+    return stream({"job": "slurm", "job_id": str(job)}, lines)
+
+
+def facts(job, second, state, start, end=None):
+    line = {"level": "debug" if state == "RUNNING" else "info", "job": str(job), "state": state, "name": "fit", "owner": f"user{job % 47}",
+            "nodes": f"gpu{job % 200}", "gpus": 8, "start_second": int(start), "end_second": end and int(end)}
+    return stream({"job": "slurm", "job_id": str(job), "stream": "scheduler"}, [(second, json.dumps(line, separators=(",", ":")))])
+
+
+def compare(o, title, history, next_push, is_ready):
+    """Pushes `history`, then `next_push(now)` each second, and measures from the time at which the monitor `is_ready`."""
+    with contextlib.ExitStack() as stack:
+        servers = [stack.enter_context(rig.Skald(o, rig.Store(0), settings)) for settings in ({}, {"ruler.run_monitor_interval": "0s"})]
+        for server in servers:
+            for body in history:
+                server.push(body)
+
+        def tick():
+            now = time.time()
+            body = encode(next_push(int(now)))
+            for server in servers:
+                server.push(body)
+            time.sleep(max(0, int(now) + 1 - time.time()))
+
+        rig.wait_for(lambda: tick() or is_ready(servers[0].metrics()), pause=0)
+        for _ in range(30):
+            tick()
+
+        started = time.time()
+        before = [server.cpu() for server in servers]
+        while time.time() < started + o.seconds:
+            tick()
+        on, off = ((server.cpu() - cpu) / (time.time() - started) for server, cpu in zip(servers, before))
+        print(f"{title}: {on:.3f} cores with the monitor, {off:.3f} without, {on - off:.3f} for it", flush=True)
+
+
+def active(o):
+    now = int(time.time())
+    start = now - HISTORY_SECONDS
+    jobs = range(o.active)
+    history = [encode([steps(job, start, range(start, now, STEP_SECONDS)), facts(job, start, "RUNNING", start)]) for job in jobs]
+
+    def next_push(now):
+        return [*(steps(job, start, [now]) for job in jobs if (job + now) % STEP_SECONDS == 0),
+                *(facts(job, now, "RUNNING", start) for job in jobs if (job + now) % REPEAT_SECONDS == 0)]
+
+    has_started_all = lambda metrics: metrics.get('skald_run_monitor_events_total{event="started"}') == o.active
+    compare(o, f"{o.active:,} active runs", history, next_push, has_started_all)
+
+
+def services(o):
+    def line(index):
+        return json.dumps({"level": "error" if index % 50 == 0 else "info", "msg": "request served", "path": f"/items/{random.randrange(10**6)}",
+                           "status": 200, "duration_ms": random.randrange(900), "trace_id": f"{random.getrandbits(128):032x}"})
+
+    def next_push(now):
+        labels = ({"namespace": "shop", "app": f"app{pod % 10}", "pod": f"pod{pod}"} for pod in range(100))
+        return [stream(pod, [(now + index / 100, line(index)) for index in range(70)]) for pod in labels]
+
+    compare(o, "1 MB/s without runs", [], next_push, lambda _: True)
+
+
+def month(o):
+    now = int(time.time())
+    with rig.Skald(o, rig.Store(0)) as server:
+        def job_streams(job):
+            end = now - 7200 - (o.finished - job) * 29 * 86400 // o.finished
+            start = end - 20 * STEP_SECONDS
+            return steps(job, start, range(start, end, STEP_SECONDS)), facts(job, end, "FAILED" if job % 9 == 0 else "COMPLETED", start, end)
+
+        for first in range(0, o.finished, 500):
+            server.push(encode([each for job in range(first, min(first + 500, o.finished)) for each in job_streams(job)]))
+        server.flush()
+
+        started, cpu = time.time(), server.cpu()
+        rig.wait_for(lambda: server.metrics().get('skald_run_monitor_events_total{event="ended"}') == o.finished, 6 * 3600, 1)
+        print(f"the events of {o.finished:,} old runs took {time.time() - started:.0f} s, and {server.cpu() - cpu:.0f} CPU seconds")
+
+        server.flush()
+        for path, parameters in ("/api/v1/runs", {}), ("/api/v1/runs/summary", {"group_by": "node"}):
+            server.kill()
+            server.start()
+            started = time.time()
+            response = server.get(path, query=ALL, since="720h", **parameters)
+            assert response.get("total_runs", response.get("totals", {}).get("runs")) == o.finished, response["warnings"]
+            print(f"{path} took {time.time() - started:.2f} s in a new process", flush=True)
+
+
+PARTS = {"active": active, "services": services, "month": month}
