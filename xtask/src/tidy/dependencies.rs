@@ -25,7 +25,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("ingestion-rules", &["model", "logql", "regex"]),
     ("runtime", &["model", "secret", "testkit"]),
     ("rpc", &["model", "config", "runtime", "regex", "testkit"]),
-    ("storage", &["model", "cache", "config", "runtime", "regex", "secret"]),
+    ("object-store", &["model", "config", "runtime", "secret"]),
+    ("storage", &["model", "cache", "config", "object-store", "runtime", "regex", "secret"]),
     ("removal", &["model", "cache", "config", "logql", "rpc", "storage", "cluster", "runtime", "regex"]),
     ("cluster", &["model", "config", "runtime", "rpc"]),
     (

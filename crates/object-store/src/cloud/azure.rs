@@ -3,7 +3,7 @@
 use object_store::azure::{AzureConfigKey as Key, MicrosoftAzureBuilder};
 
 use super::{Access, Client, Environment, client_options, required, retry_config};
-use crate::store::{AzureConfig, Error, Result};
+use crate::{AzureConfig, Error, Result};
 
 const DEFAULT_SUFFIX: &str = "blob.core.windows.net";
 /// The account of Azurite.
@@ -46,7 +46,7 @@ impl AzureConfig {
 ///
 /// # Errors
 /// Fails if a setting is missing or malformed, or the source of credentials is not supported.
-pub(in crate::store) fn client(
+pub(crate) fn client(
     config: &AzureConfig,
     environment: &Environment,
 ) -> Result<Client<MicrosoftAzureBuilder>> {

@@ -32,9 +32,6 @@ use tokio::time::Instant;
 
 use super::error::io_error_kind;
 use super::space::{Reserve, UseReserve};
-use crate::aggregates::AggregateName;
-use crate::day_index::DayIndexName;
-use crate::table::BlockOrigin;
 
 const STORE: &str = "LocalStore";
 /// Every this many writes, [`LocalStore::housekeep`] runs.
@@ -42,6 +39,10 @@ const WRITES_PER_HOUSEKEEPING: u64 = 16;
 /// Staging files older than this were left by a killed process. Newer ones may belong to a running process
 /// that shares the directory.
 const MAX_STAGING_AGE: Duration = Duration::from_secs(3600);
+
+/// Tells from the names of a directory and of a file in it whether Skald writes such files. A local store deletes their
+/// abandoned staging files, and no others.
+pub type IsDataFile = fn(&str, &str) -> bool;
 
 /// An `ObjectStore` on a local directory, with atomic and durable writes.
 #[derive(Clone, Debug)]
@@ -51,14 +52,15 @@ pub(crate) struct LocalStore {
     writes: Arc<AtomicU64>,
     last_cleanup: Arc<Mutex<Option<Instant>>>,
     reserve: Arc<Reserve>,
+    is_data_file: IsDataFile,
 }
 
 impl LocalStore {
     /// Opens `root`, creating it if necessary.
-    pub(crate) fn open(root: &FsPath) -> io::Result<Self> {
+    pub(crate) fn open(root: &FsPath, is_data_file: IsDataFile) -> io::Result<Self> {
         create_dir_durably(root)?;
         sync_tables(root);
-        let store = Self::open_existing(root)?;
+        let store = Self { is_data_file, ..Self::open_existing(root)? };
         store.housekeep();
         Ok(store)
     }
@@ -72,6 +74,7 @@ impl LocalStore {
             root: Arc::new(root),
             writes: Arc::default(),
             last_cleanup: Arc::default(),
+            is_data_file: |_, _| false,
         })
     }
 
@@ -81,7 +84,7 @@ impl LocalStore {
         let Some(mut last_cleanup) = self.last_cleanup.try_lock() else { return };
         if last_cleanup.is_none_or(|last| last.elapsed() > MAX_STAGING_AGE) {
             *last_cleanup = Some(Instant::now());
-            delete_abandoned_uploads(&self.root);
+            delete_abandoned_uploads(&self.root, self.is_data_file);
         }
     }
 
@@ -95,14 +98,14 @@ impl LocalStore {
     }
 }
 
-/// Deletes the old staging files of blocks below `dir`. `LocalFileSystem` can neither list nor delete them.
+/// Deletes the old staging files of data files below `dir`. `LocalFileSystem` can neither list nor delete them.
 /// Other staging files are small, and their names do not prove that they are Skald's.
-fn delete_abandoned_uploads(dir: &FsPath) {
+fn delete_abandoned_uploads(dir: &FsPath, is_data_file: IsDataFile) {
     for entry in readable_entries(dir) {
         let path = entry.path();
         if entry.file_type().is_ok_and(|file_type| file_type.is_dir()) {
-            delete_abandoned_uploads(&path);
-        } else if is_staged_block(&path) && age(&entry).is_some_and(|age| age > MAX_STAGING_AGE) {
+            delete_abandoned_uploads(&path, is_data_file);
+        } else if is_staged(&path, is_data_file) && age(&entry).is_some_and(|age| age > MAX_STAGING_AGE) {
             let _ = fs::remove_file(path);
         }
     }
@@ -119,15 +122,11 @@ fn age(entry: &DirEntry) -> Option<Duration> {
     modified.elapsed().ok()
 }
 
-/// Returns `true` if `path` is the staging file of a block, a day index or a stored aggregate.
-fn is_staged_block(path: &FsPath) -> bool {
+/// Returns `true` if `path` is the staging file of a data file.
+fn is_staged(path: &FsPath, is_data_file: IsDataFile) -> bool {
     let Some((name, suffix)) = file_name(path).and_then(|name| name.rsplit_once('#')) else { return false };
-    let Some(partition) = path.parent().and_then(file_name) else { return false };
-
-    let is_block = BlockOrigin::from_path(&format!("{partition}/{name}")).is_some();
-    let is_index = DayIndexName::parse(name).is_some();
-    let is_aggregate = AggregateName::parse(partition, name).is_some();
-    suffix.parse::<u64>().is_ok() && (is_block || is_index || is_aggregate)
+    let Some(directory) = path.parent().and_then(file_name) else { return false };
+    suffix.parse::<u64>().is_ok() && is_data_file(directory, name)
 }
 
 fn file_name(path: &FsPath) -> Option<&str> {

@@ -47,7 +47,7 @@ async fn paths(store: &dyn ObjectStore) -> Vec<String> {
 async fn open_creates_empty_directory() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("a/b");
-    open(&local_config(&path), &Registry::new()).await.unwrap();
+    open(&local_config(&path), &Registry::new(), |_, _| false).await.unwrap();
     assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0);
 }
 
@@ -57,7 +57,7 @@ async fn directory_error_names_path_and_setting() {
     let file = temp.path().join("file");
     std::fs::write(&file, b"x").unwrap();
     for path in [file.join("sub"), file.clone()] {
-        let error = open(&local_config(&path), &Registry::new()).await.unwrap_err();
+        let error = open(&local_config(&path), &Registry::new(), |_, _| false).await.unwrap_err();
         let message = error.to_string();
         assert!(message.contains(&path.display().to_string()), "{message}");
         assert!(message.contains("common.storage.filesystem.chunks_directory"), "{message}");
@@ -68,7 +68,7 @@ async fn directory_error_names_path_and_setting() {
 #[tokio::test]
 async fn rejects_conflicting_or_missing_settings() {
     let check = async |config: StoreConfig, expected: &str| {
-        let message = open(&config, &Registry::new()).await.unwrap_err().to_string();
+        let message = open(&config, &Registry::new(), |_, _| false).await.unwrap_err().to_string();
         assert!(message.contains(expected), "{message}");
     };
     let two_backends = StoreConfig {
@@ -160,7 +160,7 @@ async fn rejects_bucket_without_conditional_put() {
 #[tokio::test]
 async fn local_store_honors_put_mode() {
     let temp = tempfile::tempdir().unwrap();
-    let store = LocalStore::open(temp.path()).unwrap();
+    let store = LocalStore::open(temp.path(), |_, _| false).unwrap();
     let path = Path::from("t/date=2026-01-01/x");
     store.put_opts(&path, "one".into(), create_only()).await.unwrap();
     let duplicate = store.put_opts(&path, "two".into(), create_only()).await;
@@ -176,7 +176,7 @@ async fn local_store_honors_put_mode() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_local_creates_have_one_winner() {
     let temp = tempfile::tempdir().unwrap();
-    let store = LocalStore::open(temp.path()).unwrap();
+    let store = LocalStore::open(temp.path(), |_, _| false).unwrap();
     for round in 0..20 {
         let path = Path::from(format!("t/{round}"));
         let puts = (0..8).map(|n| {
@@ -196,7 +196,7 @@ async fn concurrent_local_creates_have_one_winner() {
 #[tokio::test]
 async fn local_multipart_upload_is_atomic() {
     let temp = tempfile::tempdir().unwrap();
-    let store = LocalStore::open(temp.path()).unwrap();
+    let store = LocalStore::open(temp.path(), |_, _| false).unwrap();
     let path = Path::from("t/x");
     let mut upload = store.put_multipart(&path).await.unwrap();
     let parts = [upload.put_part("ab".into()), upload.put_part("cd".into()), upload.put_part("e".into())];
@@ -221,25 +221,9 @@ async fn local_multipart_upload_is_atomic() {
 }
 
 #[tokio::test]
-async fn deletes_stale_staging_files() {
-    let temp = tempfile::tempdir().unwrap();
-    let partition = temp.path().join("t/date=2026-01-01");
-    std::fs::create_dir_all(&partition).unwrap();
-    let block = "1-i-1-1-0-0123456789abcdef.parquet";
-    let files = [(format!("{block}#1"), 7200), (format!("{block}#2"), 0), ("foreign.parquet#1".into(), 7200)];
-    for (name, age_seconds) in &files {
-        let file = std::fs::File::create(partition.join(name)).unwrap();
-        file.set_modified(std::time::SystemTime::now() - Duration::from_secs(*age_seconds)).unwrap();
-    }
-    let store = LocalStore::open(temp.path()).unwrap();
-    assert_eq!(files.map(|(name, _)| partition.join(name).exists()), [false, true, true]);
-    assert!(paths(&store).await.is_empty());
-}
-
-#[tokio::test]
 async fn local_listings_are_sorted() {
     let temp = tempfile::tempdir().unwrap();
-    let store = LocalStore::open(temp.path()).unwrap();
+    let store = LocalStore::open(temp.path(), |_, _| false).unwrap();
     let mut expected: Vec<_> = (0..40).map(|n| format!("t/{:02}/x", n * 7 % 40)).collect();
     for path in &expected {
         store.put(&Path::from(path.as_str()), "".into()).await.unwrap();

@@ -5,7 +5,7 @@ use std::path::Path;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 
 use super::{Access, Client, Environment, client_options, required, retry_config};
-use crate::store::{Error, GcsConfig, Result};
+use crate::{Error, GcsConfig, Result};
 
 /// The options that hold credentials, in order of precedence.
 const CREDENTIAL_KEYS: [Key; 4] =
@@ -15,7 +15,7 @@ const CREDENTIAL_KEYS: [Key; 4] =
 ///
 /// # Errors
 /// Fails if the bucket has no name, or an emulator is asked for in a way that is not supported.
-pub(in crate::store) fn client(
+pub(crate) fn client(
     config: &GcsConfig,
     environment: &Environment,
 ) -> Result<Client<GoogleCloudStorageBuilder>> {

@@ -16,7 +16,7 @@ use super::config::{AzureConfig, GcsConfig, S3Config, StoreConfig};
 use super::fault::FaultStore;
 use super::hedge::HedgingConfig;
 use super::instrumented::{InstrumentedStore, StoreMetrics};
-use super::local::LocalStore;
+use super::local::{IsDataFile, LocalStore};
 use super::retry::{RetryPolicy, RetryStore};
 use super::{Error, FilesystemConfig, Result};
 
@@ -30,8 +30,12 @@ const OPEN_BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Du
 ///
 /// # Errors
 /// Fails if the configuration is invalid or the probe fails.
-pub async fn open(config: &StoreConfig, registry: &Registry) -> Result<Arc<dyn ObjectStore>> {
-    Ok(open_with_metrics(config, registry).await?.store)
+pub async fn open(
+    config: &StoreConfig,
+    registry: &Registry,
+    is_data_file: IsDataFile,
+) -> Result<Arc<dyn ObjectStore>> {
+    Ok(open_with_metrics(config, registry, is_data_file).await?.store)
 }
 
 /// A store, and the metrics of its requests.
@@ -43,8 +47,12 @@ pub struct MeteredStore {
     pub metrics: StoreMetrics,
 }
 
-async fn open_with_metrics(config: &StoreConfig, registry: &Registry) -> Result<MeteredStore> {
-    let mut backend = open_backend(config).await?;
+async fn open_with_metrics(
+    config: &StoreConfig,
+    registry: &Registry,
+    is_data_file: IsDataFile,
+) -> Result<MeteredStore> {
+    let mut backend = open_backend(config, is_data_file).await?;
     // Register the metrics only after the backend is open, so that a failed call can be retried.
     let metrics = StoreMetrics::new(registry).map_err(|e| Error::Config(e.to_string()))?;
     if !config.prefix.is_empty() {
@@ -62,13 +70,14 @@ async fn open_with_metrics(config: &StoreConfig, registry: &Registry) -> Result<
 pub async fn open_when_usable(
     config: &StoreConfig,
     registry: &Registry,
+    is_data_file: IsDataFile,
     on_failure: impl Fn(&Error),
 ) -> Result<MeteredStore> {
     log_access(config)?;
 
     let mut failures = 0;
     loop {
-        match open_with_metrics(config, registry).await {
+        match open_with_metrics(config, registry, is_data_file).await {
             Err(error @ Error::Unusable { .. }) => on_failure(&error),
             opened => return opened,
         }
@@ -95,10 +104,14 @@ fn add_layers(
     Arc::new(RetryStore::new(instrumented, RetryPolicy::default()).with_hedging(hedging))
 }
 
-async fn open_backend(config: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
+async fn open_backend(config: &StoreConfig, is_data_file: IsDataFile) -> Result<Arc<dyn ObjectStore>> {
     match (&config.filesystem, &config.s3, &config.gcs, &config.azure) {
-        (None, None, None, None) => open_directory(&FilesystemConfig::default(), config.read_only).await,
-        (Some(filesystem), None, None, None) => open_directory(filesystem, config.read_only).await,
+        (None, None, None, None) => {
+            open_directory(&FilesystemConfig::default(), config.read_only, is_data_file).await
+        }
+        (Some(filesystem), None, None, None) => {
+            open_directory(filesystem, config.read_only, is_data_file).await
+        }
         (None, Some(s3), None, None) => open_s3(s3, config).await,
         (None, None, Some(gcs), None) => open_gcs(gcs, config).await,
         (None, None, None, Some(azure)) => open_azure(azure, config).await,
@@ -106,14 +119,18 @@ async fn open_backend(config: &StoreConfig) -> Result<Arc<dyn ObjectStore>> {
     }
 }
 
-async fn open_directory(config: &FilesystemConfig, read_only: bool) -> Result<Arc<dyn ObjectStore>> {
+async fn open_directory(
+    config: &FilesystemConfig,
+    read_only: bool,
+    is_data_file: IsDataFile,
+) -> Result<Arc<dyn ObjectStore>> {
     if read_only {
         let store = LocalStore::open_existing(&config.directory).map_err(|e| directory_error(config, e))?;
         return Ok(Arc::new(store));
     }
 
     let directory = config.directory.clone();
-    let opened = skald_runtime::blocking(move || LocalStore::open(&directory)).await;
+    let opened = skald_runtime::blocking(move || LocalStore::open(&directory, is_data_file)).await;
     let opened = opened.map_err(|e| directory_error(config, e))?;
     let store = opened.map_err(|e| directory_error(config, e))?;
 

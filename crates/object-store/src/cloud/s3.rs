@@ -12,7 +12,7 @@ use skald_secret::SecretUrl;
 
 use super::aws_profile::Profile;
 use super::{Access, Client, Environment, client_options, required, retry_config};
-use crate::store::{EncryptionConfig, Error, Result, S3Config};
+use crate::{EncryptionConfig, Error, Result, S3Config};
 
 /// The options that are not simply passed on from the environment, because they have other sources too.
 const RESOLVED_KEYS: [Key; 8] = [
@@ -75,10 +75,7 @@ impl S3Config {
 ///
 /// # Errors
 /// Fails if a setting is invalid, a file is unreadable, or the source of credentials is not supported.
-pub(in crate::store) fn client(
-    config: &S3Config,
-    environment: &Environment,
-) -> Result<Client<AmazonS3Builder>> {
+pub(crate) fn client(config: &S3Config, environment: &Environment) -> Result<Client<AmazonS3Builder>> {
     let bucket = required("s3.bucketnames", &config.bucketnames)?;
     if bucket.contains(',') {
         return Err(Error::Config(format!(

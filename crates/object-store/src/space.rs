@@ -43,7 +43,7 @@ pub fn is_nearly_full(directory: &Path) -> bool {
 pub(super) struct UseReserve;
 
 /// Returns the extensions of an upload that may borrow from the reserve. Stores without one ignore them.
-pub(crate) fn use_reserve() -> Extensions {
+pub fn use_reserve() -> Extensions {
     let mut extensions = Extensions::new();
     extensions.insert(UseReserve);
     extensions

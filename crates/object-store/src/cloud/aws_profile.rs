@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use configparser::ini::Ini;
 
 use super::Environment;
-use crate::store::{Error, Result};
+use crate::{Error, Result};
 
 /// The profile that `AWS_PROFILE` selects, or else the default one.
 pub(super) struct Profile {

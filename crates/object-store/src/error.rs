@@ -56,7 +56,7 @@ pub enum Error {
 }
 
 /// Returns `true` if a request failed because the store is out of space. An immediate retry would fail too.
-pub(crate) fn is_full(error: &object_store::Error) -> bool {
+pub fn is_full(error: &object_store::Error) -> bool {
     matches!(io_error_kind(error), Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
 }
 

@@ -51,8 +51,7 @@ impl Default for RetryPolicy {
 }
 
 /// Tracks the failed attempts of one operation.
-#[derive(Debug)]
-pub(crate) struct RetryState {
+pub struct RetryState {
     policy: RetryPolicy,
     started: Instant,
     failures: u32,
@@ -60,12 +59,12 @@ pub(crate) struct RetryState {
 
 impl RetryState {
     /// Starts the deadline.
-    pub(crate) fn new(policy: RetryPolicy) -> Self {
+    pub fn new(policy: RetryPolicy) -> Self {
         Self { policy, started: Instant::now(), failures: 0 }
     }
 
     /// Sleeps before the next attempt. Returns `false` immediately if the delay would exceed the deadline.
-    pub(crate) async fn backoff(&mut self) -> bool {
+    pub async fn backoff(&mut self) -> bool {
         self.failures += 1;
         let RetryPolicy { min_backoff: min, max_backoff: max, .. } = self.policy;
         let delay = Backoff { min, max }.delay(self.failures);

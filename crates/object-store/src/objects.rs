@@ -11,7 +11,8 @@ use object_store::{
     Result,
 };
 
-pub(crate) const MAX_CONCURRENT_DELETES: usize = 16;
+/// How many objects are deleted at once.
+pub const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// Larger objects use a multipart upload.
 const MAX_SINGLE_PUT_BYTES: usize = 32 << 20;
@@ -27,7 +28,7 @@ pub async fn put_object(store: &dyn ObjectStore, path: &Path, bytes: &Bytes) -> 
 }
 
 /// Like [`put_object`], but passes `extensions` to the store.
-pub(crate) async fn put_object_with(
+pub async fn put_object_with(
     store: &dyn ObjectStore,
     path: &Path,
     bytes: &Bytes,
