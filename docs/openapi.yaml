@@ -1253,7 +1253,8 @@ components:
         first: {type: string, format: date-time}, last: {type: string, format: date-time}, lines: {type: integer},
         errors: {type: integer}, restarts: {type: integer}, ranks: {type: integer}, query: {type: string}, context_query: {type: string},
         owner: {type: string}, account: {type: string}, job_name: {type: string}, job_state: {type: [string, "null"]}, gpus: {type: integer},
-        gpu_hours: {type: number}, lost_gpu_hours: {type: number}, hung_gpu_hours: {type: number}}
+        gpu_hours: {type: number}, lost_gpu_hours: {type: number}, hung_gpu_hours: {type: number},
+        failed_nodes: {$ref: "#/components/schemas/Strings"}}
     RunTotals:
       type: object
       properties: {runs: {type: integer}, failed: {type: integer}, hung: {type: integer}, unmetered: {type: integer},

@@ -17,6 +17,7 @@ export interface Run {
   signature: string
   node: string
   nodes: string[]
+  failed_nodes: string[]
   owner: string
   job_name: string
   gpus: number
@@ -115,6 +116,7 @@ function Circumstances({ run }: { run: Run }) {
       run.confidence !== 'high' &&
       `No line states the cause outright, so the confidence in it is ${run.confidence}.`,
     run.owner && `Job ${run.job_name} of ${run.owner}.`,
+    run.failed_nodes.length && `It was requeued after a failure of ${run.failed_nodes.join(', ')}.`,
     run.gpus && `${formatHours(run.gpu_hours)} GPU hours${lost}.`,
   ].filter(Boolean)
   return sentences.length ? <p class="muted">{sentences.join(' ')}</p> : null

@@ -20,7 +20,11 @@ export const categoryName = (category: string) => category.replaceAll('_', ' ')
 function groupNames(run: Run): string[] {
   const hasHung = run.status === 'stalled' || HANGS.includes(run.signature)
   const category = hasHung ? 'hang' : (run.category ?? run.status)
-  return [`owner=${run.owner}`, `category=${category}`, ...run.nodes.map((node) => `node=${node}`)]
+  return [
+    `owner=${run.owner}`,
+    `category=${category}`,
+    ...[...run.nodes, ...run.failed_nodes].map((node) => `node=${node}`),
+  ]
 }
 
 /** Returns true if each word of `search` is in the run's name, outcome, owner, service or path, or is a group or setting as `name=value`. */

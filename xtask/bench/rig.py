@@ -5,6 +5,8 @@ import urllib.error, urllib.parse, urllib.request
 S = 10**9
 FINAL_LEVEL = 2
 NO_COMPACTION = {"compactor.compaction_interval": "8760h"}
+# The monitor of runs would work on a pushed month for an hour. The benchmark `runs` measures it.
+NO_UPKEEP = NO_COMPACTION | {"ruler.run_monitor_interval": "0s"}
 # Entries with old timestamps were received just now, and would otherwise wait for an hour.
 COMPACT_NOW = {"compactor.compaction_interval": "1s", "compactor.close_after": "1s"}
 # What metric queries leave in the bucket for later processes.

@@ -169,6 +169,10 @@ impl Args {
 }
 
 async fn read_files(args: &Args, session: &Session) -> Result<Response> {
+    if let Some(key) = args.key().filter(|key| *key != local::KEY) {
+        bail!("the runs in files can be added up by node, owner or category, but not by {key:?}");
+    }
+
     let paths = args.targets.clone();
     let wanted = args.run.clone();
     let now = session.now;

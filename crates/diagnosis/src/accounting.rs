@@ -44,6 +44,8 @@ struct Table {
 struct Observation {
     time: Timestamp,
     facts: JobFacts,
+    /// The attempts before that of `facts`.
+    earlier: Vec<JobFacts>,
 }
 
 impl Accounting {
@@ -64,7 +66,7 @@ impl Accounting {
         let mut tables =
             self.tables.iter().rev().filter(|(directory, _)| file.source.file.starts_with(*directory));
         let found = tables.find_map(|(_, table)| ids.iter().find_map(|id| table.jobs.get(id)))?;
-        Job::new([(found.time, found.facts.clone())])
+        Job::new(found.earlier.iter().chain([&found.facts]).map(|facts| (found.time, facts.clone())))
     }
 
     /// Returns the numbers in the name and the directory of a run that may be its job ID, most specific first.
@@ -114,7 +116,10 @@ impl Table {
         let job = id.split('.').next().unwrap_or(id);
         if job == id {
             let facts = JobFacts { job: job.to_owned(), state, ..self.details(&fields) };
-            self.jobs.insert(job.to_owned(), Observation { time, facts });
+            let earlier =
+                self.jobs.remove(job).map(|known| known.attempts_before(&facts)).unwrap_or_default();
+            let facts = JobFacts { requeues: earlier.len() as u32, ..facts };
+            self.jobs.insert(job.to_owned(), Observation { time, facts, earlier });
         } else if state == State::OutOfMemory
             && let Some(known) = self.jobs.get_mut(job).filter(|known| known.facts.state == State::Failed)
         {
@@ -139,6 +144,22 @@ impl Table {
     fn field<'a>(&self, fields: &[&'a str], name: &str) -> &'a str {
         let value = self.columns.iter().zip(fields).find(|(column, _)| *column == name);
         value.map(|(_, value)| *value).filter(|value| value.len() <= MAX_FIELD_BYTES).unwrap_or_default()
+    }
+}
+
+impl Observation {
+    /// With `--duplicates`, a job has one row for each attempt, and those of old jobs with the same ID.
+    fn attempts_before(mut self, next: &JobFacts) -> Vec<JobFacts> {
+        let is_requeued = matches!(self.facts.state, State::Requeued | State::NodeFail | State::Preempted);
+        if self.facts.start_second == next.start_second {
+            return self.earlier;
+        }
+        if !is_requeued || self.facts.start_second > next.start_second {
+            return Vec::new();
+        }
+
+        self.earlier.push(self.facts);
+        self.earlier
     }
 }
 
@@ -172,6 +193,27 @@ mod tests {
             );
             assert!(accounting.job(&RunFile::new("/b/slurm-7.out")).is_none());
         }
+    }
+
+    #[test]
+    fn charges_a_node_that_failed_under_an_earlier_attempt() {
+        let mut accounting = Accounting::default();
+        accounting.add("/sacct", &Accounting::FORMAT.replace(',', "|"), 0);
+        accounting.add("/sacct", "7|NODE_FAIL|g1|ada|lab|gres/gpu=2|0|18000|fit", 0);
+        accounting.add("/sacct", "7|COMPLETED|g2|ada|lab|gres/gpu=2|21600|25200|fit", 0);
+
+        let mut evidence = crate::Evidence::default();
+        evidence.add_job(accounting.job(&RunFile::new("/slurm-7.out")).unwrap(), 0);
+        let mut tally = crate::summary::Tally::new(crate::summary::GroupBy::Node);
+        tally.add(&evidence.diagnose(0).to_run(&evidence));
+
+        let summary = tally.finish();
+        let rows: Vec<_> = summary
+            .groups
+            .iter()
+            .map(|group| (&*group.name, group.totals.failed, group.totals.lost_gpu_hours))
+            .collect();
+        assert_eq!((rows, summary.totals.gpu_hours), (vec![("g1", 1, 10.0), ("g2", 0, 0.0)], 12.0));
     }
 
     #[test]

@@ -283,7 +283,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
         let exception = self.faults.iter().copied().find(|fault| {
             fault.has_role(Role::Wrapper)
                 && fault.headline.is_some()
-                && fault.text.starts_with(traceback::HEADER)
+                && (fault.text.starts_with(traceback::HEADER) || fault.text.contains("CalledProcessError"))
                 && exit.is_none_or(|exit| exit.follows(fault))
         });
         Cause::Unexplained(exception.or(exit).unwrap_or(self.end))

@@ -92,10 +92,13 @@ pub(crate) fn before_stop(timeline: &Timeline<'_>, evidence: &Evidence, stop: &E
     let working = timeline.sources.values().filter(|trail| trail.shows_work());
     let ends = working.filter_map(|trail| trail.routine.iter().rfind(|line| !line.follows(stop)));
     // The pauses of a job that was followed include those in which its output was buffered.
-    let was_followed = evidence.job.as_ref().is_some_and(|job| job.was_followed);
-    let silence =
-        |last| if was_followed { Some(stop.since(last)) } else { silence_until(timeline, last, stop) };
+    let followed = evidence.job.as_ref().filter(|job| job.was_followed);
+    let was_followed = followed.is_some();
     let minimum = if was_followed { Duration::ZERO } else { MIN_SILENCE_BEFORE_STOP };
+    let silence = |last: &Event<'_>| match followed {
+        Some(job) => Some(job.end().unwrap_or(stop.time()).since(last.time())),
+        None => silence_until(timeline, last, stop),
+    };
 
     let silences: Option<Vec<_>> = ends.map(|last| Some((silence(last)?, *last))).collect();
     let (silence, last) = silences?.into_iter().min_by_key(|(silence, _)| *silence)?;

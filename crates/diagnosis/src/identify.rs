@@ -31,7 +31,7 @@ static ROTATION: Pattern =
     Pattern::new(r"(\.(?:log|out|err))\.\d\d?(?:\.(?:gz|zst|bz2|zip|lz4))?$|\.(?:gz|zst|bz2|zip|lz4)$");
 /// The extension of a log. PBS and Grid Engine put the job ID there (`.o4711`), which the groups capture.
 static EXTENSION: Pattern =
-    Pattern::new(r"(?i)(?:\.(?:log|txt|jsonl|(?:std)?(?:out|err)|o|e))+$|(\.)[oe](\d[\d.-]*)$");
+    Pattern::new(r"(?i)(?:\.(?:log|txt|jsonl|(?:std)?(?:out|err)|ou?|er?))+$|(\.)[oe](\d[\d.-]*)$");
 static RANK: Pattern = Pattern::new(r"(?i)(?:^|[._-])rank[._-]?(\d{1,6})$");
 /// Names such as `lora_rank8`, in which "rank" is that of a matrix and not of a worker.
 static LOW_RANK: Pattern = Pattern::new(r"(?i)(?:lora|low|svd).*rank");

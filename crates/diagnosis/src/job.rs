@@ -47,10 +47,12 @@ pub struct Usage {
     pub gpus: u32,
     /// The GPUs of each attempt, times the hours for which it held them.
     pub gpu_hours: f64,
-    /// All `gpu_hours` of a run that failed or diverged, and otherwise `hung_gpu_hours`.
+    /// All `gpu_hours` of a run that failed or diverged, and otherwise `hung_gpu_hours` and those of attempts whose node failed.
     pub lost_gpu_hours: f64,
     /// The `gpu_hours` since the start of a hang.
     pub hung_gpu_hours: f64,
+    /// The nodes whose failure has put it back into the queue.
+    pub failed_nodes: BTreeSet<String>,
 }
 
 impl Job {
@@ -117,10 +119,26 @@ impl Job {
         Some(self.latest().start_second?.saturating_mul(SECOND))
     }
 
+    /// Returns when the latest attempt released them.
+    pub(crate) fn end(&self) -> Option<Timestamp> {
+        Some(self.latest().end_second?.saturating_mul(SECOND))
+    }
+
     pub(crate) fn nodes(&self) -> BTreeSet<String> {
-        let lists = self.current_parts().map(|part| part.nodes.as_str());
-        let names = lists.flat_map(|list| HOST_RANGE.find_all(list).flat_map(|name| expand(&list[name])));
-        names.take(MAX_NODES).collect()
+        expand_lists(self.current_parts().map(|part| part.nodes.as_str()))
+    }
+
+    /// Returns the nodes that were down when the latest attempt ended.
+    pub(crate) fn down_nodes(&self) -> BTreeSet<String> {
+        expand_lists([self.latest().down_nodes.as_str()])
+    }
+
+    /// Iterates over the attempts that were requeued because a node failed.
+    fn interrupted_parts(&self) -> impl Iterator<Item = &JobFacts> {
+        let latest = self.latest();
+        let requeued =
+            self.parts.iter().filter(|part| part.requeues < latest.requeues || part.state == State::Requeued);
+        requeued.filter(|part| part.state == State::NodeFail || !part.down_nodes.is_empty())
     }
 
     /// Iterates over the latest attempt, or over the pods that ran beside the latest.
@@ -134,8 +152,17 @@ impl Job {
 
     /// Returns the GPU hours between `start` and `now`.
     fn gpu_hours(&self, start: Timestamp, now: Timestamp) -> f64 {
+        self.gpu_hours_of(self.parts.iter(), start, now)
+    }
+
+    fn gpu_hours_of<'a>(
+        &self,
+        parts: impl Iterator<Item = &'a JobFacts>,
+        start: Timestamp,
+        now: Timestamp,
+    ) -> f64 {
         let mut gpu_seconds = 0.0;
-        for part in &self.parts {
+        for part in parts {
             let still_running =
                 (part.state == State::Running).then(|| self.known_until(now).div_euclid(SECOND));
             let Some((began, ended)) = part.start_second.zip(part.end_second.or(still_running)) else {
@@ -156,15 +183,25 @@ impl Job {
         let hung_gpu_hours =
             silences.map(|finding| finding.time.0).max().map_or(0.0, |start| self.gpu_hours(start, now));
 
+        let interrupted_gpu_hours = self.gpu_hours_of(self.interrupted_parts(), 0, now);
+        let failed = self
+            .interrupted_parts()
+            .map(|part| if part.down_nodes.is_empty() { &part.nodes } else { &part.down_nodes });
+
         let latest = self.latest();
         Usage {
+            failed_nodes: expand_lists(failed.map(String::as_str)),
             owner: latest.owner.clone(),
             account: latest.account.clone(),
             job_name: latest.name.clone(),
             job_state: Some(latest.state),
             gpus: self.current_parts().map(|part| part.gpus).fold(0, u32::saturating_add),
             gpu_hours,
-            lost_gpu_hours: if diagnosis.status.is_failure() { gpu_hours } else { hung_gpu_hours },
+            lost_gpu_hours: if diagnosis.status.is_failure() {
+                gpu_hours
+            } else {
+                round(hung_gpu_hours + interrupted_gpu_hours).min(gpu_hours)
+            },
             hung_gpu_hours,
         }
     }
@@ -185,7 +222,10 @@ impl Usage {
             _ if *lost_gpu_hours == 0.0 => format!(": {gpus} GPU{plural}, {gpu_hours:.2} GPU hours"),
             _ => format!(": {gpus} GPU{plural}, {gpu_hours:.2} GPU hours, {lost_gpu_hours:.2} of them lost"),
         };
-        (!owner.is_empty()).then(|| format!("Job {job_name} of {owner}{hours}."))
+        let failed = Vec::from_iter(self.failed_nodes.iter().map(String::as_str)).join(", ");
+        let requeue =
+            if failed.is_empty() { failed } else { format!(" It was requeued after a failure of {failed}.") };
+        (!owner.is_empty()).then(|| format!("Job {job_name} of {owner}{hours}.{requeue}"))
     }
 
     /// Adds the hours of a run with `status` that has gone on unchanged for `elapsed`.
@@ -199,7 +239,9 @@ impl Usage {
         if status == Status::Stalled {
             self.hung_gpu_hours = round(self.hung_gpu_hours + hours);
         }
-        self.lost_gpu_hours = if status.is_failure() { self.gpu_hours } else { self.hung_gpu_hours };
+        if status == Status::Stalled || status.is_failure() {
+            self.lost_gpu_hours = round(self.lost_gpu_hours + hours);
+        }
     }
 }
 
@@ -208,21 +250,44 @@ pub(crate) fn round(hours: f64) -> f64 {
     (hours * 1e4).round() / 1e4
 }
 
-/// Expands a name with at most one list of ranges, such as `gpu[01-04,9]`.
-fn expand(name: &str) -> Vec<String> {
-    let Some((prefix, rest)) = name.split_once('[') else { return vec![name.to_owned()] };
-    let (ranges, suffix) = rest.split_once(']').unwrap_or_default();
-    if prefix.len() + suffix.len() > MAX_NODE_NAME_BYTES {
-        return Vec::new();
-    }
+fn expand_lists<'a>(lists: impl IntoIterator<Item = &'a str>) -> BTreeSet<String> {
+    let names =
+        lists.into_iter().flat_map(|list| HOST_RANGE.find_all(list).flat_map(|name| expand(&list[name])));
+    names.take(MAX_NODES).collect()
+}
 
+/// Expands a name with lists of ranges, such as `rack[1-2]gpu[01-04,9]`.
+fn expand(pattern: &str) -> Vec<String> {
+    let mut names = vec![String::new()];
+    for part in pattern.split_inclusive(']') {
+        let endings: Vec<_> = match part.trim_end_matches(']').split_once('[') {
+            _ if names[0].len() + part.find('[').unwrap_or(part.len()) > MAX_NODE_NAME_BYTES => {
+                return Vec::new();
+            }
+            Some((text, ranges)) => {
+                numbers(ranges).map(|number| format!("{text}{number}")).take(MAX_NODES).collect()
+            }
+            None => vec![part.to_owned()],
+        };
+
+        let longer =
+            names.iter().flat_map(|name| endings.iter().map(move |ending| format!("{name}{ending}")));
+        names = longer.take(MAX_NODES).collect();
+        if names.is_empty() {
+            break;
+        }
+    }
+    names
+}
+
+/// Iterates over ranges such as `01-04,9`, with their leading zeros.
+fn numbers(ranges: &str) -> impl Iterator<Item = String> {
     let ranges = ranges.split(',').filter_map(|range| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let width = first.len().min(MAX_NODE_NAME_BYTES);
-        let numbers = first.parse::<u32>().ok()?..=last.parse().ok()?;
-        Some(numbers.map(move |number| format!("{prefix}{number:0width$}{suffix}")))
+        Some((first.parse::<u32>().ok()?..=last.parse().ok()?).map(move |number| format!("{number:0width$}")))
     });
-    ranges.flatten().take(MAX_NODES).collect()
+    ranges.flatten()
 }
 
 #[cfg(test)]
@@ -247,6 +312,7 @@ mod tests {
     fn expands_host_lists() {
         let nodes = |list: &str| Job::new([running("7", list, 0)]).unwrap().nodes();
         assert_eq!(Vec::from_iter(nodes("g[09-10,3]a,c1")), ["c1", "g09a", "g10a", "g3a"]);
+        assert_eq!(Vec::from_iter(nodes("r[1-2]n[1,3]")), ["r1n1", "r1n3", "r2n1", "r2n3"]);
         assert_eq!(nodes("g[1-4000000000]").len(), MAX_NODES);
         assert_eq!(nodes(&format!("{}[1-9]", "g".repeat(99))).len(), 0);
     }

@@ -72,6 +72,10 @@ impl Placement {
         let allocated = evidence.job.as_ref().map(Job::nodes).unwrap_or_default();
         placement
             .retain(|node| if allocated.is_empty() { node != "localhost" } else { allocated.contains(node) });
+
+        if let Some(down) = evidence.job.as_ref().map(Job::down_nodes).filter(|down| !down.is_empty()) {
+            placement.failed = down;
+        }
         placement
     }
 

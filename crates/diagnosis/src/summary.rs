@@ -126,7 +126,10 @@ impl Tally {
     pub fn add(&mut self, run: &Run) {
         self.totals.add(run, Share::WHOLE);
         match self.group_by {
-            GroupBy::Node if !run.nodes.is_empty() => self.add_to_nodes(run),
+            GroupBy::Node if !run.nodes.is_empty() => {
+                self.add_to_nodes(run);
+                self.add_to_failed_nodes(run);
+            }
             GroupBy::Node => self.group("").add(run, Share::WHOLE),
             GroupBy::Owner => self.group(&run.usage.owner).add(run, Share::WHOLE),
             GroupBy::Category => self.group(&category(run)).add(run, Share::WHOLE),
@@ -142,12 +145,26 @@ impl Tally {
         let hours = 1.0 / run.nodes.len() as f64;
         for node in &run.nodes {
             let loss = match culprit {
+                _ if !is_troubled(run) => 0.0,
                 Some(culprit) => f64::from(u8::from(culprit == node)),
                 None => hours,
             };
             self.group(node).add(run, Share { hours, loss });
         }
         self.trials.add(run, culprit.map(String::as_str));
+    }
+
+    /// Charges the nodes whose failure has requeued `run`. Its earlier attempts count on no others.
+    fn add_to_failed_nodes(&mut self, run: &Run) {
+        let nodes = &run.usage.failed_nodes;
+        let lost = if is_troubled(run) { 0.0 } else { run.usage.lost_gpu_hours };
+        for node in nodes {
+            let totals = self.group(node);
+            totals.runs += u64::from(!run.nodes.contains(node));
+            totals.failed += 1;
+            totals.lost_gpu_hours += lost / nodes.len() as f64;
+            self.trials.add_failed_attempt(run, node);
+        }
     }
 
     fn group(&mut self, name: &str) -> &mut Totals {
@@ -220,6 +237,10 @@ impl Group {
     fn chance(&self) -> f64 {
         self.suspicion.as_ref().map_or(1.0, |suspicion| suspicion.chance)
     }
+}
+
+fn is_troubled(run: &Run) -> bool {
+    run.status.is_failure() || run.has_hung()
 }
 
 fn category(run: &Run) -> String {

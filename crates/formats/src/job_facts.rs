@@ -44,6 +44,9 @@ pub struct JobFacts {
     pub account: String,
     /// A host list, such as `gpu[01-04,9]`.
     pub nodes: String,
+    /// Those of its nodes that were down when it was requeued or failed for that reason, as a host list.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub down_nodes: String,
     /// The number of GPUs on all nodes.
     pub gpus: u32,
     /// When it got its nodes, in Unix seconds.

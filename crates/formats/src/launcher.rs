@@ -278,9 +278,11 @@ pub fn process_tag_len(text: &[u8]) -> usize {
     end.map_or(0, |end| end + 1)
 }
 
-/// A name must end with a digit, to tell it from that of an exception. `python3:` begins a message of the interpreter.
+/// A name must end with a digit, to tell it from that of an exception. `python3:` and `slurmstepd-gpu1:` begin a message of that program.
 fn is_host(name: &[u8]) -> bool {
-    let is_name = name.first().is_some_and(u8::is_ascii_lowercase) && !name.starts_with(b"python");
+    let is_name = name.first().is_some_and(u8::is_ascii_lowercase)
+        && !name.starts_with(b"python")
+        && !name.starts_with(b"slurmstepd");
     let is_address = name.split(|byte| *byte == b'.').count() == 4;
     (is_name || is_address)
         && name.last().is_some_and(u8::is_ascii_digit)

@@ -73,10 +73,13 @@ impl<'a> State<'a> {
             });
         }
 
-        let previous = previous?.run;
         if !self.phase.has_ended {
-            None
-        } else if self.run.restarts > previous.restarts && self.run.last > previous.last {
+            let known = previous.map_or(0, |previous| previous.run.usage.failed_nodes.len());
+            return (self.run.usage.failed_nodes.len() > known).then_some(EventKind::Interrupted);
+        }
+
+        let previous = previous?.run;
+        if self.run.restarts > previous.restarts && self.run.last > previous.last {
             Some(EventKind::Ended)
         } else {
             (verdict(self.run) != verdict(previous)).then_some(EventKind::Revised)

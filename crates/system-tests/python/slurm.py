@@ -1,4 +1,4 @@
-"""Runs jobs on a real Slurm cluster of three nodes, beside the collector and a server with default settings, and checks their events.
+"""Runs jobs on a real Slurm cluster of four nodes, beside the collector and a server with default settings, and checks their events.
 
 The jobs run side by side, for about eight minutes. Requires root, Debian's slurm-wlm and munge, and `pip install torch`.
 """
@@ -22,7 +22,8 @@ from processes import Process, free_port, request, wait_until
 
 # Every Debian system has these.
 USERS = ["daemon", "bin", "sys", "nobody"]
-NODES = ["gpu1", "gpu2", "gpu3"]
+# Jobs crash on the third node, and the fourth goes down.
+NODES = ["gpu1", "gpu2", "gpu3", "gpu4"]
 FAILURE_SECONDS = 60
 HANG_SECONDS = 600
 
@@ -102,7 +103,7 @@ class Site:
         self.spawn("slurmctld", ["slurmctld", "-D"])
         for node in NODES:
             self.spawn(node, ["slurmd", "-D", "-N", node])
-        wait_until("the nodes", lambda: subprocess.getoutput("sinfo --noheader --format '%D %T'") == "3 idle", period=0.5)
+        wait_until("the nodes", lambda: subprocess.getoutput("sinfo --noheader --format '%D %T'") == f"{len(NODES)} idle", period=0.5)
         self.stack.callback(self.cancel_jobs)
 
     def spawn(self, name, command):
@@ -147,6 +148,9 @@ def hang(site):
     job = site.submit("hang", torchrun("hang", 30))
     event, delay = site.wait_for(job, event="stalled")
     assert delay < HANG_SECONDS and event["job_state"] == "RUNNING" and event["hung_gpu_hours"] > 0, (delay, event)
+
+    subprocess.run(["scancel", job], check=True)
+    event, _ = site.wait_for(job, event="ended", status="cancelled", signature="the run hung")
     return f"stalled after {delay:.0f} s: {event['cause']}"
 
 
@@ -188,6 +192,18 @@ def bad_node(site):
     return str(groups[0]["suspicion"])
 
 
+def node_down(site):
+    job = site.submit("moved", "for step in $(seq 40); do echo step=$step loss=0.5; sleep 1; done", "--requeue", nodes="gpu4")
+    wait_until("the first steps", lambda: site.lines(f'{{job_id="{job}"}} |= "step=2 "'), 300, period=1)
+    subprocess.run(["scontrol", "update", "nodename=gpu4", "state=down", "reason=test"], check=True)
+    site.wait_for(job, event="interrupted", failed_nodes=["gpu4"])
+
+    subprocess.run(["scontrol", "update", f"jobid={job}", "reqnodelist=gpu1", "starttime=now"], check=True)
+    event, _ = site.wait_for(job, event="ended", status="succeeded", failed_nodes=["gpu4"], nodes=["gpu1"])
+    assert 0 < event["lost_gpu_hours"] < event["gpu_hours"], event
+    return f"events: {[event['event'] for event in site.events(job)]}"
+
+
 def foreign_file(site):
     secret = site.directory / "secret"
     secret.touch(0o600)
@@ -210,7 +226,7 @@ def run(scenario, site):
 
 
 def main():
-    scenarios = {scenario.__name__: scenario for scenario in [hang, killed_rank, requeue, task_files, bad_node, foreign_file]}
+    scenarios = {scenario.__name__: scenario for scenario in [hang, killed_rank, requeue, task_files, bad_node, node_down, foreign_file]}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=lambda path: Path(path).resolve())
     parser.add_argument("--only", action="append", choices=scenarios)

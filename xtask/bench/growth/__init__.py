@@ -13,7 +13,7 @@ requests. Cells read: CPU time, requests, bytes read, wall time.
 """
 import concurrent.futures, contextlib, dataclasses, pathlib, random, statistics, tempfile, time
 
-from rig import COMPACT_NOW, FINAL_LEVEL, NO_COMPACTION, Meter, Skald, Store, cluster_of, live_blocks, number, print_table, read_log, replicas, wait_for
+from rig import COMPACT_NOW, FINAL_LEVEL, NO_UPKEEP, Meter, Skald, Store, cluster_of, live_blocks, number, print_table, read_log, replicas, wait_for
 from . import copies, lines, panels
 from .lines import DAY, S, SLICE
 
@@ -87,7 +87,7 @@ def measure_queries(o, store, month, title, skipped=()):
         if name in skipped:
             continue
         store.reset_aggregates()
-        with Skald(o, store, NO_COMPACTION) as skald:
+        with Skald(o, store, NO_UPKEEP) as skald:
             for column in ("cold", "again"):
                 with Meter(store, skald) as meter:
                     response = skald.get(path, **params)
@@ -113,7 +113,7 @@ def compact(o, store, settings=()):
 
 def ingest(o, store, pushes):
     """Pushes and flushes without compaction, beside a tiny second tenant. Returns the CPU seconds."""
-    with Skald(o, store, NO_COMPACTION) as skald:
+    with Skald(o, store, NO_UPKEEP) as skald:
         skald.push(lines.rare_push(time.time_ns()), "tiny")
         for push in pushes:
             skald.push(push)
@@ -204,7 +204,7 @@ def median_ms(store, skald, action):
 def measure_upkeep(o, days):
     store, month = full_table(o, days)
     row, start, r = {"checkpoint, MB": max(store.find("checkpoint.parquet").values()) / 1e6}, month.end - days * DAY, random.Random(1)
-    with Skald(o, store, NO_COMPACTION) as skald:
+    with Skald(o, store, NO_UPKEEP) as skald:
         warm = {"newest lines of all days": {"query": ALL, "start": start, "end": month.end},
                 "histogram of a day": histogram(ALL, month.end - DAY + 600 * S, month.end, 600),
                 "trace ID in a day": {"query": f'{ALL} |= "{lines.RARE_ID}"', "start": month.end - DAY, "end": month.end}}
@@ -270,7 +270,7 @@ def replicated(o):
     for size in (1, 3):
         store = Store(o.latency)
         lines.templates()
-        with replicas(o, store, size, NO_COMPACTION) as members:
+        with replicas(o, store, size, NO_UPKEEP) as members:
             start, rows = time.time_ns(), 0
             with Meter(store, *members) as meter:
                 for n, push in enumerate(lines.pushes_at_rate(start, o.seconds)):
@@ -290,7 +290,7 @@ def replicated(o):
             compact(o, store, {"compactor.close_after": "1h"})
         columns[size]["PUT, LIST and GET requests per GB of one pass"] = ", ".join(number(meter[kind] / gigabytes) for kind in ("PUT", "LIST", "GET"))
         columns[size]["blocks after one pass"] = len(live_blocks(store))
-        with replicas(o, store, size, NO_COMPACTION) as members, Meter(store, *members) as meter:
+        with replicas(o, store, size, NO_UPKEEP) as members, Meter(store, *members) as meter:
             assert total(members[0].get("query_range", **histogram(ALL, start, start + (o.seconds + 60) * S, 60))) == rows
         columns[size]["cold histogram"] = meter.text()
     print_table(f"{o.seconds} s at 10 MB/s, by replicas", columns)

@@ -1,7 +1,7 @@
 """A repeated panel: a count over 30 days that one process has answered, and that later processes get in other forms."""
 import collections, dataclasses, json, time
 
-from rig import NO_COMPACTION, STORED_AGGREGATES, Meter, Skald, print_table
+from rig import NO_UPKEEP, STORED_AGGREGATES, Meter, Skald, print_table
 from .lines import DAY, S
 
 TARGET_SECONDS = 3
@@ -99,7 +99,7 @@ def ask(store, skald, panel, form, end):
 
 def measure_panel(o, store, panel, end):
     store.reset_aggregates()
-    with Skald(o, store, NO_COMPACTION) as skald:
+    with Skald(o, store, NO_UPKEEP) as skald:
         first = ask(store, skald, panel, FIRST, end)
         time.sleep(WRITE_SECONDS)
     stored = {key: store.objects[key][0] for key in store.find(STORED_AGGREGATES)}
@@ -110,7 +110,7 @@ def measure_panel(o, store, panel, end):
     for form in REPEATS:
         # No repeat may gain from the ones before it.
         store.reset_aggregates(stored)
-        with Skald(o, store, NO_COMPACTION) as skald:
+        with Skald(o, store, NO_UPKEEP) as skald:
             meter = ask(store, skald, panel, form, end)
         column[f"after a restart, {form.minutes}m{form.suffix()}"] = meter.text()
         slowest = max(slowest, meter["wall"])

@@ -63,6 +63,8 @@ struct Group<'a> {
     labels: &'a Labels,
     file: Option<RunFile>,
     extent: Extent,
+    /// Whether the values of [`ID_KEYS`] are ignored.
+    is_named_by_job: bool,
 }
 
 /// Why a candidate counts as a run, from the best reason to the worst.
@@ -104,7 +106,10 @@ pub(super) async fn run(
     let scan = Scan::read(analyzer, selection, by, labels).await?;
     let by = by.map(str::to_owned);
     match wanted {
-        Wanted::Id(_) => analyzer.compute(move |_| Ok(scan.all_runs(by.as_deref()))).await,
+        Wanted::Id(id) => {
+            let id = id.to_owned();
+            analyzer.compute(move |_| Ok(scan.runs_around(&id, by.as_deref()))).await
+        }
         Wanted::Newest(_) => analyzer.compute(move |_| Ok(scan.newest_runs(by.as_deref()))).await,
     }
 }
@@ -170,14 +175,39 @@ impl Scan {
         discovery
     }
 
+    /// Returns runs among which one may have the name `id`. That may also be an ID which a Slurm job has printed.
+    fn runs_around(&self, id: &str, by: Option<&str>) -> Discovery {
+        let discovery = self.all_runs(by);
+        if by.is_some() || discovery.runs.iter().any(|run| run.has_name(id)) {
+            return discovery;
+        }
+        self.runs_except_in(&BTreeSet::new(), by)
+    }
+
     /// Returns the runs of the key `by`, or else of every key, in the order of their keys.
     fn all_runs(&self, by: Option<&str>) -> Discovery {
-        let mut runs = candidates(
-            &self.keys,
-            &self.label_names,
-            &groups(&self.stored.groups),
-            &groups(&self.parsed.groups),
-        );
+        // A job with facts is one run. It can print any ID, also that of another person's run.
+        let facts = self
+            .streams
+            .iter()
+            .map(|stream| &stream.labels)
+            .filter(|labels| by.is_none() && is_facts(labels));
+        let unnamed = facts.filter(|labels| ID_KEYS.iter().all(|key| labels.get(key).is_none()));
+        self.runs_except_in(&unnamed.filter_map(|labels| labels.get(JOB_ID)).collect(), by)
+    }
+
+    /// Like [`Self::all_runs`], but ignores the IDs in the lines of `jobs`.
+    fn runs_except_in(&self, jobs: &BTreeSet<&str>, by: Option<&str>) -> Discovery {
+        let mut stored = groups(&self.stored.groups);
+        for group in &mut stored {
+            group.is_named_by_job = group.labels.get(JOB_ID).is_some_and(|id| jobs.contains(id));
+        }
+        let mut parsed = groups(&self.parsed.groups);
+        parsed.retain(|group| {
+            !is_facts(group.labels) && group.labels.get(JOB_ID).is_none_or(|id| !jobs.contains(id))
+        });
+
+        let mut runs = candidates(&self.keys, &self.label_names, &stored, &parsed);
         find_stream_labels(&mut runs, &self.streams);
         find_facts_of_pods(&mut runs, &self.streams);
         // A `filename` in structured metadata is not the path of a log, unless it is a scheduler's, as with Airflow.
@@ -209,7 +239,12 @@ fn spec(keys: &[String]) -> SummarySpec {
 fn groups(summaries: &[(Labels, Summary)]) -> Vec<Group<'_>> {
     let mut groups: Vec<_> = summaries
         .iter()
-        .map(|(labels, summary)| Group { labels, file: run_file(labels), extent: summary.extent })
+        .map(|(labels, summary)| Group {
+            labels,
+            file: run_file(labels),
+            extent: summary.extent,
+            is_named_by_job: false,
+        })
         .collect();
     join_task_files(groups.iter_mut().filter_map(|group| group.file.as_mut()).collect());
     groups
@@ -240,7 +275,9 @@ fn candidates(
 /// Returns one candidate for each value of `key`.
 fn group_by_key(key: &str, stored: &[Group<'_>], parsed: &[Group<'_>]) -> Vec<Candidate> {
     let mut runs = BTreeMap::new();
-    for Group { labels, file, extent } in stored {
+    let is_id = ID_KEYS.contains(&key);
+    for Group { labels, file, extent, .. } in stored.iter().filter(|group| !(is_id && group.is_named_by_job))
+    {
         if let Some(id) = stored_id(key, labels, file.as_ref()) {
             let run = runs.entry(id).or_insert_with_key(|id| Candidate::new(key, id));
             run.add(labels, file.as_ref(), *extent);
@@ -248,7 +285,7 @@ fn group_by_key(key: &str, stored: &[Group<'_>], parsed: &[Group<'_>]) -> Vec<Ca
     }
 
     let fields = [Source::Json, Source::Text].map(|source| (source, source.label(key)));
-    for Group { labels, file, extent } in parsed {
+    for Group { labels, file, extent, .. } in parsed {
         if labels.get(key).is_some() || file.as_ref().is_some_and(|file| !is_log(file)) {
             continue;
         }

@@ -38,6 +38,8 @@ pub enum EventKind {
     Stalled,
     /// It runs again, after a hang or after its end.
     Resumed,
+    /// One of its nodes has failed, and it was requeued.
+    Interrupted,
     /// Its loss is no longer finite.
     Diverged,
     /// It has ended, with any status.
@@ -121,6 +123,7 @@ impl RunEvent {
         let level = match self.run.status {
             Status::Failed | Status::Diverged => "error",
             Status::Stalled => "warn",
+            _ if self.kind == EventKind::Interrupted => "warn",
             _ => "info",
         };
         let header = Header {

@@ -23,7 +23,7 @@ pub(super) async fn ask(ids: &[String], now: Timestamp) -> io::Result<Accounting
     for ids in ids.chunks(IDS_PER_CALL) {
         let mut command = Command::new("sacct");
         command
-            .args(["--parsable2", "--format", Accounting::FORMAT, "--jobs", &ids.join(",")])
+            .args(["--parsable2", "--duplicates", "--format", Accounting::FORMAT, "--jobs", &ids.join(",")])
             .env("SLURM_TIME_FORMAT", "%s");
         let Ok(process) = Process::spawn(&mut command) else { break };
 

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use prometheus::IntCounter;
-use skald_formats::job_facts::{self, Occasion};
+use skald_formats::job_facts::{self, Occasion, State};
 use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{Clock as _, SystemClock};
@@ -70,7 +70,15 @@ impl SlurmDiscoverer {
 
         let now = SystemClock.now();
         jobs.retire(self.registry.unacknowledged_since().unwrap_or(now));
-        for (job, occasion) in jobs.update(queue, &endings, now) {
+        let mut down_nodes = HashMap::new();
+        for (mut job, occasion) in jobs.update(queue, &endings, now) {
+            let facts = &mut job.facts;
+            if matches!(facts.state, State::Requeued | State::NodeFail) {
+                if !down_nodes.contains_key(&facts.nodes) {
+                    down_nodes.insert(facts.nodes.clone(), commands::down_nodes(&facts.nodes).await);
+                }
+                facts.down_nodes.clone_from(&down_nodes[&facts.nodes]);
+            }
             self.send_facts(&job, occasion, now).await;
         }
         Ok(())
@@ -92,7 +100,10 @@ impl SlurmDiscoverer {
 
     fn groups(&self, jobs: &Jobs, previous: &Groups) -> Groups {
         let groups = jobs.outputs().map(|(job, outputs)| {
-            let group = TargetGroup { targets: vec![], labels: self.labels(job, files::pattern(outputs)) };
+            let mut labels = self.labels(job, files::pattern(outputs));
+            labels.extend(job.shared_by_array.clone().map(|array| ("job_id".to_owned(), array)));
+
+            let group = TargetGroup { targets: vec![], labels };
             let unchanged = previous.get(&job.facts.job).filter(|previous| ***previous == group);
             (job.facts.job.clone(), unchanged.cloned().unwrap_or_else(|| Arc::new(group)))
         });

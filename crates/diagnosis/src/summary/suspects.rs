@@ -87,6 +87,19 @@ impl Trials {
         }
     }
 
+    /// Adds the trial of an earlier attempt of `run`, which ended because `node` failed.
+    pub(super) fn add_failed_attempt(&mut self, run: &Run, node: &str) {
+        let program = Program::new(run);
+        if self.counted.insert(hash((node, program, epoch_day(run.last.0)))) {
+            self.nodes
+                .entry(node.to_owned())
+                .or_default()
+                .entry(program)
+                .or_default()
+                .add(Counts { trials: 1.0, failures: 1.0 });
+        }
+    }
+
     /// Returns the suspicion of each node that has trials.
     pub(super) fn judge(&self) -> BTreeMap<String, Suspicion> {
         let baseline = Baseline::new(self.nodes.values().flatten());

@@ -34,7 +34,7 @@ pub(super) struct Runs {
     status: Option<Status>,
     /// Only runs with this text in their name, cause or category (out_of_memory, time_limit, preempted, hardware, network, data, code)
     contains: Option<String>,
-    /// Label or field that identifies a run. Default: detected
+    /// Label or field that identifies a run. Default: detected. For sums, use group_by
     by: Option<String>,
     /// node, owner or category: instead of a list, add up failures, hangs and lost GPU hours, and name suspect nodes
     #[schemars(with = "Option<String>")]

@@ -83,6 +83,45 @@ fn a_hang_is_recorded_once_across_a_crash_of_the_server() {
 }
 
 #[test]
+fn a_job_keeps_its_name_whatever_ids_it_prints() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 5 * MINUTE;
+    for (job, printed) in [("7", "exp1"), ("8", "7")] {
+        server.push_facts(job, "RUNNING", start, None);
+        server.push_lines(
+            &json!({ "job": "slurm", "job_id": job }),
+            start,
+            1,
+            [format!("run_id={printed} step=1 loss=0.{job}")],
+        );
+    }
+
+    let selection = [("query", r#"{job="slurm"}"#), ("since", "1h")];
+    let list = server.get_json(&url("/api/v1/runs", &selection));
+    let runs: Vec<_> = list["runs"].as_array().unwrap().iter().map(|run| (&run["id"], &run["by"])).collect();
+    assert_eq!(json!(runs), json!([["8", "job_id"], ["7", "job_id"]]));
+    for name in ["7", "exp1"] {
+        let path = url("/api/v1/runs/diagnosis", &[selection[0], selection[1], ("run", name)]);
+        assert_eq!(server.get_json(&path)["loss"], 0.7, "{name}");
+    }
+}
+
+#[test]
+fn a_hang_remains_the_cause_when_its_job_is_cancelled() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 30 * MINUTE;
+    server.push_facts("7", "RUNNING", start, None);
+    server.push_job("7", start + 10 * MINUTE, &["step=101 loss=0.5"]);
+    let stop = "slurmstepd-gpu1: error: *** JOB 7 ON gpu1 CANCELLED AT 2026-01-01T00:00:00 ***";
+    server.push_lines(&json!({ "job": "slurm", "job_id": "7" }), start + 30 * MINUTE, 1, [stop]);
+    server.push_facts("7", "CANCELLED", start, Some(start + 30 * MINUTE));
+
+    let run =
+        &server.get_json(&url("/api/v1/runs", &[("query", r#"{job="slurm"}"#), ("since", "1h")]))["runs"][0];
+    assert_eq!((&run["status"], &run["lost_gpu_hours"]), (&json!("cancelled"), &json!(2.0)), "{run}");
+}
+
+#[test]
 fn events_are_invisible_to_other_queries_and_cannot_be_pushed() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     server.push_job("7", now() - MINUTE, &CRASH);

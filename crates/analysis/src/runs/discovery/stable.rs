@@ -89,6 +89,7 @@ fn from_streams(keys: &[&str], streams: &[StreamStats], range: TimeRange) -> Vec
             labels: &stream.labels,
             file: run_file(&stream.labels),
             extent: stream_extent(stream, range),
+            is_named_by_job: false,
         })
         .collect();
     join_task_files(groups.iter_mut().filter_map(|group| group.file.as_mut()).collect());

@@ -18,6 +18,8 @@ use crate::{Analyzer, Selection};
 
 /// Up to this many runs are diagnosed for each request. That is more recent than their events, and adds their settings.
 const MAX_DIAGNOSED_RUNS: u64 = 1000;
+/// LogQL for the beginning of a run's first event.
+const STARTED: &str = r#"`{"event":"started"`"#;
 /// The memory for remembering that a run was seen.
 const SEEN_BYTES: usize = 24;
 
@@ -51,7 +53,7 @@ impl<'a> History<'a> {
         let range = selection.range;
         let matchers: Vec<_> = log.selector.matchers.iter().map(Matcher::to_string).collect();
         let starts = Selection { query: selector(Kinds::Changes, &matchers), range };
-        let started = analyzer.count(&starts.with_stages(r#"|= `{"event":"started"`"#)).await?;
+        let started = analyzer.count(&starts.with_stages(&format!("|= {STARTED}"))).await?;
 
         let is_worthwhile = started > MAX_DIAGNOSED_RUNS
             || (started > 0 && discovery::is_too_large(analyzer, selection).await);
@@ -64,9 +66,12 @@ impl<'a> History<'a> {
 
         let last_hour = range.start.max(range.end.min(now).minus(STATUS_VALIDITY));
         let recent = TimeRange::new(range.end.min(now).minus(STATUS_VALIDITY), range.end);
+        // A run that started before the last hour has a later event.
+        let earlier = Selection { range: TimeRange::new(range.start, last_hour), ..starts }
+            .with_stages(&format!("!= {STARTED}"));
         let readers = [
             EventReader::new(analyzer, Kinds::All, &matchers, recent),
-            EventReader::new(analyzer, Kinds::Changes, &matchers, TimeRange::new(range.start, last_hour)),
+            EventReader { analyzer, selection: earlier },
         ];
         let warnings = gaps(&progress, range);
         Ok(Some(Self { analyzer, range, readers, started, seen: FxHashSet::default(), warnings }))
@@ -75,8 +80,8 @@ impl<'a> History<'a> {
     /// Returns the `limit` most recently active runs.
     pub(crate) async fn list(mut self, limit: usize) -> Result<RunList> {
         let mut events = Vec::new();
-        // A run has at least two events.
-        let page_events = PAGE_EVENTS.min(3 * limit);
+        // A run may have several events.
+        let page_events = PAGE_EVENTS.min(2 * limit);
         let mut is_complete = false;
         while !is_complete && (events.len() < limit || !self.readers[0].selection.range.is_empty()) {
             match self.next_runs(page_events).await? {

@@ -1,4 +1,4 @@
-//! Runs `squeue` and `sacct`, and reads their output.
+//! Runs `squeue`, `sacct` and `sinfo`, and reads their output.
 
 use std::collections::HashMap;
 use std::io;
@@ -90,6 +90,18 @@ pub(super) async fn endings(ids: &[String]) -> HashMap<String, Ending> {
     endings
 }
 
+/// Returns those of `nodes` that are down, as a host list. Slurm does not record why it has requeued a job.
+pub(super) async fn down_nodes(nodes: &str) -> String {
+    let mut command = Command::new("sinfo");
+    command.args(["--noheader", "--all", "--states=down", "--format=%N", &format!("--nodes={nodes}")]);
+
+    let output = run(command).await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to ask sinfo whether a node has failed");
+        String::new()
+    });
+    output.split_whitespace().collect::<Vec<_>>().join(",")
+}
+
 async fn run(mut command: Command) -> io::Result<String> {
     let process = Process::spawn(command.env("SLURM_TIME_FORMAT", "%s"))?;
     let output = process.output(TIMEOUT, MAX_OUTPUT_BYTES).await?;
@@ -128,6 +140,7 @@ impl Row<'_> {
             owner: self.text("UserName").to_owned(),
             account: self.text("Account").to_owned(),
             nodes: self.text("NodeList").to_owned(),
+            down_nodes: String::new(),
             gpus: self.gpus(),
             start_second: self.text("StartTime").parse().ok(),
             // For an active job, this is its time limit.
@@ -149,6 +162,7 @@ impl Row<'_> {
             user_id: self.number("UserID")?,
             cluster: self.text("Cluster").to_owned(),
             partition: self.text("Partition").to_owned(),
+            shared_by_array: naming.sharing_array(self.text("StdOut")).map(str::to_owned),
             outputs: naming.outputs([self.text("StdOut"), self.text("StdErr")]),
             facts,
         };

@@ -59,6 +59,13 @@ impl Naming<'_> {
         distinct
     }
 
+    /// Returns the ID of the job's array if all its tasks write to the file `name`.
+    pub(super) fn sharing_array(&self, name: &str) -> Option<&str> {
+        let [array, _] = self.array?;
+        let other_task = Naming { id: "0", array: Some([array, NO_ARRAY_TASK]), ..*self };
+        (self.expand(name) == other_task.expand(name)).then_some(array)
+    }
+
     /// Replaces the symbols of a *filename pattern* (see `man sbatch`).
     fn expand(&self, name: &str) -> String {
         let mut path =
@@ -154,6 +161,13 @@ mod tests {
         ] {
             assert_eq!(naming("/w").outputs([name, "/dev/null"]), [expected]);
         }
+    }
+
+    #[test]
+    fn notices_a_file_that_an_array_shares() {
+        let naming = Naming { array: Some(["45", "2"]), ..naming("/w") };
+        let names = ["%A.out", "%A_%a.out", "%j.out", "/w/slurm-47.out"];
+        assert_eq!(names.map(|name| naming.sharing_array(name)), [Some("45"), None, None, None]);
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub(super) struct Job {
     pub(super) partition: String,
     /// Absolute glob patterns.
     pub(super) outputs: Vec<String>,
+    /// The ID of its array, if the lines in its output may be those of any task.
+    pub(super) shared_by_array: Option<String>,
 }
 
 /// A job as `squeue` lists it.
@@ -30,6 +32,13 @@ pub(super) struct QueuedJob {
     pub(super) job: Job,
     /// Whether it is in a state such as `COMPLETING`, in which its nodes and its verdict are not final.
     pub(super) is_in_transition: bool,
+}
+
+impl QueuedJob {
+    /// Returns `true` if it describes an attempt that runs or has run.
+    fn has_nodes(&self) -> bool {
+        !self.is_in_transition && !self.job.facts.nodes.is_empty() && self.job.facts.state != State::Requeued
+    }
 }
 
 /// How a job ended, according to the accounting.
@@ -62,7 +71,7 @@ impl Jobs {
         missing.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Takes over the current `queue`, and returns the jobs whose facts are due.
+    /// Takes over the current `queue`, and returns the jobs whose facts are due, in the order of their attempts.
     pub(super) fn update(
         &mut self,
         queue: Vec<QueuedJob>,
@@ -73,6 +82,19 @@ impl Jobs {
         let mut due = Vec::new();
         for queued in queue {
             let known = unlisted.remove(&queued.job.facts.job);
+            // A job can start again between two refreshes.
+            if let Some(Known { job: earlier, .. }) = &known
+                && earlier.facts.state == State::Running
+                && queued.has_nodes()
+                && queued.job.facts.requeues > earlier.facts.requeues
+            {
+                let facts = JobFacts {
+                    state: State::Requeued,
+                    end_second: queued.job.facts.start_second,
+                    ..earlier.facts.clone()
+                };
+                due.push((Job { facts, ..earlier.clone() }, Occasion::Change));
+            }
             if let Some(job) = current(queued, known.as_ref().map(|known| &known.job), now) {
                 due.extend(self.insert(job, known, now));
             }
@@ -101,10 +123,12 @@ impl Jobs {
         }
     }
 
-    /// Returns the files to follow for each job. A file that several jobs of a user name belongs to the one that started last.
+    /// Returns the files to follow for each job. A file that several jobs of a user name belongs to the active one that started last.
     pub(super) fn outputs(&self) -> impl Iterator<Item = (&Job, Vec<&String>)> {
         let mut known: Vec<_> = self.0.values().collect();
-        known.sort_by_key(|known| (known.job.facts.start_second, known.job.facts.job.len()));
+        known.sort_by_key(|Known { job: Job { facts, .. }, .. }| {
+            (facts.state == State::Running, facts.start_second, facts.job.len())
+        });
 
         let mut taken = HashSet::new();
         known.into_iter().rev().filter_map(move |Known { job, is_retired, .. }| {
@@ -134,13 +158,14 @@ impl Jobs {
 
 /// Returns what is now true of a job that was `known`, or `None` if it has never run.
 fn current(queued: QueuedJob, known: Option<&Job>, now: Timestamp) -> Option<Job> {
+    if queued.has_nodes() {
+        return Some(queued.job);
+    }
+
     let QueuedJob { job, is_in_transition } = queued;
     let is_requeued = known.is_some_and(|known| job.facts.requeues > known.facts.requeues);
     if is_in_transition && !is_requeued {
         return known.cloned();
-    }
-    if !is_in_transition && !job.facts.nodes.is_empty() && job.facts.state != State::Requeued {
-        return Some(job);
     }
 
     // Slurm has forgotten the nodes and times of the last attempt.

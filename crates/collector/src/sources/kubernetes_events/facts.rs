@@ -101,7 +101,7 @@ fn pod_facts(pod: &Pod, now: Timestamp) -> Option<JobFacts> {
         gpus: gpus.fold(0, u32::saturating_add),
         start_second: rfc3339::parse(status.start_time.as_bytes()).map(|time| time / SECOND),
         end_second: end.map(|time| time / SECOND),
-        requeues: 0,
+        ..JobFacts::default()
     })
 }
 
