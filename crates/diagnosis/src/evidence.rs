@@ -124,7 +124,10 @@ impl Evidence {
 
         let mut diagnosis = attempts::diagnose(self, &roster, events, now);
         placement.locate(self, &mut diagnosis);
-        if let Some(job) = &self.job {
+        if let Some(mut job) = self.job.clone() {
+            for line in self.lines.iter().filter(|line| line.text.contains("DUE TO NODE FAILURE")) {
+                job.add_node_failure(line.time);
+            }
             diagnosis.restarts = diagnosis.restarts.max(job.latest().requeues as usize);
             diagnosis.usage = job.usage(&diagnosis, now);
         }

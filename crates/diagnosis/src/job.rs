@@ -133,6 +133,15 @@ impl Job {
         expand_lists([self.latest().down_nodes.as_str()])
     }
 
+    /// Blames the nodes of the attempt in whose output Slurm reported a failed node at `time`, unless the facts name one. A node
+    /// can be back before the collector asks.
+    pub(crate) fn add_node_failure(&mut self, time: Timestamp) {
+        let attempt = self.parts.iter_mut().rfind(|part| part.start_second <= Some(time.div_euclid(SECOND)));
+        if let Some(attempt) = attempt.filter(|attempt| attempt.down_nodes.is_empty()) {
+            attempt.down_nodes.clone_from(&attempt.nodes);
+        }
+    }
+
     /// Iterates over the attempts that were requeued because a node failed.
     fn interrupted_parts(&self) -> impl Iterator<Item = &JobFacts> {
         let latest = self.latest();

@@ -175,7 +175,7 @@ impl Scan {
         discovery
     }
 
-    /// Returns runs among which one may have the name `id`. That may also be an ID which a Slurm job has printed.
+    /// Returns runs among which one may have the name `id`. That may also be an ID which a job has printed.
     fn runs_around(&self, id: &str, by: Option<&str>) -> Discovery {
         let discovery = self.all_runs(by);
         if by.is_some() || discovery.runs.iter().any(|run| run.has_name(id)) {
@@ -193,18 +193,18 @@ impl Scan {
             .map(|stream| &stream.labels)
             .filter(|labels| by.is_none() && is_facts(labels));
         let unnamed = facts.filter(|labels| ID_KEYS.iter().all(|key| labels.get(key).is_none()));
-        self.runs_except_in(&unnamed.filter_map(|labels| labels.get(JOB_ID)).collect(), by)
+        self.runs_except_in(&unnamed.filter_map(job_name).collect(), by)
     }
 
     /// Like [`Self::all_runs`], but ignores the IDs in the lines of `jobs`.
-    fn runs_except_in(&self, jobs: &BTreeSet<&str>, by: Option<&str>) -> Discovery {
+    fn runs_except_in(&self, jobs: &BTreeSet<Cow<'_, str>>, by: Option<&str>) -> Discovery {
         let mut stored = groups(&self.stored.groups);
         for group in &mut stored {
-            group.is_named_by_job = group.labels.get(JOB_ID).is_some_and(|id| jobs.contains(id));
+            group.is_named_by_job = job_name(group.labels).is_some_and(|job| jobs.contains(&job));
         }
         let mut parsed = groups(&self.parsed.groups);
         parsed.retain(|group| {
-            !is_facts(group.labels) && group.labels.get(JOB_ID).is_none_or(|id| !jobs.contains(id))
+            !is_facts(group.labels) && job_name(group.labels).is_none_or(|job| !jobs.contains(&job))
         });
 
         let mut runs = candidates(&self.keys, &self.label_names, &stored, &parsed);
@@ -313,6 +313,11 @@ fn stored_id<'a>(key: &str, labels: &'a Labels, file: Option<&'a RunFile>) -> Op
         Some(qualifier) => format!("{}/{name}", labels.get(qualifier).unwrap_or_default()).into(),
         None => name.into(),
     })
+}
+
+/// Returns the name of the Slurm job or the Kubernetes workload that has `labels`.
+fn job_name(labels: &Labels) -> Option<Cow<'_, str>> {
+    [JOB_ID, JOB_NAME].into_iter().find_map(|key| stored_id(key, labels, None))
 }
 
 fn is_log(file: &RunFile) -> bool {

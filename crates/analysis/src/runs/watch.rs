@@ -17,7 +17,7 @@ use skald_patterns::Extent;
 
 use super::candidate::{Candidate, FILENAME, MATCH_ALL, MAX_ERROR_DELAY, SERVICE, Source, any_of};
 use super::discovery::stable::{self, Found};
-use super::reader::job::ACCOUNTING_FILES;
+use super::reader::job::{self, ACCOUNTING_FILES};
 use super::reader::{Depth, Examined};
 use super::{Evaluator, describe_run, name_run};
 use crate::{Analyzer, Selection};
@@ -138,7 +138,13 @@ pub async fn examine(
         scope.context.range.start = scope.context.range.start.max(start);
     }
 
-    let evaluator = Evaluator::new(analyzer, &selection, &neighbors, &[&run], now).await?;
+    // The output of `sacct` may have been pushed shortly before the run's files, or long after their timestamps.
+    let until_now = TimeRange::new(range.start.minus(MARGIN), now.max(range.end));
+    let accounting_range = if until_now.end.since(until_now.start) <= MAX_REACH { until_now } else { range };
+    let accounting = job::accounting(analyzer, &[&run], accounting_range).await?;
+
+    let evaluator =
+        Evaluator { analyzer, selection: &selection, runs: &neighbors, accounting, now: now.min(range.end) };
     let examined = Box::pin(evaluator.examine(&run, &scope, Depth::List)).await?;
     let uses_accounting = run.only_job().is_some_and(|file| evaluator.accounting.job(file).is_some());
     let partial = Examination { extent: run.extent, uses_accounting, is_whole, ..Examination::default() };
@@ -166,8 +172,8 @@ pub async fn event_labels(analyzer: &Analyzer, examination: &Examination) -> Res
         selectors.push(ACCOUNTING_FILES.to_owned());
     }
 
-    let last = extent.last.max(run.last.0).max(examination.observed.unwrap_or_default());
-    let range = TimeRange::inclusive(extent.first, last);
+    let observed = examination.observed.unwrap_or(extent.last);
+    let range = TimeRange::inclusive(extent.first.min(observed), extent.last.max(run.last.0).max(observed));
     let streams = analyzer.frontend.series(analyzer.metadata_request(range, selectors)).await?;
     if streams.is_empty() {
         return Err(Error::unavailable("the lines of a run were deleted while it was examined"));

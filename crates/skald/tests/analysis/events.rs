@@ -122,6 +122,35 @@ fn a_hang_remains_the_cause_when_its_job_is_cancelled() {
 }
 
 #[test]
+fn a_node_that_is_back_at_once_has_still_interrupted_its_job() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let start = now() - 5 * MINUTE;
+    server.push_facts("7", "REQUEUED", start, Some(start + 3 * MINUTE));
+    server.push_job(
+        "7",
+        start + 2 * MINUTE,
+        &["slurmstepd: error: *** JOB 7 ON gpu1 CANCELLED AT 2026-01-01T00:00:00 DUE TO NODE FAILURE ***"],
+    );
+    server.wait_for_events("7", &["started running", "interrupted running"]);
+}
+
+#[test]
+fn an_old_file_gets_the_verdict_of_an_accounting_that_is_pushed_today() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    server.push_lines(&json!({ "filename": "/logs/sacct.txt" }), now(), 1, ["JobID|State", "4711|TIMEOUT"]);
+    server.push_lines(
+        &json!({ "filename": "/logs/slurm-4711.out" }),
+        now() - 3 * DAY,
+        1,
+        ["step=1 loss=0.5"],
+    );
+
+    let ends =
+        || server.export_lines(&[("query", r#"{__event__="run"} |= "time_limit""#), ("since", "240h")]);
+    poll_until(|| ends().len() == 1, || server.log());
+}
+
+#[test]
 fn events_are_invisible_to_other_queries_and_cannot_be_pushed() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     server.push_job("7", now() - MINUTE, &CRASH);
