@@ -1,6 +1,6 @@
 //! Finds the rank behind a timeout from the sequence numbers of NCCL's collectives.
 //!
-//! Each rank that waits too long names its collective. Since PyTorch 2.4, it also makes all others report how far they got:
+//! Each rank that waits too long names its collective. In recent versions of PyTorch, it also makes all others report how far they got:
 //!
 //! ```text
 //! rank 0   timeout: WorkNCCL(SeqNum=812, OpType=ALLREDUCE, NumelIn=4096, …

@@ -15,7 +15,8 @@
 //!   returns a partial result instead.
 //! - **Label policies.** A request sees only the streams that its [`LabelPolicy`] allows. The policy becomes
 //!   part of each of the request's selectors when they are parsed.
-//! - **Fairness.** When all queriers are busy, tasks wait in a [`FairQueue`] that serves tenants round-robin.
+//! - **Fairness.** When all queriers are busy, tasks wait in a [`FairQueue`](skald_runtime::FairQueue) that serves
+//!   tenants round-robin.
 //!
 //! # Example
 //!
