@@ -79,8 +79,9 @@ pub fn is_log_volume(tags: &str) -> bool {
     has_source(tags, "logvolhist")
 }
 
-/// The tags of the queries of the monitor of runs.
-pub const MONITOR_TAGS: &str = "source=run-monitor";
+/// The tags of the queries of the monitor of runs, which are not logged. A client cannot send them, because the API
+/// replaces the colon.
+pub const MONITOR_TAGS: &str = "source=skald:run-monitor";
 
 fn has_source(tags: &str, source: &str) -> bool {
     tags.split(',').any(|tag| {
