@@ -103,7 +103,8 @@ async fn list_from_logs(
     let listed = &candidates[..candidates.len().min(limit)];
     let diagnosed = if is_from_labels { affordable_runs(listed) } else { listed.len() };
 
-    let evaluator = Evaluator::new(analyzer, selection, &candidates, &Vec::from_iter(listed), now).await?;
+    let accounting = job::accounting(analyzer, listed, selection.range).await?;
+    let evaluator = Evaluator::new(analyzer, selection, &candidates, accounting, now);
     let runs = evaluator.list(listed, diagnosed, &mut warnings).await?;
 
     if is_from_labels {
@@ -157,7 +158,8 @@ pub async fn diagnose(
         return Ok(None);
     };
 
-    let evaluator = Evaluator::new(analyzer, selection, &runs, &[run], now).await?;
+    let accounting = job::accounting(analyzer, std::slice::from_ref(run), selection.range).await?;
+    let evaluator = Evaluator::new(analyzer, selection, &runs, accounting, now);
     // Boxing keeps the large future of the report out of the futures of the callers.
     let mut report = Box::pin(evaluator.report(run, Depth::Full)).await?;
     report.warnings.extend(warnings);
@@ -185,16 +187,15 @@ pub fn to_prometheus(list: &RunList) -> String {
 }
 
 impl<'a> Evaluator<'a> {
-    /// Prepares to diagnose `wanted`. `runs` are all that may share processes with them.
-    async fn new(
+    /// `runs` are all that may share processes with those that are diagnosed.
+    fn new(
         analyzer: &'a Analyzer,
         selection: &'a Selection,
         runs: &'a [Candidate],
-        wanted: &[&Candidate],
+        accounting: Accounting,
         now: Timestamp,
-    ) -> Result<Self> {
-        let accounting = job::accounting(analyzer, wanted, selection.range).await?;
-        Ok(Self { analyzer, selection, runs, accounting, now: now.min(selection.range.end) })
+    ) -> Self {
+        Self { analyzer, selection, runs, accounting, now: now.min(selection.range.end) }
     }
 
     /// Returns the runs of `candidates`, with a diagnosis for the first `diagnosed`.

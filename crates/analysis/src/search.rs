@@ -19,6 +19,7 @@ use serde::Serialize;
 use skald_logql::pipeline::is_field_condition;
 use skald_logql::syntax::quote;
 use skald_logql::{Expr, MetricExpr};
+use skald_model::label_text::escape_regex;
 use skald_model::limits::Dialect;
 use skald_model::{Error, Limits, Result};
 use skald_regex::{Mode, Regex};
@@ -301,17 +302,6 @@ fn escape_non_ascii(text: &str) -> String {
             Ok(byte) if byte.is_ascii() => escaped.push(byte.into()),
             _ => escaped += &format!(r"\u{unit:04x}"),
         }
-    }
-    escaped
-}
-
-fn escape_regex(text: &str) -> String {
-    let mut escaped = String::new();
-    for c in text.chars() {
-        if r"\^$.*+?()[]{}|".contains(c) {
-            escaped.push('\\');
-        }
-        escaped.push(c);
     }
     escaped
 }

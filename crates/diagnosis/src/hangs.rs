@@ -93,8 +93,7 @@ pub(crate) fn before_stop(timeline: &Timeline<'_>, evidence: &Evidence, stop: &E
     let ends = working.filter_map(|trail| trail.routine.iter().rfind(|line| !line.follows(stop)));
     // The pauses of a job that was followed include those in which its output was buffered.
     let followed = evidence.job.as_ref().filter(|job| job.was_followed);
-    let was_followed = followed.is_some();
-    let minimum = if was_followed { Duration::ZERO } else { MIN_SILENCE_BEFORE_STOP };
+    let minimum = if followed.is_some() { Duration::ZERO } else { MIN_SILENCE_BEFORE_STOP };
     let silence = |last: &Event<'_>| match followed {
         Some(job) => Some(job.end().unwrap_or(stop.time()).since(last.time())),
         None => silence_until(timeline, last, stop),
@@ -107,7 +106,7 @@ pub(crate) fn before_stop(timeline: &Timeline<'_>, evidence: &Evidence, stop: &E
     }
 
     let mut finding = finding(timeline, last, silence);
-    if !was_followed
+    if followed.is_none()
         && !has_arrival_times(timeline, last)
         && silence.as_secs() % Duration::from_hours(1).as_secs() < ZONE_MARGIN_SECONDS
     {

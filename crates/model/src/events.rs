@@ -23,6 +23,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use crate::label_text::escape_regex;
 use crate::{LabelPolicy, Labels, MatchOp, Matcher, Selector, TenantId};
 
 /// The label that marks a stream of events. Its value is their kind.
@@ -102,7 +103,7 @@ pub fn may_derive_from(selector: &Selector) -> Vec<String> {
                 matchers.push(matcher.to_string());
                 continue;
             }
-            MatchOp::Equal => escape(&matcher.value),
+            MatchOp::Equal => escape_regex(&matcher.value),
             MatchOp::Match => matcher.value.to_string(),
             // No expression says "none of these, or mixed". Without the matcher, more events match, not fewer.
             MatchOp::NotEqual | MatchOp::NotMatch => continue,
@@ -112,17 +113,6 @@ pub fn may_derive_from(selector: &Selector) -> Vec<String> {
         matchers.extend(either.ok().map(|matcher| matcher.to_string()));
     }
     matchers
-}
-
-fn escape(literal: &str) -> String {
-    let mut pattern = String::new();
-    for c in literal.chars() {
-        if r"\.+*?()|[]{}^$".contains(c) {
-            pattern.push('\\');
-        }
-        pattern.push(c);
-    }
-    pattern
 }
 
 #[cfg(test)]

@@ -633,6 +633,18 @@ pub fn quoted(s: &str) -> String {
     out
 }
 
+/// Returns a regular expression that matches `text` literally.
+pub fn escape_regex(text: &str) -> String {
+    let mut escaped = String::new();
+    for c in text.chars() {
+        if r"\^$.*+?()[]{}|".contains(c) {
+            escaped.push('\\');
+        }
+        escaped.push(c);
+    }
+    escaped
+}
+
 /// Formats a character like Go's `%q`.
 fn quote_rune(c: char) -> String {
     match c {

@@ -24,8 +24,8 @@ use crate::{Analyzer, Selection};
 
 /// How far around its known lines a run is first looked for.
 const MARGIN: Duration = Duration::from_hours(24);
-/// How far a run is followed that reaches well into the margin.
-const MAX_REACH: Duration = Duration::from_hours(28 * 24);
+/// How far a run and its events are followed. A query may span only about a month.
+pub const MAX_REACH: Duration = Duration::from_hours(28 * 24);
 /// Clocks may be this far ahead.
 const MAX_CLOCK_LEAD: Duration = Duration::from_mins(10);
 /// How many words of a path find its files.
@@ -141,10 +141,9 @@ pub async fn examine(
     // The output of `sacct` may have been pushed shortly before the run's files, or long after their timestamps.
     let until_now = TimeRange::new(range.start.minus(MARGIN), now.max(range.end));
     let accounting_range = if until_now.end.since(until_now.start) <= MAX_REACH { until_now } else { range };
-    let accounting = job::accounting(analyzer, &[&run], accounting_range).await?;
+    let accounting = job::accounting(analyzer, std::slice::from_ref(&run), accounting_range).await?;
 
-    let evaluator =
-        Evaluator { analyzer, selection: &selection, runs: &neighbors, accounting, now: now.min(range.end) };
+    let evaluator = Evaluator::new(analyzer, &selection, &neighbors, accounting, now);
     let examined = Box::pin(evaluator.examine(&run, &scope, Depth::List)).await?;
     let uses_accounting = run.only_job().is_some_and(|file| evaluator.accounting.job(file).is_some());
     let partial = Examination { extent: run.extent, uses_accounting, is_whole, ..Examination::default() };
@@ -191,7 +190,6 @@ async fn locate(
     let latest = now.plus(MAX_CLOCK_LEAD).max(locator.last.saturating_add(1));
     let start = if reach == Reach::Unknown { locator.first.minus(MARGIN) } else { locator.first };
     let end = latest.min(locator.last.plus(MARGIN));
-    // A query may span only about a month.
     let mut range = TimeRange::new(start.max(end.minus(MAX_REACH)), end);
     let Some(mut run) = find(analyzer, locator, range).await? else { return Ok(None) };
 

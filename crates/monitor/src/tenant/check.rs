@@ -28,8 +28,6 @@ const SCHEDULER_DELAY: Duration = Duration::from_secs(25);
 const SECOND_LOOK: Duration = Duration::from_secs(45);
 /// The events of a run that has ended are at most this much newer than its last line.
 pub(super) const MAX_EVENT_DELAY: Duration = Duration::from_hours(2);
-/// The events of an unfinished run are looked for this far back. A query may span only about a month.
-const MAX_EVENT_LOOKBACK: Duration = Duration::from_hours(28 * 24);
 
 /// A run that the monitor follows.
 pub(super) struct Watch {
@@ -226,7 +224,7 @@ impl Tenant {
             if phase.has_ended { locator.last.max(examination.observed.unwrap_or_default()) } else { now };
         let end =
             last.plus(MAX_EVENT_DELAY).max(watch.record.as_ref().map_or(0, |record| record.event_time + 1));
-        let range = TimeRange::new(locator.first.max(end.minus(MAX_EVENT_LOOKBACK)), end);
+        let range = TimeRange::new(locator.first.max(end.minus(watch::MAX_REACH)), end);
         let stored = RunEvent::latest(analyzer, &locator.key, range).await?;
 
         let events =

@@ -52,7 +52,7 @@ pub(crate) async fn from_facts(
 /// Reads the rows of the accounting in `range` that `runs` may need.
 pub(crate) async fn accounting(
     analyzer: &Analyzer,
-    runs: &[&Candidate],
+    runs: &[Candidate],
     range: TimeRange,
 ) -> Result<Accounting> {
     let files = Selection { query: ACCOUNTING_FILES.to_owned(), range };
