@@ -1,91 +1,76 @@
 //! Cache of stream and volume results from the table.
 //!
-//! Entries are never invalidated, only evicted by size: blocks are immutable, and each entry records the
-//! blocks and removal rules (delete requests and retention) that it was computed from.
+//! Entries are never invalidated, only evicted by size: blocks are immutable, and each key covers the
+//! blocks and removal rules (delete requests and retention) that its result was computed from.
 
 use std::any::Any;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use skald_cache::{Cache, Policy};
-use skald_model::{GroupVolume, RemovalSpec, Selector, TenantId, TimeRange, VolumeSpec};
+use skald_model::{GroupVolume, Selector, TenantId, TimeRange, VolumeSpec};
 use skald_rpc::tasks::StreamsTask;
+use xxhash_rust::xxh3::Xxh3;
 
 use crate::metadata::{DayStreams, TableStreams};
 use crate::removals::RemainingBlocks;
 
 /// The approximate size of a key and of the cache's own data for an entry.
-const ENTRY_OVERHEAD_BYTES: usize = 256;
+const ENTRY_OVERHEAD_BYTES: usize = 512;
 /// The approximate size of a [`GroupVolume`] without its labels and steps.
 const GROUP_OVERHEAD_BYTES: usize = 64;
 
 /// A cache with a capacity in bytes. Clones share the same entries.
 pub(crate) type TableCache = Cache<TableKey, TableResult>;
 
-/// The inputs that a cached result depends on.
+/// A hash of the inputs that a cached result depends on.
+///
+/// The cache weighs only its values, so a key must not hold the inputs themselves: one compiled regex of a selector
+/// is larger than most results.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct TableKey {
     tenant: TenantId,
-    blocks: BlockSet,
-    range: TimeRange,
-    selectors: Arc<[Selector]>,
-    /// The grouping and step of a volume result. `None` for a stream result.
-    volume_spec: Option<VolumeSpec>,
-    /// The removal rules that the queriers applied.
-    removals: Option<Arc<RemovalSpec>>,
+    hash: u128,
 }
 
 /// The blocks that a result was computed from.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Hash)]
 enum BlockSet {
     /// Exactly the blocks with this [`RemainingBlocks::fingerprint`].
     Fingerprint(u64),
     /// A subset of the blocks of this day. The cached [`DayStreams`] lists them.
     Day(i32),
-    /// Some blocks of a day index. The hash also covers the query and the removal rules.
-    DayIndex(u128),
+    /// Some blocks of a day index.
+    DayIndex,
 }
 
 impl TableKey {
-    /// Returns the key for a result over the `remaining` blocks.
+    /// Returns the key for a result over the `remaining` blocks. `volume_spec` is `None` for a stream result.
     pub(crate) fn new(
         tenant: &TenantId,
         range: TimeRange,
-        selectors: &Arc<[Selector]>,
+        selectors: &[Selector],
         volume_spec: Option<&VolumeSpec>,
         remaining: &RemainingBlocks<'_>,
     ) -> Self {
-        Self {
-            tenant: tenant.clone(),
-            blocks: BlockSet::Fingerprint(remaining.fingerprint()),
-            range,
-            selectors: selectors.clone(),
-            volume_spec: volume_spec.cloned(),
-            removals: remaining.removals.clone(),
-        }
+        let blocks = BlockSet::Fingerprint(remaining.fingerprint());
+        Self::from_inputs(tenant, blocks, (range, selectors, volume_spec, &remaining.removals))
     }
 
-    /// Returns the key for the result of a day index, whose inputs have this `hash`.
+    /// Returns the key for the result of a day index. `hash` covers its blocks, the query and the removal rules.
     pub(crate) fn for_day_index(tenant: &TenantId, hash: u128) -> Self {
-        Self {
-            tenant: tenant.clone(),
-            blocks: BlockSet::DayIndex(hash),
-            range: TimeRange::ALL,
-            selectors: Arc::default(),
-            volume_spec: None,
-            removals: None,
-        }
+        Self::from_inputs(tenant, BlockSet::DayIndex, hash)
     }
 
     /// Returns the key for the matching streams in the blocks of `date` that `task.range` fully covers.
     pub(crate) fn for_day(task: &StreamsTask, date: i32) -> Self {
-        Self {
-            tenant: task.tenant.clone(),
-            blocks: BlockSet::Day(date),
-            range: TimeRange::ALL,
-            selectors: task.selectors.clone(),
-            volume_spec: None,
-            removals: task.removals.clone(),
-        }
+        Self::from_inputs(&task.tenant, BlockSet::Day(date), (&task.selectors, &task.removals))
+    }
+
+    fn from_inputs(tenant: &TenantId, blocks: BlockSet, query: impl Hash) -> Self {
+        let mut hasher = Xxh3::new();
+        (blocks, query).hash(&mut hasher);
+        Self { tenant: tenant.clone(), hash: hasher.digest128() }
     }
 }
 
