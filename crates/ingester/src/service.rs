@@ -22,6 +22,7 @@ use prometheus::Registry;
 use skald_cluster::Topology;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, GroupVolume, Result, StreamId, TenantId, TenantLimits, Timestamp};
+use skald_removal::RulesCache;
 use skald_rpc::Rejections;
 use skald_rpc::ingester::{
     Arrivals, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
@@ -66,6 +67,7 @@ pub struct Ingester {
     instance: Instance,
     pool: Arc<WorkPool>,
     query_memory: QueryMemory,
+    rules: RulesCache,
     underreplicated_warning: LogThrottle,
     zones: parking_lot::Mutex<Zones>,
     floor: Floor,
@@ -124,6 +126,7 @@ impl Ingester {
             instance,
             pool,
             query_memory,
+            rules: RulesCache::default(),
             underreplicated_warning: LogThrottle::default(),
             zones: parking_lot::Mutex::new(Zones::Spanned),
             floor: Floor::default(),
@@ -462,6 +465,7 @@ impl skald_rpc::Ingester for Ingester {
         }
 
         let tenant = task.tenant.clone();
+        let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
         // One reservation covers the scan and its result, and the other the compiled query.
         let mut scan_reservation = self.query_memory.new_tenant_reservation(&tenant);
         let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
@@ -470,7 +474,7 @@ impl skald_rpc::Ingester for Ingester {
         let scan = self.pool.run_timed(&tenant, move |cancellation| {
             let Compiled { query, regex_bytes } = query::parse_log(&task.query, scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
-            query::query_logs(&memtables, &query, &task, &mut scan_reservation, cancellation)
+            query::query_logs(&memtables, &rules, &query, &task, &mut scan_reservation, cancellation)
         });
 
         let Timed { output: mut result, queue_time } = scan.await?;
@@ -482,6 +486,7 @@ impl skald_rpc::Ingester for Ingester {
         let memtables = self.core.visible_at(&task.tenant, source.version).await?;
 
         let tenant = task.tenant.clone();
+        let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
         let mut scan_reservation = self.query_memory.new_tenant_reservation(&tenant);
         let mut query_reservation = self.query_memory.new_tenant_reservation(&tenant);
         scan_reservation.resize(SCAN_HEADROOM_BYTES).await?;
@@ -490,7 +495,15 @@ impl skald_rpc::Ingester for Ingester {
             let Compiled { query, regex_bytes } =
                 query::parse_metric(&task.query, task.summary.as_ref(), scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
-            query::query_metric(&memtables, &query, &task, &source, &mut scan_reservation, cancellation)
+            query::query_metric(
+                &memtables,
+                &rules,
+                &query,
+                &task,
+                &source,
+                &mut scan_reservation,
+                cancellation,
+            )
         });
 
         let Timed { output: mut result, queue_time } = scan.await?;
@@ -505,17 +518,21 @@ impl skald_rpc::Ingester for Ingester {
         }
 
         let tenant = task.tenant.clone();
-        self.pool.run_for(&tenant, move |cancellation| query::streams(&memtables, &task, cancellation)).await
+        let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
+        self.pool
+            .run_for(&tenant, move |cancellation| query::streams(&memtables, &rules, &task, cancellation))
+            .await
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
         let memtables = self.core.visible_at(&task.tenant, version).await?;
 
         let tenant = task.tenant.clone();
+        let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
         let mut reservation = self.query_memory.new_tenant_reservation(&tenant);
         self.pool
             .run_for(&tenant, move |cancellation| {
-                query::entry_keys(&memtables, &task, read_lsn, &mut reservation, cancellation)
+                query::entry_keys(&memtables, &rules, &task, read_lsn, &mut reservation, cancellation)
             })
             .await
     }
@@ -579,10 +596,11 @@ impl skald_rpc::Ingester for Ingester {
         }
 
         let tenant = task.streams.tenant.clone();
+        let rules = self.rules.compile(&self.pool, &tenant, task.streams.removals.as_ref()).await?;
         let collector = self.query_memory.volume_collector(&tenant, task.spec, task.streams.range);
         self.pool
             .run_for(&tenant, move |cancellation| {
-                query::volumes(&memtables, &task.streams, collector, &skip, cancellation)
+                query::volumes(&memtables, &rules, &task.streams, collector, &skip, cancellation)
             })
             .await
     }

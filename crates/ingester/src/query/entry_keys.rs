@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use skald_model::{Result, StreamId};
+use skald_removal::RemovalRules;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{EntryKey, EntryKeysTask};
 use skald_runtime::pool::Cancellation;
@@ -18,13 +19,14 @@ use crate::memtable::Memtable;
 /// `task.limit` of them. Their memory is charged to `reservation`.
 pub(crate) fn entry_keys(
     memtables: &[Arc<Memtable>],
+    rules: &RemovalRules,
     task: &EntryKeysTask,
     read_lsn: u64,
     reservation: &mut QueryReservation,
     cancellation: &Cancellation,
 ) -> Result<Vec<EntryKey>> {
     let stream_ids: HashSet<StreamId> = task.streams.iter().copied().collect();
-    let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+    let mut delete_filter = removals::delete_filter(rules, cancellation);
 
     let mut found = Vec::new();
     'scan: for memtable in memtables {

@@ -10,7 +10,7 @@ use skald_logql::{LogQuery, PipelineTask, PlainLabels, ProcessedEntry};
 use skald_model::{
     EntryHash, EntrySizer, Labels, LabelsRef, LogEntry, QueryBounds, QueryStats, Result, TimeRange, Timestamp,
 };
-use skald_removal::DeleteFilter;
+use skald_removal::{DeleteFilter, RemovalRules};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{LogResult, LogTask};
 use skald_runtime::pool::Cancellation;
@@ -30,13 +30,14 @@ const RESERVATION_STEP_BYTES: usize = 256 << 10;
 /// first. The result's memory is charged to `reservation`.
 pub(crate) fn query_logs(
     memtables: &[Arc<Memtable>],
+    rules: &RemovalRules,
     query: &LogQuery,
     task: &LogTask,
     reservation: &mut QueryReservation,
     cancellation: &Cancellation,
 ) -> Result<LogResult> {
     let started = Instant::now();
-    let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+    let mut delete_filter = removals::delete_filter(rules, cancellation);
     let sources = Sources::select(memtables, &query.selector, task.range, delete_filter.rules(), |_| true);
     // Like Loki, a query reports an invalid pipeline stage only if a stream matches its selector.
     if let Some(error) = &query.deferred_error

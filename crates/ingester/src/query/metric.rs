@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use skald_logql::metric::{MetricQuery, RangeLeaf, Steps};
 use skald_model::{Direction, EntryHash, LabelsRef, QueryBounds, QueryStats, Result, Timestamp};
-use skald_removal::DeleteFilter;
+use skald_removal::{DeleteFilter, RemovalRules};
 use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{EntryKey, MetricResult, MetricTask};
@@ -39,6 +39,7 @@ struct MetricScan<'a> {
 /// aggregates is charged to `reservation`.
 pub(crate) fn query_metric(
     memtables: &[Arc<Memtable>],
+    rules: &RemovalRules,
     query: &MetricQuery,
     task: &MetricTask,
     memory_source: &MemorySource,
@@ -53,7 +54,7 @@ pub(crate) fn query_metric(
     let mut stats = QueryStats { ingesters: 1, ..QueryStats::default() };
     let mut partials: Vec<u8> = Vec::new();
     for leaf in query.leaves() {
-        let delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+        let delete_filter = removals::delete_filter(rules, cancellation);
         let bounds = reservation.bounds();
         let reserve = &mut |bytes| reservation.grow_to(partials.len() + bytes);
         let partial = aggregate(scan, leaf, bounds, delete_filter, &mut stats, reserve)?;

@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use skald_logql::metric::{PartialAggregate, QueryLimits, QueryValue, Steps};
 use skald_model::removal::{CutoffRule, DeleteRule, NEVER, RemovalSpec};
 use skald_model::{Direction, PushStamp, StreamId, TimeRange, VolumeGroups, VolumeSpec};
+use skald_removal::RemovalRules;
 use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tasks::{EntryKeysTask, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask};
@@ -122,6 +123,7 @@ proptest! {
         }
         let memtables = memtables(&pushes, per_memtable);
         let removals = Some(spec(&rules, cutoff));
+        let compiled = RemovalRules::compile(&spec(&rules, cutoff)).unwrap();
         let (cancellation, mut reservation) = (Cancellation::default(), QueryMemory::default().new_reservation());
 
         let task = LogTask {
@@ -134,7 +136,7 @@ proptest! {
             removals: removals.clone(),
         };
         let query = log_query(&task.query).unwrap();
-        let found = query_logs(&memtables, &query, &task, &mut reservation, &cancellation).unwrap().entries;
+        let found = query_logs(&memtables, &compiled, &query, &task, &mut reservation, &cancellation).unwrap().entries;
         let position = |names: &[&str], name: &str| names.iter().position(|x| *x == name).unwrap();
         let row = |e: &skald_model::LogEntry| {
             let line = std::str::from_utf8(&e.line).unwrap();
@@ -159,7 +161,7 @@ proptest! {
         // The metric query counts the same entries. It reads at table version -1, which means that nothing
         // has been flushed yet.
         let query = parse_metric(logql, None, QueryBounds::default()).unwrap().query;
-        let result = query_metric(&memtables, &query, &task, &MemorySource::at_version(-1), &mut reservation, &cancellation).unwrap();
+        let result = query_metric(&memtables, &compiled, &query, &task, &MemorySource::at_version(-1), &mut reservation, &cancellation).unwrap();
         let partials = MetricResult::unpack(&result.partials).unwrap();
         let partials: Vec<_> = query.leaves().iter().zip(partials).map(|(leaf, partial)| match partial {
             [] => leaf.empty_aggregate(),
@@ -176,13 +178,13 @@ proptest! {
         // Stream statistics and volumes are also exact for in-memory data.
         let (tenant, range, selectors) = (tenant("t"), TimeRange::ALL, [].into());
         let streams_task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: removals.clone() };
-        let listed = streams(&memtables, &streams_task, &cancellation).unwrap().streams;
+        let listed = streams(&memtables, &compiled, &streams_task, &cancellation).unwrap().streams;
         let listed: BTreeMap<_, _> =
             listed.iter().map(|s| (position(&APPS, s.labels.get("app").unwrap()), s.entries as usize)).collect();
         prop_assert_eq!(listed, counts.clone());
         let volume = VolumeSpec { step: 0, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
         let task = VolumesTask { streams: streams_task, spec: volume };
-        let found = volumes(&memtables, &task.streams, skald_model::VolumeCollector::new(task.spec, task.streams.range), &HashSet::new(), &cancellation).unwrap();
+        let found = volumes(&memtables, &compiled, &task.streams, skald_model::VolumeCollector::new(task.spec, task.streams.range), &HashSet::new(), &cancellation).unwrap();
         let found: BTreeMap<_, _> = found.iter().map(|g| {
             let entries: u64 = g.steps.iter().map(|s| s.entries).sum();
             (position(&APPS, g.labels.get("app").unwrap()), entries as usize)
@@ -191,7 +193,7 @@ proptest! {
 
         let ids: BTreeSet<StreamId> = memtables.iter().flat_map(|s| s.streams()).map(|s| s.id).collect();
         let task = EntryKeysTask { tenant, range, streams: ids.into_iter().collect(), limit: usize::MAX, removals };
-        let keys = entry_keys(&memtables, &task, u64::MAX, &mut QueryMemory::default().new_reservation(), &cancellation);
+        let keys = entry_keys(&memtables, &compiled, &task, u64::MAX, &mut QueryMemory::default().new_reservation(), &cancellation);
         prop_assert_eq!(keys.unwrap().len(), expected.len());
     }
 }
@@ -203,8 +205,10 @@ fn retains_duplicate_received_after_delete_request() {
     let entry = BTreeSet::from([(0, 5, 1)]);
     let memtables = memtables(&[(1, entry.clone()), (7, entry)], 1);
     let rules = [Rule { app: 0, line: None, range: (0, 9), accepted: 3 }];
-    let mut delete_filter =
-        removals::delete_filter(Some(&spec(&rules, NEVER)), &Cancellation::default()).unwrap();
+    let mut delete_filter = removals::delete_filter(
+        &RemovalRules::compile(&spec(&rules, NEVER)).unwrap(),
+        &Cancellation::default(),
+    );
     let retained = memtables.iter().map(|s| {
         let stream = s.streams().iter().find(|s| s.labels.get("app") == Some("a")).unwrap();
         removals::retained_rows(&mut delete_filter, s, stream, &TimeRange::ALL, Lsn::MAX).len()

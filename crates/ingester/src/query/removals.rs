@@ -4,25 +4,17 @@
 //! received before it, so the checks need each row's receive time.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
-use skald_model::{RemovalSpec, Result, TimeRange, Verdict};
+use skald_model::{TimeRange, Verdict};
 use skald_removal::{DeleteFilter, Entry, EntrySource, RemovalRules, RowRules};
 use skald_runtime::pool::Cancellation;
 
 use crate::memtable::{Memtable, Row, StreamRows};
 use crate::wal::Lsn;
 
-/// Compiles a request's removal rules into a delete filter. Without rules, the filter retains every row.
-pub(crate) fn delete_filter(
-    spec: Option<&Arc<RemovalSpec>>,
-    cancellation: &Cancellation,
-) -> Result<DeleteFilter> {
-    let rules = match spec {
-        Some(spec) => RemovalRules::compile(spec)?,
-        None => RemovalRules::default(),
-    };
-    Ok(DeleteFilter::new(rules).with_cancellation(cancellation))
+/// Returns the filter for one scan.
+pub(crate) fn delete_filter(rules: &RemovalRules, cancellation: &Cancellation) -> DeleteFilter {
+    DeleteFilter::new(rules.clone()).with_cancellation(cancellation)
 }
 
 /// Decides whether a stream of a memtable is retained, dropped, or must be checked row by row.

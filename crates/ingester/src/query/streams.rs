@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use skald_model::{Digest, Result, TimeRange};
-use skald_removal::DeleteFilter;
+use skald_removal::{DeleteFilter, RemovalRules};
 use skald_rpc::ingester::IngesterStreams;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_runtime::pool::Cancellation;
@@ -20,10 +20,11 @@ use crate::wal::Lsn;
 /// that they see the same entries.
 pub(crate) fn streams(
     memtables: &[Arc<Memtable>],
+    rules: &RemovalRules,
     task: &StreamsTask,
     cancellation: &Cancellation,
 ) -> Result<IngesterStreams> {
-    let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+    let mut delete_filter = removals::delete_filter(rules, cancellation);
 
     let mut found = Vec::new();
     for memtable in memtables {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use skald_model::{Direction, LogEntry, PushStamp, TimeRange};
+use skald_removal::RemovalRules;
 use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tasks::{EntryKey, LogResult, LogTask, StreamsTask, VolumesTask};
@@ -50,7 +51,14 @@ pub(super) fn log_query(logql: &str) -> Result<LogQuery> {
 
 fn run(memtables: &[Arc<Memtable>], task: &LogTask) -> Result<LogResult> {
     let mut reservation = QueryMemory::default().new_reservation();
-    query_logs(memtables, &log_query(&task.query)?, task, &mut reservation, &Cancellation::default())
+    query_logs(
+        memtables,
+        &RemovalRules::default(),
+        &log_query(&task.query)?,
+        task,
+        &mut reservation,
+        &Cancellation::default(),
+    )
 }
 
 /// Formats an entry as its timestamp followed by its line, such as `1x`.
@@ -160,6 +168,7 @@ fn rejects_invalid_queries_and_defers_stage_errors() {
         let mut reservation = QueryMemory::default().new_reservation();
         query_logs(
             &memtables,
+            &RemovalRules::default(),
             &query,
             &task(selector, Forward, 9),
             &mut reservation,
@@ -178,7 +187,8 @@ fn lists_streams_with_stats() {
     ];
     let find = |selectors: &[&str], range| {
         let task = streams_task(selectors, range);
-        let found = streams(&memtables, &task, &Cancellation::default()).unwrap().streams;
+        let found =
+            streams(&memtables, &RemovalRules::default(), &task, &Cancellation::default()).unwrap().streams;
         let summarize = |s: &skald_rpc::tasks::StreamStats| {
             (s.labels.get("app").unwrap().to_owned(), s.min_ts, s.max_ts, s.entries, s.bytes)
         };
@@ -263,7 +273,16 @@ fn range_aggregations_deduplicate_entries() {
         let source =
             MemorySource { skip: Arc::new(skip), exclude: Arc::new(exclude), ..MemorySource::at_version(-1) };
         let mut reservation = QueryMemory::default().new_reservation();
-        query_metric(&memtables, &query, &task, &source, &mut reservation, &Cancellation::default()).unwrap()
+        query_metric(
+            &memtables,
+            &RemovalRules::default(),
+            &query,
+            &task,
+            &source,
+            &mut reservation,
+            &Cancellation::default(),
+        )
+        .unwrap()
     };
     let unfiltered = run(&[], &[]);
     assert_eq!((unfiltered.stats.duplicates, unfiltered.stats.post_filter_lines), (1, 6));
@@ -291,7 +310,16 @@ fn counts_only_distinct_keys_toward_limit() {
         let task =
             skald_rpc::tasks::EntryKeysTask { tenant: tenant("t"), range, streams, limit, removals: None };
         let mut reservation = QueryMemory::default().new_reservation();
-        entry_keys(&memtables, &task, u64::MAX, &mut reservation, &Cancellation::default()).unwrap().len()
+        entry_keys(
+            &memtables,
+            &RemovalRules::default(),
+            &task,
+            u64::MAX,
+            &mut reservation,
+            &Cancellation::default(),
+        )
+        .unwrap()
+        .len()
     };
     // The six stored entries have only three distinct keys (stream, timestamp and hash).
     assert_eq!([1, 2, 3, 4].map(count_keys), [1, 2, 3, 3]);
@@ -315,8 +343,15 @@ fn reads_only_range_of_memory_source() {
     let count_lines = |start| {
         let source = MemorySource { range: TimeRange::new(start, 9), ..MemorySource::at_version(-1) };
         let mut reservation = QueryMemory::default().new_reservation();
-        let result =
-            query_metric(&memtables, &query, &task, &source, &mut reservation, &Cancellation::default());
+        let result = query_metric(
+            &memtables,
+            &RemovalRules::default(),
+            &query,
+            &task,
+            &source,
+            &mut reservation,
+            &Cancellation::default(),
+        );
         result.unwrap().stats.post_filter_lines
     };
     // The query window ends at 3. Reading from 2 finds the entries at 2 and 3, and reading from 5 finds none.
@@ -335,7 +370,14 @@ fn enforces_query_memory_limit() {
         let mut reservation = QueryMemory::new(&config).new_reservation();
         let task = task(r#"{app="a"}"#, Direction::Forward, limit);
         let query = log_query(&task.query).unwrap();
-        query_logs(&memtables, &query, &task, &mut reservation, &Cancellation::default())
+        query_logs(
+            &memtables,
+            &RemovalRules::default(),
+            &query,
+            &task,
+            &mut reservation,
+            &Cancellation::default(),
+        )
     };
     assert_eq!(run(1 << 20, 9).unwrap().entries.len(), 9);
     let error = run(1 << 20, 20).unwrap_err();
@@ -356,6 +398,7 @@ fn computes_exact_volumes() {
         let task = VolumesTask { streams: streams_task(&[selector], range), spec };
         volumes(
             &memtables,
+            &RemovalRules::default(),
             &task.streams,
             skald_model::VolumeCollector::new(task.spec, task.streams.range),
             &HashSet::new(),

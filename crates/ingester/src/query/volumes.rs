@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use skald_model::{Error, GroupVolume, Result, StepVolume, StreamId, VolumeCollector, VolumeSpec};
+use skald_removal::RemovalRules;
 use skald_rpc::tasks::StreamsTask;
 use skald_runtime::pool::Cancellation;
 
@@ -20,12 +21,13 @@ const SAMPLE_BYTES: u64 = 8 << 20;
 /// Computes exact volumes for the task's streams, excluding those in `skip`.
 pub(crate) fn volumes(
     memtables: &[Arc<Memtable>],
+    rules: &RemovalRules,
     task: &StreamsTask,
     mut collector: VolumeCollector,
     skip: &HashSet<StreamId>,
     cancellation: &Cancellation,
 ) -> Result<Vec<GroupVolume>> {
-    let mut delete_filter = removals::delete_filter(task.removals.as_ref(), cancellation)?;
+    let mut delete_filter = removals::delete_filter(rules, cancellation);
 
     for memtable in memtables {
         let mut streams = Vec::new();
