@@ -169,6 +169,7 @@ impl Core {
             return Ok(reservation);
         }
 
+        self.release_lingering();
         self.reclaim_memory(bytes);
         self.memory.reserve(bytes, timeout).await.ok_or_else(|| {
             self.metrics.memory_rejections.inc();
@@ -424,13 +425,31 @@ impl Core {
         self.memory.used() + bytes > self.memory.total() / 8 * 7
     }
 
-    /// Starts flushes before pushes have to wait for memory: once three quarters of the memory that is not held
-    /// by stalled tenants are in use.
+    /// Frees memory and starts flushes before pushes have to wait.
     pub(crate) fn reclaim_memory_under_pressure(&self) {
+        if !self.has_memory_pressure() {
+            return;
+        }
+
+        self.release_lingering();
+        if self.has_memory_pressure() {
+            self.reclaim_memory(0);
+        }
+    }
+
+    /// Returns `true` if three quarters of the memory that is not held by stalled tenants are in use.
+    fn has_memory_pressure(&self) -> bool {
         let stalled_bytes = self.stalled.sealed_bytes();
         let usable_bytes = self.memory.total().saturating_sub(stalled_bytes);
-        if self.memory.used() > stalled_bytes + usable_bytes / 4 * 3 {
-            self.reclaim_memory(0);
+        self.memory.used() > stalled_bytes + usable_bytes / 4 * 3
+    }
+
+    /// Frees the flushed memtables that were kept for running queries. Only replicas keep any.
+    pub(crate) fn release_lingering(&self) {
+        if self.is_replicated() {
+            for tenant in self.all_tenants() {
+                tenant.lock().sealed.release_lingering();
+            }
         }
     }
 

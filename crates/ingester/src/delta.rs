@@ -128,6 +128,7 @@ impl DeltaTable {
         lists: &mut PushListCache,
         since: i64,
     ) -> Result<()> {
+        lists.version = Some(table.version);
         let snapshot = table.load(table.dates_received_since(since)).await?;
         let unread: Vec<_> = snapshot
             .blocks

@@ -60,6 +60,9 @@ pub(crate) async fn tick(core: Arc<Core>) {
     }
 
     stalled::record_usage(&core, stalled_bytes);
+    if core.is_memory_low() {
+        core.release_lingering();
+    }
     core.metrics.streams.set(streams as i64);
     core.metrics.memory_bytes.set(core.memory.used() as i64);
 
@@ -75,10 +78,11 @@ struct TenantSweep {
     is_due_for_sealing: bool,
 }
 
-/// Evicts the tenant's idle streams, and reads its state under the same lock.
+/// Evicts the tenant's idle streams and lingering memtables, and reads its state under the same lock.
 fn sweep_tenant(config: &Config, tenant: &Tenant, now: Timestamp, idle_cutoff: Timestamp) -> TenantSweep {
     let mut state = tenant.lock();
     state.evict_idle_streams(idle_cutoff);
+    state.sealed.expire_lingering(now);
 
     TenantSweep {
         streams: state.stream_count(),

@@ -15,6 +15,8 @@ pub struct PushListCache {
     lists: VecDeque<CachedList>,
     /// Index of the front of `lists`. Indexes are stable across evictions and never reused.
     first_index: u64,
+    /// A table version that has the pushes of all lists.
+    pub(crate) version: Option<i64>,
 }
 
 #[derive(Debug)]

@@ -220,7 +220,7 @@ impl TenantState {
     /// flushed LSN from the table, and try again.
     pub(crate) fn visible_at(&mut self, version: i64, now: Timestamp) -> Result<Option<Vec<Arc<Memtable>>>> {
         self.last_used_at = now;
-        let Some(mut memtables) = self.sealed.visible_at(version)? else { return Ok(None) };
+        let Some(mut memtables) = self.sealed.visible_at(version, now)? else { return Ok(None) };
         if !self.active.is_empty() {
             memtables.push(Arc::new(self.active.read_view()));
         }

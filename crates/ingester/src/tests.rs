@@ -126,6 +126,7 @@ impl Table for TableHandle {
     ) -> Result<TableWatermark> {
         let mut tenants = self.table.tenants.lock();
         let stored = tenants.entry(id.clone()).or_default();
+        lists.version = Some(stored.watermark(&self.writer).version);
         for (name, block) in &stored.blocks {
             if let Some(pushes) = &block.pushes
                 && block.max_received >= since

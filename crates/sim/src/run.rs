@@ -406,8 +406,9 @@ impl Driver {
         self.check_queries_succeed("after recovery").await;
 
         self.flush_all().await;
-        // Wait for housekeeping to update the memory gauge. A slow store can delay it by several seconds.
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        // Wait for housekeeping to release lingering entries and to update the memory gauge. A slow store can delay
+        // it by several seconds.
+        tokio::time::sleep(Duration::from_secs(25)).await;
         self.check_memory(0);
         self.check_queries_succeed("after the final flush").await;
 

@@ -17,8 +17,12 @@
 //! ([`SealedMemtables::visible_at`]). A released entry is only guaranteed to be in the version at which it was
 //! released and in later ones, so queries at older versions are rejected. While a commit is in flight or its
 //! outcome is unknown, a query at a version newer than the last observed one needs a table refresh first.
+//!
+//! A rejected query starts over. With replication it makes several rounds of calls, and would starve if flushes
+//! followed each other faster than that. For a while after a rejection, flushed entries therefore *linger*: they stay
+//! visible to queries at older versions.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +36,9 @@ use crate::push_lists::PushListCache;
 use crate::table::{FlushPart, PartWatermark, TableWatermark};
 use crate::takeover::TakeoverDelay;
 use crate::wal::Lsn;
+
+/// How long after a rejected query flushed entries linger, unless memory is short.
+const LINGER_TIME: Duration = Duration::from_secs(15);
 
 /// Why a memtable was sealed. Used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +77,10 @@ impl SealReason {
 #[derive(Debug, Default)]
 pub(crate) struct SealedMemtables {
     queue: VecDeque<SealedMemtable>,
+    /// Oldest first.
+    lingering: Vec<SupersededView>,
+    /// When a query was last rejected, if that was within [`LINGER_TIME`].
+    rejected_at: Option<Timestamp>,
     /// Whether other ingesters replicate the same streams, so that blocks need push lists.
     is_replicated: bool,
     push_lists: PushListCache,
@@ -114,6 +125,16 @@ pub(crate) struct SealedMemtable {
     is_written_through: bool,
     /// When the first attempt to flush the current part started.
     first_attempt_at: Option<Timestamp>,
+}
+
+/// What queries saw of a memtable before some or all of it was released.
+#[derive(Debug)]
+struct SupersededView {
+    /// Identifies the memtable.
+    last_lsn: Lsn,
+    visible: Arc<Memtable>,
+    /// A table version that contains the released entries.
+    version: i64,
 }
 
 /// A part of a memtable that this replica is due to flush.
@@ -200,9 +221,10 @@ impl SealedMemtables {
 
     /// Returns the memtables with entries that are not in table `version`, oldest first. Returns `None` if the
     /// caller must refresh the table state first.
-    pub(super) fn visible_at(&self, version: i64) -> Result<Option<Vec<Arc<Memtable>>>> {
+    pub(super) fn visible_at(&mut self, version: i64, now: Timestamp) -> Result<Option<Vec<Arc<Memtable>>>> {
         let Some(TableVersions { released, observed }) = self.versions else { return Ok(None) };
         if version < released {
+            self.rejected_at = self.is_replicated.then_some(now);
             return Err(Error::new(
                 Kind::SnapshotTooOld,
                 format!(
@@ -216,7 +238,27 @@ impl SealedMemtables {
         if has_unconfirmed_commit && version > observed {
             return Ok(None);
         }
-        Ok(Some(self.queue.iter().map(|sealed| sealed.visible().clone()).collect()))
+
+        let mut visible: BTreeMap<_, _> =
+            self.queue.iter().map(|sealed| (sealed.lsn_range.max, sealed.visible())).collect();
+        // Undo the releases after `version`, from the newest to the oldest.
+        for view in self.lingering.iter().rev().filter(|view| view.version > version) {
+            visible.insert(view.last_lsn, &view.visible);
+        }
+        Ok(Some(visible.into_values().cloned().collect()))
+    }
+
+    /// Ends the lingering once its time is up, or if the clock was set back.
+    pub(crate) fn expire_lingering(&mut self, now: Timestamp) {
+        if self.rejected_at.take_if(|at| now.since(*at).max(at.since(now)) >= LINGER_TIME).is_some() {
+            self.release_lingering();
+        }
+    }
+
+    pub(crate) fn release_lingering(&mut self) {
+        for view in std::mem::take(&mut self.lingering) {
+            self.record_release(view.version);
+        }
     }
 
     /// Takes the cached push lists, so that a table refresh can extend them without holding the tenant lock.
@@ -246,7 +288,10 @@ impl SealedMemtables {
         let initial = TableVersions { released: table.version, observed: table.version };
         let versions = self.versions.get_or_insert(initial);
         versions.observed = versions.observed.max(table.version);
-        self.release(table)
+
+        // A query's refresh may have read `table` before a flush read the lists.
+        let version = table.version.max(self.push_lists.version.unwrap_or(table.version));
+        self.release(TableWatermark { version, ..table })
     }
 
     /// Selects the next part to flush. `position_of` returns this ingester's position among a stream's replicas,
@@ -331,7 +376,7 @@ impl SealedMemtables {
             self.flushed_lsn = self.flushed_lsn.max(Some(front.lsn_range.max));
             memtables.extend(self.queue.pop_front());
         }
-        let mut has_shrunk = !memtables.is_empty();
+        self.lingering.extend(memtables.iter().map(|flushed| flushed.view_before(table.version)));
 
         // This process advances the flushed LSN only to the end of a memtable. However, a commit that the
         // previous process sent can take effect after this one has replayed the same records, and grouped
@@ -341,14 +386,17 @@ impl SealedMemtables {
             && front.lsn_range.min <= flushed_lsn
         {
             front.drop_flushed_records(flushed_lsn);
-            has_shrunk = true;
+            self.record_release(table.version);
         }
 
         for sealed in &mut self.queue {
-            has_shrunk |= sealed.hide_flushed_streams();
+            let view = sealed.view_before(table.version);
+            if sealed.hide_flushed_streams() {
+                self.lingering.push(view);
+            }
         }
-        if has_shrunk {
-            self.record_release(table.version);
+        if self.rejected_at.is_none() {
+            self.release_lingering();
         }
 
         let flushed_lsn = if self.flushed_lsn > previous { self.flushed_lsn } else { None };
@@ -390,6 +438,10 @@ impl SealedMemtable {
     /// Returns the part of the memtable that is visible to queries.
     fn visible(&self) -> &Arc<Memtable> {
         self.unflushed.as_ref().unwrap_or(&self.memtable)
+    }
+
+    fn view_before(&self, version: i64) -> SupersededView {
+        SupersededView { last_lsn: self.lsn_range.max, visible: self.visible().clone(), version }
     }
 
     /// Hides fully flushed streams from queries. Returns `true` if any of them were still visible.
@@ -444,4 +496,34 @@ fn selection_hash(memtable: &Memtable, selection: &[StreamSelection]) -> u64 {
         }
     }
     hasher.digest()
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::PushStamp;
+    use skald_runtime::memory::MemoryBudget;
+
+    use super::*;
+    use crate::memtable::BufferedBatch;
+    use crate::test_util::{batch, tenant};
+
+    #[test]
+    fn push_list_releases_entries_at_its_own_version() {
+        let batch = batch(&tenant("t"), &[("a", &[(1, "line", "")])]);
+        let stamp = PushStamp { origin: 1, sequence: 1, ..PushStamp::default() };
+        let mut memtable = Memtable::new(true);
+        memtable.insert(BufferedBatch::new(batch, 1, stamp, MemoryBudget::new(1).try_reserve(1).unwrap()));
+
+        let mut lists = PushListCache::default();
+        lists.version = Some(10);
+        lists.insert("block", 0, push_list(&memtable, &PendingPushes::new(&memtable).select(|_| true)));
+
+        let mut sealed = SealedMemtables::new(true);
+        sealed.push(SealedMemtable::new(memtable, Bounds { min: 1, max: 1 }, SealReason::Epoch, 0));
+        sealed.restore_lists(lists);
+        sealed.release_flushed(TableWatermark { version: 8, flushed_lsn: None });
+
+        assert_eq!(sealed.visible_at(9, 0).unwrap_err().kind, Kind::SnapshotTooOld);
+        assert!(sealed.visible_at(10, 0).unwrap().unwrap().is_empty());
+    }
 }

@@ -46,6 +46,7 @@ struct Cluster {
     sequence: u64,
     pushed: BTreeSet<Entry>,
     pace: ClockPace,
+    writes_through: bool,
 }
 
 /// How the manual clock advances during a flush, in nanoseconds.
@@ -67,6 +68,7 @@ impl Cluster {
     async fn start(members: usize, pace: ClockPace) -> Self {
         let mut cluster = Self {
             pace,
+            writes_through: false,
             table: Arc::default(),
             clock: ManualClock::new(START),
             dirs: (0..members).map(|_| tempfile::tempdir().unwrap()).collect(),
@@ -117,7 +119,7 @@ impl Cluster {
                 tenant: id.clone(),
                 stamp,
                 batch: batch.clone(),
-                write_through: false,
+                write_through: self.writes_through,
                 write_quorum: WriteQuorum::ONE,
                 assumed_zone: String::new(),
             };
@@ -320,6 +322,52 @@ async fn write_through_commits_before_acknowledging() {
     assert_eq!(cluster.stored().len(), 9 * STREAMS.len());
     // Versions start at 0, so version 1 is the second commit.
     assert_eq!(cluster.table.version(&tenant("t")), 1, "two blocks for nine pushes");
+    cluster.stop().await;
+}
+
+/// Returns a cluster whose first member has written version 0 through, and then rejected a query.
+async fn cluster_after_rejection() -> Cluster {
+    let mut cluster = Cluster::start(3, FROZEN_CLOCK).await;
+    cluster.writes_through = true;
+    push_to_all_streams(&mut cluster, &[0], 0).await;
+    assert_eq!(cluster.nodes[0].as_ref().unwrap().unflushed("t", -1).await, None);
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_query_outlasts_later_flushes() {
+    let mut cluster = cluster_after_rejection().await;
+    push_to_all_streams(&mut cluster, &[0], 1).await;
+    // Each replica flushes a part of this push.
+    cluster.writes_through = false;
+    push_to_all_streams(&mut cluster, &[0, 1, 2], 2).await;
+    cluster.flush(&[0, 1, 2]).await;
+
+    let node = cluster.nodes[0].as_ref().unwrap();
+    let latest = cluster.table.version(&tenant("t"));
+    for version in 0..latest {
+        let mut visible = BTreeSet::from_iter(cluster.table.entries_at(&tenant("t"), version));
+        visible.extend(node.unflushed("t", version).await.expect("the version is still readable"));
+        assert_eq!(visible, cluster.pushed, "version {version}");
+    }
+    assert_eq!(node.unflushed("t", latest).await, Some(Vec::new()));
+
+    cluster.clock.set(START + 60 * SECOND);
+    crate::housekeeping::tick(node.ingester.core.clone()).await;
+    assert_eq!(node.ingester.core.memory.used(), 0);
+    assert_eq!(node.unflushed("t", 1).await, None);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lingering_entries_yield_to_push() {
+    let mut cluster = cluster_after_rejection().await;
+    push_to_all_streams(&mut cluster, &[0], 1).await;
+
+    let memory = &cluster.nodes[0].as_ref().unwrap().ingester.core.memory;
+    let _rest = memory.try_reserve(memory.total() - memory.used()).unwrap();
+    push_to_all_streams(&mut cluster, &[0], 2).await;
+    cluster.assert_all_visible("after the release").await;
     cluster.stop().await;
 }
 
