@@ -159,7 +159,7 @@ impl Compactor {
             return Ok(());
         }
         let checkpointed = self.deps.catalog.maintain(tenant).await;
-        let vacuumed = Box::pin(self.vacuum_if_due(tenant, &*pass.removals.removal)).await;
+        let vacuumed = Box::pin(self.vacuum_if_due(tenant)).await;
         checkpointed?;
         vacuumed
     }
@@ -384,7 +384,7 @@ impl Compactor {
                     pass.processed.extend(task.paths());
                 }
                 if self.has_disk_pressure() && pass.duty == Duty::Owner {
-                    self.vacuum_if_due(tenant, &*pass.removals.removal).await?;
+                    self.vacuum_if_due(tenant).await?;
                 }
             }
             (Err(table::Error::Conflict { reason, .. }), _) if pass.conflicts < MAX_CONFLICTS => {

@@ -65,16 +65,16 @@ impl RetentionAndDeletes {
         config: &skald_removal::Config,
         flush_drain_time: Duration,
     ) -> Self {
+        let recent_checks =
+            skald_cache::Policy::new(EXPIRY_CACHE_CAPACITY).time_to_live(EXPIRY_CHECK_INTERVAL);
         Self {
             resolver: Resolver::new(catalog.clone(), limits, config.retention_enabled),
             catalog,
             clock,
             cancel_period: config.delete_request_cancel_period,
             flush_drain_time,
-            next_expiry_check: Cache::new(skald_cache::Policy::new(EXPIRY_CACHE_CAPACITY)),
-            clean_days: Cache::new(
-                skald_cache::Policy::new(EXPIRY_CACHE_CAPACITY).time_to_live(EXPIRY_CHECK_INTERVAL),
-            ),
+            next_expiry_check: Cache::new(recent_checks),
+            clean_days: Cache::new(recent_checks),
         }
     }
 
@@ -83,6 +83,10 @@ impl RetentionAndDeletes {
     #[must_use]
     pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
         Self { resolver: self.resolver.with_clock_guard(guard), ..self }
+    }
+
+    async fn rules(&self, tenant: &TenantId, table: &TableView, now: Timestamp) -> Result<RewriteRules> {
+        self.resolver.rewrite_rules(tenant, table, now, self.cancel_period, self.flush_drain_time).await
     }
 
     /// Removes the requests that were processed long ago from the tenant's list, unless vacuum has quarantined a
@@ -180,12 +184,13 @@ impl RemovalPolicy for RetentionAndDeletes {
         self.resolver.retention_time(now)
     }
 
+    async fn removal(&self, tenant: &TenantId, table: &TableView) -> Result<Arc<dyn Removal>> {
+        Ok(Arc::new(self.rules(tenant, table, self.clock.now()).await?.applied))
+    }
+
     async fn plan(&self, tenant: &TenantId, table: &TableView) -> Result<RemovalPlan> {
         let now = self.clock.now();
-        let rules = self
-            .resolver
-            .rewrite_rules(tenant, table, now, self.cancel_period, self.flush_drain_time)
-            .await?;
+        let rules = self.rules(tenant, table, now).await?;
 
         if !rules.completed.is_empty() {
             self.resolver.lists().mark_processed(tenant, &rules.completed, now).await?;

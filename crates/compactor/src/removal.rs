@@ -66,6 +66,14 @@ pub trait RemovalPolicy: Send + Sync + 'static {
     /// After an error the compactor rewrites nothing in this pass: it cannot tell which entries to keep.
     async fn plan(&self, tenant: &TenantId, table: &TableView) -> Result<RemovalPlan>;
 
+    /// Returns only the [`RemovalPlan::removal`]. It must work on a full disk.
+    ///
+    /// # Errors
+    /// Same as [`Self::plan`].
+    async fn removal(&self, tenant: &TenantId, table: &TableView) -> Result<Arc<dyn Removal>> {
+        Ok(self.plan(tenant, table).await?.removal)
+    }
+
     /// Returns the time at which to evaluate expiry when the wall clock reads `now`.
     fn trusted_time(&self, now: Timestamp) -> Timestamp {
         now

@@ -18,6 +18,7 @@
 //! vacuum, and its list of blocks is not loaded. Large futures are boxed to keep those of their callers small.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
@@ -61,6 +62,14 @@ struct Differences {
     unreferenced: Vec<DataFile>,
     /// The days with a block that is missing or has the wrong size.
     incomplete_days: BTreeSet<i32>,
+}
+
+/// Which of a tenant's tables is vacuumed.
+#[derive(Clone, Copy)]
+enum TableKind {
+    Live,
+    /// Retention and delete requests do not apply to it.
+    Archive,
 }
 
 impl VacuumState {
@@ -139,8 +148,7 @@ fn state_path(tenant: &TenantId) -> Path {
 
 impl Compactor {
     /// Vacuums a tenant's table and its archive table if the interval has passed or the disk is nearly full.
-    /// `removal` selects the deleted and expired entries.
-    pub(crate) async fn vacuum_if_due(&self, tenant: &TenantId, removal: &dyn Removal) -> Result<()> {
+    pub(crate) async fn vacuum_if_due(&self, tenant: &TenantId) -> Result<()> {
         // `commit_timeout` is a quarter of the deletion delay. Vacuum runs at least that often, because a
         // file's delay does not start until vacuum marks the file.
         let period = self.config.vacuum_interval.min(self.config.commit_timeout());
@@ -150,7 +158,7 @@ impl Compactor {
         }
 
         let catalog = &self.deps.catalog;
-        let state = Box::pin(self.vacuum(catalog, tenant, removal)).await?;
+        let state = Box::pin(self.vacuum(catalog, tenant, TableKind::Live)).await?;
         self.last_vacuum.lock().insert(tenant.clone(), Instant::now());
         self.status.update(tenant, |status| {
             let pending = state.files.iter().filter(|(path, _)| !state.quarantined.contains(*path));
@@ -177,7 +185,7 @@ impl Compactor {
             self.publish_to_archive(tenant, &snapshot).await?;
 
             archive.maintain(tenant).await?;
-            let state = Box::pin(self.vacuum(archive, tenant, &KeepAll::default())).await?;
+            let state = Box::pin(self.vacuum(archive, tenant, TableKind::Archive)).await?;
             self.status.update(tenant, |status| status.files_quarantined += state.quarantined.len() as u64);
             Outbox::new(archive, tenant).sweep(&snapshot).await?;
         }
@@ -185,12 +193,7 @@ impl Compactor {
     }
 
     /// Vacuums one table and returns its new state. Cancellation safe.
-    async fn vacuum(
-        &self,
-        catalog: &Catalog,
-        tenant: &TenantId,
-        removal: &dyn Removal,
-    ) -> Result<VacuumState> {
+    async fn vacuum(&self, catalog: &Catalog, tenant: &TenantId, kind: TableKind) -> Result<VacuumState> {
         let now = self.now_seconds();
         let previous = load_state(catalog, tenant).await?;
         // A block is lost only if it was committed before the listing and is not in it.
@@ -225,26 +228,50 @@ impl Compactor {
             }
         }
 
-        let mut obsolete = BTreeMap::new();
-        for file in due {
-            let has_tombstone = tombstones.contains_key(&file.path);
-            // A tombstone is not enough if a block of the same day is missing or truncated: this file may
-            // hold the last copy of that block's entries.
-            let is_obsolete =
-                has_tombstone && partition_date(&file.path).is_none_or(|day| !incomplete_days.contains(&day));
-            if is_obsolete || Box::pin(is_redundant(catalog, tenant, file, &table, removal)).await? {
-                obsolete.insert(&file.path, file.size);
-            } else {
-                state.quarantine(tenant, &file.path, now);
+        // A tombstone is not enough if a block of the same day is missing or truncated: this file may hold the last
+        // copy of that block's entries.
+        let (mut obsolete, doubtful): (Vec<_>, Vec<_>) = due.into_iter().partition(|file| {
+            tombstones.contains_key(&file.path)
+                && partition_date(&file.path).is_none_or(|day| !incomplete_days.contains(&day))
+        });
+
+        if !doubtful.is_empty()
+            && let Some(removal) = self.removal(tenant, &table, kind).await
+        {
+            for file in doubtful {
+                if Box::pin(is_redundant(catalog, tenant, file, &table, &*removal)).await? {
+                    obsolete.push(file);
+                } else {
+                    state.quarantine(tenant, &file.path, now);
+                }
             }
         }
 
         // Save the state even if some deletions fail.
+        let obsolete = obsolete.into_iter().map(|file| (&file.path, file.size)).collect();
         let deleted = self.delete_files(catalog, tenant, obsolete, &mut state).await;
         if state != previous {
             save_state(catalog, tenant, &state).await?;
         }
         deleted.map(|()| state)
+    }
+
+    /// Returns the rules for the deleted and expired entries of `table`, or `None` if they cannot be loaded. Those of
+    /// an older version would not explain what a flush or another compactor has removed since.
+    async fn removal(
+        &self,
+        tenant: &TenantId,
+        table: &TableView,
+        kind: TableKind,
+    ) -> Option<Arc<dyn Removal>> {
+        let removal = match kind {
+            TableKind::Live => self.deps.removal_policy.removal(tenant, table).await,
+            TableKind::Archive => return Some(Arc::new(KeepAll::default())),
+        };
+        if let Err(error) = &removal {
+            tracing::warn!(%tenant, %error, "failed to load the removal rules; orphans await the next vacuum");
+        }
+        removal.ok()
     }
 
     /// Compares `table` with a later listing of its `files`.

@@ -22,7 +22,8 @@ use object_store::memory::InMemory;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role};
 use skald_compactor::{
-    Compactor, Config, Dependencies, KeepAllPolicy, RemovalPolicy, RetentionAndDeletes, roll_back,
+    Compactor, Config, Dependencies, KeepAllPolicy, RemovalPlan, RemovalPolicy, RetentionAndDeletes,
+    roll_back,
 };
 use skald_model::limits::StreamRetention;
 use skald_model::time::{DAY, SECOND, epoch_day};
@@ -39,7 +40,7 @@ use skald_storage::store::retry::{RetryPolicy, RetryStore};
 use skald_storage::table::check::CheckReport;
 use skald_storage::table::{
     BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, RepairOptions, RewriteCommit,
-    Snapshot, VerifyDepth, block_path,
+    Snapshot, TableView, VerifyDepth, block_path,
 };
 
 const HOUR: i64 = 3600;
@@ -714,6 +715,35 @@ fn quarantines_block_of_lost_commit_until_repair() {
         assert_eq!(sim.run_past_delays().await, 1);
         repair(&sim.catalog(), &sim.tenant).await;
         assert_converges(&mut sim, 4).await;
+    });
+}
+
+/// Without the rules, entries that were deleted or have expired would seem to be lost.
+#[test]
+fn judges_no_orphan_without_removal_rules() {
+    struct UnavailablePolicy;
+
+    #[async_trait::async_trait]
+    impl RemovalPolicy for UnavailablePolicy {
+        async fn plan(&self, _: &TenantId, _: &TableView) -> skald_model::Result<RemovalPlan> {
+            Err(skald_model::Error::unavailable("the delete requests cannot be read"))
+        }
+    }
+
+    simulate(4, || async {
+        let sim = Simulation::with_flushes(4).await;
+        for path in ["_delta_log/00000000000000000003.json", "_skald/head.json"] {
+            sim.store.delete(&sim.catalog().location(&sim.tenant, path)).await.unwrap();
+        }
+
+        let compactor = sim.compactor_with(sim.catalog(), Arc::new(UnavailablePolicy), None);
+        for _ in 0..3 {
+            sim.advance_clock(2 * DELAY);
+            tokio::time::sleep(Duration::from_hours(2)).await;
+            compactor.run_round().await;
+        }
+        assert_eq!(compactor.tables()[0].files_quarantined, 0);
+        assert_eq!(sim.run_past_delays().await, 1, "the orphan was kept");
     });
 }
 
