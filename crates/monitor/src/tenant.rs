@@ -13,7 +13,7 @@ use skald_analysis::Analyzer;
 use skald_analysis::runs::events::{EventReader, Kinds, Progress, STATUS_INTERVAL, STATUS_VALIDITY};
 use skald_analysis::runs::watch::{Reach, RunKey, Sighting};
 use skald_model::time::TimestampExt as _;
-use skald_model::{Error, Kind, Labels, Result, TenantId, TimeRange, Timestamp, events};
+use skald_model::{Error, Kind, Labels, Matcher, Result, Selector, TenantId, TimeRange, Timestamp, events};
 use skald_rpc::deletes::{DeleteStatus, NewDeleteRequest};
 use tokio::time::Instant;
 
@@ -190,7 +190,10 @@ impl Tenant {
                 .iter()
                 .any(|request| request.created <= at.plus(MAX_DELETE_DELAY))
         {
-            let query = format!(r#"{{{}=~"{}|{}"}}"#, events::LABEL, events::RUN, events::RUN_STATUS);
+            // A regular expression would use up the budget of the tenant's own requests.
+            let other_kinds =
+                ["", events::RUN_MONITOR, events::NODE].map(|kind| Matcher::not_equal(events::LABEL, kind));
+            let query = Selector::new(other_kinds.into()).to_string();
             let request = NewDeleteRequest {
                 tenant: self.id.clone(),
                 query,

@@ -25,6 +25,8 @@ use crate::rules::RemovalRules;
 
 /// The maximum number of cached lists.
 const CACHE_CAPACITY: u64 = 1024;
+/// How many consecutive generations of a tenant's list are cached. Only running queries need a superseded one.
+const CACHED_GENERATIONS: u64 = 4;
 /// The maximum number of attempts for an update that conflicts with other processes.
 const MAX_ATTEMPTS: u32 = 32;
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration::from_secs(1) };
@@ -51,6 +53,7 @@ pub const DELETE_LIST_CODEC: DeleteListCodec = DeleteListCodec {
 #[derive(Debug)]
 pub struct DeleteLists {
     catalog: Arc<Catalog>,
+    /// Each tenant's newest lists, by generation modulo [`CACHED_GENERATIONS`].
     cache: Cache<(TenantId, u64), Arc<CompiledList>>,
     queries: CompiledQueryCache,
     /// Serializes the updates of a tenant, so that they conflict only with those of other processes.
@@ -78,7 +81,7 @@ impl DeleteLists {
     pub fn new(catalog: Arc<Catalog>) -> Self {
         Self {
             catalog,
-            cache: Cache::new(Policy::new(CACHE_CAPACITY)),
+            cache: Cache::new(Policy::new(CACHE_CAPACITY).lru()),
             queries: CompiledQueryCache::default(),
             update_locks: Cache::new(Policy::new(CACHE_CAPACITY)),
         }
@@ -160,8 +163,9 @@ impl DeleteLists {
     }
 
     async fn load(&self, tenant: &TenantId, generation: u64) -> Result<Arc<CompiledList>> {
-        let key = (tenant.clone(), generation);
-        if let Some(cached) = self.cache.get(&key) {
+        if let Some(cached) = self.cache.get(&cache_key(tenant, generation))
+            && cached.list.generation == generation
+        {
             return Ok(cached);
         }
 
@@ -184,7 +188,7 @@ impl DeleteLists {
     }
 
     fn insert_cached(&self, tenant: &TenantId, loaded: Arc<CompiledList>) {
-        self.cache.insert((tenant.clone(), loaded.list.generation), loaded);
+        self.cache.insert(cache_key(tenant, loaded.list.generation), loaded);
     }
 
     /// Stores `list` under its own generation or, if that is taken, under the next one after all existing
@@ -204,6 +208,10 @@ impl DeleteLists {
     async fn put_if_absent(&self, tenant: &TenantId, list: &DeleteList) -> Result<bool> {
         Ok(self.catalog.create_delete_list(tenant, list.generation, &list.encode()).await?)
     }
+}
+
+fn cache_key(tenant: &TenantId, generation: u64) -> (TenantId, u64) {
+    (tenant.clone(), generation % CACHED_GENERATIONS)
 }
 
 #[cfg(test)]

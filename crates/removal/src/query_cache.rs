@@ -96,17 +96,14 @@ impl CompiledQueryCache {
         CompiledDelete::quarantined(rule)
     }
 
-    /// Checks that `new` fits into the tenant's regex memory budget together with `deletes`.
+    /// Checks that the `new` requests fit into the tenant's regex memory budget together with `deletes`.
     ///
     /// # Errors
     /// Returns `Kind::InvalidArgument` if the budget would be exceeded.
-    pub(crate) fn check_regex_budget(deletes: &[Arc<CompiledDelete>], new: &CompiledDelete) -> Result<()> {
-        let regex_bytes: usize = deletes.iter().map(|d| d.compiled.regex_bytes).sum();
-        if regex_bytes + new.compiled.regex_bytes > MAX_TENANT_BYTES {
-            Err(tenant_budget_error())
-        } else {
-            Ok(())
-        }
+    pub(crate) fn check_regex_budget(deletes: &[Arc<CompiledDelete>], new: &[CompiledDelete]) -> Result<()> {
+        let regex_bytes: usize =
+            deletes.iter().map(Arc::as_ref).chain(new).map(|d| d.compiled.regex_bytes).sum();
+        if regex_bytes > MAX_TENANT_BYTES { Err(tenant_budget_error()) } else { Ok(()) }
     }
 
     /// Compiles a request; see [`CompiledDelete::compile`].
@@ -221,6 +218,14 @@ mod tests {
     }
 
     #[test]
+    fn companion_of_plain_request_needs_no_regex_budget() {
+        let request = r#"{"id": "a", "query": "{app=\"a\", zone=\"\"} |= \"x\"", "start": 0, "end": 1, "created": 1, "generation": 1}"#;
+        let request: crate::DeleteRequest = serde_json::from_str(request).unwrap();
+        let companion = CompiledQuery::compile(&request.companion().unwrap().query).unwrap();
+        assert_eq!(companion.regex_bytes, 0);
+    }
+
+    #[test]
     fn enforces_tenant_regex_budget() {
         let cache = CompiledQueryCache::default();
         let tenant = TenantId::new("t").unwrap();
@@ -228,7 +233,7 @@ mod tests {
         let compiled = cache.compile_list(&tenant, (0..1000).map(|i| rule(i, &query(i))));
         let applied = compiled.iter().filter(|d| !d.is_quarantined).count();
         assert!((1..1000).contains(&applied), "{applied}");
-        let new = cache.compile(rule(1, &query(1000))).unwrap();
+        let new = [cache.compile(rule(1, &query(1000))).unwrap()];
         assert!(CompiledQueryCache::check_regex_budget(&compiled, &new).is_err());
         assert!(CompiledQueryCache::check_regex_budget(&compiled[..1], &new).is_ok());
     }

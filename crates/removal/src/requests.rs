@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use skald_logql::Expr;
 use skald_model::removal::DeleteRule;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Error, Kind, Result, TimeRange, Timestamp, events};
+use skald_model::{Error, Kind, MatchOp, Matcher, Result, Selector, TimeRange, Timestamp, events};
 use skald_storage::table::BlockOrigin;
 
 /// How long processed requests stay in the list. An ingester that replays an old WAL can bring back entries
@@ -163,15 +163,14 @@ impl DeleteRequest {
             return None;
         }
 
-        let mut matchers = vec![format!(r#"{}=~"{}|{}""#, events::LABEL, events::RUN, events::RUN_STATUS)];
-        matchers.extend(events::may_derive_from(&log.selector));
+        let selection = select_events(&log.selector);
         let with_cause = if log.stages.is_empty() { "" } else { r#" != `"cause":""`"# };
         let last_second = self.rule().range.end.div_euclid(SECOND);
         let overlap = format!(r#"| json first_second="first_second" | first_second <= {last_second}"#);
 
         Some(Self {
             id: format!("{}{COMPANION_SUFFIX}", self.id),
-            query: format!("{{{}}}{with_cause} {overlap}", matchers.join(", ")),
+            query: format!("{selection}{with_cause} {overlap}"),
             // An event is never older than the lines that it quotes.
             end: self.end.max(self.created),
             is_open_ended: true,
@@ -182,6 +181,35 @@ impl DeleteRequest {
     fn is_unprocessed_among(&self, ids: &[String]) -> bool {
         self.processed.is_none() && ids.contains(&self.id)
     }
+}
+
+/// Returns a log query for the events of the runs that may have a stream which `selector` matches.
+///
+/// It has a regular expression only where `selector` has one. Otherwise a few hundred plain requests would exhaust the
+/// tenant's budget for them.
+fn select_events(selector: &Selector) -> String {
+    let is_present = |name: &str| Matcher::not_equal(name, "").to_string();
+    let mut matchers = vec![is_present(events::LABEL)];
+    let mut filters = either_filter(events::LABEL, [events::RUN, events::RUN_STATUS]);
+
+    for matcher in selector.matchers.iter().filter(|matcher| !events::is_reserved(&matcher.name)) {
+        let filter = either_filter(&matcher.name, [&matcher.value, events::MIXED]);
+        // Not every name of a label can stand in a filter.
+        if matcher.op != MatchOp::Equal || skald_logql::parse(&format!("{selector}{filter}")).is_err() {
+            matchers.extend(events::may_derive_from(&Selector::new(vec![matcher.clone()])));
+            continue;
+        }
+
+        filters += &filter;
+        if !matcher.matches_empty() {
+            matchers.push(is_present(&matcher.name));
+        }
+    }
+    format!("{{{}}}{filters}", matchers.join(", "))
+}
+
+fn either_filter(name: &str, values: [&str; 2]) -> String {
+    format!(" | ({})", values.map(|value| Matcher::equal(name, value).to_string()).join(" or "))
 }
 
 impl DeleteList {

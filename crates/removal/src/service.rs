@@ -131,7 +131,11 @@ impl DeleteRequests for Service {
         };
 
         // Validate the query before writing anything.
-        let new = CompiledDelete::compile(request.rule())?;
+        let mut new = vec![CompiledDelete::compile(request.rule())?];
+        // A companion beyond the budget would be quarantined, and leave the events that quote deleted lines.
+        if let Some(companion) = request.companion() {
+            new.push(CompiledDelete::compile(companion.rule())?);
+        }
         self.lists
             .update(&tenant, |compiled| {
                 CompiledQueryCache::check_regex_budget(&compiled.deletes, &new)?;
