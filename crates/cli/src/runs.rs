@@ -59,9 +59,9 @@ pub struct Args {
     /// Print times in UTC
     #[arg(long)]
     utc: bool,
-    /// The logs of the server in which to look for runs
-    #[arg(long, value_name = "LOGQL", default_value = r#"{service_name=~".+"}"#)]
-    query: String,
+    /// The logs of the server in which to look for runs [default: all]
+    #[arg(long, value_name = "LOGQL")]
+    query: Option<String>,
     /// Add up failures and GPU hours by node, owner or category. Any other name is the label or field that identifies a run
     /// on the server [default: detected]
     #[arg(long, value_name = "NAME")]
@@ -215,14 +215,19 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
 
 async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Response> {
     let mut range = args.times.range(session.now)?;
+    let query = match &args.query {
+        Some(query) => query.clone(),
+        None => crate::search::widest_selector(&session.client).await?,
+    };
+
     let group_by = if run.is_none() { args.group_by() } else { None };
     if !args.has_start() {
         range = match group_by {
             Some(_) => TimeRange::new(range.end - SUMMARY_DAYS * DAY, range.end),
-            None => widen(args, session, range).await,
+            None => widen(&query, session, range).await,
         };
     }
-    let mut parameters = selection(args, range);
+    let mut parameters = selection(&query, range);
     parameters.extend(args.key().map(|key| ("by", key.clone())));
 
     if let Some(group_by) = group_by {
@@ -238,7 +243,7 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
 }
 
 /// Returns the longest time range that is quick to search and that the server permits.
-async fn widen(args: &Args, session: &Session, mut range: TimeRange) -> TimeRange {
+async fn widen(query: &str, session: &Session, mut range: TimeRange) -> TimeRange {
     #[derive(Deserialize)]
     struct Stats {
         bytes: u64,
@@ -246,7 +251,7 @@ async fn widen(args: &Args, session: &Session, mut range: TimeRange) -> TimeRang
 
     for days in DEFAULT_DAYS {
         let wider = TimeRange::new((range.end - days * DAY).max(0), range.end);
-        let parameters = selection(args, wider);
+        let parameters = selection(query, wider);
         let stats = match session.client.get_once("/loki/api/v1/index/stats", &parameters).await {
             Ok(body) => serde_json::from_slice::<Stats>(&body).ok(),
             Err(error) if error.status().is_some() => None,
@@ -264,8 +269,8 @@ async fn widen(args: &Args, session: &Session, mut range: TimeRange) -> TimeRang
     range
 }
 
-fn selection(args: &Args, range: TimeRange) -> Vec<(&'static str, String)> {
-    vec![("query", args.query.clone()), ("start", range.start.to_string()), ("end", range.end.to_string())]
+fn selection(query: &str, range: TimeRange) -> Vec<(&'static str, String)> {
+    vec![("query", query.to_owned()), ("start", range.start.to_string()), ("end", range.end.to_string())]
 }
 
 async fn get<T: DeserializeOwned>(session: &Session, path: &str, parameters: &[(&str, String)]) -> Result<T> {

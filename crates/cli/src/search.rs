@@ -54,13 +54,22 @@ pub(crate) async fn to_logql(session: &Session, text: &str, mode: RetryMode) -> 
         result => result?,
     };
 
-    let Translation { query, alternative } =
-        serde_json::from_slice(&body).context("unexpected response from /api/v1/search")?;
+    let Translation { query, alternative } = parse_translation(&body)?;
     session.reporter.info(&format!("LogQL: {query}"));
     if let Some(alternative) = alternative {
         session.reporter.info(&format!("did you mean: {alternative}"));
     }
     Ok(query)
+}
+
+/// Returns the widest selector that the server allows.
+pub(crate) async fn widest_selector(client: &Client) -> Result<String> {
+    let body = client.get("/api/v1/search", &[("text", String::new())]).await?;
+    Ok(parse_translation(&body)?.query)
+}
+
+fn parse_translation(body: &[u8]) -> Result<Translation> {
+    serde_json::from_slice(body).context("unexpected response from /api/v1/search")
 }
 
 /// Returns sentences that say why `text` finds nothing in `range`, as far as the server can tell.

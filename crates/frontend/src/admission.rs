@@ -12,6 +12,7 @@ use skald_model::limits::{BlockedQuery, Enforcement};
 use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId, TimeRange};
 use skald_regex::{Mode, Regex};
 use skald_removal::RemovalRules;
+use skald_rpc::frontend::MONITOR_TAGS;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::table::TableView;
 
@@ -19,6 +20,16 @@ use crate::replicas::Replicas;
 use crate::{Frontend, metadata};
 
 impl Frontend {
+    /// Returns the limits for a query with these `tags`. The monitor selects runs and events by the labels that they
+    /// happen to have, so it cannot name those that are required of clients.
+    pub(crate) fn query_limits(&self, tenant: &TenantId, tags: &str) -> Arc<Limits> {
+        let limits = self.limits.for_query(tenant);
+        if tags != MONITOR_TAGS {
+            return limits;
+        }
+        Arc::new(Limits { required_labels: Vec::new(), minimum_labels_number: 0, ..Limits::clone(&limits) })
+    }
+
     /// Checks the limits that depend only on the query text: blocked queries, matchers and ranges.
     pub(crate) fn admit(&self, tenant: &TenantId, text: &str, expr: &Expr, limits: &Limits) -> Result<()> {
         skald_logql::limits::check(expr, limits)?;

@@ -399,7 +399,7 @@ async fn with_timeout<T>(limits: &Limits, future: impl Future<Output = Result<T>
 impl skald_rpc::QueryFrontend for Frontend {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();
-        let limits = self.limits.for_query(&query.tenant);
+        let limits = self.query_limits(&query.tenant, &query.tags);
         let ParsedQuery { mut expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
         if let Expr::Metric(metric) = &mut expr
@@ -426,7 +426,7 @@ impl skald_rpc::QueryFrontend for Frontend {
 
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
         let started = Instant::now();
-        let limits = self.limits.for_query(&query.tenant);
+        let limits = self.query_limits(&query.tenant, &query.tags);
         let ParsedQuery { expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
 
@@ -468,7 +468,7 @@ impl skald_rpc::QueryFrontend for Frontend {
 
     async fn summarize(&self, query: SummaryQuery) -> Result<SummaryResponse> {
         let started = Instant::now();
-        let limits = self.limits.for_query(&query.tenant);
+        let limits = self.query_limits(&query.tenant, &query.tags);
         // Analyses add stages that use Skald's extensions.
         let limits = Limits { behavior: Behavior::SKALD, ..Limits::clone(&limits) };
         let ParsedQuery { expr, memory: _memory } =

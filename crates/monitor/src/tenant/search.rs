@@ -29,7 +29,7 @@ impl Tenant {
         if let Some(example) = found.first() {
             let message =
                 "services log too many IDs of runs; for an hour, only their stream labels identify runs";
-            tracing::info!(tenant = self.id.as_str(), services = found.len(), example, "{message}");
+            tracing::warn!(tenant = self.id.as_str(), services = found.len(), example, "{message}");
             self.watched.retain(|_, watch| {
                 let is_crowded =
                     watch.naming_service.as_ref().is_some_and(|service| crowded.contains(service));

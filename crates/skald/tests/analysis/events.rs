@@ -214,12 +214,23 @@ fn runs_have_events_without_service_names_and_in_the_dialect_of_loki() {
         let (_dir, server) = Server::start_temp(&[FAST, setting]);
         server.push_job("7", now() - MINUTE, &CRASH);
         server.wait_for_events("7", &["started running", "ended failed"]);
+        let listed = crate::support::run(&["runs", "--addr", &format!("http://{}", server.address())]);
+        assert_contains(&String::from_utf8_lossy(&listed.stdout), &[CRASH[2]]);
 
         let lines = ["run_id=fit step=1 loss=0.5", CRASH[0], CRASH[1], CRASH[2]];
         server.push_lines(&json!({ "app": "worker" }), now() - MINUTE, 1, lines);
         let query = r#"{__event__="run", app="worker"} |= "canary""#;
         poll_until(|| !server.export_lines(&[("query", query)]).is_empty(), || server.log());
     }
+}
+
+#[test]
+fn runs_have_events_if_queries_must_name_labels() {
+    let limits =
+        ["--set=limits_config.required_labels=job_id", "--set=limits_config.minimum_labels_number=2"];
+    let (_dir, server) = Server::start_temp(&[FAST, limits[0], limits[1]]);
+    server.push_job("7", now() - MINUTE, &CRASH);
+    server.wait_for_events("7", &["started running", "ended failed"]);
 }
 
 #[test]
