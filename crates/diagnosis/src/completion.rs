@@ -3,24 +3,27 @@
 //! There are three signs of completion:
 //!
 //! 1. A worker announces it, as in `Training completed`.
-//! 2. The *counter* of the main loop reaches its total, as in `epoch 10/10`.
-//! 3. A log ends with *closing words* such as `Total time`, a single word such as `done`, a full progress bar, or a result
-//!    that it has not logged before.
+//! 2. The *counter* of the main loop reaches its total, as in `epoch 10/10`, or the one of the run's [`plan`].
+//! 3. A log ends with *closing words* such as `Total time`, a single word such as `done`, a full progress bar, a result
+//!    that it has not logged before, or an [`epilogue`].
 //!
 //! The weaker a [`Claim`] of completion is, the fewer lines may follow it. The rules are also stricter while the log
 //! is still live. A [`Trail`] holds the routine lines and the progress of one worker or one source (log file).
+
+mod epilogue;
+mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skald_formats::progress_bar::has_full_bar;
 
-use crate::WorkerId;
 use crate::event::{Claim, Event, Kind};
 use crate::extract::progress::{Counter, Progress, Unit};
 use crate::messages::{Meaning, Meanings};
 use crate::report::signature;
 use crate::silence::is_warning;
 use crate::timeline::{Liveness, MAX_CLOCK_SKEW, Timeline, Trail, after};
+use crate::{Evidence, WorkerId};
 
 /// The number of lines, such as results, that may follow closing words or a full bar.
 const MAX_EPILOGUE_LINES: usize = 12;
@@ -32,15 +35,30 @@ const MAX_FIRST_EPOCH: u64 = 2;
 const MAX_STAGES: u64 = 9;
 
 /// Returns `true` if the run shows any of the three signs of completion.
-pub(crate) fn is_complete(timeline: &Timeline<'_>, liveness: Liveness) -> bool {
+pub(crate) fn is_complete(timeline: &Timeline<'_>, evidence: &Evidence, liveness: Liveness) -> bool {
     let counter = outermost_counter(timeline);
     timeline.workers.values().any(|trail| announces_completion(timeline, trail))
         || counter.is_some_and(|counter| reached_last_step(timeline, counter, liveness))
         || timeline.sources.values().any(|trail| has_an_ending(timeline, trail, counter, liveness))
+        // While the log is live, the last epoch may have just begun.
+        || (liveness == Liveness::Final && fulfills_plan(timeline, evidence))
+}
+
+/// Returns `true` if the outermost loop has reached the total in the run's settings.
+fn fulfills_plan(timeline: &Timeline<'_>, evidence: &Evidence) -> bool {
+    let Some(last) = counters(timeline).max_by_key(|counter| counter.unit) else { return false };
+    let planned = Counter { total: plan::planned_total(evidence, last.unit), ..last };
+    last.total.is_none()
+        && last.position > MAX_FIRST_EPOCH
+        && reached_last_step(timeline, planned, Liveness::Final)
 }
 
 fn reached_last_step(timeline: &Timeline<'_>, counter: Counter, liveness: Liveness) -> bool {
     if counter.unit < Unit::Step || counts_stages(timeline, counter) || is_in_inner_loop(timeline, liveness) {
+        return false;
+    }
+    // A fold is announced before its epochs.
+    if counter.unit == Unit::Repetition && ends_in_unbounded_loop(timeline) {
         return false;
     }
     if counter.total == Some(counter.position) {
@@ -80,6 +98,7 @@ fn has_an_ending(
                 || has_closing_words(timeline, trail, Claim::Word, MAX_LAST_LINES)
                 || (counter.is_none_or(|counter| counter.total.is_some()) && ends_with_full_bar(trail))
                 || ends_with_new_result(timeline, trail)
+                || ends_with_epilogue(timeline, trail)
         }
     }
 }
@@ -192,19 +211,32 @@ fn all_progress<'a>(timeline: &Timeline<'a>) -> impl Iterator<Item = &'a Progres
 fn starts_at_zero(timeline: &Timeline<'_>, counter: Counter) -> bool {
     // The start of a long loop may not have been read, and it is unlikely to break off just before its end.
     const LONG_LOOP: u64 = 99;
-    let first = Counter { position: 0, ..counter };
-    counter.position >= LONG_LOOP || (counter != first && counters(timeline).any(|other| other == first))
+    let is_first = |other: Counter| {
+        other.unit == counter.unit
+            && other.position == 0
+            && (other.total.is_none() || other.total == counter.total)
+    };
+    counter.position >= LONG_LOOP || (counter.position > 0 && counters(timeline).any(is_first))
 }
 
 /// Returns `true` if the log ends within the last epoch.
 fn is_in_inner_loop(timeline: &Timeline<'_>, liveness: Liveness) -> bool {
     let is_live = liveness == Liveness::Live;
-    let mut last_lines =
-        timeline.sources.values().filter_map(|trail| trail.routine.last()?.progress.as_ref());
-    last_lines.any(|progress| {
+    last_lines(timeline).any(|progress| {
         progress.counters.iter().copied().any(Counter::is_far_from_total)
             || (is_live && progress.is_short_of_total())
     })
+}
+
+fn ends_in_unbounded_loop(timeline: &Timeline<'_>) -> bool {
+    last_lines(timeline).any(|progress| {
+        !progress.counters.is_empty() && progress.counters.iter().all(|counter| counter.total.is_none())
+    })
+}
+
+/// Returns the progress in the last line of each source.
+fn last_lines<'a>(timeline: &Timeline<'a>) -> impl Iterator<Item = &'a Progress> {
+    timeline.sources.values().filter_map(|trail| trail.routine.last()?.progress.as_ref())
 }
 
 fn has_unique_closing_words(timeline: &Timeline<'_>, trail: &Trail<'_>, max_later_lines: usize) -> bool {
@@ -255,11 +287,14 @@ fn begins_more_work(lines: &[&Event<'_>], claim: Claim) -> bool {
 
 /// Returns `true` if the program went on after such `words` before, so that they may end just one iteration.
 fn recurs(timeline: &Timeline<'_>, words: &Event<'_>) -> bool {
-    let wording = signature(&words.text);
+    // The columns of a table vary in width.
+    let unpadded =
+        |event: &Event<'_>| signature(&event.text.split_whitespace().collect::<Vec<_>>().join(" "));
+    let wording = unpadded(words);
     let earlier = timeline.events.iter().filter(|event| event.kind == words.kind && words.follows(event));
     let repetitions = earlier
         .filter(|event| timeline.distance(event, words) > MAX_LAST_LINES)
-        .filter(|event| signature(&event.text) == wording)
+        .filter(|event| unpadded(event) == wording)
         .count();
     repetitions > 1
 }
@@ -276,13 +311,24 @@ fn ends_with_new_result(timeline: &Timeline<'_>, trail: &Trail<'_>) -> bool {
     let wording = signature(&result.text);
     let is_new =
         !timeline.events.iter().any(|event| result.follows(event) && signature(&event.text) == wording);
-    let epochs =
-        counters(timeline).filter(|counter| counter.unit == Unit::Epoch).map(|counter| counter.position);
 
     is_new
-        && epochs.max().is_none_or(|last| last > MAX_FIRST_EPOCH)
+        && is_past_first_epochs(timeline)
         && !trail.advances_after(result)
         && !begins_more_work(later, Claim::Word)
+}
+
+fn ends_with_epilogue(timeline: &Timeline<'_>, trail: &Trail<'_>) -> bool {
+    let lines = epilogue::find(trail);
+    lines.iter().any(|line| Meanings::details(&line.text).has(Meaning::Figure))
+        && lines.iter().all(|line| line.kind != Kind::Complaint)
+        && is_past_first_epochs(timeline)
+        && !begins_more_work(&lines, Claim::Closing)
+}
+
+fn is_past_first_epochs(timeline: &Timeline<'_>) -> bool {
+    let epochs = counters(timeline).filter(|counter| counter.unit == Unit::Epoch);
+    epochs.map(|counter| counter.position).max().is_none_or(|last| last > MAX_FIRST_EPOCH)
 }
 
 fn ends_with_full_bar(trail: &Trail<'_>) -> bool {

@@ -21,8 +21,8 @@ pub struct Evidence {
     pub activities: Vec<Activity>,
     /// Some of the lines, sorted by time. They must include the last ones of each source.
     pub lines: Vec<Line>,
-    /// The first lines of the sources whose start is not in `lines`. They count only for the [`Facts`](crate::Facts),
-    /// because a gap after their steps would look like silence.
+    /// The first lines of the sources whose start is not in `lines`. They count only for the [`Facts`](crate::Facts)
+    /// and the planned length, because a gap after their steps would look like silence.
     pub head: Vec<Line>,
     /// The lines that processes keep repeating without making progress. If there are any, `lines` must also include
     /// the last non-heartbeat lines of the run, and of each process that sends heartbeats.

@@ -44,6 +44,8 @@ static QUALITY: Pattern =
 struct Process {
     trace: Option<Trace>,
     announcement: Announcement,
+    /// Whether the last row was a warning of Python, which the statement that caused it follows.
+    has_warned: bool,
 }
 
 /// Returns the events of `rows`, in order.
@@ -61,6 +63,11 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
         let next_source = sources.len();
         let source = *sources.entry(&*line.source).or_insert(next_source);
         let process = processes.entry((source, &line.origin.host, row.rank, row.process)).or_default();
+
+        let had_warned = std::mem::replace(&mut process.has_warned, meanings.has(Meaning::QuotesStatement));
+        if had_warned && is_statement(&row.text, meanings) {
+            continue;
+        }
 
         let exit = exits.read(&row.text, meanings);
         let progress = Progress::parse(&row.text, meanings);
@@ -100,6 +107,12 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
         process.end_trace(&mut events);
     }
     events
+}
+
+/// Returns `true` if `text` is indented as Python's warnings indent a statement, and is not a part of other output.
+fn is_statement(text: &str, meanings: Meanings) -> bool {
+    let is_indented = text.strip_prefix("  ").is_some_and(|code| !code.starts_with(' '));
+    is_indented && !meanings.has_any(&[Meaning::Frame, Meaning::Exit]) && !has_progress(text)
 }
 
 /// Appends the rows that a message continues in, and returns the meanings of the whole.

@@ -54,6 +54,7 @@ pub(crate) enum Meaning {
     Terminated,
     CarriesOn,
     Noise,
+    QuotesStatement,
     // Progress and completion.
     Preparation,
     Begins,
@@ -68,6 +69,7 @@ pub(crate) enum Meaning {
     Quotation,
     Partial,
     Result,
+    Figure,
     QuotesOutput,
     Transport,
     LongStage,

@@ -17,6 +17,7 @@ use skald_patterns::Extent;
 use crate::cause::Suspects;
 use crate::event::{Claim, Event, Kind, Role, Severity, Verdict};
 use crate::recovery::Faults;
+use crate::report::signature;
 use crate::timeline::{Liveness, MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
 use crate::{
     Category, Evidence, Finding, FindingKind, Status, WorkerId, WorkerStats, completion, divergence, facts,
@@ -78,7 +79,9 @@ impl<'a> Attempt<'a> {
             Verdict::ContainerCompleted => None,
             Verdict::ScriptCompleted | Verdict::Paused | Verdict::Running if has_crashed => None,
             Verdict::ScriptCompleted | Verdict::Succeeded => Some(Outcome::new(Status::Succeeded)),
-            Verdict::Paused | Verdict::Running if completion::is_complete(self.timeline, Liveness::Live) => {
+            Verdict::Paused | Verdict::Running
+                if completion::is_complete(self.timeline, self.circumstances.evidence, Liveness::Live) =>
+            {
                 None
             }
             Verdict::Paused => Some(Outcome::new(Status::Running)),
@@ -267,7 +270,7 @@ impl<'a> Attempt<'a> {
     }
 
     fn by_wording(&self) -> Outcome {
-        if completion::is_complete(self.timeline, self.liveness) {
+        if completion::is_complete(self.timeline, self.circumstances.evidence, self.liveness) {
             return Outcome::new(Status::Succeeded);
         }
 
@@ -295,7 +298,7 @@ impl<'a> Attempt<'a> {
         crashes.retain(|crash| {
             crash.is_at_least(Severity::Caught)
                 && crash.has_role(Role::Specific)
-                && seen.insert(crash.message())
+                && seen.insert(signature(&crash.message()))
         });
         let findings =
             crashes.iter().take(MAX_SURVIVED_CRASHES).map(|crash| crash.to_finding(FindingKind::Error));

@@ -63,7 +63,7 @@ pub(crate) fn stalls(timeline: &Timeline<'_>, circumstances: &Circumstances<'_>)
     if silent.is_empty() && !is_running {
         silent.extend(straggler(timeline).filter(|worker| !has_completed(timeline, worker)));
     }
-    if timeline.last_progress().is_none() {
+    if timeline.last_progress().is_none() && !works_without_ranks(circumstances) {
         silent.extend(earliest_to_stop(circumstances));
     }
 
@@ -190,6 +190,17 @@ pub(crate) fn straggler(timeline: &Timeline<'_>) -> Option<WorkerId> {
         [(lowest, worker), (next, _), _, ..] if lowest < next => Some(worker.clone()),
         _ => None,
     }
+}
+
+/// Returns `true` if the ranks only log their start, as those of an inference server do, and another process logs the work.
+fn works_without_ranks(circumstances: &Circumstances<'_>) -> bool {
+    let mut ranks = Extent::default();
+    let mut others = Extent::default();
+    for (worker, stats) in &circumstances.workers {
+        let extent = if worker.rank.is_some() { &mut ranks } else { &mut others };
+        extent.merge(stats.extent);
+    }
+    others.lines > ranks.lines && others.last.since(ranks.last) > MAX_QUIET_TIME
 }
 
 /// Returns the rank that stopped logging long before all others. This needs no training steps in the lines.

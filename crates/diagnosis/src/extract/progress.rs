@@ -15,7 +15,8 @@ const LOOP_PARTS: u64 = 20;
 
 /// A counter with its optional total, a fraction with its unit, a loss, or the fraction of a bar.
 pub(super) static MARK: Pattern = Pattern::new(concat!(
-    r#"(?i)(?:best.|\b|_)(?:step|iter|iteration|epoch|batch|fold|round|trial|episode)["']?[ =:\[(#]+["']?"#,
+    r#"(?i)(?:best.|\b|_)(?:step|iter|iteration|epoch|batch|fold|round|trial|episode)(?:\((?:train|val)\))?"#,
+    r#"["']?[ =:\[(#]+["']?"#,
     r"\d+(?:,\d\d\d)*(?:(?: */ *| of | out of )\d+(?:,\d\d\d)*)?",
     r"|\d+(?:/| of | out of )\d+ (?:epoch|step|iteration|fold|round|trial)s",
     r#"|loss["']?[ =:\[]+["'-]?\d"#,

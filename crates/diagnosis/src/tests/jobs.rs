@@ -21,7 +21,9 @@ fn diagnose(files: &[&str]) -> Run {
     for file in files {
         let (path, text) = file.split_once('\n').unwrap();
         let source = Arc::new(RunFile::new(path).source);
+        let epochs: Vec<_> = (1..=30).map(|epoch| format!("epoch {epoch} loss 0.5 rate 0.1")).collect();
         let text = text
+            .replace("EPOCHS", &epochs.join("\n"))
             .replace("STEPS", "step=1 loss=3\nstep=2 loss=2\nstep=3 loss=1")
             .replace(
                 "UNCAUGHT ",
