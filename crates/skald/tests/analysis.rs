@@ -22,7 +22,7 @@ fn url(path: &str, parameters: &[(&str, &str)]) -> String {
 
 impl Server {
     /// Pushes `lines` to the stream with `labels`, `interval` nanoseconds apart from `start` on.
-    fn push_lines(
+    pub(crate) fn push_lines(
         &self,
         labels: &Value,
         start: i64,
@@ -39,7 +39,7 @@ impl Server {
     }
 
     /// Returns the lines that `/api/v1/entries` exports, oldest first.
-    fn export_lines(&self, parameters: &[(&str, &str)]) -> Vec<String> {
+    pub(crate) fn export_lines(&self, parameters: &[(&str, &str)]) -> Vec<String> {
         let (status, body) =
             self.get(&url("/api/v1/entries", &[parameters, &[("direction", "forward")]].concat()));
         assert_eq!(status, 200, "{parameters:?}: {body}");

@@ -10,6 +10,7 @@ mod lists;
 mod newer;
 mod proxy;
 mod ruler;
+mod runs;
 mod tables;
 
 use parking_lot::Mutex;
@@ -32,7 +33,7 @@ const SETTINGS: [&str; 2] =
 /// Nothing listens here.
 const UNREACHABLE: &str = "127.0.0.1:1";
 
-const FIXTURES: [Fixture; 11] = [
+const FIXTURES: [Fixture; 12] = [
     collector::CLIENT_SPOOL,
     collector::POSITIONS,
     collector::RECEIVER_SPOOL,
@@ -40,6 +41,7 @@ const FIXTURES: [Fixture; 11] = [
     grpc::GRPC,
     lists::LISTS,
     ruler::RULER,
+    runs::RUNS,
     tables::BACKUP,
     tables::COMPACTED,
     tables::FLUSHED,
@@ -48,6 +50,8 @@ const FIXTURES: [Fixture; 11] = [
 
 struct Fixture {
     name: &'static str,
+    /// The first release that has it.
+    since: &'static str,
     /// Fills an empty directory.
     write: fn(&Path),
 }
@@ -55,7 +59,12 @@ struct Fixture {
 impl Fixture {
     /// Returns a temporary copy for each release.
     fn copies(&self) -> impl Iterator<Item = TempDir> {
-        RELEASES.iter().map(|release| self.copy(release))
+        self.releases().map(|release| self.copy(release))
+    }
+
+    fn releases(&self) -> impl Iterator<Item = &'static str> {
+        let first = RELEASES.iter().position(|release| *release == self.since).unwrap();
+        RELEASES[first..].iter().copied()
     }
 
     fn copy(&self, release: &str) -> TempDir {
@@ -92,8 +101,8 @@ impl Fixture {
 #[test]
 fn every_release_has_its_files_unchanged() {
     assert!(RELEASES.contains(&THIS_RELEASE), "add {THIS_RELEASE}; see docs/internals/formats.md");
-    for release in RELEASES {
-        for fixture in FIXTURES {
+    for fixture in FIXTURES {
+        for release in fixture.releases() {
             let directory = fixture.directory(release);
             let expected = read_text(&directory.with_extension("crc32"));
             assert_eq!(checksums(&directory), expected, "{}", directory.display());

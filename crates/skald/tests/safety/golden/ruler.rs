@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::*;
 
 /// A firing alert, and unsent samples of a recording rule that no longer exists.
-pub(super) const RULER: Fixture = Fixture { name: "ruler", write };
+pub(super) const RULER: Fixture = Fixture { name: "ruler", since: "0.1.0", write };
 
 const SAMPLE_VALUE: f64 = 1234.5;
 /// Holds the start of the alert, as the writer's API reported it.

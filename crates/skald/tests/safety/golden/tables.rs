@@ -5,12 +5,12 @@ use skald_model::time::MINUTE;
 use super::*;
 
 /// A day of four compacted blocks, with its index.
-pub(super) const COMPACTED: Fixture = Fixture { name: "compacted", write: write_compacted };
+pub(super) const COMPACTED: Fixture = Fixture { name: "compacted", since: "0.1.0", write: write_compacted };
 /// Flushed blocks, a checkpoint with subfiles, and a pending delete request.
-pub(super) const FLUSHED: Fixture = Fixture { name: "flushed", write: write_flushed };
+pub(super) const FLUSHED: Fixture = Fixture { name: "flushed", since: "0.1.0", write: write_flushed };
 /// The directory of a killed server, with one flushed record and two unflushed ones.
-pub(super) const WAL: Fixture = Fixture { name: "wal", write: write_wal };
-pub(super) const BACKUP: Fixture = Fixture { name: "backup", write: write_backup };
+pub(super) const WAL: Fixture = Fixture { name: "wal", since: "0.1.0", write: write_wal };
+pub(super) const BACKUP: Fixture = Fixture { name: "backup", since: "0.1.0", write: write_backup };
 
 const FRUITS: [&str; 4] = ["apricot", "blueberry", "cherry", "durian"];
 const LINES_PER_FRUIT: i64 = 200;
