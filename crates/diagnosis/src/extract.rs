@@ -180,6 +180,10 @@ fn classify(row: &Row<'_>, meanings: Meanings, progress: Option<&Progress>) -> O
     if let Some(severity) = severity {
         return Some(Kind::Fault(Fault { severity, role: role(&row.text) }));
     }
+    // Libraries report the ends and the failures of their inner steps at this level.
+    if row.is_debug && !meanings.has_any(&[Meaning::Done, Meaning::FrameworkDone]) {
+        return Some(Kind::Ordinary);
+    }
     if let Some(claim) = claim(&row.text, meanings, progress) {
         return Some(Kind::Completion(claim));
     }

@@ -64,6 +64,8 @@ pub(crate) struct Row<'a> {
     pub(crate) level: Level,
     /// Whether the last of its headers has the level of a warning.
     pub(crate) is_warning: bool,
+    /// Whether it has the level for debugging.
+    pub(crate) is_debug: bool,
     /// Whether a logger wrote or relayed the row.
     pub(crate) has_header: bool,
     /// The text without prefixes. It keeps its indentation, and is not blank.
@@ -97,6 +99,7 @@ fn push_rows<'a>(line: &'a Line, rows: &mut Vec<Row<'a>>) {
             process: 0,
             level: line.level,
             is_warning: false,
+            is_debug: false,
             has_header: unpacked.is_some(),
             text: piece.trim_end().to_owned(),
         };
@@ -215,6 +218,7 @@ impl Row<'_> {
                 if let Some(initial) = level_initial(&rest[..header.end]) {
                     self.level = level(initial);
                     self.is_warning = initial == 'W';
+                    self.is_debug = initial == 'D';
                 }
                 self.has_header = true;
                 rest = &rest[header.end..];
@@ -237,7 +241,7 @@ impl Row<'_> {
 
         let text = self.text.split_off(start);
         let level = std::mem::take(&mut self.level);
-        Some(Self { text, level, is_warning: false, ..*self })
+        Some(Self { text, level, is_warning: false, is_debug: false, ..*self })
     }
 
     fn shorten(&mut self) {

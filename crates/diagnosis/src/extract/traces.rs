@@ -103,6 +103,15 @@ pub(super) struct Trace {
     other_rows: usize,
     shape: Shape,
     is_uncaught: bool,
+    quotation: Quotation,
+}
+
+/// Whether the details of a trace are the output of a command, and what that has had so far.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quotation {
+    None,
+    WithoutError,
+    WithError,
 }
 
 /// How much of a traceback a trace has.
@@ -138,6 +147,7 @@ impl Trace {
         // A program that logs a whole traceback as a warning has handled it.
         let is_warning = row.is_warning && meanings.has(Meaning::TraceHeader);
         let announcement = if is_warning { Announcement::Discarded } else { announcement };
+        let quotes_output = Meanings::details(&row.text).has(Meaning::QuotesOutput);
         let mut trace = Self {
             event,
             rows: Vec::new(),
@@ -148,6 +158,7 @@ impl Trace {
             other_rows: 0,
             shape: if is_fragment { Shape::Fragment } else { Shape::ErrorLine },
             is_uncaught: false,
+            quotation: if quotes_output { Quotation::WithoutError } else { Quotation::None },
         };
         trace.push(row, meanings, trace.part(row, meanings).unwrap_or(Part::Message));
         trace
@@ -171,7 +182,7 @@ impl Trace {
         if let Some(part) = part {
             self.push(row, meanings, part);
         } else if self.is_detail(row, meanings) {
-            self.push_detail(&row.text, meanings);
+            self.push_detail(row, meanings);
         } else {
             self.other_rows += 1;
             return Offer::Declined;
@@ -231,7 +242,9 @@ impl Trace {
             meanings.has_any(&[Meaning::Noise, Meaning::Fatal, Meaning::Done, Meaning::FrameworkDone])
                 || Progress::parse(&row.text, meanings).is_some();
         let is_awaited = message.text.ends_with(':') && message.details < MAX_DETAILS;
-        is_adjacent && !is_independent && (is_awaited || row.text.starts_with([' ', '\t', ':']))
+        // Removing the header of a quoted line also removes its indentation.
+        let is_quoted = self.quotation != Quotation::None && row.line.text.starts_with(' ');
+        is_adjacent && !is_independent && (is_awaited || is_quoted || row.text.starts_with([' ', '\t', ':']))
     }
 
     fn push(&mut self, row: &Row<'_>, meanings: Meanings, part: Part) {
@@ -268,11 +281,20 @@ impl Trace {
         self.messages.push(Message { text: text.to_owned(), details: 0, code });
     }
 
-    fn push_detail(&mut self, text: &str, meanings: Meanings) {
-        self.rows.push(text.to_owned());
-        let is_quotation = Meanings::details(&self.rows[0]).has(Meaning::QuotesOutput);
-        if is_quotation && !meanings.has_any(&[Meaning::Complaint, Meaning::Crash]) {
-            return;
+    fn push_detail(&mut self, row: &Row<'_>, meanings: Meanings) {
+        let text = &row.text;
+        self.rows.push(text.clone());
+        if self.quotation != Quotation::None {
+            let is_error = (row.has_header && row.level == Level::Error) || meanings.has(Meaning::Error);
+            if !is_error && !meanings.has_any(&[Meaning::Complaint, Meaning::Crash]) {
+                return;
+            }
+
+            // An outright error says more than the complaints before it.
+            if is_error && self.quotation == Quotation::WithoutError {
+                self.quotation = Quotation::WithError;
+                self.messages = vec![Message { text: self.rows[0].clone(), details: 0, code: None }];
+            }
         }
 
         if let Some(message) = self.messages.last_mut()
