@@ -8,12 +8,15 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, Timestamp, events};
 
 use super::{RECENT, Tenant};
+use crate::schedule::Standing;
 use crate::writer::Entry;
 
 /// A review reads the events of a week, so it serves the failures of this many passes.
 const PASSES_PER_REVIEW: u32 = 12;
 /// The pause after a review is at least this many times as long as the review.
 const MIN_PAUSE_FACTOR: u32 = 100;
+/// For how many passes a review waits for runs that have no event yet.
+const MAX_POSTPONEMENTS: u32 = 30;
 const MAX_CANDIDATES: usize = 20_000;
 
 /// The nodes that await a review. A restart forgets them, so that they wait for their next failure.
@@ -21,6 +24,7 @@ const MAX_CANDIDATES: usize = 20_000;
 pub(super) struct NodeReview {
     candidates: BTreeSet<String>,
     not_before: Timestamp,
+    postponements: u32,
 }
 
 impl NodeReview {
@@ -42,6 +46,14 @@ impl NodeReview {
 
 impl Tenant {
     pub(super) async fn review_nodes(&mut self) -> Result<()> {
+        // Amid a burst of runs, a node would be cleared on a part of the evidence.
+        let has_new_runs = self.watched.values().any(|watch| watch.schedule.standing == Standing::New);
+        if has_new_runs && self.nodes.postponements < MAX_POSTPONEMENTS {
+            self.nodes.postponements += 1;
+            return Ok(());
+        }
+        self.nodes.postponements = 0;
+
         let started = self.now();
         let due = NodeEvent::due(&self.analyzer()?, &self.nodes.candidates, started).await;
         let now = self.now();

@@ -36,9 +36,13 @@ impl Server {
     /// Pushes 100 steps of `job`, a second apart, and then the `last` lines at `end`.
     fn push_job(&self, job: &str, end: i64, last: &[&str]) {
         let labels = json!({ "job": "slurm", "job_id": job });
-        let steps = (1..=100).map(|step| format!("step={step} loss=0.5"));
-        self.push_lines(&labels, end - 100 * SECOND, SECOND, steps);
-        self.push_lines(&labels, end, 1, last);
+        let steps = (1..=100).map(|step| (end - (101 - step) * SECOND, format!("step={step} loss=0.5")));
+        let last = (end..).zip(last.iter().map(ToString::to_string));
+        let values: Vec<_> = steps.chain(last).map(|(time, line)| [time.to_string(), line]).collect();
+
+        // Between two pushes, the monitor could record that the job has stopped.
+        let body = json!({ "streams": [{ "stream": labels, "values": values }] }).to_string();
+        assert_eq!(self.post("/loki/api/v1/push", "application/json", &body).0, 204);
     }
 
     fn push_facts(&self, job: &str, state: &str, start: i64, end: Option<i64>) {
@@ -149,13 +153,15 @@ fn another_failure_under_the_same_id_is_a_new_end() {
     server.wait_for_events("7", &["started running", "ended failed", "ended failed"]);
 }
 
-/// Starts a server with the bundled rules on runs, which notifies the returned webhook.
-fn start_with_bundled_rules() -> (tempfile::TempDir, Server, Webhook) {
+/// Starts a server with one of the bundled rules on runs, which notifies the returned webhook. After the messages of
+/// other rules, the channel would pause for a minute.
+fn start_with_bundled_rule(alert: &str) -> (tempfile::TempDir, Server, Webhook) {
     let webhook = Webhook::start();
     let (dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
     let file: Value =
         skald_config::yaml::from_str(include_str!("../../../../deploy/rules/runs.yaml")).unwrap();
     let mut group = file["groups"][0].clone();
+    group["rules"].as_array_mut().unwrap().retain(|rule| rule["alert"] == alert);
     group["interval"] = "200ms".into();
     group["query_offset"] = "1ms".into();
     assert_eq!(server.post("/loki/api/v1/rules/runs", "application/yaml", &group.to_string()).0, 202);
@@ -164,7 +170,7 @@ fn start_with_bundled_rules() -> (tempfile::TempDir, Server, Webhook) {
 
 #[test]
 fn a_failure_is_sent_with_its_owner_cause_and_page() {
-    let (_dir, server, webhook) = start_with_bundled_rules();
+    let (_dir, server, webhook) = start_with_bundled_rule("RunFailed");
     let end = now() - MINUTE;
     server.push_facts("7", "FAILED", end - 10 * MINUTE, Some(end));
     server.push_job("7", end, &CRASH);
@@ -189,7 +195,7 @@ fn a_failure_is_sent_with_its_owner_cause_and_page() {
 
 #[test]
 fn a_node_that_fails_the_jobs_of_many_is_reported() {
-    let (_dir, server, webhook) = start_with_bundled_rules();
+    let (_dir, server, webhook) = start_with_bundled_rule("NodeSuspect");
     let end = now() - 2 * MINUTE;
     let mut streams = Vec::new();
     for job in 0..48 {

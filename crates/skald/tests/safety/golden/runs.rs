@@ -38,7 +38,7 @@ fn reads_events() {
         let [started, ended] = events.try_into().unwrap();
 
         assert_eq!([started.kind, ended.kind], [EventKind::Started, EventKind::Ended]);
-        assert_eq!(ended.locator.key.run, "7");
+        assert_eq!(ended.locator.key.run, "/7");
         assert_contains(&ended.to_line(), &[r#""status":"failed""#, r#""category":"code""#, LINES[3]]);
     }
 }
