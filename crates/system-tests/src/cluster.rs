@@ -135,6 +135,15 @@ struct Faults {
     disks: bool,
 }
 
+/// How the workload removes entries.
+#[derive(Clone, Copy)]
+struct Pace {
+    /// How long entries keep expiring.
+    expiry: Duration,
+    /// The longest time between two delete requests.
+    max_delete_pause: Duration,
+}
+
 /// State shared by all test threads.
 pub(crate) struct Shared {
     /// Clients for the gateways, which serve both pushes and queries.
@@ -190,7 +199,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     }
 
     let duration = Duration::from_secs(args.seconds);
-    run_scenario(&binary, &args.options, &args.faults, duration, |members, shared| {
+    let pace = Pace { expiry: duration, max_delete_pause: Duration::from_millis(1500) };
+    run_scenario(&binary, &args.options, &args.faults, pace, |members, shared| {
         if args.calm {
             thread::sleep(duration);
             return Ok(());
@@ -199,13 +209,13 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     })
 }
 
-/// Starts a cluster, runs `scenario` under the workload, and verifies what is stored. Entries keep expiring for
-/// `expiry`. Returns `true` if there are no findings.
+/// Starts a cluster, runs `scenario` under the workload, and verifies what is stored. Returns `true` if there
+/// are no findings.
 fn run_scenario(
     binary: &Path,
     options: &Options,
     faults: &Faults,
-    expiry: Duration,
+    pace: Pace,
     scenario: impl FnOnce(&mut Members, &Shared) -> Result<()>,
 ) -> Result<bool> {
     let seed = options.seed.unwrap_or_else(clock::seed);
@@ -244,12 +254,12 @@ fn run_scenario(
         start: now,
         pushers: (0..options.pushers).map(|_| PusherProgress::default()).collect(),
         delete_rounds: DeleteRounds::default(),
-        expiring: ExpiringEntries::new(now, expiry),
+        expiring: ExpiringEntries::new(now, pace.expiry),
         queries_succeeded: AtomicU64::new(0),
         failures: Mutex::default(),
         findings: Mutex::default(),
     };
-    if let Err(error) = run_workload(&shared, || scenario(&mut members, &shared)) {
+    if let Err(error) = run_workload(&shared, pace, || scenario(&mut members, &shared)) {
         shared.add_finding(format!("{error:#}"));
     } else if let Err(error) = finish(&mut members, &archive, &shared, options) {
         shared.add_finding(format!("final verification failed: {error:#}"));
@@ -269,12 +279,12 @@ fn run_scenario(
 }
 
 /// Runs the client threads until `scenario` returns.
-fn run_workload(shared: &Shared, scenario: impl FnOnce() -> Result<()>) -> Result<()> {
+fn run_workload(shared: &Shared, pace: Pace, scenario: impl FnOnce() -> Result<()>) -> Result<()> {
     thread::scope(|scope| {
         for index in 0..shared.pushers.len() {
             scope.spawn(move || pusher::run(shared, index));
         }
-        scope.spawn(move || deleter::run(shared));
+        scope.spawn(move || deleter::run(shared, pace.max_delete_pause));
         scope.spawn(move || expirer::run(shared));
         for index in 0..2 {
             scope.spawn(move || checker::run(shared, index));

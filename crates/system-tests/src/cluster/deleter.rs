@@ -77,7 +77,7 @@ impl DeleteRounds {
 }
 
 /// Runs rounds until the test ends.
-pub(super) fn run(shared: &Shared) {
+pub(super) fn run(shared: &Shared, max_pause: Duration) {
     let mut random = Random::new(shared.seed, 0xde1e7e);
     let mut round = 0;
     while !shared.is_stopped() {
@@ -85,7 +85,7 @@ pub(super) fn run(shared: &Shared) {
             return shared.add_finding(format!("delete round {round}: {error:#}"));
         }
         round += 1;
-        sleep(random.millis(100..1500));
+        sleep(random.millis(100..max_pause.as_millis() as u64));
     }
 }
 

@@ -20,12 +20,16 @@ use skald_harness::workspace;
 
 use self::alerts::Alerts;
 use super::pusher::PusherProgress;
-use super::{Faults, Options, Shared, checker, expirer};
+use super::{Faults, Options, Pace, Shared, checker, expirer};
 
 /// How long the cluster may take to reach a state.
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// How long entries keep expiring, which is about the duration of both rollouts.
-const EXPIRY: Duration = Duration::from_secs(90);
+const PACE: Pace = Pace {
+    // About the duration of both rollouts.
+    expiry: Duration::from_secs(90),
+    // The ingesters of 0.1.0 compile all requests for each query, and are overloaded by a few hundred.
+    max_delete_pause: Duration::from_secs(20),
+};
 
 /// Options of `upgrade`.
 #[derive(clap::Args)]
@@ -51,7 +55,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 
     standalone::run(&previous, &next).context("one process")?;
 
-    super::run_scenario(&previous, &args.options, &Faults::default(), EXPIRY, |members, shared| {
+    super::run_scenario(&previous, &args.options, &Faults::default(), PACE, |members, shared| {
         let alerts = Alerts::create(shared.gateways.clone())?;
         objects::push_logs(&shared.gateways[0])?;
         await_compaction(members, shared)?;
