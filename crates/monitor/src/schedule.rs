@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use skald_analysis::runs::watch::{Locator, Reach, Sighting};
+use skald_analysis::runs::watch::{Locator, Reach, RunKey, Sighting};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 
@@ -16,6 +16,8 @@ const MIN_SILENCE: Duration = Duration::from_secs(15);
 const LONG_SILENCE: Duration = Duration::from_mins(5);
 /// A silence is unusual if it is this many times as long as the run's recent gaps.
 const GAP_FACTOR: u32 = 2;
+/// The number of routine examinations in a pass.
+const ROUTINE_EXAMINATIONS: usize = 10;
 /// The time between two routine examinations.
 const ROUTINE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long news waits after one examination in vain. The time doubles with each further one.
@@ -39,6 +41,15 @@ pub(crate) enum Priority {
 pub(crate) struct Due {
     pub(crate) priority: Priority,
     pub(crate) reach: Reach,
+}
+
+/// A run that awaits an examination.
+pub(crate) struct DueRun {
+    pub(crate) key: RunKey,
+    pub(crate) due: Due,
+    pub(crate) examined_at: Timestamp,
+    /// See [`Sighting::is_named_in_lines`].
+    pub(crate) is_named_in_lines: bool,
 }
 
 /// What the last examination found.
@@ -80,6 +91,17 @@ struct Marks {
 
 impl Marks {
     const NONE: Self = Self { output: Timestamp::MIN, error: Timestamp::MIN, fact_change: Timestamp::MIN };
+}
+
+/// Returns the `runs` that a pass examines as long as it has time, in order.
+pub(crate) fn plan_pass(mut runs: Vec<DueRun>) -> Vec<DueRun> {
+    runs.sort_by_key(|run| (run.due.priority, run.examined_at));
+    let urgent = runs.partition_point(|run| run.due.priority == Priority::Urgent);
+    runs.truncate(urgent + ROUTINE_EXAMINATIONS);
+
+    // Many quiet processes of a service can name more IDs than there is time for, without any of them being crowded.
+    runs.sort_by_key(|run| run.is_named_in_lines);
+    runs
 }
 
 impl Schedule {
@@ -212,6 +234,24 @@ mod tests {
 
     const START: Timestamp = 100 * DAY;
     const PASS_SECONDS: usize = 10;
+
+    #[test]
+    fn jobs_do_not_wait_for_ids_in_lines() {
+        let run = |name: &str, priority, examined_at| DueRun {
+            key: RunKey { run: name.to_owned(), ..RunKey::default() },
+            due: Due { priority, reach: Reach::Whole },
+            examined_at,
+            is_named_in_lines: name == "request",
+        };
+        let planned = plan_pass(vec![
+            run("request", Priority::Urgent, Timestamp::MIN),
+            run("quiet job", Priority::Routine, START),
+            run("failed job", Priority::Urgent, START),
+        ]);
+
+        let names: Vec<_> = planned.iter().map(|run| &run.key.run).collect();
+        assert_eq!(names, ["failed job", "quiet job", "request"]);
+    }
 
     /// Returns the seconds of the urgent examinations of an open run that logs at the seconds for which `logs` is true.
     fn urgent_seconds(seconds: i64, logs: impl Fn(i64) -> bool, is_error: impl Fn(i64) -> bool) -> Vec<i64> {

@@ -23,7 +23,7 @@ use self::sweep::Sweep;
 use crate::backlog::Backlog;
 use crate::context::Context;
 use crate::crowds::Crowds;
-use crate::schedule::{Priority, Schedule, Standing};
+use crate::schedule::{DueRun, Schedule, Standing, plan_pass};
 use crate::writer::{self, Entry};
 
 /// Logs of this long ago are examined at once, and older ones go to the backlog.
@@ -34,13 +34,13 @@ const SIGHTING_LENGTH: Duration = Duration::from_mins(3);
 const HISTORY: Duration = Duration::from_hours(31 * 24);
 /// How far back the events that a delete request has erased are written again.
 const MAX_HISTORY: Duration = Duration::from_hours(400 * 24);
-/// The number of routine examinations in a pass.
-const ROUTINE_EXAMINATIONS: usize = 10;
 /// How often the progress of a tenant with new logs is stored, and an idle tenant is checked for delete requests.
 const UPKEEP_INTERVAL: Duration = Duration::from_mins(5);
 /// A delete request takes effect within this time of its creation.
 const MAX_DELETE_DELAY: Duration = Duration::from_secs(5);
 const MAX_WATCHED_RUNS: usize = 10_000;
+/// IDs in lines need not be those of runs, so they must leave room for the jobs of a scheduler.
+const MAX_RUNS_WITH_NAMED: usize = 8_000;
 /// Files of services must not take the place of runs.
 const MAX_RUNS_WITH_DOUBTFUL: usize = 2_000;
 
@@ -307,10 +307,10 @@ impl Tenant {
                     continue;
                 }
                 let standing = if sighting.is_doubtful { Standing::Doubtful } else { Standing::New };
-                self.watch(Schedule::new(sighting.locator.clone(), standing, now));
-            }
-
-            if let Some(watch) = self.watched.get_mut(key) {
+                let mut watch = Watch::new(Schedule::new(sighting.locator.clone(), standing, now));
+                watch.add_sighting(&sighting, now);
+                self.keep(watch);
+            } else if let Some(watch) = self.watched.get_mut(key) {
                 watch.add_sighting(&sighting, now);
             }
         }
@@ -324,7 +324,8 @@ impl Tenant {
     }
 
     fn keep(&mut self, mut watch: Watch) {
-        if self.watched.len() < MAX_WATCHED_RUNS && watch.reserve(&self.context) {
+        let max_runs = if watch.naming_service.is_some() { MAX_RUNS_WITH_NAMED } else { MAX_WATCHED_RUNS };
+        if self.watched.len() < max_runs && watch.reserve(&self.context) {
             self.watched.insert(watch.schedule.locator.key.clone(), watch);
             return;
         }
@@ -338,13 +339,15 @@ impl Tenant {
         let now = self.now();
         let mut due = Vec::new();
         for (key, watch) in &self.watched {
-            due.extend(watch.schedule.due(now).map(|due| (due, watch.schedule.examined_at, key.clone())));
+            due.extend(watch.schedule.due(now).map(|due| DueRun {
+                key: key.clone(),
+                due,
+                examined_at: watch.schedule.examined_at,
+                is_named_in_lines: watch.naming_service.is_some(),
+            }));
         }
-        due.sort_by_key(|(due, examined_at, _)| (due.priority, *examined_at));
-        let urgent = due.partition_point(|(due, ..)| due.priority == Priority::Urgent);
-        due.truncate(urgent + ROUTINE_EXAMINATIONS);
 
-        for (due, _, key) in due {
+        for DueRun { key, due, .. } in plan_pass(due) {
             self.check_watched(&key, due.reach).await?;
             if Instant::now() >= deadline {
                 break;
