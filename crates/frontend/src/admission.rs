@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use skald_cluster::View;
 use skald_logql::ast::{Expr, Stage};
+use skald_logql::syntax::try_for_each_selector;
 use skald_logql::units::format_bytes;
 use skald_model::limits::{BlockedQuery, Enforcement};
 use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId, TimeRange};
 use skald_regex::{Mode, Regex};
-use skald_removal::RemovalRules;
+use skald_removal::{RemovalRules, matches_logs};
 use skald_rpc::frontend::MONITOR_TAGS;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::table::TableView;
@@ -24,15 +25,21 @@ impl Frontend {
     /// happen to have, so it cannot name those that are required of clients.
     pub(crate) fn query_limits(&self, tenant: &TenantId, tags: &str) -> Arc<Limits> {
         let limits = self.limits.for_query(tenant);
-        if tags != MONITOR_TAGS {
-            return limits;
-        }
-        Arc::new(Limits { required_labels: Vec::new(), minimum_labels_number: 0, ..Limits::clone(&limits) })
+        if tags == MONITOR_TAGS { Arc::new(without_required_labels(&limits)) } else { limits }
     }
 
     /// Checks the limits that depend only on the query text: blocked queries, matchers and ranges.
     pub(crate) fn admit(&self, tenant: &TenantId, text: &str, expr: &Expr, limits: &Limits) -> Result<()> {
-        skald_logql::limits::check(expr, limits)?;
+        // Required labels prevent scans of all logs. The list of runs and the bundled rules read all events.
+        let only_events = try_for_each_selector(expr, &mut |selector| {
+            if matches_logs(selector) { Err(()) } else { Ok(()) }
+        });
+        if only_events.is_err() {
+            skald_logql::limits::check(expr, limits)?;
+        } else {
+            skald_logql::limits::check(expr, &without_required_labels(limits))?;
+        }
+
         if is_blocked(text, expr, &limits.blocked_queries) {
             self.metrics.blocked_queries.with_label_values(&[tenant.as_str()]).inc();
             return Err(skald_logql::limits::refusal(
@@ -77,6 +84,10 @@ impl Frontend {
             metadata::find_streams_at(self, &task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
         limits.check_selection(total_bytes(&found.in_memory) + total_bytes(found.table_streams()))
     }
+}
+
+fn without_required_labels(limits: &Limits) -> Limits {
+    Limits { required_labels: Vec::new(), minimum_labels_number: 0, ..limits.clone() }
 }
 
 /// Returns the total size of the lines in `streams`.

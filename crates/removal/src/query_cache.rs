@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn companion_of_plain_request_needs_no_regex_budget() {
-        let request = r#"{"id": "a", "query": "{app=\"a\", zone=\"\"} |= \"x\"", "start": 0, "end": 1, "created": 1, "generation": 1}"#;
+        let request = r#"{"id": "a", "query": "{app=\"a\", zone=\"\", __event__=\"\"} |= \"x\"", "start": 0, "end": 1, "created": 1, "generation": 1}"#;
         let request: crate::DeleteRequest = serde_json::from_str(request).unwrap();
         let companion = CompiledQuery::compile(&request.companion().unwrap().query).unwrap();
         assert_eq!(companion.regex_bytes, 0);

@@ -152,14 +152,14 @@ impl DeleteRequest {
         self.id.ends_with(COMPANION_SUFFIX)
     }
 
-    /// Returns the companion of the request, or `None` if the request is invalid or selects events itself.
+    /// Returns the companion of the request, or `None` if the request is invalid or selects only events.
     ///
     /// An event does not have the whole lines that it quotes, so the request's filters cannot be evaluated on it. The companion
     /// therefore erases the events of every run that overlaps the request in labels and time, and the monitor writes them again
     /// from what remains. A filter spares the events without a cause, which quote nothing.
     pub(crate) fn companion(&self) -> Option<Self> {
         let Ok(Expr::Log(log)) = skald_logql::parse(&self.query) else { return None };
-        if log.selector.names_events() {
+        if !matches_logs(&log.selector) {
             return None;
         }
 
@@ -183,6 +183,11 @@ impl DeleteRequest {
     }
 }
 
+/// Returns `false` if `selector` can match only streams of events.
+pub fn matches_logs(selector: &Selector) -> bool {
+    selector.matchers.iter().all(|matcher| &*matcher.name != events::LABEL || matcher.matches_empty())
+}
+
 /// Returns a log query for the events of the runs that may have a stream which `selector` matches.
 ///
 /// It has a regular expression only where `selector` has one. Otherwise a few hundred plain requests would exhaust the
@@ -194,8 +199,10 @@ fn select_events(selector: &Selector) -> String {
 
     for matcher in selector.matchers.iter().filter(|matcher| !events::is_reserved(&matcher.name)) {
         let filter = either_filter(&matcher.name, [&matcher.value, events::MIXED]);
-        // Not every name of a label can stand in a filter.
-        if matcher.op != MatchOp::Equal || skald_logql::parse(&format!("{selector}{filter}")).is_err() {
+        // Not every name of a label can stand in a filter, and `__error__` means something else there.
+        let is_plain_name =
+            !matcher.name.starts_with("__") && skald_logql::parse(&format!("{selector}{filter}")).is_ok();
+        if matcher.op != MatchOp::Equal || !is_plain_name {
             matchers.extend(events::may_derive_from(&Selector::new(vec![matcher.clone()])));
             continue;
         }

@@ -237,6 +237,9 @@ fn runs_have_events_if_queries_must_name_labels() {
     let (_dir, server) = Server::start_temp(&[FAST, limits[0], limits[1]]);
     server.push_job("7", now() - MINUTE, &CRASH);
     server.wait_for_events("7", &["started running", "ended failed"]);
+
+    let listed = server.get_json(&url("/api/v1/runs", &[("query", r#"{job="slurm", job_id=~".+"}"#)]));
+    assert_eq!(listed["runs"][0]["status"], "failed", "{listed}");
 }
 
 #[test]
