@@ -91,13 +91,16 @@ class Site:
         self.start_collector()
         self.start_prometheus()
 
-        assert request(f"{self.skald.url}/insert/lines?labels=%7Bjob%3D%22app%22%7D", "job failed").status == 204
-        assert request(f"{self.skald.url}/flush", "").status == 204
+        self.flush_failure()
         assert request(f"{self.skald.url}/loki/api/v1/rules/test", json.dumps(RULES)).status == 202
         sync = [self.binary, "rules", "sync", "--keep-others", DEPLOY / "rules/optional/heartbeat.yaml", "--addr", self.skald.url]
         subprocess.run(sync, check=True, capture_output=True)
         self.wait("the alerts on logs", lambda: LOG_ALERTS <= self.delivered(), 4)
         self.began = time.monotonic()
+
+    def flush_failure(self):
+        assert request(f"{self.skald.url}/insert/lines?labels=%7Bjob%3D%22app%22%7D", "job failed").status == 204
+        assert request(f"{self.skald.url}/flush", "").status == 204
 
     def start_alertmanager(self):
         def receive(_request, body):
@@ -254,10 +257,12 @@ def bucket_read_only(site):
 def no_querier(site):
     site.start({"skald": "distributor,ingester,query-frontend,ruler,compactor", "other": "querier"})
     with site.without("other"):
+        # The rules have cached their results for the old blocks, and need a querier only for a new one.
+        site.flush_failure()
         site.expect("SkaldRoleMissing", 5)
         site.expect_stalled_alerting("querier")
         site.expect("SkaldRulesFail", 15)
-    site.expect_recovery({"SkaldRoleMissing", "SkaldAlertingStalled", "SkaldRulesFail"})
+    site.expect_recovery({"SkaldRoleMissing", "SkaldAlertingStalled", "SkaldRulesFail", "SkaldRunMonitorFailing"})
 
 
 def no_compactor(site):
