@@ -1,11 +1,12 @@
 """Runs one process for many days on a fast clock, and checks that its memory levels off.
 
-Every timer keeps its default, so that the days have their usual flushes, merges, day indexes, checkpoints, vacuums and expiries. Pods
-come and go, a job starts every minute, the shipped rules notify a webhook, a dashboard refreshes, and lines are deleted each day.
+Apart from deadlines and the intervals of rules, every timer keeps its default, so that the days have their usual flushes, merges, day
+indexes, checkpoints, vacuums and expiries. Pods come and go, a job starts every minute, the shipped rules notify a webhook, a dashboard
+refreshes, and lines are deleted each day.
 
 The run fails if a query fails, a failed job is not reported, or memory still grows once the table has reached its retention.
 """
-import concurrent.futures, pathlib, random, statistics, subprocess, tempfile, time
+import collections, concurrent.futures, pathlib, random, re, statistics, subprocess, tempfile, time
 
 import soak
 from growth import ALL, histogram, lines
@@ -19,13 +20,18 @@ RETENTION_DAYS = 2
 PODS = range(80)
 # Enough for a flush in every epoch.
 ROWS_PER_MINUTE = 12
+# At their own intervals, the rules would take two slow cores.
+RULE_SLOWDOWN = 8
 # The work is no faster than usual, so these would expire.
 TIMEOUTS = ["limits_config.query_timeout", "server.http_server_read_timeout", "server.http_server_idle_timeout", "querier.query_memory_wait",
             "distributor.inflight_wait", "ingester.memory_wait", "ingester_client.remote_timeout", "ingester_client.query_timeout",
             "frontend.ingester_timeout", "ruler.notification_timeout"]
 SETTINGS = {"compactor.retention_enabled": True, "limits_config.retention_period": f"{RETENTION_DAYS}d",
+            "ruler.evaluation_interval": f"{RULE_SLOWDOWN}m",
+            # A commit may take 7 seconds of real time, and a rewrite 30.
+            "table.commit_timeout": "30m", "compactor.retention_delete_delay": "8h",
             # Small caches are full early, so that they do not hide a leak.
-            "common.memory_limit": "512MB", **dict.fromkeys(TIMEOUTS, "30m")}
+            "common.memory_limit": "512MB", **dict.fromkeys(TIMEOUTS, "6h")}
 # How far the memory of the last third of the days may exceed that of the middle third.
 MAX_GROWTH = 1.05
 # The real time that the last notifications may take.
@@ -61,7 +67,8 @@ def push(server, jobs, day):
     r = random.Random(day)
     delay = 0
     for at in server.every(MINUTE, day, day + DAY):
-        server.push(lines.push(r, PODS, at - MINUTE, MINUTE, ROWS_PER_MINUTE))
+        # At this low rate, the ID in each request would count as a run: thousands a day, which no fast clock leaves time for.
+        server.push(lines.push(r, PODS, at - MINUTE, MINUTE, ROWS_PER_MINUTE).replace(b"experiment_id", b"variant"))
         server.push(jobs.push((at - MINUTE) // S, at // S))
         delay = max(delay, server.now() - at)
     return delay
@@ -105,6 +112,7 @@ def run_day(server, jobs, day, directory):
         "series of metrics": len(metrics),
         "threads": len(list(pathlib.Path(f"/proc/{server.process.pid}/task").iterdir())),
         "open files": len(list(pathlib.Path(f"/proc/{server.process.pid}/fd").iterdir())),
+        "watched runs": soak.sum_metric([server], "skald_run_monitor_runs"),
         "commits so far": max(commits),
         "objects": sum(path.is_file() for path in directory.rglob("*")),
         "CPU seconds": server.cpu() - cpu,
@@ -115,14 +123,15 @@ def run_day(server, jobs, day, directory):
 def add_arguments(p):
     p.add_argument("--days", type=int, default=12, help="at least 9")
     p.add_argument("--speed", type=int, default=240, help="at 240, a day takes six minutes")
+    p.add_argument("--job-minutes", type=int, default=1, help="the time between two jobs; raise it if the watched runs pile up")
 
 
 def run(o):
     if o.days < 9:
         raise SystemExit("--days must be at least 9, because the table grows during the first three")
-    jobs = Jobs()
+    jobs = Jobs(o.job_minutes * 60)
     with tempfile.TemporaryDirectory() as name, FastServer(o, pathlib.Path(name), SETTINGS | jobs.settings()) as server:
-        soak.install_rules(server)
+        soak.install_rules(server, RULE_SLOWDOWN)
         start = server.now() // MINUTE * MINUTE
         days = {}
         for day in range(o.days):
@@ -130,6 +139,8 @@ def run(o):
             print_table("Day", days)
         time.sleep(REPORT_SECONDS)
         failures = jobs.check(server, (start + o.days * DAY) // S)
+        warnings = collections.Counter(re.findall(r'msg="([^"]*)"', server.log.read_text()))
+        print_table("Warning or error", {"times": dict(warnings.most_common())})
 
     third = o.days // 3
     memory = [day[RSS] for day in days.values()]

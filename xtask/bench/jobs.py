@@ -4,7 +4,6 @@ import http.server, json, re, threading
 import runs
 from rig import S
 
-START_INTERVAL = 60
 DURATION = 600
 # The seconds within which a failure must be reported.
 REPORT_TIME = 180
@@ -24,9 +23,10 @@ class Webhook(http.server.BaseHTTPRequestHandler):
 
 
 class Jobs:
-    """Job N starts at N * START_INTERVAL, in Unix seconds. One in seven fails."""
+    """Job N starts at N * `interval`, in Unix seconds. One in seven fails."""
 
-    def __init__(self):
+    def __init__(self, interval=60):
+        self.interval = interval
         self.failure_times = {}
         self.webhook = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Webhook)
         self.webhook.reported = set()
@@ -37,11 +37,11 @@ class Jobs:
 
     def push(self, start, end):
         """Returns a push with all that the jobs log from `start` until `end`, in Unix seconds."""
-        active = range((start - DURATION) // START_INTERVAL, end // START_INTERVAL + 1)
+        active = range((start - DURATION) // self.interval, end // self.interval + 1)
         return runs.encode([stream for job in active for stream in self.streams(job, range(start, end))])
 
     def streams(self, job, seconds):
-        start = job * START_INTERVAL
+        start = job * self.interval
         end = start + DURATION
         labels = {"job": "slurm", "job_id": str(job)}
 

@@ -7,7 +7,7 @@ the run includes final merges and day indexes. Each minute takes 350 MB in TMPDI
 The run fails if a line is lost or counted twice, a query or rule fails, a failed job is not reported, pushes fall behind, memory grows,
 or a slice still awaits its final merge when the next one ends.
 """
-import collections, concurrent.futures, json, pathlib, random, statistics, time
+import collections, concurrent.futures, json, pathlib, random, re, statistics, time
 
 import growth
 from growth import ALL, histogram, lines, total
@@ -45,12 +45,14 @@ def substitute(text):
     return text
 
 
-def install_rules(member):
+def install_rules(member, slowdown=1):
+    """Installs the shipped rules, with `slowdown` times their intervals."""
     groups = [FIRING_RULE]
     for path in sorted(DEPLOY.glob("rules/*.yaml")):
         # The API takes one group, which is the only item of the file's list.
         groups.append("  " + substitute(path.read_text()).partition("groups:\n- ")[2])
     for group in groups:
+        group = re.sub(r"(?<= interval: )\d+", lambda number: str(int(number[0]) * slowdown), group)
         member.push(group.encode(), path="/loki/api/v1/rules/soak", content_type="application/yaml")
 
 
