@@ -368,6 +368,17 @@ fn needs_split(block: &BlockEntry, day: &[Arc<BlockEntry>]) -> bool {
     })
 }
 
+/// Splits `sorted_runs` wherever a block begins after the previous one has ended, for a merge to read.
+///
+/// A rewrite starts over with the first stream in each slice. Once slices are coalesced, its blocks share a slice without
+/// being in stream order. Planning still counts them as one, or the output of a merge could be merged again forever.
+pub(crate) fn split_at_time_gaps(sorted_runs: &[SortedRun]) -> Vec<SortedRun> {
+    let pieces = sorted_runs.iter().flat_map(|sorted_run| {
+        sorted_run.chunk_by(|previous, next| previous.summary.max_ts >= next.summary.min_ts)
+    });
+    pieces.map(<[_]>::to_vec).collect()
+}
+
 /// Groups compacted blocks by slice and sorted run.
 fn group_into_sorted_runs(blocks: Vec<&Arc<BlockEntry>>, slice_nanos: i64) -> BTreeMap<i64, CompactedSlice> {
     let mut sorted_runs: BTreeMap<SortedRunKey<'_>, SortedRun> = BTreeMap::new();

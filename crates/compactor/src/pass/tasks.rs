@@ -250,7 +250,7 @@ impl Compactor {
                 kind: RewriteKind::Merge(job.reason),
                 options: self.merge_options(&job),
                 removes_entries: due.affects(&job),
-                sorted_runs: job.sorted_runs,
+                sorted_runs: crate::plan::split_at_time_gaps(&job.sorted_runs),
             })));
         }
         tasks

@@ -160,6 +160,17 @@ fn converges_to_one_run_per_slice_in_two_rewrites() {
 }
 
 #[test]
+fn merge_reads_blocks_of_former_slices_as_separate_runs() {
+    let mut table = SimulatedTable::new(settings());
+    for times in [(0, 9), (2, 8), (10, 19)] {
+        table.add(BlockContents::new(), BlockOrigin::default(), times);
+    }
+
+    let lengths: Vec<_> = split_at_time_gaps(&[table.blocks]).iter().map(Vec::len).collect();
+    assert_eq!(lengths, [2, 1]);
+}
+
+#[test]
 fn coalesces_small_slices() {
     // Each case is a minimum slice size and the expected number of blocks. The day has 14 MB, and its slices
     // can last 4, 8 or 24 hours, which gives 6, 3 or 1 blocks.
