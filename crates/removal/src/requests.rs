@@ -201,7 +201,7 @@ fn select_events(selector: &Selector) -> String {
         let filter = either_filter(&matcher.name, [&matcher.value, events::MIXED]);
         // Not every name of a label can stand in a filter, and `__error__` means something else there.
         let is_plain_name =
-            !matcher.name.starts_with("__") && skald_logql::parse(&format!("{selector}{filter}")).is_ok();
+            !matcher.name.starts_with("__") && skald_logql::parse(&format!(r#"{{a="b"}}{filter}"#)).is_ok();
         if matcher.op != MatchOp::Equal || !is_plain_name {
             matchers.extend(events::may_derive_from(&Selector::new(vec![matcher.clone()])));
             continue;
