@@ -20,7 +20,7 @@ RETENTION_DAYS = 2
 PODS = range(80)
 # Enough for a flush in every epoch.
 ROWS_PER_MINUTE = 12
-# At their own intervals, the rules would take two slow cores.
+# At its own interval, a group of rules would have as little as 60 ms of real time.
 RULE_SLOWDOWN = 8
 # The work is no faster than usual, so these would expire.
 TIMEOUTS = ["limits_config.query_timeout", "server.http_server_read_timeout", "server.http_server_idle_timeout", "querier.query_memory_wait",
