@@ -16,7 +16,8 @@ use skald_runtime::memory::MemoryBudget;
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, LogThrottle};
 use skald_storage::table::Catalog;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, MutexGuard, Semaphore};
+use tokio::time::Instant;
 
 use crate::metrics::Metrics;
 
@@ -53,8 +54,7 @@ pub(crate) struct Context {
     pub(crate) metrics: Metrics,
     pub(crate) watch_memory: MemoryBudget,
     pub(crate) passes: Semaphore,
-    /// Lets one tenant at a time examine old logs.
-    pub(crate) sweeps: Semaphore,
+    background: Mutex<()>,
     pool: Arc<WorkPool>,
     throttle: LogThrottle,
 }
@@ -71,10 +71,16 @@ impl Context {
             metrics: Metrics::new(registry)?,
             watch_memory: MemoryBudget::new(WATCH_BUDGET_BYTES),
             passes: Semaphore::new(MAX_PASSES),
-            sweeps: Semaphore::new(1),
+            background: Mutex::default(),
             pool: Arc::new(WorkPool::new(MAX_PASSES)),
             throttle: LogThrottle::default(),
         })
+    }
+
+    /// Lets one tenant at a time read old logs or events, in the order of asking. Returns `None` from `deadline` on.
+    pub(crate) async fn background_turn(&self, deadline: Instant) -> Option<MutexGuard<'_, ()>> {
+        let turn = tokio::time::timeout_at(deadline, self.background.lock()).await.ok();
+        turn.filter(|_| Instant::now() < deadline)
     }
 
     pub(crate) fn view(&self) -> Arc<View> {

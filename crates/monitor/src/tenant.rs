@@ -38,6 +38,8 @@ const MAX_HISTORY: Duration = Duration::from_hours(400 * 24);
 const UPKEEP_INTERVAL: Duration = Duration::from_mins(5);
 /// A delete request takes effect within this time of its creation.
 const MAX_DELETE_DELAY: Duration = Duration::from_secs(5);
+/// The part of each interval that the backlog may take, and that a review of nodes waits for its turn.
+const BACKGROUND_SHARE: f64 = 0.4;
 const MAX_WATCHED_RUNS: usize = 10_000;
 /// IDs in lines need not be those of runs, so they must leave room for the jobs of a scheduler.
 const MAX_RUNS_WITH_NAMED: usize = 8_000;
@@ -119,8 +121,7 @@ impl Tenant {
         let idle = self.now().since(self.passed_at);
         let has_runs = self.progress.is_some();
         let is_busy = !self.watched.is_empty()
-            || !self.backlog.is_empty()
-            || self.sweep.is_some()
+            || self.has_backlog()
             || self.written.is_some()
             || self.nodes.is_due(self.now());
         // A tenant that has never had a run skips every other pass.
@@ -130,31 +131,29 @@ impl Tenant {
 
     pub(crate) async fn pass(&mut self) {
         self.passed_at = self.now();
-        let context = self.context.clone();
-
-        let permit = context.passes.acquire().await;
-        let mut result = self.follow_recent_logs().await;
-        drop(permit);
-        if result.is_ok()
-            && let Ok(_permit) = context.sweeps.try_acquire()
-        {
-            result = self.sweep().await;
-        }
-        if result.is_ok() {
-            result = self.store_progress().await;
-        }
-        if result.is_ok()
-            && self.nodes.is_due(self.now())
-            && let Ok(_permit) = context.sweeps.try_acquire()
-        {
-            result = self.review_nodes().await;
-        }
-
-        if let Err(error) = result
+        if let Err(error) = self.try_pass().await
             && error.kind != Kind::Cancelled
         {
-            context.report(Some(&self.id), "examine runs", &error);
+            self.context.report(Some(&self.id), "examine runs", &error);
         }
+    }
+
+    async fn try_pass(&mut self) -> Result<()> {
+        let context = self.context.clone();
+        let permit = context.passes.acquire().await;
+        self.follow_recent_logs().await?;
+        drop(permit);
+
+        let background_time = context.interval.mul_f64(BACKGROUND_SHARE);
+        self.sweep(Instant::now() + background_time).await?;
+        self.store_progress().await?;
+
+        if self.nodes.is_due(self.now())
+            && let Some(_turn) = context.background_turn(Instant::now() + background_time).await
+        {
+            self.review_nodes().await?;
+        }
+        Ok(())
     }
 
     async fn follow_recent_logs(&mut self) -> Result<()> {

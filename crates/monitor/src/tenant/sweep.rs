@@ -12,9 +12,6 @@ use super::Tenant;
 use super::check::{MAX_EVENT_DELAY, Watch};
 use crate::schedule::{Schedule, Standing};
 
-/// The part of each interval that the backlog may take.
-const TIME_SHARE: f64 = 0.4;
-
 /// A part of the backlog that has been searched for runs.
 pub(super) struct Sweep {
     pub(super) range: TimeRange,
@@ -23,26 +20,34 @@ pub(super) struct Sweep {
 }
 
 impl Tenant {
-    pub(super) async fn sweep(&mut self) -> Result<()> {
-        let deadline = Instant::now() + self.context.interval.mul_f64(TIME_SHARE);
-        while Instant::now() < deadline {
-            if let Some(sighting) = self.sweep.as_ref().and_then(|sweep| sweep.runs.last()) {
-                self.check_old_run(&sighting.clone()).await?;
-                self.sweep.as_mut().and_then(|sweep| sweep.runs.pop());
-                continue;
-            }
+    pub(super) fn has_backlog(&self) -> bool {
+        self.sweep.is_some() || !self.backlog.is_empty()
+    }
 
-            self.sweep = None;
-            let Some(range) = self.backlog.pop_day() else { break };
-            let runs = self.unrecorded_runs(range).await;
-            match self.unless_permanent(runs, "find old runs") {
-                Ok(runs) => self.sweep = Some(Sweep { range, runs: runs.unwrap_or_default() }),
-                Err(error) => {
-                    self.backlog.add(range);
-                    return Err(error);
-                }
-            }
+    /// Works until `deadline`, taking a turn for each step, so that a large backlog does not hold up those of other tenants.
+    pub(super) async fn sweep(&mut self, deadline: Instant) -> Result<()> {
+        let context = self.context.clone();
+        while self.has_backlog()
+            && let Some(_turn) = context.background_turn(deadline).await
+        {
+            self.sweep_step().await?;
         }
+        Ok(())
+    }
+
+    /// Examines one run, or searches one day for runs.
+    async fn sweep_step(&mut self) -> Result<()> {
+        if let Some(sighting) = self.sweep.as_ref().and_then(|sweep| sweep.runs.last()) {
+            self.check_old_run(&sighting.clone()).await?;
+            self.sweep.as_mut().and_then(|sweep| sweep.runs.pop());
+            return Ok(());
+        }
+
+        self.sweep = None;
+        let Some(range) = self.backlog.pop_day() else { return Ok(()) };
+        let runs = self.unrecorded_runs(range).await;
+        let runs = self.unless_permanent(runs, "find old runs").inspect_err(|_| self.backlog.add(range))?;
+        self.sweep = Some(Sweep { range, runs: runs.unwrap_or_default() });
         Ok(())
     }
 
