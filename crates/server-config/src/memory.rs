@@ -29,7 +29,7 @@ const MAX_POOL_BYTES: u64 = 48 * MIB;
 const QUERY_ROLES: &[Role] = &[Role::Querier, Role::QueryFrontend, Role::Ingester];
 
 /// The keys of the budgets, each with the roles that use it.
-const BUDGETS: [(&str, &[Role]); 17] = [
+const BUDGETS: [(&str, &[Role]); 18] = [
     ("server.max_inflight_form_bytes", &Role::ALL),
     ("server.max_inflight_header_bytes", &Role::ALL),
     ("server.max_response_bytes", &Role::ALL),
@@ -42,12 +42,15 @@ const BUDGETS: [(&str, &[Role]); 17] = [
     ("querier.query_memory_budget", QUERY_ROLES),
     ("querier.max_fetch_bytes", &[Role::Querier]),
     ("querier.block_cache_bytes", &[Role::Querier]),
-    ("query_range.results_cache.cache.embedded_cache.max_size_mb", &[Role::Querier]),
+    // A process with both roles has two caches of this size.
+    (RESULTS_CACHE, &[Role::Querier]),
+    (RESULTS_CACHE, &[Role::QueryFrontend]),
     ("chunk_store_config.chunk_cache_config.embedded_cache.max_size_mb", &[Role::Querier]),
     ("frontend.metadata_cache_bytes", &[Role::QueryFrontend]),
     (COMPACTOR_BUDGET, &[Role::Compactor]),
     ("ruler.memory_budget", &[Role::Ruler]),
 ];
+const RESULTS_CACHE: &str = "query_range.results_cache.cache.embedded_cache.max_size_mb";
 const COMPACTOR_BUDGET: &str = "compactor.memory_budget";
 
 /// Pairs of a limit and the budget that contains it. The limit scales with its budget but uses no extra memory.
@@ -222,6 +225,17 @@ mod tests {
         let config = load(Some(1 << 30), &[("INGESTER__MEMORY_BUDGET", "500MB")]).config;
         assert_eq!(budget_bytes(&to_tree(&config), "ingester.memory_budget"), 500 * MIB);
         assert!(config.peak_memory_bytes() <= 1 << 30);
+    }
+
+    #[test]
+    fn counts_each_results_cache() {
+        let peak = |target, size| {
+            let key = "QUERY_RANGE__RESULTS_CACHE__CACHE__EMBEDDED_CACHE__MAX_SIZE_MB";
+            load(None, &[("TARGET", target), (key, size)]).config.peak_memory_bytes()
+        };
+        for (target, caches) in [("querier", 1), ("query-frontend", 1), ("all", 2)] {
+            assert_eq!(peak(target, "11") - peak(target, "10"), caches * MIB, "{target}");
+        }
     }
 
     #[test]
