@@ -31,7 +31,7 @@ pub(crate) use prune::{Prune, Scan};
 pub(crate) use streams::{ListStreams, SumVolumes};
 
 use crate::Frontend;
-use crate::table_cache::{TableKey, TableResult};
+use crate::table_cache::{TableKey, TableResult, hash_key};
 
 /// How long the list of a tenant's indexes is cached. A new index may go unused for this long.
 const MAX_LISTING_AGE: Duration = Duration::from_secs(15);
@@ -357,10 +357,4 @@ impl<O: Operator> Executor<'_, O> {
         }
         Ok(Lookup::Done { result, index, bytes_read })
     }
-}
-
-fn hash_key(key: impl std::hash::Hash) -> Xxh3 {
-    let mut hasher = Xxh3::new();
-    key.hash(&mut hasher);
-    hasher
 }

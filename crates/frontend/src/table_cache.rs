@@ -68,10 +68,15 @@ impl TableKey {
     }
 
     fn from_inputs(tenant: &TenantId, blocks: BlockSet, query: impl Hash) -> Self {
-        let mut hasher = Xxh3::new();
-        (blocks, query).hash(&mut hasher);
-        Self { tenant: tenant.clone(), hash: hasher.digest128() }
+        Self { tenant: tenant.clone(), hash: hash_key((blocks, query)).digest128() }
     }
+}
+
+/// Returns a hasher that has consumed `key`.
+pub(crate) fn hash_key(key: impl Hash) -> Xxh3 {
+    let mut hasher = Xxh3::new();
+    key.hash(&mut hasher);
+    hasher
 }
 
 /// A cached result, computed from blocks only.
