@@ -121,6 +121,30 @@ fn serves_series_for_closed_day_from_day_index() {
     assert_eq!(server.get(&uncached).0, 500, "without the index, the query must read the corrupted blocks");
 }
 
+/// The blocks that one merge wrote for several slices each begin with the first stream.
+#[test]
+fn merges_late_entries_into_coalesced_slices() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = FAST_CONFIG.replace("min_blocks: 2", "min_blocks: 2, close_after: 0s");
+    let limits = "limits_config: {reject_old_samples: false}";
+    let day = (now() / (24 * HOUR) - 3) * 24 * HOUR;
+
+    let without_coalescing = config.replace("close_after: 0s", "close_after: 0s, min_block_bytes: 0");
+    let server = start_with(dir.path(), &without_coalescing, limits);
+    let values = [1, 13].map(|hour| json!([(day + hour * HOUR).to_string(), "x"]));
+    let streams = ["a", "b"].map(|app| json!({ "stream": { "app": app }, "values": values }));
+    let body = json!({ "streams": streams }).to_string();
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+    server.flush();
+    wait_for_table(&server, |table| table["blocks"] == 2 && table["blocks_flushed"] == 0);
+    server.terminate();
+
+    let server = start_with(dir.path(), &config, limits);
+    server.push(&[(day + 20 * HOUR, "late")]);
+    server.flush();
+    wait_for_table(&server, |table| table["blocks"] == 1 && table["rows"] == 5);
+}
+
 #[test]
 fn merges_small_blocks_and_removes_deleted_rows() {
     let dir = tempfile::tempdir().unwrap();
