@@ -6,7 +6,7 @@ refreshes, and lines are deleted each day.
 
 The run fails if a query fails, a failed job is not reported, or memory still grows once the table has reached its retention.
 """
-import collections, concurrent.futures, pathlib, random, re, statistics, subprocess, tempfile, time
+import concurrent.futures, pathlib, random, statistics, subprocess, tempfile, time
 
 import soak
 from growth import ALL, histogram, lines
@@ -139,8 +139,7 @@ def run(o):
             print_table("Day", days)
         time.sleep(REPORT_SECONDS)
         failures = jobs.check(server, (start + o.days * DAY) // S)
-        warnings = collections.Counter(re.findall(r'msg="([^"]*)"', server.log.read_text()))
-        print_table("Warning or error", {"times": dict(warnings.most_common())})
+        soak.print_warnings([server])
 
     third = o.days // 3
     memory = [day[RSS] for day in days.values()]

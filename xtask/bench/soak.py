@@ -76,9 +76,15 @@ def sum_metric(members, name):
     return int(sum(values))
 
 
+def print_warnings(members):
+    messages = collections.Counter(message for member in members for message in re.findall(r'msg="([^"]*)"', member.log.read_text()))
+    print_table("Warning or error", {"times": dict(messages.most_common())})
+
+
 class Soak:
-    def __init__(self, store, month, members, jobs):
+    def __init__(self, store, month, members, jobs, rate):
         self.jobs = jobs
+        self.rate = rate
         self.store = store
         self.month = month
         self.members = members
@@ -96,10 +102,10 @@ class Soak:
         return read_log(self.store.objects[key][0] for key in self.commits() if key not in self.old_commits)[1]
 
     def push(self, node, start):
-        """Sends 1 MB a second for a period, as the agent of one node. Returns the seconds until each push was acknowledged."""
+        """Pushes once a second for a period, as the agent of one node. Returns the seconds until each push was acknowledged."""
         r = random.Random(start + node)
         pods = range(node * lines.PODS // NODES, (node + 1) * lines.PODS // NODES)
-        rows = round(lines.RATE / lines.PODS / lines.LINE_BYTES)
+        rows = round(self.rate / lines.PODS / lines.LINE_BYTES)
         delays = []
         for at in range(start, start + PERIOD_SECONDS * S, S):
             due = at + node * S // NODES
@@ -238,6 +244,7 @@ class Soak:
 
 def add_arguments(p):
     p.add_argument("--minutes", type=int, default=60, help="at least 45")
+    p.add_argument("--rate", type=float, default=lines.RATE / 1e6, metavar="MB/S", help="two slow cores take about half the default")
     growth.add_table_arguments(p)
 
 
@@ -255,12 +262,13 @@ def run(o):
         jobs = Jobs()
         with replicas(o, store, 3, SETTINGS | jobs.settings()) as members:
             install_rules(members[0])
-            soak = Soak(store, month, members, jobs)
+            soak = Soak(store, month, members, jobs, o.rate * 1e6)
             periods = {}
             for second in range(0, o.minutes * 60, PERIOD_SECONDS):
                 periods[(second + PERIOD_SECONDS) // 60] = soak.run_period(soak.start + second * S)
                 print_table("Until minute", periods)
 
+            print_warnings(members)
             soak.check_lines()
             soak.check_rules()
             soak.failures += jobs.check(members[0], int(time.time()))
