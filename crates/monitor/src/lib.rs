@@ -29,6 +29,7 @@
 //! }
 //! ```
 
+mod announced;
 mod arrivals;
 mod backlog;
 mod context;

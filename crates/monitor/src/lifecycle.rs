@@ -15,7 +15,7 @@ const MAX_ABSENCE_AFTER_DIVERGENCE: Duration = Duration::from_mins(5);
 /// Another cause in lines that come later than this is that of another program with the same ID.
 const MAX_SHUTDOWN_TIME: Duration = Duration::from_mins(5);
 /// The events of a run that ended longer ago get the time of its end, so that no rule takes them for news.
-const MAX_NEWS_AGE: Duration = Duration::from_hours(1);
+pub(crate) const MAX_NEWS_AGE: Duration = Duration::from_hours(1);
 
 /// The state of a run, without its details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

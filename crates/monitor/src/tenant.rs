@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use self::check::Watch;
 use self::nodes::NodeReview;
 use self::sweep::Sweep;
+use crate::announced::Announced;
 use crate::backlog::Backlog;
 use crate::context::Context;
 use crate::crowds::Crowds;
@@ -40,6 +41,8 @@ const UPKEEP_INTERVAL: Duration = Duration::from_mins(5);
 const MAX_DELETE_DELAY: Duration = Duration::from_secs(5);
 /// The part of each interval that the backlog may take, and that a review of nodes waits for its turn.
 const BACKGROUND_SHARE: f64 = 0.4;
+/// Rules are taken to have seen an event that has existed for this many passes.
+const PASSES_UNTIL_SEEN: u32 = 12;
 const MAX_WATCHED_RUNS: usize = 10_000;
 /// IDs in lines need not be those of runs, so they must leave room for the jobs of a scheduler.
 const MAX_RUNS_WITH_NAMED: usize = 8_000;
@@ -64,6 +67,7 @@ pub(crate) struct Tenant {
     sweep: Option<Sweep>,
     /// The last events that were written.
     written: Option<Written>,
+    announced: Announced,
     nodes: NodeReview,
     passed_at: Timestamp,
 }
@@ -89,6 +93,7 @@ impl Tenant {
             backlog: Backlog::default(),
             sweep: None,
             written: None,
+            announced: Announced::default(),
             nodes: NodeReview::default(),
             passed_at: Timestamp::MIN,
         }
@@ -168,6 +173,7 @@ impl Tenant {
 
         let now = self.now();
         self.watched.retain(|_, watch| !watch.schedule.is_over(now));
+        self.announced.expire(now);
         Ok(())
     }
 
@@ -239,6 +245,7 @@ impl Tenant {
         let mut resume_from = progress.seen_until.minus(SIGHTING_LENGTH);
         for request in self.new_deletes(&progress).await? {
             progress.deletes_until = progress.deletes_until.max(request.created);
+            self.announced.forget_since(request.created.minus(self.context.interval * PASSES_UNTIL_SEEN));
             resume_from = resume_from.min(request.start.max(now.minus(MAX_HISTORY)));
         }
         self.watch_unfinished_runs(&analyzer, progress.seen_until).await?;

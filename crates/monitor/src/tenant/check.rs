@@ -231,8 +231,9 @@ impl Tenant {
         let range = TimeRange::new(locator.first.max(end.minus(watch::MAX_REACH)), end);
         let stored = RunEvent::latest(analyzer, &locator.key, range).await?;
 
-        let events =
-            lifecycle::new_events(stored.as_ref(), State { run: &examination.run, phase }, locator, now);
+        let noticed_at = self.announced.erased_end(&locator.key, phase, stored.as_ref()).unwrap_or(now);
+        let state = State { run: &examination.run, phase };
+        let events = lifecycle::new_events(stored.as_ref(), state, locator, noticed_at);
         self.write_events(analyzer, examination, &events).await?;
         Ok(events.last().or(stored.as_ref()).map_or(now, |event| event.time))
     }
@@ -292,6 +293,7 @@ impl Tenant {
         result?;
 
         for event in events {
+            self.announced.add(event);
             self.nodes.add(event, self.now());
             self.context.metrics.events.with_label_values(&[event.kind.to_string()]).inc();
         }

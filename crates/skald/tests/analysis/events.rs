@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use skald_model::time::{DAY, MINUTE, SECOND};
 
 use super::url;
-use crate::support::{Server, assert_contains, now, poll_until, skald};
+use crate::support::{Server, assert_contains, now, poll_for, poll_until, skald};
 use crate::webhook::Webhook;
 
 const FAST: &str = "--set=ruler.run_monitor_interval=100ms";
@@ -366,6 +366,26 @@ fn events_are_invisible_to_other_queries_and_cannot_be_pushed() {
     let (status, body) = server.post("/loki/api/v1/push", "application/json", &forged.to_string());
     assert_eq!(status, 400);
     assert_contains(&body, &["__event__"]);
+}
+
+#[test]
+fn a_failure_keeps_its_time_when_a_delete_erases_its_event() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    server.push_job("7", now() - 20 * MINUTE, &CRASH);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+    let time_of_end = |lines: usize| {
+        let query = format!(r#"{{__event__="run"}} | json event, lines | event="ended" | lines={lines}"#);
+        let response = server.get_json(&url("/loki/api/v1/query_range", &[("query", &query)]));
+        response["data"]["result"][0]["values"][0][0].as_str()?.parse::<i64>().ok()
+    };
+    let announced = time_of_end(103).unwrap();
+    // A newer event may not have been seen by any rule.
+    poll_until(|| now() > announced + 2 * SECOND, String::new);
+
+    let start = ((now() - DAY) / SECOND).to_string();
+    let path = url("/loki/api/v1/delete", &[("query", r#"{job="slurm"} |= "step=50 ""#), ("start", &start)]);
+    assert_eq!(server.post(&path, "text/plain", "").0, 204);
+    assert_eq!(poll_for(|| time_of_end(102), || server.log()), announced);
 }
 
 #[test]
