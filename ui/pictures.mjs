@@ -27,6 +27,7 @@ async function visit(name, search, selector) {
 try {
   await visit('nodes', 'tab=runs&sums=node', 'tr:has-text("suspect")')
   await visit('compare', 'tab=compare', '.changed-patterns li:has-text("failed to decode")')
+  await visit('cost', 'tab=cost', 'role=region[name="Patterns and savings"] >> tbody tr')
   await visit('ui', '', '.fields .value')
   await visit('runs', 'tab=runs&from=now-3h&to=now', '.run-status.is-stalled')
 
