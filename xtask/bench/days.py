@@ -11,7 +11,7 @@ import concurrent.futures, pathlib, random, statistics, subprocess, tempfile, ti
 import soak
 from growth import ALL, histogram, lines
 from growth.lines import DAY, S
-from jobs import Jobs
+from jobs import DURATION, Jobs
 from rig import Skald, print_table
 
 MINUTE = 60 * S
@@ -123,7 +123,8 @@ def run_day(server, jobs, day, directory):
 def add_arguments(p):
     p.add_argument("--days", type=int, default=12, help="at least 9")
     p.add_argument("--speed", type=int, default=240, help="at 240, a day takes six minutes")
-    p.add_argument("--job-minutes", type=int, default=1, help="the time between two jobs; raise it if the watched runs pile up")
+    p.add_argument("--job-minutes", type=int, default=1, choices=range(1, DURATION // 60 + 1),
+                   help="the time between two jobs; raise it if the watched runs pile up")
 
 
 def run(o):

@@ -232,6 +232,9 @@ class Soak:
         waits = collections.Counter()
         for add, tag in self.new_blocks():
             slice_end = end_of_slice(tag["summary"]["min_ts"])
+            # The events of the month's runs are late entries, which wait for more.
+            if slice_end <= self.start:
+                continue
             is_final = tag["origin"]["level"] == FINAL_LEVEL
             waited_until = add["modificationTime"] * S // 1000 if is_final else now
             waits[slice_end] = max(waits[slice_end], waited_until - slice_end)
