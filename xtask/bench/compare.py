@@ -1,9 +1,10 @@
 """Measures ingestion, stored bytes and ad-hoc queries in Skald and, optionally, its peers.
 
-Settings are the defaults, except that the results cache is off. Skald is measured twice, flushed and compacted, and must return the
-same results both times. Query figures are server CPU milliseconds, the minimum of up to five runs.
+Settings are the defaults, except that the results cache is off, and that the monitor of runs is measured in a second process. Skald is
+measured twice, flushed and compacted, and must return the same results both times. Query figures are server CPU milliseconds, the minimum
+of up to five runs.
 """
-import contextlib, dataclasses, os, pathlib, tempfile
+import contextlib, dataclasses, os, pathlib, tempfile, time
 
 import rig, systems, workloads
 
@@ -11,6 +12,8 @@ FLUSHED = "Skald, flushed"
 COMPACTED = "Skald, compacted"
 VICTORIA_LOGS = "VictoriaLogs"
 CLICKHOUSE = "ClickHouse"
+# The monitor begins with old logs within three passes of their arrival.
+MONITOR_DELAY_SECONDS = 30
 
 
 @dataclasses.dataclass
@@ -26,6 +29,8 @@ class Measurement:
     stored_mb: float
     queries: dict[str, QueryRun]
     peak_rss_mb: int | None
+    # What the monitor of runs adds to `write_cpu_seconds`.
+    monitor_cpu_seconds: float = 0
 
 
 @dataclasses.dataclass
@@ -59,6 +64,7 @@ class Comparison:
         measurements = self.systems.values()
         rows = [["", *self.systems], ["---", *["---:"] * len(self.systems)],
                 ["Ingestion and compaction, CPU s", *(f"{m.write_cpu_seconds:.1f}" for m in measurements)],
+                ["The same with the monitor of runs", *(f"{m.write_cpu_seconds + m.monitor_cpu_seconds:.1f}" for m in measurements)],
                 ["Stored, with indexes, MB", *(f"{m.stored_mb:.1f}" for m in measurements)],
                 ["Peak RSS, MB", *(str(m.peak_rss_mb or "") for m in measurements)]]
         for query in self.queries:
@@ -91,6 +97,14 @@ def measure(everyone, workload):
                                system.peak_megabytes()) for title, system in everyone.items()}
 
 
+def finish_monitoring(system):
+    """Returns the CPU seconds of a process, once it has flushed its logs and examined them for runs."""
+    system.finish()
+    time.sleep(MONITOR_DELAY_SECONDS)
+    system.members[0].wait_until_idle(10)
+    return system.cpu()
+
+
 def compare(name, o):
     workload = workloads.create(name, o)
     with contextlib.ExitStack() as stack:
@@ -101,6 +115,9 @@ def compare(name, o):
         if o.clickhouse:
             peers[CLICKHOUSE] = stack.enter_context(systems.ClickHouse())
 
+        other_tables = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        monitored = systems.Skald([stack.enter_context(rig.Skald(o, other_tables, rig.NO_COMPACTION))], other_tables)
+
         # This process is killed, so the compactor does not learn which fields were queried.
         with rig.Skald(o, tables, systems.UNCACHED | rig.NO_COMPACTION) as process:
             everyone = {"Skald": systems.Skald([process], tables), **peers}
@@ -108,8 +125,9 @@ def compare(name, o):
             raw_bytes = 0
             for push in workload.pushes:
                 raw_bytes += push.raw_bytes
-                for system in everyone.values():
+                for system in [*everyone.values(), monitored]:
                     system.ingest(push)
+            monitored_cpu_seconds = finish_monitoring(monitored)
             for system in everyone.values():
                 system.finish()
             measurements = measure({FLUSHED: everyone["Skald"]}, workload)
@@ -118,6 +136,9 @@ def compare(name, o):
             process.settle()
             measurements |= measure({COMPACTED: systems.Skald([process], tables), **peers}, workload)
             measurements[COMPACTED].write_cpu_seconds += measurements[FLUSHED].write_cpu_seconds
+
+    for title in (FLUSHED, COMPACTED):
+        measurements[title].monitor_cpu_seconds = monitored_cpu_seconds - measurements[FLUSHED].write_cpu_seconds
 
     comparison = Comparison(name, raw_bytes / 1e6, workload.queries, versions, measurements)
     print(comparison.table(), flush=True)

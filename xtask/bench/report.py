@@ -1,6 +1,6 @@
 """Runs all workloads and the everyday queries on Skald and its peers, and writes docs/performance.md and its chart from that one run.
 
-It takes about 20 minutes on two cores.
+It takes about 25 minutes on two cores.
 """
 import argparse, datetime, os, pathlib, statistics
 
@@ -21,6 +21,8 @@ the cost in the peer, so Skald is cheaper below 1. For a month of logs on an obj
 
 {summary}
 
+By default, Skald's [monitor](analyses.md#events) searches all new logs for runs and diagnoses them, which the peers do not do.
+
 {everyday_summary}
 See [Everyday queries](#everyday-queries).
 
@@ -34,7 +36,8 @@ All figures come from one run on {date} with seed {seed}, on {cores} cores with 
 only within a row. To reproduce the run, see [xtask/bench/README.md](../xtask/bench/README.md).
 
 - **Skald {versions[Skald]}** has its default settings, except that the results cache is off. No column was chosen for a query.
-  Day indexes count as stored bytes. Blocks are merged once here, and twice under continuous ingestion.
+  Day indexes count as stored bytes. Blocks are merged once here, and twice under continuous ingestion. The monitor is off,
+  also for the peak RSS. Its cost is what a second process takes more for the same pushes, which are backfilled logs.
 - **VictoriaLogs {versions[VictoriaLogs]}** has its default settings. On `json`, it keeps the fields of a
   line instead of the line. On `files`, that is turned off.
 - **ClickHouse {versions[ClickHouse]}** runs embedded on one thread, without HTTP or the decoding of pushes. It keeps the line and
@@ -69,7 +72,8 @@ def ratios(comparison, peer):
     skald = comparison.systems[COMPACTED]
     other = comparison.systems[peer]
     queries = statistics.geometric_mean(comparison.query_ratios(peer).values())
-    return dict(zip(MEASURES, [skald.stored_mb / other.stored_mb, skald.write_cpu_seconds / other.write_cpu_seconds, queries]))
+    writes = (skald.write_cpu_seconds + skald.monitor_cpu_seconds) / other.write_cpu_seconds
+    return dict(zip(MEASURES, [skald.stored_mb / other.stored_mb, writes, queries]))
 
 
 def check_same_entries(comparison):
@@ -85,6 +89,8 @@ def summary(comparisons):
     for peer in COLORS:
         for measure in MEASURES:
             rows.append([peer, measure, *(f"{ratios(comparison, peer)[measure]:.2f}" for comparison in comparisons)])
+        unmonitored = (c.systems[COMPACTED].write_cpu_seconds / c.systems[peer].write_cpu_seconds for c in comparisons)
+        rows.append([peer, "Ingestion and compaction CPU without the monitor", *(f"{ratio:.2f}" for ratio in unmonitored)])
     return "\n".join(f"| {' | '.join(row)} |" for row in rows)
 
 

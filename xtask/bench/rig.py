@@ -6,7 +6,8 @@ S = 10**9
 FINAL_LEVEL = 2
 NO_COMPACTION = {"compactor.compaction_interval": "8760h"}
 # The monitor of runs would work on a pushed month for an hour. The benchmark `runs` measures it.
-NO_UPKEEP = NO_COMPACTION | {"ruler.run_monitor_interval": "0s"}
+NO_MONITOR = {"ruler.run_monitor_interval": "0s"}
+NO_UPKEEP = NO_COMPACTION | NO_MONITOR
 # Entries with old timestamps were received just now, and would otherwise wait for an hour.
 COMPACT_NOW = {"compactor.compaction_interval": "1s", "compactor.close_after": "1s"}
 # What metric queries leave in the bucket for later processes.
