@@ -79,8 +79,8 @@ impl Context {
 
     /// Lets one tenant at a time read old logs or events, in the order of asking. Returns `None` from `deadline` on.
     pub(crate) async fn background_turn(&self, deadline: Instant) -> Option<MutexGuard<'_, ()>> {
-        let turn = tokio::time::timeout_at(deadline, self.background.lock()).await.ok();
-        turn.filter(|_| Instant::now() < deadline)
+        let turn = tokio::time::timeout_at(deadline, self.background.lock()).await.ok()?;
+        (Instant::now() < deadline).then_some(turn)
     }
 
     pub(crate) fn view(&self) -> Arc<View> {
