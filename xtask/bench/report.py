@@ -36,8 +36,8 @@ All figures come from one run on {date} with seed {seed}, on {cores} cores with 
 only within a row. To reproduce the run, see [xtask/bench/README.md](../xtask/bench/README.md).
 
 - **Skald {versions[Skald]}** has its default settings, except that the results cache is off. No column was chosen for a query.
-  Day indexes count as stored bytes. Blocks are merged once here, and twice under continuous ingestion. The monitor is off,
-  also for the peak RSS. Its cost is what a second process takes more for the same pushes, which are backfilled logs.
+  Day indexes count as stored bytes. Blocks are merged once here, and twice under continuous ingestion. Queries, stored bytes and peak RSS
+  are measured without the monitor. The ratios for ingestion include its cost: the extra CPU time of a second process that runs it on the same backfill.
 - **VictoriaLogs {versions[VictoriaLogs]}** has its default settings. On `json`, it keeps the fields of a
   line instead of the line. On `files`, that is turned off.
 - **ClickHouse {versions[ClickHouse]}** runs embedded on one thread, without HTTP or the decoding of pushes. It keeps the line and
