@@ -19,6 +19,7 @@ use skald_cluster::{Ownership, Role, Topology, View};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, LabelPolicy, Labels, Limits, Result, TenantId, TimeRange, Timestamp};
 use skald_rpc::Rules as _;
+use skald_rpc::deletes::{DeleteRequests, DeleteStatus, NewDeleteRequest};
 use skald_rpc::rules::Change;
 use skald_ruler::store::BucketRuleStore;
 use skald_ruler::{Config, Dependencies, QueryClient, Ruler, Sample};
@@ -36,6 +37,8 @@ struct World {
     /// When each job failed.
     failures: Mutex<Vec<Timestamp>>,
     is_bucket_down: AtomicBool,
+    are_deletes_unreadable: AtomicBool,
+    latest_delete: Mutex<Option<Timestamp>>,
     receiver: Mutex<Receiver>,
     /// The messages that the receiver has processed, with their times.
     messages: Mutex<Vec<(Timestamp, Value)>>,
@@ -88,6 +91,32 @@ impl QueryClient for World {
         _: usize,
     ) -> Result<Vec<String>> {
         Ok(Vec::new())
+    }
+}
+
+#[async_trait]
+impl DeleteRequests for World {
+    async fn add(&self, _: NewDeleteRequest) -> Result<String> {
+        unreachable!()
+    }
+
+    async fn list(&self, _: &TenantId) -> Result<Vec<DeleteStatus>> {
+        unreachable!()
+    }
+
+    async fn cancel(&self, _: &TenantId, _: &str, _: bool) -> Result<()> {
+        unreachable!()
+    }
+
+    async fn generation(&self, _: &TenantId) -> Result<u64> {
+        unreachable!()
+    }
+
+    async fn latest_created_at(&self, _: &TenantId) -> Result<Option<Timestamp>> {
+        if self.are_deletes_unreadable.load(Ordering::SeqCst) {
+            return Err(Error::unavailable("the bucket is slow"));
+        }
+        Ok(*self.latest_delete.lock())
     }
 }
 
@@ -182,6 +211,8 @@ impl Cluster {
             started: (SystemClock.now(), Instant::now()),
             failures: Mutex::default(),
             is_bucket_down: AtomicBool::new(false),
+            are_deletes_unreadable: AtomicBool::new(false),
+            latest_delete: Mutex::default(),
             receiver: Mutex::new(Receiver::Up),
             messages: Mutex::default(),
         });
@@ -226,7 +257,7 @@ impl Cluster {
             rules: Arc::new(BucketRuleStore::new(store.clone())),
             kubernetes: None,
             state_storage: store,
-            deletes: None,
+            deletes: Some(self.world.clone()),
             accounts: None,
             ui: Default::default(),
         };
@@ -332,6 +363,27 @@ async fn catches_up_after_a_bucket_outage_in_which_the_ruler_crashed() {
     restarted.faults.set_enabled(false);
     sleep(5 * MINUTE).await;
     cluster.world.check_deliveries();
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_new_delete_request_redacts_what_fired_while_the_requests_were_unreadable() {
+    for (has_new_request, expected_job) in [(false, json!("0")), (true, Value::Null)] {
+        let (cluster, _ruler) = Cluster::start().await;
+        let world = &cluster.world;
+        *world.latest_delete.lock() = Some(world.now());
+        sleep(10 * MINUTE).await;
+
+        world.are_deletes_unreadable.store(true, Ordering::SeqCst);
+        if has_new_request {
+            *world.latest_delete.lock() = Some(world.now());
+        }
+        world.fail_jobs(1, 10 * MINUTE).await;
+        sleep(MINUTE).await;
+        world.are_deletes_unreadable.store(false, Ordering::SeqCst);
+        sleep(5 * MINUTE).await;
+
+        assert_eq!(world.messages.lock()[0].1["alerts"][0]["labels"]["job"], expected_job);
+    }
 }
 
 #[tokio::test(start_paused = true)]

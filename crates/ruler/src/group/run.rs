@@ -145,16 +145,18 @@ impl GroupRunner {
         // The state may lag behind what the previous owner has sent. After this time, firing alerts must be sent
         // regardless, or they would expire.
         let resend_by = self.now().plus(self.resend_period());
+        let mut known_delete = None;
 
         loop {
             let time = self.wait_until_due(last_evaluation, backfill).await;
 
             let start = self.now();
             let sends_only_changes = self.is_overdue(time) && start < resend_by;
-            let Some(iteration) = self.evaluate(time, sends_only_changes).await else { return };
+            let Some(iteration) = self.evaluate(time, sends_only_changes, known_delete).await else { return };
             let end = self.now();
 
             last_evaluation = Some(time);
+            known_delete = iteration.known_delete;
             if iteration.hit_outage {
                 backfill.record_outage(end);
             } else {
@@ -195,14 +197,22 @@ impl GroupRunner {
     }
 
     /// Evaluates all rules at `time`. Returns `None` if this ruler is superseded.
-    async fn evaluate(&self, time: Timestamp, sends_only_changes: bool) -> Option<Iteration> {
+    ///
+    /// `known_delete` is that of the previous evaluation. It stands in while the store does not answer, or else an old request
+    /// would redact the notifications of this one.
+    async fn evaluate(
+        &self,
+        time: Timestamp,
+        sends_only_changes: bool,
+        known_delete: Option<Timestamp>,
+    ) -> Option<Iteration> {
         let started = Instant::now();
         self.group.watchdog.lock().begin_waiting(started);
 
         let mut iteration = Iteration {
             time,
             sends_only_changes,
-            known_delete: self.known_delete().await,
+            known_delete: self.known_delete().await.or(known_delete),
             ..Iteration::default()
         };
         for index in 0..self.group.rules.len() {
@@ -223,7 +233,6 @@ impl GroupRunner {
         if !self.group.rules.iter().any(|rule| rule.rule.is_alerting()) {
             return None;
         }
-        // An error yields `None`, which is safe: any delete request then causes the annotations to be redacted.
         self.latest_delete(DELETES_TIMEOUT).await
     }
 
