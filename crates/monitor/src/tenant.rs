@@ -234,6 +234,7 @@ impl Tenant {
         let Some(mut progress) = Progress::load(&analyzer, now).await? else {
             self.progress = None;
             self.stored = None;
+            self.announced = Announced::default();
             self.is_loaded = true;
             return Ok(());
         };

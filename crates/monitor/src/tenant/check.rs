@@ -293,7 +293,7 @@ impl Tenant {
         result?;
 
         for event in events {
-            self.announced.add(event);
+            self.announced.add(event, &self.context.announced_memory);
             self.nodes.add(event, self.now());
             self.context.metrics.events.with_label_values(&[event.kind.to_string()]).inc();
         }
