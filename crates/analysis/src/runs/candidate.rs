@@ -34,7 +34,9 @@ const MAX_ANNOUNCEMENTS: u64 = 2;
 /// How long after a run's last line an error can belong to it. PyTorch's collectives time out after 30 minutes.
 pub(super) const MAX_ERROR_DELAY: Duration = Duration::from_mins(35);
 /// The maximum number of alternatives in a generated matcher.
-const MAX_MATCHER_VALUES: usize = 256;
+pub(super) const MAX_MATCHER_VALUES: usize = 256;
+/// The path of a container's log has one of these.
+pub(super) const CONTAINER_DIRECTORIES: [&str; 2] = ["/var/log/pods/", "/containers/"];
 
 /// The lines that have one value of a key.
 #[derive(Debug, Default)]
@@ -138,7 +140,7 @@ pub(super) fn run_file(labels: &Labels) -> Option<RunFile> {
     let path = labels.get(FILENAME)?;
     // Some loggers set `filename` to the name of the source file that logged the line.
     let is_source_code = !path.contains('/') && Content::from_path(path) != Content::Log;
-    let is_container = path.contains("/var/log/pods/") || path.contains("/containers/");
+    let is_container = CONTAINER_DIRECTORIES.iter().any(|directory| path.contains(directory));
     if is_source_code || is_container {
         return None;
     }
@@ -154,12 +156,21 @@ impl Source {
         format!("{key}_from_{}", if self == Self::Json { "json" } else { "text" })
     }
 
-    /// Returns the stages that extract `key` into `label`, with a leading space.
-    pub(super) fn parser(self, key: &str, label: &str) -> String {
+    /// Returns the stages that extract each of `keys` into its `label`, with a leading space.
+    pub(super) fn parser(self, keys: &[&str], label: impl Fn(&str) -> String) -> String {
+        let fields = keys.iter().map(|key| (key, label(key)));
         match self {
             Self::Stored => String::new(),
-            Self::Json => format!(" | json {label}=\"{key}\" | drop __error__, __error_details__"),
-            Self::Text => format!(r#" | regexp `\b{key}["']?[=:] *["']?(?P<{label}>\w(?:[\w.:+/@-]*\w)?)`"#),
+            Self::Json => {
+                let fields: Vec<_> = fields.map(|(key, label)| format!("{label}=\"{key}\"")).collect();
+                format!(" | json {} | drop __error__, __error_details__", fields.join(", "))
+            }
+            Self::Text => {
+                let stages = fields.map(|(key, label)| {
+                    format!(r#" | regexp `\b{key}["']?[=:] *["']?(?P<{label}>\w(?:[\w.:+/@-]*\w)?)`"#)
+                });
+                stages.collect()
+            }
         }
     }
 }
@@ -274,7 +285,7 @@ impl Candidate {
         if self.selects_streams {
             return add_matcher(&query, &condition);
         }
-        let parser = self.source.parser(&self.key, &self.key);
+        let parser = self.source.parser(&[&self.key], str::to_owned);
         format!("{query}{parser} | {condition}")
     }
 

@@ -139,15 +139,11 @@ impl Scan {
         let id_keys: Vec<_> = custom.into_iter().chain(ID_KEYS).collect();
         let keys: Vec<_> = custom.into_iter().chain(known).map(str::to_owned).collect();
 
-        // The line filter lets the indexes skip the services that never name a run.
-        let mut stages =
-            format!("|= {}", id_keys.iter().map(|key| quote(key)).collect::<Vec<_>>().join(" or "));
+        let mut stages = mentions(&id_keys);
         let mut keys_and_fields = keys.clone();
         for source in [Source::Json, Source::Text] {
-            for key in &id_keys {
-                stages += &source.parser(key, &source.label(key));
-                keys_and_fields.push(source.label(key));
-            }
+            stages += &source.parser(&id_keys, |key| source.label(key));
+            keys_and_fields.extend(id_keys.iter().map(|key| source.label(key)));
         }
 
         let named = selection.with_stages(&stages);
@@ -224,6 +220,11 @@ impl Scan {
         let warnings = self.stored.warnings.iter().chain(&self.parsed.warnings).cloned().collect();
         Discovery { keys, total_runs: runs.len(), runs, is_from_labels: false, warnings }
     }
+}
+
+/// Returns the line filter for any of `keys`. It lets the indexes skip the services that never name a run.
+fn mentions(keys: &[&str]) -> String {
+    format!("|= {}", keys.iter().map(|key| quote(key)).collect::<Vec<_>>().join(" or "))
 }
 
 fn spec(keys: &[String]) -> SummarySpec {

@@ -34,6 +34,8 @@ pub const MAX_REACH: Duration = Duration::from_hours(28 * 24);
 const MAX_CLOCK_LEAD: Duration = Duration::from_mins(10);
 /// How many words of a path find its files.
 const PATH_WORDS: usize = 6;
+/// Enough to show the pace at which each of a hundred processes names IDs.
+const SAMPLE_LINES: usize = 5_000;
 
 // These keep an event well below the 64 KiB up to which delete requests evaluate a line.
 const MAX_NODES: usize = 1024;
@@ -81,6 +83,15 @@ pub struct Sighting {
     pub is_named_in_lines: bool,
     /// Its processes, unless a scheduler names them.
     pub writers: Vec<Writer>,
+}
+
+/// The result of [`sample`].
+#[derive(Clone, Debug)]
+pub struct Sample {
+    /// The time that its lines span.
+    pub range: TimeRange,
+    /// Their runs.
+    pub sightings: Vec<Sighting>,
 }
 
 /// A process that has logged lines of a run.
@@ -143,17 +154,34 @@ pub async fn sightings(
     range: TimeRange,
     search: Search<'_>,
 ) -> Result<Vec<Sighting>> {
-    let all = widest_selector(limits, &[]);
-    let query = match search {
-        Search::Lines(services) | Search::Labels(services) if services.is_empty() => return Ok(Vec::new()),
-        Search::Lines(services) | Search::Labels(services) => add_matcher(&all, &any_of(SERVICE, services)),
-        Search::OtherLines(services) if services.is_empty() => all,
-        Search::OtherLines(services) => add_matcher(&all, &none_of(SERVICE, services)),
-    };
-
+    let Some(query) = search.selector(limits) else { return Ok(Vec::new()) };
     let reads_lines = !matches!(search, Search::Labels(_));
     let found = stable::find_all(analyzer, &Selection { query, range }, reads_lines).await?;
     analyzer.compute(move |_| Ok(found.iter().map(Sighting::new).collect())).await
+}
+
+/// Returns the runs of the newest 5,000 lines in `range` that mention an ID, or `None` if there are fewer, or too many logs to read.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn sample(
+    analyzer: &Analyzer,
+    limits: &Limits,
+    range: TimeRange,
+    search: Search<'_>,
+) -> Result<Option<Sample>> {
+    let Some(query) = search.selector(limits) else { return Ok(None) };
+    let lines = match limits.max_entries_limit_per_query {
+        0 => SAMPLE_LINES,
+        limit => limit.min(SAMPLE_LINES),
+    };
+
+    let Some((found, range)) = stable::sample(analyzer, &Selection { query, range }, lines).await? else {
+        return Ok(None);
+    };
+    analyzer
+        .compute(move |_| Ok(Some(Sample { range, sightings: found.iter().map(Sighting::new).collect() })))
+        .await
 }
 
 /// Returns the values of `service_name` in `range`, and the empty one of the streams without it.
@@ -275,6 +303,19 @@ async fn neighbors(analyzer: &Analyzer, run: &Candidate, all: &Selection) -> Res
         if is_announced { all.range.end } else { all.range.end.min(run.extent.last.plus(MAX_ERROR_DELAY)) };
     let range = TimeRange::new(run.extent.last.minus(Duration::from_mins(1)), end);
     stable::find_in_lines(analyzer, &Selection { query: run.narrow(&all.query), range }, &run.key).await
+}
+
+impl Search<'_> {
+    /// Returns `None` if there is nothing to search.
+    fn selector(self, limits: &Limits) -> Option<String> {
+        let all = widest_selector(limits, &[]);
+        Some(match self {
+            Self::Lines(services) | Self::Labels(services) if services.is_empty() => return None,
+            Self::Lines(services) | Self::Labels(services) => add_matcher(&all, &any_of(SERVICE, services)),
+            Self::OtherLines(services) if services.is_empty() => all,
+            Self::OtherLines(services) => add_matcher(&all, &none_of(SERVICE, services)),
+        })
+    }
 }
 
 impl Sighting {

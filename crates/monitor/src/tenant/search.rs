@@ -2,15 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use skald_analysis::runs::watch::{self, Search, Sighting};
+use skald_analysis::runs::watch::{self, Sample, Search, Sighting};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Kind, Result, TimeRange};
 
 use super::Tenant;
+use crate::crowds::Crowds;
 use crate::schedule::Standing;
 
 /// How many queries may look for the services that have too many IDs to read.
 const MAX_SEARCHES: usize = 64;
+/// How many samples may look for them in old logs. The busiest services fill the first one.
+const MAX_SAMPLES: usize = 4;
 
 impl Tenant {
     /// Adds the sightings of `range`, and notices the services that are crowded.
@@ -44,7 +47,7 @@ impl Tenant {
 
     /// Returns the sightings of a `range` of old logs.
     pub(super) async fn search_old_logs(&self, range: TimeRange) -> Result<Vec<Sighting>> {
-        let mut unread = self.crowds.services(self.now());
+        let mut unread = self.crowded_services(range).await?;
         let sightings = self.search(range, Search::OtherLines(&unread)).await?;
         if sightings.is_none() {
             unread = watch::services(&self.analyzer()?, range).await?;
@@ -52,6 +55,25 @@ impl Tenant {
 
         let labeled = self.sightings(range, Search::Labels(&unread)).await?;
         Ok([sightings.unwrap_or_default(), labeled].concat())
+    }
+
+    /// Returns the services that are crowded now, or in a sample of a `range` of old logs.
+    async fn crowded_services(&self, range: TimeRange) -> Result<BTreeSet<String>> {
+        let analyzer = self.analyzer()?;
+        let limits = self.context.services.limits.for_tenant(&self.id);
+        let mut crowded = self.crowds.services(self.now());
+
+        for _ in 0..MAX_SAMPLES {
+            let sample = watch::sample(&analyzer, &limits, range, Search::OtherLines(&crowded)).await;
+            let Some(sample) = within_limits(sample)?.flatten() else { break };
+            let found = crowded_in(&sample);
+            let Some(example) = found.first() else { break };
+
+            let message = "services log too many IDs of runs; in a day of old logs, only their stream labels identify runs";
+            tracing::info!(tenant = self.id.as_str(), services = found.len(), example, "{message}");
+            crowded.extend(found);
+        }
+        Ok(crowded)
     }
 
     /// Halves `services` until each part can be read. What cannot is crowded.
@@ -81,10 +103,7 @@ impl Tenant {
 
     /// Returns `None` if the search exceeds a limit on queries.
     async fn search(&self, range: TimeRange, search: Search<'_>) -> Result<Option<Vec<Sighting>>> {
-        match self.sightings(range, search).await {
-            Err(error) if error.kind == Kind::InvalidArgument => Ok(None),
-            result => result.map(Some),
-        }
+        within_limits(self.sightings(range, search).await)
     }
 
     async fn sightings(&self, range: TimeRange, search: Search<'_>) -> Result<Vec<Sighting>> {
@@ -104,5 +123,20 @@ impl Tenant {
                 || sighting.writers.iter().any(|writer| !crowded.contains(&writer.service))
         });
         self.add_sightings(sightings);
+    }
+}
+
+fn crowded_in(Sample { range, sightings }: &Sample) -> BTreeSet<String> {
+    let named = sightings.iter().filter(|sighting| sighting.is_named_in_lines);
+    let mut crowds = Crowds::default();
+    crowds.add_runs(named.flat_map(|sighting| &sighting.writers), range.end.since(range.start), range.end);
+    crowds.services(range.end)
+}
+
+/// Returns `None` if a query has exceeded a limit.
+fn within_limits<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind == Kind::InvalidArgument => Ok(None),
+        result => result.map(Some),
     }
 }

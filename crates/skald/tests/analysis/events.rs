@@ -268,6 +268,38 @@ fn services_with_an_id_in_each_request_do_not_hide_runs() {
 }
 
 #[test]
+fn old_logs_have_every_kind_of_run_beside_a_service_with_an_id_in_each_request() {
+    let (_dir, server) = Server::start_temp(&[FAST, "--set=limits_config.max_entries_limit_per_query=1000"]);
+    let noon = (now() / DAY - 2) * DAY + DAY / 2;
+    let requests = (0..2_000).map(|request| format!("served experiment_id=e{request}"));
+    server.push_lines(&json!({ "app": "api" }), noon, SECOND / 10, requests);
+
+    let runs = [
+        (json!({ "app": "text" }), "run_id=fit "),
+        (json!({ "app": "label", "run_name": "tune" }), ""),
+        (json!({ "app": "job", "job_id": "7" }), ""),
+        (json!({ "app": "file", "filename": "/home/ada/slurm-8.out" }), ""),
+        (json!({ "app": "rank", "pod": "worker", "rank": "0" }), ""),
+    ];
+    for (labels, prefix) in &runs {
+        let steps = (1..=100).map(|step| format!("{prefix}step={step} loss=0.5"));
+        server.push_lines(labels, noon, SECOND, steps.chain(CRASH.map(str::to_owned)));
+    }
+
+    let ended = || {
+        let query = r#"{__event__="run"} |= `"event":"ended"` | line_format "{{.app}}""#;
+        let mut ended = server.export_lines(&[("query", query), ("since", "96h")]);
+        ended.sort();
+        ended
+    };
+    let is_sampled = || server.log().contains("in a day of old logs");
+    poll_until(
+        || is_sampled() && ended() == ["file", "job", "label", "rank", "text"],
+        || format!("{:?}\n{}", ended(), server.log()),
+    );
+}
+
+#[test]
 fn a_job_keeps_its_name_whatever_ids_it_prints() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = now() - 5 * MINUTE;

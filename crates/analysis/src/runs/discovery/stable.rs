@@ -4,18 +4,22 @@
 //! few seconds at a time, and must give a run the same name each time. So here the labels of a scheduler and the paths of files always
 //! take precedence over IDs in lines.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skald_diagnosis::identify::join_task_files;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Result, TimeRange};
+use skald_model::{Direction, Result, SummarySpec, TimeRange};
 use skald_rpc::tasks::StreamStats;
 
 use super::{
     Group, ID_KEYS, JOB_KEYS, PUSHED_JOB, Reason, Scan, claim_processes, group_by_key, has_users_files,
-    labels, shorten_paths, stream_extent,
+    labels, mentions, shorten_paths, stream_extent,
 };
-use crate::runs::candidate::{Candidate, FILENAME, SERVICE, add_matcher, run_file};
+use crate::runs::candidate::{
+    CONTAINER_DIRECTORIES, Candidate, FILENAME, MAX_MATCHER_VALUES, RANK, SERVICE, add_matcher, any_of,
+    run_file,
+};
 use crate::{Analyzer, Selection};
 
 /// In a time range with more, only stream labels identify runs.
@@ -43,10 +47,14 @@ pub(crate) async fn find_all(
         return Ok(Vec::new());
     }
 
-    let is_short = range.end.since(range.start) <= SHORT_RANGE;
-    if reads_lines && (is_short || !labels::exceeds(analyzer, selection, MAX_SCANNED_BYTES).await) {
-        let scan = Scan::read(analyzer, selection, None, names).await?;
-        return analyzer.compute(move |_| Ok(choose(scan.all_runs(None).runs))).await;
+    if reads_lines && range.end.since(range.start) <= SHORT_RANGE {
+        return scan(analyzer, selection, names).await;
+    }
+    if reads_lines && !labels::exceeds(analyzer, selection, MAX_SCANNED_BYTES).await {
+        let Some(selection) = narrow_to_possible_runs(analyzer, selection).await? else {
+            return Ok(Vec::new());
+        };
+        return scan(analyzer, &selection, names).await;
     }
 
     let keys: Vec<_> =
@@ -57,6 +65,68 @@ pub(crate) async fn find_all(
     let selectors = keys.iter().map(|key| add_matcher(&selection.query, &format!(r#"{key}!="""#))).collect();
     let streams = analyzer.frontend.series(analyzer.metadata_request(range, selectors)).await?;
     analyzer.compute(move |_| Ok(choose(from_streams(&keys, &streams, range)))).await
+}
+
+/// Finds the runs of the newest `lines` that mention an ID, and returns them with the time range of those lines.
+///
+/// Returns `None` if `selection` has fewer, or is too large to read.
+pub(crate) async fn sample(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    lines: usize,
+) -> Result<Option<(Vec<Found>, TimeRange)>> {
+    let names = analyzer.frontend.label_names(analyzer.metadata_request(selection.range, Vec::new())).await?;
+    if names.is_empty() || labels::exceeds(analyzer, selection, MAX_SCANNED_BYTES).await {
+        return Ok(None);
+    }
+
+    let mut named = selection.with_stages(&mentions(&ID_KEYS));
+    let entries = analyzer.entries(&named, Direction::Backward, lines).await?;
+    let times = entries.iter().map(|entry| TimeRange::inclusive(entry.timestamp, entry.timestamp));
+    named.range = match times.reduce(|all, time| all.hull(&time)) {
+        Some(range) if entries.len() >= lines => range,
+        _ => return Ok(None),
+    };
+    drop(entries);
+
+    Ok(Some((scan(analyzer, &named, names).await?, named.range)))
+}
+
+async fn scan(analyzer: &Analyzer, selection: &Selection, label_names: Vec<String>) -> Result<Vec<Found>> {
+    let scan = Scan::read(analyzer, selection, None, label_names).await?;
+    analyzer.compute(move |_| Ok(choose(scan.all_runs(None).runs))).await
+}
+
+/// Leaves out the services that have nothing for which [`reason`] would accept a run. Returns `None` if none remains.
+///
+/// A scan makes several candidates of each pod, and a day can have 100,000 pods without any run.
+async fn narrow_to_possible_runs(analyzer: &Analyzer, selection: &Selection) -> Result<Option<Selection>> {
+    let containers = CONTAINER_DIRECTORIES.join("|");
+    let conditions = ID_KEYS.into_iter().chain(JOB_KEYS).chain([RANK]).map(|key| match key {
+        FILENAME => format!(r#"{key}!~"|.*({containers}).*""#),
+        _ => format!(r#"{key}!="""#),
+    });
+    let has_key = format!("| {}", conditions.collect::<Vec<_>>().join(" or "));
+
+    let mut services = BTreeSet::new();
+    for filter in [has_key, mentions(&ID_KEYS)] {
+        let spec = SummarySpec { group_by: vec![SERVICE.to_owned()], ..SummarySpec::default() };
+        let found = analyzer.summarize(&selection.with_stages(&filter), spec).await?;
+        services.extend(
+            found.groups.iter().map(|(labels, _)| labels.get(SERVICE).unwrap_or_default().to_owned()),
+        );
+    }
+
+    let query = match services.len() {
+        0 => return Ok(None),
+        1..=MAX_MATCHER_VALUES => {
+            // A stream without the label may have it as structured metadata.
+            services.insert(String::new());
+            add_matcher(&selection.query, &any_of(SERVICE, &services))
+        }
+        _ => selection.query.clone(),
+    };
+    Ok(Some(Selection { query, range: selection.range }))
 }
 
 /// Finds the runs of `key` in `selection`. It reads no lines if the query is a plain selector.
