@@ -19,7 +19,7 @@ def measure_layout(o, size):
     states = {}
     with tempfile.TemporaryDirectory() as directory:
         tables = pathlib.Path(directory)
-        with rig.replicas(o, tables, size, systems.UNCACHED | rig.NO_COMPACTION) as members:
+        with rig.replicas(o, tables, size, systems.LIKE_PEERS | rig.NO_COMPACTION) as members:
             skald = systems.Skald(members, tables)
             for push in workload.pushes:
                 skald.ingest(push)
@@ -32,7 +32,7 @@ def measure_layout(o, size):
 
         # Only the table is kept, or queries would wait for the ingesters that are gone.
         shutil.rmtree(tables / "_skald", ignore_errors=True)
-        with rig.replicas(o, tables, size, systems.UNCACHED | rig.COMPACT_NOW) as members:
+        with rig.replicas(o, tables, size, systems.LIKE_PEERS | rig.COMPACT_NOW) as members:
             for member in members:
                 member.settle()
             states["compacted"] = run_queries(systems.Skald(members, tables), workload)

@@ -32,6 +32,10 @@ class Measurement:
     # What the monitor of runs adds to `write_cpu_seconds`.
     monitor_cpu_seconds: float = 0
 
+    @property
+    def monitored_cpu_seconds(self):
+        return self.write_cpu_seconds + self.monitor_cpu_seconds
+
 
 @dataclasses.dataclass
 class Comparison:
@@ -64,7 +68,7 @@ class Comparison:
         measurements = self.systems.values()
         rows = [["", *self.systems], ["---", *["---:"] * len(self.systems)],
                 ["Ingestion and compaction, CPU s", *(f"{m.write_cpu_seconds:.1f}" for m in measurements)],
-                ["The same with the monitor of runs", *(f"{m.write_cpu_seconds + m.monitor_cpu_seconds:.1f}" for m in measurements)],
+                ["The same with the monitor of runs", *(f"{m.monitored_cpu_seconds:.1f}" for m in measurements)],
                 ["Stored, with indexes, MB", *(f"{m.stored_mb:.1f}" for m in measurements)],
                 ["Peak RSS, MB", *(str(m.peak_rss_mb or "") for m in measurements)]]
         for query in self.queries:
@@ -119,7 +123,7 @@ def compare(name, o):
         monitored = systems.Skald([stack.enter_context(rig.Skald(o, other_tables, rig.NO_COMPACTION))], other_tables)
 
         # This process is killed, so the compactor does not learn which fields were queried.
-        with rig.Skald(o, tables, systems.UNCACHED | rig.NO_COMPACTION) as process:
+        with rig.Skald(o, tables, systems.LIKE_PEERS | rig.NO_COMPACTION) as process:
             everyone = {"Skald": systems.Skald([process], tables), **peers}
             versions = {title: system.version() for title, system in everyone.items()}
             raw_bytes = 0
@@ -132,7 +136,7 @@ def compare(name, o):
                 system.finish()
             measurements = measure({FLUSHED: everyone["Skald"]}, workload)
 
-        with rig.Skald(o, tables, systems.UNCACHED | rig.COMPACT_NOW) as process:
+        with rig.Skald(o, tables, systems.LIKE_PEERS | rig.COMPACT_NOW) as process:
             process.settle()
             measurements |= measure({COMPACTED: systems.Skald([process], tables), **peers}, workload)
             measurements[COMPACTED].write_cpu_seconds += measurements[FLUSHED].write_cpu_seconds

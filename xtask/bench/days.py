@@ -113,6 +113,7 @@ def run_day(server, jobs, day, directory):
         "threads": len(list(pathlib.Path(f"/proc/{server.process.pid}/task").iterdir())),
         "open files": len(list(pathlib.Path(f"/proc/{server.process.pid}/fd").iterdir())),
         "watched runs": soak.sum_metric([server], "skald_run_monitor_runs"),
+        "missed rule evaluations so far": soak.sum_metric([server], "loki_prometheus_rule_group_iterations_missed_total"),
         "commits so far": max(commits),
         "objects": sum(path.is_file() for path in directory.rglob("*")),
         "CPU seconds": server.cpu() - cpu,

@@ -72,7 +72,7 @@ def ratios(comparison, peer):
     skald = comparison.systems[COMPACTED]
     other = comparison.systems[peer]
     queries = statistics.geometric_mean(comparison.query_ratios(peer).values())
-    writes = (skald.write_cpu_seconds + skald.monitor_cpu_seconds) / other.write_cpu_seconds
+    writes = skald.monitored_cpu_seconds / other.write_cpu_seconds
     return dict(zip(MEASURES, [skald.stored_mb / other.stored_mb, writes, queries]))
 
 

@@ -233,7 +233,8 @@ class Soak:
         for add, tag in self.new_blocks():
             slice_end = end_of_slice(tag["summary"]["min_ts"])
             # The events of the month's runs are late entries, which wait for more.
-            if slice_end <= self.start:
+            if slice_end <= self.start and "__event__" in json.dumps(tag["summary"]["label_values"]):
+                print(f"Late events: {tag['summary']['rows']:,} rows at level {tag['origin']['level']}")
                 continue
             is_final = tag["origin"]["level"] == FINAL_LEVEL
             waited_until = add["modificationTime"] * S // 1000 if is_final else now

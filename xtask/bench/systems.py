@@ -9,7 +9,7 @@ from workloads import LINE_LIMIT, S
 
 # Without the results cache, Skald also neither writes nor reads stored aggregates. The monitor would start to examine
 # the pushed logs amid the queries, and count toward their time.
-UNCACHED = {"query_range.cache_results": False, "limits_config.query_timeout": "10m"} | rig.NO_MONITOR
+LIKE_PEERS = {"query_range.cache_results": False, "limits_config.query_timeout": "10m"} | rig.NO_MONITOR
 
 
 def directory_bytes(path):

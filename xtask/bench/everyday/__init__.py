@@ -58,11 +58,11 @@ def ingest(o, bench, everyone):
 
 
 def write(o, bench):
-    with rig.Skald(o, bench.tables, systems.UNCACHED | rig.NO_COMPACTION) as process:
+    with rig.Skald(o, bench.tables, systems.LIKE_PEERS | rig.NO_COMPACTION) as process:
         raw_bytes = ingest(o, bench, [*bench.peers.values(), systems.Skald([process], bench.tables)])
         cpu_seconds = process.cpu()
 
-    with rig.Skald(o, bench.tables, systems.UNCACHED | rig.COMPACT_NOW) as process:
+    with rig.Skald(o, bench.tables, systems.LIKE_PEERS | rig.COMPACT_NOW) as process:
         skald = systems.Skald([process], bench.tables)
         rig.wait_for(lambda: all(tag["origin"]["level"] for _, tag in skald.blocks()), 900, 1)
         process.settle()
@@ -74,7 +74,7 @@ def write(o, bench):
 
 def measure_shape(o, bench, shape):
     reference = bench.references[shape]
-    with rig.Skald(o, bench.tables, systems.UNCACHED | rig.NO_COMPACTION) as process:
+    with rig.Skald(o, bench.tables, systems.LIKE_PEERS | rig.NO_COMPACTION) as process:
         skald = queries.measure(queries.SkaldClient(process, bench.start), reference)
 
     gigabytes = reference.selected_bytes / 1e9
