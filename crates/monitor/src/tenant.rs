@@ -375,7 +375,11 @@ impl Tenant {
         let now = self.now();
         let history_start = now.minus(HISTORY);
         self.progress = Some(Progress { seen_until: now, history_start, backlog: Vec::new(), deletes_until });
-        self.backlog.add(TimeRange::new(history_start, now));
+
+        // In a backfill, the first run is found in a sweep. Another one would examine all files of services again.
+        let swept = self.sweep.as_ref().map_or(TimeRange::new(now, now), |sweep| sweep.range);
+        self.backlog.add(TimeRange::new(history_start, swept.start));
+        self.backlog.add(TimeRange::new(history_start.max(swept.end), now));
         self.store_progress().await
     }
 
