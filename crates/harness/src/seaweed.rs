@@ -34,7 +34,7 @@ impl Seaweed {
         command.arg("server").arg(format!("-dir={}", directory.display()));
         command.args(["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-volume.max=200"]);
         command.args(["-master.volumeSizeLimitMB=64", "-filer", "-s3", "-s3.iam=false"]);
-        command.args(["-s3.port.iceberg=0", "-s3.port.lance=0"]);
+        command.args(disable_catalogs()?);
         command.arg(format!("-filer.port={filer_port}")).arg(format!("-s3.port={port}"));
         for flag in [
             "master.port",
@@ -106,4 +106,15 @@ impl Seaweed {
             self.port
         )
     }
+}
+
+/// Returns the flags that turn off the catalogs of the installed version, which would listen on fixed ports.
+fn disable_catalogs() -> Result<Vec<String>> {
+    let help = Command::new("weed")
+        .args(["server", "-h"])
+        .output()
+        .context("failed to run `weed`; is SeaweedFS installed?")?;
+    let usage = String::from_utf8_lossy(&help.stderr);
+    let known = ["-s3.port.iceberg", "-s3.port.lance"].into_iter().filter(|flag| usage.contains(flag));
+    Ok(known.map(|flag| format!("{flag}=0")).collect())
 }

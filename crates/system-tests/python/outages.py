@@ -35,7 +35,10 @@ class Store:
         self.ports = {name: free_port() for name in names}
         command = ["env", "AWS_ACCESS_KEY_ID=skald", "AWS_SECRET_ACCESS_KEY=secret", "weed", "server", f"-dir={directory}",
                    "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-volume.max=200",
-                   "-master.volumeSizeLimitMB=64", "-filer", "-s3", "-s3.iam=false", "-s3.port.iceberg=0", "-s3.port.lance=0"]
+                   "-master.volumeSizeLimitMB=64", "-filer", "-s3", "-s3.iam=false"]
+        # These listen on fixed ports, in the versions that have them.
+        usage = subprocess.run(["weed", "server", "-h"], capture_output=True, text=True).stderr
+        command += [f"{flag}=0" for flag in ("-s3.port.iceberg", "-s3.port.lance") if flag in usage]
         command += [f"-{name}={port}" for name, port in self.ports.items()]
         stack.enter_context(Process(command, directory / "weed.log", f"http://127.0.0.1:{self.ports['s3.port']}")).wait_ready("/healthz")
 
