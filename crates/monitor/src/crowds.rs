@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skald_analysis::runs::watch::Writer;
+use skald_analysis::runs::watch::{Sighting, Writer};
 use skald_model::Timestamp;
-use skald_model::time::TimestampExt as _;
+use skald_model::time::{MINUTE, TimestampExt as _};
 
 /// The least time that a process spends on a run, on average.
 const MIN_RUN_TIME: Duration = Duration::from_secs(30);
@@ -65,8 +65,51 @@ impl Crowds {
     }
 }
 
+/// The minutes in which each service of old logs was crowded.
+pub(crate) struct PastCrowds(BTreeMap<String, BTreeSet<Timestamp>>);
+
+impl PastCrowds {
+    /// Counts the runs as if they had been sighted in the minute of their first line.
+    pub(crate) fn new(sightings: &[Sighting]) -> Self {
+        let mut by_minute = BTreeMap::<_, Vec<_>>::new();
+        for sighting in sightings.iter().filter(|sighting| sighting.is_named_in_lines) {
+            by_minute.entry(first_minute(sighting)).or_default().extend(&sighting.writers);
+        }
+
+        let mut crowds = Crowds::default();
+        let mut minutes = BTreeMap::<_, BTreeSet<_>>::new();
+        for (minute, writers) in by_minute {
+            crowds.add_runs(writers.into_iter(), Duration::from_mins(1), minute);
+            for service in crowds.services(minute) {
+                minutes.entry(service).or_default().insert(minute);
+            }
+        }
+        Self(minutes)
+    }
+
+    /// Returns `true` if only services that were crowded, or about to be, name the run.
+    pub(crate) fn contains(&self, sighting: &Sighting) -> bool {
+        let start = first_minute(sighting);
+        let is_crowded = |writer: &Writer| {
+            let next = self.0.get(&writer.service).and_then(|minutes| minutes.range(start..).next());
+            next.is_some_and(|minute| minute.since(start) < CROWDED_TIME)
+        };
+        sighting.is_named_in_lines && sighting.writers.iter().all(is_crowded)
+    }
+
+    pub(crate) fn into_services(self) -> BTreeSet<String> {
+        self.0.into_keys().collect()
+    }
+}
+
+fn first_minute(sighting: &Sighting) -> Timestamp {
+    sighting.locator.first.div_euclid(MINUTE) * MINUTE
+}
+
 #[cfg(test)]
 mod tests {
+    use skald_analysis::runs::watch::Locator;
+
     use super::*;
 
     const PASS: Duration = Duration::from_secs(10);
@@ -86,6 +129,24 @@ mod tests {
             crowds.add_runs(writers.iter(), PASS, now);
             !crowds.services(now).is_empty()
         })
+    }
+
+    #[test]
+    fn a_crowd_in_old_logs_hides_only_the_runs_of_its_service_and_time() {
+        let sighting = |service: &str, first| Sighting {
+            locator: Locator { first, ..Locator::default() },
+            is_named_in_lines: true,
+            writers: vec![Writer { service: service.to_owned(), process: service.len() as u64 }],
+            ..Sighting::default()
+        };
+        let requests: Vec<_> =
+            (0..100).map(|index| sighting("api", 600 * MINUTE + index * MINUTE / 10)).collect();
+        let mut runs: Vec<_> = (0..1000).map(|index| sighting("worker", index * MINUTE)).collect();
+        runs.extend([sighting("api", 500 * MINUTE), sighting("api", 700 * MINUTE)]);
+
+        let crowds = PastCrowds::new(&[&requests[..], &runs].concat());
+        assert!(requests.iter().all(|request| crowds.contains(request)));
+        assert!(!runs.iter().any(|run| crowds.contains(run)));
     }
 
     #[test]

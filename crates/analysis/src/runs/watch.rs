@@ -85,15 +85,6 @@ pub struct Sighting {
     pub writers: Vec<Writer>,
 }
 
-/// The result of [`sample`].
-#[derive(Clone, Debug)]
-pub struct Sample {
-    /// The time that its lines span.
-    pub range: TimeRange,
-    /// Their runs.
-    pub sightings: Vec<Sighting>,
-}
-
 /// A process that has logged lines of a run.
 #[derive(Clone, Debug)]
 pub struct Writer {
@@ -160,7 +151,7 @@ pub async fn sightings(
     analyzer.compute(move |_| Ok(found.iter().map(Sighting::new).collect())).await
 }
 
-/// Returns the runs of the newest 5,000 lines in `range` that mention an ID, or `None` if there are fewer, or too many logs to read.
+/// Returns the runs of the newest 5,000 lines in `range` that mention an ID, or none if there are fewer, or too many logs to read.
 ///
 /// # Errors
 /// See [`Analyzer::summarize`].
@@ -169,19 +160,15 @@ pub async fn sample(
     limits: &Limits,
     range: TimeRange,
     search: Search<'_>,
-) -> Result<Option<Sample>> {
-    let Some(query) = search.selector(limits) else { return Ok(None) };
+) -> Result<Vec<Sighting>> {
+    let Some(query) = search.selector(limits) else { return Ok(Vec::new()) };
     let lines = match limits.max_entries_limit_per_query {
         0 => SAMPLE_LINES,
         limit => limit.min(SAMPLE_LINES),
     };
 
-    let Some((found, range)) = stable::sample(analyzer, &Selection { query, range }, lines).await? else {
-        return Ok(None);
-    };
-    analyzer
-        .compute(move |_| Ok(Some(Sample { range, sightings: found.iter().map(Sighting::new).collect() })))
-        .await
+    let found = stable::sample(analyzer, &Selection { query, range }, lines).await?;
+    analyzer.compute(move |_| Ok(found.iter().map(Sighting::new).collect())).await
 }
 
 /// Returns the values of `service_name` in `range`, and the empty one of the streams without it.

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use skald_analysis::runs::watch::{self, Sample, Search, Sighting};
+use skald_analysis::runs::watch::{self, Search, Sighting};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Kind, Result, TimeRange};
 
 use super::Tenant;
-use crate::crowds::Crowds;
+use crate::crowds::PastCrowds;
 use crate::schedule::Standing;
 
 /// How many queries may look for the services that have too many IDs to read.
@@ -53,8 +53,13 @@ impl Tenant {
             unread = watch::services(&self.analyzer()?, range).await?;
         }
 
-        let labeled = self.sightings(range, Search::Labels(&unread)).await?;
-        Ok([sightings.unwrap_or_default(), labeled].concat())
+        let mut sightings = sightings.unwrap_or_default();
+        let crowds = PastCrowds::new(&sightings);
+        sightings.retain(|sighting| !crowds.contains(sighting));
+        self.log_past_crowds(&crowds.into_services());
+
+        sightings.extend(self.sightings(range, Search::Labels(&unread)).await?);
+        Ok(sightings)
     }
 
     /// Returns the services that are crowded now, or in a sample of a `range` of old logs.
@@ -65,15 +70,21 @@ impl Tenant {
 
         for _ in 0..MAX_SAMPLES {
             let sample = watch::sample(&analyzer, &limits, range, Search::OtherLines(&crowded)).await;
-            let Some(sample) = within_limits(sample)?.flatten() else { break };
-            let found = crowded_in(&sample);
-            let Some(example) = found.first() else { break };
-
-            let message = "services log too many IDs of runs; in a day of old logs, only their stream labels identify runs";
-            tracing::info!(tenant = self.id.as_str(), services = found.len(), example, "{message}");
+            let found = PastCrowds::new(&within_limits(sample)?.unwrap_or_default()).into_services();
+            if found.is_empty() {
+                break;
+            }
+            self.log_past_crowds(&found);
             crowded.extend(found);
         }
         Ok(crowded)
+    }
+
+    fn log_past_crowds(&self, services: &BTreeSet<String>) {
+        if let Some(example) = services.first() {
+            let message = "services log too many IDs of runs; in a day of old logs, those IDs get no events";
+            tracing::info!(tenant = self.id.as_str(), services = services.len(), example, "{message}");
+        }
     }
 
     /// Halves `services` until each part can be read. What cannot is crowded.
@@ -124,13 +135,6 @@ impl Tenant {
         });
         self.add_sightings(sightings);
     }
-}
-
-fn crowded_in(Sample { range, sightings }: &Sample) -> BTreeSet<String> {
-    let named = sightings.iter().filter(|sighting| sighting.is_named_in_lines);
-    let mut crowds = Crowds::default();
-    crowds.add_runs(named.flat_map(|sighting| &sighting.writers), range.end.since(range.start), range.end);
-    crowds.services(range.end)
 }
 
 /// Returns `None` if a query has exceeded a limit.

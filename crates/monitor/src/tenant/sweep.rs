@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use skald_analysis::runs::events::{EventReader, Kinds};
 use skald_analysis::runs::watch::{Reach, Sighting};
+use skald_diagnosis::Status;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Result, TimeRange};
 use tokio::time::Instant;
@@ -68,13 +69,16 @@ impl Tenant {
         );
         while let Some(events) = reader.next_page().await? {
             for event in events {
-                let recorded = event.kind.is_final().then_some((event.time, event.run.lines));
+                let recorded =
+                    event.kind.is_final().then_some((event.time, event.run.lines, event.run.status));
                 latest.entry(event.locator.key).or_insert(recorded);
             }
         }
 
         runs.retain(|run| match latest.get(&run.locator.key) {
-            Some(Some((time, lines))) => run.locator.last > *time || run.output.lines > *lines,
+            // A traceback that has arrived since does not name the run.
+            Some(Some((_, _, Status::Stopped))) if run.is_named_in_lines => true,
+            Some(Some((time, lines, _))) => run.locator.last > *time || run.output.lines > *lines,
             _ => true,
         });
         runs.sort_by_key(|run| run.locator.last);

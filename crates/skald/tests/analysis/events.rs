@@ -271,8 +271,11 @@ fn services_with_an_id_in_each_request_do_not_hide_runs() {
 fn old_logs_have_every_kind_of_run_beside_a_service_with_an_id_in_each_request() {
     let (_dir, server) = Server::start_temp(&[FAST, "--set=limits_config.max_entries_limit_per_query=1000"]);
     let noon = (now() / DAY - 2) * DAY + DAY / 2;
-    let requests = (0..2_000).map(|request| format!("served experiment_id=e{request}"));
-    server.push_lines(&json!({ "app": "api" }), noon, SECOND / 10, requests);
+    // Only the first has enough lines for a sample.
+    for (service, requests) in [("large", 2_000), ("small", 100)] {
+        let lines = (0..requests).map(|request| format!("served experiment_id={service}{request}"));
+        server.push_lines(&json!({ "app": service }), noon + 5 * MINUTE, SECOND / 10, lines);
+    }
 
     let runs = [
         (json!({ "app": "text" }), "run_id=fit "),
@@ -297,6 +300,25 @@ fn old_logs_have_every_kind_of_run_beside_a_service_with_an_id_in_each_request()
         || is_sampled() && ended() == ["file", "job", "label", "rank", "text"],
         || format!("{:?}\n{}", ended(), server.log()),
     );
+}
+
+#[test]
+fn an_old_run_has_failed_once_its_traceback_arrives() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let noon = (now() / DAY - 2) * DAY + DAY / 2;
+    let labels = json!({ "app": "worker" });
+    let wait_for = |status: &str| {
+        let query = format!(r#"{{__event__="run"}} | json | status="{status}""#);
+        poll_until(
+            || !server.export_lines(&[("query", &query), ("since", "96h")]).is_empty(),
+            || server.log(),
+        );
+    };
+
+    server.push_lines(&labels, noon, SECOND, (1..=10).map(|step| format!("run_id=fit step={step} loss=0.5")));
+    wait_for("stopped");
+    server.push_lines(&labels, noon + 12 * SECOND, 1, CRASH);
+    wait_for("failed");
 }
 
 #[test]

@@ -67,17 +67,11 @@ pub(crate) async fn find_all(
     analyzer.compute(move |_| Ok(choose(from_streams(&keys, &streams, range)))).await
 }
 
-/// Finds the runs of the newest `lines` that mention an ID, and returns them with the time range of those lines.
-///
-/// Returns `None` if `selection` has fewer, or is too large to read.
-pub(crate) async fn sample(
-    analyzer: &Analyzer,
-    selection: &Selection,
-    lines: usize,
-) -> Result<Option<(Vec<Found>, TimeRange)>> {
+/// Finds the runs of the newest `lines` that mention an ID. Finds none if `selection` has fewer, or is too large to read.
+pub(crate) async fn sample(analyzer: &Analyzer, selection: &Selection, lines: usize) -> Result<Vec<Found>> {
     let names = analyzer.frontend.label_names(analyzer.metadata_request(selection.range, Vec::new())).await?;
     if names.is_empty() || labels::exceeds(analyzer, selection, MAX_SCANNED_BYTES).await {
-        return Ok(None);
+        return Ok(Vec::new());
     }
 
     let mut named = selection.with_stages(&mentions(&ID_KEYS));
@@ -85,11 +79,11 @@ pub(crate) async fn sample(
     let times = entries.iter().map(|entry| TimeRange::inclusive(entry.timestamp, entry.timestamp));
     named.range = match times.reduce(|all, time| all.hull(&time)) {
         Some(range) if entries.len() >= lines => range,
-        _ => return Ok(None),
+        _ => return Ok(Vec::new()),
     };
     drop(entries);
 
-    Ok(Some((scan(analyzer, &named, names).await?, named.range)))
+    scan(analyzer, &named, names).await
 }
 
 async fn scan(analyzer: &Analyzer, selection: &Selection, label_names: Vec<String>) -> Result<Vec<Found>> {
