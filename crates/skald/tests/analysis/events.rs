@@ -281,7 +281,7 @@ fn old_logs_have_every_kind_of_run_beside_a_service_with_an_id_in_each_request()
         (json!({ "app": "text" }), "run_id=fit "),
         (json!({ "app": "label", "run_name": "tune" }), ""),
         (json!({ "app": "job", "job_id": "7" }), ""),
-        (json!({ "app": "file", "filename": "/home/ada/slurm-8.out" }), ""),
+        (json!({ "app": "file", "filename": "/scratch/ada/slurm-8.out" }), ""),
         (json!({ "app": "rank", "pod": "worker", "rank": "0" }), ""),
     ];
     for (labels, prefix) in &runs {
