@@ -77,7 +77,7 @@ class Jobs:
         response = server.get("query_range", query='{job="slurm"} |= "HF_TOKEN"', start=(now - 3600) * S, end=now * S)
         stored = {line for stream in response["data"]["result"] for _, line in stream["values"]}
 
-        checks = {"a failed job was not reported": due & reported and len(missing) <= redacted,
+        checks = {"a failed job was not reported": due and not missing,
                   "a job was reported that did not fail": reported <= set(self.failure_times),
                   f"the credential is stored as {json.dumps(sorted(stored))}": stored == {"HF_TOKEN=<masked>"}}
         return [failure for failure, passed in checks.items() if not passed]
