@@ -353,7 +353,7 @@ impl Core {
 
     /// Releases the tenant's entries that `watermark` reports as flushed.
     pub(crate) fn apply_watermark(&self, tenant: &Arc<Tenant>, watermark: TableWatermark) {
-        let released = tenant.lock().release_flushed(watermark);
+        let released = tenant.lock().release_flushed(watermark, self.clock.now());
         self.release_memtables(tenant, released);
     }
 

@@ -181,7 +181,7 @@ async fn flush_part(core: &Core, tenant: &Arc<Tenant>, due: DuePart) -> Result<(
         );
     }
 
-    let released = tenant.lock().sealed.finish_commit(&due, version);
+    let released = tenant.lock().sealed.finish_commit(&due, version, core.clock.now());
     // Drop the last reference to the entries before waiters are notified that their memory is free.
     drop(due);
     core.release_memtables(tenant, released);

@@ -27,7 +27,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustc_hash::FxHashMap;
@@ -65,6 +65,9 @@ pub struct BufferedBatch {
     /// For each entry, 1 + the index of the latest batch that contained a duplicate of it, or 0 if there is
     /// none. Allocated on the first duplicate.
     latest_duplicate: OnceLock<Box<[AtomicU32]>>,
+    /// For each stream, the oldest table version that is known to have its entries, or `i64::MAX`. Allocated on the
+    /// first mark.
+    flushed_at: OnceLock<Box<[AtomicI64]>>,
 }
 
 /// The batches of a memtable, which [`Row`]s index into.
@@ -156,7 +159,14 @@ impl BufferedBatch {
     /// Wraps `batch` and drops its compressed body, which only the WAL needs.
     pub fn new(mut batch: Batch, lsn: Lsn, stamp: PushStamp, reservation: Reservation) -> Self {
         batch.entries.compressed = None;
-        Self { batch, lsn, stamp, reservation: Some(reservation), latest_duplicate: OnceLock::new() }
+        Self {
+            batch,
+            lsn,
+            stamp,
+            reservation: Some(reservation),
+            latest_duplicate: OnceLock::new(),
+            flushed_at: OnceLock::new(),
+        }
     }
 
     /// Returns a copy with the LSN, stamp and stream IDs, but no entries.
@@ -166,7 +176,14 @@ impl BufferedBatch {
         let streams =
             streams.map(|stream| BatchStream { id: stream.id, labels: Labels::empty(), entries: 0..1 });
         let batch = Batch { streams: streams.collect(), ..Batch::default() };
-        Self { batch, lsn: self.lsn, stamp: self.stamp, reservation: None, latest_duplicate: OnceLock::new() }
+        Self {
+            batch,
+            lsn: self.lsn,
+            stamp: self.stamp,
+            reservation: None,
+            latest_duplicate: OnceLock::new(),
+            flushed_at: OnceLock::new(),
+        }
     }
 
     /// Returns the index of the latest batch that contained a duplicate of `entry`.
@@ -180,6 +197,23 @@ impl BufferedBatch {
         let entries = &self.batch.entries.refs;
         let slots = self.latest_duplicate.get_or_init(|| entries.iter().map(|_| AtomicU32::new(0)).collect());
         slots[entry as usize].store(batch + 1, Ordering::Relaxed);
+    }
+
+    /// Records that table `version` has the entries of the streams for which `is_flushed` returns `true`.
+    pub(crate) fn mark_flushed(&self, version: i64, is_flushed: impl Fn(StreamId) -> bool) {
+        let streams = &self.batch.streams;
+        let unmarked = || streams.iter().map(|_| AtomicI64::new(i64::MAX)).collect();
+        for (index, stream) in streams.iter().enumerate() {
+            if is_flushed(stream.id) {
+                self.flushed_at.get_or_init(unmarked)[index].fetch_min(version, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Returns the streams that are marked as flushed at table `version` or before.
+    pub(crate) fn flushed_streams(&self, version: i64) -> impl Iterator<Item = StreamId> {
+        let marks = self.flushed_at.get().into_iter().flatten().zip(&self.batch.streams);
+        marks.filter(move |(at, _)| at.load(Ordering::Relaxed) <= version).map(|(_, stream)| stream.id)
     }
 
     /// Returns the bytes reserved from the memory budget.
@@ -257,6 +291,10 @@ impl Batches {
     /// Returns the batch at index `batch` (see [`Row::batch`]).
     pub fn get(&self, batch: u32) -> &BufferedBatch {
         &self.0[batch as usize]
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &BufferedBatch> {
+        self.0.iter().map(Arc::as_ref)
     }
 
     /// Returns the number of batches.
@@ -465,7 +503,7 @@ impl Memtable {
     }
 
     /// Returns a memtable with the same batches and ranges, to which a subset of the rows can be added.
-    fn without_streams(&self) -> Memtable {
+    pub(crate) fn without_streams(&self) -> Memtable {
         Memtable {
             batches: self.batches.clone(),
             lsn_range: self.lsn_range,
@@ -483,7 +521,7 @@ impl Memtable {
 
     /// Adds a subset of the rows of `stream`, which belongs to another memtable with the same batches. Does
     /// nothing if `rows` is empty.
-    fn add_rows(&mut self, stream: &StreamRows, rows: Vec<Row>) {
+    pub(crate) fn add_rows(&mut self, stream: &StreamRows, rows: Vec<Row>) {
         if rows.is_empty() {
             return;
         }

@@ -46,6 +46,11 @@ impl PushListCache {
         Self { paths: self.paths.clone(), ..Self::default() }
     }
 
+    /// Takes the contents of the lists. Their blocks still count as read.
+    pub(crate) fn take_pushes(&mut self) -> Vec<PushList> {
+        self.lists.iter_mut().map(|list| std::mem::take(&mut list.pushes)).collect()
+    }
+
     /// Returns the lists from index `from` onward.
     pub(crate) fn iter_from(&self, from: u64) -> impl Iterator<Item = &PushList> {
         let skip = from.saturating_sub(self.first_index) as usize;

@@ -4,6 +4,7 @@
 //! concurrency limit, and stops when it is cancelled.
 
 mod entry_keys;
+mod flushed;
 mod logs;
 mod merge;
 mod metric;
@@ -19,9 +20,10 @@ mod removal_tests;
 mod tests;
 
 pub(crate) use entry_keys::entry_keys;
+pub(crate) use flushed::MarkedMemtables;
 pub(crate) use logs::{Stages, query_logs};
 pub(crate) use metric::query_metric;
-pub(crate) use streams::streams;
+pub(crate) use streams::{is_selected, streams};
 pub(crate) use volumes::volumes;
 
 use skald_logql::metric::MetricQuery;

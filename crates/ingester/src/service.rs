@@ -43,12 +43,12 @@ use crate::floor::{Change, Floor};
 use crate::instance::Instance;
 use crate::metrics::Metrics;
 use crate::optional_wal::OptionalWal;
-use crate::query::Compiled;
+use crate::query::{Compiled, MarkedMemtables, is_selected};
 use crate::table::Table;
 use crate::tail::TailExecutor;
 use crate::takeover::ReplicaOrder;
 use crate::tenant::Tenant;
-use crate::wal::{self, Wal};
+use crate::wal::{self, Lsn, Wal};
 use crate::{erase, fence, flush, housekeeping, query, replay, tail, write_through};
 
 /// How long shutdown waits for background tasks to finish.
@@ -483,7 +483,7 @@ impl skald_rpc::Ingester for Ingester {
     }
 
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
-        let memtables = self.core.visible_at(&task.tenant, source.version).await?;
+        let memtables = MarkedMemtables::load(&self.core, &task.tenant, source.version).await?;
 
         let tenant = task.tenant.clone();
         let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
@@ -495,6 +495,11 @@ impl skald_rpc::Ingester for Ingester {
             let Compiled { query, regex_bytes } =
                 query::parse_metric(&task.query, task.summary.as_ref(), scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
+
+            let memtables = memtables.unflushed(source.read_lsn.unwrap_or(Lsn::MAX), |stream| {
+                !source.skip.contains(&stream.id)
+                    && query.leaves().iter().any(|leaf| leaf.selector.matches(stream.labels.as_ref()))
+            });
             query::query_metric(
                 &memtables,
                 &rules,
@@ -512,7 +517,7 @@ impl skald_rpc::Ingester for Ingester {
     }
 
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
-        let memtables = self.core.visible_at(&task.tenant, version).await?;
+        let memtables = MarkedMemtables::load(&self.core, &task.tenant, version).await?;
         if memtables.is_empty() || task.range.is_empty() {
             return Ok(IngesterStreams::default());
         }
@@ -520,18 +525,23 @@ impl skald_rpc::Ingester for Ingester {
         let tenant = task.tenant.clone();
         let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
         self.pool
-            .run_for(&tenant, move |cancellation| query::streams(&memtables, &rules, &task, cancellation))
+            .run_for(&tenant, move |cancellation| {
+                let memtables = memtables.unflushed(Lsn::MAX, |stream| is_selected(&task, stream));
+                query::streams(&memtables, &rules, &task, cancellation)
+            })
             .await
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
-        let memtables = self.core.visible_at(&task.tenant, version).await?;
+        let memtables = MarkedMemtables::load(&self.core, &task.tenant, version).await?;
 
         let tenant = task.tenant.clone();
         let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
         let mut reservation = self.query_memory.new_tenant_reservation(&tenant);
         self.pool
             .run_for(&tenant, move |cancellation| {
+                let wanted: HashSet<_> = task.streams.iter().collect();
+                let memtables = memtables.unflushed(read_lsn, |stream| wanted.contains(&stream.id));
                 query::entry_keys(&memtables, &rules, &task, read_lsn, &mut reservation, cancellation)
             })
             .await
@@ -590,7 +600,7 @@ impl skald_rpc::Ingester for Ingester {
         version: i64,
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>> {
-        let memtables = self.core.visible_at(&task.streams.tenant, version).await?;
+        let memtables = MarkedMemtables::load(&self.core, &task.streams.tenant, version).await?;
         if memtables.is_empty() || task.streams.range.is_empty() {
             return Ok(Vec::new());
         }
@@ -600,6 +610,7 @@ impl skald_rpc::Ingester for Ingester {
         let collector = self.query_memory.volume_collector(&tenant, task.spec, task.streams.range);
         self.pool
             .run_for(&tenant, move |cancellation| {
+                let memtables = memtables.unflushed(Lsn::MAX, |stream| is_selected(&task.streams, stream));
                 query::volumes(&memtables, &rules, &task.streams, collector, &skip, cancellation)
             })
             .await

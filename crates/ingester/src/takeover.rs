@@ -4,6 +4,9 @@
 //! memtable is sealed. The replica at position `n` waits `n` times the takeover delay, and then flushes the pushes
 //! that no block lists as flushed (see [`crate::push_lists`]). An unreplicated ingester has position 0 for all
 //! streams, so never waits.
+//!
+//! The wait starts over when another replica flushes earlier pushes of the stream. A primary that is behind is usually short of CPU,
+//! and a takeover would make it discard the block that it is building.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +69,7 @@ impl ReplicaOrder for RingOrder {
     }
 }
 
-/// How long a replica waits per position before flushing, measured from when the memtable was sealed.
+/// How long a replica waits per position before flushing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TakeoverDelay {
     normal: Duration,
@@ -80,11 +83,11 @@ impl TakeoverDelay {
         Self { normal: if is_urgent { urgent } else { configured }, urgent }
     }
 
-    /// Returns `true` if the replica at `position` should flush a memtable that was sealed `age` ago. `is_urgent`
+    /// Returns `true` if the replica at `position` should flush a stream for which it has `waited`. `is_urgent`
     /// selects the capped delay, for a memtable that a caller is waiting for.
-    pub(crate) fn has_elapsed(&self, age: Duration, position: usize, is_urgent: bool) -> bool {
+    pub(crate) fn has_elapsed(&self, waited: Duration, position: usize, is_urgent: bool) -> bool {
         let delay = if is_urgent { self.urgent } else { self.normal };
-        age >= delay.saturating_mul(u32::try_from(position).unwrap_or(u32::MAX))
+        waited >= delay.saturating_mul(u32::try_from(position).unwrap_or(u32::MAX))
     }
 }
 

@@ -63,6 +63,9 @@ pub(crate) struct Tenant {
     /// Write-through pushes, which are acknowledged only after they are flushed.
     pub(crate) write_through_waiters: Mutex<WriteThroughWaiters>,
     pub(crate) fence: Fence,
+    /// The push lists that queries have read ([`MarkedMemtables`](crate::query::MarkedMemtables)). Flushes keep their own,
+    /// so that neither waits for the other.
+    pub(crate) query_lists: tokio::sync::Mutex<PushListCache>,
 }
 
 /// The mutable state of a [`Tenant`].
@@ -143,6 +146,7 @@ impl Tenant {
             flushed: Notify::new(),
             write_through_waiters: Mutex::default(),
             fence: Fence::default(),
+            query_lists: tokio::sync::Mutex::default(),
         }
     }
 
@@ -347,8 +351,8 @@ impl TenantState {
     }
 
     /// Releases the entries that `table` reports as flushed.
-    pub(crate) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedMemtables {
-        let released = self.sealed.release_flushed(table);
+    pub(crate) fn release_flushed(&mut self, table: TableWatermark, now: Timestamp) -> ReleasedMemtables {
+        let released = self.sealed.release_flushed(table, now);
 
         // This process never flushes the active memtable. However, a commit that the previous process sent can
         // take effect after this one has replayed the same records from the WAL into that memtable.

@@ -41,6 +41,11 @@ pub(crate) fn streams(
     Ok(IngesterStreams { read_lsn, streams: StreamStats::merge_all(found) })
 }
 
+/// Returns `true` if the stream matches the task and has rows in its range.
+pub(crate) fn is_selected(task: &StreamsTask, stream: &StreamRows) -> bool {
+    !stream.row_range(&task.range).is_empty() && task.matches(stream.labels.as_ref())
+}
+
 fn stream_stats(
     memtable: &Memtable,
     stream: &StreamRows,

@@ -50,7 +50,9 @@ impl PendingPushes {
     }
 
     /// Marks the pushes in a block's push list as flushed. `memtable` must be the one passed to [`Self::new`].
-    pub(crate) fn mark_flushed(&mut self, memtable: &Memtable, list: &PushList) {
+    /// Returns the streams that have fewer pending pushes than before.
+    pub(crate) fn mark_flushed(&mut self, memtable: &Memtable, list: &PushList) -> Vec<StreamId> {
+        let mut advanced = Vec::new();
         let index = self.index.take().unwrap_or_else(|| PushIndex::new(memtable));
         for (stream, pushes) in list.streams() {
             let Some(stream_indexes) = index.streams.get(&stream) else { continue };
@@ -58,10 +60,13 @@ impl PendingPushes {
                 pushes.filter_map(|push| index.batches.get(&push)).flatten().copied().collect();
             batches.sort_unstable();
             for stream_index in stream_indexes {
-                self.remove_batches(*stream_index, &batches);
+                if self.remove_batches(*stream_index, &batches) {
+                    advanced.push(stream);
+                }
             }
         }
         self.index = Some(index);
+        advanced
     }
 
     /// Marks the selected pushes as flushed.
@@ -71,18 +76,20 @@ impl PendingPushes {
         }
     }
 
-    fn remove_batches(&mut self, stream: u32, flushed: &[u32]) {
+    /// Returns `true` if any of the batches was pending.
+    fn remove_batches(&mut self, stream: u32, flushed: &[u32]) -> bool {
         let stream = &mut self.streams[stream as usize];
         let before = stream.batches.len();
         stream.batches.retain(|batch| flushed.binary_search(batch).is_err());
         if stream.batches.len() == before {
-            return;
+            return false;
         }
 
         stream.is_complete = false;
         if stream.batches.is_empty() {
             self.pending_count -= 1;
         }
+        true
     }
 
     /// Returns the number of streams with unflushed pushes.

@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustc_hash::FxHashMap;
 use skald_model::time::TimestampExt;
 use skald_model::{Error, Kind, Result, StreamId, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
@@ -118,6 +119,9 @@ pub(crate) struct SealedMemtable {
     /// The streams that still have unflushed entries, or `None` if all of them do.
     unflushed: Option<Arc<Memtable>>,
     sealed_at: Timestamp,
+    /// When another replica last flushed some of a stream, in this memtable or an older one. That restarts the stream's
+    /// takeover delay.
+    advanced_at: FxHashMap<StreamId, Timestamp>,
     /// Whether a caller is waiting for the flush, which shortens the wait for other replicas
     /// ([`TakeoverDelay`]).
     is_expedited: bool,
@@ -277,12 +281,14 @@ impl SealedMemtables {
     }
 
     /// Releases the entries that `table` or the cached push lists report as flushed.
-    pub(super) fn release_flushed(&mut self, table: TableWatermark) -> ReleasedMemtables {
+    pub(super) fn release_flushed(&mut self, table: TableWatermark, now: Timestamp) -> ReleasedMemtables {
+        let mut advanced = Vec::new();
         for sealed in &mut self.queue {
             for list in self.push_lists.iter_from(sealed.next_list) {
-                sealed.pending.mark_flushed(&sealed.memtable, list);
+                advanced.extend(sealed.pending.mark_flushed(&sealed.memtable, list));
             }
             sealed.next_list = self.push_lists.next_index();
+            sealed.advanced_at.extend(advanced.iter().map(|stream| (*stream, now)));
         }
 
         let initial = TableVersions { released: table.version, observed: table.version };
@@ -304,14 +310,15 @@ impl SealedMemtables {
         abandon_after: Duration,
     ) -> Option<DuePart> {
         for (queue_index, sealed) in self.queue.iter_mut().enumerate() {
-            let age = sealed.age(now);
             let mut taken_over = 0;
             let selection = sealed.pending.select(|index| {
                 if sealed.is_written_through {
                     return true;
                 }
-                let position = position_of(sealed.memtable.streams()[index as usize].id);
-                let is_due = takeover.has_elapsed(age, position, sealed.is_expedited);
+                let stream = sealed.memtable.streams()[index as usize].id;
+                let position = position_of(stream);
+                let waited = now.since(sealed.advanced_at.get(&stream).copied().unwrap_or(sealed.sealed_at));
+                let is_due = takeover.has_elapsed(waited, position, sealed.is_expedited);
                 if is_due && position > 0 {
                     taken_over += 1;
                 }
@@ -352,9 +359,9 @@ impl SealedMemtables {
     }
 
     /// Releases a part that was committed in table `version`.
-    pub(crate) fn finish_commit(&mut self, due: &DuePart, version: i64) -> ReleasedMemtables {
+    pub(crate) fn finish_commit(&mut self, due: &DuePart, version: i64, now: Timestamp) -> ReleasedMemtables {
         if let PartWatermark::Complete(last) = due.part.watermark {
-            return self.release_flushed(TableWatermark { version, flushed_lsn: Some(last) });
+            return self.release_flushed(TableWatermark { version, flushed_lsn: Some(last) }, now);
         }
 
         if let Some(sealed) = self.queue.iter_mut().find(|sealed| sealed.lsn_range == due.lsn_range) {
@@ -429,6 +436,7 @@ impl SealedMemtable {
             next_list: 0,
             unflushed: None,
             sealed_at: now,
+            advanced_at: FxHashMap::default(),
             is_expedited: reason == SealReason::Forced,
             is_written_through: false,
             first_attempt_at: None,
@@ -501,29 +509,66 @@ fn selection_hash(memtable: &Memtable, selection: &[StreamSelection]) -> u64 {
 #[cfg(test)]
 mod tests {
     use skald_model::PushStamp;
+    use skald_model::time::SECOND;
     use skald_runtime::memory::MemoryBudget;
 
     use super::*;
     use crate::memtable::BufferedBatch;
     use crate::test_util::{batch, tenant};
 
-    #[test]
-    fn push_list_releases_entries_at_its_own_version() {
+    /// Returns a memtable with one push to one stream. `sequence` is also its LSN.
+    fn memtable(sequence: u64) -> Memtable {
         let batch = batch(&tenant("t"), &[("a", &[(1, "line", "")])]);
-        let stamp = PushStamp { origin: 1, sequence: 1, ..PushStamp::default() };
+        let stamp = PushStamp { origin: 1, sequence, ..PushStamp::default() };
         let mut memtable = Memtable::new(true);
-        memtable.insert(BufferedBatch::new(batch, 1, stamp, MemoryBudget::new(1).try_reserve(1).unwrap()));
+        memtable.insert(BufferedBatch::new(
+            batch,
+            sequence,
+            stamp,
+            MemoryBudget::new(1).try_reserve(1).unwrap(),
+        ));
+        memtable
+    }
 
+    /// Returns `count` memtables, sealed at time 0. Table version 10 has the one numbered `flushed`.
+    fn queue(count: u64, flushed: u64) -> SealedMemtables {
+        let flushed = memtable(flushed);
         let mut lists = PushListCache::default();
         lists.version = Some(10);
-        lists.insert("block", 0, push_list(&memtable, &PendingPushes::new(&memtable).select(|_| true)));
+        lists.insert("block", 0, push_list(&flushed, &PendingPushes::new(&flushed).select(|_| true)));
 
         let mut sealed = SealedMemtables::new(true);
-        sealed.push(SealedMemtable::new(memtable, Bounds { min: 1, max: 1 }, SealReason::Epoch, 0));
+        for lsn in 1..=count {
+            sealed.push(SealedMemtable::new(
+                memtable(lsn),
+                Bounds { min: lsn, max: lsn },
+                SealReason::Epoch,
+                0,
+            ));
+        }
         sealed.restore_lists(lists);
-        sealed.release_flushed(TableWatermark { version: 8, flushed_lsn: None });
+        sealed
+    }
+
+    #[test]
+    fn push_list_releases_entries_at_its_own_version() {
+        let mut sealed = queue(1, 1);
+        sealed.release_flushed(TableWatermark { version: 8, flushed_lsn: None }, 0);
 
         assert_eq!(sealed.visible_at(9, 0).unwrap_err().kind, Kind::SnapshotTooOld);
         assert!(sealed.visible_at(10, 0).unwrap().unwrap().is_empty());
+    }
+
+    #[test]
+    fn takeover_waits_for_primary_that_is_behind_but_not_for_one_that_skipped() {
+        let takeover = TakeoverDelay::new(Duration::from_secs(5), false);
+        for (flushed, expected_second) in [(1, 9), (2, 5)] {
+            let mut sealed = queue(2, flushed);
+            sealed.release_flushed(TableWatermark { version: 10, flushed_lsn: None }, 4 * SECOND);
+
+            let is_due =
+                |second: &i64| sealed.next_part(second * SECOND, &|_| 1, takeover, Duration::MAX).is_some();
+            assert_eq!((4..20).find(is_due), Some(expected_second));
+        }
     }
 }

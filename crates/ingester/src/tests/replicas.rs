@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use skald_model::time::SECOND;
-use skald_model::{Limits, PushStamp, TenantId};
+use skald_model::{Limits, PushStamp, TenantId, TimeRange};
 use skald_rpc::Ingester as _;
 use skald_rpc::ingester::IngesterPush;
 use skald_rpc::ingester::WriteQuorum;
+use skald_rpc::tasks::StreamsTask;
 use skald_runtime::Clock as _;
 use skald_runtime::clock::ManualClock;
 use tempfile::TempDir;
@@ -322,6 +323,48 @@ async fn write_through_commits_before_acknowledging() {
     assert_eq!(cluster.stored().len(), 9 * STREAMS.len());
     // Versions start at 0, so version 1 is the second commit.
     assert_eq!(cluster.table.version(&tenant("t")), 1, "two blocks for nine pushes");
+    cluster.stop().await;
+}
+
+/// Returns a cluster in which only the first member has sealed push 0, and written it as version 0.
+async fn cluster_with_different_memtables() -> Cluster {
+    let mut cluster = Cluster::start(3, FROZEN_CLOCK).await;
+    push_to_all_streams(&mut cluster, &ALL, 0).await;
+
+    let core = &cluster.nodes[0].as_ref().unwrap().ingester.core;
+    let state = core.get_or_create_tenant(&tenant("t"));
+    state.wait_for_flush(core.begin_write_through(&state).unwrap()).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_that_seal_at_different_pushes_list_the_same_entries() {
+    let mut cluster = cluster_with_different_memtables().await;
+    push_to_all_streams(&mut cluster, &ALL, 1).await;
+
+    let task =
+        StreamsTask { tenant: tenant("t"), range: TimeRange::ALL, selectors: Arc::default(), removals: None };
+    let mut listings = Vec::new();
+    for node in cluster.nodes.iter().flatten() {
+        listings.push(node.ingester.streams(task.clone(), 0).await.unwrap().streams);
+    }
+    assert_eq!(listings[0].len(), STREAMS.len());
+    assert_eq!(listings[1], listings[0]);
+    assert_eq!(listings[2], listings[0]);
+
+    let before_flush = cluster.nodes[1].as_ref().unwrap().unflushed("t", -1).await;
+    assert_eq!(before_flush.map(BTreeSet::from_iter).as_ref(), Some(&cluster.pushed));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flushed_entry_is_visible_if_pushed_again() {
+    let mut cluster = cluster_with_different_memtables().await;
+    assert_eq!(cluster.nodes[1].as_ref().unwrap().unflushed("t", 0).await, Some(Vec::new()));
+
+    cluster.clock.set(START + SECOND);
+    push_to_all_streams(&mut cluster, &ALL, 0).await;
+    assert_eq!(cluster.nodes[1].as_ref().unwrap().unflushed("t", 0).await.unwrap().len(), STREAMS.len());
     cluster.stop().await;
 }
 
