@@ -359,9 +359,9 @@ impl Core {
 
     /// Returns the memory of flushed memtables to the budget and advances the tenant's watermark in the WAL.
     pub(crate) fn release_memtables(&self, tenant: &Arc<Tenant>, released: ReleasedMemtables) {
-        let ReleasedMemtables { memtables, flushed_lsn, version } = released;
+        let ReleasedMemtables { memtables, bytes, flushed_lsn, version } = released;
+        self.sealed_bytes.fetch_sub(bytes, Ordering::Relaxed);
         for sealed in &memtables {
-            self.sealed_bytes.fetch_sub(sealed.bytes, Ordering::Relaxed);
             self.metrics.flush_queue_length.dec();
             self.metrics.memory_chunks.sub(sealed.stream_count as i64);
             let flushed = self.metrics.chunks_flushed.with_label_values(&[sealed.reason.as_str()]);

@@ -32,7 +32,7 @@ const POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> = Duration::from_millis(300
 /// Replaces [`POLL_INTERVAL_BOUNDS`] under memory pressure.
 const URGENT_POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_millis(500);
-/// Within its bounds, the poll interval is the age of the oldest sealed memtable divided by this number.
+/// Within its bounds, the poll interval is the age of the newest sealed memtable divided by this number.
 const POLL_AGE_DIVISOR: u32 = 4;
 
 /// Maximum number of per-tenant failures listed in one error.
@@ -143,7 +143,7 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
         tenant.lock().sealed.next_part(now, &*position, takeover, core.config.flush_abandon_after)
     };
     let Some(due) = due else {
-        // No stream is due on this replica yet. Poll less often as the oldest memtable ages.
+        // No stream is due on this replica yet. Poll less often as the newest memtable ages.
         let bounds = if under_memory_pressure { URGENT_POLL_INTERVAL_BOUNDS } else { POLL_INTERVAL_BOUNDS };
         let age = tenant.lock().sealed.age(now);
         return Ok(age.map(|age| (age / POLL_AGE_DIVISOR).clamp(*bounds.start(), *bounds.end())));

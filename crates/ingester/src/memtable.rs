@@ -60,7 +60,7 @@ pub struct BufferedBatch {
     pub lsn: Lsn,
     /// The ID and receive time that the distributor assigned to the push.
     pub stamp: PushStamp,
-    /// `None` if all entries were dropped as duplicates, and the batch remains only to provide its `stamp`.
+    /// `None` if all entries were duplicates or are flushed, and the batch remains only to provide its `stamp`.
     reservation: Option<Reservation>,
     /// For each entry, 1 + the index of the latest batch that contained a duplicate of it, or 0 if there is
     /// none. Allocated on the first duplicate.
@@ -116,7 +116,7 @@ pub struct Memtable {
 }
 
 /// A push that contained only duplicates.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct DuplicatePush {
     pub(crate) id: PushId,
     pub(crate) streams: Vec<StreamId>,
@@ -319,6 +319,19 @@ impl Batches {
 }
 
 impl StreamRows {
+    fn new(id: StreamId, labels: &Labels) -> Self {
+        Self {
+            id,
+            labels: labels.clone(),
+            rows: Arc::default(),
+            bytes: 0,
+            metadata_bytes: 0,
+            digest: Digest::default(),
+            next_collision: None,
+            newest_hashes: rows::NewestHashes::default(),
+        }
+    }
+
     fn read_view(&self) -> Self {
         Self {
             id: self.id,
@@ -446,16 +459,7 @@ impl Memtable {
             position = *stream.next_collision.get_or_insert(new_position);
         }
 
-        self.streams.push(StreamRows {
-            id,
-            labels: labels.clone(),
-            rows: Arc::default(),
-            bytes: 0,
-            metadata_bytes: 0,
-            digest: Digest::default(),
-            next_collision: None,
-            newest_hashes: rows::NewestHashes::default(),
-        });
+        self.streams.push(StreamRows::new(id, labels));
         new_position as usize
     }
 
@@ -491,6 +495,34 @@ impl Memtable {
             }
         }
         subset
+    }
+
+    /// Like [`Self::select`], but lets go of the batches that no selected row needs. Streams and batches keep their indexes,
+    /// so some are empty. Each item of `selection` must select at least one row.
+    pub(crate) fn shrink_to(&self, selection: &[StreamSelection]) -> Memtable {
+        let mut shrunk = self.select(selection);
+
+        let mut streams: Vec<_> =
+            self.streams.iter().map(|stream| StreamRows::new(stream.id, &stream.labels)).collect();
+        let mut is_needed = vec![false; self.batches.len()];
+        for (selected, stream) in selection.iter().zip(shrunk.streams) {
+            for row in stream.rows.iter() {
+                is_needed[row.batch as usize] = true;
+                is_needed[self.batches.latest_batch(row, Lsn::MAX) as usize] = true;
+            }
+            streams[selected.stream as usize] = stream;
+        }
+        shrunk.streams = streams;
+        shrunk.by_id.clear();
+
+        for (batch, is_needed) in Arc::make_mut(&mut shrunk.batches).0.iter_mut().zip(is_needed) {
+            if !is_needed && batch.reservation.is_some() {
+                *batch = Arc::new(batch.without_entries());
+            }
+        }
+        shrunk.memory_bytes = shrunk.batches.iter().map(BufferedBatch::reserved_bytes).sum();
+        shrunk.duplicate_pushes.clone_from(&self.duplicate_pushes);
+        shrunk
     }
 
     /// Returns a memtable with only the streams at `indexes`.

@@ -283,6 +283,10 @@ impl TenantState {
         let memtable = std::mem::replace(&mut self.active, Memtable::new(self.is_replicated));
         let bytes = memtable.memory_bytes();
         self.sealed.push(SealedMemtable::new(memtable, lsn_range, reason, now));
+        // The wait for another replica to flush an older memtable must not delay this one.
+        if self.consecutive_failures == 0 {
+            self.next_flush_at = None;
+        }
         Some(bytes)
     }
 

@@ -21,6 +21,8 @@ pub(crate) struct PendingPushes {
     streams: Vec<PendingStream>,
     /// Number of streams with unflushed batches.
     pending_count: usize,
+    /// Whether a push was marked as flushed since the last [`Self::take_has_shrunk`].
+    has_shrunk: bool,
     /// Built lazily for the first push list, so never built without replication.
     index: Option<PushIndex>,
 }
@@ -46,7 +48,7 @@ impl PendingPushes {
         let streams: Vec<_> =
             memtable.streams().iter().map(|stream| PendingStream::new(memtable, stream)).collect();
         let pending_count = streams.iter().filter(|stream| !stream.batches.is_empty()).count();
-        Self { streams, pending_count, index: None }
+        Self { streams, pending_count, has_shrunk: false, index: None }
     }
 
     /// Marks the pushes in a block's push list as flushed. `memtable` must be the one passed to [`Self::new`].
@@ -85,11 +87,16 @@ impl PendingPushes {
             return false;
         }
 
+        self.has_shrunk = true;
         stream.is_complete = false;
         if stream.batches.is_empty() {
             self.pending_count -= 1;
         }
         true
+    }
+
+    pub(crate) fn take_has_shrunk(&mut self) -> bool {
+        std::mem::take(&mut self.has_shrunk)
     }
 
     /// Returns the number of streams with unflushed pushes.

@@ -10,7 +10,7 @@
 //!    that this ingester committed, and the pushes named in other replicas' push lists.
 //! 2. The rest is written when it becomes due for this replica ([`SealedMemtables::next_part`]). Without
 //!    replication, the entire memtable is due immediately.
-//! 3. Flushed streams are hidden from queries. Fully flushed memtables are released from memory, oldest first.
+//! 3. Flushed pushes are released from memory. Fully flushed memtables are released from the WAL, oldest first.
 //!
 //! # Snapshot consistency
 //! A query reads one table version, plus the in-memory entries that are not in that version
@@ -111,8 +111,8 @@ pub(crate) struct SealedMemtable {
     pub(crate) reason: SealReason,
     /// Number of streams when the memtable was sealed.
     pub(crate) stream_count: usize,
-    /// Reserved bytes when the memtable was sealed.
-    pub(crate) bytes: usize,
+    /// What the remaining pushes have reserved.
+    bytes: usize,
     pending: PendingPushes,
     /// Index in the [`PushListCache`] of the first list not yet applied to `pending`.
     next_list: u64,
@@ -156,6 +156,8 @@ pub(crate) struct DuePart {
 #[derive(Debug, Default)]
 pub(crate) struct ReleasedMemtables {
     pub(crate) memtables: Vec<SealedMemtable>,
+    /// What they and the flushed pushes of other memtables had reserved.
+    pub(crate) bytes: usize,
     /// The new flushed LSN, or `None` if it did not advance.
     pub(crate) flushed_lsn: Option<Lsn>,
     /// A table version that contains the flushed records.
@@ -175,7 +177,7 @@ impl SealedMemtables {
         self.queue.is_empty()
     }
 
-    /// Returns the bytes that the memtables had reserved when they were sealed.
+    /// Returns the bytes that the memtables have reserved.
     pub(crate) fn bytes(&self) -> usize {
         self.queue.iter().map(|sealed| sealed.bytes).sum()
     }
@@ -199,9 +201,9 @@ impl SealedMemtables {
             .min()
     }
 
-    /// Returns how long ago the oldest memtable was sealed.
+    /// Returns how long ago the newest memtable was sealed.
     pub(crate) fn age(&self, now: Timestamp) -> Option<Duration> {
-        self.queue.front().map(|sealed| sealed.age(now))
+        self.queue.back().map(|sealed| now.since(sealed.sealed_at))
     }
 
     /// Shortens the takeover delay of all sealed memtables.
@@ -371,7 +373,7 @@ impl SealedMemtables {
         self.release(TableWatermark { version, flushed_lsn: None })
     }
 
-    /// Dequeues the fully flushed memtables at the front. Hides other memtables' flushed streams from queries.
+    /// Dequeues the fully flushed memtables at the front. Drops the flushed pushes of the others.
     fn release(&mut self, table: TableWatermark) -> ReleasedMemtables {
         let previous = self.flushed_lsn;
         self.flushed_lsn = previous.max(table.flushed_lsn);
@@ -396,10 +398,11 @@ impl SealedMemtables {
             self.record_release(table.version);
         }
 
+        let mut bytes = memtables.iter().map(|flushed| flushed.bytes).sum();
         for sealed in &mut self.queue {
-            let view = sealed.view_before(table.version);
-            if sealed.hide_flushed_streams() {
-                self.lingering.push(view);
+            if sealed.pending.take_has_shrunk() {
+                self.lingering.push(sealed.view_before(table.version));
+                bytes += sealed.drop_flushed_pushes();
             }
         }
         if self.rejected_at.is_none() {
@@ -407,7 +410,7 @@ impl SealedMemtables {
         }
 
         let flushed_lsn = if self.flushed_lsn > previous { self.flushed_lsn } else { None };
-        ReleasedMemtables { memtables, flushed_lsn, version: table.version }
+        ReleasedMemtables { memtables, bytes, flushed_lsn, version: table.version }
     }
 
     /// Records that entries in table `version` were released, which invalidates older versions for queries.
@@ -452,13 +455,15 @@ impl SealedMemtable {
         SupersededView { last_lsn: self.lsn_range.max, visible: self.visible().clone(), version }
     }
 
-    /// Hides fully flushed streams from queries. Returns `true` if any of them were still visible.
-    fn hide_flushed_streams(&mut self) -> bool {
-        let has_shrunk = self.pending.stream_count() < self.visible().streams().len();
-        if has_shrunk {
-            self.unflushed = Some(Arc::new(self.memtable.with_streams(self.pending.stream_indexes())));
-        }
-        has_shrunk
+    /// Drops the flushed pushes, so that a few which the primary lacks do not keep a whole memtable in memory. Returns the
+    /// bytes that they had reserved.
+    fn drop_flushed_pushes(&mut self) -> usize {
+        self.memtable = Arc::new(self.memtable.shrink_to(&self.pending.select(|_| true)));
+        self.unflushed = Some(Arc::new(self.memtable.with_streams(self.pending.stream_indexes())));
+
+        let freed = self.bytes.saturating_sub(self.memtable.memory_bytes());
+        self.bytes -= freed;
+        freed
     }
 
     /// Drops the records up to `flushed_lsn`, which must be below the memtable's last LSN.
@@ -478,10 +483,6 @@ impl SealedMemtable {
         let first_attempt_at = *self.first_attempt_at.get_or_insert(now);
         let attempt = now.since(first_attempt_at).as_nanos() / abandon_after.as_nanos().max(1);
         u32::try_from(attempt).unwrap_or(u32::MAX)
-    }
-
-    fn age(&self, now: Timestamp) -> Duration {
-        now.since(self.sealed_at)
     }
 }
 
@@ -557,6 +558,27 @@ mod tests {
 
         assert_eq!(sealed.visible_at(9, 0).unwrap_err().kind, Kind::SnapshotTooOld);
         assert!(sealed.visible_at(10, 0).unwrap().unwrap().is_empty());
+    }
+
+    #[test]
+    fn unflushed_push_keeps_only_itself_in_memory() {
+        let budget = MemoryBudget::new(20);
+        let mut local = Memtable::new(true);
+        for sequence in [1, 2] {
+            let batch = batch(&tenant("t"), &[("a", &[(sequence as i64, "line", "")])]);
+            let stamp = PushStamp { origin: 1, sequence, ..PushStamp::default() };
+            local.insert(BufferedBatch::new(batch, sequence, stamp, budget.try_reserve(10).unwrap()));
+        }
+        let mut sealed = queue(0, 1);
+        sealed.push(SealedMemtable::new(local, Bounds { min: 1, max: 2 }, SealReason::Full, 0));
+
+        let released = sealed.release_flushed(TableWatermark { version: 10, flushed_lsn: None }, 0);
+        assert_eq!((released.bytes, released.flushed_lsn, budget.used()), (10, None, 10));
+        assert_eq!(sealed.visible_at(9, 0).unwrap_err().kind, Kind::SnapshotTooOld);
+
+        let due =
+            sealed.next_part(0, &|_| 0, TakeoverDelay::new(Duration::ZERO, false), Duration::MAX).unwrap();
+        assert_eq!(due.part.memtable.streams()[0].time_bounds(), Some(Bounds { min: 2, max: 2 }));
     }
 
     #[test]

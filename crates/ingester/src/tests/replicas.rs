@@ -330,6 +330,7 @@ async fn write_through_commits_before_acknowledging() {
 async fn cluster_with_different_memtables() -> Cluster {
     let mut cluster = Cluster::start(3, FROZEN_CLOCK).await;
     push_to_all_streams(&mut cluster, &ALL, 0).await;
+    cluster.assert_all_visible("before the flush").await;
 
     let core = &cluster.nodes[0].as_ref().unwrap().ingester.core;
     let state = core.get_or_create_tenant(&tenant("t"));
