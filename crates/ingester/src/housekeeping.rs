@@ -54,6 +54,8 @@ pub(crate) async fn tick(core: Arc<Core>) {
             core.seal_and_schedule(&tenant, SealReason::Epoch);
         } else if pinning_tenants.contains(&tenant.id) {
             core.seal_and_schedule(&tenant, SealReason::WalSize);
+            // A push that awaits its takeover pins the WAL without filling the memory.
+            tenant.lock().sealed.expedite();
         } else {
             core.schedule_flush(&tenant);
         }

@@ -19,6 +19,14 @@ pub struct PushListCache {
     pub(crate) version: Option<i64>,
 }
 
+/// The push lists that a tenant's queries have read. Flushes keep their own, so that neither waits for the other.
+#[derive(Debug, Default)]
+pub(crate) struct QueryLists {
+    pub(crate) cache: PushListCache,
+    /// Queries try once per table version, so that a store that hangs does not delay them all.
+    pub(crate) attempted_version: Option<i64>,
+}
+
 #[derive(Debug)]
 struct CachedList {
     path: String,

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use crate::fence::Fence;
 use crate::memtable::{BufferedBatch, InsertStats, Memtable};
-use crate::push_lists::PushListCache;
+use crate::push_lists::{PushListCache, QueryLists};
 use crate::table::TableWatermark;
 use crate::wal::Lsn;
 use crate::write_through::WriteThroughWaiters;
@@ -63,9 +63,7 @@ pub(crate) struct Tenant {
     /// Write-through pushes, which are acknowledged only after they are flushed.
     pub(crate) write_through_waiters: Mutex<WriteThroughWaiters>,
     pub(crate) fence: Fence,
-    /// The push lists that queries have read ([`MarkedMemtables`](crate::query::MarkedMemtables)). Flushes keep their own,
-    /// so that neither waits for the other.
-    pub(crate) query_lists: tokio::sync::Mutex<PushListCache>,
+    pub(crate) query_lists: tokio::sync::Mutex<QueryLists>,
 }
 
 /// The mutable state of a [`Tenant`].

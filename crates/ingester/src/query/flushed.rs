@@ -19,7 +19,7 @@ use crate::memtable::{Memtable, Row, StreamRows};
 use crate::tenant::Tenant;
 use crate::wal::Lsn;
 
-/// How long a query waits for push lists. Without them it is slower, but still correct.
+/// How long a query waits for push lists. Without them, a metric query is slower, and a volume may count entries twice.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The memtables that a query reads beside one table version, oldest first.
@@ -35,10 +35,7 @@ impl MarkedMemtables {
         if core.is_replicated()
             && let Some(tenant) = core.get_tenant(id)
         {
-            match tokio::time::timeout(LIST_TIMEOUT, marked.read_lists(core, &tenant)).await {
-                Ok(Ok(())) => {}
-                outcome => tracing::debug!(tenant = %id, ?outcome, "failed to read push lists for a query"),
-            }
+            marked.read_lists(core, &tenant).await;
         }
         Ok(marked)
     }
@@ -76,21 +73,24 @@ impl MarkedMemtables {
         self.memtables
     }
 
-    async fn read_lists(&self, core: &Core, tenant: &Tenant) -> Result<()> {
+    async fn read_lists(&self, core: &Core, tenant: &Tenant) {
         let received = self.memtables.iter().filter_map(|memtable| memtable.received_range());
-        let Some(since) = received.map(|range| range.min).min() else { return Ok(()) };
+        let Some(since) = received.map(|range| range.min).min() else { return };
 
         let mut lists = tenant.query_lists.lock().await;
-        if lists.version >= Some(self.version) {
-            return Ok(());
+        if lists.attempted_version >= Some(self.version) {
+            return;
         }
-        // Try once per version, so that a store that hangs does not delay every query.
-        lists.version = Some(self.version);
-        lists.evict_before(since);
 
-        let table = core.table.read_push_lists(&tenant.id, &mut lists, since).await?;
-        self.mark(&lists.take_pushes(), table.version);
-        Ok(())
+        lists.cache.evict_before(since);
+        let read = core.table.read_push_lists(&tenant.id, &mut lists.cache, since);
+        match tokio::time::timeout(LIST_TIMEOUT, read).await {
+            Ok(Ok(table)) => self.mark(&lists.cache.take_pushes(), table.version),
+            outcome => {
+                tracing::debug!(tenant = %tenant.id, ?outcome, "failed to read push lists for a query");
+            }
+        }
+        lists.attempted_version = Some(self.version);
     }
 
     /// Marks the pushes of `lists`, all of which are in table `version`.

@@ -120,7 +120,7 @@ pub(crate) struct SealedMemtable {
     unflushed: Option<Arc<Memtable>>,
     sealed_at: Timestamp,
     /// When another replica last flushed some of a stream, in this memtable or an older one. That restarts the stream's
-    /// takeover delay.
+    /// takeover delay, unless the memtable is expedited.
     advanced_at: FxHashMap<StreamId, Timestamp>,
     /// Whether a caller is waiting for the flush, which shortens the wait for other replicas
     /// ([`TakeoverDelay`]).
@@ -319,7 +319,10 @@ impl SealedMemtables {
                 }
                 let stream = sealed.memtable.streams()[index as usize].id;
                 let position = position_of(stream);
-                let waited = now.since(sealed.advanced_at.get(&stream).copied().unwrap_or(sealed.sealed_at));
+                let waited = match sealed.advanced_at.get(&stream) {
+                    Some(at) if !sealed.is_expedited => now.since(*at),
+                    _ => now.since(sealed.sealed_at),
+                };
                 let is_due = takeover.has_elapsed(waited, position, sealed.is_expedited);
                 if is_due && position > 0 {
                     taken_over += 1;
@@ -562,18 +565,18 @@ mod tests {
 
     #[test]
     fn unflushed_push_keeps_only_itself_in_memory() {
-        let budget = MemoryBudget::new(20);
+        let budget = MemoryBudget::new(2 << 20);
         let mut local = Memtable::new(true);
         for sequence in [1, 2] {
             let batch = batch(&tenant("t"), &[("a", &[(sequence as i64, "line", "")])]);
             let stamp = PushStamp { origin: 1, sequence, ..PushStamp::default() };
-            local.insert(BufferedBatch::new(batch, sequence, stamp, budget.try_reserve(10).unwrap()));
+            local.insert(BufferedBatch::new(batch, sequence, stamp, budget.try_reserve(1 << 20).unwrap()));
         }
         let mut sealed = queue(0, 1);
         sealed.push(SealedMemtable::new(local, Bounds { min: 1, max: 2 }, SealReason::Full, 0));
 
         let released = sealed.release_flushed(TableWatermark { version: 10, flushed_lsn: None }, 0);
-        assert_eq!((released.bytes, released.flushed_lsn, budget.used()), (10, None, 10));
+        assert_eq!((released.bytes, released.flushed_lsn, budget.used()), (1 << 20, None, 1 << 20));
         assert_eq!(sealed.visible_at(9, 0).unwrap_err().kind, Kind::SnapshotTooOld);
 
         let due =
