@@ -176,6 +176,10 @@ class Soak:
             "peak RSS of one, MB": max(map(max, memory)),
             "caches of the queriers, MB": sum(sum_metric(self.members, cache) for cache in MEMORY_CACHES) / 1e6,
             "events of runs so far": sum_metric(self.members, "skald_run_monitor_events_total"),
+            "examinations of runs so far": sum_metric(self.members, "skald_run_monitor_examinations_total"),
+            "watched runs": sum_metric(self.members, "skald_run_monitor_runs"),
+            "refreshing aggregates so far, s": sum_metric(self.members, "skald_query_frontend_aggregate_refresh_seconds_total"),
+            "read by merges so far, GB": sum_metric(self.members, "skald_compactor_read_bytes_total") / 1e9,
             "stored aggregates": len(self.store.find("^_skald/aggregates/")),
             "read from the store, GB": meter["read"] / 1e9,
             "WALs, MB": sum_metric(self.members, "skald_ingester_wal_disk_bytes") / 1e6,
@@ -188,6 +192,12 @@ class Soak:
             "histogram of 30 days, s": month.result()[0],
             "trace ID in 30 days, s": month.result()[1],
         }
+
+    def print_old_runs(self):
+        """Prints which keys identify the runs that the monitor has found in the month. Those in lines are costly to examine."""
+        query = 'sum by (key) (count_over_time({__event__="run"} | json key="by" [29d]))'
+        result = self.members[0].get("query", query=query, time=self.start)["data"]["result"]
+        print_table("Key of old runs", {"events": {series["metric"]["key"]: int(series["value"][1]) for series in result}})
 
     def check_lines(self):
         seconds = (time.time_ns() - self.start) // S + 10
@@ -273,6 +283,7 @@ def run(o):
                 print_table("Until minute", periods)
 
             print_warnings(members)
+            soak.print_old_runs()
             soak.check_lines()
             soak.check_rules()
             soak.failures += jobs.check(members[0], int(time.time()))
