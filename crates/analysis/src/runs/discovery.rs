@@ -146,11 +146,10 @@ impl Scan {
             keys_and_fields.extend(id_keys.iter().map(|key| source.label(key)));
         }
 
-        let named = selection.with_stages(&stages);
-        let (stored, parsed) = futures::try_join!(
-            analyzer.summarize(selection, spec(&keys)),
-            analyzer.summarize(&named, spec(&keys_and_fields))
-        )?;
+        // Pushes arrive between these queries, so their order matters. A process that only `parsed` had would seem to
+        // lack its labels, and each ID in its lines would become a run.
+        let parsed = analyzer.summarize(&selection.with_stages(&stages), spec(&keys_and_fields)).await?;
+        let stored = analyzer.summarize(selection, spec(&keys)).await?;
 
         let Expr::Log(log) = skald_logql::parse(&selection.query)? else {
             return Err(Error::invalid("expected a log query, got a metric query"));
