@@ -24,7 +24,6 @@ use skald_storage::block::PushList;
 use tokio::sync::Notify;
 
 use crate::push_lists::PushListCache;
-use crate::query::MarkedMemtables;
 use crate::table::{FlushPart, PartCommit, PartWatermark, Table, TableWatermark};
 use crate::takeover::ReplicaOrder;
 use crate::test_util::{TestEntry, batch, tenant};
@@ -281,10 +280,8 @@ impl Node {
 
     /// Returns the in-memory entries that table `version` does not contain, or `None` if it is too old.
     pub(crate) async fn unflushed(&self, tenant_id: &str, version: i64) -> Option<Vec<Entry>> {
-        match MarkedMemtables::load(&self.ingester.core, &tenant(tenant_id), version).await {
-            Ok(memtables) => Some(
-                memtables.unflushed(u64::MAX, |_| true).iter().flat_map(|s| memtable_entries(s)).collect(),
-            ),
+        match self.ingester.core.visible_at(&tenant(tenant_id), version).await {
+            Ok(memtables) => Some(memtables.iter().flat_map(|s| memtable_entries(s)).collect()),
             Err(e) if e.kind == Kind::SnapshotTooOld => None,
             Err(e) => panic!("{e}"),
         }

@@ -20,8 +20,9 @@ use skald_runtime::clock::ManualClock;
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
-use super::{Entry, Fault, MemoryTable, Node, START, config};
+use super::{Entry, Fault, MemoryTable, Node, START, config, memtable_entries};
 use crate::Config;
+use crate::query::MarkedMemtables;
 use crate::takeover::{PositionFn, ReplicaOrder};
 use crate::test_util::{TestEntry, batch, entries, tenant};
 
@@ -164,6 +165,13 @@ impl Cluster {
             }
             return seen;
         }
+    }
+
+    /// Returns the entries of `member` that a metric query counts beside table `version`.
+    async fn counted(&self, member: usize, version: i64) -> Vec<Entry> {
+        let core = &self.nodes[member].as_ref().unwrap().ingester.core;
+        let marked = MarkedMemtables::load(core, &tenant("t"), version).await.unwrap();
+        marked.unflushed(u64::MAX, |_| true).iter().flat_map(|memtable| memtable_entries(memtable)).collect()
     }
 
     /// Returns the entries in the table, including duplicates.
@@ -353,19 +361,19 @@ async fn replicas_that_seal_at_different_pushes_list_the_same_entries() {
     assert_eq!(listings[1], listings[0]);
     assert_eq!(listings[2], listings[0]);
 
-    let before_flush = cluster.nodes[1].as_ref().unwrap().unflushed("t", -1).await;
-    assert_eq!(before_flush.map(BTreeSet::from_iter).as_ref(), Some(&cluster.pushed));
+    let before_flush = cluster.counted(1, -1).await;
+    assert_eq!(BTreeSet::from_iter(before_flush), cluster.pushed);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flushed_entry_is_visible_if_pushed_again() {
     let mut cluster = cluster_with_different_memtables().await;
-    assert_eq!(cluster.nodes[1].as_ref().unwrap().unflushed("t", 0).await, Some(Vec::new()));
+    assert_eq!(cluster.counted(1, 0).await, []);
 
     cluster.clock.set(START + SECOND);
     push_to_all_streams(&mut cluster, &ALL, 0).await;
-    assert_eq!(cluster.nodes[1].as_ref().unwrap().unflushed("t", 0).await.unwrap().len(), STREAMS.len());
+    assert_eq!(cluster.counted(1, 0).await.len(), STREAMS.len());
     cluster.stop().await;
 }
 
