@@ -2,6 +2,9 @@
 //!
 //! The monitor keeps only a [`Locator`] for each run, and finds the run's streams anew for each examination.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
 use std::time::Duration;
@@ -20,6 +23,7 @@ use super::candidate::{
     Candidate, FILENAME, MATCH_ALL, MAX_ERROR_DELAY, SERVICE, Source, add_matcher, any_of, none_of,
 };
 use super::discovery::stable::{self, Found};
+use super::events::RunEvent;
 use super::reader::job::{self, ACCOUNTING_FILES};
 use super::reader::{Depth, Examined};
 use super::{Evaluator, describe_run, name_run};
@@ -28,6 +32,8 @@ use crate::{Analyzer, Selection};
 
 /// How far around its known lines a run is first looked for.
 const MARGIN: Duration = Duration::from_hours(24);
+/// The same if its services log too much for that, and only their lines tell the run.
+const MIN_MARGIN: Duration = Duration::from_mins(5);
 /// How far a run and its events are followed. A query may span only about a month.
 pub const MAX_REACH: Duration = Duration::from_hours(28 * 24);
 /// Clocks may be this far ahead.
@@ -229,10 +235,7 @@ pub async fn examine(
 /// See [`Analyzer::summarize`].
 pub async fn event_labels(analyzer: &Analyzer, examination: &Examination) -> Result<Labels> {
     let Examination { run, extent, .. } = examination;
-    let Expr::Log(log) = skald_logql::parse(&run.context_query)? else {
-        return Err(Error::internal("the query of a run is no log query"));
-    };
-    let mut selectors = vec![log.selector.to_string()];
+    let mut selectors = vec![stream_selector(&run.context_query)?];
     if examination.uses_accounting {
         selectors.push(ACCOUNTING_FILES.to_owned());
     }
@@ -257,6 +260,7 @@ async fn locate(
     let start = if reach == Reach::Unknown { locator.first.minus(MARGIN) } else { locator.first };
     let end = latest.min(locator.last.plus(MARGIN));
     let mut range = TimeRange::new(start.max(end.minus(MAX_REACH)), end);
+    range.start = search_start(analyzer, locator, range.start).await?;
     let Some(mut run) = find(analyzer, locator, range).await? else { return Ok(None) };
 
     if run.extent.last > locator.last.plus(MARGIN / 2) && end < latest {
@@ -265,12 +269,43 @@ async fn locate(
     }
     if run.extent.first < locator.first.minus(MARGIN / 2) {
         range.end = range.end.min(run.extent.last.plus(MARGIN));
-        range.start = range.end.minus(MAX_REACH);
+        range.start = range.start.min(search_start(analyzer, locator, range.end.minus(MAX_REACH)).await?);
         run = find(analyzer, locator, range).await?.unwrap_or(run);
     }
 
     run.known_ranks = locator.ranks;
     Ok(Some((run, range)))
+}
+
+/// Returns the time from which earlier lines of the run are looked for: `earliest`, unless there are too many to read.
+///
+/// A service can mention an ID for weeks, so that no index skips any of its blocks, and the tenant's other runs would wait.
+async fn search_start(analyzer: &Analyzer, locator: &Locator, earliest: Timestamp) -> Result<Timestamp> {
+    if locator.query.ends_with('}') {
+        return Ok(earliest);
+    }
+
+    let selector = stream_selector(&locator.query)?;
+    let mut before = Selection { query: selector, range: TimeRange::new(earliest, locator.first) };
+    let mut margin = locator.first.since(earliest);
+    while margin > MIN_MARGIN && !stable::is_readable(analyzer, &before).await {
+        margin = MIN_MARGIN.max(margin / 4);
+        before.range.start = locator.first.minus(margin);
+    }
+    if before.range.start == earliest {
+        return Ok(earliest);
+    }
+
+    // A retry of a run that has events is no new run.
+    let event = RunEvent::latest(analyzer, &locator.key, TimeRange::new(earliest, locator.first)).await?;
+    Ok(event.map_or(before.range.start, |event| event.locator.first.clamp(earliest, before.range.start)))
+}
+
+fn stream_selector(query: &str) -> Result<String> {
+    match skald_logql::parse(query)? {
+        Expr::Log(log) => Ok(log.selector.to_string()),
+        Expr::Metric(_) => Err(Error::internal("the query of a run is no log query")),
+    }
 }
 
 async fn find(analyzer: &Analyzer, locator: &Locator, range: TimeRange) -> Result<Option<Candidate>> {

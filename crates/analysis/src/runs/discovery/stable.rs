@@ -50,7 +50,7 @@ pub(crate) async fn find_all(
     if reads_lines && range.end.since(range.start) <= SHORT_RANGE {
         return scan(analyzer, selection, names).await;
     }
-    if reads_lines && !labels::exceeds(analyzer, selection, MAX_SCANNED_BYTES).await {
+    if reads_lines && is_readable(analyzer, selection).await {
         let Some(selection) = narrow_to_possible_runs(analyzer, selection).await? else {
             return Ok(Vec::new());
         };
@@ -70,7 +70,7 @@ pub(crate) async fn find_all(
 /// Finds the runs of the newest `lines` that mention an ID. Finds none if `selection` has fewer, or is too large to read.
 pub(crate) async fn sample(analyzer: &Analyzer, selection: &Selection, lines: usize) -> Result<Vec<Found>> {
     let names = analyzer.frontend.label_names(analyzer.metadata_request(selection.range, Vec::new())).await?;
-    if names.is_empty() || labels::exceeds(analyzer, selection, MAX_SCANNED_BYTES).await {
+    if names.is_empty() || !is_readable(analyzer, selection).await {
         return Ok(Vec::new());
     }
 
@@ -84,6 +84,11 @@ pub(crate) async fn sample(analyzer: &Analyzer, selection: &Selection, lines: us
     drop(entries);
 
     scan(analyzer, &named, names).await
+}
+
+/// Returns `true` if `selection`, whose query is a plain selector, is small enough to look for IDs in its lines.
+pub(crate) async fn is_readable(analyzer: &Analyzer, selection: &Selection) -> bool {
+    !labels::exceeds(analyzer, selection, MAX_SCANNED_BYTES).await
 }
 
 async fn scan(analyzer: &Analyzer, selection: &Selection, label_names: Vec<String>) -> Result<Vec<Found>> {
