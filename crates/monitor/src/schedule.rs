@@ -59,6 +59,7 @@ pub(crate) enum Standing {
     New,
     /// It may be a service.
     Doubtful,
+    /// Its state can change without a sighting.
     Open,
     Ended,
 }

@@ -281,7 +281,7 @@ async fn locate(
 ///
 /// A service can mention an ID for weeks, so that no index skips any of its blocks, and the tenant's other runs would wait.
 async fn search_start(analyzer: &Analyzer, locator: &Locator, earliest: Timestamp) -> Result<Timestamp> {
-    if locator.query.ends_with('}') {
+    if locator.selects_streams() {
         return Ok(earliest);
     }
 
@@ -325,6 +325,18 @@ async fn neighbors(analyzer: &Analyzer, run: &Candidate, all: &Selection) -> Res
         if is_announced { all.range.end } else { all.range.end.min(run.extent.last.plus(MAX_ERROR_DELAY)) };
     let range = TimeRange::new(run.extent.last.minus(Duration::from_mins(1)), end);
     stable::find_in_lines(analyzer, &Selection { query: run.narrow(&all.query), range }, &run.key).await
+}
+
+impl Locator {
+    /// Returns `true` if its query is a plain selector.
+    fn selects_streams(&self) -> bool {
+        self.query.ends_with('}')
+    }
+
+    /// Returns `true` if a traceback at `now` would belong to the run, without leading to a [`Sighting`] of it.
+    pub fn may_get_unnamed_errors(&self, now: Timestamp) -> bool {
+        !self.selects_streams() && now.since(self.last) < MAX_ERROR_DELAY
+    }
 }
 
 impl Search<'_> {

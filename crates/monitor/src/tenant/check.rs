@@ -6,7 +6,7 @@ use prometheus::IntGauge;
 use skald_analysis::Analyzer;
 use skald_analysis::runs::events::{EventKind, RunEvent, STATUS_INTERVAL};
 use skald_analysis::runs::watch::{self, Examination, Reach, Sighting};
-use skald_diagnosis::Run;
+use skald_diagnosis::{Run, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, TimeRange, Timestamp, events};
 use skald_runtime::memory::Reservation;
@@ -103,11 +103,15 @@ impl Watch {
 
     /// Records an examination that changes nothing.
     fn leave_unchanged(&mut self, now: Timestamp) {
-        let standing = match &self.record {
-            Some(record) => standing(record.phase),
-            None => Standing::Doubtful,
-        };
-        self.schedule.set_examined(standing, false, now);
+        self.schedule.set_examined(self.standing(now), false, now);
+    }
+
+    fn standing(&self, now: Timestamp) -> Standing {
+        let Some(record) = &self.record else { return Standing::Doubtful };
+        // A training loop that hangs seems to have stopped, until it times out.
+        let may_hang = record.phase.status == Status::Stopped && record.examination.has_progress;
+        let awaits_error = may_hang && self.schedule.locator.may_get_unnamed_errors(now);
+        if record.phase.has_ended && !awaits_error { Standing::Ended } else { Standing::Open }
     }
 
     /// Returns `true` if a look at the recent lines of the run calls for one at all of them.
@@ -171,11 +175,11 @@ impl Tenant {
             }
         };
 
-        watch.schedule.set_examined(standing(phase), !is_unchanged, now);
         if !is_unchanged && phase.status.is_failure() && now.since(examination.extent.last) < SECOND_LOOK {
             watch.schedule.follow_up(now.plus(SECOND_LOOK));
         }
         watch.record = Some(Box::new(Record { examination, phase, examined_at: now, event_time }));
+        watch.schedule.set_examined(watch.standing(now), !is_unchanged, now);
         Ok(())
     }
 
@@ -301,10 +305,6 @@ impl Tenant {
     }
 }
 
-fn standing(phase: Phase) -> Standing {
-    if phase.has_ended { Standing::Ended } else { Standing::Open }
-}
-
 /// Returns one entry, or one for each audience if a kernel log explains the run.
 fn to_entries(event: &RunEvent, examination: &Examination, shared: &Labels) -> Vec<Entry> {
     let kind = if event.kind == EventKind::Ongoing { events::RUN_STATUS } else { events::RUN };
@@ -325,5 +325,52 @@ fn to_entries(event: &RunEvent, examination: &Examination, shared: &Labels) -> V
             vec![entry(event, Some(events::UNRESTRICTED)), entry(&restricted, Some(events::RESTRICTED))]
         }
         _ => vec![entry(event, None)],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_analysis::runs::watch::Locator;
+    use skald_model::time::{DAY, MINUTE};
+
+    use super::*;
+
+    const LAST_LINE: Timestamp = 100 * DAY;
+
+    /// Returns the minutes of silence at which a run is examined again that has had `status` since the fifth.
+    fn later_examinations(query: &str, status: Status, has_progress: bool) -> Vec<i64> {
+        let locator = Locator { query: query.to_owned(), last: LAST_LINE, ..Locator::default() };
+        let mut watch = Watch::new(Schedule::new(locator, Standing::New, LAST_LINE));
+        watch.schedule.add_output(LAST_LINE);
+
+        let end = LAST_LINE + 5 * MINUTE;
+        let examination = Examination { has_progress, ..Examination::default() };
+        let phase = Phase { status, has_ended: true };
+        watch.record = Some(Box::new(Record { examination, phase, examined_at: end, event_time: end }));
+        watch.leave_unchanged(end);
+
+        let mut minutes = Vec::new();
+        for minute in 6..120 {
+            let now = LAST_LINE + minute * MINUTE;
+            if watch.schedule.is_over(now) {
+                break;
+            }
+            if watch.schedule.due(now).is_some() {
+                watch.leave_unchanged(now);
+                minutes.push(minute);
+            }
+        }
+        minutes
+    }
+
+    #[test]
+    fn a_silent_run_is_followed_while_a_timeout_without_its_id_may_come() {
+        let in_lines = r#"{service_name="worker"} |= "fit""#;
+        let minutes = later_examinations(in_lines, Status::Stopped, true);
+        assert!(minutes.contains(&10) && matches!(minutes.last(), Some(35..40)), "{minutes:?}");
+
+        assert!(later_examinations(in_lines, Status::Stopped, false).is_empty());
+        assert!(later_examinations(in_lines, Status::Succeeded, true).is_empty());
+        assert!(later_examinations(r#"{run_id="fit"}"#, Status::Stopped, true).is_empty());
     }
 }
