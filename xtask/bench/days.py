@@ -31,7 +31,9 @@ SETTINGS = {"compactor.retention_enabled": True, "limits_config.retention_period
             # A commit may take 7 seconds of real time, and a rewrite 30.
             "table.commit_timeout": "30m", "compactor.retention_delete_delay": "8h",
             # Small caches are full early, so that they do not hide a leak.
-            "common.memory_limit": "512MB", **dict.fromkeys(TIMEOUTS, "6h")}
+            "common.memory_limit": "512MB", "distributor.stream_cache_bytes": "256KB",
+            "query_range.results_cache.cache.embedded_cache.max_size_mb": 1,
+            **dict.fromkeys(TIMEOUTS, "6h")}
 # How far the memory of the last third of the days may exceed that of the middle third.
 MAX_GROWTH = 1.05
 # The real time that the last notifications may take.
@@ -102,6 +104,8 @@ def run_day(server, jobs, day, directory):
         queries = threads.submit(query, server, day)
         memory = [server.megabytes("RssAnon") for _ in server.every(MINUTE, day, day + DAY)]
     queries.result()
+    # By the end of the run, these events will have expired.
+    jobs.print_unreported(server, (day + DAY) // S)
 
     metrics = server.metrics()
     commits = [int(path.stem) for path in directory.glob("t/_delta_log/*.json")]

@@ -64,6 +64,16 @@ class Jobs:
         elif end in seconds:
             yield runs.facts(job, end, "COMPLETED", start, end)
 
+    def print_unreported(self, server, now):
+        """Prints the events of the failed jobs that no report names, which tell whether the monitor was late or the rule missed one."""
+        for job, second in self.failure_times.items():
+            if second < now - REPORT_TIME and job not in self.webhook.reported:
+                query = f'{{__event__="run", job_id="{job}"}}'
+                response = server.get("query_range", query=query, start=second * S, end=now * S)
+                events = [(json.loads(line)["event"], int(at) // S - second)
+                          for stream in response["data"]["result"] for at, line in stream["values"]]
+                print(f"No report names job {job} after {(now - second) // 60:,} minutes. Events, in seconds after its failure: {events}")
+
     def check(self, server, now):
         """Returns what is wrong with the notifications and the masks at `now`, in Unix seconds."""
         due = {job for job, second in self.failure_times.items() if second < now - REPORT_TIME}
@@ -71,8 +81,7 @@ class Jobs:
         missing = sorted(due - reported)
         redacted = len(self.webhook.redacted)
         print(f"{len(due):,} jobs failed, {len(due & reported):,} were reported by name, and {redacted} reports had no details")
-        for job in missing:
-            print(f"No report names job {job}, which failed {(now - self.failure_times[job]) // 60:,} minutes before the end")
+        self.print_unreported(server, now)
 
         response = server.get("query_range", query='{job="slurm"} |= "HF_TOKEN"', start=(now - 3600) * S, end=now * S)
         stored = {line for stream in response["data"]["result"] for _, line in stream["values"]}
