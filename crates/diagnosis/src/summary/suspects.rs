@@ -125,7 +125,11 @@ impl Trials {
         records.sort_by(|a, b| b.excess().total_cmp(&a.excess()));
         let all = Record::sum(&records);
         let rest = Record::sum(records.get(1..).unwrap_or_default());
-        let chance = (rest.tail_probability() * self.nodes.len() as f64).min(1.0);
+        let chance = match self.nodes.len() {
+            // With no other node to compare with, this would only test whether more runs fail than `PRIOR` assumes.
+            1 => 1.0,
+            nodes => (rest.tail_probability() * nodes as f64).min(1.0),
+        };
 
         Suspicion {
             is_suspect: chance < MAX_CHANCE,

@@ -93,6 +93,13 @@ fn node_that_fails_four_programs_is_suspect() {
 }
 
 #[test]
+fn the_only_node_is_not_suspect() {
+    let failed = ["fit", "tune", "score"].map(|program| run("ada", program, &["n1"], Some(Category::Code)));
+    let succeeded = run("ada", "embed", &["n1"], None);
+    assert_eq!(suspects(&summarize(GroupBy::Node, failed.into_iter().chain([succeeded]))), [""; 0]);
+}
+
+#[test]
 fn loss_falls_to_the_node_of_the_cause() {
     let mut failed = run("ada", "fit", &["n1", "n2"], Some(Category::Hardware));
     failed.node = "n2".to_owned();
