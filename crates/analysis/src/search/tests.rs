@@ -420,7 +420,9 @@ proptest! {
     #[test]
     fn line_is_found_by_any_of_its_words(words in prop::collection::vec(r#"([-"'=<>{}()|\\.:,/]|[abÄß15_]{1,3}){1,6}"#, 1..5)) {
         let line = words.join(" ");
-        for word in words.iter().filter(|word| !word.starts_with(['-', '/']) && !word.contains(":/") && !word.contains("=/")) {
+        // Negations, regexes and these operators need quotes to be text.
+        let has_operator = |word: &str| [":/", "=/", ":=", ":<", ":>"].iter().any(|operator| word.contains(operator));
+        for word in words.iter().filter(|word| !word.starts_with(['-', '/']) && !has_operator(word)) {
             if translate(word, "{}").is_ok_and(|translation| !translation.is_logql) {
                 prop_assert!(finds(word, &line) && finds(&word.to_ascii_uppercase(), &line), "{}", word);
             }
