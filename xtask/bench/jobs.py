@@ -64,19 +64,23 @@ class Jobs:
         elif end in seconds:
             yield runs.facts(job, end, "COMPLETED", start, end)
 
+    def due(self, now):
+        """Returns the failed jobs that must have been reported by `now`, in Unix seconds."""
+        return {job for job, second in self.failure_times.items() if second < now - REPORT_TIME}
+
     def print_unreported(self, server, now):
         """Prints the events of the failed jobs that no report names, which tell whether the monitor was late or the rule missed one."""
-        for job, second in self.failure_times.items():
-            if second < now - REPORT_TIME and job not in self.webhook.reported:
-                query = f'{{__event__="run", job_id="{job}"}}'
-                response = server.get("query_range", query=query, start=second * S, end=now * S)
-                events = [(json.loads(line)["event"], int(at) // S - second)
-                          for stream in response["data"]["result"] for at, line in stream["values"]]
-                print(f"No report names job {job} after {(now - second) // 60:,} minutes. Events, in seconds after its failure: {events}")
+        for job in sorted(self.due(now) - self.webhook.reported):
+            second = self.failure_times[job]
+            query = f'{{__event__="run", job_id="{job}"}}'
+            response = server.get("query_range", query=query, start=second * S, end=now * S)
+            events = [(json.loads(line)["event"], int(at) // S - second)
+                      for stream in response["data"]["result"] for at, line in stream["values"]]
+            print(f"No report names job {job} after {(now - second) // 60:,} minutes. Events, in seconds after its failure: {events}")
 
     def check(self, server, now):
         """Returns what is wrong with the notifications and the masks at `now`, in Unix seconds."""
-        due = {job for job, second in self.failure_times.items() if second < now - REPORT_TIME}
+        due = self.due(now)
         reported = self.webhook.reported
         missing = sorted(due - reported)
         redacted = len(self.webhook.redacted)
