@@ -98,7 +98,6 @@ struct Validator<'a> {
     streams: Vec<BatchStream>,
     /// The level in the labels of each of `streams`.
     levels: Vec<Option<Level>>,
-    truncated: TruncatedLines,
     rejections: RejectionsBuilder,
 }
 
@@ -113,7 +112,6 @@ impl<'a> Validator<'a> {
             kept_bytes: 0,
             streams: Vec::with_capacity(stream_count),
             levels: Vec::new(),
-            truncated: TruncatedLines::default(),
             rejections: RejectionsBuilder::default(),
         }
     }
@@ -137,7 +135,7 @@ impl<'a> Validator<'a> {
         let first = self.kept;
         for index in range {
             let mut entry = self.refs[index];
-            match check_entry(&mut entry, &self.entries, &self.window, self.limits, &mut self.truncated) {
+            match check_entry(&mut entry, &self.entries, &self.window, self.limits) {
                 Ok(()) => {
                     self.refs[self.kept] = entry;
                     self.kept += 1;
@@ -167,36 +165,31 @@ impl<'a> Validator<'a> {
 
     fn finish(mut self, prepared: &PreparedLimits) -> Result<ValidatedPush> {
         // Only Loki's protobuf keeps its compressed form, and only if no record was skipped.
-        let is_whole = self.entries.compressed.is_some()
-            && self.kept == self.refs.len()
-            && self.truncated.ranges.is_empty();
+        let is_whole = self.entries.compressed.is_some() && self.kept == self.refs.len();
         let leftovers = if is_whole { Leftovers::None } else { Leftovers::Possible };
 
         self.refs.truncate(self.kept);
         self.entries.refs = self.refs;
         let mut batch = Batch { streams: self.streams, entries: self.entries };
 
-        let identifier = &self.limits.max_line_size_truncate_identifier;
-        if !identifier.is_empty() {
-            self.truncated.append_identifier(&mut batch, identifier);
-        }
         if let Some(detector) = &prepared.level_detector {
             add_detected_levels(&mut batch, &self.levels, detector);
         }
 
-        // Rules run last, so that they can select by `detected_level`.
+        // Rules can select by `detected_level`, and must see whole lines: a cut could leave half a secret.
         let rules = prepared.rules()?;
         let applied = rules.apply(&mut batch, leftovers)?;
         let discarding =
             rules.rules().iter().zip(&applied.counts).filter(|(rule, _)| rule.action != RuleAction::Mask);
         let dropped_bytes: u64 = discarding.map(|(_, count)| count.bytes).sum();
+        let truncated = truncate_lines(&mut batch.entries, self.limits);
 
         Ok(ValidatedPush {
             batch,
             rejections: self.rejections,
-            bytes: self.kept_bytes.saturating_sub(dropped_bytes),
-            truncated_lines: self.truncated.ranges.len() as u64,
-            truncated_bytes: self.truncated.removed_bytes,
+            bytes: self.kept_bytes.saturating_sub(dropped_bytes + truncated.removed_bytes),
+            truncated_lines: truncated.lines,
+            truncated_bytes: truncated.removed_bytes,
             applied,
         })
     }
@@ -233,42 +226,41 @@ fn increment_duplicate_timestamps(refs: &mut [EntryRef], entries: &Entries) {
 /// Lines that were truncated to `max_line_size`.
 #[derive(Default)]
 struct TruncatedLines {
-    /// The range of each truncated line in the body. The start alone would not identify the line, because an
-    /// empty line can start at the same offset.
-    ranges: Vec<Range<u32>>,
+    lines: u64,
     removed_bytes: u64,
 }
 
-impl TruncatedLines {
-    /// Appends `identifier` to each truncated line, copying the line to the end of the body to make space.
-    fn append_identifier(&self, batch: &mut Batch, identifier: &str) {
-        if self.ranges.is_empty() {
-            return;
-        }
+/// Cuts oversized lines, if the tenant prefers that. A line that gets an identifier is copied to the end of the body.
+fn truncate_lines(entries: &mut Entries, limits: &Limits) -> TruncatedLines {
+    let mut truncated = TruncatedLines::default();
+    if !limits.max_line_size_truncate || limits.max_line_size == 0 {
+        return truncated;
+    }
 
-        let entries = &mut batch.entries;
-        let mut body = entries.body.to_vec();
-        let mut ranges = self.ranges.iter().peekable();
-        for entry in &mut entries.refs {
-            let line = entry.line_start..entry.line_start + entry.line_len;
-            if ranges.next_if_eq(&&line).is_none() {
-                continue;
-            }
+    let identifier = limits.max_line_size_truncate_identifier.as_bytes();
+    let mut copies = Vec::new();
+    for entry in entries.refs.iter_mut().filter(|entry| entry.line_len as usize > limits.max_line_size) {
+        let line = &entries.body[entry.line_start as usize..][..entry.line_len as usize];
+        let kept = &line[..floor_char_boundary(line, limits.max_line_size.saturating_sub(identifier.len()))];
+        truncated.lines += 1;
+        truncated.removed_bytes += (line.len() - kept.len()) as u64;
+        entry.line_len = kept.len() as u32;
 
-            let start = body.len();
-            if start + entry.line_len as usize + identifier.len() > u32::MAX as usize {
-                continue;
-            }
-            body.extend_from_within(line.start as usize..line.end as usize);
-            body.extend_from_slice(identifier.as_bytes());
+        let start = entries.body.len() + copies.len();
+        if !identifier.is_empty() && start + kept.len() + identifier.len() <= u32::MAX as usize {
+            copies.extend_from_slice(kept);
+            copies.extend_from_slice(identifier);
             entry.line_start = start as u32;
-            entry.line_len = (body.len() - start) as u32;
+            entry.line_len += identifier.len() as u32;
         }
+    }
 
-        entries.body = body.into();
+    if !copies.is_empty() {
+        entries.body = [&entries.body[..], &copies].concat().into();
         // This field holds the body as the client compressed it, which no longer matches the modified body.
         entries.compressed = None;
     }
+    truncated
 }
 
 /// The inclusive range of accepted timestamps.
@@ -290,13 +282,12 @@ pub(crate) fn entry_bytes(entry: &EntryRef) -> u64 {
     u64::from(entry.line_len) + u64::from(entry.metadata_len)
 }
 
-/// Checks an entry against the limits. If enabled, truncates an oversized line instead of rejecting it.
+/// Checks an entry against the limits. An oversized line passes if it is to be truncated.
 fn check_entry(
     entry: &mut EntryRef,
     entries: &Entries,
     window: &TimeWindow,
     limits: &Limits,
-    truncated: &mut TruncatedLines,
 ) -> std::result::Result<(), DiscardReason> {
     if entry.timestamp < window.oldest {
         return Err(DiscardReason::GreaterThanMaxSampleAge);
@@ -319,14 +310,6 @@ fn check_entry(
     }
     if entry.metadata_len > 0 {
         check_metadata(entries.metadata(entry), limits)?;
-    }
-
-    if too_long {
-        let max_len = limits.max_line_size.saturating_sub(limits.max_line_size_truncate_identifier.len());
-        let len = floor_char_boundary(entries.line(entry), max_len) as u32;
-        truncated.ranges.push(entry.line_start..entry.line_start + len);
-        truncated.removed_bytes += u64::from(entry.line_len - len);
-        entry.line_len = len;
     }
     Ok(())
 }
@@ -576,5 +559,17 @@ mod tests {
         assert!(error.contains("has timestamp too new: 2035-01-01T00:00:00Z"), "{error}");
         let too_old = "too old: 1969-12-24T00:00:00Z, oldest acceptable timestamp is: 1969-12-25";
         assert!(error.contains(too_old), "{error}");
+    }
+
+    #[test]
+    fn masks_before_it_truncates() {
+        let limits = Limits {
+            max_line_size: 20,
+            max_line_size_truncate: true,
+            mask_credentials: true,
+            ..Limits::default()
+        };
+        let pushed = push(&[("a", &[(0, "redis://ada:hunter2hunter2@cache")])]);
+        assert_eq!(lines_and_error(pushed, limits).0, ["a redis://ada:<masked>"]);
     }
 }

@@ -40,7 +40,10 @@ pub fn split_point(text: &[u8], max_bytes: usize) -> usize {
 
     let min_bytes = max_bytes / 2;
     let window = &text[min_bytes..max_bytes];
-    let separator = memrchr2(b'\n', b'\r', window).or_else(|| memrchr2(b' ', b',', window));
+    let mut gaps = memchr::memchr2_iter(b' ', b',', window);
+    // A mask must see a name together with its value.
+    let separator = memrchr2(b'\n', b'\r', window)
+        .or_else(|| gaps.rfind(|gap| !matches!(window[..*gap], [.., b':' | b'='])));
     if let Some(offset) = separator {
         return min_bytes + offset + 1;
     }

@@ -28,7 +28,7 @@ pub struct Applied {
 pub enum Leftovers {
     /// They hold only the entries and their framing.
     None,
-    /// They may hold rejected entries, the ends of truncated lines, or fields that were not imported.
+    /// They may hold rejected entries, or fields that were not imported.
     Possible,
 }
 

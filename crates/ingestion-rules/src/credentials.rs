@@ -25,7 +25,7 @@ use crate::spans;
 type Locate = fn(&[u8], Range<usize>) -> Option<Range<usize>>;
 
 /// The anchors other than the prefixes of [`KEY_FORMATS`]. A search for more than 64 is not vectorized.
-const CONTEXT_ANCHORS: [(&str, Locate); 24] = [
+const CONTEXT_ANCHORS: [(&str, Locate); 27] = [
     ("://", formats::url_password),
     ("PRIVATE KEY", formats::private_key),
     ("wandb login", formats::wandb_login),
@@ -39,7 +39,10 @@ const CONTEXT_ANCHORS: [(&str, Locate); 24] = [
     ("assphrase", assignments::locate),
     ("ASSPHRASE", assignments::locate),
     ("_PASS", assignments::locate),
-    ("_PWD", assignments::locate),
+    ("_pass", assignments::locate),
+    ("PWD", assignments::locate),
+    ("Pwd", assignments::locate),
+    ("pwd", assignments::locate),
     ("key", assignments::locate),
     ("Key", assignments::locate),
     ("KEY", assignments::locate),
@@ -106,6 +109,40 @@ fn locate(text: &[u8], start: usize) -> Option<Range<usize>> {
     match index.checked_sub(KEY_FORMATS.len()) {
         Some(index) => CONTEXT_ANCHORS[index].1(text, anchor.range()),
         None => KeyFormat::locate(&KEY_FORMATS[index], text, anchor.range()),
+    }
+}
+
+/// The end of a stream's previous line, if it may be a name whose value follows, as in YAML that is logged line by line.
+#[derive(Debug, Default)]
+pub(crate) struct PreviousLine(Vec<u8>);
+
+impl PreviousLine {
+    const MAX_BYTES: usize = 96;
+
+    pub(crate) fn set(&mut self, line: &[u8]) {
+        self.0.extend_from_slice(&line[line.len().saturating_sub(Self::MAX_BYTES)..]);
+    }
+
+    /// Finds a credential in `line` that the previous line names, and forgets that line.
+    #[inline]
+    pub(crate) fn take_value(&mut self, line: &[u8]) -> Option<Range<usize>> {
+        if self.0.is_empty() {
+            return None;
+        }
+
+        let span = self.locate_value(line);
+        self.0.clear();
+        span
+    }
+
+    fn locate_value(&self, line: &[u8]) -> Option<Range<usize>> {
+        // The line may have a prefix, such as a rank.
+        let key = memchr::memmem::find(&line[..line.len().min(Self::MAX_BYTES)], b"alue")?.checked_sub(1)?;
+        let joined = [&self.0, &b"\n"[..], &line[key..]].concat();
+
+        let offset = self.0.len() + 1;
+        let span = find(&joined).into_iter().find(|span| span.start >= offset)?;
+        Some(key + span.start - offset..key + span.end - offset)
     }
 }
 

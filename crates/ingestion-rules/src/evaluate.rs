@@ -5,15 +5,12 @@ use std::ops::Range;
 use skald_logql::PipelineTask;
 use skald_model::labels::pack_pair_bytes;
 use skald_model::{Labels, LabelsRef, Timestamp};
-use skald_regex::Regex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::credentials::{self, AnchorMap};
+use crate::credentials::{self, AnchorMap, PreviousLine};
+use crate::regex_mask::RegexMask;
 use crate::rules::{Effect, Rule, RuleSet};
 use crate::spans;
-
-/// After this many matches of a rule, the rest of a text is masked as a whole. That bounds how much a line grows.
-const MAX_MATCHES: usize = 1000;
 
 /// What happens to an entry.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,6 +47,7 @@ pub struct Evaluator<'a> {
     stream: Labels,
     /// The rules whose selector matches `stream`: those that discard, and then the masks.
     selected: Vec<usize>,
+    previous_line: PreviousLine,
 }
 
 /// An entry, and which of its parts are worth searching for credentials.
@@ -88,12 +86,16 @@ impl<'a> Evaluator<'a> {
             counts: vec![Count::default(); rules.len()],
             stream: Labels::empty(),
             selected: Vec::new(),
+            previous_line: PreviousLine::default(),
         }
     }
 
     /// Sets the stream of the following entries.
     pub fn start_stream(&mut self, labels: &Labels) {
         let rules = self.rules;
+        if self.stream != *labels {
+            self.previous_line = PreviousLine::default();
+        }
         self.stream = labels.clone();
         self.selected.clear();
         self.selected.extend(
@@ -135,7 +137,7 @@ impl<'a> Evaluator<'a> {
                 // If the filters fail to run, masking is the safe choice.
                 Effect::MaskRegex(_) if self.passes_filters(index, entry) == Some(false) => 0,
                 Effect::MaskRegex(regex) => findings.add_matches(regex, entry),
-                Effect::MaskCredentials => findings.add_credentials(entry),
+                Effect::MaskCredentials => findings.add_credentials(entry, &mut self.previous_line),
             };
             if bytes > 0 {
                 self.count(index, bytes);
@@ -178,14 +180,14 @@ fn is_sampled(entry: &Entry<'_>, rate: f64, seed: u64) -> bool {
 
 impl Findings {
     /// Returns the number of bytes that it has found.
-    fn add_matches(&mut self, regex: &Regex, entry: &Entry<'_>) -> usize {
+    fn add_matches(&mut self, regex: &RegexMask, entry: &Entry<'_>) -> usize {
         let mut bytes = 0;
-        find_matches(regex, entry.line, |span| {
+        regex.find(entry.line, |span| {
             bytes += span.len();
             self.line.push(span);
         });
         for (pair, (_, value)) in entry.metadata.iter_bytes().enumerate() {
-            find_matches(regex, value, |span| {
+            regex.find(value, |span| {
                 bytes += span.len();
                 self.metadata.push(ValueSpan { pair, span });
             });
@@ -195,9 +197,14 @@ impl Findings {
 
     /// Returns the number of bytes that it has found.
     #[inline]
-    fn add_credentials(&mut self, entry: &Entry<'_>) -> usize {
+    fn add_credentials(&mut self, entry: &Entry<'_>, previous_line: &mut PreviousLine) -> usize {
+        let continued = previous_line.take_value(entry.line);
+        if entry.line_anchors.first_in(entry.line_offset..entry.line_offset + entry.line.len()).is_some() {
+            previous_line.set(entry.line);
+        }
+
         let mut bytes = 0;
-        for span in entry.line_anchors.find(entry.line, entry.line_offset) {
+        for span in entry.line_anchors.find(entry.line, entry.line_offset).chain(continued) {
             bytes += span.len();
             self.line.push(span);
         }
@@ -224,24 +231,5 @@ impl Findings {
             pack_pair_bytes(&mut metadata, name, &spans::replace(value, &mut value_spans));
         }
         Outcome::Mask { line: spans::replace(entry.line, &mut self.line), metadata }
-    }
-}
-
-/// Reports the capture groups of each match, or the whole match if `regex` has no groups. Skips empty ones.
-fn find_matches(regex: &Regex, text: &[u8], mut report: impl FnMut(Range<usize>)) {
-    if !regex.is_match(text) {
-        return;
-    }
-
-    let first_group = usize::from(!regex.groups().is_empty());
-    let mut reported = 0;
-    for captures in regex.engine().captures_iter(text) {
-        for span in captures.iter().skip(first_group).flatten().filter(|span| !span.is_empty()) {
-            reported += 1;
-            if reported > MAX_MATCHES {
-                return report(span.start..text.len());
-            }
-            report(span.range());
-        }
     }
 }

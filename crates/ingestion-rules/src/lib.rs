@@ -32,6 +32,7 @@
 mod batch;
 pub mod credentials;
 mod evaluate;
+mod regex_mask;
 mod rules;
 mod spans;
 

@@ -3,8 +3,10 @@
 use skald_logql::ast::Stage;
 use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
 use skald_model::limits::{IngestionRule, RuleAction};
-use skald_regex::{Mode, Regex, RegexBudget};
+use skald_regex::{Mode, RegexBudget};
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::regex_mask::RegexMask;
 
 /// Each rule has counters, and each pushed stream is checked against each rule.
 const MAX_RULES: usize = 100;
@@ -41,7 +43,7 @@ pub(crate) enum Effect {
         rate: f64,
         seed: u64,
     },
-    MaskRegex(Regex),
+    MaskRegex(RegexMask),
     MaskCredentials,
 }
 
@@ -166,7 +168,7 @@ fn compile_effect(rule: &IngestionRule, budget: &mut RegexBudget) -> Result<Effe
         (RuleAction::Mask, Some(regex), None) if !regex.is_empty() => {
             let regex = budget.compile(regex, Mode::Search);
             return regex
-                .map(Effect::MaskRegex)
+                .map(|regex| Effect::MaskRegex(RegexMask::new(regex)))
                 .map_err(|e| InvalidRule::new(&rule.name, format!("regex: {e}")));
         }
         (RuleAction::Drop, ..) => "drop takes no regex and no rate; put filters into the query",

@@ -17,10 +17,23 @@ pub(crate) fn replace(text: &[u8], spans: &mut [Range<usize>]) -> Vec<u8> {
         let start = (0..=span.start).rfind(is_boundary).unwrap_or(0);
         if start > copied || out.is_empty() {
             out.extend_from_slice(&text[copied..start]);
-            out.extend_from_slice(MASK.as_bytes());
+            let quote = quote_for_number(text, span).unwrap_or_default();
+            out.extend_from_slice(&[quote, MASK.as_bytes(), quote].concat());
         }
         copied = (span.end..=text.len()).find(is_boundary).unwrap_or(text.len()).max(copied);
     }
     out.extend_from_slice(&text[copied..]);
     out
+}
+
+/// If `span` is the number of a JSON member, returns the quote of its name, with which the object stays valid.
+fn quote_for_number<'t>(text: &'t [u8], span: &Range<usize>) -> Option<&'t [u8]> {
+    let is_whole = matches!(text.get(span.end), None | Some(b',' | b'}' | b' ' | b'\n'));
+    if !is_whole || !text[span.clone()].iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+
+    let name = text[..span.start].trim_ascii_end().strip_suffix(b":")?.trim_ascii_end();
+    let last = name.strip_suffix(b"\"")?.iter().rposition(|byte| *byte != b'\\')?;
+    name[last].is_ascii_alphanumeric().then(|| &name[last + 1..])
 }

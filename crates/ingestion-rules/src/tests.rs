@@ -140,3 +140,12 @@ fn keeps_entries_that_a_filter_cannot_evaluate() {
     rules.unwrap().apply(&mut batch, Leftovers::None).unwrap();
     assert_eq!(stored(&batch), ["2 status=failed"]);
 }
+
+#[test]
+fn masks_a_value_on_the_line_after_its_name() {
+    let lines =
+        ["[rank0]: - name: DB_PASSWORD", "[rank0]:   value: hunter2", "- name: DB_USER", "  value: ada2"];
+    let mut batch = batch(&lines.map(|line| ("web", 1, line, "")));
+    rule_set(&json!([])).unwrap().apply(&mut batch, Leftovers::None).unwrap();
+    assert_eq!(stored(&batch), lines.map(|line| format!("1 {}", line.replace("hunter2", MASK))));
+}

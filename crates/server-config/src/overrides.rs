@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Error, Result, anyhow};
+use anyhow::{Error, Result, anyhow, ensure};
 use parking_lot::Mutex;
 use prometheus::{IntGauge, Registry};
 use serde_json::{Map, Value};
-use skald_model::limits::TenantLimits;
+use skald_model::limits::{RuleAction, TenantLimits};
 use skald_model::{Limits, TenantId};
 use skald_runtime::reload::{FileSource, FileWatcher};
 use skald_runtime::{MetricFactory, Tasks};
@@ -42,6 +42,8 @@ struct OverrideFiles {
     last_reload_successful: IntGauge,
     invalid_tenants: IntGauge,
     grace: Mutex<RetentionGrace>,
+    /// The names of the masks that are in force, for each tenant with overrides.
+    masks: Mutex<BTreeMap<TenantId, BTreeSet<String>>>,
 }
 
 #[derive(Default)]
@@ -90,6 +92,7 @@ impl Overrides {
             last_reload_successful,
             invalid_tenants,
             grace: Mutex::default(),
+            masks: Mutex::default(),
         })?;
         Ok(Arc::new(Self(Arc::new(files))))
     }
@@ -195,7 +198,7 @@ impl FileSource for OverrideFiles {
 
         if contents.iter().any(|text| looks_truncated(text)) {
             tracing::warn!(
-                "runtime_config.file is empty or truncated, so retention is paused for an hour or until the file changes; if there are no overrides, write `overrides: {{}}`"
+                "runtime_config.file is empty or truncated, so its masks are off, and retention is paused for an hour or until the file changes; if there are no overrides, write `overrides: {{}}`"
             );
             tenants.paused_default = Some(Paused::new(&self.base.limits, Instant::now() + GRACE_PERIOD));
         }
@@ -232,6 +235,29 @@ impl OverrideFiles {
         Ok(false)
     }
 
+    /// Logs each mask that `limits` turn off. What is then stored cannot be masked later, so a truncated file is refused.
+    fn update_masks(&self, contents: &[String], limits: &HashMap<TenantId, Arc<Limits>>) -> Result<()> {
+        let mut masks = self.masks.lock();
+        let updated: BTreeMap<_, _> =
+            limits.iter().map(|(tenant, limits)| (tenant.clone(), mask_names(limits))).collect();
+
+        for tenant in BTreeSet::from_iter(masks.keys().chain(updated.keys())) {
+            let defaults = mask_names(&self.base_for(tenant).limits);
+            let after = updated.get(tenant).unwrap_or(&defaults);
+            for mask in masks.get(tenant).unwrap_or(&defaults).difference(after) {
+                ensure!(
+                    !masks.contains_key(tenant) || !contents.iter().any(|text| looks_truncated(text)),
+                    "the file is empty or truncated, and would turn off the mask {mask} of tenant {tenant}; if there \
+                     are no overrides, write `overrides: {{}}`"
+                );
+                tracing::warn!(%tenant, mask, "runtime_config.file turns off a mask");
+            }
+        }
+
+        *masks = updated;
+        Ok(())
+    }
+
     /// Builds the limits of all tenants. Calls `on_invalid` for each tenant with invalid overrides, and
     /// aborts if it returns an error.
     fn build_overrides(
@@ -262,6 +288,8 @@ impl OverrideFiles {
                 }
             }
         }
+
+        self.update_masks(contents, &limits)?;
 
         let mut paused = HashMap::new();
         for (tenant, until) in self.grace.lock().update(&overrides, Instant::now()) {
@@ -295,6 +323,14 @@ type LimitOverrides = Map<String, Value>;
 struct ParsedTenant {
     id: TenantId,
     limits: LimitOverrides,
+}
+
+fn mask_names(limits: &Limits) -> BTreeSet<String> {
+    let rules = limits.ingestion_rules.iter().filter(|rule| rule.action == RuleAction::Mask);
+    rules
+        .map(|rule| rule.name.clone())
+        .chain(limits.mask_credentials.then(|| "credentials".to_owned()))
+        .collect()
 }
 
 /// Returns `true` if a file has no content, or ends with a key that has no value.
@@ -481,6 +517,21 @@ mod tests {
             if !invalid.starts_with("a/b") {
                 assert_eq!(limits.for_tenant(&tenant("a")).retention_period, 0, "{invalid}");
             }
+        }
+    }
+
+    #[test]
+    fn only_a_complete_file_turns_off_masks() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("overrides.yaml");
+        std::fs::write(&file, "overrides: {a: {mask_credentials: true}}").unwrap();
+        let limits = load_overrides(&file).unwrap();
+
+        for (text, is_refused) in [("", true), ("# none\noverrides:\n", true), ("overrides: {}", false)] {
+            std::fs::write(&file, text).unwrap();
+            limits.0.poll().unwrap();
+            assert_eq!(limits.0.poll().is_err(), is_refused, "{text}");
+            assert_eq!(limits.for_tenant(&tenant("a")).mask_credentials, is_refused, "{text}");
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! API_KEY=…    api_key: …    "apiKey": "…"    \"apiKey\":\"…\"    ('API_KEY', '…')    --api-key …    ?api_key=…
+//! {Name:API_KEY,Value:…}    (fs.s3a.secret.key,…)    Uid=ada;Pwd=…;
 //! ```
 //!
 //! A name alone says little, because `token` and `key` are everyday words in machine learning. So the name decides
@@ -11,7 +12,7 @@ use std::ops::Range;
 
 use memchr::memmem;
 
-use super::values::{is_placeholder, is_random, is_word, run, short_run};
+use super::values::{MAX_INSPECTED_BYTES, is_placeholder, is_random, is_word, run, short_run};
 
 /// Only this many bytes at the end of a name count.
 const MAX_NAME_BYTES: usize = 64;
@@ -23,17 +24,8 @@ const MIN_PASSWORD_BYTES: usize = 4;
 const MIN_HEADER_VALUE_BYTES: usize = 8;
 
 /// The ends of the names of secrets that people choose.
-const PASSWORD_NAMES: [&str; 9] = [
-    "dbpass",
-    "dbpwd",
-    "mysqlpwd",
-    "password",
-    "passwd",
-    "passphrase",
-    "secretkey",
-    "secretaccesskey",
-    "clientsecret",
-];
+const PASSWORD_NAMES: [&str; 8] =
+    ["dbpass", "pwd", "password", "passwd", "passphrase", "secretkey", "secretaccesskey", "clientsecret"];
 /// The words before `token` that make it a position or an ID.
 const PUBLIC_TOKENS: [&str; 12] = [
     "next",
@@ -94,7 +86,11 @@ enum Separator {
     Assignment,
     /// `name: value`, which may also be a sentence.
     Colon,
-    /// Spaces or a comma, which are usually not an assignment.
+    /// The key of a second field, as in `Name:API_KEY,Value:`.
+    ValueKey,
+    /// A comma, which is in pairs, but also in lists of names.
+    Comma,
+    /// Spaces, which are usually not an assignment.
     Weak,
 }
 
@@ -105,6 +101,8 @@ struct Value<'a> {
     quote: &'a [u8],
     /// The text from the value on.
     rest: &'a [u8],
+    /// What ends an unquoted password besides spaces and quotes, if the notation tells.
+    delimiters: Option<&'static [u8]>,
 }
 
 /// Finds the value of the name that contains `anchor`.
@@ -112,7 +110,7 @@ pub(super) fn locate(text: &[u8], anchor: Range<usize>) -> Option<Range<usize>> 
     let suffix = &text[anchor.end..text.len().min(anchor.end + MAX_NAME_SUFFIX_BYTES)];
     let name_end = anchor.end + run(suffix, |byte| byte.is_ascii_alphabetic()).len();
     let variant = variant_suffix(&text[name_end..]);
-    let value = Value::parse(&text[name_end + variant.len()..])?;
+    let mut value = Value::parse(&text[name_end + variant.len()..])?;
 
     let before = &text[name_end.saturating_sub(MAX_NAME_BYTES)..name_end];
     let name_length = before.iter().rev().take_while(|byte| is_name_byte(**byte)).count();
@@ -123,6 +121,8 @@ pub(super) fn locate(text: &[u8], anchor: Range<usize>) -> Option<Range<usize>> 
     }
 
     let name = Name::new(name);
+    value.apply_context(before, &name)?;
+
     let is_url_parameter = matches!(before, [.., b'?' | b'&']);
     let is_spelled_out = name.is("key") && (before.ends_with(b"API ") || before.ends_with(b"api "));
     let expected = match name.expected() {
@@ -147,8 +147,9 @@ fn variant_suffix(text: &[u8]) -> &[u8] {
 
 /// Finds the secret in the `value` of a field that is called `name`.
 pub(super) fn locate_in_field(name: &[u8], value: &[u8]) -> Option<Range<usize>> {
-    match Name::new(&name[name.len().saturating_sub(MAX_NAME_BYTES)..]).expected()? {
-        Expected::Password => is_password(value).then_some(0..value.len()),
+    let name = Name::new(&name[name.len().saturating_sub(MAX_NAME_BYTES)..]);
+    match name.expected()? {
+        Expected::Password => (is_password(value) && !name.is_directory(value)).then_some(0..value.len()),
         Expected::Random => first_element(value, random_value),
         Expected::Authorization => first_element(value, authorization),
     }
@@ -184,6 +185,25 @@ impl<'a> Name<'a> {
         // The `n` is that of an escaped line break.
         let own = self.text.strip_prefix(b"n").unwrap_or(self.text);
         !own.iter().any(u8::is_ascii_lowercase)
+    }
+
+    /// Returns `true` for a name such as `fs.s3a.secret.key`.
+    fn is_property(&self) -> bool {
+        self.text.split(|byte| *byte == b'.').filter(|part| !part.is_empty()).count() > 2
+    }
+
+    /// Returns `true` for a name that is no word of a sentence.
+    fn is_setting(&self) -> bool {
+        self.is_property() || (self.is_variable() && !self.is("password"))
+    }
+
+    /// Returns `true` for the shell's `PWD=/home`, as opposed to ODBC's password.
+    fn is_directory(&self, value: &[u8]) -> bool {
+        let is_path = matches!(
+            value,
+            [b'/' | b'\\' | b'`', ..] | [b'~' | b'.', b'/', ..] | [_, b':', b'\\' | b'/', ..]
+        );
+        is_path && self.letters[..self.length].ends_with(b"pwd")
     }
 
     fn is_flag(&self) -> bool {
@@ -227,15 +247,17 @@ impl<'a> Value<'a> {
         let spaced = skip_spaces(rest);
 
         let (separator, rest) = match spaced {
+            _ if let Some(rest) = skip_value_key(spaced)
+                && !after_name[0].is_ascii_alphabetic() =>
+            {
+                (Separator::ValueKey, rest)
+            }
             [b'=', b'=', ..] | [b':', b':', ..] => return None,
-            [b'=', b'>', rest @ ..] | [b'=', rest @ ..] | [b'%', b'3', b'D' | b'd', rest @ ..] => {
+            [b'=' | b'-', b'>', rest @ ..] | [b'=', rest @ ..] | [b'%', b'3', b'D' | b'd', rest @ ..] => {
                 (Separator::Assignment, rest)
             }
             [b':', rest @ ..] => (Separator::Colon, rest),
-            [b',', rest @ ..] if !name_quote.is_empty() => match skip_value_key(rest) {
-                Some(rest) => (Separator::Assignment, rest),
-                None => (Separator::Weak, rest),
-            },
+            [b',', rest @ ..] => (Separator::Comma, rest),
             // A space in a URL, the end of an XML tag, or a border in a table.
             [b'%', b'2', b'0', rest @ ..] | [b'>' | b'|', rest @ ..] | [0xe2, 0x94, 0x82, rest @ ..] => {
                 (Separator::Weak, rest)
@@ -254,21 +276,70 @@ impl<'a> Value<'a> {
         let quote = leading_quote(rest);
 
         // In `password= user=ada`, the value is empty. In `"password": null` or `"password": {`, it is not a string.
-        let is_empty = after_name.starts_with(b"=") && unspaced.starts_with(b" ");
-        if is_empty || (!name_quote.is_empty() && quote.is_empty() && separator != Separator::Assignment) {
+        let is_empty =
+            (after_name.starts_with(b"=") && unspaced.starts_with(b" ")) || rest.starts_with(b"ValueFrom:");
+        let is_literal = !name_quote.is_empty() && quote.is_empty() && separator != Separator::Assignment;
+        if is_empty || (is_literal && !is_integer(rest) && separator != Separator::ValueKey) {
             return None;
         }
+
         let is_quoted_pair = separator == Separator::Colon && !name_quote.is_empty();
         let separator = if is_quoted_pair { Separator::Assignment } else { separator };
-        Some(Self { separator, quote, rest: &rest[quote.len()..] })
+        let is_field = separator == Separator::ValueKey && !unspaced.starts_with(b" ");
+        let delimiters = (is_literal || is_field).then_some(&b",})]<"[..]);
+        Some(Self { separator, quote, rest: &rest[quote.len()..], delimiters })
+    }
+
+    /// Takes into account what stands `before` the name. Returns `None` if this is then no value of it.
+    fn apply_context(&mut self, before: &[u8], name: &Name<'_>) -> Option<()> {
+        if before.ends_with(b";") {
+            self.delimiters = Some(b";");
+        }
+        let content = short_run(self.rest, |byte| byte != b'<');
+        if before.ends_with(b"<") && self.rest[content.len()..].starts_with(b"</") {
+            self.separator = Separator::Assignment;
+            self.delimiters = Some(b"<");
+        }
+        if self.separator != Separator::Comma {
+            return Some(());
+        }
+
+        // `('password', 'username')` is a list of names, and `login(password, user)` is code.
+        let bracket = before.iter().rev().find(|byte| !b"\"'\\b".contains(byte));
+        let first_word = short_run(self.rest, |byte| byte > b' ' && !b"\"'\\,)]".contains(&byte));
+        let is_name =
+            is_word(first_word) && (!name.is_setting() || first_word.iter().any(|byte| b"_.".contains(byte)));
+        let is_variable = first_word.contains(&b'_') && !first_word.iter().any(u8::is_ascii_lowercase);
+        let is_data = !self.quote.is_empty() || self.delimiters.is_some() || name.is_setting();
+
+        if matches!(bracket, Some(b'(' | b'[')) && is_data && !is_name && !is_variable && !name.is_flag() {
+            self.separator = Separator::Assignment;
+            self.delimiters.get_or_insert(b")]");
+        } else {
+            self.separator = Separator::Weak;
+        }
+        is_data.then_some(())
     }
 
     /// Returns the position of the secret in `self.rest`.
     fn secret(&self, name: &Name<'_>, expected: Expected) -> Option<Range<usize>> {
-        if self.separator == Separator::Weak && !name.is_flag() {
+        if name.is_directory(self.rest) && self.delimiters != Some(b";") {
+            return None;
+        }
+
+        // A table of settings, as in `spark.ssl.keyPassword  hunter2`.
+        let is_listed = expected == Expected::Password
+            && name.is_setting()
+            && self.quote.is_empty()
+            && short_run(self.rest, |byte| byte > b' ' && !b"=/\",".contains(&byte))
+                .iter()
+                .any(u8::is_ascii_digit);
+        if self.separator == Separator::Weak && !name.is_flag() && !is_listed {
             // A sentence has `secret 3f9a…` for the ID of one.
-            let is_unambiguous =
-                expected != Expected::Random || name.is("bearer") || name.text.contains(&b'_');
+            let is_unambiguous = expected != Expected::Random
+                || name.is("bearer")
+                || name.text.contains(&b'_')
+                || name.is_property();
             return if expected == Expected::Authorization {
                 authorization(self.rest)
             } else if is_unambiguous {
@@ -318,10 +389,30 @@ impl<'a> Value<'a> {
         })
     }
 
+    /// Returns an unquoted value that may have spaces and commas: that of the kubelet, or the rest of a line of YAML.
+    fn whole_field(&self) -> Option<&'a [u8]> {
+        let line = short_run(self.rest, |byte| !b"\r\n\\\"".contains(&byte));
+        match memmem::find(line, b"ValueFrom:") {
+            _ if self.separator != Separator::ValueKey => None,
+            Some(next) => Some(&line[..next.saturating_sub(1)]),
+            None => (self.delimiters.is_none() && line.len() < MAX_INSPECTED_BYTES).then_some(line),
+        }
+    }
+
     fn bare_password(&self, name: &Name<'_>) -> Option<Range<usize>> {
+        if self.separator == Separator::Assignment
+            && let Some(span) = braced_password(self.rest)
+        {
+            return Some(span);
+        }
+
+        if let Some(value) = self.whole_field() {
+            return is_password(value).then_some(0..value.len());
+        }
+
         // A dump of the environment has no delimiters, and does not escape those in a password.
-        let delimiters: &[u8] = if name.is_variable() { b"\"'\\" } else { b"\"'\\&,;)" };
-        let is_part = |byte: u8| byte > b' ' && !delimiters.contains(&byte);
+        let delimiters = self.delimiters.unwrap_or(if name.is_variable() { b"" } else { b"&,;)" });
+        let is_part = |byte: u8| byte > b' ' && !b"\"'\\".contains(&byte) && !delimiters.contains(&byte);
         let password = short_run(self.rest, is_part);
 
         let is_sentence = self.separator == Separator::Colon && !name.is_variable() && is_word(password);
@@ -331,6 +422,23 @@ impl<'a> Value<'a> {
         }
         Some(0..run(self.rest, is_part).len())
     }
+}
+
+fn is_integer(text: &[u8]) -> bool {
+    let digits = short_run(text, |byte| byte.is_ascii_digit());
+    !digits.is_empty() && text.get(digits.len()).is_none_or(|byte| b",})] \n\\".contains(byte))
+}
+
+/// Finds what is within the braces of ODBC's `Pwd={…}`, where `}}` stands for a brace.
+fn braced_password(text: &[u8]) -> Option<Range<usize>> {
+    let inside = short_run(text.strip_prefix(b"{")?, |byte| !b"\"\n".contains(&byte));
+    let mut end = memchr::memchr(b'}', inside)?;
+    while inside.get(end + 1) == Some(&b'}') {
+        end += 2 + memchr::memchr(b'}', &inside[end + 2..])?;
+    }
+
+    let password = &inside[..end];
+    (is_password(password) && !is_word(password) && !is_source_code(password)).then_some(1..1 + end)
 }
 
 fn is_password(value: &[u8]) -> bool {
@@ -386,11 +494,25 @@ fn leading_quote(text: &[u8]) -> &[u8] {
     if matches!(text.get(backslashes), Some(b'"' | b'\'')) { &text[..=backslashes] } else { &[] }
 }
 
-/// Skips the `"value":` of `{"name": "API_KEY", "value": …}`, the form of a variable in a pod.
+/// Skips to the value of a pair whose name is a field too, given the text after that name:
+///
+/// ```text
+/// {"name": "API_KEY", "value": …}    {Name:API_KEY,Value:…}    - name: API_KEY\n  value: …    <name>api.key</name><value>…
+/// ```
 fn skip_value_key(text: &[u8]) -> Option<&[u8]> {
-    let text = skip_spaces(text);
-    let quote = leading_quote(text);
-    text[quote.len()..].strip_prefix(b"value")?.strip_prefix(quote)?.strip_prefix(b":")
+    let mut text = text.strip_prefix(b"</name>").unwrap_or(text);
+    // The letters are those of escaped line breaks.
+    text = skip(text, |byte| byte.is_ascii_whitespace() || b",\\nrt\"'<".contains(&byte));
+
+    let key = short_run(text, |byte| byte.is_ascii_alphabetic());
+    if !matches!(key, b"value" | b"Value" | b"ParameterValue") {
+        return None;
+    }
+    let rest = &text[key.len()..];
+    match skip_spaces(&rest[leading_quote(rest).len()..]) {
+        [b':' | b'=' | b'>', rest @ ..] => Some(rest),
+        _ => None,
+    }
 }
 
 fn skip(text: &[u8], is_skipped: impl Fn(u8) -> bool) -> &[u8] {

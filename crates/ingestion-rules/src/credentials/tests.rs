@@ -33,7 +33,10 @@ const KEYS: [(&str, &str, &str, usize); 16] = [
 ];
 
 /// `NAME` stands for the variable, `name` for the same in lowercase, and `@` for the key.
-const NOTATIONS: [&str; 22] = [
+const NOTATIONS: [&str; 25] = [
+    "EnvVar{Name:NAME,Value:@,ValueFrom:nil,}",
+    "- name: NAME\n  value: @",
+    "(spark.executorEnv.NAME,@)",
     "NAME=@",
     "NAME_PROD=@",
     r#"{"name": ["@"]}"#,
@@ -94,6 +97,19 @@ fn masks_passwords_and_keeps_their_surroundings() {
         ("user=ada password=hunter2 db=runs", "user=ada password=@ db=runs"),
         ("PGPASSWORD=a,b;c&d psql", "PGPASSWORD=@ psql"),
         ("password: s3cr3t!", "password: @"),
+        ("('DB_PASSWORD', 'q7Zt2-x9Lm2')", "('DB_PASSWORD', '@')"),
+        ("{Name:DB_PASSWORD,Value:le,t mein,ValueFrom:nil,}", "{Name:DB_PASSWORD,Value:@,ValueFrom:nil,}"),
+        (r"- name: DB_PASSWORD\n  value: a,b; c\n", r"- name: DB_PASSWORD\n  value: @\n"),
+        ("<password>hunter2</password>", "<password>@</password>"),
+        ("(spark.ssl.keyPassword,letmein)", "(spark.ssl.keyPassword,@)"),
+        ("spark.ssl.keyPassword   hunter2", "spark.ssl.keyPassword   @"),
+        ("Map(db.password -> hunter2, a -> b)", "Map(db.password -> @, a -> b)"),
+        ("<name>db.password</name><value>hunter2</value>", "<name>db.password</name><value>@</value>"),
+        ("Uid=ada;Pwd=/a,b&c;Encrypt=yes", "Uid=ada;Pwd=@;Encrypt=yes"),
+        ("UID=ada;PWD={a;b}}c 1};APP=x", "UID=ada;PWD={@};APP=x"),
+        (r#"{"password": 482913, "a": 1}"#, r#"{"password": "@", "a": 1}"#),
+        (r#""{\"password\":482913}""#, r#""{\"password\":\"@\"}""#),
+        ("{'DB_PASSWORD': 482913}", "{'DB_PASSWORD': @}"),
         (r#"{"password": "two \"words\"", "a": 1}"#, r#"{"password": "@", "a": 1}"#),
         (r#""{\"password\":\"a\\\"b c\"}""#, r#""{\"password\":\"@\"}""#),
         ("['mysql', '--password', 'open sesame']", "['mysql', '--password', '@']"),
@@ -114,6 +130,9 @@ fn leaves_what_only_resembles_a_credential() {
         "eos_token='<|end_of_text|>' max_tokens=4096 pad_token_id=128001 tokenizer=PreTrainedTokenizerFast",
         r#"{"key": "eval_accuracy", "value": 0.7123456789012345, "password": null}"#,
         "cache_key=3f9a1c0be47d5a6f8c21e90b7d4a3c55 next_token=3f9a1c0be47d5a6f8c21e90b7d4a3c55",
+        "PWD=/srv/app OLDPWD=/tmp cd $(pwd) ;Pwd={password}; forward_pass=1234",
+        "{Name:DB_PASSWORD,Value:,ValueFrom:&EnvVarSource{}} {Name:DB_PASSWORD Value: ValueFrom:0xc000}",
+        "missing ['DB_PASSWORD', 'S3_HOST'] in login(password, user2); DB_PASSWORD not set",
         "GPG_KEY=A035C8C19219BA821ECEA86B64E628F8D684696D",
         r#"secret="default-token-x7k2p" token=/var/run/secrets/3f9a1c0be47d5a6f8c21e90b/token"#,
         "Created secret 457eb676-33da-42ec-9a8c-9293d545c337",
@@ -164,7 +183,7 @@ fn unclosed_quote_ends_with_its_json_string() {
     }
 }
 
-const FRAGMENTS: &str = r#"(password|API_KEY|token|Authorization|Basic|hf_|://|sig=|8Q~|wandb login|aB3dE5fG7hJ9kL1m|[=:"'\\ ,@&é]){0,24}"#;
+const FRAGMENTS: &str = r#"(password|Pwd|value|1234|[(;{}]|API_KEY|token|Authorization|Basic|hf_|://|sig=|8Q~|wandb login|aB3dE5fG7hJ9kL1m|[=:"'\\ ,@&é]){0,24}"#;
 
 proptest! {
     #[test]
