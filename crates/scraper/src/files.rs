@@ -14,6 +14,7 @@
 //! file event or a full scan shows a change. When a target is removed, its files pass to a new target that
 //! selects them, or else *drain*: they are read to the end and released.
 
+mod blind_spots;
 mod content;
 mod descriptors;
 mod dir_cache;

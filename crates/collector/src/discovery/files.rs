@@ -23,6 +23,8 @@ pub(super) struct FileDiscoverer {
     configs: Vec<FileDiscovery>,
     /// The content and the last valid target groups of each file.
     cache: Vec<CachedFile>,
+    /// The patterns that matched no readable file at the last refresh.
+    unmatched: Vec<String>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -34,7 +36,7 @@ struct CachedFile {
 
 impl FileDiscoverer {
     pub(super) fn new(configs: Vec<FileDiscovery>) -> Self {
-        Self { configs, cache: vec![] }
+        Self { configs, cache: vec![], unmatched: vec![] }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -69,8 +71,16 @@ impl FileDiscoverer {
     /// Rereads the files. Returns `true` if any file was added, changed or removed.
     fn refresh(&mut self) -> bool {
         let mut current = vec![];
+        let reported = std::mem::take(&mut self.unmatched);
         for pattern in self.configs.iter().flat_map(|config| &config.files) {
-            current.extend(find_files(pattern).iter().filter_map(|path| self.load(path)));
+            let files: Vec<_> = find_files(pattern).iter().filter_map(|path| self.load(path)).collect();
+            if files.is_empty() {
+                if !reported.contains(pattern) {
+                    tracing::warn!(pattern, "no readable file matches a pattern of file_sd_configs yet");
+                }
+                self.unmatched.push(pattern.clone());
+            }
+            current.extend(files);
         }
 
         let changed = current != self.cache;

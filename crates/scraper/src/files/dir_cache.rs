@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs::{self, FileType};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -19,6 +20,8 @@ pub(crate) struct DirCache {
     round: u64,
     /// Symlinks found in this round whose targets do not exist yet.
     dangling_links: Vec<PathBuf>,
+    /// The paths that a pattern led to in this round, but that could not be read.
+    unreadable: Vec<(PathBuf, ErrorKind)>,
 }
 
 struct Listing {
@@ -26,6 +29,7 @@ struct Listing {
     modified: Option<SystemTime>,
     /// Sorted by name.
     entries: Arc<Vec<DirEntry>>,
+    error: Option<ErrorKind>,
     /// The round in which the listing was last used.
     round: u64,
 }
@@ -42,6 +46,27 @@ impl DirCache {
         self.listings.retain(|_, listing| listing.round == round);
         self.round += 1;
         self.dangling_links.clear();
+        self.unreadable.clear();
+    }
+
+    /// Records that `path` may hide matching files, unless `error` only says that there are none.
+    pub(super) fn add_unreadable(&mut self, path: &Path, error: ErrorKind) {
+        if !matches!(error, ErrorKind::NotFound | ErrorKind::NotADirectory) {
+            self.unreadable.push((path.to_owned(), error));
+        }
+    }
+
+    pub(super) fn unreadable(&self) -> &[(PathBuf, ErrorKind)] {
+        &self.unreadable
+    }
+
+    /// Like [`DirCache::list`], for a directory whose files are missed if it cannot be listed.
+    pub(super) fn search(&mut self, path: &Path) -> Arc<Vec<DirEntry>> {
+        let entries = self.list(path);
+        if let Some(error) = self.listings.get(path).and_then(|listing| listing.error) {
+            self.add_unreadable(path, error);
+        }
+        entries
     }
 
     /// Records a dangling symlink to poll, because its directory does not change when the target appears.
@@ -76,9 +101,13 @@ impl DirCache {
             return listing.entries.clone();
         }
 
-        let entries = Arc::new(read_sorted(path));
+        let entries = read_sorted(path);
+        let error = entries.as_ref().err().map(io::Error::kind);
+        let entries = Arc::new(entries.unwrap_or_default());
         let listing = Listing {
-            modified: modified.filter(|time| is_settled(*time)),
+            // Granting access does not change the mtime.
+            modified: modified.filter(|time| error.is_none() && is_settled(*time)),
+            error,
             entries: entries.clone(),
             round: self.round,
         };
@@ -87,17 +116,16 @@ impl DirCache {
     }
 }
 
-fn read_sorted(dir: &Path) -> Vec<DirEntry> {
-    let Ok(listing) = fs::read_dir(dir) else { return vec![] };
-
+fn read_sorted(dir: &Path) -> io::Result<Vec<DirEntry>> {
     let mut entries = vec![];
-    for entry in listing.flatten() {
+    // With the dot, this also fails for a directory that may be listed, but not entered.
+    for entry in fs::read_dir(dir.join("."))?.flatten() {
         if let Ok(file_type) = entry.file_type() {
             entries.push(DirEntry { name: entry.file_name(), file_type });
         }
     }
     entries.sort_by(|a, b| a.name.cmp(&b.name));
-    entries
+    Ok(entries)
 }
 
 pub(super) fn mtime(path: &Path) -> Option<SystemTime> {

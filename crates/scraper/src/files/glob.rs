@@ -200,7 +200,7 @@ impl Walker<'_> {
         }
 
         let path = dir.join(name);
-        if path.is_file() {
+        if self.is_file(&path) {
             self.found.push(path);
         } else if path.is_symlink() {
             self.dir_cache.add_dangling_link(path);
@@ -211,16 +211,22 @@ impl Walker<'_> {
     fn visit_entry(&mut self, dir: &Path, entry: &DirEntry) {
         let path = dir.join(&entry.name);
         let is_symlink = entry.file_type.is_symlink();
-        if entry.file_type.is_file() || (is_symlink && path.is_file()) {
+        if entry.file_type.is_file() || (is_symlink && self.is_file(&path)) {
             self.found.push(path);
         } else if is_symlink && !path.exists() {
             self.dir_cache.add_dangling_link(path);
         }
     }
 
+    fn is_file(&mut self, path: &Path) -> bool {
+        let metadata =
+            fs::metadata(path).inspect_err(|error| self.dir_cache.add_unreadable(path, error.kind()));
+        metadata.is_ok_and(|metadata| metadata.is_file())
+    }
+
     /// Returns the entries of `dir` that `prefix` allows.
     fn list(&mut self, dir: &Path, prefix: &[&OsStr]) -> Arc<Vec<DirEntry>> {
-        let Some(&name) = prefix.first() else { return self.dir_cache.list(or_current_dir(dir)) };
+        let Some(&name) = prefix.first() else { return self.dir_cache.search(or_current_dir(dir)) };
         match fs::symlink_metadata(dir.join(name)) {
             Ok(metadata) => {
                 Arc::new(vec![DirEntry { name: name.to_owned(), file_type: metadata.file_type() }])

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
 
+use super::blind_spots::BlindSpots;
 use super::dir_cache::DirCache;
 use super::events::{FileWatcher, WatchStatus};
 use super::identity::FileId;
@@ -42,6 +43,7 @@ pub(super) struct Scanner {
     /// directory or one of its ancestors is replaced.
     roots: BTreeMap<PathBuf, Option<FileId>>,
     dir_cache: DirCache,
+    blind_spots: BlindSpots,
 }
 
 impl Scanner {
@@ -55,6 +57,7 @@ impl Scanner {
         let removed = self.targets.iter().filter(|target| !self.target_hashes.contains(&target.hash));
         self.changed_targets.extend(added.iter().chain(removed).cloned());
 
+        self.blind_spots.update_targets(&added, &self.target_hashes);
         self.needs_scan |= !self.changed_targets.is_empty();
         self.targets = targets;
         added
@@ -89,6 +92,12 @@ impl Scanner {
 
     /// Notes that a `sync_period` has passed, and schedules replaced directories for the next scan.
     pub(super) fn start_period(&mut self) {
+        for target in self.blind_spots.start_period() {
+            let hint =
+                if Path::new(&target.path).is_dir() { "; it is a directory, so add /* to it" } else { "" };
+            tracing::warn!(path = target.path, "no file matches the path of a target yet{hint}");
+        }
+
         self.periods_left = self.periods_left.saturating_sub(1);
         let replaced = self.roots.extract_if(.., |path, id| dir_id(path) != *id);
         self.dirty_paths.extend(replaced.map(|(path, _)| path));
@@ -101,7 +110,13 @@ impl Scanner {
         self.dir_cache.start_round();
         let found = self.find_matches();
 
+        self.blind_spots.record_matches(&found);
+        for (path, error) in self.blind_spots.record_unreadable(self.dir_cache.unreadable()) {
+            tracing::warn!(path = %path.display(), %error, "failed to look for log files, so any that are there are not collected");
+        }
+
         if self.is_full_scan_due() {
+            self.blind_spots.retain_unreadable(self.dir_cache.unreadable());
             let paths = found.len() + self.dir_cache.visited_dirs().count() + self.targets.len();
             self.periods_left = paths.div_ceil(PATHS_PER_PERIOD).clamp(1, MAX_FULL_SCAN_PERIODS);
             self.roots.clear();

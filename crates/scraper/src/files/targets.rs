@@ -45,7 +45,7 @@ pub struct FileTarget {
 }
 
 impl FileTarget {
-    fn new(labels: &TargetLabels) -> Result<Self, DropReason> {
+    pub(super) fn new(labels: &TargetLabels) -> Result<Self, DropReason> {
         let path = labels.get("__path__").cloned().ok_or(DropReason::NoPath)?;
         let excluded = labels.get("__path_exclude__");
         let exclude = excluded.map(|pattern| ExcludePattern::new(pattern)).transpose()?;
@@ -103,7 +103,7 @@ impl FileTarget {
 
 /// Why a discovered target is not tailed.
 #[derive(Debug, thiserror::Error)]
-enum DropReason {
+pub(super) enum DropReason {
     #[error("dropped by relabeling")]
     Relabeling,
     #[error("ignoring target, wrong host (want {0:?})")]
