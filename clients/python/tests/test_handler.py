@@ -151,3 +151,32 @@ def test_a_bad_record_affects_only_itself(server):
     """)
     assert "dropped 2 log records" in process.communicate()[1]
     assert messages() == ["odd"]
+
+
+ADD = "logging.getLogger().addHandler(skald.Handler())"
+BASIC = "logging.basicConfig(level='INFO', handlers=[skald.Handler()])"
+
+
+@pytest.mark.parametrize(("before", "inside"), [(ADD, ""), ("", ADD), (BASIC, ""), ("", BASIC)])
+def test_sends_each_record_of_a_hydra_sweep_once_or_warns(server, tmp_path, before, inside):
+    code = f"""
+        import logging, hydra, skald
+        {before}
+
+        @hydra.main(version_base=None)
+        def main(config):
+            {inside}
+            logging.getLogger("train").info(config.name)
+
+        main()
+    """
+    (tmp_path / "train.py").write_text(textwrap.dedent(code))
+    result = subprocess.run([sys.executable, "train.py", "--multirun", "+name=a,b"], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert ("attached to no logger" in result.stderr) == (inside == BASIC)
+    if inside != BASIC:
+        assert sorted(message for message in messages() if len(message) == 1) == ["a", "b"]
+
+
+def test_bypasses_the_proxy_for_this_machine(server):
+    start("logging.info('direct')", http_proxy="http://127.0.0.1:1", no_proxy="", NO_PROXY="").communicate()
+    assert messages() == ["direct"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import gzip
+import ipaddress
 import json
 import os
 import ssl
@@ -155,10 +156,19 @@ class Connection:
         # Searching the environment for a proxy on each request would cost a fifth of a large read.
         settings = session.merge_environment_settings(self.address, {}, None, verify, None)
         session.trust_env = False
-        session.proxies = settings["proxies"]
+        # A proxy could not reach this machine, and must not see what is meant for it.
+        session.proxies = {} if _is_loopback(urlsplit(self.address).hostname or "") else settings["proxies"]
         session.verify = settings["verify"]
         session.cert = (self._certificate, self._key) if self._certificate else None
         return session
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        address = ipaddress.ip_address(host.removeprefix("::ffff:"))
+    except ValueError:
+        return host.rstrip(".").split(".")[-1] == "localhost"
+    return address.is_loopback or address.is_unspecified
 
 
 def with_retries(action: Callable[[], T], deadline: float) -> T:

@@ -33,3 +33,9 @@ def mlflow_run() -> str | None:
     active_run = getattr(sys.modules.get("mlflow"), "active_run", None)
     run = active_run() if active_run else None
     return run.info.run_id if run else None
+
+
+def is_in_hydra_job() -> bool:
+    """Returns whether Hydra has started the program's main function, without importing Hydra."""
+    config = getattr(sys.modules.get("hydra.core.hydra_config"), "HydraConfig", None)
+    return bool(config and config.initialized())

@@ -15,11 +15,12 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
+from typing import Any
 
 from skald import _environment
 from skald._connection import Connection, Entry
 from skald._formatter import formatted_fields, to_json
-from skald._sender import Buffered, Sender
+from skald._sender import Buffered, Sender, warn
 
 # A longer field loses its middle, so that the line stays below the server's default limit of 256 KiB.
 MAX_FIELD_CHARS = 30_000
@@ -66,6 +67,11 @@ class Handler(logging.Handler):
         self._drops_without_thread = 0
         self._last_time = 0
         self._finalizer: multiprocessing.util.Finalize[None] | None = None
+        self._process = os.getpid()
+        self._precedes_hydra = not _environment.is_in_hydra_job()
+        self._stays_on_root = False
+        # Whether a record has arrived since the handler was created, or since `logging.config` last replaced all handlers.
+        self._is_in_use = False
         super().__init__(level)
 
         # Python starts no thread once it shuts down, which may be when the first record comes.
@@ -88,6 +94,7 @@ class Handler(logging.Handler):
         return record.threadName != "skald-sender" and bool(super().filter(record))
 
     def emit(self, record: logging.LogRecord) -> None:
+        self._is_in_use |= record.name != "uncaught"
         try:
             sender = self._sender()
         except RuntimeError:
@@ -118,6 +125,32 @@ class Handler(logging.Handler):
         self.flush()
         super().close()
 
+        if _is_configuring() and self._precedes_hydra and self in logging.root.handlers:
+            self._is_in_use = False
+            if "hydra" in sys.modules:
+                self._stay_on_root()
+
+    def _stay_on_root(self) -> None:
+        """Undoes Hydra's removal of the root logger's handlers. The creation of a record is the first hook after it."""
+        self._stays_on_root = True
+        create = logging.getLogRecordFactory()
+
+        def attach_and_create(*arguments: Any, **options: Any) -> logging.LogRecord:
+            if self._stays_on_root and not any(isinstance(handler, Handler) for handler in logging.root.handlers):
+                logging.root.addHandler(self)
+            return create(*arguments, **options)
+
+        logging.setLogRecordFactory(attach_and_create)
+
+    def _warn_if_detached(self) -> None:
+        loggers = [logging.root, *logging.root.manager.loggerDict.values()]
+        is_attached = any(isinstance(handler, Handler) for logger in loggers for handler in getattr(logger, "handlers", ()))
+        if not (is_attached or self._is_in_use or self._stays_on_root) and os.getpid() == self._process:
+            warn(
+                "the handler is attached to no logger and got no records, because `basicConfig` does nothing once logging is "
+                "configured, as by Hydra, and `dictConfig` removes handlers; call `logging.getLogger().addHandler(handler)` afterward"
+            )
+
     def _sender(self) -> Sender:
         if os.getpid() not in self._senders:
             sender = Sender(self._connection, self._buffer_bytes)
@@ -147,6 +180,7 @@ class Handler(logging.Handler):
         else:
             self.wait_until_sent(self._exit_timeout)
         sender.report_losses()
+        self._warn_if_detached()
 
     def _convert(self, record: logging.LogRecord) -> Buffered:
         metadata = {}

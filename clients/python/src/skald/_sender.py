@@ -87,7 +87,7 @@ class Sender:
     def report_losses(self) -> None:
         """Says how many entries are lost if the process exits now."""
         if lost := self.dropped + self._unsent():
-            _warn(f"dropped {lost} log records: {self._problem or 'the server was too slow'}")
+            warn(f"dropped {lost} log records: {self._problem or 'the server was too slow'}")
 
     def _unsent(self) -> int:
         return len(self._buffer) + len(self._batch)
@@ -136,10 +136,10 @@ class Sender:
 
     def _report(self, problem: str) -> None:
         if not self._problem:
-            _warn(f"cannot send some logs: {problem}")
+            warn(f"cannot send some logs: {problem}")
         self._problem = problem
 
 
-def _warn(message: str) -> None:
+def warn(message: str) -> None:
     with contextlib.suppress(Exception):
         sys.stderr.write(f"skald: {message}\n")
