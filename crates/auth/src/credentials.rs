@@ -90,7 +90,7 @@ impl PasswordVerifier {
         OsRng.fill_bytes(&mut secret);
 
         // Password verification may use at most half of the cores.
-        let max_concurrency = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+        let max_concurrency = skald_runtime::threads::cores().div_ceil(2);
 
         Self {
             valid: Cache::new(Policy::new(MAX_CACHED_PASSWORDS).time_to_idle(VALID_CACHE_IDLE_TIMEOUT)),

@@ -81,6 +81,13 @@ impl MemberlistConfig {
     /// # Errors
     /// Returns an error that names the invalid setting.
     pub fn validate(&self) -> anyhow::Result<()> {
+        // Gossip carries names in comma-separated lists.
+        if self.node_name.contains(|c: char| c == ',' || c.is_control()) {
+            bail!(
+                "memberlist.node_name is {:?}, but must have no comma and no control character",
+                self.node_name
+            );
+        }
         if self.gossip_interval.is_zero() {
             bail!("memberlist.gossip_interval must be greater than 0");
         }

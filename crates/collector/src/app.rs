@@ -180,11 +180,7 @@ impl App {
 
     fn serve_blocking(&self, loaded: LoadedConfig) -> Result<()> {
         raise_file_limit();
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .context("failed to start the runtime")?;
+        let runtime = skald_runtime::threads::build_runtime(1).context("failed to start the runtime")?;
 
         let result = runtime.block_on(self.serve(loaded.config, loaded.text));
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);

@@ -11,6 +11,7 @@ static ALLOCATOR: skald_allocator::Allocator = skald_allocator::Allocator;
 #[expect(clippy::disallowed_methods, reason = "the configuration may reference environment variables")]
 fn main() -> ExitCode {
     skald_allocator::configure();
+    skald_http_client::bypass_proxy_for_loopback();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     disable_nss_plugins();
 

@@ -1,6 +1,6 @@
 //! Compactor configuration.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -75,9 +75,6 @@ const MIN_TARGET_BLOCK_BYTES: u64 = 1 << 20;
 const MIN_REWRITE_BUDGET: u64 = 32 << 20;
 /// With this much memory, a rewrite merges an entire slice into blocks of the largest size.
 const FULL_REWRITE_BUDGET: u64 = 128 << 20;
-
-/// The number of cores, cached because determining it takes several system calls.
-static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
 /// Commonly queried fields.
 const DEFAULT_PREFERRED_FIELDS: [&str; 12] = [
@@ -193,7 +190,8 @@ impl Config {
     /// Returns the number of large tasks that run concurrently.
     pub(crate) fn parallelism(&self) -> usize {
         match self.max_compaction_parallelism {
-            0 => ((self.memory_budget / FULL_REWRITE_BUDGET) as usize).clamp(1, *CORES),
+            0 => ((self.memory_budget / FULL_REWRITE_BUDGET) as usize)
+                .clamp(1, skald_runtime::threads::cores()),
             configured => configured,
         }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
 use reqwest::ClientBuilder;
-use reqwest::redirect::Policy;
+use reqwest::redirect::{Action, Attempt, Policy};
 use rustls::ClientConfig;
 use url::Url;
 
@@ -30,6 +30,19 @@ pub const USER_AGENT: &str = concat!("skald/", env!("CARGO_PKG_VERSION"));
 
 /// Loki's status code for blocked ingestion. It is in the 2xx range, so it must be checked explicitly.
 pub const STATUS_INGESTION_BLOCKED: u16 = 260;
+
+/// The default headers with which a request may be redirected to another server. Any other may be a credential, such as
+/// `X-Api-Key`. `reqwest` itself removes `Authorization` from such a request.
+const FORWARDABLE_HEADERS: [&str; 8] = [
+    "accept-encoding",
+    "authorization",
+    "content-encoding",
+    "content-type",
+    "user-agent",
+    "x-prometheus-remote-write-version",
+    "x-scope-orgid",
+    "x-skald-import",
+];
 
 /// A failed request. It contains none of the credentials of the request.
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +145,7 @@ pub struct Request {
 /// An HTTP client. Clones share the connection pool.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
-    /// For GET requests. Follows all redirects.
+    /// For GET requests. Follows redirects with any status.
     reads: reqwest::Client,
     /// For other methods. Follows only 307 and 308: other redirects turn the request into a GET without a
     /// body, whose success would be mistaken for that of the write.
@@ -187,14 +200,14 @@ impl HttpClient {
             settings.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
 
-        let keep_body = Policy::custom(|attempt| match attempt.status() {
-            StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => {
-                Policy::default().redirect(attempt)
-            }
+        let has_secrets = settings.headers.keys().any(|name| !FORWARDABLE_HEADERS.contains(&name.as_str()));
+        let any_status = Policy::custom(move |attempt| follow(attempt, has_secrets));
+        let keep_body = Policy::custom(move |attempt| match attempt.status() {
+            StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => follow(attempt, has_secrets),
             _ => attempt.stop(),
         });
         Ok(Self {
-            reads: settings.apply_to(builder()).redirect(Policy::default()).build()?,
+            reads: settings.apply_to(builder()).redirect(any_status).build()?,
             writes: settings.apply_to(builder()).redirect(keep_body).build()?,
             redaction: Arc::new(redaction),
         })
@@ -268,6 +281,23 @@ impl HttpClient {
         let message = self.redact(request, parse_error_body(&body));
         Err(Error::Status { path, status, message, retry_after })
     }
+}
+
+/// Follows a redirect, unless that would disclose secret headers to another server.
+fn follow(attempt: Attempt<'_>, has_secrets: bool) -> Action {
+    if has_secrets && !attempt.previous().iter().all(|url| is_same_server(url, attempt.url())) {
+        let host = printable_host(attempt.url()).to_string();
+        return attempt.error(format!(
+            "refusing to send the configured headers to {host}; if you trust it, configure its URL"
+        ));
+    }
+    Policy::default().redirect(attempt)
+}
+
+fn is_same_server(from: &Url, to: &Url) -> bool {
+    let has_default_ports = from.port().is_none() && to.port().is_none();
+    let is_upgrade = from.host() == to.host() && has_default_ports && to.scheme() == "https";
+    is_upgrade || from.origin() == to.origin()
 }
 
 /// A response with a streaming body.

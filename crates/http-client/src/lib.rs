@@ -24,6 +24,7 @@ mod authorization;
 mod client;
 mod credentials;
 mod dns;
+mod proxy;
 mod redaction;
 mod retry;
 pub mod settings;
@@ -39,5 +40,6 @@ pub use client::{
 };
 pub use credentials::Credentials;
 pub use dns::{SrvRecord, lookup_srv};
+pub use proxy::bypass_proxy_for_loopback;
 pub use redaction::printable_host;
 pub use retry::{RetryPolicy, is_retryable_status, retry_after};

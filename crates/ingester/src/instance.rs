@@ -3,7 +3,7 @@
 //! The instance ID is stored in the file `instance` in the WAL directory. A lock on that file prevents a
 //! second process from using the directory.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
@@ -34,7 +34,8 @@ impl Instance {
 
     /// Returns `true` if a process holds the lock on the WAL directory `dir`.
     pub fn is_running(dir: &Path) -> bool {
-        File::open(dir.join(FILE_NAME)).is_ok_and(|file| file.try_lock_shared().is_err())
+        File::open(dir.join(FILE_NAME))
+            .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
     /// Unlocks the WAL directory. The WAL must already be closed.
@@ -129,8 +130,17 @@ fn open_locked(path: &Path) -> Result<File, Error> {
         .truncate(false)
         .open(path)
         .map_err(|e| Error::io(Operation::Open, path, e))?;
-    file.try_lock().map_err(|_| Error::InUse { path: path.to_owned() })?;
+    file.try_lock().map_err(|error| lock_error(path, error))?;
     Ok(file)
+}
+
+fn lock_error(path: &Path, error: TryLockError) -> Error {
+    let TryLockError::Error(cause) = error else { return Error::InUse { path: path.to_owned() } };
+    // Without the lock, a second server could destroy acknowledged entries.
+    let message = format!(
+        "the file system does not support locks: {cause}; put --data or ingester.wal.dir on a local disk, or mount with `flock`"
+    );
+    Error::io(Operation::Open, path, std::io::Error::new(cause.kind(), message))
 }
 
 /// Replaces the contents in place, which keeps the lock on the file.
@@ -182,5 +192,12 @@ mod tests {
         assert_eq!(Instance::open(dir.path(), "node/a 1").unwrap().id, "node_a_1");
         std::fs::write(dir.path().join("instance"), "x").unwrap();
         assert!(matches!(Instance::open(dir.path(), ""), Err(Error::Instance { .. })));
+    }
+
+    #[test]
+    fn missing_support_for_locks_blames_no_process() {
+        let cause = TryLockError::Error(std::io::ErrorKind::Unsupported.into());
+        let message = skald_runtime::format_error_chain(&lock_error(Path::new("wal"), cause));
+        assert!(message.contains("does not support locks") && !message.contains("in use"), "{message}");
     }
 }

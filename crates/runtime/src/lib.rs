@@ -7,6 +7,7 @@
 //! - Networking: [`http::Server`] for HTTP and gRPC, and [`tls`].
 //! - Observability: [`telemetry`] for logs and traces, [`MetricFactory`] and [`metrics`] for Prometheus
 //!   metrics.
+//! - Shared machines: [`threads`] for the limit on processes, and [`PrivateDir`] for temporary files.
 //! - Other programs: [`process::Process`].
 //! - Deterministic simulation: [`deterministic`].
 //!
@@ -46,11 +47,13 @@ pub mod memory;
 mod metric_factory;
 pub mod metrics;
 pub mod pool;
+mod private_dir;
 pub mod process;
 pub mod reload;
 pub mod slow_clients;
 pub mod tasks;
 pub mod telemetry;
+pub mod threads;
 pub mod tls;
 
 pub use backoff::Backoff;
@@ -62,6 +65,7 @@ pub use fair_queue::{FairQueue, Permit};
 pub use file::{create_dir_durably, replace_file, segment_numbers, sync_dir};
 pub use log_throttle::{KeyedLogThrottle, LogThrottle};
 pub use metric_factory::MetricFactory;
+pub use private_dir::PrivateDir;
 pub use tasks::Tasks;
 pub use tokio_util::sync::CancellationToken;
 

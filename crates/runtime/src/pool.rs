@@ -48,7 +48,7 @@ impl WorkPool {
     /// Creates a pool that runs `concurrency` jobs at a time; 0 means one per core.
     pub fn new(concurrency: usize) -> Self {
         let concurrency = match concurrency {
-            0 => std::thread::available_parallelism().map_or(2, usize::from),
+            0 => crate::threads::cores(),
             _ => concurrency,
         };
         let default_tenant = TenantId::new("nobody").expect("tenant ID is valid");
