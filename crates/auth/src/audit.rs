@@ -208,6 +208,25 @@ fn too_large() -> Error {
     ))
 }
 
+/// Records that `user` ran `skald tenant delete` at `time`, in Unix nanoseconds.
+///
+/// # Errors
+/// Fails if the event is not stored in time.
+pub async fn record_tenant_deletion(
+    log: Option<&AuditLog>,
+    tenant: &str,
+    user: &str,
+    time: i64,
+) -> Result<(), Error> {
+    let action = "delete_tenant";
+    let event = Event::for_command(action, tenant, user, time);
+    tracing::info!(target: AUDIT_TARGET, action, account = user, event = event.line, "audit");
+    match log {
+        Some(log) => log.store_past(event).await,
+        None => Ok(()),
+    }
+}
+
 /// Logs `events` regardless of the log level, and returns them.
 fn write_to_process_log(draft: &Draft, action: Action, events: impl Iterator<Item = Event>) -> Vec<Event> {
     let account = draft.account.as_deref().map(Account::name);

@@ -57,6 +57,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between object store health probes.
 const STORE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const DRAIN_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Accepts pushes, buffers their entries until they are flushed, and serves queries over them.
 ///
@@ -239,6 +240,11 @@ impl Ingester {
         self.core.oldest_stamp()
     }
 
+    /// Returns `true` if entries of `tenant` are not in its table yet.
+    pub fn has_unflushed(&self, tenant: &TenantId) -> bool {
+        self.core.get_tenant(tenant).is_some_and(|tenant| tenant.lock().oldest_second().is_some())
+    }
+
     /// Erases the entries of a tenant that was deleted at `deleted_at` from memory and disk. `fence` is that of its
     /// delete request. Both are in Unix seconds. Does little if the entries are long gone.
     ///
@@ -308,6 +314,17 @@ impl Ingester {
         self.core.shutting_down.store(true, Ordering::Release);
     }
 
+    /// Flushes repeatedly if [`Ingester::shutdown`] is going to flush, and otherwise returns.
+    ///
+    /// Callers run this while they drain requests. A slow client could otherwise delay the flush until the process is killed.
+    pub async fn flush_until_shutdown(&self) {
+        while self.core.config.should_flush_on_shutdown() {
+            // The last flush reports a failure.
+            let _ = flush::flush_now(&self.core, self.core.all_tenants()).await;
+            tokio::time::sleep(DRAIN_FLUSH_INTERVAL).await;
+        }
+    }
+
     /// Shuts down gracefully: rejects pushes, flushes if `flush_on_shutdown` is set or the WAL is disabled,
     /// stops all tasks, and closes the WAL.
     pub async fn shutdown(&self) {
@@ -318,7 +335,7 @@ impl Ingester {
                 error = self.wait_for_store_outage() => Err(error),
             };
             if let Err(error) = outcome {
-                tracing::error!(%error, "failed to flush at shutdown");
+                tracing::error!(%error, "failed to flush at shutdown; the unflushed entries are only in the write-ahead log");
             }
         }
         self.stop().await;

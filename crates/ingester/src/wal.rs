@@ -90,7 +90,7 @@ pub struct WalConfig {
     pub size_target_bytes: u64,
     /// Action on corruption that a crash cannot explain: `refuse` fails startup, `skip` discards the corrupt records.
     pub corrupt_action: CorruptAction,
-    /// Flush all entries before exiting. If `false`, the WAL is replayed at the next start.
+    /// Flush all entries before exiting. If `false`, they are lost unless the next start finds the WAL.
     pub flush_on_shutdown: bool,
     /// Memory usage at which the ingester flushes during WAL replay. At most three quarters of `memory_budget`.
     #[serde(with = "skald_config::units::bytes")]
@@ -107,7 +107,7 @@ impl Default for WalConfig {
             queue_bytes: 16 << 20,
             size_target_bytes: 1 << 30,
             corrupt_action: CorruptAction::Refuse,
-            flush_on_shutdown: false,
+            flush_on_shutdown: true,
             replay_memory_ceiling: 4 << 30,
         }
     }

@@ -439,7 +439,7 @@ fn yaml_output_round_trips() {
     assert_eq!(reloaded.config, config);
     assert!(reloaded.ignored.is_empty());
     let diff = config.diff_to_yaml();
-    assert!(diff.contains("flush_on_shutdown: true") && !diff.contains("segment_bytes"), "{diff}");
+    assert!(diff.contains("filesystem:") && !diff.contains("flush_on_shutdown"), "{diff}");
     assert_eq!(Config::load(&Sources::default()).unwrap().config.diff_to_yaml().trim(), "{}");
 }
 

@@ -26,6 +26,8 @@ pub(crate) struct Audience {
     pub(crate) done: Vec<String>,
     /// Those that have a heartbeat but did not finish.
     pub(crate) silent: BTreeSet<String>,
+    /// Whether a server that has replied may have unflushed entries of the tenant.
+    pub(crate) has_unflushed: bool,
 }
 
 /// What a command has done to a tenant.
@@ -33,6 +35,8 @@ pub(crate) struct Audience {
 pub(crate) enum Change {
     Deleted,
     Restored,
+    /// Nothing yet. The command only wants the replies.
+    None,
 }
 
 /// Posts a notice about `tenant`, and waits for the running servers.
@@ -90,6 +94,7 @@ pub(crate) async fn notify(
             notices.post(&Notice { is_awaited: false, ..notice }).await?;
             let done = replies.iter().filter(|reply| reply.is_done);
             return Ok(Audience {
+                has_unflushed: replies.iter().any(|reply| !reply.is_flushed),
                 done: done.map(|reply| reply.process.identity.clone()).collect(),
                 silent: unfinished.iter().map(|process| process.identity.clone()).collect(),
             });

@@ -327,3 +327,34 @@ fn otlp_port_serves_only_otlp_and_must_bind() {
     ]);
     assert_contains(&error, &["port is in use", "server.otlp_grpc_listen_port"]);
 }
+
+#[test]
+fn clean_stop_needs_no_wal_and_does_not_wait_for_a_slow_client_to_flush() {
+    use std::io::{Read as _, Write as _};
+
+    let (dir, server) = Server::start_temp(&[
+        "--set=server.graceful_shutdown_timeout=1h",
+        "--set=server.http_server_read_timeout=1h",
+    ]);
+    server.push(&[(now(), "acknowledged")]);
+    let mut slow = std::net::TcpStream::connect(server.address()).unwrap();
+    write!(slow, "POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 9\r\n\r\n").unwrap();
+    slow.read_exact(&mut [0]).unwrap();
+
+    let stopping = std::thread::spawn(|| server.terminate());
+    let is_committed = || {
+        !crate::support::files_containing(&dir.path().join("tables/fake/_delta_log"), ".parquet").is_empty()
+    };
+    crate::support::poll_until(is_committed, || "a flush".into());
+    drop(slow);
+    assert!(stopping.join().unwrap().0.success());
+
+    std::fs::remove_dir_all(dir.path().join("wal")).unwrap();
+    assert_eq!(Server::start(dir.path(), &[]).lines(), ["acknowledged"]);
+}
+
+#[test]
+fn rejects_a_member_name_that_gossip_cannot_carry() {
+    let error = expect_failure(&["serve", "--verify-config", "--set=memberlist.node_name=rack1,slot2"]);
+    assert!(error.contains("memberlist.node_name") && error.contains("comma"), "{error}");
+}

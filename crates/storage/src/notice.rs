@@ -4,6 +4,7 @@
 //! _skald/notices/latest.json                  the notice, which every server polls
 //! _skald/notices/replies/<process>.json       what each server has done about it
 //! _skald/notices/deleted/<tenant>.json        a deleted tenant, for the servers that missed the notice
+//! _skald/notices/unaudited/<time>.json        who has deleted a tenant, until a server has put that into the audit log
 //! ```
 //!
 //! The store is the channel because it reaches every server, and because access to it is the permission to do this.
@@ -17,11 +18,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::presence::Process;
-use crate::store::{delete_all, read_if_exists};
+use crate::store::{delete_all, delete_if_exists, read_if_exists};
 
 const LATEST: &str = "_skald/notices/latest.json";
 const REPLIES: &str = "_skald/notices/replies";
 const DELETED: &str = "_skald/notices/deleted";
+const UNAUDITED: &str = "_skald/notices/unaudited";
 
 /// Says that the table or the rules of a tenant have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,20 @@ pub struct Reply {
     pub is_done: bool,
     /// Why its last attempt failed, if it did. It tries again.
     pub error: Option<String>,
+    /// Whether it is known to have no unflushed entries of the tenant. Version 0.2 does not say.
+    #[serde(default)]
+    pub is_flushed: bool,
+}
+
+/// Who has begun to delete a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnauditedDeletion {
+    /// The tenant.
+    pub tenant: String,
+    /// When, in Unix nanoseconds.
+    pub time: i64,
+    /// The user and the machine of the command, as `ada@login1`.
+    pub user: String,
 }
 
 /// The record of a tenant's latest deletion.
@@ -120,6 +136,21 @@ impl Notices {
         self.read_all(DELETED).await
     }
 
+    /// Leaves a deletion for the audit log. The servers read it with the next notice.
+    pub async fn record_unaudited(&self, deletion: &UnauditedDeletion) -> Result<()> {
+        self.write(&unaudited_path(deletion), deletion).await
+    }
+
+    /// Returns the deletions that are not in the audit log yet.
+    pub async fn unaudited(&self) -> Result<Vec<UnauditedDeletion>> {
+        self.read_all(UNAUDITED).await
+    }
+
+    /// Notes that a deletion is in the audit log.
+    pub async fn mark_audited(&self, deletion: &UnauditedDeletion) -> Result<()> {
+        delete_if_exists(&self.store, &unaudited_path(deletion)).await
+    }
+
     async fn write(&self, path: &Path, value: &impl Serialize) -> Result<()> {
         let json = serde_json::to_vec(value);
         let json = json.map_err(|e| object_store::Error::Generic { store: "notices", source: e.into() })?;
@@ -140,6 +171,10 @@ impl Notices {
         }
         Ok(values)
     }
+}
+
+fn unaudited_path(deletion: &UnauditedDeletion) -> Path {
+    Path::from(UNAUDITED).join(format!("{}.json", deletion.time))
 }
 
 fn deleted_path(tenant: &str) -> Path {

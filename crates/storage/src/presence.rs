@@ -55,9 +55,11 @@ pub struct Process {
     pub incarnation: String,
 }
 
-/// An earlier process with the same identity that has stopped without flushing, and whose WAL this process lacks.
+/// A process that has stopped without flushing, and whose WAL this process lacks.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LostWal {
+    /// Its identity, unless this process has taken that over. Another may yet return with its WAL.
+    pub other_identity: Option<String>,
     /// The Unix second from which the entries that it received may be unflushed, if it is known.
     pub unflushed_since: Option<i64>,
     /// The Unix second by which it had stopped.
@@ -111,39 +113,67 @@ impl Presence {
         self.silent.as_ref().is_some_and(|silent| !silent.is_empty())
     }
 
-    /// Deletes the silent heartbeats and the notes with this identity, and returns what they say. Call it once a running
-    /// process has had time to poll. `now` is in Unix seconds.
+    /// Returns what the notes of other WALs say, and deletes those of this identity or this WAL.
     ///
     /// # Errors
-    /// Fails if the store fails, in which case the call can be repeated.
-    pub async fn take_lost_wals(&mut self, now: i64) -> Result<Vec<LostWal>> {
+    /// Fails if the store fails.
+    pub async fn take_notes(&self) -> Result<Vec<LostWal>> {
         let notes: Vec<_> = self.store.list(Some(&Path::from(UNFLUSHED_DIRECTORY))).try_collect().await?;
         let mut lost = Vec::new();
         let mut obsolete = Vec::new();
 
-        for object in self.silent.iter().flatten().chain(&notes) {
-            let name = object.location.filename().unwrap_or_default();
-            let is_heartbeat = name.ends_with(SUFFIX);
+        for note in notes {
+            let Some(Process { identity, incarnation }) = parse_process(&note.location) else { continue };
+            let other_identity = (identity != self.identity).then_some(identity);
             // A predecessor had another identity if it was standalone and this process is not.
-            if self.lineage.iter().any(|predecessor| predecessor == name) {
-                obsolete.push(&object.location);
-            } else if is_heartbeat || object.location == self.note_path(name) {
-                let content = read_if_exists(&self.store, &object.location).await?.unwrap_or_default();
-                let silence = if is_heartbeat { EXPIRY.as_secs() as i64 } else { 0 };
+            let is_replayed = self.lineage.contains(&incarnation);
+            if is_replayed || other_identity.is_none() {
+                obsolete.push(note.clone());
+            }
+            if !is_replayed {
+                let unflushed_since = self.read_second(&note).await?;
                 lost.push(LostWal {
-                    unflushed_since: String::from_utf8_lossy(&content).trim().parse().ok(),
-                    stopped_by: (object.last_modified.timestamp() + silence).min(now),
+                    other_identity,
+                    unflushed_since,
+                    stopped_by: note.last_modified.timestamp(),
                 });
-                obsolete.push(&object.location);
             }
         }
 
-        for path in obsolete {
-            // What is left behind is reported once more, by the next process.
-            let _ = delete_if_exists(&self.store, path).await;
-        }
-        self.silent = Some(Vec::new());
+        self.discard(&obsolete).await;
         Ok(lost)
+    }
+
+    /// Deletes the silent heartbeats, and returns what they say. Call it once a running process has had time to poll.
+    /// `now` is in Unix seconds.
+    ///
+    /// # Errors
+    /// Fails if the store fails, in which case the call can be repeated.
+    pub async fn take_silent(&mut self, now: i64) -> Result<Vec<LostWal>> {
+        let mut lost = Vec::new();
+        for heartbeat in self.silent.iter().flatten() {
+            lost.push(LostWal {
+                other_identity: None,
+                unflushed_since: self.read_second(heartbeat).await?,
+                stopped_by: (heartbeat.last_modified.timestamp() + EXPIRY.as_secs() as i64).min(now),
+            });
+        }
+
+        let silent = self.silent.replace(Vec::new()).unwrap_or_default();
+        self.discard(&silent).await;
+        Ok(lost)
+    }
+
+    async fn read_second(&self, object: &ObjectMeta) -> Result<Option<i64>> {
+        let content = read_if_exists(&self.store, &object.location).await?.unwrap_or_default();
+        Ok(String::from_utf8_lossy(&content).trim().parse().ok())
+    }
+
+    async fn discard(&self, objects: &[ObjectMeta]) {
+        for object in objects {
+            // What is left behind is reported once more, by the next process.
+            let _ = delete_if_exists(&self.store, &object.location).await;
+        }
     }
 
     /// Sets the Unix second from which this process's entries may be unflushed, for the next heartbeats and for
@@ -295,9 +325,19 @@ mod tests {
         running.claim_identity().await.unwrap();
         running.poll().await.unwrap();
         assert_eq!(successor.poll().await.unwrap(), ["running"]);
-        let lost = [1, 2].map(|since| LostWal { unflushed_since: Some(since), stopped_by: 9 });
-        assert_eq!(successor.take_lost_wals(9).await.unwrap(), lost);
-        assert_eq!(successor.take_lost_wals(9).await.unwrap(), []);
+        let killed = LostWal { other_identity: None, unflushed_since: Some(1), stopped_by: 9 };
+        assert_eq!(successor.take_silent(9).await.unwrap(), [killed]);
+        assert_eq!(successor.take_silent(9).await.unwrap(), []);
+
+        let stranger = Presence::new(successor.store.clone(), "another", "first", Vec::new());
+        let seen = stranger.take_notes().await.unwrap();
+        assert!(seen.iter().any(|lost| lost.other_identity.is_some() && lost.unflushed_since == Some(2)));
+        let notes = successor.take_notes().await.unwrap();
+        assert!(
+            matches!(notes[..], [LostWal { other_identity: None, unflushed_since: Some(2), .. }]),
+            "{notes:?}"
+        );
+        assert_eq!(successor.take_notes().await.unwrap(), []);
     }
 
     #[tokio::test]

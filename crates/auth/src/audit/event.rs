@@ -68,6 +68,14 @@ pub(super) struct Event {
 }
 
 impl Event {
+    /// Returns the event of a command that has changed the store directly. `user` is what the command says of itself.
+    pub(super) fn for_command(action: &str, tenant: &str, user: &str, timestamp: Timestamp) -> Self {
+        let time = rfc3339::format(timestamp);
+        let line = serde_json::json!({"time": time, "action": action, "tenant": tenant, "account": user, "account_kind": "command"});
+        let labels = Labels::from_pairs([("tenant", tenant), ("action", action)]);
+        Self { labels, timestamp, line: line.to_string(), summary: None }
+    }
+
     /// Returns what the event counts toward a quota, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.line.len() + EVENT_OVERHEAD_BYTES

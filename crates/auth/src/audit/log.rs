@@ -118,6 +118,14 @@ impl AuditLog {
         ))
     }
 
+    /// Waits until the event of a change that no request has made is durable.
+    pub(super) async fn store_past(&self, event: Event) -> Result<(), Error> {
+        if self.send_and_wait(Message { events: vec![event], ..Message::default() }, STORE_TIMEOUT).await {
+            return Ok(());
+        }
+        Err(Error::unavailable("failed to store an event in the audit log"))
+    }
+
     /// Queues `events`, or drops them if there is no `permit`. Only the events of refusals can lack a permit.
     pub(super) fn enqueue(&self, events: Vec<Event>, permit: Option<Arc<QueuePermit>>) {
         let message = Message { events, permit, receipt: None };

@@ -124,6 +124,12 @@ pub(crate) async fn delete_rules(config: &Config, catalog: &Catalog, tenant: &Te
     Ok(delete_all(&store, &Path::from("rules").join(tenant.as_str())).await?)
 }
 
+/// Returns `true` if `tenant` has rules that were set through the API.
+pub(crate) async fn has_rules(config: &Config, catalog: &Catalog, tenant: &TenantId) -> Result<bool> {
+    let Some(store) = open_rule_store(config, catalog, Access::Read).await? else { return Ok(false) };
+    Ok(!read_rules(&store, &[tenant.to_string()]).await?.is_empty())
+}
+
 /// Returns the path of a rule group that the default rule store of `previous` has and `current` lacks.
 pub(crate) async fn find_missing_rule(previous: &Catalog, current: &Catalog) -> Result<Option<Path>> {
     let current = read_rules(&default_rule_store(current), &[]).await?;

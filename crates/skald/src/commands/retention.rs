@@ -52,7 +52,16 @@ async fn describe(config: Config, tenants: &[String]) -> Result<String> {
         out += "retention is off (compactor.retention_enabled); enabling it would remove the following\n\n";
     }
 
+    if tenants.is_empty() {
+        out += "no tenant has flushed entries yet\n";
+    }
     for tenant in tenants {
+        let has_table = catalog.snapshot(&tenant).await?.version != skald_storage::table::NO_VERSION;
+        anyhow::ensure!(
+            has_table,
+            "tenant {tenant} has no table; the name is wrong, or it has not been flushed yet"
+        );
+
         let tenant_plan = plan(&catalog, &tenant, &limits.for_tenant(&tenant), now).await;
         let tenant_plan =
             tenant_plan.with_context(|| format!("failed to plan retention for tenant {tenant}"))?;

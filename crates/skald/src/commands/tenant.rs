@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Subcommand};
+use futures::TryStreamExt as _;
 use object_store::path::Path;
 use prometheus::Registry;
 use skald_model::limits::DeletionMode;
@@ -14,14 +15,14 @@ use skald_model::time::SECOND;
 use skald_model::{TenantId, TenantLimits as _};
 use skald_removal::{DeleteLists, DeleteRequest};
 use skald_runtime::{Clock as _, SystemClock};
-use skald_server_config::{Config, Overrides};
-use skald_storage::notice::{DeletedTenant, Notice, Notices};
+use skald_server_config::{Config, Overrides, env_var};
+use skald_storage::notice::{DeletedTenant, Notice, Notices, UnauditedDeletion};
 use skald_storage::registry::Registry as IngesterRegistry;
 use skald_storage::store::delete_all;
 use skald_storage::table::{BlockOrigin, Catalog, NO_VERSION};
 
 use super::config_args::ConfigArgs;
-use crate::backup::delete_rules;
+use crate::backup::{delete_rules, has_rules};
 use crate::servers::{self, Audience, Change};
 use crate::stores::{self, Access};
 
@@ -50,6 +51,9 @@ pub(crate) struct DeleteArgs {
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
+    /// Delete a tenant that is not found. Its entries may be in the write-ahead log of a server that is down.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     config: ConfigArgs,
 }
@@ -64,12 +68,19 @@ pub(crate) async fn run(command: &TenantCommand) -> Result<()> {
     // Opening for reading first keeps a mistyped path from becoming a store.
     let storage = &config.common.storage;
     let summary = describe(&stores::open(&config, storage, Access::Read).await?, &tenant).await?;
+    let catalog = Arc::new(stores::open(&config, storage, Access::Write).await?);
+    ensure!(
+        args.force || Box::pin(exists(&config, &catalog, &tenant)).await?,
+        "no tenant {tenant} in {} or on its running servers, so nothing was changed; check the name, or pass --force if \
+         its entries are only on a server that is down",
+        storage.location()
+    );
+
     outln!("tenant {tenant} in {}: {summary}", storage.location());
     if !args.yes {
         confirm(&tenant)?;
     }
 
-    let catalog = Arc::new(stores::open(&config, storage, Access::Write).await?);
     // The future is boxed because it is large.
     let audience = Box::pin(delete(&config, &catalog, &tenant)).await?;
     report(&catalog, &tenant, audience).await
@@ -88,12 +99,31 @@ fn ensure_deletable(config: &Config, tenant: &TenantId) -> Result<()> {
     Ok(())
 }
 
+async fn exists(config: &Config, catalog: &Catalog, tenant: &TenantId) -> Result<bool> {
+    if has_objects(catalog, tenant).await? || has_rules(config, catalog, tenant).await? {
+        return Ok(true);
+    }
+    // A server may flush just before it replies.
+    Ok(servers::notify(config, catalog, tenant, Change::None).await?.has_unflushed
+        || has_objects(catalog, tenant).await?)
+}
+
+async fn has_objects(catalog: &Catalog, tenant: &TenantId) -> Result<bool> {
+    let directories =
+        TENANT_DIRECTORIES.map(|directory| Path::from_iter(["_skald", directory, tenant.as_str()]));
+    for directory in &directories {
+        if catalog.store().list(Some(directory)).try_next().await?.is_some() {
+            return Ok(true);
+        }
+    }
+    catalog.reload(tenant).await?;
+    Ok(catalog.snapshot(tenant).await?.version != NO_VERSION)
+}
+
 async fn describe(catalog: &Catalog, tenant: &TenantId) -> Result<String> {
     let snapshot = catalog.snapshot(tenant).await?;
     if snapshot.version == NO_VERSION {
-        return Ok(
-            "warning: no table; the name is wrong, or none of its entries have been flushed yet".to_owned()
-        );
+        return Ok("none of its entries have been flushed yet".to_owned());
     }
 
     let rows: u64 = snapshot.blocks.iter().map(|block| block.summary.rows).sum();
@@ -121,6 +151,10 @@ async fn delete(config: &Config, catalog: &Arc<Catalog>, tenant: &TenantId) -> R
         "this machine's clock differs from the store's by {skew} s, and would delete the wrong entries; correct it"
     );
 
+    let deletion =
+        UnauditedDeletion { tenant: tenant.to_string(), time: SystemClock.now(), user: current_user() };
+    notices.record_unaudited(&deletion).await?;
+
     delete_rules(config, catalog, tenant).await?;
     let request = add_request(config, catalog, tenant).await?;
     let name = tenant.to_string();
@@ -146,6 +180,12 @@ async fn delete(config: &Config, catalog: &Arc<Catalog>, tenant: &TenantId) -> R
 
     outln!("erased the files; waiting for the servers to purge their caches");
     servers::notify(config, catalog, tenant, Change::Deleted).await
+}
+
+fn current_user() -> String {
+    let name = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(env_var);
+    let name = name.unwrap_or_else(|| rustix::process::getuid().as_raw().to_string());
+    format!("{name}@{}", skald_runtime::host_name())
 }
 
 /// Replaces the tenant's delete requests with one for all its entries, which also covers those in any WAL.
@@ -198,7 +238,7 @@ async fn erase_tables(
 
 /// Prints the outcome, and where text of the tenant may be left.
 async fn report(catalog: &Catalog, tenant: &TenantId, audience: Audience) -> Result<()> {
-    let Audience { done, silent: mut absent } = audience;
+    let Audience { done, silent: mut absent, .. } = audience;
     let registered = IngesterRegistry::new(catalog.store().clone()).list().await?;
     let ingesters = registered.iter().map(|ingester| format!("ingester-{}", ingester.name));
     absent.extend(ingesters.filter(|identity| !done.contains(identity)));

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use skald_auth::audit::{self, AuditLog};
+use skald_ingester::Ingester;
 use skald_model::TenantId;
 use skald_runtime::Backoff;
 use skald_storage::notice::{DeletedTenant, Notice, Notices, Reply};
@@ -26,6 +28,8 @@ pub(super) fn watch(context: &NodeContext, roles: &Roles, process: Process, peri
         process,
         member: context.member_name().to_owned(),
         erased: Vec::new(),
+        ingester: roles.handles.ingester.clone(),
+        audit: context.audit.as_ref().map(|audit| audit.log.clone()),
     };
     context.tasks.spawn_cancellable("notices", watcher.run(period));
 }
@@ -39,6 +43,8 @@ struct Watcher {
     member: String,
     /// The deletions that this process has caught up with.
     erased: Vec<DeletedTenant>,
+    ingester: Option<Arc<Ingester>>,
+    audit: Option<AuditLog>,
 }
 
 /// How far a process has got with a notice.
@@ -76,10 +82,11 @@ impl Watcher {
     }
 
     async fn attempt(&mut self, notice: &Notice, progress: &mut Progress) {
-        let mut errors = Vec::new();
+        let mut errors = Vec::from_iter(self.audit_deletions().await.err());
         if !progress.has_replied {
-            errors.extend(self.answer(notice).await.err());
-            progress.has_replied = errors.is_empty();
+            let answered = self.answer(notice).await;
+            progress.has_replied = answered.is_ok();
+            errors.extend(answered.err());
         }
         errors.extend(self.erase_missed(notice).await.err());
 
@@ -92,14 +99,32 @@ impl Watcher {
         }
     }
 
+    /// Several servers may record the same deletion. Their events are equal, and so are stored once.
+    async fn audit_deletions(&self) -> Result<()> {
+        for deletion in self.notices.unaudited().await? {
+            audit::record_tenant_deletion(
+                self.audit.as_ref(),
+                &deletion.tenant,
+                &deletion.user,
+                deletion.time,
+            )
+            .await?;
+            // A process with read-only credentials leaves this to another.
+            let _ = self.notices.mark_audited(&deletion).await;
+        }
+        Ok(())
+    }
+
     /// Catches up with the tenant of `notice`, and keeps the command informed.
     async fn answer(&self, notice: &Notice) -> Result<()> {
+        let tenant = TenantId::new(&notice.tenant)?;
         let mut reply = Reply {
             notice: notice.id,
             process: self.process.clone(),
             member: self.member.clone(),
             is_done: false,
             error: None,
+            is_flushed: !self.ingester.as_ref().is_some_and(|ingester| ingester.has_unflushed(&tenant)),
         };
         // A process with read-only credentials cannot reply, and is not waited for.
         let is_awaited = notice.is_awaited && self.notices.reply(&reply).await.is_ok();

@@ -171,7 +171,7 @@ struct DuplicateWatcher {
 impl DuplicateWatcher {
     async fn run(&mut self, period: Duration) {
         let started = self.clock.now() / SECOND;
-        while let Err(error) = self.presence.claim_identity().await {
+        while let Err(error) = self.claim_identity().await {
             tracing::debug!(%error, "failed to check for earlier processes");
             sleep(period).await;
         }
@@ -192,7 +192,7 @@ impl DuplicateWatcher {
 
             if !has_reported
                 && polls > POLLS_UNTIL_STOPPED
-                && let Ok(lost_wals) = self.presence.take_lost_wals(started).await
+                && let Ok(lost_wals) = self.presence.take_silent(started).await
             {
                 has_reported = true;
                 for lost in &lost_wals {
@@ -219,9 +219,28 @@ impl DuplicateWatcher {
         }
     }
 
+    async fn claim_identity(&mut self) -> Result<()> {
+        self.presence.claim_identity().await?;
+        for lost in self.presence.take_notes().await? {
+            self.report_lost_wal(&lost);
+        }
+        Ok(())
+    }
+
     fn report_lost_wal(&self, lost: &LostWal) {
         let time = |second: i64| rfc3339::format(second.saturating_mul(SECOND));
         let unless = if self.is_clustered { ", unless other replicas have them" } else { "" };
+        if let Some(process) = &lost.other_identity {
+            tracing::warn!(
+                process,
+                received_from = lost.unflushed_since.map(time),
+                received_until = time(lost.stopped_by),
+                "entries may be missing{unless}: another process stopped without flushing; start it with its \
+                 write-ahead log, or if that is gone, delete its marker in _skald/unflushed"
+            );
+            return;
+        }
+
         tracing::error!(
             received_from = lost.unflushed_since.map(time),
             received_until = time(lost.stopped_by),

@@ -53,7 +53,7 @@ fn rejects_changed_storage_until_data_is_copied() {
     let new = dir.path().join("new");
     let setting = format!("--set=common.storage.filesystem.chunks_directory={}", new.display());
     for line in ["one", "two"] {
-        let server = Server::start(&data, &[NO_COMPACTION]);
+        let server = Server::start(&data, &["--set=ingester.wal.flush_on_shutdown=false", NO_COMPACTION]);
         server.push_aged("a", 0, &[line]).flush().push_aged("a", 0, &["wal"]);
         server.terminate();
         assert_fails(&data, &["serve", "--listen", "127.0.0.1:0", &setting], "skald backup");

@@ -140,3 +140,18 @@ fn backup_fails_if_it_skips_a_table() {
     assert_fails(&data, &backup_args, "skipped other");
     assert_succeeds(&data, &[&backup_args[..], &["--tenant", "fake"]].concat());
 }
+
+#[test]
+fn deletion_refuses_an_unknown_tenant_and_audits_an_unflushed_one() {
+    let (dir, server) = Server::start_temp(&["--set=auth_enabled=true", "--set=audit.enabled=true"]);
+    let push = json!({"streams": [{"stream": {"app": "a"}, "values": [[now().to_string(), "line"]]}]});
+    assert_eq!(server.tenant_request("fake", "/loki/api/v1/push", Some(&push.to_string())).0, 204);
+
+    assert_fails(dir.path(), &["tenant", "delete", "fkae", "--yes"], "no tenant fkae");
+    assert!(!dir.path().join("tables/fkae").exists());
+    assert_succeeds(dir.path(), &DELETE);
+
+    let query = format!("/loki/api/v1/query_range?query={}", url_encode(r#"{action="delete_tenant"}"#));
+    let (_, events, _) = server.tenant_request("_audit", &query, None);
+    assert!(events.matches("account_kind").count() == 1 && events.contains("fake"), "{events}");
+}
