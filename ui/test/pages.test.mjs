@@ -113,7 +113,7 @@ export default {
     try {
       const [line] = await Promise.race([once(createInterface(viewer.stdout), 'line'), exited])
       const url = new URL(line.match(/http\S+/)[0])
-      deepStrictEqual([...url.searchParams.values()], ['1614834367', '1614902401'])
+      deepStrictEqual([...url.searchParams.values()].slice(0, 2), ['1614834367', '1614902401'])
       await page.goto(url.href)
       await waitVisible(rows(page, 'no timestamp'))
       await pageLink(page, 'Runs').click()

@@ -104,6 +104,14 @@ impl Connection {
         })
     }
 
+    /// Returns the server and the tenant as one text, even if the settings are invalid.
+    pub(crate) fn destination(&self, env: impl Fn(&str) -> Option<String>) -> String {
+        let address = flag_or_env(self.addr.as_ref(), &env, "ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.into());
+        let tenant = flag_or_env(self.tenant.as_ref(), &env, "ORG_ID").unwrap_or_default();
+        let address = address.expose().trim_end_matches('/');
+        format!("{} {tenant}", address.rsplit_once('@').map_or(address, |(_, after_password)| after_password))
+    }
+
     fn resolve_headers(&self, env: impl Fn(&str) -> Option<String>) -> Result<HeaderMap> {
         let mut headers = HeaderMap::new();
         if let Some(tenant) = flag_or_env(self.tenant.as_ref(), &env, "ORG_ID") {

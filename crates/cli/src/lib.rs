@@ -19,6 +19,7 @@
 //! }
 //!
 //! let cli = Cli::parse_from(["skald", "query", r#"{app="checkout"}"#, "--since", "15m"]);
+//! cli.command.supervise_job(|| {});
 //! let exit_code = skald_cli::run(&cli.command);
 //! ```
 
@@ -124,7 +125,6 @@ pub fn run(command: &Command) -> ExitCode {
         Ok(Outcome::Success) => ExitCode::SUCCESS,
         Ok(Outcome::Incomplete) => ExitCode::FAILURE,
         Ok(Outcome::Interrupted) => ExitCode::from(EXIT_INTERRUPTED),
-        Ok(Outcome::Exit(code)) => ExitCode::from(code),
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             write_stderr(&format!("error: {}", skald_runtime::format_error_chain(error.as_ref())));
@@ -141,12 +141,10 @@ enum Outcome {
     Incomplete,
     /// The user pressed Ctrl-C.
     Interrupted,
-    /// A command that this one ran has exited with the code.
-    Exit(u8),
 }
 
 fn run_on_new_runtime(command: &Command) -> anyhow::Result<Outcome> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = skald_runtime::threads::build_runtime(2)?;
     let result = runtime.block_on(run_until_interrupted(command));
 
     // Don't wait for blocking threads: a read from stdin may never return.
@@ -171,6 +169,16 @@ async fn run_until_interrupted(command: &Command) -> anyhow::Result<Outcome> {
 }
 
 impl Command {
+    /// For `push --exec`, runs the job and does not return. Does nothing for any other command.
+    ///
+    /// Call it before [`run`], and before anything that the job could inherit is changed. `configure_process` makes
+    /// such changes in the process that sends the logs.
+    pub fn supervise_job(&self, configure_process: fn()) {
+        if let Command::Push(args) = self {
+            push::job::supervise(args, configure_process);
+        }
+    }
+
     fn connection(&self) -> &Connection {
         match self {
             Command::Query(args) => &args.connection,

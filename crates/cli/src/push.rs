@@ -9,7 +9,7 @@ mod delivery;
 mod entry;
 mod extent;
 mod input;
-mod job;
+pub(crate) mod job;
 mod limits;
 mod load;
 mod resume;
@@ -17,7 +17,7 @@ mod signals;
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use skald_config::units::{parse_bytes, parse_duration};
 use skald_sender::Batch;
 use tokio::time::{Instant, sleep_until};
@@ -32,7 +32,6 @@ use delivery::{Delivery, DeliveryFlags, Summary};
 use entry::InputEntry;
 use extent::shell_quote;
 use input::{Input, InputFlags};
-use job::Job;
 pub use load::Files;
 use signals::{ReadMode, Signals};
 
@@ -59,13 +58,12 @@ pub struct Args {
 /// Pushes all input and prints a summary.
 pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     let Session { client, reporter, interrupt, .. } = &session;
+    ensure!(args.input.exec.is_empty(), "--exec needs a command");
     let mode = if args.delivery.resume.is_some() { ReadMode::Files } else { args.input.read_mode() };
     let signals = Signals::install(mode, &session)?;
-    let flags = args.input.clone().with_job_defaults();
-    let (mut job, output) = flags.start_job()?.unzip();
     let mut input = match args.delivery.resume {
         Some(_) => None,
-        None => Some(Input::open(&flags, output, client, reporter, signals.input_ended.clone()).await?),
+        None => Some(Input::open(&args.input, client, reporter, signals.input_ended.clone()).await?),
     };
 
     let client = args.input.push_client(client, reporter).await?;
@@ -82,7 +80,7 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     let rate_limiter = args.rate.map(RateLimiter::new);
     let mut pusher = Pusher { args, batch: Batch::default(), delivery, rate_limiter, reporter };
     let pushed = match &mut input {
-        Some(input) => pusher.push_all(input, job.as_mut()).await,
+        Some(input) => pusher.push_all(input).await,
         None => Ok(()),
     };
     if pushed.is_ok() {
@@ -102,10 +100,6 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
         reporter.warn(&resume::instructions(&dir, &args.connection, client.settings()));
     }
 
-    // A job must not seem to have failed because some of its lines were not sent.
-    if let Some(code) = job.and_then(|job| job.exit_code()) {
-        return Ok(Outcome::Exit(code));
-    }
     if interrupt.is_cancelled() {
         return Ok(Outcome::Interrupted);
     }
@@ -148,11 +142,10 @@ struct Pusher<'a> {
 }
 
 impl Pusher<'_> {
-    /// Batches and sends input until EOF, or until a signal stops the reading, and then until `job` has ended.
-    async fn push_all(&mut self, input: &mut Input, mut job: Option<&mut Job>) -> Result<()> {
+    /// Batches and sends input until EOF, or until a signal stops the reading.
+    async fn push_all(&mut self, input: &mut Input) -> Result<()> {
         let stop_reading = self.delivery.stop_reading.clone();
         let mut is_closed = false;
-        let mut has_ended = false;
         loop {
             let deadline = self.deadline();
             // A signal and a due batch come first, so that a fast input cannot starve them. A cancelled token stays
@@ -168,22 +161,11 @@ impl Pusher<'_> {
                     self.flush().await?;
                     continue;
                 }
-                entries = async { job.as_mut()?.next(has_ended).await }, if job.is_some() => {
-                    if entries.is_none() {
-                        job = None;
-                    }
-                    entries
-                }
-                entries = input.next(), if !has_ended => {
-                    has_ended = entries.is_none();
-                    entries
-                }
+                entries = input.next() => entries,
             };
 
-            self.push_entries(entries.unwrap_or_default(), input).await?;
-            if has_ended && job.is_none() {
-                return self.flush().await;
-            }
+            let Some(entries) = entries else { return self.flush().await };
+            self.push_entries(entries, input).await?;
         }
     }
 
@@ -195,7 +177,7 @@ impl Pusher<'_> {
     async fn push_entries(&mut self, entries: Vec<InputEntry>, input: &Input) -> Result<()> {
         for entry in entries {
             if let Some(rate_limiter) = &mut self.rate_limiter {
-                let ready_at = rate_limiter.reserve();
+                let ready_at = rate_limiter.reserve(1);
                 self.wait_until(ready_at).await?;
             }
 
@@ -235,7 +217,7 @@ impl Pusher<'_> {
 
     fn show_progress(&self, input: &Input) {
         // The progress line would overwrite the copied output.
-        if self.args.input.copies_input() {
+        if self.args.input.tee {
             return;
         }
         self.reporter.draw_progress(input.fraction_read(), || {
@@ -255,10 +237,10 @@ impl RateLimiter {
         Self { interval: Duration::from_secs(1) / per_second, next: Instant::now() }
     }
 
-    /// Reserves the next slot and returns the instant at which the entry may be pushed.
-    fn reserve(&mut self) -> Instant {
+    /// Reserves the next slots and returns the instant at which the entries may be pushed.
+    fn reserve(&mut self, entries: u32) -> Instant {
         let ready_at = self.next.max(Instant::now());
-        self.next = ready_at + self.interval;
+        self.next = ready_at + self.interval * entries;
         ready_at
     }
 }
@@ -271,9 +253,9 @@ mod tests {
     async fn rate_limiter_does_not_burst_after_idle() {
         let mut rate_limiter = RateLimiter::new(10);
         let start = Instant::now();
-        let ready_millis: Vec<_> = (0..3).map(|_| (rate_limiter.reserve() - start).as_millis()).collect();
+        let ready_millis: Vec<_> = (0..3).map(|_| (rate_limiter.reserve(1) - start).as_millis()).collect();
         assert_eq!(ready_millis, [0, 100, 200]);
         tokio::time::advance(Duration::from_secs(5)).await;
-        assert_eq!((rate_limiter.reserve() - start).as_millis(), 5000);
+        assert_eq!((rate_limiter.reserve(1) - start).as_millis(), 5000);
     }
 }

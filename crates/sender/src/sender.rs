@@ -157,6 +157,8 @@ pub enum InputKind {
     /// The input's writer must not be blocked by an outage. Batches overflow to the spool, and the oldest are
     /// evicted when it is full.
     Pipe,
+    /// Like [`InputKind::Pipe`], but a server that is merely slow must not block the writer either.
+    Unblockable,
 }
 
 /// A handle for submitting batches to a [`Worker`].

@@ -15,16 +15,21 @@ pub(crate) mod table;
 pub(crate) mod tenant;
 pub(crate) mod view;
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+
 use anyhow::{Context as _, Result};
+use skald_runtime::threads;
 
 pub(crate) fn build_runtime() -> Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .thread_name("skald")
-        .build()
-        .context("failed to start async runtime")
+    Ok(threads::build_runtime(threads::cores())?)
 }
 
 fn temp_dir(prefix: &str) -> Result<tempfile::TempDir> {
-    tempfile::Builder::new().prefix(prefix).tempdir().context("failed to create temporary directory")
+    let private = Permissions::from_mode(0o700);
+    tempfile::Builder::new()
+        .prefix(prefix)
+        .permissions(private)
+        .tempdir()
+        .context("failed to create temporary directory")
 }

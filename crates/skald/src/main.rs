@@ -37,15 +37,25 @@ use commands::build_runtime;
 static ALLOCATOR: skald_allocator::Allocator = skald_allocator::Allocator;
 
 fn main() -> ExitCode {
-    skald_allocator::configure();
+    let command = Cli::from_process().command;
+    if let Command::Client(command) = &command {
+        command.supervise_job(configure_process);
+    }
+    configure_process();
 
-    match run(Cli::from_process().command) {
+    match run(command) {
         Ok(code) => code,
         Err(error) => {
             skald_cli::write_stderr(&format!("error: {}", skald_runtime::format_error_chain(error.as_ref())));
             ExitCode::FAILURE
         }
     }
+}
+
+/// Makes the changes that must precede the first thread. Child processes inherit them.
+fn configure_process() {
+    skald_allocator::configure();
+    skald_http_client::bypass_proxy_for_loopback();
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {

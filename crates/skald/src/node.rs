@@ -64,6 +64,9 @@ const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// One sixth of `server.graceful_shutdown_timeout` is reserved for the steps after requests have drained.
 const POST_DRAIN_DIVISOR: u32 = 6;
 
+/// Wraps the routes of the HTTP server at an address. A server with a guard has no gRPC port, which would bypass it.
+type Guard<'a> = &'a dyn Fn(axum::Router, SocketAddr) -> axum::Router;
+
 /// Runs the server until a signal or a shutdown request stops it.
 ///
 /// # Errors
@@ -81,7 +84,7 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
     let process = Arc::new(ProcessStatus::new(&loaded.config, telemetry.level()));
 
     let terminate = Arc::new(Notify::new());
-    let mut node = Box::pin(Node::listen(&loaded.config, &registry, process)).await?;
+    let mut node = Box::pin(Node::listen(&loaded.config, &registry, process, None)).await?;
     let stop_reason = {
         let startup = Box::pin(node.start_roles(loaded.config, registry, terminate.clone()));
         start_and_serve(startup, start_time, &mut signals, &terminate).await
@@ -150,10 +153,22 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
 /// # Errors
 /// Fails if the server cannot start.
 pub(crate) async fn run_with<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(SocketAddr) -> T) -> Result<T> {
+    run_guarded(loaded, &|router, _| router, work).await
+}
+
+/// Like [`run_with`], but all requests pass through `guard`.
+///
+/// # Errors
+/// Fails if the server cannot start.
+pub(crate) async fn run_guarded<T>(
+    loaded: LoadedConfig,
+    guard: Guard<'_>,
+    work: impl AsyncFnOnce(SocketAddr) -> T,
+) -> Result<T> {
     let registry = Registry::new();
     let process =
         Arc::new(ProcessStatus::new(&loaded.config, LogLevel::new(&loaded.config.server.log_level)?));
-    let mut node = Box::pin(Node::listen(&loaded.config, &registry, process)).await?;
+    let mut node = Box::pin(Node::listen(&loaded.config, &registry, process, Some(guard))).await?;
 
     let address = node.address;
     let result = match Box::pin(node.start_roles(loaded.config, registry, Arc::default())).await {
@@ -243,7 +258,12 @@ struct RunningState {
 
 impl Node {
     /// Binds the ports before anything on disk is modified, and starts serving "not ready" responses.
-    async fn listen(config: &Config, registry: &Registry, process: Arc<ProcessStatus>) -> Result<Self> {
+    async fn listen(
+        config: &Config,
+        registry: &Registry,
+        process: Arc<ProcessStatus>,
+        guard: Option<Guard<'_>>,
+    ) -> Result<Self> {
         let server = &config.server;
         let targets = Targets::parse(&config.target)?;
         let tasks = Tasks::new();
@@ -253,13 +273,14 @@ impl Node {
 
         let mut http = listeners::bind_http(server, &tasks).await?;
         let otlp = if targets.has(Role::Distributor) { otlp::bind(server).await? } else { None };
-        let has_peers = !targets.is_all() || config.is_clustered();
+        let has_peers = guard.is_none() && (!targets.is_all() || config.is_clustered());
         let grpc = if has_peers { Some(listeners::bind_grpc(server, &tasks).await?) } else { None };
 
         let metrics = ServerMetrics::new(registry)?;
         let gate = StartupGate::new(process.clone());
+        let router = guard.map_or_else(|| gate.router(), |guard| guard(gate.router(), http.address()));
         if let Some(otlp) = otlp {
-            http = listeners::add_otlp(http, otlp, gate.router());
+            http = listeners::add_otlp(http, otlp, router.clone());
         }
 
         let mut shutdown_timeout = server.graceful_shutdown_timeout;
@@ -271,7 +292,7 @@ impl Node {
         let address = http.address();
         let slow_readers = SlowClients::default();
         let limits = listeners::http_limits(server, slow_readers.clone());
-        let http = ServerTask::spawn(http, gate.router(), limits, &metrics, drain_timeout);
+        let http = ServerTask::spawn(http, router, limits, &metrics, drain_timeout);
 
         Ok(Self {
             process,
@@ -442,10 +463,9 @@ impl Node {
         }
 
         tracing::debug!("draining in-flight requests");
-        http.drained().await;
-
-        if let Some(running) = running {
-            running.stop().await;
+        match running {
+            Some(running) => running.stop(http).await,
+            None => http.drained().await,
         }
         tasks.shutdown(TASK_SHUTDOWN_TIMEOUT).await;
     }
@@ -467,7 +487,22 @@ impl RunningState {
         self.roles.close_streams();
     }
 
-    async fn stop(self) {
+    async fn stop(self, http: ServerTask) {
+        let ingester = self.roles.handles.ingester.clone();
+        let flush = async {
+            if let Some(ingester) = ingester {
+                ingester.flush_until_shutdown().await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = self.drain_and_stop(http) => {}
+            () = flush => {}
+        }
+    }
+
+    async fn drain_and_stop(self, http: ServerTask) {
+        http.drained().await;
         if let Some(audit) = self.audit {
             audit.stop().await;
         }
@@ -486,7 +521,8 @@ impl RunningState {
 /// at the next start.
 fn exit_after(timeout: Duration) {
     #[expect(clippy::disallowed_methods, reason = "the watchdog must run even if the runtime is stuck")]
-    std::thread::spawn(move || {
+    // Without a thread, the service manager has to end a stuck process.
+    let _ = std::thread::Builder::new().spawn(move || {
         std::thread::sleep(timeout);
         tracing::error!(?timeout, "graceful shutdown timed out, exiting (server.graceful_shutdown_timeout)");
         std::process::exit(1);

@@ -1,6 +1,6 @@
 """Runs jobs on a real Slurm cluster of four nodes, beside the collector and a server with default settings, and checks their events.
 
-The jobs run side by side, for about eight minutes. Requires root, Debian's slurm-wlm and munge, and `pip install torch`.
+The jobs run side by side, for about eight minutes. Requires root, Debian's slurm-wlm and munge, and `pip install torch lightning`.
 """
 
 import argparse
@@ -47,6 +47,31 @@ for step in range(1, steps + 1):
 dist.destroy_process_group()
 """
 
+LIGHTNING = """
+import time
+import lightning, torch
+
+class Model(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.layer = torch.nn.Linear(1, 1)
+
+    def on_train_start(self):
+        print(f"starting from {self.global_step}")
+
+    def training_step(self, batch):
+        time.sleep(0.5)
+        loss = self.layer(batch).square().mean()
+        print(f"step={self.global_step} loss={loss:.4f}")
+        return loss
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), lr=0.01)
+
+trainer = lightning.Trainer(accelerator="cpu", devices=2, strategy="ddp", max_steps=100, logger=False, enable_progress_bar=False)
+trainer.fit(Model(), torch.utils.data.DataLoader(torch.ones(1000, 1)))
+"""
+
 
 class Site:
     """Slurm, a collector on its login node, and Skald."""
@@ -66,11 +91,12 @@ class Site:
         self.start_slurm()
 
         self.spawn("skald", [self.binary, "serve", "--listen", self.url.removeprefix("http://"), "--data", self.directory / "data"]).wait_ready()
+        unwrapped = {"action": "drop", "source_labels": ["__meta_slurm_job_name"], "regex": "wrapped"}
         config = {
             "server": {"disable": True},
             "positions": {"filename": str(self.directory / "positions.yaml")},
             "clients": [{"url": f"{self.url}/loki/api/v1/push"}],
-            "scrape_configs": [{"job_name": "slurm", "slurm": {}, "pipeline_stages": [{"progress": {}}, {"launcher": {}}, {"traceback": {}}]}],
+            "scrape_configs": [{"job_name": "slurm", "slurm": {}, "relabel_configs": [unwrapped], "pipeline_stages": [{"progress": {}}, {"launcher": {}}, {"traceback": {}}]}],
         }
         (self.directory / "collector.yaml").write_text(json.dumps(config))
         self.spawn("collector", [self.binary, "collect", f"-config.file={self.directory}/collector.yaml"])
@@ -173,6 +199,26 @@ def requeue(site):
     return f"events: {statuses}"
 
 
+def wrapped(site):
+    (site.work / "fit.py").write_text(LIGHTNING)
+    skald = shutil.copy(site.binary, site.work)
+    script = f"MASTER_ADDR=127.0.0.1 MASTER_PORT={free_port()} srun {skald} push --addr {site.url} --exec {sys.executable} -u fit.py"
+    job = site.submit("wrapped", script, "--ntasks-per-node=2", "--requeue", "--open-mode=append", "--time=60", "--signal=USR1@600")
+    wait_until("the first steps", lambda: site.lines(f'{{job_id="{job}"}} |= "step=2 "'), 300, period=1)
+    subprocess.run(["scontrol", "update", f"jobid={job}", "timelimit=10"], check=True)
+    wait_until("the requeue", lambda: "Restarts=1" in subprocess.getoutput(f"scontrol show job {job}"), 120, period=1)
+    subprocess.run(["scontrol", "update", f"jobid={job}", "timelimit=60"], check=True)
+
+    wait_until("the second start", lambda: len(site.lines(f'{{job_id="{job}"}} |~ "starting from [1-9]"')) == 2, 400, period=1)
+    site.wait_for(job, event="ended", status="succeeded")
+    assert site.lines(f'{{job_id="{job}"}} |= "Handling auto-requeue signal"')
+    runs = json.loads(site.get("/api/v1/runs", query='{job="skald-push"}'))["runs"]
+    statuses = [event["status"] for event in site.events(job)]
+    assert [(run["id"], run["status"]) for run in runs] == [(job, "succeeded")], runs
+    assert set(statuses[:-1]) <= {"running", "stopped"}, site.events(job)
+    return f"events: {statuses}"
+
+
 def task_files(site):
     rank = f"RANK=$SLURM_PROCID WORLD_SIZE=2 MASTER_ADDR=127.0.0.1 MASTER_PORT={free_port()} exec {sys.executable} train.py raise 4"
     job = site.submit("tasks", f"srun --output %x-%j-%t.out bash -c '{rank}'", "--nodes=2", nodes="gpu[1-2]")
@@ -226,7 +272,7 @@ def run(scenario, site):
 
 
 def main():
-    scenarios = {scenario.__name__: scenario for scenario in [hang, killed_rank, requeue, task_files, bad_node, node_down, foreign_file]}
+    scenarios = {scenario.__name__: scenario for scenario in [hang, killed_rank, requeue, wrapped, task_files, bad_node, node_down, foreign_file]}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=lambda path: Path(path).resolve())
     parser.add_argument("--only", action="append", choices=scenarios)

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use clap::builder::ArgPredicate;
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use skald_config::units::{parse_bytes, parse_duration};
@@ -41,15 +42,16 @@ pub(super) struct DeliveryFlags {
     /// Maximum number of concurrent requests; more than one can reorder lines with equal timestamps
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     parallel: u32,
-    /// Give up when the server has accepted nothing for this long; for a pipe, only after its end
+    /// Give up when the server has accepted nothing for this long; for a pipe, only after its end; with --exec, 1h
+    #[arg(default_value_if("exec", ArgPredicate::IsPresent, "1h"))]
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
-    retry_timeout: Duration,
-    /// Where to create the spool that buffers a pipe during an outage [default: the temporary directory]
+    pub(super) retry_timeout: Duration,
+    /// Where to create the spool that buffers a pipe or a command during an outage [default: the temporary directory]
     #[arg(long, value_name = "DIR")]
     spool_dir: Option<PathBuf>,
     /// Size of the spool, beyond which the oldest entries are dropped; 0 disables it
     #[arg(long, value_name = "SIZE", default_value = "1GB", value_parser = parse_bytes)]
-    spool_size: u64,
+    pub(super) spool_size: u64,
     /// Send the spool that an earlier push left behind, instead of reading input
     #[arg(long, value_name = "DIR", conflicts_with_all = ["paths", "tee"])]
     pub(super) resume: Option<PathBuf>,
@@ -70,7 +72,11 @@ impl DeliveryFlags {
     /// Returns the spool to resume, or else a new one for a pipe. Files need none, as they can be pushed again.
     fn choose_spool_dir(&self, medium: Medium) -> Result<Option<PathBuf>> {
         if let Some(dir) = &self.resume {
-            ensure!(Spool::exists(dir), "{} contains no spooled entries", dir.display());
+            ensure!(
+                Spool::exists(dir),
+                "{} contains no spooled entries; they may have been sent already",
+                dir.display()
+            );
             // A sender goes on without a spool that it cannot read, which would look like success here.
             Spool::open(dir, self.spool_size, |_, _| {})
                 .with_context(|| format!("failed to read the spool in {}", dir.display()))?;
@@ -80,9 +86,23 @@ impl DeliveryFlags {
             return Ok(None);
         }
 
+        Ok(Some(self.spool_parent().join(format!("skald-push-{:016x}", skald_runtime::random()))))
+    }
+
+    /// Returns the absolute path of the directory in which spools are created.
+    pub(super) fn spool_parent(&self) -> PathBuf {
         let parent = self.spool_dir.clone().unwrap_or_else(std::env::temp_dir);
-        let dir = parent.join(format!("skald-push-{:016x}", skald_runtime::random()));
-        Ok(Some(std::path::absolute(&dir).unwrap_or(dir)))
+        std::path::absolute(&parent).unwrap_or(parent)
+    }
+
+    pub(super) fn send_settings(&self, spool_dir: Option<PathBuf>) -> SendSettings {
+        SendSettings {
+            parallel_requests: self.parallel as usize,
+            max_memory_bytes: (u64::from(self.parallel) * MEMORY_BYTES_PER_REQUEST).max(MIN_MEMORY_BYTES),
+            spool_dir,
+            max_spool_bytes: self.spool_size,
+            ..SendSettings::default()
+        }
     }
 }
 
@@ -150,13 +170,7 @@ impl Delivery {
         stop_reading: CancellationToken,
     ) -> Result<Self> {
         let spool_dir = flags.choose_spool_dir(medium)?;
-        let settings = SendSettings {
-            parallel_requests: flags.parallel as usize,
-            max_memory_bytes: (u64::from(flags.parallel) * MEMORY_BYTES_PER_REQUEST).max(MIN_MEMORY_BYTES),
-            spool_dir: spool_dir.clone(),
-            max_spool_bytes: flags.spool_size,
-            ..SendSettings::default()
-        };
+        let settings = flags.send_settings(spool_dir.clone());
 
         let server = Arc::new(Server::new(client, reporter));
         let (sender, worker) = Sender::open(vec![(server.clone(), settings)]);
@@ -234,6 +248,7 @@ impl Delivery {
 
         let mut spool_dir = None;
         if let Some(dir) = self.spool_dir {
+            super::job::remove_spool_if_sent(&dir);
             // Removal only succeeds if the directory is empty.
             let is_removed = std::fs::remove_dir(&dir).is_ok();
             if !is_removed && unsent.spooled > 0 {

@@ -14,7 +14,6 @@ mod timestamps;
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::PipeReader;
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileTypeExt as _;
@@ -23,13 +22,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result};
+use clap::builder::ArgPredicate;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, LabelsBuilder, TimeRange};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 use tokio::sync::mpsc;
 
 use super::entry::{InputEntry, InputFormat};
-use super::job::{self, Job};
 use super::limits::{ServerLimits, is_import_forbidden};
 use super::signals::ReadMode;
 use crate::files::decode::Medium;
@@ -37,7 +36,7 @@ use crate::files::walk;
 use crate::http::Client;
 use crate::reporter::{Reporter, format_count, format_quantity};
 use crate::time::InputZone;
-use parser::Parser;
+pub(super) use parser::Parser;
 use reader::{Event, Reader};
 use timestamps::TimestampMode;
 
@@ -63,19 +62,20 @@ pub(super) struct InputFlags {
     /// Structured metadata to add to every entry; may be repeated
     #[arg(short, long = "metadata", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     metadata: Vec<(String, String)>,
-    /// Which timestamps the entries get
+    /// Which timestamps the entries get; with --exec, the default is now
     #[arg(long, value_enum, value_name = "MODE", default_value_t = TimestampMode::Auto)]
+    #[arg(default_value_if("exec", ArgPredicate::IsPresent, "now"))]
     timestamps: TimestampMode,
     /// Time zone of timestamps that name none: UTC, Europe/Berlin or +05:30 [default: local time]
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     timezone: Option<InputZone>,
     /// Copy stdin to stdout
     #[arg(long)]
-    tee: bool,
+    pub(super) tee: bool,
     /// Run this command, which takes all remaining arguments, and push its output and whether it still runs
     #[arg(long, value_name = "COMMAND", num_args = 1.., allow_hyphen_values = true)]
     #[arg(conflicts_with_all = ["paths", "format", "resume"])]
-    exec: Vec<OsString>,
+    pub(super) exec: Vec<OsString>,
 }
 
 fn parse_name_value(text: &str) -> Result<(String, String)> {
@@ -98,35 +98,23 @@ impl InputFlags {
         }
     }
 
-    /// Gives the output of a command an ID, unless it has one.
-    pub(super) fn with_job_defaults(mut self) -> Self {
-        if !self.exec.is_empty() && self.labels(None).get(job::ID_LABEL).is_none() {
-            if self.labels.is_empty() {
-                self.labels.push(("job".to_owned(), DEFAULT_JOB.to_owned()));
-            }
-            self.labels.push((job::ID_LABEL.to_owned(), job::new_id()));
-        }
+    /// Adds the labels that no flag has set.
+    pub(super) fn with_default_labels(mut self, defaults: &Labels) -> Self {
+        let own = self.labels(None);
+        self.labels =
+            defaults.iter().chain(own.iter()).map(|(name, value)| (name.into(), value.into())).collect();
         self
-    }
-
-    /// Starts the command, if there is one, and returns it with its output.
-    pub(super) fn start_job(&self) -> Result<Option<(Job, PipeReader)>> {
-        (!self.exec.is_empty()).then(|| Job::start(&self.exec, self.labels(None))).transpose()
-    }
-
-    /// Returns `true` if the input is also written to standard output.
-    pub(super) fn copies_input(&self) -> bool {
-        self.tee || !self.exec.is_empty()
     }
 
     /// Returns how reading continues after a signal. With mixed inputs, the mode that continues longest applies:
     /// `ReadMode` is ordered from files (stop at once) over a terminal to a pipe (read to its end).
     pub(super) fn read_mode(&self) -> ReadMode {
-        if !self.exec.is_empty() {
-            return ReadMode::Pipe;
-        }
         let longest = self.paths.iter().map(|path| read_mode_for_path(path)).max();
         longest.unwrap_or_else(|| read_mode_for_path(Path::new(walk::STDIN)))
+    }
+
+    pub(super) fn is_import(&self) -> bool {
+        self.timestamps.keeps_any_age()
     }
 
     /// Returns the client to push with.
@@ -134,7 +122,7 @@ impl InputFlags {
     /// `--timestamps line` can produce entries that are too old for an ordinary push. In that mode, the client
     /// marks its pushes as imports, which may have entries of any age, unless the server forbids imports.
     pub(super) async fn push_client(&self, client: &Client, reporter: &Reporter) -> Result<Client> {
-        if !self.timestamps.keeps_any_age() {
+        if !self.is_import() {
             return Ok(client.clone());
         }
 
@@ -151,7 +139,7 @@ impl InputFlags {
     }
 
     /// Returns the labels of the entries from `path`. JSON input carries its own, so it gets only the flags.
-    fn labels(&self, path: Option<&Path>) -> Labels {
+    pub(super) fn labels(&self, path: Option<&Path>) -> Labels {
         let mut labels = LabelsBuilder::default();
         if self.format == InputFormat::Lines {
             if self.labels.is_empty() {
@@ -208,8 +196,6 @@ pub(super) struct Input {
 impl Input {
     /// Lists the files, starts to read them, and requests the tenant's limits from the server.
     ///
-    /// The `output` of a command takes the place of standard input.
-    ///
     /// The reader thread cancels the token `ended` to announce that it has reached the end of the last input.
     /// Entries may still be buffered for [`Input::next`] at that time.
     ///
@@ -217,7 +203,6 @@ impl Input {
     /// Fails if a path on the command line does not exist.
     pub(super) async fn open(
         flags: &InputFlags,
-        output: Option<PipeReader>,
         client: &Client,
         reporter: &Reporter,
         ended: CancellationToken,
@@ -230,8 +215,7 @@ impl Input {
 
         let (sender, events) = mpsc::channel(CHANNEL_CAPACITY);
         let bytes_read = Arc::new(AtomicU64::new(0));
-        let reader =
-            Reader { events: sender, bytes_read: bytes_read.clone(), tee: flags.copies_input(), output };
+        let reader = Reader { events: sender, bytes_read: bytes_read.clone(), tee: flags.tee };
         reader.spawn(listing.files, ended).context("failed to spawn reader thread")?;
 
         let mut parser = Parser::new(flags.clone(), ServerLimits::fetch(client).await, reporter.clone());
@@ -240,7 +224,7 @@ impl Input {
         }
 
         // The listing has a total size only if all inputs are regular files.
-        let total_bytes = if flags.exec.is_empty() { listing.total_bytes } else { None };
+        let total_bytes = listing.total_bytes;
         let medium = if total_bytes.is_some() { Medium::File } else { Medium::Pipe };
         Ok(Self { events, bytes_read, total_bytes, medium, parser })
     }

@@ -7,12 +7,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use skald_model::TimeRange;
 use skald_runtime::CancellationToken;
+use skald_secret::Secret;
 use skald_sender::Batch;
 
 use super::delivery::{Delivery, DeliveryFlags, Summary};
 use super::input::{Input, InputFlags};
 use super::{Args, Pusher};
-use crate::connection::Connection;
+use crate::connection::{Connection, CredentialFlags};
 use crate::files::decode::Medium;
 use crate::http::Client;
 use crate::reporter::{Reporter, format_quantity};
@@ -33,24 +34,25 @@ pub struct Files {
 }
 
 impl Files {
-    /// Pushes the lines with their own timestamps to the server at `address`, and returns their time range. Reports its
+    /// Pushes the lines with their own timestamps to the server at `address`, which takes `token`, and returns their time range. Reports its
     /// progress and the files that it skips on stderr. Ignores the environment's connection settings, and handles no signals.
     ///
     /// # Errors
     /// Fails if a path does not exist, if the files have no line, or if the server stops accepting them.
-    pub async fn load(&self, address: SocketAddr) -> Result<TimeRange> {
+    pub async fn load(&self, address: SocketAddr, token: &Secret) -> Result<TimeRange> {
+        let credentials = CredentialFlags { bearer_token: Some(token.clone()), ..CredentialFlags::default() };
         let args = Args {
             input: InputFlags::for_files(self.paths.clone(), self.timezone),
             rate: None,
             batch_bytes: BATCH_BYTES,
             batch_wait: Duration::from_secs(1),
             delivery: DeliveryFlags::for_local_server(),
-            connection: Connection { retries: RETRIES, ..Connection::for_local_server(address) },
+            connection: Connection { retries: RETRIES, credentials, ..Connection::for_local_server(address) },
         };
         let reporter = Reporter::new(false);
         let client = Client::new(args.connection.resolve(|_| None)?, reporter.clone())?;
 
-        let mut input = Input::open(&args.input, None, &client, &reporter, CancellationToken::new()).await?;
+        let mut input = Input::open(&args.input, &client, &reporter, CancellationToken::new()).await?;
         if input.medium() == Medium::Pipe {
             reporter.info("reading until the input ends");
         }
@@ -72,7 +74,7 @@ impl Files {
             rate_limiter: None,
             reporter: &reporter,
         };
-        pusher.push_all(&mut input, None).await?;
+        pusher.push_all(&mut input).await?;
         pusher.delivery.drain().await;
         let lines = pusher.delivery.acknowledged();
         let Summary { counts, .. } = pusher.delivery.finish().await?;

@@ -253,7 +253,7 @@ impl Scheduler {
     /// Returns `true` if backpressure from this lane would hold back entries that could be sent, or that
     /// could be lost.
     fn may_overflow(&self, index: usize, key: &LaneKey, lane: &Lane, now: Instant) -> bool {
-        if self.is_deferred(key, lane, now) {
+        if self.is_deferred(key, lane, now) || self.is_unblockable(&key.producer) {
             return true;
         }
         if !lags(lane, now) {
@@ -285,16 +285,20 @@ impl Scheduler {
     fn is_at_risk(&self, producer: &str) -> bool {
         self.producers.get(producer).is_some_and(|producer| match &producer.kind {
             InputKind::Rereadable(is_at_risk) => is_at_risk.load(Ordering::Relaxed),
-            InputKind::Pipe => true,
+            InputKind::Pipe | InputKind::Unblockable => true,
         })
     }
 
-    /// Returns what may be evicted from the lanes that are down.
+    fn is_unblockable(&self, producer: &str) -> bool {
+        self.producers.get(producer).is_some_and(|producer| matches!(producer.kind, InputKind::Unblockable))
+    }
+
+    /// Returns what may be evicted from the lanes that are down, or whose producer cannot wait.
     fn eviction_limits(&self, index: usize, now: Instant) -> Vec<EvictionLimit> {
         let mut by_producer_and_tenant = BTreeMap::new();
         let mut limits = vec![];
         for (key, lane) in &self.dispatchers[index].backlog.lanes {
-            if now < lane.progress_at + DOWN_THRESHOLD {
+            if now < lane.progress_at + DOWN_THRESHOLD && !self.is_unblockable(&key.producer) {
                 continue;
             }
 
@@ -314,7 +318,9 @@ impl Scheduler {
     /// Any batch of a pipe may be evicted, because its writer must not block. Other batches may be evicted
     /// only if another, working destination has finished with them.
     fn first_sequence_to_keep(&self, index: usize, key: &LaneKey) -> u64 {
-        if let Some(ProducerState { kind: InputKind::Pipe, .. }) = self.producers.get(&key.producer) {
+        if let Some(ProducerState { kind: InputKind::Pipe | InputKind::Unblockable, .. }) =
+            self.producers.get(&key.producer)
+        {
             return u64::MAX;
         }
 

@@ -1,5 +1,7 @@
 //! `skald view`: shows log files in the web UI, from a server with a temporary store.
 
+mod token;
+
 use std::io::IsTerminal as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -7,16 +9,22 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use rustix::fs::Mode;
 use skald_cli::Files;
 use skald_model::time::SECOND;
+use skald_runtime::PrivateDir;
 use skald_server_config::{Config, Flag, LoadedConfig, Sources, cgroup_limit, env_var};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{build_runtime, temp_dir};
+use self::token::Token;
+use super::build_runtime;
 use crate::{fd_limit, node};
 
+const DIRECTORY_PREFIX: &str = "skald-view-";
+
 /// The server accepts lines of any time and from any number of files, as fast as they are read.
-const SETTINGS: [(&str, &str); 10] = [
+const SETTINGS: [(&str, &str); 11] = [
+    ("server.otlp_grpc_listen_port", "off"),
     ("target", "distributor,ingester,querier,query-frontend,ruler"),
     ("ruler.run_monitor_interval", "0s"),
     ("ingester.wal.enabled", "false"),
@@ -53,20 +61,32 @@ pub(crate) fn run(args: &ViewArgs) -> Result<()> {
         let _context = runtime.enter();
         stop_signal().context("failed to listen for signals")?
     };
-    let directory = temp_dir("skald-view-")?;
-    let loaded = configure(directory.path(), args.port)?;
+
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    let parent = std::env::temp_dir();
+    PrivateDir::remove_abandoned(&parent, DIRECTORY_PREFIX);
+    let directory = PrivateDir::create(&parent, DIRECTORY_PREFIX)
+        .with_context(|| format!("failed to create a directory in {}; set TMPDIR", parent.display()))?;
+
+    let token = Token::generate().context("failed to generate a token")?;
+    let serve = async {
+        let loaded = configure(directory.path(), args.port)?;
+        let guard = |router, address| token.guard(router, address);
+        node::run_guarded(loaded, &guard, async |address| show(args, address, &token, directory.path()).await)
+            .await?
+    };
 
     // A signal drops the server instead of stopping it, which would flush lines that nobody needs any more.
     let result = runtime.block_on(async {
         tokio::select! {
-            result = Box::pin(node::run_with(loaded, async |address| show(args, address).await)) => result?,
+            result = Box::pin(serve) => result,
             () = stopped => Ok(()),
         }
     });
 
     // This waits for the threads that may still write to the directory.
     drop(runtime);
-    directory.close().context("failed to delete the temporary store")?;
+    directory.remove().context("failed to delete the temporary store")?;
     result
 }
 
@@ -82,22 +102,28 @@ fn configure(directory: &Path, port: u16) -> Result<LoadedConfig> {
 }
 
 /// Loads the files, prints their address, and never returns unless that fails.
-async fn show(args: &ViewArgs, address: SocketAddr) -> Result<()> {
-    let range = args.files.load(address).await?;
+async fn show(args: &ViewArgs, address: SocketAddr, token: &Token, directory: &Path) -> Result<()> {
+    let range = args.files.load(address, token.secret()).await?;
     let from = range.start / SECOND;
     let to = range.end / SECOND + 1;
-    let url = format!("http://{address}/?from={from}&to={to}");
+    let url = format!("http://{address}/?from={from}&to={to}&token={}", token.secret().expose());
 
     outln!("Browse the logs at {url}");
-    outln!("Other users of this machine can read them there too. Press Ctrl-C to stop and delete the copy.");
+    outln!("Only this link gives access. Press Ctrl-C to stop and delete the copy.");
     if !args.no_browser && std::io::stdout().is_terminal() {
-        open_browser(&url);
+        // Every user can see the arguments of a process.
+        let page = directory.join("open.html");
+        std::fs::write(
+            &page,
+            format!(r#"<!doctype html><meta http-equiv="refresh" content="0; url={url}">"#),
+        )?;
+        open_browser(&page);
     }
     std::future::pending().await
 }
 
 /// Does nothing without a desktop, where `xdg-open` would start a text browser in this terminal.
-fn open_browser(url: &str) {
+fn open_browser(page: &Path) {
     let program = if cfg!(target_os = "macos") {
         "open"
     } else if ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| env_var(name).is_some()) {
@@ -107,7 +133,7 @@ fn open_browser(url: &str) {
     };
     // The address is printed in any case.
     let _ = Command::new(program)
-        .arg(url)
+        .arg(page)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

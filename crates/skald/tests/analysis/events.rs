@@ -1,5 +1,6 @@
 //! The events that the monitor writes about runs.
 
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::Stdio;
 
 use serde_json::{Value, json};
@@ -108,7 +109,7 @@ fn a_command_is_followed_until_it_is_killed() {
 
     drop(push.stdin.take());
     let output = push.wait_with_output().unwrap();
-    assert_eq!((output.status.code(), &*output.stdout), (Some(137), &b"step=1\n"[..]));
+    assert_eq!((output.status.signal(), &*output.stderr), (Some(9), &b"step=1\n"[..]));
     server.wait_for_events("7", &["started running", "ended failed"]);
 }
 

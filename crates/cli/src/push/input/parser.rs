@@ -25,7 +25,7 @@ const MAX_WARNINGS: u64 = 20;
 
 /// Turns the events of the reader thread into entries. Takes the current time as an argument.
 #[derive(Debug)]
-pub(super) struct Parser {
+pub(crate) struct Parser {
     flags: InputFlags,
     pub(super) max_line_bytes: usize,
     pub(super) reporter: Reporter,
@@ -37,7 +37,7 @@ pub(super) struct Parser {
     assembler: LineAssembler,
     stamper: Stamper,
     /// The finished entries, which the caller takes.
-    pub(super) entries: Vec<InputEntry>,
+    pub(in crate::push) entries: Vec<InputEntry>,
     pub(super) extent: Extent,
     pub(super) incomplete_inputs: u64,
     pub(super) invalid_lines: u64,
@@ -73,6 +73,13 @@ impl Parser {
         }
     }
 
+    /// Creates a parser for the lines of a running command, which the caller assembles.
+    pub(in crate::push) fn for_job(flags: InputFlags, limits: ServerLimits) -> Self {
+        let mut parser = Self::new(flags, limits, Reporter::new(true));
+        parser.start_source(Source { name: "the output".into(), may_be_live: true, ..Source::default() });
+        parser
+    }
+
     pub(super) fn handle(&mut self, event: Event, now: Timestamp) {
         match event {
             Event::Start(source) => {
@@ -102,7 +109,7 @@ impl Parser {
     }
 
     /// Returns when to call [`Parser::handle_idle`] unless more input arrives.
-    pub(super) fn deadline(&self) -> Option<Timestamp> {
+    pub(crate) fn deadline(&self) -> Option<Timestamp> {
         if !self.source.may_be_live || self.flags.format != InputFormat::Lines {
             return None;
         }
@@ -111,7 +118,7 @@ impl Parser {
     }
 
     /// Releases the text that a live pipe has held back for long enough.
-    pub(super) fn handle_idle(&mut self, now: Timestamp) {
+    pub(crate) fn handle_idle(&mut self, now: Timestamp) {
         let mut lines = Vec::new();
         self.assembler.flush_progress(now, &mut lines);
         self.add_lines(lines, now);
@@ -121,7 +128,7 @@ impl Parser {
     }
 
     /// Converts the text of the current source that is still held back.
-    pub(super) fn end_source(&mut self, now: Timestamp) {
+    pub(crate) fn end_source(&mut self, now: Timestamp) {
         let mut lines = Vec::new();
         self.assembler.finish(&mut lines);
         self.add_lines(lines, now);
@@ -141,7 +148,7 @@ impl Parser {
         self.add_stamped(stamped);
     }
 
-    fn add_lines(&mut self, lines: Vec<Line>, now: Timestamp) {
+    pub(crate) fn add_lines(&mut self, lines: Vec<Line>, now: Timestamp) {
         let mut stamped = Vec::new();
         for line in lines {
             match self.flags.format {

@@ -1,7 +1,7 @@
 //! The reader thread: opens, copies and decompresses each input, and sends its bytes over a bounded channel.
 
 use std::fs::{File, Metadata};
-use std::io::{self, ErrorKind, PipeReader, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -70,8 +70,6 @@ pub(super) struct Reader {
     pub(super) bytes_read: Arc<AtomicU64>,
     /// Whether to copy standard input to standard output.
     pub(super) tee: bool,
-    /// The output of a command, to read in place of standard input.
-    pub(super) output: Option<PipeReader>,
 }
 
 impl Reader {
@@ -98,11 +96,7 @@ impl Reader {
     /// Sends the text of one input. Fails only if it cannot be opened. A later error is reported here, because
     /// draining the rest of a pipe could delay the message for a long time.
     fn read_file(&self, path: &Path) -> io::Result<()> {
-        let file = match &self.output {
-            Some(output) => duplicate(output)?,
-            None if is_stdin(path) => duplicate(io::stdin())?,
-            None => File::open(path)?,
-        };
+        let file = if is_stdin(path) { duplicate(io::stdin())? } else { File::open(path)? };
         let metadata = file.metadata()?;
         let copy = if is_stdin(path) && self.tee { duplicate(io::stdout()).ok() } else { None };
         let mut input = Tee { input: file, copy, bytes_read: &self.bytes_read };

@@ -1,0 +1,237 @@
+//! Which run a command belongs to, and as which rank, according to Slurm, Kubernetes, torchrun and MPI.
+//!
+//! The outermost of them names the run, and the innermost gives the rank.
+
+use std::ffi::OsString;
+use std::io::IsTerminal as _;
+use std::path::Path;
+
+use skald_formats::job_facts::{JobFacts, State};
+use skald_model::time::SECOND;
+use skald_model::{Labels, Timestamp};
+use skald_runtime::{Clock as _, SystemClock};
+
+use crate::session::env_var;
+
+/// The variables of a rank and of the number of ranks, innermost launcher first.
+const RANK_VARIABLES: [[&str; 2]; 6] = [
+    ["RANK", "WORLD_SIZE"],
+    ["OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"],
+    ["PMI_RANK", "PMI_SIZE"],
+    ["SLURM_PROCID", "SLURM_NTASKS"],
+    ["PET_NODE_RANK", "PET_NNODES"],
+    ["JOB_COMPLETION_INDEX", "JOB_COMPLETIONS"],
+];
+/// The programs and modules that start ranks of their own, whose lines must not all get the launcher's rank.
+const LAUNCHERS: [&str; 8] = [
+    "torchrun",
+    "torch.distributed.run",
+    "torch.distributed.launch",
+    "accelerate",
+    "deepspeed",
+    "srun",
+    "mpirun",
+    "mpiexec",
+];
+/// What Kubeflow puts between the name of a job and the index of its pod.
+const POD_ROLES: [&str; 4] = ["-master", "-worker", "-chief", "-launcher"];
+const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
+
+/// What is known about a job when it starts.
+pub(super) struct Identity {
+    /// `job_id`, and what tells the processes of one run apart.
+    pub(super) labels: Labels,
+    pub(super) facts: JobFacts,
+    pub(super) has_peers: bool,
+    pub(super) start: Timestamp,
+}
+
+/// Where a command is started.
+struct Environment<'a> {
+    lookup: &'a dyn Fn(&str) -> Option<String>,
+    host: String,
+    namespace: Option<String>,
+    /// Whether a person has started it, whose pod then runs many unrelated commands.
+    is_interactive: bool,
+}
+
+impl Identity {
+    pub(super) fn for_process(command: &[OsString]) -> Self {
+        let environment = Environment {
+            lookup: &env_var,
+            host: skald_runtime::host_name(),
+            namespace: env_var("POD_NAMESPACE").or_else(|| std::fs::read_to_string(NAMESPACE_FILE).ok()),
+            is_interactive: std::io::stdin().is_terminal()
+                || ["JPY_PARENT_PID", "SSH_CONNECTION", "TERM_PROGRAM"]
+                    .into_iter()
+                    .any(|name| env_var(name).is_some()),
+        };
+        Self::new(command, &environment, SystemClock.now())
+    }
+
+    fn new(command: &[OsString], environment: &Environment<'_>, start: Timestamp) -> Self {
+        let id = environment.run().unwrap_or_else(|| new_id(start));
+        let rank = environment.rank();
+        let is_launcher = command.iter().any(|word| LAUNCHERS.contains(&file_name(Path::new(word)).as_str()));
+
+        let mut labels = vec![("job_id", id.as_str())];
+        labels.extend(environment.namespace.as_ref().map(|namespace| ("namespace", namespace.trim())));
+        if let Some(rank) = &rank {
+            labels.extend([
+                (if is_launcher { "task" } else { "rank" }, rank.as_str()),
+                ("host", &environment.host),
+            ]);
+        }
+
+        let facts = JobFacts {
+            // The facts that the collector writes under the bare ID must stay apart.
+            job: format!("{id}/{}", rank.as_deref().unwrap_or("0")),
+            state: State::Running,
+            name: environment
+                .get("SLURM_JOB_NAME")
+                .filter(|name| name != "skald")
+                .unwrap_or_else(|| name(command)),
+            owner: ["USER", "LOGNAME", "SLURM_JOB_USER"]
+                .into_iter()
+                .find_map(|name| environment.get(name))
+                .unwrap_or_default(),
+            account: environment.get("SLURM_JOB_ACCOUNT").unwrap_or_default(),
+            nodes: environment.get("SLURMD_NODENAME").unwrap_or_else(|| environment.host.clone()),
+            start_second: Some(start.div_euclid(SECOND)),
+            requeues: environment
+                .get("SLURM_RESTART_COUNT")
+                .and_then(|count| count.parse().ok())
+                .unwrap_or(0),
+            ..JobFacts::default()
+        };
+        Self { labels: Labels::from_pairs(labels), facts, has_peers: rank.is_some(), start }
+    }
+}
+
+impl Environment<'_> {
+    fn get(&self, name: &str) -> Option<String> {
+        (self.lookup)(name).filter(|value| !value.is_empty())
+    }
+
+    fn run(&self) -> Option<String> {
+        self.slurm_job()
+            .or_else(|| self.kubernetes_job())
+            .or_else(|| self.torchrun_launch())
+            .or_else(|| self.pod())
+    }
+
+    fn slurm_job(&self) -> Option<String> {
+        match self.get("SLURM_ARRAY_JOB_ID").zip(self.get("SLURM_ARRAY_TASK_ID")) {
+            Some((array, task)) => Some(format!("{array}_{task}")),
+            None => self.get("SLURM_JOB_ID"),
+        }
+    }
+
+    /// Returns the `fit` of the pod `fit-3` of an indexed Job, or of Kubeflow's `fit-worker-3`.
+    fn kubernetes_job(&self) -> Option<String> {
+        let pod = self.pod()?;
+        if let Some(index) = self.get("JOB_COMPLETION_INDEX") {
+            let pod = format!("{pod}-");
+            return Some(pod.rsplit_once(&format!("-{index}-"))?.0.to_owned());
+        }
+
+        self.rank()?;
+        let (name, index) = pod.rsplit_once('-')?;
+        index.parse::<u32>().ok()?;
+        Some(POD_ROLES.iter().find_map(|role| name.strip_suffix(role)).unwrap_or(name).to_owned())
+    }
+
+    fn pod(&self) -> Option<String> {
+        self.get("KUBERNETES_SERVICE_HOST")?;
+        (!self.is_interactive).then(|| self.get("HOSTNAME").unwrap_or_else(|| self.host.clone()))
+    }
+
+    fn torchrun_launch(&self) -> Option<String> {
+        let rendezvous = self.get("TORCHELASTIC_RUN_ID")?;
+        if rendezvous != "none" {
+            return Some(rendezvous);
+        }
+
+        // On one node, the directory that torchrun creates for a launch can stand in. Several share only an address.
+        let error_file = self.get("TORCHELASTIC_ERROR_FILE").unwrap_or_default();
+        match error_file.split('/').find_map(|directory| directory.strip_prefix("none_")) {
+            Some(launch) if self.get("GROUP_WORLD_SIZE").is_none_or(|nodes| nodes == "1") => {
+                Some(format!("torchrun-{launch}"))
+            }
+            _ => Some(format!("torchrun-{}-{}", self.get("MASTER_ADDR")?, self.get("MASTER_PORT")?)),
+        }
+    }
+
+    /// Returns `None` if the command is the only process of its run.
+    fn rank(&self) -> Option<String> {
+        let [variable, size] = RANK_VARIABLES.into_iter().find(|[rank, _]| self.get(rank).is_some())?;
+        // A batch script is task 0, and may start all the others.
+        let is_batch_script = variable == "SLURM_PROCID"
+            && self.get("SLURM_TASK_PID").is_some()
+            && self.get("SLURM_STEP_ID").is_none();
+        if is_batch_script || self.get(size).is_some_and(|size| size == "1") {
+            None
+        } else {
+            self.get(variable)
+        }
+    }
+}
+
+/// Returns an ID such as `20260314-091500-7f3a`, from the local time.
+fn new_id(now: Timestamp) -> String {
+    let now = chrono::DateTime::from_timestamp_nanos(now).with_timezone(&chrono::Local);
+    format!("{}-{:04x}", now.format("%Y%m%d-%H%M%S"), skald_runtime::random() as u16)
+}
+
+/// Returns the file name of the script, or else of the program. The other arguments may be secret.
+fn name(command: &[OsString]) -> String {
+    let mut paths = command.iter().map(Path::new);
+    paths.clone().find(|path| is_script(path)).or(paths.next()).map(file_name).unwrap_or_default()
+}
+
+fn is_script(path: &Path) -> bool {
+    let is_word = !path.to_string_lossy().contains([' ', '=']);
+    is_word && path.extension().is_some_and(|extension| extension == "py" || extension == "sh")
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outermost_launcher_names_the_run_and_innermost_the_rank() {
+        let slurm = "SLURM_JOB_ID=7 SLURM_TASK_PID=9 SLURM_NTASKS=2";
+        let pod = "KUBERNETES_SERVICE_HOST=k";
+        let torchrun =
+            "TORCHELASTIC_RUN_ID=none TORCHELASTIC_ERROR_FILE=/t/none_ab/attempt_0/3/error.json RANK=3";
+        for (program, variables, expected) in [
+            ("python", format!("{slurm} SLURM_STEP_ID=0 SLURM_PROCID=1"), "job_id=7 rank=1"),
+            ("torchrun", format!("{slurm} SLURM_STEP_ID=0 SLURM_PROCID=1"), "job_id=7 task=1"),
+            ("python", format!("{slurm} SLURM_PROCID=0"), "job_id=7"),
+            ("python", format!("{slurm} SLURM_ARRAY_JOB_ID=5 SLURM_ARRAY_TASK_ID=2"), "job_id=5_2"),
+            ("python", format!("{slurm} SLURM_PROCID=0 {torchrun}"), "job_id=7 rank=3"),
+            ("python", torchrun.to_owned(), "job_id=torchrun-ab rank=3"),
+            ("python", format!("{pod} HOSTNAME=fit-x7k2p"), "job_id=fit-x7k2p"),
+            ("python", format!("{pod} HOSTNAME=fit-1-1 JOB_COMPLETION_INDEX=1"), "job_id=fit-1 rank=1"),
+            ("python", format!("{pod} HOSTNAME=fit-worker-0 RANK=1"), "job_id=fit rank=1"),
+        ] {
+            let lookup = |name: &str| {
+                variables
+                    .split(' ')
+                    .find_map(|pair| Some(pair.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+            };
+            let environment =
+                Environment { lookup: &lookup, host: "h".into(), namespace: None, is_interactive: false };
+            let labels = Identity::new(&[program.into()], &environment, 0).labels;
+            let pairs = labels
+                .iter()
+                .filter(|(name, _)| *name != "host")
+                .map(|(name, value)| format!("{name}={value}"));
+            assert_eq!(Vec::from_iter(pairs).join(" "), expected, "{variables}");
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! `skald push --exec`: a job behaves the same with and without Skald.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitStatus, Stdio};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::{pty, termios};
+
+use crate::support::{Server, assert_contains, list_files, poll_for, poll_until, skald};
+
+/// Both scripts of a situation have this function. It waits for a file, and gives up when the test's directory is gone.
+const AWAIT: &str = "await() { while [ ! -s $1 ] && [ -e job ]; do sleep 0.02; done; }";
+
+/// A name, the script that starts `$JOB`, the job, and a part of the standard output.
+type Situation = [&'static str; 4];
+
+const SITUATIONS: &[Situation] = &[
+    ["exit code", "exec $JOB", "echo a; exit 3", "a\n"],
+    ["death by a signal", "exec $JOB", "echo a; kill -TERM $$", "a\n"],
+    ["separate streams", "$JOB", r"printf 'a\r\377'; echo b >&2", "a\r"],
+    [
+        "order in one stream",
+        "$JOB 2>&1",
+        "for i in 1 2 3; do echo $i; echo e >&2; done",
+        "1\ne\n2\ne\n3\ne\n",
+    ],
+    ["output is complete at the exit", "$JOB >file; tail -n 1 file", "seq 20000", "20000\n"],
+    ["input and other descriptors", "echo a | $JOB 7>file; cat file", "cat >&7", "a\n"],
+    ["closed input", "$JOB <&-", "(exec 5<&0) 2>/dev/null || echo closed", "closed\n"],
+    ["closed output", "$JOB | (cat; echo >end)", "echo a; exec >&-; await end", "a\n"],
+    [
+        "reader leaves",
+        "($JOB; echo $? >code) | head -n 1; cat code",
+        "while sleep 0.02; do echo a; done",
+        "a\n141\n",
+    ],
+    [
+        "terminal",
+        "$JOB >$TERMINAL; cat size",
+        "exec 3>&1; test -t 1 && ! test -t 2 && stty size <&3 >size; echo a",
+        "24 99\n",
+    ],
+    [
+        "limits",
+        "ulimit -Sn 100; umask 27; $JOB",
+        "ulimit -n; umask; ulimit -a; env | grep -v -e JOB= -e TERMINAL= -e $PWD -e TMPDIR= -e ^_= | sort",
+        "100\n0027\n",
+    ],
+    ["ignored SIGPIPE", "trap '' PIPE; $JOB", "kill -PIPE $$; echo alive", "alive\n"],
+    [
+        "hang-up under nohup",
+        "trap '' HUP; $JOB & await pid; kill -HUP 0; echo >end; wait $!",
+        "echo >pid; await end; echo alive",
+        "alive\n",
+    ],
+    [
+        "signals to the process",
+        "$JOB & await pid; for s in USR1 USR2 HUP TERM ALRM XCPU URG; do kill -$s $!; await $s; done; wait $!",
+        r#"for s in USR1 USR2 HUP TERM ALRM XCPU URG; do trap "echo $s; echo >$s" $s; done; echo >pid; await URG"#,
+        "USR1\nUSR2\nHUP\nTERM\nALRM\nXCPU\nURG\n",
+    ],
+    [
+        "a signal to the group arrives once",
+        "$JOB & await pid; kill -URG 0; await got; kill -WINCH $!; wait $!",
+        "trap 'echo got; echo >got' URG; trap 'echo end; exit' WINCH; echo >pid; while [ -e job ]; do :; done",
+        "got\nend\n",
+    ],
+    [
+        "SIGKILL",
+        "($JOB & await pid; kill -9 $!; wait $! 2>/dev/null; echo $?) | cat",
+        "echo >pid; await never",
+        "137\n",
+    ],
+    [
+        "background process",
+        "($JOB; echo $?; echo >end) | cat",
+        "(await end; echo late) & exit 3",
+        "3\nlate\n",
+    ],
+    [
+        "terminated while blocked",
+        "($JOB & await pid; kill $!; wait $! 2>/dev/null; echo $? >end) | await end; cat end",
+        "echo >pid; exec yes $PWD$PWD",
+        "143\n",
+    ],
+    #[cfg(target_os = "linux")]
+    [
+        "process flags",
+        // glibc uses signal 33 for itself.
+        "trap '' USR2; $JOB | sed '/SigIgn/s/[0-9a-f]/_/8'",
+        "exec grep -E '^(THP|Sig[BI]|NoNew)' /proc/self/status",
+        "SigIgn",
+    ],
+    #[cfg(target_os = "linux")]
+    [
+        "SIGSTOP",
+        "$JOB & await pid; kill -STOP $!; until grep -q stopped /proc/$(cat pid)/status; do sleep 0.02; done; echo >end; kill -CONT $!; wait $!",
+        "echo $$ >pid; await end; echo continued",
+        "continued\n",
+    ],
+    #[cfg(target_os = "linux")]
+    [
+        "crash of the helpers",
+        r#"$JOB & await pid; for p in $(grep -ls "^PPid:.$!$" /proc/[0-9]*/status | cut -d/ -f3); do
+             if grep -qsE 'skald|standby' /proc/$p/comm; then kill -9 $p; fi; done; kill -USR1 $!; wait $!"#,
+        "trap 'echo >end' USR1; echo >pid; await end; seq 100000",
+        "100000\n",
+    ],
+];
+
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    status: ExitStatus,
+    stdout: Vec<u8>,
+    stderr: String,
+    terminal: Vec<u8>,
+}
+
+/// Runs a situation with `wrapper` before the job. Returns Skald's warnings apart.
+fn play(&[name, driver, job, _]: &Situation, wrapper: &str) -> (Outcome, Vec<String>) {
+    let dir = tempfile::tempdir().unwrap();
+    let [stdout, stderr] = ["stdout", "stderr"].map(|name| dir.path().join(name));
+    fs::write(dir.path().join("job"), format!("{AWAIT}\n{job}")).unwrap();
+    let (mut terminal, terminal_path) = open_terminal();
+    let held =
+        rustix::fs::open(&terminal_path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())
+            .unwrap();
+    termios::tcsetwinsize(&held, termios::Winsize { ws_row: 24, ws_col: 99, ws_xpixel: 0, ws_ypixel: 0 })
+        .unwrap();
+
+    let mut command = Command::new("sh");
+    command.arg("-c").arg(format!("{AWAIT}\n{driver}")).current_dir(&dir).process_group(0);
+    command.env("JOB", format!("{wrapper} sh job")).env("TERMINAL", terminal_path).env("TMPDIR", dir.path());
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_skald"), dir.path().join("skald")).unwrap();
+    command
+        .stdin(Stdio::null())
+        .stdout(File::create(&stdout).unwrap())
+        .stderr(File::create(&stderr).unwrap());
+
+    #[expect(clippy::zombie_processes, reason = "`try_wait` reaps it")]
+    let mut child = command.spawn().unwrap();
+    let group = Pid::from_child(&child);
+    let status = poll_for(
+        || child.try_wait().unwrap(),
+        || format!("{name} {wrapper}: {:?}", kill_process_group(group, Signal::KILL)),
+    );
+
+    let mut shown = Vec::new();
+    drop(held);
+    // The end of a terminal is an error.
+    let _ = terminal.read_to_end(&mut shown);
+
+    let mut warnings = Vec::new();
+    let [stdout, stderr] = [stdout, stderr].map(|path| {
+        let text = fs::read(path).unwrap();
+        let (own, job): (Vec<_>, _) =
+            text.split_inclusive(|byte| *byte == b'\n').partition(|line| line.starts_with(b"skald: "));
+        warnings.extend(own.iter().map(|line| String::from_utf8_lossy(line).into_owned()));
+        job.concat()
+    });
+    (Outcome { status, stdout, stderr: String::from_utf8(stderr).unwrap(), terminal: shown }, warnings)
+}
+
+fn open_terminal() -> (File, String) {
+    let controller = pty::openpt(pty::OpenptFlags::RDWR | pty::OpenptFlags::NOCTTY).unwrap();
+    pty::grantpt(&controller).and_then(|()| pty::unlockpt(&controller)).unwrap();
+    let path = pty::ptsname(&controller, Vec::new()).unwrap();
+    (controller.into(), path.into_string().unwrap())
+}
+
+#[test]
+fn job_behaves_the_same_alone_and_wrapped() {
+    let (_data, server) = Server::start_temp(&[]);
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let up = format!("--addr=http://{}", server.address());
+    let down = "--addr=http://127.0.0.1:1";
+
+    // The flags, and the one warning that they must give.
+    let conditions = [
+        (up.clone(), None),
+        (down.to_owned(), Some("kept and sent later")),
+        (format!("--addr=http://{}", silent.local_addr().unwrap()), Some("slow to respond")),
+        (format!("{up} --bearer-token-file=missing"), Some("bearer token")),
+        (format!("{down} --spool-dir=/dev/null/full"), Some("are lost")),
+    ];
+    for situation @ [name, .., expected] in SITUATIONS {
+        let (alone, _) = play(situation, "");
+        assert!(String::from_utf8_lossy(&alone.stdout).contains(expected), "{name}: {alone:?}");
+
+        std::thread::scope(|scope| {
+            for (flags, warning) in &conditions {
+                let alone = &alone;
+                scope.spawn(move || {
+                    let (wrapped, warnings) =
+                        play(situation, &format!("./skald push {flags} --retry-timeout=0s --exec"));
+                    assert_eq!(wrapped, *alone, "{name}, with {flags}");
+                    if let Some(warning) = warning
+                        && !["SIGKILL", "crash of the helpers"].contains(name)
+                    {
+                        // On a busy machine, the supervisor may leave before the shipper has said why.
+                        let is_expected =
+                            |text: &String| text.contains(warning) || text.contains("not sent yet");
+                        let reasons = warnings.iter().filter(|text| text.contains(warning)).count();
+                        assert!(
+                            warnings.iter().any(is_expected) && reasons <= 1,
+                            "{name}, with {flags}: {warnings:?}"
+                        );
+                    }
+                });
+            }
+        });
+    }
+}
+
+fn wrap(server: &Server, spool_dir: &Path, flags: &[&str], script: &str) -> Command {
+    let mut command = skald(&["push", "--label=app=test", &format!("--addr=http://{}", server.address())]);
+    command.env("TMPDIR", spool_dir).args(flags).args(["--exec", "sh", "-c", script]);
+    command
+}
+
+#[test]
+fn next_job_sends_the_private_spool_of_its_own_tenant() {
+    let (_data, server) = Server::start_temp(&[]);
+    let dir = tempfile::tempdir().unwrap();
+    for tenant in ["other", "fake"] {
+        let flags = ["--bearer-token-file=missing", "--tenant", tenant];
+        wrap(&server, dir.path(), &flags, &format!("echo {tenant}; exit 3")).output().unwrap();
+    }
+
+    let segments = || list_files(dir.path()).into_iter().filter(|(path, _)| path.ends_with(".spool")).count();
+    poll_until(|| segments() == 2, || "two spools".into());
+    for (path, _) in list_files(dir.path()) {
+        assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0);
+    }
+
+    wrap(&server, dir.path(), &["--tenant=fake"], "true").output().unwrap();
+    poll_until(|| segments() == 1, || "one spool".into());
+    let lines = server.lines().into_iter().filter(|line| !line.starts_with('{'));
+    assert_eq!(Vec::from_iter(lines), ["fake", "Command exited with code 3"]);
+}
+
+#[test]
+fn tasks_of_a_slurm_job_are_one_run() {
+    let (data, server) = Server::start_temp(&[]);
+    let crash =
+        |error| format!("echo 'Traceback (most recent call last):'; echo 'RuntimeError: {error}'; exit 1");
+    for (task, end) in
+        [("1", crash("CUDA out of memory")), ("0", crash("Connection closed by peer")), ("2", "true".into())]
+    {
+        let variables =
+            [("SLURM_JOB_ID", "48"), ("SLURM_STEP_ID", "0"), ("SLURM_NTASKS", "3"), ("SLURM_PROCID", task)];
+        wrap(&server, data.path(), &[], &format!("echo step=1 loss=0.5; {end}"))
+            .envs(variables)
+            .output()
+            .unwrap();
+    }
+
+    poll_until(|| server.lines().len() == 15, || format!("{:?}", server.lines()));
+    let runs = &server.get_json("/api/v1/runs?query={app=%22test%22}")["runs"];
+    assert!(runs[1].is_null() && runs[0]["id"] == "48" && runs[0]["status"] == "failed", "{runs}");
+    assert_contains(runs[0]["cause"].as_str().unwrap(), &["rank 1", "out of memory"]);
+}

@@ -1,0 +1,219 @@
+//! What the supervisor tells the shipper.
+//!
+//! ```text
+//! relays ─► queue ─► socket ─► queue ─► Feed::next
+//! ```
+//!
+//! The first queue keeps a frozen shipper from blocking the job. The second lets the supervisor exit while the shipper
+//! is behind. Both ends are the same program, so the encoding has no version.
+
+use std::collections::VecDeque;
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::job::{Exit, TERMINATING};
+use crate::os::{self, Inheritance};
+
+/// The memory of each queue.
+const MAX_QUEUE_BYTES: usize = 64 << 20;
+/// The line with which the shipper lets the supervisor exit.
+pub(crate) const DETACH: &str = "\0";
+
+/// Something that the job did.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// When the supervisor saw it, in Unix nanoseconds.
+    pub time: i64,
+    /// What it was.
+    pub message: Message,
+}
+
+/// The content of an [`Event`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Message {
+    /// The job has written something.
+    Output {
+        /// A number below [`MAX_STREAMS`](crate::MAX_STREAMS).
+        stream: usize,
+        /// Up to 64 KiB, which may end within a line.
+        bytes: Vec<u8>,
+    },
+    /// This many bytes of output are missing here, because the shipper was 64 MiB behind.
+    Skipped(usize),
+    /// The job was sent `SIGTERM`. Its exit follows.
+    Terminated,
+    /// The job has ended with this code, or with 128 plus the number of a signal. Always the last event.
+    Exit(u8),
+}
+
+/// The shipper's end of the connection.
+#[derive(Clone)]
+pub struct Feed {
+    queue: Arc<Queue>,
+    is_orphaned: Arc<AtomicBool>,
+    inheritance: Inheritance,
+}
+
+impl Feed {
+    /// Waits until the job has started, and then receives its events on a new thread.
+    pub(crate) fn receive(socket: UnixStream, inheritance: Inheritance) -> io::Result<Self> {
+        let mut socket = BufReader::new(socket);
+        socket.read_exact(&mut [0])?;
+
+        let queue = Arc::<Queue>::default();
+        let is_orphaned = Arc::<AtomicBool>::default();
+        let feed = Self { queue: queue.clone(), is_orphaned: is_orphaned.clone(), inheritance };
+        std::thread::Builder::new().spawn(move || {
+            while let Ok(event) = Event::read(&mut socket) {
+                queue.push(event);
+            }
+            is_orphaned.store(true, Ordering::Relaxed);
+            // Unless the supervisor has reported an exit, it was killed, and the job with it.
+            queue.push(Event::now(Message::Exit(Exit::Signal(libc::SIGKILL).code())));
+        })?;
+        Ok(feed)
+    }
+
+    /// Blocks until the next event. Returns `None` after [`Message::Exit`].
+    pub fn next(&self) -> Option<Event> {
+        self.queue.pop()
+    }
+
+    /// Returns `true` if the supervisor has gone, so that nothing waits for the shipper.
+    pub fn is_orphaned(&self) -> bool {
+        self.is_orphaned.load(Ordering::Relaxed)
+    }
+
+    /// Lets go of the job's descriptors and working directory. Call it once the files that the arguments name are read.
+    pub fn release_files(&self) {
+        self.inheritance.close_descriptors();
+        let _ = std::env::set_current_dir("/");
+    }
+
+    /// Lets the supervisor exit. From now on, nobody reads standard error, and signals end this process.
+    pub fn detach(&self) {
+        for signal in TERMINATING {
+            os::restore_default(signal);
+        }
+        let _ = writeln!(io::stderr(), "{DETACH}");
+    }
+}
+
+/// A bounded queue that never blocks its writers. It drops the oldest output, since the newest explains a failure.
+#[derive(Default)]
+pub(crate) struct Queue {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    events: VecDeque<Event>,
+    memory_bytes: usize,
+    skipped_bytes: usize,
+    is_closed: bool,
+}
+
+impl Queue {
+    /// Adds an event, unless the queue is closed. An exit closes it.
+    pub(crate) fn push(&self, event: Event) {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return;
+        }
+        state.is_closed = matches!(event.message, Message::Exit(_));
+        state.memory_bytes += event.memory_bytes();
+        state.events.push_back(event);
+
+        while state.memory_bytes > MAX_QUEUE_BYTES
+            && let Some(oldest) = state.pop()
+        {
+            state.skipped_bytes += match oldest.message {
+                Message::Skipped(bytes) => bytes,
+                _ => oldest.payload().len(),
+            };
+        }
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn pop(&self) -> Option<Event> {
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, |state| state.events.is_empty() && !state.is_closed);
+        match std::mem::take(&mut state.skipped_bytes) {
+            0 => state.pop(),
+            bytes => Some(Event { time: state.events.front()?.time, message: Message::Skipped(bytes) }),
+        }
+    }
+}
+
+impl State {
+    fn pop(&mut self) -> Option<Event> {
+        self.events.pop_front().inspect(|event| self.memory_bytes -= event.memory_bytes())
+    }
+}
+
+impl Event {
+    pub(crate) fn now(message: Message) -> Self {
+        Self { time: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as i64, message }
+    }
+
+    /// Writes the time, the kind of message, its number and the length of its payload, and then the payload.
+    pub(crate) fn write(&self, mut writer: impl Write) -> io::Result<()> {
+        let [kind, number] = match self.message {
+            Message::Output { stream, .. } => [0, stream as i64],
+            Message::Skipped(bytes) => [1, bytes as i64],
+            Message::Terminated => [2, 0],
+            Message::Exit(code) => [3, code.into()],
+        };
+        let header = [self.time, kind, number, self.payload().len() as i64].map(i64::to_ne_bytes);
+        writer.write_all(&[header.as_flattened(), self.payload()].concat())
+    }
+
+    fn read(mut reader: impl Read) -> io::Result<Self> {
+        let mut header = [[0; 8]; 4];
+        reader.read_exact(header.as_flattened_mut())?;
+        let [time, kind, number, length] = header.map(i64::from_ne_bytes);
+        let mut bytes = vec![0; length as usize];
+        reader.read_exact(&mut bytes)?;
+
+        let message = match kind {
+            0 => Message::Output { stream: number as usize, bytes },
+            1 => Message::Skipped(number as usize),
+            2 => Message::Terminated,
+            _ => Message::Exit(number as u8),
+        };
+        Ok(Self { time, message })
+    }
+
+    fn payload(&self) -> &[u8] {
+        if let Message::Output { bytes, .. } = &self.message { bytes } else { &[] }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.payload().len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_queue_keeps_the_newest_output_and_counts_the_rest() {
+        let half = |stream| Message::Output { stream, bytes: vec![0; MAX_QUEUE_BYTES / 2] };
+        let queue = Queue::default();
+        for message in [Message::Skipped(5), half(0), half(1), Message::Exit(3), Message::Exit(137)] {
+            let mut encoded = Vec::new();
+            Event { time: 1, message }.write(&mut encoded).unwrap();
+            queue.push(Event::read(&encoded[..]).unwrap());
+        }
+
+        let messages: Vec<_> = std::iter::from_fn(|| Some(queue.pop()?.message)).collect();
+        assert!(messages == [Message::Skipped(5 + MAX_QUEUE_BYTES / 2), half(1), Message::Exit(3)]);
+    }
+}

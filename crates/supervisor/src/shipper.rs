@@ -1,0 +1,108 @@
+//! Starts the shipper, feeds it, and prints its warnings.
+
+use std::convert::Infallible;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::Duration;
+
+use crate::feed::{DETACH, Event, Feed, Message, Queue};
+use crate::os::{self, Helper, Inheritance};
+use crate::warn;
+
+/// How long the exit waits for a shipper that is behind or frozen. Slurm and container runtimes kill it afterward.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The supervisor's connection to the shipper.
+pub(crate) struct Shipper {
+    queue: Arc<Queue>,
+    /// Each thread waits for one message.
+    begin: [SyncSender<()>; 2],
+    /// Disconnects when the shipper has detached or died.
+    attached: Receiver<Infallible>,
+}
+
+/// Starts the process, and returns it with the socket that leads to it.
+pub(crate) fn fork(inheritance: &Inheritance, ship: impl FnOnce(Feed)) -> io::Result<(Helper, UnixStream)> {
+    let (socket, events) = UnixStream::pair()?;
+    let mut socket = Some(socket);
+    let process = Helper::fork(|| {
+        socket.take();
+        // It must survive a kill of the job's group or name, to report it.
+        let _ = rustix::process::setsid();
+        os::set_title("skald-shipper", "");
+        os::redirect_to_null(&os::STANDARD_STREAMS);
+        let _ = rustix::stdio::dup2_stderr(&events);
+
+        if let Ok(feed) = Feed::receive(events, inheritance.clone()) {
+            ship(feed.clone());
+            feed.detach();
+        }
+    })?;
+    Ok((process, socket.expect("only the shipper closes its copy")))
+}
+
+impl Shipper {
+    /// Starts the threads, which wait for [`Shipper::begin`].
+    pub(crate) fn start(socket: UnixStream) -> io::Result<Self> {
+        let queue = Arc::<Queue>::default();
+        let (guard, attached) = mpsc::sync_channel(0);
+
+        let warnings = socket.try_clone()?;
+        let printer = spawn_paused(move || {
+            print_warnings(warnings);
+            drop(guard);
+        })?;
+
+        let events = queue.clone();
+        let feeder = spawn_paused(move || {
+            let mut result = (&socket).write_all(&[0]);
+            while let Some(event) = events.pop() {
+                result = result.and_then(|()| event.write(&socket));
+            }
+        })?;
+        Ok(Self { queue, begin: [printer, feeder], attached })
+    }
+
+    /// Lets the shipper begin, now that it cannot take the job's last process or report a job that runs without it.
+    pub(crate) fn begin(&self) {
+        for thread in &self.begin {
+            let _ = thread.send(());
+        }
+    }
+
+    pub(crate) fn queue(&self) -> &Arc<Queue> {
+        &self.queue
+    }
+
+    pub(crate) fn send(&self, message: Message) {
+        self.queue.push(Event::now(message));
+    }
+
+    /// Reports the job's exit, and waits until the shipper has secured its output.
+    pub(crate) fn finish(self, code: u8) {
+        self.send(Message::Exit(code));
+        if self.attached.recv_timeout(EXIT_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            warn("the last logs are not sent yet; skald-shipper goes on in the background");
+        }
+    }
+}
+
+/// Spawns a thread that does `work` once it gets a message.
+fn spawn_paused(work: impl FnOnce() + Send + 'static) -> io::Result<SyncSender<()>> {
+    let (begin, begun) = mpsc::sync_channel(1);
+    std::thread::Builder::new().spawn(move || begun.recv().map(|()| work()))?;
+    Ok(begin)
+}
+
+/// The shipper does not get the real standard error, because whoever reads that would wait for its end.
+fn print_warnings(socket: UnixStream) {
+    for line in BufReader::new(socket).lines().map_while(Result::ok) {
+        if line == DETACH {
+            return;
+        }
+        warn(&line);
+    }
+    warn("skald-shipper has crashed; the command runs on, but its further logs are not sent");
+}
