@@ -215,7 +215,7 @@ def wrapped(site):
     runs = json.loads(site.get("/api/v1/runs", query='{job="skald-push"}'))["runs"]
     statuses = [event["status"] for event in site.events(job)]
     assert [(run["id"], run["status"]) for run in runs] == [(job, "succeeded")], runs
-    assert set(statuses[:-1]) <= {"running", "stopped"}, site.events(job)
+    assert set(statuses[:-1]) == {"running"}, site.events(job)
     return f"events: {statuses}"
 
 

@@ -8,6 +8,7 @@
 //! Nothing here can hold up the job, except that its exit waits briefly for the last lines.
 
 mod identity;
+mod requeue;
 mod server;
 mod spools;
 mod transcript;
@@ -170,6 +171,9 @@ impl Follower<'_> {
                     Problem::Loss,
                     "the command writes faster than its logs can be read; skipping some",
                 );
+            }
+            if event.message == Message::Terminated && requeue::is_requeued().await {
+                self.transcript.mark_requeued();
             }
             latest = event.time;
             self.transcript.add(event);

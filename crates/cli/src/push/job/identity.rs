@@ -114,17 +114,10 @@ impl Environment<'_> {
     }
 
     fn run(&self) -> Option<String> {
-        self.slurm_job()
+        slurm_job(&|name| self.get(name))
             .or_else(|| self.kubernetes_job())
             .or_else(|| self.torchrun_launch())
             .or_else(|| self.pod())
-    }
-
-    fn slurm_job(&self) -> Option<String> {
-        match self.get("SLURM_ARRAY_JOB_ID").zip(self.get("SLURM_ARRAY_TASK_ID")) {
-            Some((array, task)) => Some(format!("{array}_{task}")),
-            None => self.get("SLURM_JOB_ID"),
-        }
     }
 
     /// Returns the `fit` of the pod `fit-3` of an indexed Job, or of Kubeflow's `fit-worker-3`.
@@ -174,6 +167,13 @@ impl Environment<'_> {
         } else {
             self.get(variable)
         }
+    }
+}
+
+pub(super) fn slurm_job(lookup: &dyn Fn(&str) -> Option<String>) -> Option<String> {
+    match lookup("SLURM_ARRAY_JOB_ID").zip(lookup("SLURM_ARRAY_TASK_ID")) {
+        Some((array, task)) => Some(format!("{array}_{task}")),
+        None => lookup("SLURM_JOB_ID"),
     }
 }
 

@@ -89,13 +89,18 @@ impl Transcript {
         }
     }
 
+    pub(super) fn mark_requeued(&mut self) {
+        self.facts.state = State::Requeued;
+    }
+
     pub(super) fn take_entries(&mut self) -> Vec<InputEntry> {
         std::mem::take(&mut self.parser.entries)
     }
 
     fn end(&mut self, code: u8, now: Timestamp) {
         self.facts.state = match code {
-            // Lightning exits with 0 when it is requeued or runs out of time.
+            _ if self.facts.state == State::Requeued => State::Requeued,
+            // Lightning exits with 0 when it runs out of time.
             0 if self.is_terminated => State::Ended,
             0 => State::Completed,
             _ => State::Failed,
@@ -103,6 +108,7 @@ impl Transcript {
         let remark = match self.facts.state {
             State::Completed if self.is_python => Some("Python exited with code 0".to_owned()),
             State::Failed => Some(format!("Command exited with code {code}")),
+            State::Requeued => Some("Command ended due to job requeue".to_owned()),
             _ => None,
         };
         self.end_lines(remark, now);
@@ -111,6 +117,19 @@ impl Transcript {
         self.facts.end_second = Some(now.div_euclid(SECOND));
         let last_line = self.parser.entries.last().map_or(now, |entry| entry.timestamp);
         self.add_facts(Occasion::Change, last_line.max(now));
+
+        // The next attempt takes precedence over what the other tasks say of this one.
+        if self.facts.state == State::Requeued {
+            let requeues = self.facts.requeues + 1;
+            self.facts = JobFacts {
+                state: State::Pending,
+                requeues,
+                start_second: None,
+                end_second: None,
+                ..self.facts.clone()
+            };
+            self.add_facts(Occasion::Change, last_line.max(now) + 1);
+        }
     }
 
     /// Adds the unfinished lines, and then `remark`.
