@@ -537,7 +537,7 @@ metadata:
     app.kubernetes.io/name: skald
 data:
   nginx.conf: |
-    # Routes each path to the component that serves it. A test in crates/api checks these prefixes against the route table.
+    # Routes each path to the component that serves it. A test in crates/interfaces/api checks these prefixes against the route table.
     worker_processes 2;
     pid /tmp/nginx.pid;
     error_log stderr warn;

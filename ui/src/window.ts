@@ -3,7 +3,7 @@
  *
  * The server reports nothing until a query is complete. Searching a range in consecutive windows yields results and
  * progress after each of them, and keeps every request well below the query timeout. `skald query` applies the same
- * rules, in `crates/cli/src/pagination/window.rs`.
+ * rules, in `crates/programs/cli/src/pagination/window.rs`.
  */
 
 /** The default time range, which therefore takes one request. */

@@ -19,7 +19,7 @@ const SECOND = 1_000_000_000n
 function recording(name, job, start) {
   // `cargo system-test ui` runs a copy of this file.
   const workspace = process.env.WORKSPACE ?? `${import.meta.dirname}/../..`
-  const path = `${workspace}/crates/skald/tests/analysis/torchrun/${name}.log`
+  const path = `${workspace}/crates/programs/skald/tests/analysis/torchrun/${name}.log`
   const entries = [...readFileSync(path, 'utf8').matchAll(/^(\S+)\.(\d+)Z \w+ F (.*)$/gm)].map(
     ([, time, nanos, line]) => [BigInt(Date.parse(`${time}Z`)) * 1_000_000n + BigInt(nanos), line],
   )

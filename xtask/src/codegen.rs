@@ -1,4 +1,4 @@
-//! Generates Rust code from `proto/` into `crates/rpc/src/gen/`.
+//! Generates Rust code from `proto/` into `crates/infrastructure/rpc/src/gen/`.
 //!
 //! The output is checked in, so builds need neither this command nor `protoc`. A test detects stale output.
 
@@ -18,7 +18,7 @@ const FILES: [&str; 6] = [
     "skald/v1/frontend.proto",
     "skald/v1/probe.proto",
 ];
-const GENERATED_DIR: &str = "crates/rpc/src/gen";
+const GENERATED_DIR: &str = "crates/infrastructure/rpc/src/gen";
 
 /// Writes the generated code.
 pub(crate) fn run() -> Result<()> {

@@ -1,6 +1,6 @@
 //! Developer commands: `cargo xtask COMMAND`.
 //!
-//! Each command is one module. End-to-end tests of the binaries are in `crates/system-tests`.
+//! Each command is one module. End-to-end tests of the binaries are in `crates/testing/system-tests`.
 
 #![expect(clippy::print_stdout, reason = "a command line tool writes to standard output")]
 

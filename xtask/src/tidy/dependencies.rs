@@ -75,7 +75,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("query-oracle", &["model", "logql", "querier", "rpc", "storage"]),
     (
-        "frontend",
+        "query-frontend",
         &["model", "cache", "config", "logql", "rpc", "cluster", "runtime", "storage", "removal", "regex"],
     ),
     ("compactor", &["model", "cache", "config", "logql", "rpc", "storage", "removal", "cluster", "runtime"]),
@@ -156,7 +156,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cluster",
             "compactor",
             "distributor",
-            "frontend",
+            "query-frontend",
             "ingester",
             "ingestion-rules",
             "logql",

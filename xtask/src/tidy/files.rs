@@ -30,7 +30,7 @@ pub(crate) fn check() -> Result<Vec<String>> {
             findings.extend(check_length(name, &text));
             findings.extend(super::density::check(name, &text));
             findings.extend(check_ignored_tests(name, &text));
-            if name.starts_with("crates/") && !name.starts_with("crates/system-tests/") {
+            if name.starts_with("crates/") && !name.starts_with("crates/testing/system-tests/") {
                 findings.extend(super::secrets::check(name, &text));
             }
         }

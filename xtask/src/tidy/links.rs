@@ -75,7 +75,7 @@ mod tests {
         // Links `c`, `d` and `e` are broken. `d` counts because headings are looked up in the real README.md
         // on disk, not in `text`.
         assert_eq!(check("README.md", text).len(), 3);
-        assert_eq!(check("README.md", "`crates/skald` `crates/*/src` `crates/nowhere`").len(), 1);
+        assert_eq!(check("README.md", "`crates/programs/skald` `crates/*/src` `crates/nowhere`").len(), 1);
         assert_eq!(anchor("Per-tenant limits: `runtime_config`"), "per-tenant-limits-runtime_config");
     }
 }

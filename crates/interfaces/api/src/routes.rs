@@ -1,0 +1,367 @@
+//! Route tables: the required permission, methods, path and handler of every route.
+//!
+//! To add a route, write its handler in the relevant module and add a line here. Each `*_routes` function
+//! covers one component. [`build_api`](crate::router::build_api) registers the tables of the components that
+//! run in this process.
+
+use std::sync::Arc;
+
+use axum::response::IntoResponse;
+use axum::routing::MethodFilter;
+use futures::FutureExt as _;
+use skald_auth::Access::{self, Admin, Authenticated, Delete, Metrics, Open, Operate, Read, Rules, Write};
+use skald_auth::Route;
+use skald_auth::signin::{self, SignIn};
+use skald_auth::whoami::whoami;
+use skald_rpc::SavedSearches;
+
+use crate::handlers::cluster::{self, ClusterState, LifecycleState};
+use crate::handlers::compactor::{self, CompactionState};
+use crate::handlers::deletes::{self, DeleteApi};
+use crate::handlers::mcp::{self, McpState};
+use crate::handlers::query::QueryState;
+use crate::handlers::rules::{self, RuleState};
+use crate::handlers::status::{self, FlushState, StatusState};
+use crate::handlers::tail::{self, TailState};
+use crate::handlers::ui::{self, UiState};
+use crate::handlers::{active_queries, analysis, detected, drilldown, entries, query, searches, volume};
+use crate::push;
+use crate::push::rejections::{self, RejectionLog};
+use crate::push::state::PushState;
+use crate::push::{documents, elasticsearch};
+use crate::request::context::{Handler, RequestContext};
+use crate::request::form::MCP_PATH;
+
+const GET: MethodFilter = MethodFilter::GET;
+const POST: MethodFilter = MethodFilter::POST;
+const PUT: MethodFilter = MethodFilter::PUT;
+const DELETE: MethodFilter = MethodFilter::DELETE;
+
+pub(crate) fn process_routes() -> Vec<RouteEntry<StatusState>> {
+    vec![
+        route(Open, GET, "/ready", status::ready),
+        route(Metrics, GET, "/metrics", status::metrics),
+        route(Authenticated, GET, "/api/v1/whoami", |_, request| async move { whoami(&request.parts) }),
+        route(Operate, GET, "/services", status::services),
+        route(Operate, GET, "/config", status::config),
+        route(Read, GET, "/config/tenant/v1/limits", status::tenant_limits),
+        route(Operate, GET, "/runtime_config", status::runtime_config),
+        route(Operate, GET.or(POST), "/log_level", status::log_level),
+        route(Read, GET, "/loki/api/v1/status/buildinfo", status::build_info),
+        route(Read, GET.or(POST), "/loki/api/v1/format_query", status::format_query),
+        route(Read, GET, "/loki/api/v1/drilldown-limits", drilldown::limits),
+    ]
+}
+
+pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
+    vec![
+        route(Write, POST, "/loki/api/v1/push", push::loki::push_v1),
+        route(Write, POST, "/api/prom/push", push::loki::push_legacy),
+        route(Write, POST, push::otlp::HTTP_PATH, push::otlp::export_http),
+        route(Write, POST, push::otlp::DEFAULT_HTTP_PATH, push::otlp::export_http),
+        route(Write, POST, push::otlp::GRPC_PATH, push::otlp::export_grpc),
+        route(Write, POST, "/insert/jsonline", documents::push_json_lines),
+        route(Write, POST, "/insert/lines", documents::push_text),
+        route(Write, POST.or(PUT), "/elasticsearch/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/_bulk", elasticsearch::push_bulk),
+        route(Write, POST.or(PUT), "/{index}/_bulk", elasticsearch::push_bulk),
+        route(Write, POST, "/elasticsearch/{index}/_doc", elasticsearch::push_document),
+        route(Write, POST, "/elasticsearch/{index}/_doc/", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_doc/{id}", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/elasticsearch/{index}/_create/{id}", elasticsearch::push_document),
+        route(Write, POST, "/{index}/_doc", elasticsearch::push_document),
+        route(Write, POST, "/{index}/_doc/", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/{index}/_doc/{id}", elasticsearch::push_document),
+        route(Write, POST.or(PUT), "/{index}/_create/{id}", elasticsearch::push_document),
+        route(Write, POST, "/elasticsearch/{index}/{type}", elasticsearch::push_document),
+        // rsyslog's default type. Accepting any type here would store every request to a mistyped URL.
+        route(Write, POST, "/{index}/events", elasticsearch::push_document),
+        route(Write, GET, "/elasticsearch", elasticsearch::info),
+        route(Write, GET, "/elasticsearch/", elasticsearch::info),
+        route(Write, GET.or(POST).or(PUT), "/elasticsearch/_{*api}", elasticsearch::probe),
+        route(Write, GET.or(POST).or(PUT), "/_{*api}", elasticsearch::probe),
+    ]
+}
+
+pub(crate) fn rejection_routes() -> Vec<RouteEntry<Arc<RejectionLog>>> {
+    vec![route(Read, GET.or(POST), "/api/v1/rejections", rejections::list)]
+}
+
+pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
+    vec![
+        route(Read, GET.or(POST), "/loki/api/v1/query_range", query::query_range),
+        route(Read, GET.or(POST), "/loki/api/v1/query", query::query),
+        route(Read, GET.or(POST), "/loki/api/v1/labels", query::labels),
+        route(Read, GET.or(POST), "/loki/api/v1/label", query::labels),
+        route(Read, GET.or(POST), "/loki/api/v1/label/{name}/values", query::label_values),
+        route(Read, GET.or(POST), "/loki/api/v1/series", query::series),
+        route(Read, GET.or(POST), "/loki/api/v1/patterns", analysis::patterns::loki_patterns),
+        route(Read, GET.or(POST), "/loki/api/v1/index/stats", volume::stats),
+        route(Read, GET.or(POST), "/loki/api/v1/index/shards", volume::shards),
+        route(Read, GET.or(POST), "/loki/api/v1/index/volume", volume::volume),
+        route(Read, GET.or(POST), "/loki/api/v1/index/volume_range", volume::volume_range),
+        route(Read, GET.or(POST), "/loki/api/v1/detected_labels", detected::labels),
+        route(Read, GET.or(POST), "/loki/api/v1/detected_fields", detected::fields),
+        route(Read, GET.or(POST), "/loki/api/v1/detected_field/{name}/values", detected::field_values),
+        route(Read, GET.or(POST), "/api/v1/search", analysis::search::search),
+        route(Read, GET.or(POST), "/api/v1/search/explanation", analysis::search::explanation),
+        route(Read, GET.or(POST), "/api/v1/entries", entries::entries),
+        route(Read, GET.or(POST), "/api/v1/patterns", analysis::patterns::patterns),
+        route(Read, GET.or(POST), "/api/v1/compare", analysis::compare::compare),
+        route(Read, GET.or(POST), "/api/v1/cost", analysis::cost::cost),
+        route(Read, GET.or(POST), "/api/v1/runs", analysis::runs::list),
+        route(Read, GET.or(POST), "/api/v1/runs/summary", analysis::runs::summary),
+        route(Read, GET.or(POST), "/api/v1/runs/diagnosis", analysis::runs::diagnosis),
+        route(Read, GET.or(POST), "/api/v1/field-columns", detected::field_columns),
+        route(Read, GET.or(POST), "/api/v1/curves", analysis::curves::curves),
+        route(Read, GET, "/api/v1/active-queries", active_queries::list_for_tenant),
+        route(Operate, GET, "/api/v1/active-queries/all", active_queries::list_all),
+        route(Admin, DELETE, "/api/v1/active-queries/{id}", active_queries::cancel),
+        route(Read, GET.or(POST), "/api/prom/query", query::legacy_query),
+        route(Read, GET.or(POST), "/api/prom/label", query::legacy_labels),
+        route(Read, GET.or(POST), "/api/prom/label/{name}/values", query::legacy_label_values),
+        route(Read, GET.or(POST), "/api/prom/series", query::series),
+    ]
+}
+
+pub(crate) fn saved_search_routes() -> Vec<RouteEntry<Arc<dyn SavedSearches>>> {
+    vec![
+        route(Read, GET.or(POST), "/api/v1/searches", searches::list),
+        route(Rules, PUT, "/api/v1/searches", searches::save),
+        route(Rules, DELETE, "/api/v1/searches", searches::delete),
+    ]
+}
+
+pub(crate) fn tail_routes() -> Vec<RouteEntry<TailState>> {
+    vec![
+        route(Read, GET, "/loki/api/v1/tail", tail::tail),
+        route(Read, GET, "/api/prom/tail", tail::legacy_tail),
+    ]
+}
+
+pub(crate) fn mcp_routes() -> Vec<RouteEntry<McpState>> {
+    vec![route(Read, POST, MCP_PATH, mcp::serve)]
+}
+
+pub(crate) fn delete_request_routes() -> Vec<RouteEntry<DeleteApi>> {
+    vec![
+        route(Delete, GET, "/loki/api/v1/delete", deletes::list),
+        route(Delete, POST.or(PUT), "/loki/api/v1/delete", deletes::add),
+        route(Delete, DELETE, "/loki/api/v1/delete", deletes::cancel),
+        route(Delete, GET, "/loki/api/v1/cache/generation_numbers", deletes::generation),
+    ]
+}
+
+pub(crate) fn flush_routes() -> Vec<RouteEntry<FlushState>> {
+    vec![
+        route(Operate, GET.or(POST), "/flush", status::flush).with_mutating_get(),
+        route(Admin, POST, "/flush/tenant", status::flush_tenant),
+    ]
+}
+
+pub(crate) fn ingester_routes() -> Vec<RouteEntry<LifecycleState>> {
+    vec![
+        route(Operate, GET.or(POST).or(DELETE), "/ingester/prepare_shutdown", cluster::prepare_shutdown),
+        route(Operate, GET.or(POST), "/ingester/shutdown", cluster::shutdown).with_mutating_get(),
+    ]
+}
+
+pub(crate) fn compactor_routes() -> Vec<RouteEntry<CompactionState>> {
+    vec![route(Operate, GET, "/compactor/status", compactor::status)]
+}
+
+pub(crate) fn ruler_routes() -> Vec<RouteEntry<RuleState>> {
+    vec![
+        route(Read, GET, "/loki/api/v1/rules", rules::list),
+        route(Read, GET, "/loki/api/v1/rules/{namespace}", rules::list),
+        route(Rules, POST, "/loki/api/v1/rules/{namespace}", rules::set),
+        route(Rules, DELETE, "/loki/api/v1/rules/{namespace}", rules::delete),
+        route(Read, GET, "/loki/api/v1/rules/{namespace}/{group}", rules::get),
+        route(Rules, DELETE, "/loki/api/v1/rules/{namespace}/{group}", rules::delete),
+        route(Read, GET, "/api/prom/rules", rules::list),
+        route(Read, GET, "/api/prom/rules/{namespace}", rules::list),
+        route(Rules, POST, "/api/prom/rules/{namespace}", rules::set),
+        route(Rules, DELETE, "/api/prom/rules/{namespace}", rules::delete),
+        route(Read, GET, "/api/prom/rules/{namespace}/{group}", rules::get),
+        route(Rules, DELETE, "/api/prom/rules/{namespace}/{group}", rules::delete),
+        route(Read, GET, "/prometheus/api/v1/rules", rules::group_states),
+        route(Read, GET, "/prometheus/api/v1/alerts", rules::alerts),
+        route(Read, GET, "/api/v1/notifications", rules::notifications),
+        route(Rules, POST, "/api/v1/channels/{channel}/test", rules::test_channel),
+        route(Operate, GET, "/ruler/rule_groups", rules::list_all),
+    ]
+}
+
+pub(crate) fn cluster_routes() -> Vec<RouteEntry<ClusterState>> {
+    vec![
+        route(Operate, GET.or(POST), "/ring", cluster::ring),
+        route(Operate, GET, "/compactor/ring", compactor::ring),
+        route(Operate, GET, "/memberlist", cluster::memberlist),
+    ]
+}
+
+pub(crate) fn ui_routes() -> Vec<RouteEntry<UiState>> {
+    vec![
+        route(Authenticated, GET.or(POST), "/", ui::root),
+        route(Authenticated, GET, "/explore", ui::explore),
+        route(Authenticated, GET, "/ui/{name}", ui::asset),
+    ]
+}
+
+pub(crate) fn sign_in_routes() -> Vec<RouteEntry<SignIn>> {
+    vec![
+        route(Open, GET, "/auth/login", |state, request| signin::login(state, request.parts)),
+        route(Open, GET, "/auth/callback", |state, request| signin::callback(state, request.parts)),
+        route(Open, POST, "/auth/logout", |state, request| signin::logout(state, request.parts)),
+    ]
+}
+
+/// Replaces [`ui_routes`] on a process without the web UI.
+pub(crate) fn root_routes() -> Vec<RouteEntry<()>> {
+    vec![route(Authenticated, GET.or(POST), "/", elasticsearch::root)]
+}
+
+/// A route and its handler, which takes the state `S`.
+pub(crate) struct RouteEntry<S> {
+    pub(crate) route: Route,
+    pub(crate) bind: Box<dyn FnOnce(S) -> Handler>,
+}
+
+fn route<S, F>(
+    access: Access,
+    methods: MethodFilter,
+    path: &'static str,
+    handler: fn(S, RequestContext) -> F,
+) -> RouteEntry<S>
+where
+    S: Clone + Send + Sync + 'static,
+    F: Future<Output: IntoResponse> + Send + 'static,
+{
+    let bind = move |state: S| -> Handler {
+        Arc::new(move |request| {
+            handler(state.clone(), request).map(|output| Ok(output.into_response())).boxed()
+        })
+    };
+    RouteEntry { route: Route { access, methods, path, has_mutating_get: false }, bind: Box::new(bind) }
+}
+
+impl<S> RouteEntry<S> {
+    /// Marks a route whose `GET` has side effects.
+    fn with_mutating_get(mut self) -> Self {
+        self.route.has_mutating_get = true;
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Returns the upstream of the longest matching location in the Helm chart's nginx gateway, or `None` if
+    /// that location rejects requests. A regular expression takes precedence over all prefixes.
+    fn upstream(path: &str) -> Option<&'static str> {
+        let config = include_str!("../../../../deploy/helm/files/nginx.conf");
+        let (http, grpc) = config.split_once("listen 4317").unwrap();
+        let locations = if path == push::otlp::GRPC_PATH { grpc } else { http }.split("location ").skip(1);
+        let matching = locations.filter_map(|location| match location.strip_prefix("~ ") {
+            Some(regex) => {
+                let (regex, body) = regex.split_once(' ')?;
+                regex::Regex::new(regex).unwrap().is_match(path).then_some((usize::MAX, body))
+            }
+            None => {
+                let (prefix, body) = location.split_once(' ')?;
+                path.starts_with(prefix).then_some((prefix.len(), body))
+            }
+        });
+        let (_, body) = matching.max_by_key(|(priority, _)| *priority).unwrap();
+        Some(body.split_once("://")?.1.split_once([';', '/'])?.0.trim_end_matches("-otlp"))
+    }
+
+    fn routes<S>(entries: &[RouteEntry<S>]) -> Vec<Route> {
+        entries.iter().map(|entry| entry.route).collect()
+    }
+
+    /// Returns every route table with the component that the gateway should forward it to.
+    fn route_tables() -> Vec<(Vec<Route>, Option<&'static str>)> {
+        let tables = vec![
+            (routes(&process_routes()), Some("query-frontend")),
+            (routes(&distributor_routes()), Some("distributor")),
+            (routes(&rejection_routes()), Some("distributor")),
+            (routes(&query_frontend_routes()), Some("query-frontend")),
+            (routes(&saved_search_routes()), Some("query-frontend")),
+            (routes(&tail_routes()), Some("query-frontend")),
+            (routes(&mcp_routes()), Some("query-frontend")),
+            (routes(&delete_request_routes()), Some("query-frontend")),
+            (routes(&flush_routes()), Some("query-frontend")),
+            (routes(&ingester_routes()), None),
+            (routes(&compactor_routes()), Some("compactor")),
+            (routes(&ruler_routes()), Some("ruler")),
+            (routes(&cluster_routes()), Some("query-frontend")),
+            (routes(&ui_routes()), Some("query-frontend")),
+            (routes(&sign_in_routes()), Some("query-frontend")),
+            (routes(&root_routes()), Some("query-frontend")),
+        ];
+        // Count the `*_routes` functions in this file. The search string itself is one extra match.
+        assert_eq!(
+            include_str!("routes.rs").matches("() -> Vec<RouteEntry<").count(),
+            tables.len() + 1,
+            "a route table is missing from this test"
+        );
+        tables
+    }
+
+    #[test]
+    fn openapi_description_matches_routes() {
+        let methods =
+            [("get", GET), ("post", POST), ("put", PUT), ("delete", DELETE), ("patch", MethodFilter::PATCH)];
+        let openapi: Value =
+            skald_config::yaml::from_str(include_str!("../../../../docs/openapi.yaml")).unwrap();
+        let mut documented = BTreeSet::new();
+        for (path, item) in openapi["paths"].as_object().unwrap() {
+            for (method, _) in methods.iter().filter(|(method, _)| item.get(method).is_some()) {
+                documented.insert(format!("{method} {path} {}", item[method]["x-access"].as_str().unwrap()));
+            }
+        }
+        let mut served = BTreeSet::new();
+        for route in route_tables().into_iter().flat_map(|(routes, _)| routes) {
+            let access = format!("{:?}", route.access).to_lowercase();
+            for (method, _) in methods.iter().filter(|(_, filter)| route.methods.or(*filter) == route.methods)
+            {
+                served.insert(format!("{method} {} {access}", route.path.replace('*', "")));
+            }
+        }
+        let mismatches: Vec<_> = served.symmetric_difference(&documented).collect();
+        assert!(
+            mismatches.is_empty(),
+            "only in the route table or only in docs/openapi.yaml: {mismatches:?}"
+        );
+    }
+
+    #[test]
+    fn gateway_forwards_each_route_to_its_component() {
+        for (routes, expected) in route_tables() {
+            for Route { path, .. } in routes {
+                let is_per_process = ["/metrics", "/log_level"].contains(&path);
+                assert_eq!(upstream(path), expected.filter(|_| !is_per_process), "{path}");
+            }
+        }
+    }
+
+    #[test]
+    fn metric_labels_match_loki() {
+        for (path, name) in [
+            ("/loki/api/v1/label/{name}/values", "loki_api_v1_label_name_values"),
+            ("/loki/api/v1/drilldown-limits", "loki_api_v1_drilldown_limits"),
+            ("/elasticsearch/_bulk", "elasticsearch_bulk"),
+            ("/", "root"),
+        ] {
+            let route = Route { access: Open, methods: GET, path, has_mutating_get: false };
+            assert_eq!(route.metric_label(), name);
+        }
+    }
+}

@@ -1,0 +1,470 @@
+//! The events that the monitor writes about runs.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::Stdio;
+
+use serde_json::{Value, json};
+use skald_model::time::{DAY, MINUTE, SECOND};
+
+use super::url;
+use crate::support::{Server, assert_contains, now, poll_for, poll_until, skald};
+use crate::webhook::Webhook;
+
+const FAST: &str = "--set=ruler.run_monitor_interval=100ms";
+const CRASH: [&str; 3] =
+    ["Traceback (most recent call last):", "  File \"t.py\", line 3, in main", "RuntimeError: canary"];
+
+impl Server {
+    /// Returns the kind and status of each event of `job`, oldest first.
+    fn events(&self, job: &str) -> Vec<String> {
+        let query = format!(r#"{{__event__="run", job_id="{job}"}}"#);
+        let lines = self.export_lines(&[("query", &query), ("since", "240h")]);
+        let describe = |line: &String| {
+            let event: Value = serde_json::from_str(line).unwrap();
+            format!("{} {}", event["event"].as_str().unwrap(), event["status"].as_str().unwrap())
+        };
+        lines.iter().map(describe).collect()
+    }
+
+    #[track_caller]
+    fn wait_for_events(&self, job: &str, expected: &[&str]) {
+        poll_until(
+            || self.events(job) == expected,
+            || format!("job {job}: {:?}\n{}", self.events(job), self.log()),
+        );
+    }
+
+    /// Pushes 100 steps of `job`, a second apart, and then the `last` lines at `end`.
+    fn push_job(&self, job: &str, end: i64, last: &[&str]) {
+        let labels = json!({ "job": "slurm", "job_id": job });
+        let steps = (1..=100).map(|step| (end - (101 - step) * SECOND, format!("step={step} loss=0.5")));
+        let last = (end..).zip(last.iter().map(ToString::to_string));
+        let values: Vec<_> = steps.chain(last).map(|(time, line)| [time.to_string(), line]).collect();
+
+        // Between two pushes, the monitor could record that the job has stopped.
+        let body = json!({ "streams": [{ "stream": labels, "values": values }] }).to_string();
+        assert_eq!(self.post("/loki/api/v1/push", "application/json", &body).0, 204);
+    }
+
+    fn push_facts(&self, job: &str, state: &str, start: i64, end: Option<i64>) {
+        let facts = json!({
+            "job": job, "state": state, "owner": "ada", "nodes": "gpu1", "gpus": 6,
+            "start_second": start / SECOND, "end_second": end.map(|end| end / SECOND),
+        });
+        self.push_lines(
+            &json!({ "job": "slurm", "job_id": job, "stream": "scheduler" }),
+            now(),
+            1,
+            [facts.to_string()],
+        );
+    }
+}
+
+#[test]
+fn a_hang_is_recorded_once_across_a_crash_of_the_server() {
+    let (dir, server) = Server::start_temp(&[FAST]);
+    let start = now() - 30 * MINUTE;
+    server.push_facts("7", "RUNNING", start, None);
+    server.push_job("7", start + 10 * MINUTE, &["step=101 loss=0.5"]);
+    server.wait_for_events("7", &["started running", "stalled stalled"]);
+    server.kill();
+
+    // What happens while no monitor runs is recorded later.
+    let server = Server::start(dir.path(), &["--set=ruler.run_monitor_interval=0s"]);
+    server.push_facts("7", "TIMEOUT", start, Some(start + 30 * MINUTE));
+    server.push_job("8", now() - MINUTE, &CRASH);
+    server.kill();
+
+    let server = Server::start(dir.path(), &[FAST]);
+    server.wait_for_events("8", &["started running", "ended failed"]);
+    server.wait_for_events("7", &["started running", "stalled stalled", "ended failed"]);
+
+    let path = url(
+        "/api/v1/runs/summary",
+        &[("query", r#"{job="slurm"}"#), ("since", "2h"), ("group_by", "category")],
+    );
+    let hangs = &server.get_json(&path)["groups"][0];
+    assert_eq!(
+        (&hangs["name"], &hangs["lost_gpu_hours"], &hangs["hung_gpu_hours"]),
+        (&json!("hang"), &json!(3.0), &json!(2.0))
+    );
+}
+
+#[test]
+fn a_command_is_followed_until_it_is_killed() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let address = format!("--addr=http://{}", server.address());
+    let mut push = skald(&[
+        "push",
+        &address,
+        "--label=job_id=7",
+        "--exec",
+        "sh",
+        "-c",
+        "echo step=1 >&2; read _; kill -9 $$",
+    ]);
+    let mut push = push.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    server.wait_for_events("7", &["started running"]);
+    assert_eq!(server.get_json("/api/v1/runs?query={job_id=%227%22}")["runs"][0]["job_state"], "RUNNING");
+
+    drop(push.stdin.take());
+    let output = push.wait_with_output().unwrap();
+    assert_eq!((output.status.signal(), &*output.stderr), (Some(9), &b"step=1\n"[..]));
+    server.wait_for_events("7", &["started running", "ended failed"]);
+}
+
+#[test]
+fn a_command_that_cannot_start_has_failed() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let address = format!("--addr=http://{}", server.address());
+    let output =
+        skald(&["push", &address, "--label=job_id=7", "--exec", "--", "/missing/python"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(127));
+
+    server.wait_for_events("7", &["started running", "ended failed"]);
+    let cause = &server.get_json("/api/v1/runs?query={job_id=%227%22}")["runs"][0]["cause"];
+    assert!(cause.as_str().unwrap().contains("failed to run /missing/python"), "{cause}");
+}
+
+#[test]
+fn a_job_can_hang_in_its_first_seconds() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let start = now() - 10 * MINUTE;
+    let steps = (1..=30).map(|step| format!("step={step} loss=0.5"));
+    server.push_lines(&json!({ "job": "slurm", "job_id": "7" }), start + SECOND, SECOND / 5, steps);
+    for _ in 0..2 {
+        server.push_facts("7", "RUNNING", start, None);
+    }
+    server.wait_for_events("7", &["started running", "stalled stalled"]);
+}
+
+#[test]
+fn another_failure_under_the_same_id_is_a_new_end() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    server.push_job("7", now() - 10 * MINUTE, &CRASH);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+
+    let labels = json!({ "job": "slurm", "job_id": "7" });
+    server.push_lines(
+        &labels,
+        now() - MINUTE,
+        1,
+        ["slurmstepd: error: Detected 1 oom_kill event in StepId=7.batch."],
+    );
+    server.wait_for_events("7", &["started running", "ended failed", "ended failed"]);
+}
+
+/// Starts a server with one of the bundled rules on runs, which notifies the returned webhook. After the messages of
+/// other rules, the channel would pause for a minute.
+fn start_with_bundled_rule(alert: &str) -> (tempfile::TempDir, Server, Webhook) {
+    let webhook = Webhook::start();
+    let (dir, server) = Server::start_temp(&[FAST, &webhook.flag]);
+    let file: Value =
+        skald_config::yaml::from_str(include_str!("../../../../../deploy/rules/runs.yaml")).unwrap();
+    let mut group = file["groups"][0].clone();
+    group["rules"].as_array_mut().unwrap().retain(|rule| rule["alert"] == alert);
+    group["interval"] = "200ms".into();
+    group["query_offset"] = "1ms".into();
+    assert_eq!(server.post("/loki/api/v1/rules/runs", "application/yaml", &group.to_string()).0, 202);
+    (dir, server, webhook)
+}
+
+#[test]
+fn a_failure_is_sent_with_its_owner_cause_and_page() {
+    let (_dir, server, webhook) = start_with_bundled_rule("RunFailed");
+    let end = now() - MINUTE;
+    server.push_facts("7", "FAILED", end - 10 * MINUTE, Some(end));
+    server.push_job("7", end, &CRASH);
+
+    let alert = webhook.wait_for_alert("RunFailed");
+    assert_eq!(alert["labels"]["owner"], "ada");
+    assert_contains(
+        &alert["annotations"].to_string(),
+        &["Run 7 has failed", "RuntimeError: canary", "GPU hours: 1"],
+    );
+
+    let link: url::Url = alert["link"].as_str().unwrap().parse().unwrap();
+    let view: std::collections::BTreeMap<_, _> = link.query_pairs().collect();
+    let (by, run) = view["run"].split_once('=').unwrap();
+    let page = url(
+        "/api/v1/runs/diagnosis",
+        &[("query", &view["query"]), ("start", &view["from"]), ("by", by), ("run", run)],
+    );
+    assert_eq!(server.get_json(&page)["status"], "failed");
+    assert_eq!(link.authority(), server.address());
+}
+
+#[test]
+fn a_node_that_fails_the_jobs_of_many_is_reported() {
+    let (_dir, server, webhook) = start_with_bundled_rule("NodeSuspect");
+    let end = now() - 2 * MINUTE;
+    let mut streams = Vec::new();
+    for job in 0..48 {
+        let is_on_bad_node = job % 8 == 0;
+        let facts = json!({
+            "job": job.to_string(), "owner": format!("user{}", job / 8), "nodes": format!("gpu{}", job % 8),
+            "state": if is_on_bad_node { "FAILED" } else { "COMPLETED" },
+            "start_second": end / SECOND - 600, "end_second": end / SECOND,
+        });
+        let labels = json!({"job": "slurm", "job_id": job.to_string(), "stream": "scheduler"});
+        streams.push(json!({"stream": labels, "values": [[(end + job).to_string(), facts.to_string()]]}));
+    }
+    let body = json!({ "streams": streams }).to_string();
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
+
+    assert_eq!(webhook.wait_for_alert("NodeSuspect")["labels"]["node"], "gpu0");
+}
+
+#[test]
+fn runs_have_events_without_service_names_and_in_the_dialect_of_loki() {
+    for setting in ["--set=limits_config.discover_service_name=", "--set=limits_config.loki_strict=true"] {
+        let (_dir, server) = Server::start_temp(&[FAST, setting]);
+        server.push_job("7", now() - MINUTE, &CRASH);
+        server.wait_for_events("7", &["started running", "ended failed"]);
+        let listed = crate::support::run(&["runs", "--addr", &format!("http://{}", server.address())]);
+        assert_contains(&String::from_utf8_lossy(&listed.stdout), &[CRASH[2]]);
+
+        let lines = ["run_id=fit step=1 loss=0.5", CRASH[0], CRASH[1], CRASH[2]];
+        server.push_lines(&json!({ "app": "worker" }), now() - MINUTE, 1, lines);
+        let query = r#"{__event__="run", app="worker"} |= "canary""#;
+        poll_until(|| !server.export_lines(&[("query", query)]).is_empty(), || server.log());
+    }
+}
+
+#[test]
+fn runs_have_events_if_queries_must_name_labels() {
+    let limits =
+        ["--set=limits_config.required_labels=job_id", "--set=limits_config.minimum_labels_number=2"];
+    let (_dir, server) = Server::start_temp(&[FAST, limits[0], limits[1]]);
+    server.push_job("7", now() - MINUTE, &CRASH);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+
+    let listed = server.get_json(&url("/api/v1/runs", &[("query", r#"{job="slurm", job_id=~".+"}"#)]));
+    assert_eq!(listed["runs"][0]["status"], "failed", "{listed}");
+}
+
+#[test]
+fn services_with_an_id_in_each_request_do_not_hide_runs() {
+    // One service is too large for a query, and one merely has too many IDs.
+    let (_dir, server) = Server::start_temp(&[FAST, "--set=querier.max_query_memory=4MB"]);
+    for (service, requests) in [("large", 20_000), ("small", 100)] {
+        let lines = (0..requests).map(|request| format!("served experiment_id={service}{request}"));
+        server.push_lines(&json!({ "app": service }), now() - SECOND, 1, lines);
+    }
+
+    let end = now() - MINUTE;
+    let lines = ["run_id=fit step=1 loss=0.5", CRASH[0], CRASH[1], CRASH[2]];
+    server.push_lines(&json!({ "app": "worker" }), end, 1, lines);
+    server.push_lines(&json!({ "app": "large", "job_id": "7", "pod": "job" }), end, 1, CRASH);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+
+    let ended = || {
+        let query = r#"{__event__="run"} |= `"event":"ended"` | json | line_format "{{.id}} {{.status}}""#;
+        let mut ended = server.export_lines(&[("query", query), ("since", "1h")]);
+        ended.sort();
+        ended
+    };
+    poll_until(|| ended() == ["7 failed", "fit failed"], || format!("{:?}\n{}", ended(), server.log()));
+    assert_eq!(server.export_lines(&[("query", r#"{__event__="run"} |= "experiment_id""#)]), [""; 0]);
+}
+
+#[test]
+fn old_logs_have_every_kind_of_run_beside_a_service_with_an_id_in_each_request() {
+    let (_dir, server) = Server::start_temp(&[FAST, "--set=limits_config.max_entries_limit_per_query=1000"]);
+    let noon = (now() / DAY - 2) * DAY + DAY / 2;
+    // Only the first has enough lines for a sample.
+    for (service, requests) in [("large", 2_000), ("small", 100)] {
+        let lines = (0..requests).map(|request| format!("served experiment_id={service}{request}"));
+        server.push_lines(&json!({ "app": service }), noon + 5 * MINUTE, SECOND / 10, lines);
+    }
+
+    let runs = [
+        (json!({ "app": "text" }), "run_id=fit "),
+        (json!({ "app": "label", "run_name": "tune" }), ""),
+        (json!({ "app": "job", "job_id": "7" }), ""),
+        (json!({ "app": "file", "filename": "/scratch/ada/slurm-8.out" }), ""),
+        (json!({ "app": "rank", "pod": "worker", "rank": "0" }), ""),
+    ];
+    for (labels, prefix) in &runs {
+        let steps = (1..=100).map(|step| format!("{prefix}step={step} loss=0.5"));
+        server.push_lines(labels, noon, SECOND, steps.chain(CRASH.map(str::to_owned)));
+    }
+
+    let ended = || {
+        let query = r#"{__event__="run"} |= `"event":"ended"` | line_format "{{.app}}""#;
+        let mut ended = server.export_lines(&[("query", query), ("since", "96h")]);
+        ended.sort();
+        ended
+    };
+    let is_sampled = || server.log().contains("in a day of old logs");
+    poll_until(
+        || is_sampled() && ended() == ["file", "job", "label", "rank", "text"],
+        || format!("{:?}\n{}", ended(), server.log()),
+    );
+}
+
+#[test]
+fn an_old_run_has_failed_once_its_traceback_arrives() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let noon = (now() / DAY - 2) * DAY + DAY / 2;
+    let labels = json!({ "app": "worker" });
+    let wait_for = |status: &str| {
+        let query = format!(r#"{{__event__="run"}} | json | status="{status}""#);
+        poll_until(
+            || !server.export_lines(&[("query", &query), ("since", "96h")]).is_empty(),
+            || server.log(),
+        );
+    };
+
+    server.push_lines(&labels, noon, SECOND, (1..=10).map(|step| format!("run_id=fit step={step} loss=0.5")));
+    wait_for("stopped");
+    server.push_lines(&labels, noon + 12 * SECOND, 1, CRASH);
+    wait_for("failed");
+}
+
+#[test]
+fn a_job_keeps_its_name_whatever_ids_it_prints() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 5 * MINUTE;
+    for (job, printed) in [("7", "exp1"), ("8", "7")] {
+        server.push_facts(job, "RUNNING", start, None);
+        server.push_lines(
+            &json!({ "job": "slurm", "job_id": job }),
+            start,
+            1,
+            [format!("run_id={printed} step=1 loss=0.{job}")],
+        );
+    }
+
+    let selection = [("query", r#"{job="slurm"}"#), ("since", "1h")];
+    let list = server.get_json(&url("/api/v1/runs", &selection));
+    let runs: Vec<_> = list["runs"].as_array().unwrap().iter().map(|run| (&run["id"], &run["by"])).collect();
+    assert_eq!(json!(runs), json!([["8", "job_id"], ["7", "job_id"]]));
+    for name in ["7", "exp1"] {
+        let path = url("/api/v1/runs/diagnosis", &[selection[0], selection[1], ("run", name)]);
+        assert_eq!(server.get_json(&path)["loss"], 0.7, "{name}");
+    }
+}
+
+#[test]
+fn a_hang_remains_the_cause_when_its_job_is_cancelled() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 30 * MINUTE;
+    server.push_facts("7", "RUNNING", start, None);
+    server.push_job("7", start + 10 * MINUTE, &["step=101 loss=0.5"]);
+    let stop = "slurmstepd-gpu1: error: *** JOB 7 ON gpu1 CANCELLED AT 2026-01-01T00:00:00 ***";
+    server.push_lines(&json!({ "job": "slurm", "job_id": "7" }), start + 30 * MINUTE, 1, [stop]);
+    server.push_facts("7", "CANCELLED", start, Some(start + 30 * MINUTE));
+
+    let run =
+        &server.get_json(&url("/api/v1/runs", &[("query", r#"{job="slurm"}"#), ("since", "1h")]))["runs"][0];
+    assert_eq!((&run["status"], &run["lost_gpu_hours"]), (&json!("cancelled"), &json!(2.0)), "{run}");
+}
+
+#[test]
+fn a_node_that_is_back_at_once_has_still_interrupted_its_job() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let start = now() - 5 * MINUTE;
+    server.push_facts("7", "REQUEUED", start, Some(start + 3 * MINUTE));
+    server.push_job(
+        "7",
+        start + 2 * MINUTE,
+        &["slurmstepd: error: *** JOB 7 ON gpu1 CANCELLED AT 2026-01-01T00:00:00 DUE TO NODE FAILURE ***"],
+    );
+    server.wait_for_events("7", &["started running", "interrupted running"]);
+}
+
+#[test]
+fn an_old_file_gets_the_verdict_of_an_accounting_that_is_pushed_today() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    server.push_lines(&json!({ "filename": "/logs/sacct.txt" }), now(), 1, ["JobID|State", "4711|TIMEOUT"]);
+    server.push_lines(
+        &json!({ "filename": "/logs/slurm-4711.out" }),
+        now() - 3 * DAY,
+        1,
+        ["step=1 loss=0.5"],
+    );
+
+    let ends =
+        || server.export_lines(&[("query", r#"{__event__="run"} |= "time_limit""#), ("since", "240h")]);
+    poll_until(|| ends().len() == 1, || server.log());
+}
+
+#[test]
+fn a_client_cannot_keep_its_query_out_of_the_log_with_the_tags_of_the_monitor() {
+    let (_dir, mut server) = Server::start_temp(&[]);
+    let path = url("/loki/api/v1/query_range", &[("query", r#"{job="slurm"}"#)]);
+    assert_eq!(server.get_with_headers(&path, &[("X-Query-Tags", skald_rpc::frontend::MONITOR_TAGS)]).0, 200);
+    server.wait_for_log("run-monitor");
+}
+
+#[test]
+fn events_are_invisible_to_other_queries_and_cannot_be_pushed() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    server.push_job("7", now() - MINUTE, &CRASH);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+
+    for is_flushed in [false, true] {
+        if is_flushed {
+            server.flush();
+        }
+        let all = [("query", r#"{job="slurm"}"#), ("since", "1h")];
+        assert_eq!(server.export_lines(&all).len(), 103);
+        assert_eq!(server.get_json(&url("/loki/api/v1/index/stats", &all))["entries"], 103);
+        for path in ["labels", "series", "label/__event__/values"] {
+            let body = server.get_json(&format!("/loki/api/v1/{path}")).to_string();
+            assert!(!body.contains("__event__") && !body.contains("run"), "{path}: {body}");
+        }
+    }
+
+    let forged = json!({ "streams": [{ "stream": { "__event__": "run", "a": "b" }, "values": [[now().to_string(), "{}"]] }] });
+    let (status, body) = server.post("/loki/api/v1/push", "application/json", &forged.to_string());
+    assert_eq!(status, 400);
+    assert_contains(&body, &["__event__"]);
+}
+
+#[test]
+fn a_failure_keeps_its_time_when_a_delete_erases_its_event() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    server.push_job("7", now() - 20 * MINUTE, &CRASH);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+    let time_of_end = |lines: usize| {
+        let query = format!(r#"{{__event__="run"}} | json event, lines | event="ended" | lines={lines}"#);
+        let response = server.get_json(&url("/loki/api/v1/query_range", &[("query", &query)]));
+        response["data"]["result"][0]["values"][0][0].as_str()?.parse::<i64>().ok()
+    };
+    let announced = time_of_end(103).unwrap();
+    // A newer event may not have been seen by any rule.
+    poll_until(|| now() > announced + 2 * SECOND, String::new);
+
+    let start = ((now() - DAY) / SECOND).to_string();
+    let path = url("/loki/api/v1/delete", &[("query", r#"{job="slurm"} |= "step=50 ""#), ("start", &start)]);
+    assert_eq!(server.post(&path, "text/plain", "").0, 204);
+    assert_eq!(poll_for(|| time_of_end(102), || server.log()), announced);
+}
+
+#[test]
+fn a_delete_erases_the_events_that_quote_its_lines_and_the_others_return() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let end = now() - 2 * DAY;
+    server.push_job("7", end, &CRASH);
+    server.push_job("8", end, &["RuntimeError: other"]);
+    server.wait_for_events("7", &["started running", "ended failed"]);
+    server.wait_for_events("8", &["started running", "ended failed"]);
+
+    let start = ((end - DAY) / SECOND).to_string();
+    let query = r#"{job="slurm"} |~ "canary|Traceback|File""#;
+    assert_eq!(
+        server.post(&url("/loki/api/v1/delete", &[("query", query), ("start", &start)]), "text/plain", "").0,
+        204
+    );
+    let quoting = || server.export_lines(&[("query", r#"{__event__=~".+"} |= "canary""#), ("since", "240h")]);
+    assert_eq!(quoting(), [""; 0]);
+    assert!(!server.get("/loki/api/v1/delete").1.contains("first_second"));
+
+    // A new line wakes the monitor, which otherwise looks for deletes every few minutes.
+    server.push(&[(now(), "later")]);
+    server.wait_for_events("7", &["started running", "ended stopped"]);
+    server.wait_for_events("8", &["started running", "ended failed"]);
+    assert_eq!(quoting(), [""; 0]);
+}

@@ -1,0 +1,456 @@
+//! Runs: discovery, and the diagnosis of recorded torchrun jobs.
+
+use std::fs::File;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use skald_model::time::{DAY, SECOND};
+
+use super::url;
+use crate::support::{Server, assert_contains, now, run, skald};
+
+const ALL: &str = r#"{service_name=~".+"}"#;
+const TRACEBACK: [&str; 3] =
+    ["Traceback (most recent call last):", "  File \"t.py\", line 3, in main", "RuntimeError: bad batch"];
+
+/// The recordings in `torchrun`, with their status and the beginning of their cause.
+const JOBS: [(&str, &str, &str); 8] = [
+    ("success", "succeeded", ""),
+    ("exception", "failed", "rank 2: RuntimeError: mat1 and mat2"),
+    ("exception-plain", "failed", "rank 3: RuntimeError: mat1 and mat2"),
+    ("kill", "failed", "rank 1: killed by SIGKILL"),
+    ("hang", "failed", "rank 3: went silent after step 11"),
+    ("hang-plain", "failed", "rank 2: went silent"),
+    ("nan", "diverged", "rank 1: the loss became NaN: step=12 loss=nan"),
+    ("restart", "succeeded", "recovered from rank 1: RuntimeError: mat1 and mat2"),
+];
+
+impl Server {
+    fn runs(&self, parameters: &[(&str, &str)]) -> Vec<Value> {
+        let path = url("/api/v1/runs", &[parameters, &[("query", ALL), ("since", "720h")]].concat());
+        self.get_json(&path)["runs"].as_array().unwrap().clone()
+    }
+
+    fn diagnosis(&self, id: &str) -> Value {
+        self.get_json(&url("/api/v1/runs/diagnosis", &[("query", ALL), ("since", "720h"), ("run", id)]))
+    }
+
+    fn count_lines(&self, query: &Value) -> usize {
+        self.export_lines(&[("query", query.as_str().unwrap()), ("since", "720h")]).len()
+    }
+
+    /// Sends a recording through the collector, as if it had started an hour ago.
+    fn collect(&self, job: &str, stages: &Value) {
+        let recording =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/analysis/torchrun/{job}.log"));
+        let mut log = String::new();
+        let mut shift = None;
+        for line in std::fs::read_to_string(recording).unwrap().lines() {
+            let (time, rest) = line.split_once(' ').unwrap();
+            let time = chrono::DateTime::parse_from_rfc3339(time).unwrap().timestamp_nanos_opt().unwrap();
+            let time = time + *shift.get_or_insert_with(|| now() - 3600 * SECOND - time);
+            log += &format!("{} {rest}\n", skald_model::rfc3339::format(time));
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let labels = json!({ "app": "trainer", "job": job, "pod": format!("{job}-0") });
+        let config = json!({
+            "server": { "disable": true },
+            "positions": { "filename": dir.path().join("positions.yaml") },
+            "clients": [{ "url": format!("http://{}/loki/api/v1/push", self.address()) }],
+            "scrape_configs": [{ "job_name": job, "pipeline_stages": stages, "static_configs": [{ "labels": labels }] }],
+        });
+        let config_path = dir.path().join("promtail.yaml");
+        let log_path = dir.path().join("0.log");
+        std::fs::write(&config_path, config.to_string()).unwrap();
+        std::fs::write(&log_path, log).unwrap();
+        let mut collector = skald(&["collect", &format!("-config.file={}", config_path.display()), "-stdin"]);
+        let output = collector.stdin(File::open(log_path).unwrap()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
+/// Returns the `names` of each run, separated by spaces.
+fn columns(runs: &[Value], names: &[&str]) -> Vec<String> {
+    let cell = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    runs.iter().map(|run| names.iter().map(|name| cell(&run[name])).collect::<Vec<_>>().join(" ")).collect()
+}
+
+fn check_torchrun_jobs(stages: &Value) -> (tempfile::TempDir, Server) {
+    let (dir, server) = Server::start_temp(&[]);
+    for (job, ..) in JOBS.iter() {
+        server.collect(job, stages);
+    }
+    for _ in ["unflushed", "flushed"] {
+        let runs = server.runs(&[]);
+        assert_eq!(runs.len(), JOBS.len(), "{runs:?}");
+        for (job, status, cause) in JOBS {
+            let listed = runs.iter().find(|run| run["id"] == job).unwrap();
+            let report = server.diagnosis(job);
+            for run in [listed, &report] {
+                let is_expected =
+                    run["status"] == status && run["cause"].as_str().unwrap().starts_with(cause);
+                assert!(is_expected && run["ranks"] == 4, "{run:#}");
+            }
+            assert_eq!(report["restarts"], u8::from(job == "restart"), "{job}");
+            for part in [&report, &report["workers"][1]] {
+                assert_eq!(part["lines"], server.count_lines(&part["query"]), "{part:#}");
+            }
+        }
+        let findings = server.diagnosis("exception")["findings"].as_array().unwrap().clone();
+        assert_contains(
+            findings[0]["text"].as_str().unwrap(),
+            &["Traceback", "train.py", "F.linear", "mat1"],
+        );
+        assert!(findings.len() > 3 && findings[1..].iter().all(|finding| finding["kind"] == "follow_up"));
+        server.flush();
+    }
+    (dir, server)
+}
+
+#[test]
+fn diagnoses_torchrun_jobs_collected_with_the_shipped_stages() {
+    let config: Value =
+        skald_config::yaml::from_str(include_str!("../../../../../deploy/helm/files/promtail.yaml")).unwrap();
+    let (_dir, server) = check_torchrun_jobs(&config["scrape_configs"][0]["pipeline_stages"]);
+
+    let address = format!("http://{}", server.address());
+    let stdout = |arguments: &[&str]| {
+        let output = run(&[&["runs", "--addr", &address, "--since", "2h"], arguments].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_contains(&stdout(&[]), &["CAUSE", "succeeded", "rank 1: killed by SIGKILL"]);
+    assert_contains(
+        &stdout(&["hang"]),
+        &["hang: failed", "Cause: rank 3: went silent", "Then rank 0: Runtime"],
+    );
+}
+
+#[test]
+fn diagnoses_torchrun_jobs_collected_line_by_line() {
+    check_torchrun_jobs(&json!([{ "cri": {} }]));
+}
+
+/// Most lines precede the tail, so the counts and the queries of the workers must find their ranks too.
+#[test]
+fn names_the_silent_rank_behind_any_launcher() {
+    let (dir, server) = Server::start_temp(&[]);
+    for (job, prefix) in
+        ["#: ", "[1,#]<stderr>:", "[#]<stderr>:", "[#] ", "[train#]:"].into_iter().enumerate()
+    {
+        let line = |rank: u32, text: &str| prefix.replace('#', &rank.to_string()) + text;
+        let mut lines: Vec<_> = (0..800).map(|n| line(n % 4, &format!("step={} loss=1", n / 4))).collect();
+        lines.extend([0, 1, 3].map(|rank| line(rank, "RuntimeError: Timed out waiting 9ms for recv")));
+
+        let path = dir.path().join(format!("slurm-{job}.out"));
+        std::fs::write(&path, lines.join("\n")).unwrap();
+        server.push_lines(&json!({ "job": "slurm", "filename": path }), now() - 3600 * SECOND, 1, &lines);
+
+        let report = server.diagnosis(&job.to_string());
+        let cause = report["cause"].as_str().unwrap();
+        assert!(cause.starts_with("rank 2: went silent"), "{prefix}: {cause}");
+        assert_eq!(server.count_lines(&report["workers"][2]["query"]), 200, "{prefix}");
+        assert_contains(&String::from_utf8_lossy(&run(&["runs", path.to_str().unwrap()]).stdout), &[cause]);
+    }
+}
+
+#[test]
+fn a_silence_is_no_hang_if_the_run_paused_as_long_before_its_tail() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let steps = |first: u32| (first..first + 600).map(|step| format!("step={step} loss=1"));
+    let file = |name: &str| json!({ "job": "slurm", "filename": format!("/logs/{name}.out") });
+    server.push_lines(&file("slurm-1"), now() - 9000 * SECOND, SECOND, steps(0));
+    for name in ["slurm-1", "slurm-2"] {
+        server.push_lines(&file(name), now() - 3600 * SECOND, SECOND, steps(600));
+    }
+    server.push_lines(&file("sacct"), now() - SECOND, 1, ["1|RUNNING", "2|RUNNING"]);
+
+    assert_eq!(columns(&["1", "2"].map(|id| server.diagnosis(id)), &["status"]), ["running", "stalled"]);
+}
+
+#[test]
+fn reads_the_kernel_log_of_the_node_if_the_policy_allows() {
+    let (_dir, server) = Server::start_temp(&["--set=lbac.enabled=true"]);
+    let time = now() - 600 * SECOND;
+    let xid = ["NVRM: Xid (PCI:0000:17:00): 48, pid=9"];
+    server.push_lines(&json!({ "job": "kernel", "host": "n1.lab" }), time, 1, xid);
+    server.push_lines(&json!({ "job": "slurm", "host": "n2", "filename": "/l/slurm-9.out" }), time, 1, xid);
+    for id in [1, 2] {
+        let labels = json!({ "job": "slurm", "filename": format!("/l/slurm-{id}.out") });
+        server.push_lines(&labels, time, 1, [format!("srun: error: n{id}: task 0: Aborted")]);
+    }
+    assert_eq!(
+        columns(&["1", "2"].map(|id| server.diagnosis(id)), &["category", "node"]),
+        ["hardware n1", "unknown n2"]
+    );
+
+    let path = url("/api/v1/runs/diagnosis", &[("query", ALL), ("run", "1")]);
+    let (status, body) =
+        server.get_with_headers(&path, &[("X-Prom-Label-Policy", "fake:%7Bjob%3D%22slurm%22%7D")]);
+    assert!(status == 200 && !body.contains("Xid"), "{body}");
+}
+
+#[test]
+fn finds_runs_wherever_their_id_is() {
+    let (_dir, server) = Server::start_temp(&["--set=limits_config.reject_old_samples=false"]);
+    let start = now() - 20 * 86_400 * SECOND;
+    let lines = [
+        r#"{"run_id": 42, "msg": "step"}"#,
+        r#"{"run_id": "my run", "msg": "step"}"#,
+        "level=info run_id=1234567890123456789 step=1",
+        "INFO:main:{'run_id': 'a.b', 'loss': 1}",
+        r#"{"message": "step", "extra": {"experiment_id": "exp_1"}}"#,
+    ];
+    for (index, line) in (0..).zip(lines) {
+        server.push_lines(&json!({ "app": format!("t{index}") }), start + index, SECOND, [line; 5]);
+    }
+    server.push_lines(&json!({ "app": "t", "run_id": "label" }), start + 9, SECOND, ["step"; 5]);
+    server.push_lines(
+        &json!({ "app": "web", "job": "web" }),
+        now() - 60 * SECOND,
+        1000,
+        ["page served"; 3000],
+    );
+
+    let runs = server.runs(&[]);
+    let expected = ["label", "exp_1", "a.b", "1234567890123456789", "my run", "42"];
+    assert_eq!(columns(&runs, &["id", "lines", "status"]), expected.map(|id| format!("{id} 5 stopped")));
+    assert!(runs.iter().all(|run| server.count_lines(&run["query"]) == 5), "{runs:?}");
+    assert_eq!(runs[0]["query"], r#"{run_id="label", service_name="t"}"#, "a filter would read other runs");
+    let [first, last] = [start, start + 4 * SECOND].map(skald_model::rfc3339::format);
+    assert_eq!(columns(&runs[5..], &["first", "last"]), [format!("{first} {last}")]);
+    assert_eq!(columns(&server.runs(&[("by", "job")]), &["id", "lines"]), ["web 3000"]);
+    assert_eq!(columns(&server.runs(&[("by", "loss")]), &["id"]), ["1"]);
+    assert_eq!(server.runs(&[("limit", "2")]).len(), 2);
+}
+
+#[test]
+fn lines_without_an_id_belong_to_the_current_run_of_their_process() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let steps =
+        |id: &str| (0..5).map(|step| format!(r#"{{"run_id":"{id}","step":{step}}}"#)).collect::<Vec<_>>();
+    let announced = ["starting run_id=c", "step=1", "step=2", "Training completed"];
+    let lines = [steps("a"), TRACEBACK.map(Into::into).into(), steps("b"), announced.map(Into::into).into()];
+    server.push_lines(&json!({ "app": "trainer" }), now() - 3600 * SECOND, SECOND, lines.concat());
+    assert_eq!(
+        columns(&server.runs(&[]), &["id", "lines", "status", "cause"]),
+        ["c 4 succeeded ", "b 5 stopped ", "a 5 failed RuntimeError: bad batch"]
+    );
+}
+
+#[test]
+fn finds_causes_that_precede_the_tail() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 3 * 3600 * SECOND;
+    for (id, ending) in [("crash", &TRACEBACK[..]), ("silent", &[]), ("nan", &[])] {
+        for (rank, count) in [("0", 1500), ("1", if id == "nan" { 1500 } else { 20 })] {
+            let is_nan = |step| id == "nan" && step >= if rank == "1" { 7 } else { 8 };
+            let steps =
+                (0..count).map(|step| format!("step={step} loss={}", if is_nan(step) { "nan" } else { "1" }));
+            let lines = steps.chain(ending.iter().filter(|_| rank == "1").map(|line| (*line).to_owned()));
+            server.push_lines(&json!({ "app": "trainer", "run_id": id, "rank": rank }), start, SECOND, lines);
+        }
+    }
+    assert_eq!(
+        columns(&server.runs(&[]), &["status", "cause"]),
+        [
+            "failed rank 1: RuntimeError: bad batch",
+            "diverged rank 1: the loss became NaN: step=7 loss=nan",
+            "stalled rank 1: went silent after step 19, while the others reached step 1499",
+        ]
+    );
+    let report = server.diagnosis("crash");
+    assert_eq!(report["findings"][0]["text"], TRACEBACK.join("\n"));
+    assert_eq!(server.count_lines(&report["workers"][1]["others_query"]), 1500);
+}
+
+#[test]
+fn finds_hangs_behind_heartbeats() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 2400 * SECOND;
+    for (id, steps) in [("all", [20, 20]), ("one", [2400, 20]), ("pause", [1800, 1800])] {
+        for (rank, steps) in ["0", "1"].into_iter().zip(steps) {
+            let lines = (0..2400).map(|second| {
+                if second < steps {
+                    format!("step={second} loss=1")
+                } else {
+                    format!("[w-{rank}] heartbeat #{second}")
+                }
+            });
+            server.push_lines(&json!({ "app": "trainer", "run_id": id, "rank": rank }), start, SECOND, lines);
+        }
+    }
+    let mut runs = columns(&server.runs(&[]), &["id", "status", "cause"]);
+    runs.sort();
+    assert_eq!(
+        runs,
+        [
+            "all stalled only heartbeats for 39 minutes",
+            "one stalled rank 1: went silent after step 19, while the others reached step 2399; it logs only a heartbeat",
+            "pause running ",
+        ]
+    );
+}
+
+#[test]
+fn counts_container_restarts() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 3600 * SECOND;
+    for (rank, attempt) in [(0, 0), (1, 0), (0, 1), (1, 1)] {
+        let file = format!("/var/log/pods/x_trainer-{rank}_1/main/{attempt}.log");
+        let labels = json!({ "app": "trainer", "pod": format!("trainer-{rank}"), "filename": file });
+        let lines = (0..5).map(|step| format!(r#"{{"run_id":"r","rank":{rank},"step":{step}}}"#));
+        server.push_lines(&labels, start + attempt * 60 * SECOND, SECOND, lines);
+    }
+    assert_eq!(columns(&server.runs(&[]), &["lines", "ranks", "restarts"]), ["20 2 1"]);
+}
+
+#[test]
+fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
+    let crash = TRACEBACK.join("\n");
+    let steps = (0..3000).map(|step| format!("step={step} loss=2\n")).collect::<Vec<_>>().concat();
+    let files = [
+        ("fit-41.err", crash.clone()),
+        ("fit-41.out", format!("batch_size=8 run_name=same\n{steps}")),
+        ("slurm-42_1.out", steps.clone()),
+        ("sacct.txt", "JobID|State\n42_1|TIMEOUT".to_owned()),
+        ("old.log", format!("2020-03-01 10:00:00 run_name=same\n{steps}KeyboardInterrupt")),
+        ("fit.py", "raise KeyError".to_owned()),
+        ("dag_id=d/run_id=r/task_id=a/attempt=1.log", crash.clone()),
+        ("dag_id=d/run_id=r/task_id=a/attempt=2.log", "Marking task as SUCCESS".to_owned()),
+        ("dag_id=d/run_id=r/task_id=b/attempt=1.log", crash),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        let path = folder.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+    let stdout = |arguments: &[&str]| {
+        let output = run(arguments);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+
+    let (_dir, server) = Server::start_temp(&[]);
+    let address = format!("--addr=http://{}", server.address());
+    let folder = folder.path().to_str().unwrap();
+    stdout(&["push", &address, "--timestamps=line", folder]);
+    for source in [folder, &address] {
+        let list: Value = serde_json::from_str(&stdout(&["runs", "--output=json", source])).unwrap();
+        let mut runs = columns(
+            list["runs"].as_array().unwrap(),
+            &["id", "status", "category", "lines", "loss", "cause"],
+        );
+        runs.sort();
+        let expected = [
+            "42_1 failed time_limit 3000 2.0 Slurm: job 42_1 has the state TIMEOUT",
+            "fit-41 failed code 3004 2.0 RuntimeError: bad batch",
+            "old cancelled null 3002 2.0 KeyboardInterrupt",
+            "r failed code 7 null b: RuntimeError: bad batch",
+        ];
+        assert_eq!(runs, expected, "{source}");
+        assert_contains(
+            &stdout(&["runs", source, "--run=41", "--output=json"]),
+            &["t.py", r#""batch_size":"8""#],
+        );
+        assert_contains(&stdout(&["runs", source, "--causes", "--category=code"]), &["2  failed  code"]);
+    }
+
+    assert_contains(&stdout(&["runs", &format!("{folder}/fit-41.out")]), &["Cause: RuntimeError"]);
+    assert_eq!(server.count_lines(&server.diagnosis("r")["workers"][0]["query"]), 4);
+    let counts = server.get(&url("/api/v1/runs", &[("query", ALL), ("format", "prometheus")])).1;
+    assert_contains(&counts, &[r#"skald_runs{service="skald-push",status="failed",category="code"} 2"#]);
+}
+
+#[test]
+fn a_job_ends_with_its_main_containers() {
+    let (_dir, server) = Server::start_temp(&[]);
+    // Each step is a pod, a container, and a line or an exit code.
+    let jobs = [
+        ("init", "a fetch copying, a fetch 0, a main loading", "running"),
+        ("one", "a main loading, b main loading, a main loading, a main 0", "running"),
+        ("retry", "a main KeyError, a main 1, b main loading, b main 0", "succeeded"),
+        ("sidecar", "a proxy ready, a main loading, a main 0, a proxy 143", "succeeded"),
+        ("crash", "a proxy ready, a main loading, a main 137, a proxy 0", "failed"),
+    ];
+    for (namespace, steps, _) in jobs {
+        for (step, index) in steps.split(", ").zip(0..) {
+            let [pod, container, text] = step.split(' ').collect::<Vec<_>>()[..] else { panic!("{step}") };
+            let (stream, line) = match text.parse::<u8>() {
+                Ok(code) => {
+                    ("events", format!("reason=Ended exit_code={code} pod={pod} container={container}"))
+                }
+                Err(_) => ("stdout", text.to_owned()),
+            };
+            let labels = json!({"app": "t", "namespace": namespace, "job_name": "j", "pod": pod, "container": container, "stream": stream});
+            server.push_lines(&labels, now() - (60 - 5 * index) * SECOND, SECOND, [line]);
+        }
+    }
+    assert_eq!(server.runs(&[]).len(), jobs.len());
+    for (namespace, _, status) in jobs {
+        assert_eq!(server.diagnosis(&format!("{namespace}/j"))["status"], status, "{namespace}");
+    }
+}
+
+#[test]
+fn finds_dag_runs_whose_paths_are_structured_metadata() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let values = [("a", "FAILED", 20), ("b", "SUCCESS", 10)].map(|(run, state, age)| {
+        let path = format!("dag_id=d/run_id={run}/task_id=t/attempt=1.log");
+        json!([(now() - age * SECOND).to_string(), format!("Marking task as {state}"), { "filename": path }])
+    });
+    let push = json!({ "streams": [{ "stream": { "app": "airflow", "task_id": "t" }, "values": values }] });
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &push.to_string()).0, 204);
+    assert_eq!(columns(&server.runs(&[]), &["id", "status", "lines"]), ["b succeeded 1", "a failed 1"]);
+}
+
+#[test]
+fn every_listed_run_has_a_status() {
+    let (_dir, server) = Server::start_temp(&[]);
+    for job in 0..210 {
+        let labels = json!({ "app": "t", "job_name": format!("j{job}"), "pod": format!("j{job}-0") });
+        server.push_lines(&labels, now() - 60 * SECOND, SECOND, ["step 9/9"]);
+    }
+    assert_eq!(columns(&server.runs(&[]), &["status"]), ["succeeded"; 210]);
+}
+
+#[test]
+fn names_bad_parameters() {
+    let (_dir, server) = Server::start_temp(&[]);
+    assert!(server.runs(&[]).is_empty());
+    for (path, name, value) in [
+        ("/api/v1/runs", "by", "a-b"),
+        ("/api/v1/runs", "limit", "0"),
+        ("/api/v1/runs", "query", "rate({a=\"b\"}[1m])"),
+        ("/api/v1/runs/diagnosis", "run", ""),
+        ("/api/v1/runs/diagnosis", "run", "absent"),
+    ] {
+        let (status, body) = server.get(&url(path, &[(name, value), ("query", ALL)]));
+        assert!(status == 400 && body.contains(&format!("'{name}'")), "{name}={value}: {status} {body}");
+    }
+}
+
+#[test]
+fn lists_runs_of_large_selection_from_labels() {
+    // Once the monitor has written events, the list is read from those.
+    let flags = ["--set=limits_config.reject_old_samples=false", "--set=ruler.run_monitor_interval=0s"];
+    let (_dir, server) = Server::start_temp(&flags);
+    let start = now() - 600 * SECOND;
+    // One block per day.
+    server.push_lines(&json!({ "app": "web" }), start - 520 * DAY, DAY, ["ok"; 520]);
+    server.push_lines(&json!({ "app": "train", "run_id": "labeled" }), start, SECOND, TRACEBACK);
+    server.push_lines(&json!({ "app": "etl" }), start - SECOND, SECOND, ["run_id=inline"]);
+    server.flush();
+    assert_eq!(columns(&server.runs(&[]), &["id"]), ["labeled", "inline"]);
+
+    let list = server.get_json(&url("/api/v1/runs", &[("query", ALL), ("since", "14400h")]));
+    assert_eq!(columns(list["runs"].as_array().unwrap(), &["id", "status", "lines"]), ["labeled failed 3"]);
+    assert_contains(&list["warnings"].to_string(), &["only runs with a stream label"]);
+
+    for (id, lines) in [("labeled", 3), ("inline", 1)] {
+        let report = server
+            .get_json(&url("/api/v1/runs/diagnosis", &[("query", ALL), ("since", "14400h"), ("run", id)]));
+        assert_eq!(report["lines"], lines, "{report:#}");
+    }
+}
