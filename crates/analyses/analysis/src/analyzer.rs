@@ -121,13 +121,13 @@ impl Analyzer {
     }
 
     /// Returns the number of entries in `selection`.
-    pub(crate) async fn count(&self, selection: &Selection) -> Result<u64> {
+    pub async fn count(&self, selection: &Selection) -> Result<u64> {
         let summaries = self.summarize(selection, SummarySpec::default()).await?;
         Ok(summaries.groups.iter().map(|(_, summary)| summary.extent.lines).sum())
     }
 
     /// Returns the start of each minute in which `selection` has entries. A range of more than a week gets longer steps.
-    pub(crate) async fn active_minutes(&self, selection: &Selection) -> Result<Vec<Timestamp>> {
+    pub async fn active_minutes(&self, selection: &Selection) -> Result<Vec<Timestamp>> {
         const MAX_STEPS: i64 = 10_500;
         let TimeRange { start, end } = selection.range;
         let minutes = 1 + end.saturating_sub(start) / MINUTE / MAX_STEPS;

@@ -1,4 +1,4 @@
-//! Log analysis on top of queries: patterns, comparisons, training runs, searches and cost.
+//! Log analysis on top of queries: patterns, comparisons, searches and cost.
 //!
 //! Each analysis is one module. It reads through an [`Analyzer`], computes its result in pure functions, and
 //! returns a type that serializes to the response of the HTTP API. The web UI and the command line only
@@ -24,13 +24,10 @@
 mod analyzer;
 pub mod compare;
 pub mod cost;
-pub mod curves;
 pub mod distinctive;
-mod memory;
+pub mod memory;
 pub mod patterns;
-pub mod runs;
 pub mod search;
 
 pub use analyzer::{Analyzer, Selection, Summaries};
 pub use skald_diagnosis::Rfc3339;
-pub use skald_diagnosis::summary::GroupBy;

@@ -17,7 +17,7 @@ const WORD_BYTES: usize = 48;
 ///
 /// A remote frontend returns none, and then nothing is charged. The HTTP API always has a local one.
 #[derive(Debug, Default)]
-pub(crate) struct Reservation(pub(crate) Option<Arc<QueryReservation>>);
+pub struct Reservation(pub Option<Arc<QueryReservation>>);
 
 impl Reservation {
     pub(crate) fn bytes(&self) -> usize {
@@ -25,7 +25,7 @@ impl Reservation {
     }
 
     /// See [`QueryReservation::resize`].
-    pub(crate) async fn resize(&mut self, bytes: usize) -> Result<()> {
+    pub async fn resize(&mut self, bytes: usize) -> Result<()> {
         match self.0.as_mut().and_then(Arc::get_mut) {
             Some(reservation) => reservation.resize(bytes).await,
             None => Ok(()),

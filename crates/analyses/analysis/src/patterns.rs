@@ -16,7 +16,7 @@ use skald_patterns::{LineStats, Mined, MinedPattern, Summary, mine};
 use crate::{Analyzer, Rfc3339, Selection, Summaries};
 
 /// The structured metadata in which the distributor records the level of a line.
-pub(crate) const LEVEL: &str = "detected_level";
+pub const LEVEL: &str = "detected_level";
 const SERVICE: &str = "service_name";
 /// The number of services that a pattern names.
 const MAX_SERVICES: usize = 3;
@@ -182,7 +182,7 @@ pub(crate) async fn summarize_with_sample(analyzer: &Analyzer, selection: &Selec
 }
 
 /// Mines the shapes of all `groups`, so that [`MinedPattern::stats`] is indexed by group.
-pub(crate) fn mine_groups(groups: &[(Labels, Summary)], cancellation: &Cancellation) -> Result<Mined> {
+pub fn mine_groups(groups: &[(Labels, Summary)], cancellation: &Cancellation) -> Result<Mined> {
     let tables: Vec<_> = groups.iter().map(|(_, summary)| &summary.shapes).collect();
     mine(&tables, cancellation)
 }

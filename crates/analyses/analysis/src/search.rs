@@ -270,7 +270,7 @@ impl Search {
 /// Returns the widest stream selector that `limits` allow.
 ///
 /// With `loki_strict`, a selector must require some label. It is one of `label_names`, or else `service_name`.
-pub(crate) fn widest_selector(limits: &Limits, label_names: &[String]) -> String {
+pub fn widest_selector(limits: &Limits, label_names: &[String]) -> String {
     let mut matchers: Vec<_> = limits.required_labels.iter().map(|name| format!(r#"{name}=~".*""#)).collect();
     if limits.behavior.dialect == Dialect::Loki {
         let name = most_common_label(label_names);

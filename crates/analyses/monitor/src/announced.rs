@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use skald_analysis::runs::events::{EventKind, RunEvent};
-use skald_analysis::runs::watch::RunKey;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_runs::events::{EventKind, RunEvent};
+use skald_runs::watch::RunKey;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 
 use crate::lifecycle::{MAX_NEWS_AGE, Phase, State};
@@ -66,8 +66,8 @@ impl Announced {
 
 #[cfg(test)]
 mod tests {
-    use skald_analysis::runs::watch::Locator;
     use skald_diagnosis::Run;
+    use skald_runs::watch::Locator;
 
     use super::*;
 

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skald_analysis::runs::watch::{Sighting, Writer};
 use skald_model::Timestamp;
 use skald_model::time::{MINUTE, TimestampExt as _};
+use skald_runs::watch::{Sighting, Writer};
 
 /// The least time that a process spends on a run, on average.
 const MIN_RUN_TIME: Duration = Duration::from_secs(30);
@@ -108,7 +108,7 @@ fn first_minute(sighting: &Sighting) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
-    use skald_analysis::runs::watch::Locator;
+    use skald_runs::watch::Locator;
 
     use super::*;
 

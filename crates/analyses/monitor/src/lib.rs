@@ -1,5 +1,5 @@
 //! The monitor of runs: diagnoses them in the background, and records each change of their state as an
-//! [event](skald_analysis::runs::events). It runs beside the ruler, and each tenant has one owner among the rulers.
+//! [event](skald_runs::events). It runs beside the ruler, and each tenant has one owner among the rulers.
 //!
 //! ```text
 //! ingesters ─► arrivals ─► sightings ─► schedule ─► examination ─► lifecycle ─► events

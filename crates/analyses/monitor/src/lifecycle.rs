@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use skald_analysis::runs::events::{EventKind, RunEvent};
-use skald_analysis::runs::watch::{Examination, Locator};
 use skald_diagnosis::{Rfc3339, Run, Status, Usage};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_runs::events::{EventKind, RunEvent};
+use skald_runs::watch::{Examination, Locator};
 
 /// A run that neither logs nor is mentioned by a scheduler for this long has ended, even if it seemed to hang.
 const MAX_ABSENCE: Duration = Duration::from_hours(1);

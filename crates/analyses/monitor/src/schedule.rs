@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use skald_analysis::runs::watch::{Locator, Reach, RunKey, Sighting};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_runs::watch::{Locator, Reach, RunKey, Sighting};
 
 /// The shortest silence that may be the end of a run.
 const MIN_SILENCE: Duration = Duration::from_secs(15);

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skald_analysis::Analyzer;
-use skald_analysis::runs::events::{EventReader, Kinds, Progress, STATUS_INTERVAL, STATUS_VALIDITY};
-use skald_analysis::runs::watch::{Reach, RunKey, Sighting};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Kind, Labels, Matcher, Result, Selector, TenantId, TimeRange, Timestamp, events};
 use skald_rpc::deletes::{DeleteStatus, NewDeleteRequest};
+use skald_runs::events::{EventReader, Kinds, Progress, STATUS_INTERVAL, STATUS_VALIDITY};
+use skald_runs::watch::{Reach, RunKey, Sighting};
 use tokio::time::Instant;
 
 use self::check::Watch;

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use prometheus::IntGauge;
 use skald_analysis::Analyzer;
-use skald_analysis::runs::events::{EventKind, RunEvent, STATUS_INTERVAL};
-use skald_analysis::runs::watch::{self, Examination, Reach, Sighting};
 use skald_diagnosis::{Run, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, TimeRange, Timestamp, events};
+use skald_runs::events::{EventKind, RunEvent, STATUS_INTERVAL};
+use skald_runs::watch::{self, Examination, Reach, Sighting};
 use skald_runtime::memory::Reservation;
 use tokio::time::Instant;
 
@@ -330,8 +330,8 @@ fn to_entries(event: &RunEvent, examination: &Examination, shared: &Labels) -> V
 
 #[cfg(test)]
 mod tests {
-    use skald_analysis::runs::watch::Locator;
     use skald_model::time::{DAY, MINUTE};
+    use skald_runs::watch::Locator;
 
     use super::*;
 

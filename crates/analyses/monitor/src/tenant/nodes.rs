@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use skald_analysis::runs::events::{NodeEvent, RunEvent};
 use skald_diagnosis::Status;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, Timestamp, events};
+use skald_runs::events::{NodeEvent, RunEvent};
 
 use super::{RECENT, Tenant};
 use crate::schedule::Standing;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use skald_analysis::runs::watch::{self, Search, Sighting};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Kind, Result, TimeRange};
+use skald_runs::watch::{self, Search, Sighting};
 
 use super::Tenant;
 use crate::crowds::PastCrowds;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use skald_analysis::runs::events::{EventReader, Kinds};
-use skald_analysis::runs::watch::{Reach, Sighting};
 use skald_diagnosis::Status;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Result, TimeRange};
+use skald_runs::events::{EventReader, Kinds};
+use skald_runs::watch::{Reach, Sighting};
 use tokio::time::Instant;
 
 use super::Tenant;

@@ -1,7 +1,7 @@
 //! The curves endpoint.
 
-use skald_analysis::curves::{self, Axis, MAX_RUNS};
 use skald_http::error::{ApiError, HandlerResult, invalid};
+use skald_runs::curves::{self, Axis, MAX_RUNS};
 
 use super::AnalysisRequest;
 use crate::handlers::query::QueryState;

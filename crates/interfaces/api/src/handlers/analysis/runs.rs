@@ -2,9 +2,9 @@
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
-use skald_analysis::{GroupBy, runs};
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_model::label_text::is_sanitized_name;
+use skald_runs::{self as runs, GroupBy};
 
 use super::AnalysisRequest;
 use crate::handlers::query::QueryState;

@@ -1,6 +1,6 @@
 //! Events of runs, and saved searches.
 
-use skald_analysis::runs::events::{EventKind, RunEvent};
+use skald_runs::events::{EventKind, RunEvent};
 
 use super::*;
 

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use rustc_hash::FxBuildHasher;
 use serde::{Deserialize, Serialize};
+use skald_analysis::search::widest_selector;
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::Run;
 use skald_logql::Expr;
 use skald_logql::syntax::quote;
@@ -27,8 +29,6 @@ use super::events::RunEvent;
 use super::reader::job::{self, ACCOUNTING_FILES};
 use super::reader::{Depth, Examined};
 use super::{Evaluator, describe_run, name_run};
-use crate::search::widest_selector;
-use crate::{Analyzer, Selection};
 
 /// How far around its known lines a run is first looked for.
 const MARGIN: Duration = Duration::from_hours(24);

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use skald_analysis::Selection;
+use skald_analysis::patterns::LEVEL;
 use skald_diagnosis::identify::{self, Content, RunFile};
 use skald_diagnosis::{Level, Rfc3339, Run};
 use skald_formats::job_facts;
@@ -13,9 +15,6 @@ use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt;
 use skald_model::{Labels, MatchOp, TimeRange, Timestamp};
 use skald_patterns::Extent;
-
-use crate::Selection;
-use crate::patterns::LEVEL;
 
 pub(super) const FILENAME: &str = "filename";
 pub(super) const JOB_ID: &str = "job_id";

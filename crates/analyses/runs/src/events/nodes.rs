@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustc_hash::FxHashSet;
 use serde::{Deserialize, Serialize};
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::summary::{Group, GroupBy, Tally};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
@@ -12,7 +13,6 @@ use skald_model::{Direction, Result, TimeRange, Timestamp, events};
 
 use super::history::{SEEN_BYTES, STARTED, hash};
 use super::{EventReader, Kinds, PAGE_EVENTS, selector};
-use crate::{Analyzer, Selection};
 
 /// The runs of this long count.
 const PERIOD: Duration = Duration::from_hours(7 * 24);

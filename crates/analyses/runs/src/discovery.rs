@@ -13,6 +13,8 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use skald_analysis::patterns::LEVEL;
+use skald_analysis::{Analyzer, Selection, Summaries};
 use skald_diagnosis::identify::{Content, RunFile, join_task_files, short_names};
 use skald_formats::job_facts;
 use skald_logql::Expr;
@@ -26,8 +28,6 @@ use super::candidate::{
     CLUSTER, Candidate, FILENAME, JOB_ID, JOB_NAME, NAMESPACE, PROCESS_KEYS, Process, RANK, SERVICE, Source,
     any_of, facts_matcher, is_facts, process_labels, qualifier, run_file,
 };
-use crate::patterns::LEVEL;
-use crate::{Analyzer, Selection, Summaries};
 
 /// Keys that name a run, as a label, as structured metadata or in the line. Earlier ones take precedence.
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];

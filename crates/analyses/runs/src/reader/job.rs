@@ -1,13 +1,13 @@
 //! Reads what the scheduler says about a run: the facts that the collector writes, or the output of `sacct`.
 
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::{Accounting, Job};
 use skald_formats::job_facts::{JobFacts, REPEAT_INTERVAL, REPETITION_TEXT};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, LogEntry, Result, TimeRange};
 
-use crate::runs::candidate::{Candidate, FILENAME};
-use crate::{Analyzer, Selection};
+use crate::candidate::{Candidate, FILENAME};
 
 /// Selects the files that `sacct` has written.
 pub(crate) const ACCOUNTING_FILES: &str = r#"{filename=~".*sacct[^/]*"}"#;

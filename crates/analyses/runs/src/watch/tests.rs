@@ -15,7 +15,7 @@ use skald_rpc::tasks::{FieldColumnStats, StreamStats};
 use skald_runtime::pool::WorkPool;
 
 use super::*;
-use crate::runs::events::EventKind;
+use crate::events::EventKind;
 
 const NOW: Timestamp = 100 * DAY;
 

@@ -1,13 +1,13 @@
 //! Searches the kernel logs of a run's nodes. The reader's label policy applies, as to any query.
 
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::Diagnosis;
 use skald_diagnosis::kernel::{KEYWORDS, KernelLine, PROGRAM_ERRORS, short_name};
 use skald_logql::syntax::quote;
 use skald_model::{Direction, LogEntry, Result};
 
 use super::collected::NODE_KEYS;
-use crate::runs::candidate::{FILENAME, run_file};
-use crate::{Analyzer, Selection};
+use crate::candidate::{FILENAME, run_file};
 
 /// The labels by which collectors name the host of a journal or syslog stream, besides [`NODE_KEYS`].
 const HOST_KEYS: [&str; 5] = ["host", "hostname", "host_name", "nodename", "instance"];

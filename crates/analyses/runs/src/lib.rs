@@ -2,9 +2,25 @@
 //!
 //! `discovery` finds the runs with two summaries. For each run, `reader` then reads a bounded number of lines, from
 //! which [`skald_diagnosis`] draws the conclusions. The monitor does the same in the background, through [`watch`], and records the
-//! results as [`events`]. A list of very many or very large runs is read from those.
+//! results as [`events`]. A list of very many or very large runs is read from those. [`curves`] charts their metrics.
+//!
+//! The crate reads only through an [`Analyzer`], so its results obey deletes and label policies. It writes nothing.
+//!
+//! # Example
+//! ```
+//! use skald_runs::events::{EventReader, Kinds};
+//!
+//! async fn print_changes(analyzer: &skald_analysis::Analyzer, range: skald_model::TimeRange) -> skald_model::Result<()> {
+//!     let mut reader = EventReader::new(analyzer, Kinds::Changes, &[], range);
+//!     for event in reader.next_page().await?.unwrap_or_default() {
+//!         println!("{} {}", event.run.id, event.kind);
+//!     }
+//!     Ok(())
+//! }
+//! ```
 
 mod candidate;
+pub mod curves;
 mod discovery;
 pub mod events;
 mod reader;
@@ -13,7 +29,9 @@ pub mod watch;
 use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
-use skald_diagnosis::summary::{GroupBy, RunSummary, Tally};
+use skald_analysis::{Analyzer, Selection};
+pub use skald_diagnosis::summary::GroupBy;
+use skald_diagnosis::summary::{RunSummary, Tally};
 use skald_diagnosis::{Accounting, Run, RunList, RunReport, Worker};
 use skald_model::{Cancellation, MatchOp, Result, Timestamp};
 use skald_rpc::memory::RequestMemory;
@@ -22,7 +40,6 @@ use self::candidate::{Candidate, Scope, add_matcher, facts_matcher};
 use self::discovery::{Discovery, Wanted};
 use self::events::history::History;
 use self::reader::{Depth, Examined, Reader, job};
-use crate::{Analyzer, Selection};
 
 /// In a selection that is too large to read, a list diagnoses runs until they have this many lines together.
 const MAX_DIAGNOSED_LINES: u64 = 5_000_000;

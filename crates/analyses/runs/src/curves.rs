@@ -13,6 +13,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use skald_analysis::patterns::mine_groups;
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::metrics::{MAX_NAME_BYTES, PROGRESS, Survey, push_name};
 use skald_model::{
     Cancellation, Direction, EntryLabels, Labels, LogEntry, Result, SummarySpec, Timestamp, rfc3339,
@@ -22,8 +24,6 @@ use skald_patterns::Summary;
 pub use self::axes::Axis;
 use self::axes::Tracks;
 pub use self::downsample::{Point, Value};
-use crate::patterns::mine_groups;
-use crate::{Analyzer, Selection};
 
 /// The maximum number of runs in one request.
 pub const MAX_RUNS: usize = 20;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rustc_hash::FxHashSet;
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::summary::Tally;
 use skald_diagnosis::{Run, RunList};
 use skald_logql::Expr;
@@ -12,9 +13,8 @@ use skald_model::{Direction, Matcher, Result, Selector, TimeRange, Timestamp, ev
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{EventReader, Kinds, PAGE_EVENTS, Progress, RunEvent, STATUS_VALIDITY, selector, unrestricted};
-use crate::runs::candidate::Candidate;
-use crate::runs::{discovery, limit_warning, memory_bytes};
-use crate::{Analyzer, Selection};
+use crate::candidate::Candidate;
+use crate::{discovery, limit_warning, memory_bytes};
 
 /// Up to this many runs are diagnosed for each request. That is more recent than their events, and adds their settings.
 const MAX_DIAGNOSED_RUNS: u64 = 1000;

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identify::join_task_files;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Result, SummarySpec, TimeRange};
@@ -16,11 +17,10 @@ use super::{
     Group, ID_KEYS, JOB_KEYS, PUSHED_JOB, Reason, Scan, claim_processes, group_by_key, has_users_files,
     labels, mentions, shorten_paths, stream_extent,
 };
-use crate::runs::candidate::{
+use crate::candidate::{
     CONTAINER_DIRECTORIES, Candidate, FILENAME, MAX_MATCHER_VALUES, RANK, SERVICE, add_matcher, any_of,
     run_file,
 };
-use crate::{Analyzer, Selection};
 
 /// In a time range with more, only stream labels identify runs.
 const MAX_SCANNED_BYTES: u64 = 2 << 30;

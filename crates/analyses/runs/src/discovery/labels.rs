@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 
 use rustc_hash::FxHashMap;
+use skald_analysis::{Analyzer, Selection};
 use skald_logql::syntax::quote;
 use skald_model::{Labels, Result, TimeRange, Timestamp};
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 use skald_rpc::tasks::StreamStats;
 
 use super::{Discovery, PUSHED_JOB, Wanted, is_log, shorten_paths, stored_id, stream_extent};
-use crate::runs::candidate::{Candidate, FILENAME, SERVICE, add_matcher, qualifier, run_file};
-use crate::{Analyzer, Selection};
+use crate::candidate::{Candidate, FILENAME, SERVICE, add_matcher, qualifier, run_file};
 
 /// Reading more than this takes a querier most of the default query timeout.
 const MAX_SCANNED_BYTES: u64 = 16 << 30;

@@ -14,6 +14,7 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::{Run, Status};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt as _};
@@ -21,7 +22,6 @@ use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp, events};
 
 pub use self::nodes::NodeEvent;
 use super::watch::{Locator, RunKey};
-use crate::{Analyzer, Selection};
 
 /// How often the state of an unfinished run is repeated. Whoever looks for such runs need not read further back.
 pub const STATUS_INTERVAL: Duration = Duration::from_hours(1);

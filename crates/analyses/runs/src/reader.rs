@@ -12,6 +12,8 @@ mod collected;
 pub(super) mod job;
 mod kernel;
 
+use skald_analysis::patterns::LEVEL;
+use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::{Category, Diagnosis, Facts, Heartbeats, Job, NAN_PATTERN, Run, Status, has_nan};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt};
@@ -19,8 +21,6 @@ use skald_model::{Direction, Result, TimeRange, Timestamp};
 
 use self::collected::Collected;
 use super::candidate::Candidate;
-use crate::patterns::LEVEL;
-use crate::{Analyzer, Selection};
 
 /// The number of lines that are read from the end of each source.
 const TAIL_LINES: usize = 250;

@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Serialize, Serializer};
+use skald_analysis::Rfc3339;
 use skald_model::Timestamp;
-
-use crate::Rfc3339;
 
 /// The maximum number of finite points of a curve, and also of non-finite ones.
 const MAX_POINTS: usize = if cfg!(test) { 16 } else { 1000 };

@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
+use skald_analysis::Summaries;
+use skald_analysis::memory::Reservation;
+use skald_analysis::patterns::LEVEL;
 use skald_diagnosis::{
     Activity, Evidence, Level, Line, Origin, Source, WorkerId, WorkerStats, parse_rank, rank_patterns,
 };
@@ -17,10 +20,7 @@ use skald_model::{EntryLabels, Labels, LogEntry, Result, StreamId, SummarySpec, 
 use skald_patterns::Extent;
 use skald_rpc::memory::QueryReservation;
 
-use crate::Summaries;
-use crate::memory::Reservation;
-use crate::patterns::LEVEL;
-use crate::runs::candidate::{Candidate, FILENAME, RANK, SERVICE, any_of, none_of, run_file};
+use crate::candidate::{Candidate, FILENAME, RANK, SERVICE, any_of, none_of, run_file};
 
 const HOST_KEYS: [&str; 4] = ["pod", "k8s_pod_name", "host", "instance"];
 /// Labels that name the node of a pod.
