@@ -13,7 +13,7 @@ pub(crate) struct Package {
     pub(crate) manifest: PathBuf,
     /// Its SPDX license expression.
     pub(crate) license: Option<String>,
-    /// The workspace packages it depends on, including dev-dependencies.
+    /// The workspace packages it depends on, without dev-dependencies.
     pub(crate) dependencies: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ fn parse_package(value: &Value) -> Result<Package> {
     let dependencies = value["dependencies"].as_array().context("a package has no dependencies")?;
     let mut workspace_dependencies: Vec<String> = dependencies
         .iter()
-        .filter(|dependency| dependency["path"].is_string())
+        .filter(|dependency| dependency["path"].is_string() && dependency["kind"] != "dev")
         .filter_map(|dependency| dependency["name"].as_str())
         .map(str::to_owned)
         .collect();
