@@ -210,6 +210,7 @@ paths:
   /api/v1/search:
     parameters: [{$ref: "#/components/parameters/Tenant"},
       {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
+      {name: for, in: query, description: Makes the selector of a search valid in a rule., schema: {type: string, enum: [rule]}},
       {name: text, in: query, description: A search or a LogQL query. Empty matches all entries., schema: {type: string}}]
     get: {operationId: translateSearch, summary: Translate a search to LogQL, tags: [Analysis], x-access: read,
       responses: {"200": {$ref: "#/components/responses/Translation"}, default: {$ref: "#/components/responses/Error"}}}

@@ -6,7 +6,7 @@ import { ApiError, may, request } from './api'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { useAction, useLoad, useSettled } from './load'
-import { extractSelector, matchAllSelector, parseQuery } from './logql'
+import { extractSelector, parseQuery } from './logql'
 import { type Notifications, type StoredGroup, fetchNotifications, storeGroup, testChannel } from './ruler'
 import { query, showToast, view } from './state'
 import {
@@ -79,19 +79,18 @@ export function NotifyButton({ label = 'Notify me', class: className = 'menu-but
 /** Returns the log query for the lines or events that count. */
 async function toLogQuery(subscription: Subscription): Promise<string> {
   if (subscription.subject === 'runs') return runEventsQuery(subscription)
-  if (!subscription.search.trim()) return matchAllSelector.value
 
   // The stream labels of this time decide how the search is read.
   const end = now()
-  const { query, error } = await translate(subscription.search.trim(), {
-    start: end - 7n * 24n * 60n * MINUTE,
-    end,
-  })
+  const span = { start: end - 7n * 24n * 60n * MINUTE, end }
+  const { query, error } = await translate(subscription.search.trim(), span)
   if (error) throw new Error(error)
   if (parseQuery(query).isMetric)
     throw new Error('Enter a search for lines. For a metric query, write a rule file.')
   // A rule must name a label that its streams have.
-  return query.replace(/^\{\s*\}/, '{service_name=~".+"}')
+  const widest = await translate('', { ...span, for: 'rule' })
+  if (widest.error) throw new Error(widest.error)
+  return query.replace(/^\{\s*\}/, widest.query)
 }
 
 /** Returns how often the rule would have fired in the last day, at one evaluation a minute. */

@@ -13,7 +13,7 @@ export const hasUnnamedStreams = (start: bigint, end: bigint) =>
     .then(async (response) => (await response.json()).data?.length > 0)
     .catch(() => false)
 
-export async function translate(text: string, span?: TimeSpan): Promise<Translation> {
+export async function translate(text: string, span?: TimeSpan & { for?: 'rule' }): Promise<Translation> {
   try {
     const {
       query,

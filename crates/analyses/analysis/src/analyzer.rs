@@ -13,7 +13,7 @@ use skald_model::{
 };
 use skald_patterns::Summary;
 use skald_rpc::QueryFrontend;
-use skald_rpc::frontend::{MetadataRequest, QueryData, RangeQuery, SummaryQuery, SummaryResponse};
+use skald_rpc::frontend::{MetadataRequest, QueryData, RangeQuery, Requester, SummaryQuery, SummaryResponse};
 use skald_rpc::memory::RequestMemory;
 use skald_runtime::pool::WorkPool;
 
@@ -32,8 +32,8 @@ pub struct Analyzer {
     pub tenant: TenantId,
     /// The streams that the caller may see.
     pub policy: LabelPolicy,
-    /// Client-supplied query tags, as in [`RangeQuery`].
-    pub tags: String,
+    /// Who asks.
+    pub requester: Requester,
 }
 
 /// A set of entries: the result of a log query in a time range.
@@ -65,6 +65,12 @@ impl Selection {
 }
 
 impl Analyzer {
+    /// Returns an analyzer for bookkeeping whose range the client has not chosen. The label policy stays.
+    #[must_use]
+    pub fn for_skald(&self) -> Self {
+        Self { requester: Requester::Skald, ..self.clone() }
+    }
+
     /// Summarizes the entries of `selection` in one scan, and reserves the memory for mining their shapes. If
     /// that exceeds the query's limit, generalizes the largest shape tables.
     ///
@@ -77,9 +83,16 @@ impl Analyzer {
             query: selection.query.clone(),
             range: selection.range,
             spec,
-            tags: self.tags.clone(),
+            requester: self.requester.clone(),
         };
-        let response = self.frontend.summarize(query).await?;
+        let mut response = self.frontend.summarize(query).await?;
+        if response.memory.is_none() {
+            // A frontend in another process has reserved nothing in this one.
+            let mut reservation = self.memory.new_tenant_reservation(&self.tenant);
+            reservation.resize(2 * response.aggregate.len()).await?;
+            response.memory = Some(Arc::new(reservation));
+        }
+
         let Unreserved { mut summaries, required_bytes } =
             self.compute(move |_| Unreserved::decode(response)).await?;
 
@@ -160,7 +173,7 @@ impl Analyzer {
             limit,
             direction,
             with_ties: true,
-            tags: self.tags.clone(),
+            requester: self.requester.clone(),
         }
     }
 

@@ -14,8 +14,6 @@ const SHAPE_BYTES: usize = 256;
 const WORD_BYTES: usize = 48;
 
 /// A reservation that the analysis resizes. That of a summary is taken over from the query frontend.
-///
-/// A remote frontend returns none, and then nothing is charged. The HTTP API always has a local one.
 #[derive(Debug, Default)]
 pub struct Reservation(pub Option<Arc<QueryReservation>>);
 

@@ -10,7 +10,7 @@ use skald_model::limits::TenantLimits;
 use skald_model::{Error, LabelPolicy, Result, TenantId, events};
 use skald_rpc::Distributor;
 use skald_rpc::deletes::DeleteRequests;
-use skald_rpc::frontend::MONITOR_TAGS;
+use skald_rpc::frontend::Requester;
 use skald_rpc::memory::{QueryMemory, RequestMemory};
 use skald_runtime::memory::MemoryBudget;
 use skald_runtime::pool::WorkPool;
@@ -121,7 +121,7 @@ impl Context {
             memory: RequestMemory::new(self.services.query_memory.new_tenant_reservation(tenant)),
             tenant: tenant.clone(),
             policy: LabelPolicy::default(),
-            tags: MONITOR_TAGS.to_owned(),
+            requester: Requester::Skald,
         })
     }
 

@@ -25,8 +25,8 @@ pub(super) const RANK: &str = "rank";
 pub(super) const SERVICE: &str = "service_name";
 /// Labels that tell processes apart. The service comes first.
 pub(super) const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
-/// The selector with which the web UI and the command line select all streams.
-pub(super) const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
+/// The widest selector under `loki_strict`, which adds nothing to the matchers of a run.
+const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
 /// If at most this many lines per process or rank have the ID, the run only announces its ID instead of putting it
 /// on every line.
 const MAX_ANNOUNCEMENTS: u64 = 2;

@@ -93,8 +93,8 @@ pub struct Progress {
 }
 
 /// Reads events page by page, newest first.
-pub struct EventReader<'a> {
-    analyzer: &'a Analyzer,
+pub struct EventReader {
+    analyzer: Analyzer,
     /// What is left to read.
     selection: Selection,
 }
@@ -199,10 +199,13 @@ pub enum Kinds {
     All,
 }
 
-impl<'a> EventReader<'a> {
+impl EventReader {
     /// Prepares to read the events in `range` whose labels satisfy the LogQL `matchers`.
-    pub fn new(analyzer: &'a Analyzer, kinds: Kinds, matchers: &[String], range: TimeRange) -> Self {
-        Self { analyzer, selection: Selection { query: selector(kinds, matchers), range } }
+    pub fn new(analyzer: &Analyzer, kinds: Kinds, matchers: &[String], range: TimeRange) -> Self {
+        Self {
+            analyzer: analyzer.for_skald(),
+            selection: Selection { query: selector(kinds, matchers), range },
+        }
     }
 
     /// Returns the next events, or `None` after the last.
@@ -242,5 +245,5 @@ fn selector(kinds: Kinds, matchers: &[String]) -> String {
 }
 
 fn unrestricted(analyzer: &Analyzer) -> Analyzer {
-    Analyzer { policy: LabelPolicy::default(), ..analyzer.clone() }
+    Analyzer { policy: LabelPolicy::default(), ..analyzer.for_skald() }
 }

@@ -87,7 +87,7 @@ impl Reader<'_> {
     pub(super) async fn examine(&self, job: Option<Job>) -> Result<Examined> {
         let mut examined = self.examine_lines(job).await?;
         if examined.diagnosis.depends_on_rhythm() {
-            let times = self.analyzer.active_minutes(self.context).await?;
+            let times = self.analyzer.for_skald().active_minutes(self.context).await?;
             examined.collected.evidence.set_rhythm(times);
             examined = self.diagnose(examined.collected).await?;
         }

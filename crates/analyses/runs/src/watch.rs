@@ -21,9 +21,7 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
 use skald_patterns::Extent;
 
-use super::candidate::{
-    Candidate, FILENAME, MATCH_ALL, MAX_ERROR_DELAY, SERVICE, Source, add_matcher, any_of, none_of,
-};
+use super::candidate::{Candidate, FILENAME, MAX_ERROR_DELAY, SERVICE, Source, add_matcher, any_of, none_of};
 use super::discovery::stable::{self, Found};
 use super::events::RunEvent;
 use super::reader::job::{self, ACCOUNTING_FILES};
@@ -193,13 +191,13 @@ pub async fn services(analyzer: &Analyzer, range: TimeRange) -> Result<BTreeSet<
 /// See [`Analyzer::summarize`].
 pub async fn examine(
     analyzer: &Analyzer,
+    limits: &Limits,
     locator: &Locator,
     reach: Reach,
     now: Timestamp,
 ) -> Result<Option<Examination>> {
     let Some((run, range)) = locate(analyzer, locator, reach, now).await? else { return Ok(None) };
-    let has_services = run.processes.keys().all(|process| !process.service().is_empty());
-    let selection = Selection { query: if has_services { MATCH_ALL } else { "{}" }.to_owned(), range };
+    let selection = Selection { query: widest_selector(limits, &[]), range };
     let neighbors = neighbors(analyzer, &run, &selection).await?;
 
     let mut scope = run.scope(&selection, &neighbors);

@@ -41,10 +41,11 @@ fn check_interval(range: &RangeAggregation, limits: &Limits) -> Result<()> {
 /// Returns the error for a query that violates `setting` of `limits_config`. `message` is Loki's, and is followed by
 /// the name of the setting unless `loki_strict` is set.
 pub fn refusal(limits: &Limits, setting: &str, message: String) -> Error {
+    let limit = format!("limits_config.{setting}");
     if limits.behavior.enforcement == Enforcement::Loki {
-        Error::invalid(message)
+        Error::over_limit(&limit, message)
     } else {
-        Error::invalid(format!("{message} (limits_config.{setting})"))
+        Error::over_limit(&limit, format!("{message} ({limit})"))
     }
 }
 

@@ -34,26 +34,35 @@ impl Default for QueryBounds {
 impl QueryBounds {
     /// Returns the error for exceeding [`Self::expression_bytes`].
     pub fn regex_memory_error(&self) -> Error {
-        Error::invalid(format!(
-            "query regular expressions exceed the memory limit of {} bytes (setting \
+        Error::over_limit(
+            "querier.query_expression_bytes",
+            format!(
+                "query regular expressions exceed the memory limit of {} bytes (setting \
              querier.query_expression_bytes); use fewer or simpler expressions",
-            self.expression_bytes
-        ))
+                self.expression_bytes
+            ),
+        )
     }
 
     /// Returns the error for exceeding [`Self::entry_bytes`].
     pub fn entry_bytes_error(&self) -> Error {
-        Error::invalid(format!(
-            "pipeline output exceeds the limit of {} bytes per entry (setting querier.query_entry_bytes)",
-            self.entry_bytes
-        ))
+        Error::over_limit(
+            "querier.query_entry_bytes",
+            format!(
+                "pipeline output exceeds the limit of {} bytes per entry (setting querier.query_entry_bytes)",
+                self.entry_bytes
+            ),
+        )
     }
 
     /// Returns the error for exceeding [`Self::entry_steps`].
     pub fn entry_steps_error(&self) -> Error {
-        Error::invalid(format!(
-            "template evaluation exceeds the limit of {} steps per entry (setting querier.query_entry_steps)",
-            self.entry_steps
-        ))
+        Error::over_limit(
+            "querier.query_entry_steps",
+            format!(
+                "template evaluation exceeds the limit of {} steps per entry (setting querier.query_entry_steps)",
+                self.entry_steps
+            ),
+        )
     }
 }

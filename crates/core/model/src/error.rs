@@ -46,21 +46,23 @@ pub struct Error {
     pub message: String,
     /// How long to wait before retrying, if known.
     pub retry_after: Option<Duration>,
-    /// The block that could not be read, if that is the cause. Boxed to keep every `Result` small.
-    pub corrupt_block: Option<Box<CorruptBlock>>,
+    /// What callers need to know beyond the kind. Boxed to keep every `Result` small.
+    pub cause: Option<Box<Cause>>,
 }
 
-/// A block that is missing or corrupt.
+/// A cause that a caller can work around.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CorruptBlock {
-    /// The path of the block, relative to the table root.
-    pub path: String,
+pub enum Cause {
+    /// The block with this path, relative to the table root, is missing or corrupt.
+    CorruptBlock(String),
+    /// A valid query exceeds the limit with this name, such as `limits_config.max_query_length`. A smaller one may succeed.
+    Limit(String),
 }
 
 impl Error {
     /// Creates an error of the given kind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), retry_after: None, corrupt_block: None }
+        Self { kind, message: message.into(), retry_after: None, cause: None }
     }
 
     /// Creates a [`Kind::InvalidArgument`] error.
@@ -86,13 +88,28 @@ impl Error {
     /// Creates the error for a missing or corrupt block. `path` is relative to the table root.
     pub fn corrupt_block(path: &str, reason: impl std::fmt::Display) -> Self {
         let message = format!("failed to read block {path}: {reason}; see `skald table check`");
-        let block = CorruptBlock { path: path.to_owned() };
-        Self { corrupt_block: Some(Box::new(block)), ..Self::internal(message) }
+        Self { cause: Some(Box::new(Cause::CorruptBlock(path.to_owned()))), ..Self::internal(message) }
     }
 
     /// Returns the path of the missing or corrupt block that caused the error, if any.
     pub fn corrupt_block_path(&self) -> Option<&str> {
-        self.corrupt_block.as_ref().map(|block| block.path.as_str())
+        if let Cause::CorruptBlock(path) = self.cause.as_deref()? { Some(path) } else { None }
+    }
+
+    /// Creates the error for a query that exceeds `limit`. As in Loki, its kind is [`Kind::InvalidArgument`].
+    pub fn over_limit(limit: &str, message: impl Into<String>) -> Self {
+        Self::invalid(message).with_limit(limit)
+    }
+
+    /// Names the limit that has caused the error.
+    #[must_use]
+    pub fn with_limit(self, limit: &str) -> Self {
+        Self { cause: Some(Box::new(Cause::Limit(limit.to_owned()))), ..self }
+    }
+
+    /// Returns the name of the limit that has caused the error, if any.
+    pub fn exceeded_limit(&self) -> Option<&str> {
+        if let Cause::Limit(limit) = self.cause.as_deref()? { Some(limit) } else { None }
     }
 
     /// Prefixes the message with `context` and a colon.

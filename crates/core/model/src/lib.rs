@@ -60,7 +60,7 @@ pub use columns::{
     ColumnBatch, ColumnProjection, ColumnSource, DictionaryColumn, FieldLookup, FieldRef, LabelProjection,
 };
 pub use digest::{Digest, EntryHash};
-pub use error::{CorruptBlock, Error, Kind, Result};
+pub use error::{Cause, Error, Kind, Result};
 pub use explain::{Explain, Step, StepStats};
 pub use hazard::{Hazard, Hazards};
 pub use interner::{PREFETCH_BATCH, StringInterner};

@@ -241,10 +241,13 @@ impl VolumeCollector {
 
         self.points += new_points;
         if self.points > MAX_POINTS {
-            return Err(Error::invalid(format!(
-                "volume result has more than {MAX_POINTS} points; use a larger step, fewer labels, a narrower \
+            return Err(Error::over_limit(
+                "volume points",
+                format!(
+                    "volume result has more than {MAX_POINTS} points; use a larger step, fewer labels, a narrower \
                  selector or a shorter time range"
-            )));
+                ),
+            ));
         }
         Ok(())
     }

@@ -16,6 +16,31 @@ use crate::tasks::{FieldColumnStats, StreamStats};
 /// the `query_partial_data` setting allows it.
 pub const PARTIAL_RESULT_WARNING: &str = "the result may be incomplete";
 
+/// Who asks a query. The query frontend's `admission` decides which limits apply to whom.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Requester {
+    /// Somebody who has written the query, with their query tags, `name=value,…`. That includes the author of a rule.
+    Client(String),
+    /// Skald has chosen the query and its range itself, as the monitor of runs does.
+    Skald,
+}
+
+impl Default for Requester {
+    fn default() -> Self {
+        Self::Client(String::new())
+    }
+}
+
+impl Requester {
+    /// Returns a client's query tags.
+    pub fn tags(&self) -> &str {
+        match self {
+            Self::Client(tags) => tags,
+            Self::Skald => "",
+        }
+    }
+}
+
 /// A query over a time range.
 #[derive(Clone, Debug)]
 pub struct RangeQuery {
@@ -44,8 +69,8 @@ pub struct RangeQuery {
     /// frontend also ignores a trailing range, such as the `[5m]` in `{app="a"} [5m]`. That range counts back
     /// from the end of the whole result, which only the caller knows.
     pub with_ties: bool,
-    /// Client-supplied query tags, `name=value,…`; see [`allows_partial_results`].
-    pub tags: String,
+    /// Who asks.
+    pub requester: Requester,
 }
 
 /// A query at one point in time.
@@ -63,8 +88,8 @@ pub struct InstantQuery {
     pub limit: usize,
     /// The sort order of the entries.
     pub direction: Direction,
-    /// Client-supplied query tags, as in [`RangeQuery`].
-    pub tags: String,
+    /// Who asks.
+    pub requester: Requester,
 }
 
 /// Returns `true` if the tags identify Grafana Logs Drilldown, which expects a truncated result with a
@@ -78,10 +103,6 @@ pub fn allows_partial_results(tags: &str) -> bool {
 pub fn is_log_volume(tags: &str) -> bool {
     has_source(tags, "logvolhist")
 }
-
-/// The tags of the queries of the monitor of runs, which are not logged. A client cannot send them, because the API
-/// replaces the colon.
-pub const MONITOR_TAGS: &str = "source=skald:run-monitor";
 
 fn has_source(tags: &str, source: &str) -> bool {
     tags.split(',').any(|tag| {
@@ -163,8 +184,8 @@ pub struct SummaryQuery {
     pub range: TimeRange,
     /// What to compute.
     pub spec: SummarySpec,
-    /// Client-supplied query tags, as in [`RangeQuery`].
-    pub tags: String,
+    /// Who asks.
+    pub requester: Requester,
 }
 
 /// The response to a [`SummaryQuery`].

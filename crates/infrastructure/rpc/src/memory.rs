@@ -150,14 +150,16 @@ impl QueryMemory {
                 format_bytes(budget.total() as u64)
             ),
             (*wait).max(Duration::from_secs(1)),
-        )
+        ).with_limit(MEMORY_LIMIT)
     }
 }
 
+/// The name of the limit on the memory of one query, and of all.
+pub(crate) const MEMORY_LIMIT: &str = "querier.query_memory_budget";
+
 /// Returns `true` if a query failed for lack of memory, in this process or another. One with a smaller result may succeed.
 pub fn is_memory_error(error: &Error) -> bool {
-    matches!(error.kind, Kind::InvalidArgument | Kind::LimitExceeded)
-        && error.message.contains("querier.query_memory_budget")
+    error.exceeded_limit() == Some(MEMORY_LIMIT)
 }
 
 /// Returns the maximum number of bytes that one tenant's queries may reserve.
@@ -215,11 +217,14 @@ impl QueryReservation {
     fn check_query_limit(&self, bytes: usize) -> Result<()> {
         let max_query_bytes = self.memory.0.max_query_bytes;
         if bytes > max_query_bytes {
-            return Err(Error::invalid(format!(
-                "query needs {bytes} bytes of memory, exceeding the per-query limit of {max_query_bytes} (settings \
+            return Err(Error::over_limit(
+                MEMORY_LIMIT,
+                format!(
+                    "query needs {bytes} bytes of memory, exceeding the per-query limit of {max_query_bytes} (settings \
                  querier.max_query_memory, querier.query_memory_budget); narrow the time range or the selector, or group \
                  by fewer labels"
-            )));
+                ),
+            ));
         }
         Ok(())
     }

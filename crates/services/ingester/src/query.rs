@@ -48,11 +48,14 @@ impl ScanBudget<'_> {
         stats.structured_metadata_bytes += metadata.packed().len() as u64;
 
         if stats.head_bytes > self.max_bytes {
-            return Err(Error::invalid(format!(
-                "query read {} bytes of lines, exceeding limits_config.max_query_bytes_read or \
+            return Err(Error::over_limit(
+                "limits_config.max_query_bytes_read",
+                format!(
+                    "query read {} bytes of lines, exceeding limits_config.max_query_bytes_read or \
                  limits_config.max_querier_bytes_read; narrow the time range or the selector",
-                stats.head_bytes
-            )));
+                    stats.head_bytes
+                ),
+            ));
         }
 
         // Check on every line, because a regex can be slow on a single line.

@@ -154,7 +154,8 @@ impl Querier {
 /// Returns the error for a task that has exceeded its byte limit. The message has no byte count, because a task
 /// does not know how much the rest of the query has read.
 fn bytes_limit_error() -> Error {
-    Error::invalid(
+    Error::over_limit(
+        "limits_config.max_query_bytes_read",
         "query read too many bytes of lines, exceeding limits_config.max_query_bytes_read or \
          limits_config.max_querier_bytes_read; narrow the time range or the selector",
     )

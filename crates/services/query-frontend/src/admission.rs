@@ -4,33 +4,50 @@
 //! setting or a label policy, the size of the selected streams is checked in advance; see [`ByteLimits`]. A limit of 0 is off.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use skald_cluster::View;
 use skald_logql::ast::{Expr, Stage};
 use skald_logql::syntax::try_for_each_selector;
 use skald_logql::units::format_bytes;
 use skald_model::limits::{BlockedQuery, Enforcement};
-use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId, TimeRange};
+use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId};
 use skald_regex::{Mode, Regex};
 use skald_removal::{RemovalRules, matches_logs};
-use skald_rpc::frontend::MONITOR_TAGS;
-use skald_rpc::tasks::{StreamStats, StreamsTask};
+use skald_rpc::frontend::Requester;
+use skald_rpc::tasks::{LogTask, StreamStats, StreamsTask};
 use skald_storage::table::TableView;
 
 use crate::replicas::Replicas;
 use crate::{Frontend, metadata};
 
 impl Frontend {
-    /// Returns the limits for a query with these `tags`. The monitor selects runs and events by the labels that they
-    /// happen to have, so it cannot name those that are required of clients.
-    pub(crate) fn query_limits(&self, tenant: &TenantId, tags: &str) -> Arc<Limits> {
+    /// Returns the limits that apply to `requester`.
+    ///
+    /// Most limits make a client ask for less, which Skald cannot do without missing a failed run. Its own queries keep the
+    /// timeout and the memory budgets, and `max_query_lookback`, because events must not quote what that hides.
+    pub(crate) fn query_limits(&self, tenant: &TenantId, requester: &Requester) -> Arc<Limits> {
         let limits = self.limits.for_query(tenant);
-        if tags == MONITOR_TAGS { Arc::new(without_required_labels(&limits)) } else { limits }
+        match requester {
+            Requester::Client(_) => limits,
+            Requester::Skald => Arc::new(Limits {
+                blocked_queries: Vec::new(),
+                cardinality_limit: 0,
+                max_entries_limit_per_query: 0,
+                max_querier_bytes_read: 0,
+                max_query_bytes_read: 0,
+                max_query_length: Duration::ZERO,
+                max_query_range: Duration::ZERO,
+                max_query_series: 0,
+                max_streams_matchers_per_query: 0,
+                ..without_required_labels(&limits)
+            }),
+        }
     }
 
     /// Checks the limits that depend only on the query text: blocked queries, matchers and ranges.
     pub(crate) fn admit(&self, tenant: &TenantId, text: &str, expr: &Expr, limits: &Limits) -> Result<()> {
-        // Required labels prevent scans of all logs. The list of runs and the bundled rules read all events.
+        // Required labels prevent scans of all logs. The bundled rules read all events.
         let only_events = try_for_each_selector(expr, &mut |selector| {
             if matches_logs(selector) { Err(()) } else { Ok(()) }
         });
@@ -57,14 +74,14 @@ impl Frontend {
     /// blocks' stream indexes read, for the size of the matching streams.
     pub(crate) async fn check_log_bytes(
         &self,
-        tenant: &TenantId,
+        task: &LogTask,
         selector: &Selector,
-        range: TimeRange,
+        limits: ByteLimits,
         replicas: &Arc<Replicas>,
         snapshot: &TableView,
         rules: &RemovalRules,
     ) -> Result<()> {
-        let limits = ByteLimits::new(&self.limits.for_tenant(tenant), [selector]);
+        let LogTask { ref tenant, range, .. } = *task;
         if !limits.applies_to_selection() {
             return Ok(());
         }
@@ -100,11 +117,14 @@ pub(crate) fn check_cardinality(selector: &Selector, streams: usize, limits: &Li
     if limits.cardinality_limit > 0 && streams > limits.cardinality_limit {
         // Quote the selector as the client wrote it, without the label policy.
         let selector = Selector::new(selector.matchers.clone());
-        return Err(Error::invalid(format!(
-            "cardinality limit exceeded for {selector}; {streams} entries, more than limit of {} \
+        return Err(Error::over_limit(
+            "limits_config.cardinality_limit",
+            format!(
+                "cardinality limit exceeded for {selector}; {streams} entries, more than limit of {} \
              (limits_config.cardinality_limit)",
-            limits.cardinality_limit
-        )));
+                limits.cardinality_limit
+            ),
+        ));
     }
     Ok(())
 }
@@ -155,21 +175,27 @@ impl ByteLimits {
     pub(crate) fn check_selection(self, bytes: u64) -> Result<()> {
         let MaxBytes { per_query, per_querier } = self.selected;
         if per_query > 0 && bytes > per_query {
-            return Err(Error::invalid(format!(
-                "the query would read too many bytes (query: {}, limit: {}); consider adding more specific stream \
+            return Err(Error::over_limit(
+                "limits_config.max_query_bytes_read",
+                format!(
+                    "the query would read too many bytes (query: {}, limit: {}); consider adding more specific stream \
                  selectors or reduce the time range of the query",
-                format_bytes(bytes),
-                format_bytes(per_query)
-            )));
+                    format_bytes(bytes),
+                    format_bytes(per_query)
+                ),
+            ));
         }
 
         if per_querier > 0 && bytes > per_querier {
-            return Err(Error::invalid(format!(
-                "query too large to execute on a single querier: (query: {}, limit: {}); consider adding more specific \
+            return Err(Error::over_limit(
+                "limits_config.max_querier_bytes_read",
+                format!(
+                    "query too large to execute on a single querier: (query: {}, limit: {}); consider adding more specific \
                  stream selectors, reduce the time range of the query, or adjust parallelization settings",
-                format_bytes(bytes),
-                format_bytes(per_querier)
-            )));
+                    format_bytes(bytes),
+                    format_bytes(per_querier)
+                ),
+            ));
         }
         Ok(())
     }
@@ -213,10 +239,13 @@ impl ReadLimit {
         let Self { bytes, setting, task_bytes } = self;
         let read = stats.block_bytes + stats.head_bytes;
         bytes.checked_sub(read).map(|left| left.min(task_bytes)).ok_or_else(|| {
-            Error::invalid(format!(
-                "query read {read} bytes of lines, exceeding limits_config.{setting}; \
+            Error::over_limit(
+                &format!("limits_config.{setting}"),
+                format!(
+                    "query read {read} bytes of lines, exceeding limits_config.{setting}; \
                  narrow the time range or the selector"
-            ))
+                ),
+            )
         })
     }
 }

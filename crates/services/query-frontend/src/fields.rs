@@ -62,7 +62,7 @@ async fn analyze_entries<T: Send + 'static>(
         limit: query.line_limit,
         direction: Direction::Backward,
         with_ties: false,
-        tags: String::new(),
+        requester: Default::default(),
     };
     let response = frontend.query_range(query).await?;
     let QueryData::Streams(entries) = response.data else { return Err(not_a_log_query()) };

@@ -78,7 +78,7 @@ mod tests {
                 time: 0,
                 limit: 1,
                 direction: Direction::Backward,
-                tags: String::new(),
+                requester: Default::default(),
             };
             sick.query(query).await.map(drop).map_err(|error| error.kind)
         };

@@ -75,9 +75,9 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Kind, LabelPolicy, Limits, QueryStats, Result, TenantId, TenantLimits, TimeRange};
 use skald_removal::{ClockGuard, RemovalRules, Resolver};
 use skald_rpc::frontend::{
-    DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MONITOR_TAGS,
-    MetadataRequest, PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, StoredVolumes,
-    SummaryQuery, SummaryResponse, VolumeQuery,
+    DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
+    PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, Requester, StoredVolumes, SummaryQuery,
+    SummaryResponse, VolumeQuery,
 };
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tail::{TailQuery, TailStream};
@@ -399,11 +399,11 @@ async fn with_timeout<T>(limits: &Limits, future: impl Future<Output = Result<T>
 impl skald_rpc::QueryFrontend for Frontend {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();
-        let limits = self.query_limits(&query.tenant, &query.tags);
+        let limits = self.query_limits(&query.tenant, &query.requester);
         let ParsedQuery { mut expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
         if let Expr::Metric(metric) = &mut expr
-            && skald_rpc::frontend::is_log_volume(&query.tags)
+            && skald_rpc::frontend::is_log_volume(query.requester.tags())
         {
             skald_logql::ignore_pipeline_errors(metric);
         }
@@ -421,12 +421,12 @@ impl skald_rpc::QueryFrontend for Frontend {
         if let Some(forwarder) = self.forwarder(&result) {
             return self.forward(FrontendQuery::Range(query), forwarder).await;
         }
-        self.finish_query(result, started, &query.query, &query.tags, "range")
+        self.finish_query(result, started, &query.query, &query.requester, "range")
     }
 
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
         let started = Instant::now();
-        let limits = self.query_limits(&query.tenant, &query.tags);
+        let limits = self.query_limits(&query.tenant, &query.requester);
         let ParsedQuery { expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
 
@@ -442,7 +442,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         if let Some(forwarder) = self.forwarder(&result) {
             return self.forward(FrontendQuery::Instant(query), forwarder).await;
         }
-        self.finish_query(result, started, &query.query, &query.tags, "instant")
+        self.finish_query(result, started, &query.query, &query.requester, "instant")
     }
 
     async fn label_names(&self, request: MetadataRequest) -> Result<Vec<String>> {
@@ -468,7 +468,7 @@ impl skald_rpc::QueryFrontend for Frontend {
 
     async fn summarize(&self, query: SummaryQuery) -> Result<SummaryResponse> {
         let started = Instant::now();
-        let limits = self.query_limits(&query.tenant, &query.tags);
+        let limits = self.query_limits(&query.tenant, &query.requester);
         // Analyses add stages that use Skald's extensions.
         let limits = Limits { behavior: Behavior::SKALD, ..Limits::clone(&limits) };
         let ParsedQuery { expr, memory: _memory } =
@@ -480,7 +480,7 @@ impl skald_rpc::QueryFrontend for Frontend {
 
         let result = with_timeout(&limits, metric_query::summarize(self, &query, log, &limits)).await;
         let outcome = result.as_ref().map(|summary| ("summary", &summary.stats));
-        self.record_query(outcome, started, &query.query, &query.tags, "range");
+        self.record_query(outcome, started, &query.query, &query.requester, "range");
         Ok(result?.response)
     }
 
@@ -544,11 +544,11 @@ impl Frontend {
         result: Result<QueryResponse>,
         started: Instant,
         query: &str,
-        tags: &str,
+        requester: &Requester,
         range_type: &'static str,
     ) -> Result<QueryResponse> {
         let outcome = result.as_ref().map(|response| (query_type(&response.data), &response.stats));
-        let seconds = self.record_query(outcome, started, query, tags, range_type);
+        let seconds = self.record_query(outcome, started, query, requester, range_type);
 
         let mut response = result?;
         response.stats.exec_seconds = seconds;
@@ -562,14 +562,12 @@ impl Frontend {
         outcome: std::result::Result<(&str, &QueryStats), &Error>,
         started: Instant,
         query: &str,
-        tags: &str,
+        requester: &Requester,
         range_type: &'static str,
     ) -> f64 {
         let seconds = started.elapsed().as_secs_f64();
         // The monitor reports its own failures. Its many small queries would drown those of users.
-        if tags == MONITOR_TAGS {
-            return seconds;
-        }
+        let Requester::Client(tags) = requester else { return seconds };
 
         let kind = outcome.map_or("unknown", |(kind, _)| kind);
         let status = match outcome.map_err(|error| error.kind) {

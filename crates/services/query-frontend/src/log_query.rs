@@ -77,10 +77,13 @@ async fn run_plan(
 ) -> Result<QueryResponse> {
     let max_entries = limits.max_entries_limit_per_query;
     if query.limit > max_entries && max_entries > 0 && !query.with_ties {
-        return Err(Error::invalid(format!(
-            "max entries limit per query exceeded, limit > max_entries_limit_per_query ({} > {max_entries})",
-            query.limit
-        )));
+        return Err(Error::over_limit(
+            "limits_config.max_entries_limit_per_query",
+            format!(
+                "max entries limit per query exceeded, limit > max_entries_limit_per_query ({} > {max_entries})",
+                query.limit
+            ),
+        ));
     }
     let Some(range) = effective_range(frontend, query, expr, limits)? else {
         return Ok(QueryResponse::new(QueryData::Streams(Vec::new()), QueryStats::default()));
@@ -134,9 +137,10 @@ async fn read_page(
         .with_snapshot(&task.tenant, task.range, warnings, |replicas, table, rules| async move {
             let selector = &plan.scan.selector;
             let rules = rules.within(task.range);
-            frontend.check_log_bytes(&task.tenant, selector, task.range, &replicas, &table, &rules).await?;
+            let byte_limits = ByteLimits::new(limits, [selector]);
+            frontend.check_log_bytes(task, selector, byte_limits, &replicas, &table, &rules).await?;
 
-            let read_limit = ByteLimits::new(limits, [selector]).read_limit(replicas.view());
+            let read_limit = byte_limits.read_limit(replicas.view());
             let search =
                 Search { frontend, plan, replicas: &replicas, table: &table, rules: &rules, read_limit };
             search.run(LogTask { removals: rules.to_spec(), ..task.clone() }).await

@@ -68,7 +68,7 @@ pub(crate) async fn run_range(
     } else {
         Steps::minute_aligned(query.start, query.end, query.step)
     };
-    run(frontend, &query.tenant, text, &query.tags, expr, steps, limits).await
+    run(frontend, &query.tenant, text, query.requester.tags(), expr, steps, limits).await
 }
 
 /// Checks that the time range and its length fit into nanoseconds, also when they are aligned to the step.
@@ -96,7 +96,7 @@ pub(crate) async fn run_instant(
     text: &str,
     limits: &Limits,
 ) -> Result<QueryResponse> {
-    run(frontend, &query.tenant, text, &query.tags, expr, Steps::instant(query.time), limits).await
+    run(frontend, &query.tenant, text, query.requester.tags(), expr, Steps::instant(query.time), limits).await
 }
 
 /// The result of [`summarize`].
@@ -356,10 +356,13 @@ async fn aggregate_tenant(
 fn check_series(data: &QueryData, max: usize) -> Result<()> {
     match data {
         QueryData::Matrix(series) | QueryData::Vector(series) if max > 0 && series.len() > max => {
-            Err(Error::invalid(format!(
-                "maximum number of series ({max}) reached for a single query; the result has {} (limits_config.max_query_series)",
-                series.len()
-            )))
+            Err(Error::over_limit(
+                "limits_config.max_query_series",
+                format!(
+                    "maximum number of series ({max}) reached for a single query; the result has {} (limits_config.max_query_series)",
+                    series.len()
+                ),
+            ))
         }
         _ => Ok(()),
     }

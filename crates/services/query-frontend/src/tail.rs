@@ -232,7 +232,7 @@ impl TailContext {
             limit,
             direction: Direction::Backward,
             with_ties: false,
-            tags: String::new(),
+            requester: Default::default(),
         }
     }
 }

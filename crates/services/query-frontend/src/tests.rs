@@ -220,7 +220,7 @@ fn query(range: TimeRange, limit: usize, direction: Direction) -> RangeQuery {
         limit,
         direction,
         with_ties: false,
-        tags: String::new(),
+        requester: Default::default(),
     }
 }
 

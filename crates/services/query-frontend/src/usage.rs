@@ -213,7 +213,7 @@ mod tests {
                 time: 10,
                 limit: 1,
                 direction: skald_model::Direction::Backward,
-                tags: String::new(),
+                requester: Default::default(),
             };
             frontend.query(query).await.unwrap();
         }

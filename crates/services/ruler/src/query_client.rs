@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use skald_cluster::Topology;
 use skald_cluster::calls::{FrontendQuery, call_frontend};
 use skald_model::{Direction, Error, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp};
-use skald_rpc::frontend::{InstantQuery, QueryData, RangeQuery, Series};
+use skald_rpc::frontend::{InstantQuery, QueryData, RangeQuery, Requester, Series};
 
 /// One element of an instant vector.
 #[derive(Clone, Debug, PartialEq)]
@@ -76,7 +76,7 @@ impl QueryClient for FrontendQueryClient {
             time,
             limit: 1,
             direction: Direction::Backward,
-            tags: tags.to_owned(),
+            requester: Requester::Client(tags.to_owned()),
         };
 
         let response = call_frontend(&self.0, FrontendQuery::Instant(request), None);
@@ -101,7 +101,7 @@ impl QueryClient for FrontendQueryClient {
             interval: 0,
             limit,
             direction: Direction::Backward,
-            tags: "source=ruler".to_owned(),
+            requester: Requester::Client("source=ruler".to_owned()),
             with_ties: false,
         };
 

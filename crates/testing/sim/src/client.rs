@@ -119,7 +119,7 @@ impl Cluster {
             limit,
             direction,
             with_ties: false,
-            tags: String::new(),
+            requester: Default::default(),
         };
 
         trace_event!(self.0.trace, "query started");
@@ -160,7 +160,7 @@ impl Cluster {
             time,
             limit: NO_LIMIT,
             direction: Direction::Backward,
-            tags: String::new(),
+            requester: Default::default(),
         };
 
         trace_event!(self.0.trace, "count started");

@@ -190,10 +190,12 @@ impl Tenant {
         watch: &mut Watch,
         mut reach: Reach,
     ) -> Result<Option<Examination>> {
+        let limits = self.context.services.limits.for_tenant(&self.id);
         loop {
             self.context.metrics.examinations.inc();
             let now = self.now();
-            let Some(examination) = watch::examine(analyzer, &watch.schedule.locator, reach, now).await?
+            let Some(examination) =
+                watch::examine(analyzer, &limits, &watch.schedule.locator, reach, now).await?
             else {
                 // Its lines have expired, or belong to another run.
                 watch.record = None;

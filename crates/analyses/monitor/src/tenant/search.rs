@@ -137,10 +137,10 @@ impl Tenant {
     }
 }
 
-/// Returns `None` if a query has exceeded a limit.
+/// Returns `None` if a query has exceeded a limit, and would do so again.
 fn within_limits<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
-        Err(error) if error.kind == Kind::InvalidArgument => Ok(None),
+        Err(error) if error.kind == Kind::InvalidArgument && error.exceeded_limit().is_some() => Ok(None),
         result => result.map(Some),
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct History<'a> {
     analyzer: &'a Analyzer,
     range: TimeRange,
     /// The events of the last hour, which include all unfinished runs, and then the earlier changes.
-    readers: [EventReader<'a>; 2],
+    readers: [EventReader; 2],
     /// The number of runs that started in the range.
     started: u64,
     /// The hashes of the runs whose latest event has been read.
@@ -71,7 +71,7 @@ impl<'a> History<'a> {
             .with_stages(&format!("!= {STARTED}"));
         let readers = [
             EventReader::new(analyzer, Kinds::All, &matchers, recent),
-            EventReader { analyzer, selection: earlier },
+            EventReader { analyzer: analyzer.for_skald(), selection: earlier },
         ];
         let warnings = gaps(&progress, range);
         Ok(Some(Self { analyzer, range, readers, started, seen: FxHashSet::default(), warnings }))

@@ -27,6 +27,7 @@ pub(crate) async fn from_facts(
     range: TimeRange,
 ) -> Result<Option<Job>> {
     let Some(query) = run.facts_query() else { return Ok(None) };
+    let analyzer = &analyzer.for_skald();
     // The facts of a pod precede the first line with the ID of its run.
     let range = TimeRange::new(run.extent.first.minus(REPEAT_INTERVAL), range.end);
     let all = Selection { query, range };

@@ -37,10 +37,14 @@ impl Service {
             memory: RequestMemory::new(QueryMemory::default().new_reservation()),
             tenant: TenantId::new("team").unwrap(),
             policy: LabelPolicy::default(),
-            tags: String::new(),
+            requester: Default::default(),
         };
 
-        assert!(examine(&analyzer, &locator(NOW), Reach::Unknown, NOW).now_or_never().is_none());
+        assert!(
+            examine(&analyzer, &Limits::default(), &locator(NOW), Reach::Unknown, NOW)
+                .now_or_never()
+                .is_none()
+        );
         service.scans.lock().unwrap().clone()
     }
 }

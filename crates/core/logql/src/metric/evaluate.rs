@@ -204,11 +204,14 @@ impl ResultBuilder {
 }
 
 fn series_limit_error(max_series: usize) -> Error {
-    Error::invalid(format!(
-        "maximum number of series ({max_series}) reached for a single query; consider reducing query \
+    Error::over_limit(
+        "limits_config.max_query_series",
+        format!(
+            "maximum number of series ({max_series}) reached for a single query; consider reducing query \
          cardinality by adding more specific stream selectors, reducing the time range, or aggregating \
          results with functions like sum(), count() or topk()"
-    ))
+        ),
+    )
 }
 
 /// Returns Loki's error for a sample that carries the `__error__` label.
@@ -367,9 +370,10 @@ impl Evaluator<'_> {
         let max_captured_bytes = replace.replacement.matches('$').count().saturating_mul(source.len());
         let max_len = replace.replacement.len().saturating_add(max_captured_bytes);
         if self.replaced_bytes.get().saturating_add(max_len) > MAX_REPLACED_BYTES {
-            return Err(Error::invalid(format!(
-                "label_replace output exceeds the limit of {MAX_REPLACED_BYTES} bytes per query"
-            )));
+            return Err(Error::over_limit(
+                "label_replace output",
+                format!("label_replace output exceeds the limit of {MAX_REPLACED_BYTES} bytes per query"),
+            ));
         }
 
         let mut expanded = vec![];

@@ -9,7 +9,7 @@ use skald_model::{
 use skald_regex::RegexBudget;
 
 use super::proto;
-use crate::frontend::{InstantQuery, MetadataRequest, RangeQuery, Series};
+use crate::frontend::{InstantQuery, MetadataRequest, RangeQuery, Requester, Series};
 use crate::tasks::{EntryKey, StreamStats};
 
 /// The data that a request to a query frontend may read.
@@ -125,9 +125,35 @@ pub(super) fn metadata_from_proto(request: proto::MetadataRequest) -> Result<Met
     Ok(MetadataRequest { tenant, policy, range: range_from_proto(range)?, selectors })
 }
 
+/// How [`Requester::Skald`] has been encoded since version 0.2.
+const SKALD_TAGS: &str = "source=skald:run-monitor";
+
+pub(super) fn requester_to_proto(requester: Requester) -> String {
+    match requester {
+        Requester::Skald => SKALD_TAGS.to_owned(),
+        Requester::Client(tags) if tags == SKALD_TAGS => String::new(),
+        Requester::Client(tags) => tags,
+    }
+}
+
+pub(super) fn requester_from_proto(tags: String) -> Requester {
+    if tags == SKALD_TAGS { Requester::Skald } else { Requester::Client(tags) }
+}
+
 pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryRequest {
-    let RangeQuery { tenant, policy, query, start, end, step, interval, limit, direction, with_ties, tags } =
-        query;
+    let RangeQuery {
+        tenant,
+        policy,
+        query,
+        start,
+        end,
+        step,
+        interval,
+        limit,
+        direction,
+        with_ties,
+        requester,
+    } = query;
     proto::RangeQueryRequest {
         tenant: scope_to_proto(&tenant, &policy),
         query,
@@ -138,7 +164,7 @@ pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryReques
         limit: limit as u64,
         direction: direction_to_proto(direction),
         with_ties,
-        tags,
+        tags: requester_to_proto(requester),
     }
 }
 
@@ -155,19 +181,19 @@ pub(super) fn range_query_from_proto(query: proto::RangeQueryRequest) -> Result<
         interval: query.interval,
         limit: query.limit as usize,
         with_ties: query.with_ties,
-        tags: query.tags,
+        requester: requester_from_proto(query.tags),
     })
 }
 
 pub(super) fn instant_query_to_proto(query: InstantQuery) -> proto::InstantQueryRequest {
-    let InstantQuery { tenant, policy, query, time, limit, direction, tags } = query;
+    let InstantQuery { tenant, policy, query, time, limit, direction, requester } = query;
     proto::InstantQueryRequest {
         tenant: scope_to_proto(&tenant, &policy),
         query,
         time,
         limit: limit as u64,
         direction: direction_to_proto(direction),
-        tags,
+        tags: requester_to_proto(requester),
     }
 }
 
@@ -180,7 +206,7 @@ pub(super) fn instant_query_from_proto(query: proto::InstantQueryRequest) -> Res
         query: query.query,
         time: query.time,
         limit: query.limit as usize,
-        tags: query.tags,
+        requester: requester_from_proto(query.tags),
     })
 }
 

@@ -4,16 +4,20 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use skald_model::{CorruptBlock, Error, Kind};
+use skald_model::{Cause, Error, Kind};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status, TimeoutExpired};
+
+use crate::memory::MEMORY_LIMIT;
 
 /// Metadata key for the error kind. A status without it comes from a proxy or the transport, not from Skald.
 const KIND_KEY: &str = "skald-error-kind";
 /// Metadata key for the retry delay, in nanoseconds.
 const RETRY_AFTER_KEY: &str = "skald-retry-after-ns";
-/// Metadata key for the path of a [`CorruptBlock`]. The value is binary, because a path need not be ASCII.
+/// Metadata key for the path of a [`Cause::CorruptBlock`]. The value is binary, because a path need not be ASCII.
 const CORRUPT_BLOCK_KEY: &str = "skald-corrupt-block-bin";
+/// Metadata key for the name of a [`Cause::Limit`].
+const LIMIT_KEY: &str = "skald-limit-bin";
 /// Metadata key for the HTTP status of [`Kind::Blocked`].
 const HTTP_STATUS_KEY: &str = "skald-http-status";
 /// The wire name of [`Kind::Blocked`].
@@ -45,7 +49,7 @@ const KINDS: [(Kind, Code, &str); 11] = [
 
 /// Encodes an error as a gRPC status.
 pub(super) fn to_status(error: Error) -> Status {
-    let Error { kind, message, retry_after, corrupt_block } = error;
+    let Error { kind, message, retry_after, cause } = error;
     let mut status = status_for_kind(kind, truncate_message(message));
 
     let metadata = status.metadata_mut();
@@ -53,8 +57,12 @@ pub(super) fn to_status(error: Error) -> Status {
         let nanos = u64::try_from(after.as_nanos()).unwrap_or(u64::MAX);
         metadata.insert(RETRY_AFTER_KEY, MetadataValue::from(nanos));
     }
-    if let Some(block) = corrupt_block {
-        metadata.insert_bin(CORRUPT_BLOCK_KEY, MetadataValue::from_bytes(block.path.as_bytes()));
+    if let Some(cause) = cause {
+        let (key, value) = match *cause {
+            Cause::CorruptBlock(path) => (CORRUPT_BLOCK_KEY, path),
+            Cause::Limit(limit) => (LIMIT_KEY, limit),
+        };
+        metadata.insert_bin(key, MetadataValue::from_bytes(value.as_bytes()));
     }
     status
 }
@@ -98,7 +106,7 @@ pub(super) fn from_status(status: &Status, peer: &str) -> Error {
         kind,
         message: status.message().to_owned(),
         retry_after: parse_value(metadata, RETRY_AFTER_KEY).map(Duration::from_nanos),
-        corrupt_block: decode_corrupt_block(metadata).map(Box::new),
+        cause: decode_cause(status).map(Box::new),
     }
 }
 
@@ -112,9 +120,12 @@ fn decode_kind(metadata: &MetadataMap) -> Option<Kind> {
     }
 }
 
-fn decode_corrupt_block(metadata: &MetadataMap) -> Option<CorruptBlock> {
-    let path = metadata.get_bin(CORRUPT_BLOCK_KEY)?.to_bytes().ok()?;
-    Some(CorruptBlock { path: String::from_utf8(path.into()).ok()? })
+fn decode_cause(status: &Status) -> Option<Cause> {
+    let text = |key: &str| String::from_utf8(status.metadata().get_bin(key)?.to_bytes().ok()?.into()).ok();
+    // A member of version 0.2 names the limit only in the message.
+    let limit =
+        text(LIMIT_KEY).or_else(|| status.message().contains(MEMORY_LIMIT).then(|| MEMORY_LIMIT.to_owned()));
+    text(CORRUPT_BLOCK_KEY).map(Cause::CorruptBlock).or(limit.map(Cause::Limit))
 }
 
 fn parse_value<T: FromStr>(metadata: &MetadataMap, key: &str) -> Option<T> {
@@ -198,5 +209,15 @@ mod tests {
     fn truncates_long_message_at_char_boundary() {
         let status = to_status(Error::internal("ä".repeat(MAX_MESSAGE_BYTES)));
         assert!(status.message().len() <= MAX_MESSAGE_BYTES + 3 && status.message().ends_with("ä…"));
+    }
+
+    #[test]
+    fn exceeded_limit_crosses_the_wire() {
+        let error =
+            from_status(&to_status(Error::over_limit("limits_config.max_query_series", "no")), "peer");
+        assert_eq!(
+            (error.kind, error.exceeded_limit()),
+            (Kind::InvalidArgument, Some("limits_config.max_query_series"))
+        );
     }
 }

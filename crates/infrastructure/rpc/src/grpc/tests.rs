@@ -494,7 +494,7 @@ fn range_query(query: &str) -> RangeQuery {
         limit: 5,
         direction: Direction::Backward,
         with_ties: true,
-        tags: "Source=logvolhist".into(),
+        requester: crate::frontend::Requester::Client("Source=logvolhist".into()),
     }
 }
 
@@ -507,7 +507,7 @@ fn instant_query(query: &str) -> InstantQuery {
         time: 9,
         limit: 5,
         direction,
-        tags: "a=b".into(),
+        requester: crate::frontend::Requester::Skald,
     }
 }
 
@@ -665,7 +665,7 @@ async fn frontend_client_matches_local_service() {
         query: "{a=\"b\"}".into(),
         range: TimeRange::new(-3, 4),
         spec: summary_spec(),
-        tags: "a=b".into(),
+        requester: crate::frontend::Requester::Client("a=b".into()),
     };
     assert_same_response!(fake, client, QueryFrontend, |s| s.summarize(query.clone()));
     let delay = Duration::from_millis(1500);

@@ -45,7 +45,7 @@ impl<'a> AnalysisRequest<'a> {
             memory: context.responder().memory.clone(),
             tenant,
             policy,
-            tags: context.tags(),
+            requester: context.requester(),
         };
         Ok(Self { context, analyzer })
     }

@@ -76,7 +76,7 @@ pub(crate) async fn query_range(state: QueryState, request: RequestContext) -> H
 /// `/loki/api/v1/query`
 pub(crate) async fn query(state: QueryState, request: RequestContext) -> HandlerResult {
     let mut query = parse::instant_query(&request.params, request.scope()?, request.now)?;
-    query.tags = request.tags();
+    query.requester = request.requester();
     request.check_query(&query.query).await?;
 
     let response = state.frontend.query(query).await?;
@@ -132,7 +132,7 @@ pub(super) async fn apply_headers(
     request: &RequestContext,
     mut query: RangeQuery,
 ) -> Result<RangeQuery, ApiError> {
-    query.tags = request.tags();
+    query.requester = request.requester();
     request.check_query(&query.query).await?;
     request.limits.apply_to_range(&mut query, request.now)?;
     Ok(query)

@@ -24,6 +24,7 @@ use skald_logql::ParseOptions;
 use skald_logql::syntax::MAX_INPUT_BYTES;
 use skald_model::limits::{Behavior, Enforcement};
 use skald_model::{Cancellation, Error, Kind, LabelPolicy, TenantId, TenantLimits, Timestamp};
+use skald_rpc::frontend::Requester;
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::Clock;
 use skald_runtime::pool::WorkPool;
@@ -239,6 +240,10 @@ impl RequestContext {
 
     pub(crate) fn tags(&self) -> String {
         parse::tags(&self.params, &self.parts.headers)
+    }
+
+    pub(crate) fn requester(&self) -> Requester {
+        Requester::Client(self.tags())
     }
 
     /// Takes the body of a push, which its handler reads under the budget for pushes.

@@ -179,7 +179,7 @@ mod tests {
             limit: 100,
             direction: Direction::Backward,
             with_ties: false,
-            tags: String::new(),
+            requester: Default::default(),
         };
         let limits = RequestLimits::from_headers(&headers, &config).map_err(|e| e.message)?;
         limits.check_query(&query.query).map_err(|e| e.message)?;

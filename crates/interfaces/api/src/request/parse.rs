@@ -61,7 +61,7 @@ pub(crate) fn range_query(params: &Params, scope: Scope, now: Timestamp) -> Resu
         limit,
         direction,
         with_ties: false,
-        tags: String::new(),
+        requester: Default::default(),
     })
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn instant_query(params: &Params, scope: Scope, now: Timestamp) -> Re
     let direction = direction(params)?;
 
     let Scope { tenant, policy } = scope;
-    Ok(InstantQuery { tenant, policy, query, time, limit, direction, tags: String::new() })
+    Ok(InstantQuery { tenant, policy, query, time, limit, direction, requester: Default::default() })
 }
 
 /// Parses the parameters of `labels` and `label/{name}/values`.

@@ -468,3 +468,29 @@ fn a_delete_erases_the_events_that_quote_its_lines_and_the_others_return() {
     server.wait_for_events("8", &["started running", "ended failed"]);
     assert_eq!(quoting(), [""; 0]);
 }
+
+#[test]
+fn limits_for_clients_stop_no_event() {
+    let length = "--set=limits_config.max_query_length=30m";
+    let others = [
+        "max_query_bytes_read=1",
+        "max_streams_matchers_per_query=1",
+        "max_query_range=1s",
+        "minimum_labels_number=5",
+    ]
+    .map(|limit| format!("--set=limits_config.{limit}"));
+    let (dir, server) =
+        Server::start_temp(&[&[FAST, length][..], &others.each_ref().map(String::as_str)].concat());
+    let lines =
+        ["step=1 loss=0.5", "Traceback (most recent call last):", "KeyError: 'lr'"].map(str::to_owned);
+    server.push_lines(&json!({ "run_id": "r1" }), now() - 10 * MINUTE, SECOND, lines.into_iter());
+
+    let has_event = || server.get("/loki/api/v1/series?match[]={__event__=%22run%22}").1.contains("r1");
+    crate::support::poll_until(has_event, || server.log());
+    assert_eq!(server.get("/api/v1/runs?query={}&since=30m").0, 400);
+    server.terminate();
+
+    let server = Server::start(dir.path(), &[length]);
+    assert_eq!(server.get_json("/api/v1/runs?query={}&since=30m")["runs"][0]["status"], "failed");
+    assert_eq!(server.get("/api/v1/runs?query={}&since=31m").0, 400);
+}

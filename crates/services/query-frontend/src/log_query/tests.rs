@@ -26,7 +26,7 @@ fn query(range: TimeRange, limit: usize, direction: Direction, interval: i64) ->
         limit,
         direction,
         with_ties: false,
-        tags: String::new(),
+        requester: Default::default(),
     }
 }
 

@@ -35,7 +35,7 @@ async fn counts_by_line(frontend: &Frontend) -> Result<BTreeMap<String, u64>> {
         tenant: tenant(),
         query: query.into(),
         time: 500,
-        tags: String::new(),
+        requester: Default::default(),
         ..base_query()
     };
     let QueryData::Vector(series) = frontend.query(query).await?.data else { panic!("expected a vector") };
@@ -50,7 +50,7 @@ fn base_query() -> InstantQuery {
         time: 0,
         limit: 100,
         direction: skald_model::Direction::Forward,
-        tags: String::new(),
+        requester: Default::default(),
     }
 }
 

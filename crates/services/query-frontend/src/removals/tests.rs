@@ -79,7 +79,7 @@ impl Fixture {
             limit: 1000,
             direction: Direction::Forward,
             with_ties: false,
-            tags: String::new(),
+            requester: Default::default(),
         };
         self.frontend.query_range(query).await.unwrap();
     }
@@ -92,7 +92,7 @@ impl Fixture {
             time: 500,
             limit: 100,
             direction: Direction::Forward,
-            tags: String::new(),
+            requester: Default::default(),
         };
         self.frontend.query(query).await.unwrap();
     }

@@ -184,10 +184,10 @@ impl Requests {
         let any = metadata(self.selectors.clone());
         let one = metadata(vec![self.selector.to_owned()]);
         let logs = scoped(range_query(&self.log, start, end, SECOND));
-        let RangeQuery { tenant, policy, query, tags, .. } = logs.clone();
+        let RangeQuery { tenant, policy, query, requester, .. } = logs.clone();
         let spec =
             SummarySpec { group_by: vec![label.to_owned()], shapes: true, step: 60 * SECOND, sample: true };
-        let summary = SummaryQuery { tenant, policy, query, range, spec, tags };
+        let summary = SummaryQuery { tenant, policy, query, range, spec, requester };
         let RangeQuery { tenant, policy, query, .. } = logs.clone();
         let fields =
             DetectedFieldsQuery { tenant, policy, query, start, end, line_limit: LIMIT, limit: 100_000 };
@@ -244,8 +244,11 @@ impl Requests {
         for (query, steps) in &self.metrics {
             let request = scoped(range_query(query, steps.start(), steps.end(), steps.step()));
             let response = if steps.is_instant() {
-                let RangeQuery { tenant, policy, query, start: time, limit, direction, tags, .. } = request;
-                frontend.query(InstantQuery { tenant, policy, query, time, limit, direction, tags }).await
+                let RangeQuery { tenant, policy, query, start: time, limit, direction, requester, .. } =
+                    request;
+                frontend
+                    .query(InstantQuery { tenant, policy, query, time, limit, direction, requester })
+                    .await
             } else {
                 frontend.query_range(request).await
             };

@@ -307,7 +307,7 @@ impl<'a> Fixture<'a> {
             query: task.query.to_string(),
             range: task.range,
             spec,
-            tags: String::new(),
+            requester: Default::default(),
         };
         let response = self.cluster.frontend().summarize(query).await;
         let actual =
@@ -331,8 +331,10 @@ impl<'a> Fixture<'a> {
         let start = steps.start();
         let request = range_query(query, start, steps.end(), steps.step());
         let response = if steps.is_instant() {
-            let RangeQuery { tenant, policy, query, limit, direction, tags, .. } = request;
-            frontend.query(InstantQuery { tenant, policy, query, time: start, limit, direction, tags }).await
+            let RangeQuery { tenant, policy, query, limit, direction, requester, .. } = request;
+            frontend
+                .query(InstantQuery { tenant, policy, query, time: start, limit, direction, requester })
+                .await
         } else {
             frontend.query_range(request).await
         };
@@ -433,7 +435,7 @@ fn range_query(query: &str, start: i64, end: i64, step: i64) -> RangeQuery {
         limit: 100,
         direction: Direction::Backward,
         with_ties: false,
-        tags: String::new(),
+        requester: Default::default(),
     }
 }
 

@@ -276,8 +276,11 @@ fn many_to_many_error(side: Side) -> Error {
 }
 
 fn too_many_series_error(max_series: usize) -> Error {
-    Error::invalid(format!(
-        "binary operation exceeds the limit of {max_series} series; include fewer labels in group_left or \
+    Error::over_limit(
+        "binary operation series",
+        format!(
+            "binary operation exceeds the limit of {max_series} series; include fewer labels in group_left or \
          group_right"
-    ))
+        ),
+    )
 }

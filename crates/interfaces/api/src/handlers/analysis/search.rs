@@ -6,6 +6,7 @@ use serde::Serialize;
 use skald_analysis::search::Translator;
 use skald_analysis::search::empty::{self, Reason, Reasons};
 use skald_http::error::{ApiError, HandlerResult, invalid};
+use skald_model::limits::Dialect;
 use skald_model::time::{TimeRange, TimestampExt};
 use skald_model::{Error, Kind};
 
@@ -56,7 +57,11 @@ pub(crate) async fn explanation(state: QueryState, request: RequestContext) -> H
 }
 
 async fn translator(request: &AnalysisRequest<'_>, range: TimeRange) -> Result<Translator, ApiError> {
-    let limits = request.shared.limits.for_query(&request.analyzer.tenant);
+    let mut limits = request.shared.limits.for_query(&request.analyzer.tenant);
+    // The selector of a rule must require a label, as in Loki.
+    if request.params.first("for") == "rule" {
+        std::sync::Arc::make_mut(&mut limits).behavior.dialect = Dialect::Loki;
+    }
     Ok(Translator::new(request.analyzer.clone(), &limits, range).await?)
 }
 

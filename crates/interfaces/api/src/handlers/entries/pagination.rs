@@ -220,7 +220,7 @@ mod tests {
             limit,
             direction,
             with_ties: false,
-            tags: String::new(),
+            requester: Default::default(),
         }
     }
 

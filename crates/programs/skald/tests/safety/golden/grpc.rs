@@ -189,7 +189,7 @@ impl Calls<'_> {
             query: ALL_STREAMS.into(),
             range: TimeRange::new(START, END),
             spec: SummarySpec { group_by: vec![], shapes: true, step: DAY, sample: true },
-            tags: String::new(),
+            requester: Default::default(),
         };
         let client = QueryFrontendClient::new(self.connect("summary"));
         let response = self.runtime.block_on(client.summarize(query)).unwrap();
