@@ -18,10 +18,11 @@ use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _, duration, nanos};
 use skald_storage::checksum;
+use skald_storage::layout::Content;
 use skald_storage::store::read_if_exists;
 use skald_storage::table::Catalog;
 
-const PATH: &str = "_skald/clock.json";
+const PATH: &str = Content::TrustedTime.path();
 /// The version under which a file without a version number is checksummed.
 const UNVERSIONED: i64 = 0;
 

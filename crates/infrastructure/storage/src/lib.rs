@@ -43,6 +43,7 @@ pub mod block;
 pub mod cache;
 pub mod checksum;
 pub mod day_index;
+pub mod layout;
 pub mod notice;
 pub mod presence;
 pub mod reader;

@@ -17,13 +17,14 @@ use object_store::{ObjectStore, ObjectStoreExt as _, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::layout::Content;
 use crate::presence::Process;
 use crate::store::{delete_all, delete_if_exists, read_if_exists};
 
-const LATEST: &str = "_skald/notices/latest.json";
-const REPLIES: &str = "_skald/notices/replies";
-const DELETED: &str = "_skald/notices/deleted";
-const UNAUDITED: &str = "_skald/notices/unaudited";
+const LATEST: &str = Content::Notice.path();
+const REPLIES: &str = Content::NoticeReplies.path();
+const DELETED: &str = Content::DeletedTenants.path();
+const UNAUDITED: &str = Content::UnauditedDeletions.path();
 
 /// Says that the table or the rules of a tenant have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,10 +19,11 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::layout::Content;
 use crate::store::{delete_if_exists, read_if_exists};
 
-const DIRECTORY: &str = "_skald/processes";
-const UNFLUSHED_DIRECTORY: &str = "_skald/unflushed";
+const DIRECTORY: &str = Content::Heartbeats.path();
+const UNFLUSHED_DIRECTORY: &str = Content::UnflushedMarkers.path();
 const SUFFIX: &str = ".alive";
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
 /// A heartbeat this much older than the process's own belongs to a dead process.

@@ -14,13 +14,14 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::layout::Content;
 use crate::store::{delete_if_exists, read_if_exists};
 
 /// The result of an object store request.
 pub type Result<T> = object_store::Result<T>;
 
 /// Path prefix of the registrations. It is not a valid tenant ID.
-const DIRECTORY: &str = "_skald/ingesters";
+const DIRECTORY: &str = Content::Ingesters.path();
 const SUFFIX: &str = ".json";
 
 /// A [`Registration::floor`] is at least this far in the past.

@@ -17,6 +17,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
 use serde::{Deserialize, Serialize};
 use skald_model::TenantId;
 
+use crate::layout::Content;
 use crate::store::{delete_if_exists, read_if_exists};
 
 /// Maximum number of fields tracked per tenant.
@@ -69,12 +70,12 @@ pub struct UsageStore {
 impl UsageStore {
     /// Creates a handle to the usage of fields.
     pub fn for_fields(store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, directory: "_skald/fields", max_names: MAX_FIELDS }
+        Self { store, directory: Content::FieldUsage.path(), max_names: MAX_FIELDS }
     }
 
     /// Creates a handle to the usage of leaves, whose names are their canonical queries.
     pub fn for_leaves(store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, directory: "_skald/leaves", max_names: MAX_LEAVES }
+        Self { store, directory: Content::LeafUsage.path(), max_names: MAX_LEAVES }
     }
 
     /// Adds the query counts that `frontend` collected since its last call. `now` is in Unix seconds.

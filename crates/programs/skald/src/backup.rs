@@ -19,6 +19,7 @@ use object_store::path::Path;
 use skald_model::TenantId;
 use skald_removal::DeleteList;
 use skald_server_config::{Config, Storage};
+use skald_storage::layout;
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use self::manifest::{Manifest, ManifestState};
@@ -48,14 +49,18 @@ pub(crate) async fn update(
     storage: &Storage,
     options: &Options<'_>,
 ) -> Result<usize> {
-    let Selection { tenants, skipped, rules } = Selection::read(config, source, options.tenants).await?;
+    let Selection { tenants, skipped, mut rules } = Selection::read(config, source, options.tenants).await?;
     let mut backup = Backup::begin(config, storage, options).await?;
     backup.failures += skipped;
     backup.copy_tables(source, &tenants).await;
-    if let Some(rules) = rules {
-        backup.copy_rules(rules).await?;
+
+    for content in layout::Content::ALL {
+        match content.backup() {
+            layout::Backup::WithTable | layout::Backup::Omitted => {}
+            layout::Backup::AsRules => backup.copy_rules(rules.take()).await?,
+            layout::Backup::AsSearches => backup.copy_searches(source).await?,
+        }
     }
-    backup.copy_searches(source).await?;
     backup.finish().await
 }
 
@@ -199,7 +204,8 @@ impl<'a> Backup<'a> {
         }
     }
 
-    async fn copy_rules(&mut self, rules: RuleGroups) -> Result<()> {
+    async fn copy_rules(&mut self, rules: Option<RuleGroups>) -> Result<()> {
+        let Some(rules) = rules else { return Ok(()) };
         let should_update = |path: &str| {
             let is_frozen = !self.frozen_tenants.is_empty() && is_selected_rule(path, &self.frozen_tenants);
             is_selected_rule(path, self.options.tenants) && !is_frozen
@@ -231,7 +237,7 @@ impl<'a> Backup<'a> {
 
 /// Returns `true` if the store has any object in `_skald`.
 pub(crate) async fn has_server_state(catalog: &Catalog) -> Result<bool> {
-    Ok(catalog.store().list(Some(&Path::from("_skald"))).try_next().await?.is_some())
+    Ok(catalog.store().list(Some(&Path::from(layout::ROOT))).try_next().await?.is_some())
 }
 
 async fn ensure_unused(target: &Catalog, location: &str) -> Result<()> {

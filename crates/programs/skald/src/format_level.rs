@@ -7,6 +7,7 @@
 
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutPayload};
+use skald_storage::layout::Content;
 use skald_storage::store::delete_if_exists;
 
 /// The levels of this release. `writes` must not exceed the `reads` of the previous release.
@@ -16,7 +17,7 @@ pub(crate) const RELEASE: Levels = Levels { reads: 2, writes: 1 };
 /// version 0.1 from starting, which would store entries unmasked. The next lasting level is 3.
 pub(crate) const INGESTION_RULES: u32 = 2;
 
-const DIRECTORY: &str = "_skald/formats";
+const DIRECTORY: &str = Content::FormatLevels.path();
 
 /// The format levels of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,8 @@ use object_store::ObjectStore;
 use object_store::prefix::PrefixStore;
 use prometheus::Registry;
 use skald_model::TenantId;
-use skald_server_config::{Config, Sources, Storage, env_var, environment};
+use skald_server_config::{Config, Sources, Storage, environment};
+use skald_storage::layout;
 use skald_storage::store::{self, StoreConfig};
 use skald_storage::table::{self, Catalog, NO_VERSION};
 
@@ -60,7 +61,7 @@ pub(crate) async fn open(config: &Config, storage: &Storage, access: Access) -> 
 /// Returns the rule store to use if `ruler_storage` is unset: the directory `_skald` beside the tables. That
 /// name is not a valid tenant ID, so it cannot collide with a table.
 pub(crate) fn default_rule_store(catalog: &Catalog) -> Arc<dyn ObjectStore> {
-    Arc::new(PrefixStore::new(catalog.store().clone(), "_skald"))
+    Arc::new(PrefixStore::new(catalog.store().clone(), layout::ROOT))
 }
 
 /// Lists Skald's tables in a store. Skips the tables that another Delta writer created.
@@ -122,20 +123,11 @@ fn parse_location(primary: &Storage, location: &str) -> Result<Storage> {
     match scheme {
         "s3" => {
             storage.s3 = store::S3Config { bucketnames: bucket.into(), ..primary.s3.clone() };
-            if primary.s3.endpoint.is_empty()
-                && let Some(endpoint) = env_var("AWS_ENDPOINT_URL")
-            {
-                storage.s3.endpoint = endpoint.into();
-                storage.s3.s3forcepathstyle = true;
-            }
         }
         "gs" => storage.gcs = store::GcsConfig { bucket_name: bucket.into(), ..primary.gcs.clone() },
         "az" => {
             storage.azure = store::AzureConfig { container_name: bucket.into(), ..primary.azure.clone() };
-            if primary.azure.account_name.is_empty() {
-                storage.azure.account_name =
-                    env_var("AZURE_STORAGE_ACCOUNT_NAME").context("AZURE_STORAGE_ACCOUNT_NAME is not set")?;
-            }
+            storage.azure.inherit_account()?;
         }
         _ => bail!("invalid location {location}: expected a directory or an s3://, gs:// or az:// URL"),
     }

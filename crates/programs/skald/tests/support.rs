@@ -1,13 +1,14 @@
 //! Test helpers: wraps `skald-harness` for the binary that Cargo built, and panics instead of returning
 //! errors.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use skald_harness::process::{Process, TIMEOUT};
 use skald_harness::server::{Client, Response};
+use skald_storage::layout::Content;
 use tempfile::{NamedTempFile, TempDir};
 
 /// How long a test waits for a condition before it fails.
@@ -49,6 +50,51 @@ pub(crate) struct Server {
     process: Process,
     client: Client,
     _log: NamedTempFile,
+    _layout: LayoutCheck,
+}
+
+/// When dropped, fails the test if a server has added an object to its store that [`Content`] does not know.
+struct LayoutCheck {
+    tables: Option<PathBuf>,
+    planted: Vec<String>,
+}
+
+impl LayoutCheck {
+    fn new(command: &Command) -> Self {
+        let arguments: Vec<_> = command.get_args().filter_map(|argument| argument.to_str()).collect();
+        let shared = arguments
+            .iter()
+            .find_map(|flag| flag.strip_prefix("--set=common.storage.filesystem.chunks_directory="));
+        let own = arguments
+            .iter()
+            .skip_while(|flag| **flag != "--data")
+            .nth(1)
+            .map(|data| Path::new(data).join("tables"));
+
+        let mut check = Self { tables: shared.map(PathBuf::from).or(own), planted: Vec::new() };
+        check.planted = check.unknown_objects();
+        check
+    }
+
+    fn unknown_objects(&self) -> Vec<String> {
+        let Some(tables) = self.tables.as_ref().filter(|tables| tables.is_dir()) else { return Vec::new() };
+        let names =
+            list_files(tables).into_iter().map(|(path, _)| path[tables.as_os_str().len() + 1..].to_owned());
+        // `NAME#N` is an upload in progress.
+        names
+            .filter(|name| {
+                Content::for_path(name.split('#').next().unwrap()).is_none() && !self.planted.contains(name)
+            })
+            .collect()
+    }
+}
+
+impl Drop for LayoutCheck {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            assert_eq!(self.unknown_objects(), [""; 0], "add these to `skald_storage::layout`");
+        }
+    }
 }
 
 impl Server {
@@ -70,10 +116,11 @@ impl Server {
     /// Spawns `command` and waits until it listens for HTTP.
     pub(crate) fn spawn(command: &mut Command) -> Self {
         let log = NamedTempFile::new().unwrap();
+        let layout = LayoutCheck::new(command);
         let mut process = Process::spawn(command, log.path()).unwrap();
         let line = wait_for_log(&mut process, "protocol=http");
         let client = Client::new(format!("http://{}", line.split("address=").nth(1).unwrap()));
-        Self { process, client, _log: log }
+        Self { process, client, _log: log, _layout: layout }
     }
 
     /// Waits for a log line that contains `needle`, and returns it.

@@ -16,6 +16,7 @@ use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use skald_model::TenantId;
+use skald_storage::layout::Content;
 use skald_storage::store::{delete_if_exists, read_if_exists};
 use skald_storage::table::{
     ARCHIVE_APP_ID as APP, AppendCommit, Catalog, Error, NewBlock, Result, TableHeader,
@@ -24,7 +25,7 @@ use skald_storage::table::{
 use crate::Compactor;
 
 /// The directory of the manifests. No tenant can have this name.
-const DIRECTORY: &str = "_skald/archive";
+const DIRECTORY: &str = Content::ArchiveManifests.path();
 /// IDs advance by a random step of at most this size, so that concurrent compactors choose different IDs.
 const MAX_ID_STEP: u64 = 1 << 32;
 

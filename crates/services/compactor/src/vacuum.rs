@@ -29,6 +29,7 @@ use skald_model::time::SECOND;
 use skald_model::{Error, Result, TenantId};
 use skald_storage::aggregates::AggregateStore;
 use skald_storage::checksum;
+use skald_storage::layout::Content;
 use skald_storage::rewrite::{KeepAll, Removal};
 use skald_storage::store::read_if_exists;
 use skald_storage::table::{
@@ -42,7 +43,7 @@ use crate::outbox::Outbox;
 use crate::pass::store_error;
 
 /// The directory of the vacuum state files. No tenant can have this name.
-const DIRECTORY: &str = "_skald/vacuum";
+const DIRECTORY: &str = Content::VacuumState.path();
 const MAX_CONCURRENT_DELETIONS: usize = 16;
 /// The version under which a file without a version number is checksummed.
 const UNVERSIONED: i64 = 0;

@@ -13,10 +13,11 @@ use skald_model::{Error, Kind, LabelPolicy, Result, TenantId, Timestamp};
 use skald_rpc::searches::SavedSearch;
 use skald_rpc::{Precondition, SavedSearches};
 use skald_storage::checksum;
+use skald_storage::layout::Content;
 use skald_storage::store::{Observed, put_if_unchanged, read_for_update};
 use tokio::sync::Semaphore;
 
-const PREFIX: &str = "_skald/searches";
+const PREFIX: &str = Content::Searches.path();
 /// The extension is the version of the format.
 const FILE_NAME: &str = "searches.json";
 /// The checksum functions take a file version. There is only one file.

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Error, Result, TenantId, Timestamp};
 use skald_runtime::Clock;
+use skald_storage::layout::Content;
 use skald_storage::store::{delete_if_exists, put_object, read_if_exists};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -25,7 +26,7 @@ use crate::group::{GroupName, GroupSnapshot};
 use crate::memory::{Budget, Reservation};
 use crate::state::{GroupState, RuleState};
 
-const STATE_PREFIX: &str = "_skald/ruler";
+const STATE_PREFIX: &str = Content::AlertState.path();
 
 /// Maximum delay before state is persisted: after an alert transition, and after any other evaluation.
 const CHANGE_SAVE_DELAY: Duration = Duration::from_secs(1);

@@ -32,6 +32,19 @@ struct ConnectionString<'a> {
 }
 
 impl AzureConfig {
+    /// Takes the account from `AZURE_STORAGE_ACCOUNT_NAME` if no setting names one, as an `az://` URL cannot.
+    ///
+    /// # Errors
+    /// Fails if that variable is needed, and not set.
+    pub fn inherit_account(&mut self) -> Result<()> {
+        const VARIABLE: &str = "AZURE_STORAGE_ACCOUNT_NAME";
+        if self.account().is_err() {
+            self.account_name =
+                required(VARIABLE, Environment::from_process().get(VARIABLE).unwrap_or_default())?.to_owned();
+        }
+        Ok(())
+    }
+
     /// Returns the name of the storage account: that of `connection_string`, or else `account_name`.
     ///
     /// # Errors

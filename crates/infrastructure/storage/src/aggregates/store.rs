@@ -11,11 +11,12 @@ use object_store::path::Path;
 use skald_model::TenantId;
 
 use super::DayAggregates;
+use crate::layout::Content;
 use crate::store::{delete_if_exists, read_if_exists};
 use crate::table::{Catalog, Error, ObjectKind, Result, TableView, format_date, parse_date};
 
 /// Path prefix of the objects. It is not a valid tenant ID.
-const DIRECTORY: &str = "_skald/aggregates";
+const DIRECTORY: &str = Content::Aggregates.path();
 /// The format version. A later one appends a number.
 const SUFFIX: &str = ".aggregate";
 

@@ -16,11 +16,12 @@ use tokio::time::Instant;
 
 use super::{DayIndex, DayIndexName};
 use crate::block::FetchedBytes;
+use crate::layout::Content;
 use crate::store::{delete_if_exists, read_range_if_exists};
 use crate::table::{Catalog, Error, ObjectKind, Result};
 
 /// Path prefix of the indexes. It is not a valid tenant ID.
-const DIRECTORY: &str = "_skald/days";
+const DIRECTORY: &str = Content::DayIndexes.path();
 /// The bytes that all reads of a process may have in flight.
 const MAX_FETCH_BYTES: usize = 64 << 20;
 /// Estimated memory of a cached listing, and of each object in it.

@@ -15,10 +15,11 @@ use super::catalog::Catalog;
 use super::error::{Error, Result};
 use super::metrics::ObjectKind;
 use crate::checksum;
+use crate::layout::Content;
 use crate::rewrite::Removal;
 use crate::store::read_if_exists;
 
-const DELETES_DIR: &str = "_skald/deletes";
+const DELETES_DIR: &str = Content::DeleteLists.path();
 /// File names pad the generation to this many digits.
 const GENERATION_DIGITS: usize = 10;
 

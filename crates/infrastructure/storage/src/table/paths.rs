@@ -6,11 +6,13 @@ use chrono::{Datelike, NaiveDate};
 use object_store::ObjectMeta;
 use object_store::path::Path;
 
+use crate::layout::Content;
+
 /// The Delta log directory, relative to the table root.
-pub(super) const LOG_DIR: &str = "_delta_log";
+pub(super) const LOG_DIR: &str = Content::DeltaLog.path();
 
 /// See [`head_path`].
-pub(super) const HEAD_FILE: &str = "_skald/head.json";
+pub(super) const HEAD_FILE: &str = Content::Head.path();
 
 /// Days from the first day of the common era to the Unix epoch.
 const UNIX_EPOCH_DAYS: i32 = 719_163;
@@ -39,7 +41,7 @@ pub(crate) fn parse_date(date: &str) -> Option<i32> {
 /// Returns the date (days since the Unix epoch) of a path of the form `date=YYYY-MM-DD/<name>.parquet`;
 /// `None` for any other path.
 pub fn partition_date(path: &str) -> Option<i32> {
-    let (date, name) = path.strip_prefix("date=")?.split_once('/')?;
+    let (date, name) = path.strip_prefix(Content::Blocks.path())?.split_once('/')?;
     if !name.ends_with(".parquet") || name.contains('/') {
         return None;
     }

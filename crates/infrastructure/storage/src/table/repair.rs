@@ -20,11 +20,12 @@ use super::paths::partition_date;
 use super::snapshot::{Changes, DELETES_APP_ID, NO_VERSION, new_fork_id};
 use super::verify::VerifyDepth;
 use crate::block::FieldOptions;
+use crate::layout::Content;
 use crate::rewrite::{KeepAll, Removal, RewriteOptions, rewrite};
 
 /// The quarantine directory, relative to the table root. Files in it are named
 /// `<Unix seconds>-<original name>.corrupt`.
-pub const QUARANTINE_DIR: &str = "_skald/quarantine";
+pub const QUARANTINE_DIR: &str = Content::Quarantine.path();
 
 /// Quarantined files are deleted after 30 days, because they may contain entries that have since been deleted
 /// or have expired.

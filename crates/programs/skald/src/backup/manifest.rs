@@ -7,10 +7,11 @@ use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 use skald_storage::checksum;
+use skald_storage::layout::Content;
 use skald_storage::store::{delete_if_exists, read_if_exists};
 use skald_storage::table::{Catalog, NO_VERSION};
 
-const MANIFEST_PATH: &str = "_skald/backup.json";
+const MANIFEST_PATH: &str = Content::BackupManifest.path();
 /// The checksum functions take a file version, which they include in the checksum. There is only one manifest.
 const UNVERSIONED: i64 = 0;
 /// The version of the manifest and of the layout of a backup.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail, ensure};
 use skald_model::TenantId;
 use skald_server_config::{Config, Storage};
+use skald_storage::layout;
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use super::manifest::{Manifest, ManifestState};
@@ -70,7 +71,7 @@ pub(crate) async fn merge_tenants(config: &Config, storage: &Storage, selected: 
     for tenant in &source.tenants {
         merge_table(&source.catalog, &target, &TenantId::new(tenant)?).await?;
     }
-    let failures = source.copy_rules(config, &target).await?;
+    let failures = source.copy_beside_tables(config, &target).await?;
     for tenant in &source.tenants {
         servers::notify(config, &target, &TenantId::new(tenant)?, Change::Restored).await?;
     }
@@ -144,7 +145,7 @@ impl<'a> Source<'a> {
         }
 
         let failed_files = copy.failures;
-        let failed_rules = self.copy_rules(config, target).await?;
+        let failed_rules = self.copy_beside_tables(config, target).await?;
         ensure!(
             is_finished,
             "the restore is unfinished; fix the errors above and run it again, or select the other tenants \
@@ -153,13 +154,25 @@ impl<'a> Source<'a> {
         Ok(failed_files + failed_rules)
     }
 
-    /// Copies the rule groups and the saved searches. Returns the number of those that are missing or corrupt.
+    /// Copies what is not part of a table. Returns the number of objects that are missing or corrupt.
+    async fn copy_beside_tables(&mut self, config: &Config, target: &Catalog) -> Result<usize> {
+        let mut failures = 0;
+        for content in layout::Content::ALL {
+            failures += match content.backup() {
+                layout::Backup::WithTable | layout::Backup::Omitted => 0,
+                layout::Backup::AsRules => self.copy_rules(config, target).await?,
+                layout::Backup::AsSearches => restore_searches(&self.catalog, target, self.selected).await?,
+            };
+        }
+        Ok(failures)
+    }
+
     async fn copy_rules(&mut self, config: &Config, target: &Catalog) -> Result<usize> {
         let failures = discard_unverified_rules(&mut self.rules, &self.manifest, self.selected)?;
         if let Some(store) = open_rule_store(config, target, Access::Write).await? {
             restore_rules(std::mem::take(&mut self.rules), &store, self.selected).await?;
         }
-        Ok(failures + restore_searches(&self.catalog, target, self.selected).await?)
+        Ok(failures)
     }
 }
 

@@ -6,6 +6,7 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use skald_ingester::Instance;
 use skald_server_config::Config;
+use skald_storage::layout;
 use skald_storage::presence;
 
 use super::config_args::ConfigArgs;
@@ -71,7 +72,7 @@ async fn ensure_servers_stopped(config: &Config) -> Result<()> {
     if !config.is_clustered()
         && let Some(directory) = storage.directory()
         && directory.starts_with(&config.common.path_prefix)
-        && !directory.join("_skald").exists()
+        && !directory.join(layout::ROOT).exists()
     {
         return Ok(());
     }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use futures::TryStreamExt as _;
-use object_store::path::Path;
 use prometheus::Registry;
 use skald_model::limits::DeletionMode;
 use skald_model::time::SECOND;
@@ -16,6 +15,7 @@ use skald_model::{TenantId, TenantLimits as _};
 use skald_removal::{DeleteLists, DeleteRequest};
 use skald_runtime::{Clock as _, SystemClock};
 use skald_server_config::{Config, Overrides, env_var};
+use skald_storage::layout::tenant_directories;
 use skald_storage::notice::{DeletedTenant, Notice, Notices, UnauditedDeletion};
 use skald_storage::registry::Registry as IngesterRegistry;
 use skald_storage::store::delete_all;
@@ -26,10 +26,6 @@ use crate::backup::{delete_rules, has_rules};
 use crate::servers::{self, Audience, Change};
 use crate::stores::{self, Access};
 
-/// The directories of `_skald` that have a subdirectory with data of each tenant: day indexes, stored aggregates, the
-/// queried fields and leaves, alert state, saved searches, and the manifests of the archive.
-const TENANT_DIRECTORIES: [&str; 7] =
-    ["days", "aggregates", "fields", "leaves", "ruler", "searches", "archive"];
 /// A round is repeated if a flush that began before it commits a block. That happens once per ingester at most.
 const MAX_ROUNDS: u32 = 10;
 /// The clock of this process decides which entries precede the deletion.
@@ -109,9 +105,7 @@ async fn exists(config: &Config, catalog: &Catalog, tenant: &TenantId) -> Result
 }
 
 async fn has_objects(catalog: &Catalog, tenant: &TenantId) -> Result<bool> {
-    let directories =
-        TENANT_DIRECTORIES.map(|directory| Path::from_iter(["_skald", directory, tenant.as_str()]));
-    for directory in &directories {
+    for directory in &tenant_directories(tenant) {
         if catalog.store().list(Some(directory)).try_next().await?.is_some() {
             return Ok(true);
         }
@@ -173,8 +167,8 @@ async fn delete(config: &Config, catalog: &Arc<Catalog>, tenant: &TenantId) -> R
 
     catalog.vacuum_delete_lists(tenant, catalog.view(tenant).await?.delete_generation(), i64::MAX).await?;
     for table in &tables {
-        for directory in TENANT_DIRECTORIES {
-            delete_all(table.store(), &Path::from_iter(["_skald", directory, tenant.as_str()])).await?;
+        for directory in tenant_directories(tenant) {
+            delete_all(table.store(), &directory).await?;
         }
     }
 

@@ -11,6 +11,7 @@ use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 use skald_runtime::LogThrottle;
 use skald_server_config::Config;
+use skald_storage::layout::Content;
 use skald_storage::store::read_if_exists;
 use skald_storage::table::Catalog;
 
@@ -18,7 +19,7 @@ use super::process::ProcessStatus;
 use crate::{backup, last_start, stores};
 
 /// Marks a store as initialized even if it has no tables.
-const MARKER: &str = "_skald/initialized";
+const MARKER: &str = Content::Initialized.path();
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the store is initialized, unless `common.bootstrap_member` is unset. Safe to cancel and retry.

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{ObjectStore, PutMode, Result};
 use skald_cluster::ClusterId;
+use skald_storage::layout::Content;
 use skald_storage::store::read_if_exists;
 
-const PATH: &str = "_skald/cluster-id";
+const PATH: &str = Content::ClusterId.path();
 /// A write can succeed although it reports an error, so each attempt begins with a read.
 const CREATE_ATTEMPTS: usize = 3;
 
