@@ -3,7 +3,9 @@
 //! A setting takes precedence over the environment. A source of credentials that the cloud's own tools would use, but
 //! that Skald cannot, is an error, because the next source may be another identity.
 
+mod aws_host;
 mod aws_profile;
+mod aws_session;
 pub(super) mod azure;
 pub(super) mod gcs;
 pub(super) mod s3;
@@ -33,7 +35,7 @@ pub(super) struct Access {
 }
 
 /// Environment variables. An empty one counts as unset.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Environment(BTreeMap<String, String>);
 
 impl Environment {

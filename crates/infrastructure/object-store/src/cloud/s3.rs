@@ -5,12 +5,16 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::Arc;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, S3ConditionalPut};
+use object_store::client::{HttpConnector as _, ReqwestConnector};
 use object_store::{Certificate, ClientOptions};
+use reqsign_aws_core::{ECSCredentialProvider, ProcessCredentialProvider, SSOCredentialProvider};
 use skald_secret::SecretUrl;
 
 use super::aws_profile::Profile;
+use super::aws_session::{Session, Source};
 use super::{Access, Client, Environment, client_options, required, retry_config};
 use crate::{EncryptionConfig, Error, Result, S3Config};
 
@@ -26,16 +30,6 @@ const RESOLVED_KEYS: [Key; 8] = [
     Key::DefaultRegion,
 ];
 
-/// The settings of a profile that name a source of credentials which `object_store` does not have.
-const UNSUPPORTED_SOURCES: [&str; 6] = [
-    "source_profile",
-    "credential_source",
-    "credential_process",
-    "sso_session",
-    "sso_start_url",
-    "login_session",
-];
-
 /// Where a setting may come from, in order of precedence.
 struct Sources<'a> {
     config: &'a S3Config,
@@ -48,6 +42,8 @@ struct Sources<'a> {
 struct Credentials {
     source: String,
     options: Vec<(Key, String)>,
+    /// Set for a source that `object_store` does not have.
+    session: Option<Source>,
 }
 
 impl S3Config {
@@ -95,6 +91,13 @@ pub(crate) fn client(config: &S3Config, environment: &Environment) -> Result<Cli
     }
     for (key, value) in credentials.options {
         builder = builder.with_config(key, value);
+    }
+    if let Some(source) = credentials.session {
+        builder = builder.with_credentials(Arc::new(Session::new(
+            credentials.source.clone(),
+            source,
+            sources.session_context()?,
+        )));
     }
 
     builder = builder
@@ -197,7 +200,7 @@ impl Sources<'_> {
 
         if self.environment.is_true("AWS_SKIP_SIGNATURE") {
             let options = vec![(Key::SkipSignature, "true".into())];
-            return Ok(Credentials { source: "none (AWS_SKIP_SIGNATURE)".into(), options });
+            return Ok(Credentials { source: "none (AWS_SKIP_SIGNATURE)".into(), options, session: None });
         }
         if self.variable(Key::WebIdentityTokenFile).is_some() {
             required("AWS_ROLE_ARN", self.variable(Key::RoleArn).unwrap_or_default())?;
@@ -216,8 +219,12 @@ impl Sources<'_> {
             return Ok(Credentials::from_variables("the container's role"));
         }
         if self.variable(Key::ContainerCredentialsFullUri).is_some() {
-            let token_file = self.variable(Key::ContainerAuthorizationTokenFile).unwrap_or_default();
-            required("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token_file)?;
+            if self.variable(Key::ContainerAuthorizationTokenFile).is_none() {
+                return Ok(Credentials::from_session(
+                    "the container's role",
+                    Source::Container(ECSCredentialProvider::new()),
+                ));
+            }
             return Ok(Credentials::from_variables("the pod's role"));
         }
 
@@ -231,7 +238,26 @@ impl Sources<'_> {
             .or(self.environment.get("AWS_EC2_METADATA_SERVICE_ENDPOINT"));
         let option =
             endpoint.map(|endpoint| (Key::MetadataEndpoint, endpoint.trim_end_matches('/').to_owned()));
-        Ok(Credentials { source: "the instance role".into(), options: option.into_iter().collect() })
+        Ok(Credentials {
+            source: "the instance role".into(),
+            options: option.into_iter().collect(),
+            session: None,
+        })
+    }
+
+    /// Returns the context in which `reqsign` finds the same profile and region as this module.
+    fn session_context(&self) -> Result<reqsign_core::Context> {
+        let mut environment = self.environment.clone();
+        environment.0.insert("AWS_REGION".into(), self.region().into());
+        environment
+            .0
+            .extend(self.profile.as_ref().map(|profile| ("AWS_PROFILE".into(), profile.name.clone())));
+
+        let http = ReqwestConnector::default().connect(&self.client_options()?.with_allow_http(true));
+        let http = http.map_err(|error| {
+            Error::Config(format!("failed to create the client for credentials: {error}"))
+        })?;
+        Ok(super::aws_host::context(environment, http))
     }
 
     fn client_options(&self) -> Result<ClientOptions> {
@@ -256,12 +282,16 @@ impl Credentials {
         let mut options =
             vec![(Key::AccessKeyId, id.trim().into()), (Key::SecretAccessKey, secret.trim().into())];
         options.extend(token.map(|token| (Key::Token, token.trim().into())));
-        Self { source: source.to_owned(), options }
+        Self { source: source.to_owned(), options, session: None }
     }
 
     /// For a source that `object_store` finds in the variables by itself.
     fn from_variables(source: &str) -> Self {
-        Self { source: source.to_owned(), options: Vec::new() }
+        Self { source: source.to_owned(), options: Vec::new(), session: None }
+    }
+
+    fn from_session(name: &str, source: Source) -> Self {
+        Self { session: Some(source), ..Self::from_variables(name) }
     }
 
     /// Returns `None` if the profile names no credentials.
@@ -273,20 +303,35 @@ impl Credentials {
                  `aws configure export-credentials --format env`"
             ))
         };
-        if let Some(key) = UNSUPPORTED_SOURCES.into_iter().find(|key| profile.get(key).is_some()) {
-            return Err(unsupported(key));
+        let has_any = |keys: [&str; 2]| keys.iter().any(|key| profile.get(key).is_some());
+        if profile.get("login_session").is_some() {
+            return Err(unsupported("login_session"));
         }
 
+        if has_any(["source_profile", "credential_source"]) {
+            required(&format!("role_arn in {source}"), profile.get("role_arn").unwrap_or_default())?;
+            if profile.get("mfa_serial").is_some() {
+                return Err(unsupported("mfa_serial"));
+            }
+            return Ok(Some(Self::from_session(&source, Source::Role(Box::default()))));
+        }
         if let Some(role) = profile.get("role_arn") {
             let token_file = profile.get("web_identity_token_file").ok_or_else(|| unsupported("role_arn"))?;
             let options = vec![(Key::RoleArn, role.into()), (Key::WebIdentityTokenFile, token_file.into())];
-            return Ok(Some(Self { source, options }));
+            return Ok(Some(Self { source, options, session: None }));
+        }
+
+        if has_any(["sso_session", "sso_start_url"]) {
+            return Ok(Some(Self::from_session(&source, Source::SignOn(SSOCredentialProvider::new()))));
         }
 
         let id = profile.get("aws_access_key_id").unwrap_or_default();
         let secret = profile.get("aws_secret_access_key").unwrap_or_default();
         if id.is_empty() && secret.is_empty() {
-            return Ok(None);
+            let process = profile
+                .get("credential_process")
+                .map(|command| ProcessCredentialProvider::new().with_command(command));
+            return Ok(process.map(|process| Self::from_session(&source, Source::Process(process))));
         }
         required(&format!("aws_access_key_id in {source}"), id)?;
         required(&format!("aws_secret_access_key in {source}"), secret)?;
@@ -387,7 +432,7 @@ mod tests {
                                     [half]\naws_secret_access_key = s\n";
     const CONFIG_FILE: &str = "# A comment.\n[profile logs]\nregion = eu-west-3\nendpoint_url = http://profile:9000\n\
                                dynamodb =\n  endpoint_url = http://other\n[profile default]\nregion = cn-north-1\n\
-                               [profile sso]\nsso_session = work\n[profile role]\nrole_arn = arn:aws:iam::1:role/a\n";
+                               [profile login]\nlogin_session = work\n[profile role]\nrole_arn = arn:aws:iam::1:role/a\n";
 
     fn configure(config: S3Config, variables: &[(&str, &str)]) -> Result<Client<AmazonS3Builder>> {
         let home = tempfile::tempdir().unwrap();
@@ -441,13 +486,12 @@ mod tests {
         let no_files = ("HOME", "/dev/null");
         for (variables, expected) in [
             (&[("AWS_PROFILE", "missing")][..], "no readable AWS config"),
-            (&[("AWS_PROFILE", "sso")], "sso_session"),
+            (&[("AWS_PROFILE", "login")], "login_session"),
             (&[("AWS_PROFILE", "role")], "role_arn"),
             (&[("AWS_PROFILE", "half")], "aws_access_key_id in"),
             (&[("AWS_USE_DUALSTACK_ENDPOINT", "true")], "set s3.endpoint"),
             (&[KEYS[0]], "AWS_SECRET_ACCESS_KEY"),
             (&[("AWS_WEB_IDENTITY_TOKEN_FILE", "t")], "AWS_ROLE_ARN"),
-            (&[no_files, ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://a")], "TOKEN_FILE"),
             (&[no_files, ("AWS_EC2_METADATA_DISABLED", "true")], "found no credentials"),
         ] {
             let error = configure(S3Config::default(), variables).err().unwrap().to_string();
