@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skald_config::units::format_bytes;
-use skald_model::{Error, Kind, QueryBounds, Result, TenantId, TimeRange, VolumeCollector, VolumeSpec};
+use skald_model::{Error, QueryBounds, Result, TenantId, TimeRange, VolumeCollector, VolumeSpec};
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::slow_clients::SlowClients;
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use object_store::ObjectStore;
 use object_store::prefix::PrefixStore;
 use prometheus::Registry;

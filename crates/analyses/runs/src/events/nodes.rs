@@ -89,7 +89,7 @@ impl NodeEvent {
 async fn tally_runs(analyzer: &Analyzer, range: TimeRange) -> Result<Tally> {
     let changes =
         Selection { query: selector(Kinds::Changes, &[]), range }.with_stages(&format!("!= {STARTED}"));
-    let mut reader = EventReader { analyzer, selection: changes };
+    let mut reader = EventReader { analyzer: analyzer.for_skald(), selection: changes };
 
     let mut tally = Tally::new(GroupBy::Node);
     let mut seen = FxHashSet::default();

@@ -394,7 +394,7 @@ fn an_old_file_gets_the_verdict_of_an_accounting_that_is_pushed_today() {
 fn a_client_cannot_keep_its_query_out_of_the_log_with_the_tags_of_the_monitor() {
     let (_dir, mut server) = Server::start_temp(&[]);
     let path = url("/loki/api/v1/query_range", &[("query", r#"{job="slurm"}"#)]);
-    assert_eq!(server.get_with_headers(&path, &[("X-Query-Tags", skald_rpc::frontend::MONITOR_TAGS)]).0, 200);
+    assert_eq!(server.get_with_headers(&path, &[("X-Query-Tags", "source=skald:run-monitor")]).0, 200);
     server.wait_for_log("run-monitor");
 }
 
