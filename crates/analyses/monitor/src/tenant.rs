@@ -134,6 +134,7 @@ impl Tenant {
         !self.is_loaded || is_busy || has_new_logs || (has_runs && idle > UPKEEP_INTERVAL)
     }
 
+    #[tracing::instrument(name = "monitor::pass", level = "debug", parent = None, skip_all, fields(tenant = %self.id))]
     pub(crate) async fn pass(&mut self) {
         self.passed_at = self.now();
         if let Err(error) = self.try_pass().await

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, Registry};
 use skald_runtime::MetricFactory;
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use super::service_error::clarify;
 
@@ -174,10 +175,15 @@ impl<S: ObjectStore> InstrumentedStore<S> {
 
     async fn measure<T>(&self, operation: Operation, request: impl Future<Output = Result<T>>) -> Result<T> {
         let start = self.metrics.begin();
-        let result = request.await;
+        let result = request.instrument(request_span(operation)).await;
         self.metrics.record(operation, start, &result);
         result.map_err(clarify)
     }
+}
+
+/// The span has no path, which may hold the name of a rule.
+fn request_span(operation: Operation) -> tracing::Span {
+    tracing::trace_span!("object_store", ?operation)
 }
 
 impl<S: fmt::Display> fmt::Display for InstrumentedStore<S> {
@@ -219,8 +225,9 @@ impl<S: ObjectStore> ObjectStore for InstrumentedStore<S> {
         // Each deletion counts as one request. Its latency is unknown and is recorded as zero.
         let metrics = self.metrics.clone();
         let deleted = self.inner.delete_stream(locations);
+        let span = request_span(Operation::Delete);
         deleted
-            .inspect(move |item| metrics.record(Operation::Delete, Instant::now(), item))
+            .inspect(move |item| span.in_scope(|| metrics.record(Operation::Delete, Instant::now(), item)))
             .map_err(clarify)
             .boxed()
     }
@@ -262,7 +269,7 @@ impl<S> InstrumentedStore<S> {
 
         let measured = async move {
             let start = metrics.begin();
-            let first = listing.next().await;
+            let first = listing.next().instrument(request_span(Operation::Iter)).await;
             match &first {
                 Some(item) => metrics.record(Operation::Iter, start, item),
                 None => metrics.record(Operation::Iter, start, &Ok(())),

@@ -1,6 +1,8 @@
 //! Multi-process cluster tests on one machine. Each entry is acknowledged by a quorum and read exactly once,
 //! even when members crash, restart or leave.
 
+mod traces;
+
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::path::Path;

@@ -200,6 +200,7 @@ impl Compactor {
         removed_blocks > 0 && (is_old || is_largely_useless)
     }
 
+    #[tracing::instrument(name = "compactor::day_index", level = "trace", skip_all)]
     pub(crate) async fn write_day_index(&self, tenant: &TenantId, task: &IndexTask) -> table::Result<()> {
         let IndexTask { date, blocks, replaced } = task;
         let indexes = DayIndexes::new(&self.deps.catalog, tenant);

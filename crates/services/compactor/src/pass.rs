@@ -131,6 +131,7 @@ enum Next {
 impl Compactor {
     /// Compacts a table until no work is left or `compaction_interval` has passed, then maintains its log and
     /// vacuums it.
+    #[tracing::instrument(name = "compactor::pass", level = "debug", parent = None, skip_all, fields(%tenant))]
     pub(crate) async fn run_pass(&self, tenant: &TenantId, duty: Duty) -> Result<PassOutcome> {
         let pass = Mutex::new(Pass { duty, ..Pass::default() });
         let task_finished = Notify::new();

@@ -194,6 +194,7 @@ impl Compactor {
     }
 
     /// Vacuums one table and returns its new state. Cancellation safe.
+    #[tracing::instrument(name = "compactor::vacuum", level = "trace", skip_all)]
     async fn vacuum(&self, catalog: &Catalog, tenant: &TenantId, kind: TableKind) -> Result<VacuumState> {
         let now = self.now_seconds();
         let previous = load_state(catalog, tenant).await?;

@@ -189,6 +189,7 @@ impl Distributor {
     }
 
     /// Validates a small push inline, and a large one on the work pool.
+    #[tracing::instrument(name = "distributor::validate", level = "trace", skip_all)]
     async fn validate(
         &self,
         push: Push,
@@ -273,6 +274,7 @@ impl Distributor {
 
 #[async_trait]
 impl skald_rpc::Distributor for Distributor {
+    #[tracing::instrument(name = "Distributor::push", level = "trace", skip_all)]
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
         if push.streams.is_empty() {
             let message = "error at least one valid stream is required for ingestion";

@@ -29,6 +29,7 @@ use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use self::quorum::{Delivery, Quorum};
 use crate::Config;
@@ -119,7 +120,8 @@ impl Replicator {
         };
 
         let (reply_tx, reply_rx) = oneshot::channel();
-        self.tasks.spawn("distributor-push", move |_| task.run(reply_tx));
+        let span = tracing::trace_span!("distributor::replicate");
+        self.tasks.spawn("distributor-push", move |_| task.run(reply_tx).instrument(span));
         reply_rx.await.map_err(|_| Error::unavailable("distributor is shutting down; retry the push"))?
     }
 

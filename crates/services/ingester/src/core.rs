@@ -216,6 +216,7 @@ impl Core {
     }
 
     /// Inserts the tenant's durable pushes into its active memtable, and publishes them to live tails.
+    #[tracing::instrument(name = "ingester::memtable", level = "trace", skip_all)]
     pub(crate) fn apply_logged(&self, tenant: &Arc<Tenant>) {
         let mut to_publish = Vec::new();
         {

@@ -154,6 +154,7 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
 }
 
 /// Commits a part and releases its memory.
+#[tracing::instrument(name = "ingester::flush", level = "debug", parent = None, skip_all, fields(tenant = %tenant.id))]
 async fn flush_part(core: &Core, tenant: &Arc<Tenant>, due: DuePart) -> Result<()> {
     let version = {
         let _permit = core.flush_limiter.acquire(&due.part).await;

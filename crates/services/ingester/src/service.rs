@@ -428,6 +428,7 @@ fn open_wal(config: &Config, metrics: &Metrics) -> wal::Result<OpenedWal> {
 
 #[async_trait]
 impl skald_rpc::Ingester for Ingester {
+    #[tracing::instrument(name = "Ingester::push", level = "trace", skip_all)]
     async fn push(&self, push: IngesterPush) -> Result<Rejections> {
         if let Some(rejection) = self.core.rejection() {
             return Err(rejection);
@@ -475,6 +476,7 @@ impl skald_rpc::Ingester for Ingester {
         Ok(outcome.rejections)
     }
 
+    #[tracing::instrument(name = "Ingester::query_logs", level = "trace", skip_all)]
     async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
         let memtables = self.core.visible_at(&task.tenant, version).await?;
         if memtables.is_empty() || task.range.is_empty() {
@@ -499,6 +501,7 @@ impl skald_rpc::Ingester for Ingester {
         Ok(result)
     }
 
+    #[tracing::instrument(name = "Ingester::query_metric", level = "trace", skip_all)]
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
         let memtables = MarkedMemtables::load(&self.core, &task.tenant, source.version).await?;
 
@@ -533,6 +536,7 @@ impl skald_rpc::Ingester for Ingester {
         Ok(result)
     }
 
+    #[tracing::instrument(name = "Ingester::streams", level = "trace", skip_all)]
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
         let memtables = MarkedMemtables::load(&self.core, &task.tenant, version).await?;
         if memtables.is_empty() || task.range.is_empty() {

@@ -214,6 +214,7 @@ impl Ack {
     ///
     /// # Errors
     /// Fails if the write fails or the WAL is closed first.
+    #[tracing::instrument(name = "Wal::append", level = "trace", skip_all)]
     pub async fn wait(self) -> skald_model::Result<()> {
         self.receiver.await.unwrap_or_else(|_| Err(Error::Closed.into()))
     }

@@ -167,6 +167,7 @@ impl<'q> BlockTask<'q> {
     }
 
     /// Runs `operator` until its queue is empty. Returns it with a reservation for its memory.
+    #[tracing::instrument(name = "querier::executor", level = "trace", skip_all)]
     pub(crate) async fn scan<O: Operator>(
         &mut self,
         block: &Arc<Block>,
@@ -303,6 +304,7 @@ impl<O: Operator> Scan<O> {
     }
 
     /// Processes units as long as `pages` has their bytes.
+    #[tracing::instrument(name = "logql", level = "trace", skip_all)]
     fn process(&mut self, pages: &Pages, bounds: QueryBounds, cancellation: &Cancellation) -> Result<()> {
         let Self { block, operator, queue, buffers, stream, stats, reservation, processed } = self;
         let decoder = BlockDecoder::new(&block.meta, &pages.fetched, buffers);

@@ -163,10 +163,12 @@ fn bytes_limit_error() -> Error {
 
 #[async_trait]
 impl skald_rpc::Querier for Querier {
+    #[tracing::instrument(name = "Querier::query_logs", level = "trace", skip_all)]
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult> {
         logs::run(self, task, blocks).await.inspect(|result| self.metrics.record(&result.stats.explain))
     }
 
+    #[tracing::instrument(name = "Querier::query_metric", level = "trace", skip_all)]
     async fn query_metric(
         &self,
         task: MetricTask,
@@ -178,6 +180,7 @@ impl skald_rpc::Querier for Querier {
             .inspect(|result| self.metrics.record(&result.stats.explain))
     }
 
+    #[tracing::instrument(name = "Querier::streams", level = "trace", skip_all)]
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
         let StreamsTask { tenant, range, selectors, removals } = task;
         let rules = self.rules.compile(&self.pool, &tenant, removals.as_ref()).await?;

@@ -97,6 +97,7 @@ impl Search {
 
 impl BlockTask<'_> {
     /// Returns the rows that may pass `filter` and are in `range`, or `None` if there are none.
+    #[tracing::instrument(name = "querier::select", level = "trace", skip_all)]
     pub(crate) async fn select_rows(
         &mut self,
         block: &BlockRef,

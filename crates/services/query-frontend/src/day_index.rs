@@ -194,6 +194,7 @@ struct Executor<'a, O> {
 }
 
 impl<O: Operator> Executor<'_, O> {
+    #[tracing::instrument(name = "query_frontend::day_index", level = "trace", skip_all)]
     async fn run<'b>(
         self,
         blocks: Vec<&'b Arc<BlockEntry>>,

@@ -249,6 +249,7 @@ impl Frontend {
     }
 
     /// Returns a snapshot of the tenant's table.
+    #[tracing::instrument(name = "Frontend::snapshot", level = "trace", skip_all)]
     async fn snapshot(&self, tenant: &TenantId, freshness: Freshness) -> Result<TableView> {
         if tenant.is_multi_tenant() {
             return Err(Error::invalid(format!("this request supports only one tenant, got {tenant}")));
@@ -397,6 +398,7 @@ async fn with_timeout<T>(limits: &Limits, future: impl Future<Output = Result<T>
 
 #[async_trait]
 impl skald_rpc::QueryFrontend for Frontend {
+    #[tracing::instrument(name = "Frontend::query_range", level = "trace", skip_all)]
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();
         let limits = self.query_limits(&query.tenant, &query.requester);
@@ -424,6 +426,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         self.finish_query(result, started, &query.query, &query.requester, "range")
     }
 
+    #[tracing::instrument(name = "Frontend::query", level = "trace", skip_all)]
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
         let started = Instant::now();
         let limits = self.query_limits(&query.tenant, &query.requester);
@@ -466,6 +469,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         metadata::series(self, request).await
     }
 
+    #[tracing::instrument(name = "Frontend::summarize", level = "trace", skip_all)]
     async fn summarize(&self, query: SummaryQuery) -> Result<SummaryResponse> {
         let started = Instant::now();
         let limits = self.query_limits(&query.tenant, &query.requester);

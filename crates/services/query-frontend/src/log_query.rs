@@ -67,6 +67,7 @@ fn plan_scan(expr: &LogExpr) -> Scan {
     Scan::new(&expr.selector, &predicate, &required_values)
 }
 
+#[tracing::instrument(name = "query_frontend::log_query", level = "trace", skip_all)]
 async fn run_plan(
     frontend: &Frontend,
     query: &RangeQuery,

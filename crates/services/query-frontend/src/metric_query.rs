@@ -146,6 +146,7 @@ pub(crate) async fn summarize(
     Ok(Summary { response, stats })
 }
 
+#[tracing::instrument(name = "query_frontend::metric_query", level = "trace", skip_all)]
 async fn run(
     frontend: &Frontend,
     tenant: &TenantId,
@@ -182,6 +183,7 @@ async fn run(
 }
 
 /// Evaluates the expression above the range aggregations, and enforces `max_query_series`.
+#[tracing::instrument(name = "logql::evaluate", level = "trace", skip_all)]
 async fn evaluate(
     frontend: &Frontend,
     tenant: &TenantId,

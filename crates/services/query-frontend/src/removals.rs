@@ -14,6 +14,7 @@ use crate::Frontend;
 
 impl Frontend {
     /// Returns the rules for a read of `snapshot`.
+    #[tracing::instrument(name = "removal::Resolver", level = "trace", skip_all)]
     pub(crate) async fn query_rules(&self, tenant: &TenantId, snapshot: &TableView) -> Result<RemovalRules> {
         let rules = self.resolver.query_rules(tenant, snapshot, self.clock.now()).await?;
         Ok(self.limit_lookback(tenant, rules))

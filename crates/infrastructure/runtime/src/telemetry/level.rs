@@ -102,7 +102,7 @@ impl LogFilter {
     fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
         let level = self.0.level();
         if metadata.is_span() || metadata.target() == AUDIT_TARGET {
-            return *metadata.level() <= level.max(Level::INFO);
+            return *metadata.level() <= Level::INFO;
         }
 
         let noisy = NOISY_TARGETS.iter().find(|(prefix, _)| metadata.target().starts_with(prefix));

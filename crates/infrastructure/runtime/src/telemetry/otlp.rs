@@ -1,4 +1,14 @@
 //! Trace export over OTLP/gRPC.
+//!
+//! The level of a span says what it is:
+//!
+//! | Level | Span | Exists |
+//! |---|---|---|
+//! | `INFO` | A request, whose fields log lines repeat | Always |
+//! | `DEBUG` | A background pass, which starts a trace | While traces are exported |
+//! | `TRACE` | A step | Within an exported span, so that a poll of the store is no trace |
+//!
+//! A span must have no field with a line, a label or a query. Events are not exported, because they may quote those.
 
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider as _;
@@ -7,10 +17,9 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
 use serde::{Deserialize, Serialize};
 use skald_secret::SecretUrl;
-use tracing::level_filters::LevelFilter;
-use tracing::{Metadata, Subscriber};
+use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
-use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::filter::{FilterExt as _, dynamic_filter_fn, filter_fn};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::Error;
@@ -68,6 +77,10 @@ pub(super) fn provider(config: &TracingConfig) -> Result<Option<SdkTracerProvide
     let name = std::env::var("OTEL_SERVICE_NAME").unwrap_or_else(|_| "skald".into());
     let resource = Resource::builder()
         .with_service_name(name)
+        .with_attribute(KeyValue::new(
+            "service.instance.id",
+            format!("{}/{}", crate::host_name(), std::process::id()),
+        ))
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .build();
 
@@ -86,11 +99,16 @@ pub(super) fn layer<S>(provider: &SdkTracerProvider) -> impl Layer<S>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    tracing_opentelemetry::layer().with_tracer(provider.tracer("skald")).with_filter(filter_fn(is_skald_span))
+    let has_context = dynamic_filter_fn(|metadata, context| {
+        *metadata.level() != Level::TRACE || context.lookup_current().is_some()
+    });
+    tracing_opentelemetry::layer()
+        .with_tracer(provider.tracer("skald"))
+        .with_filter(filter_fn(is_skald_span).and(has_context))
 }
 
 fn is_skald_span(metadata: &Metadata<'_>) -> bool {
-    metadata.target().starts_with("skald") && *metadata.level() <= LevelFilter::INFO
+    metadata.target().starts_with("skald") && metadata.is_span()
 }
 
 #[cfg(test)]

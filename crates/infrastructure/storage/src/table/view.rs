@@ -67,6 +67,7 @@ impl TableView {
         Box::pin(self.load_sorted(dates.into_iter().collect()))
     }
 
+    #[tracing::instrument(name = "TableView::load", level = "trace", skip_all)]
     async fn load_sorted(&self, dates: BTreeSet<i32>) -> Result<Arc<Snapshot>> {
         let loads = stream::iter(dates).map(|date| self.day(date));
         let days: Vec<DayBlocks> = loads.buffered(MAX_CONCURRENT_DAYS).try_collect().await?;

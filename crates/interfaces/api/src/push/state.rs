@@ -36,6 +36,7 @@ pub(super) struct RawBody {
 }
 
 impl PushState {
+    #[tracing::instrument(name = "api::read_body", level = "trace", skip_all)]
     pub(super) async fn read_body(&self, request: &RequestContext) -> Result<RawBody, Error> {
         let mut reservation = self.budget.empty_reservation();
         let limit = SizeLimit {
@@ -46,6 +47,7 @@ impl PushState {
         Ok(RawBody { body, reservation })
     }
 
+    #[tracing::instrument(name = "api::decompress", level = "trace", skip_all)]
     pub(super) async fn decompress(
         &self,
         reservation: &mut BodyReservation,
@@ -80,6 +82,7 @@ impl PushState {
 
 /// Runs `decode` with a budget of `estimate` bytes, added to `reservation`. If the decoder exceeds its
 /// budget, grows the reservation and retries from scratch.
+#[tracing::instrument(name = "formats::decode", level = "trace", skip_all)]
 pub(super) async fn decode_with_budget<T: Send + 'static>(
     reservation: &mut BodyReservation,
     estimate: usize,

@@ -120,6 +120,7 @@ impl Compactor {
     }
 
     /// Executes and commits a rewrite.
+    #[tracing::instrument(name = "compactor::rewrite", level = "trace", skip_all)]
     async fn rewrite_blocks(
         &self,
         tenant: &TenantId,

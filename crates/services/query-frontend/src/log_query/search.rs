@@ -170,7 +170,8 @@ impl Search<'_> {
     /// Reads the blocks of `snapshot` in waves, until no further block can change the result.
     async fn search_days(&self, snapshot: &Snapshot, running: &mut Running) -> Result<()> {
         let selected = snapshot.select(running.task.range, std::slice::from_ref(&self.plan.scan.selector));
-        let mut blocks = RemainingBlocks::new(selected, self.rules, running.task.range).blocks;
+        let mut blocks = tracing::trace_span!("Snapshot::select")
+            .in_scope(|| RemainingBlocks::new(selected, self.rules, running.task.range).blocks);
         running.stats.explain.step(Step::DeltaLog).blocks += blocks.len() as u64;
 
         let range = running.remaining_range();

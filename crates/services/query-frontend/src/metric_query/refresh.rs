@@ -90,6 +90,7 @@ impl Refresher {
         Ok(())
     }
 
+    #[tracing::instrument(name = "query_frontend::refresh", level = "debug", parent = None, skip_all, fields(%tenant))]
     async fn refresh_table(
         &self,
         tenant: &TenantId,

@@ -109,6 +109,7 @@ impl<'a> Dispatcher<'a> {
         pending.into_keys().collect()
     }
 
+    #[tracing::instrument(name = "ruler::notify", level = "debug", parent = None, skip_all, fields(tenant = %channel.tenant))]
     async fn attempt(&self, channel: ChannelId, limit: usize) -> Attempt {
         let mut notifications = self.next_notifications(&channel);
         notifications.truncate(limit);

@@ -200,6 +200,7 @@ impl GroupRunner {
     ///
     /// `known_delete` is that of the previous evaluation. It stands in while the store does not answer, or else an old request
     /// would redact the notifications of this one.
+    #[tracing::instrument(name = "ruler::evaluate", level = "debug", parent = None, skip_all)]
     async fn evaluate(
         &self,
         time: Timestamp,

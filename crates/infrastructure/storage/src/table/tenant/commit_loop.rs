@@ -57,6 +57,7 @@ enum Iteration {
 
 impl TenantTable {
     /// Validates `commit` and writes it to the Delta log, retrying for up to `commit_timeout`.
+    #[tracing::instrument(name = "table::commit", level = "trace", skip_all)]
     pub(in crate::table) async fn commit(self: &Arc<Self>, commit: &impl Commit) -> Result<CommitReceipt> {
         for block in commit.adds() {
             if let Err(violation) = block.validate() {
