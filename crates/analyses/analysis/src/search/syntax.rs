@@ -326,12 +326,14 @@ impl<'t> Parser<'t> {
         let Some(mut condition) = condition else { return Ok(None) };
 
         let typed = &text[..text.len() - rest.len()];
-        if let Expression::Field(field) = &mut condition
-            && subject.operator == ":"
-            && matches!(field.value, Value::Exact(_))
-            && !typed.contains(QUOTES)
-        {
-            field.as_text = Some(typed.to_owned());
+        if let Expression::Field(field) = &mut condition {
+            let may_be_text = match (subject.operator, &field.value) {
+                (":", Value::Exact(_)) => !typed.contains(QUOTES),
+                // `field()` finds the text `a>5` by itself, but not `a:>5`.
+                (operator, Value::Exact(_) | Value::Comparison(_)) => operator.starts_with(':'),
+                _ => false,
+            };
+            field.as_text = may_be_text.then(|| typed.to_owned());
         }
 
         *text = rest;

@@ -110,6 +110,9 @@ fn finds_what_other_tools_would() {
         ("@http.status:503", r#"{"http":{"status":503}}"#, "503"),
         ("status:(500 OR 503)", "status=503", "status=200 took=500"),
         ("status:>=500", "status=500", "status=499"),
+        ("a:=5", "x a:=5", "a=6"),
+        ("a:>5", "a:>5", "a=5"),
+        (r#"a:="b""#, r#"a:="b""#, "a=c"),
         ("status:[500 TO 599]", "status=599", "status=600"),
         ("status:[500 to *]", "status=900", "status=499"),
         ("status:(>=500 AND <600)", "status=503", "status=600"),
@@ -420,9 +423,7 @@ proptest! {
     #[test]
     fn line_is_found_by_any_of_its_words(words in prop::collection::vec(r#"([-"'=<>{}()|\\.:,/]|[abÄß15_]{1,3}){1,6}"#, 1..5)) {
         let line = words.join(" ");
-        // Negations, regexes and these operators need quotes to be text.
-        let has_operator = |word: &str| [":/", "=/", ":=", ":<", ":>"].iter().any(|operator| word.contains(operator));
-        for word in words.iter().filter(|word| !word.starts_with(['-', '/']) && !has_operator(word)) {
+        for word in words.iter().filter(|word| !word.starts_with(['-', '/']) && !word.contains(":/") && !word.contains("=/")) {
             if translate(word, "{}").is_ok_and(|translation| !translation.is_logql) {
                 prop_assert!(finds(word, &line) && finds(&word.to_ascii_uppercase(), &line), "{}", word);
             }
