@@ -32,7 +32,13 @@ impl FieldMapping {
     pub fn from_params<'a>(param: impl Fn(&str) -> &'a str, limits: &Limits) -> Result<Self, Error> {
         let time_field =
             first_non_empty(&param, ["time_field", "_time_field"]).unwrap_or("@timestamp").to_owned();
-        let labels = parse_pushed_labels(param("labels"), usize::MAX)
+
+        // The parser would skip leading text as a metric name.
+        let labels = param("labels").trim();
+        if !labels.is_empty() && !labels.starts_with('{') {
+            return Err(Error::invalid(r#"couldn't parse labels: expected a set such as {job="backup"}"#));
+        }
+        let labels = parse_pushed_labels(labels, usize::MAX)
             .map_err(|e| Error::invalid(format!("couldn't parse labels: {e}")))?;
 
         let fields = first_non_empty(&param, ["label_fields", "_stream_fields"]).unwrap_or_default();

@@ -64,6 +64,14 @@ fn decode_bulk(lines: &[&str]) -> Result<(Vec<String>, Vec<String>), Error> {
 }
 
 #[test]
+fn rejects_labels_that_are_no_set() {
+    for (labels, is_valid) in [("", true), (r#"{a="b"}"#, true), ("zz", false), (r#"zz{a="b"}"#, false)] {
+        let param = |name: &str| if name == "labels" { labels } else { "" };
+        assert_eq!(FieldMapping::from_params(param, &Limits::default()).is_ok(), is_valid, "{labels}");
+    }
+}
+
+#[test]
 fn text_keeps_every_line_in_order_across_requests() {
     let context = context("", Limits::default());
     assert_eq!(
