@@ -7,6 +7,7 @@ use skald_model::labels::pack_pair_bytes;
 use skald_model::{Labels, LabelsRef, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::MASK;
 use crate::credentials::{self, AnchorMap, PreviousLine};
 use crate::regex_mask::RegexMask;
 use crate::rules::{Effect, Rule, RuleSet};
@@ -179,17 +180,21 @@ fn is_sampled(entry: &Entry<'_>, rate: f64, seed: u64) -> bool {
 }
 
 impl Findings {
-    /// Returns the number of bytes that it has found.
+    /// Returns the number of bytes that it has found, other than earlier masks.
     fn add_matches(&mut self, regex: &RegexMask, entry: &Entry<'_>) -> usize {
         let mut bytes = 0;
         regex.find(entry.line, |span| {
-            bytes += span.len();
-            self.line.push(span);
+            if entry.line[span.clone()] != *MASK.as_bytes() {
+                bytes += span.len();
+                self.line.push(span);
+            }
         });
         for (pair, (_, value)) in entry.metadata.iter_bytes().enumerate() {
             regex.find(value, |span| {
-                bytes += span.len();
-                self.metadata.push(ValueSpan { pair, span });
+                if value[span.clone()] != *MASK.as_bytes() {
+                    bytes += span.len();
+                    self.metadata.push(ValueSpan { pair, span });
+                }
             });
         }
         bytes

@@ -26,7 +26,8 @@ const DOTTED: &str = "-_.";
 
 pub(super) static KEY_FORMATS: [KeyFormat; 37] = [
     // Hugging Face, and Weights & Biases
-    KeyFormat::new("hf_", ALPHANUMERIC, 28),
+    // A whole token has 34 characters, and is masked whatever it looks like.
+    KeyFormat::new("hf_", ALPHANUMERIC, 28).only_if(|body| body.len() == 34 || !is_camel_case(body)),
     KeyFormat::new("api_org_", ALPHANUMERIC, 28),
     KeyFormat::new("wandb_v1_", BASE64_URL, 30),
     // AWS: access key IDs and session tokens
@@ -188,4 +189,11 @@ pub(super) fn shared_access_signature(text: &[u8], anchor: Range<usize>) -> Opti
     let rest = &text[anchor.end..];
     (is_parameter && is_random(short_run(rest, is_part)))
         .then(|| anchor.end..anchor.end + run(rest, is_part).len())
+}
+
+/// Returns `true` for capitalized words of at least three letters, as in `AutoModelForTokenClassification`.
+fn is_camel_case(body: &[u8]) -> bool {
+    let mut tails = body.split(u8::is_ascii_uppercase);
+    tails.next().is_some_and(<[u8]>::is_empty)
+        && tails.all(|tail| tail.len() >= 2 && tail.iter().all(u8::is_ascii_lowercase))
 }

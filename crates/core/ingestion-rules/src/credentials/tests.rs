@@ -143,6 +143,7 @@ fn leaves_what_only_resembles_a_credential() {
         r#"{"msg":"Enter password:","level":"info"} ['password', 'username'] -v /etc/passwd:/etc/passwd:ro"#,
         "docker://nginx:1.27@sha256:3f9a http://host:8080/users/ada@example.com spark://Scheduler@node:7077",
         "task-sk-learn-baseline-2024 sk-learn-baseline-training-2024 hf_transformers_version",
+        "hf_AutoModelForTokenClassification",
         "Authorization: Bearer authentication failed",
     ] {
         assert_eq!(mask(line), line);
