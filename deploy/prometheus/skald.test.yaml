@@ -366,3 +366,13 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical}
       exp_annotations: {summary: 1 distributors run a release that ignores ingestion rules, runbook: "docs/runbooks.md#skaldentriesnotmasked"}
+- name: a server keeps failing to erase a tenant
+  interval: 1m
+  input_series:
+  - {series: skald_tenant_notice_failures_total, values: 0+1x30}
+  alert_rule_test:
+  - eval_time: 20m
+    alertname: SkaldTenantNotErased
+    exp_alerts:
+    - exp_labels: {severity: warning}
+      exp_annotations: {summary: A server cannot catch up with a deleted or restored tenant, runbook: "docs/runbooks.md#skaldtenantnoterased"}

@@ -368,7 +368,7 @@ impl Node {
             LastStart::record(config, self.address)?;
         }
         let process = safeguards::start(config, context, ingester)?;
-        notices::watch(context, roles, process, presence_interval(&config.common.storage));
+        notices::watch(context, roles, process, presence_interval(&config.common.storage))?;
 
         // In a cluster, the ingester rejects pushes until every query frontend has discovered it, because
         // queries could otherwise miss its entries. `Cluster::activate` lifts that restriction.

@@ -45,7 +45,8 @@ pub async fn roll_back(
     }
     let target = catalog.without_rewrites_since(tenant, version).await?.ok_or_else(|| {
         Error::invalid(format!(
-            "the Delta log of tenant {tenant} no longer contains version {version} (table.log_retention)"
+            "the Delta log of tenant {tenant} no longer contains version {version}: it is older than \
+             table.log_retention, or precedes a restore or a deletion of the tenant"
         ))
     })?;
 

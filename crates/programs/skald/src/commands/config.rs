@@ -25,7 +25,13 @@ pub(crate) enum ConfigCommand {
 pub(crate) fn run(command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Check { file, expand_env } => check(file, expand_env)?,
-        ConfigCommand::Show(args) => skald_cli::write_stdout(&args.load()?.config.to_yaml()),
+        ConfigCommand::Show(args) => {
+            let loaded = args.load()?;
+            for warning in &loaded.warnings {
+                skald_cli::write_stderr(&format!("warning: {warning}"));
+            }
+            skald_cli::write_stdout(&loaded.config.to_yaml());
+        }
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use prometheus::IntCounter;
 use skald_auth::audit::{self, AuditLog};
 use skald_ingester::Ingester;
 use skald_model::TenantId;
@@ -20,7 +21,13 @@ use super::roles::{Roles, RunningRole};
 const BACKOFF: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(300) };
 
 /// Polls the store for notices every `period`, and replies as `process`.
-pub(super) fn watch(context: &NodeContext, roles: &Roles, process: Process, period: Duration) {
+pub(super) fn watch(context: &NodeContext, roles: &Roles, process: Process, period: Duration) -> Result<()> {
+    let failures = IntCounter::new(
+        "skald_tenant_notice_failures_total",
+        "Failures to catch up with a deleted or restored tenant.",
+    )?;
+    context.registry.register(Box::new(failures.clone()))?;
+
     let watcher = Watcher {
         notices: Notices::new(context.catalog.store().clone()),
         catalogs: [context.catalog.clone()].into_iter().chain(context.archive.clone()).collect(),
@@ -30,8 +37,10 @@ pub(super) fn watch(context: &NodeContext, roles: &Roles, process: Process, peri
         erased: Vec::new(),
         ingester: roles.handles.ingester.clone(),
         audit: context.audit.as_ref().map(|audit| audit.log.clone()),
+        failures,
     };
     context.tasks.spawn_cancellable("notices", watcher.run(period));
+    Ok(())
 }
 
 struct Watcher {
@@ -45,6 +54,7 @@ struct Watcher {
     erased: Vec<DeletedTenant>,
     ingester: Option<Arc<Ingester>>,
     audit: Option<AuditLog>,
+    failures: IntCounter,
 }
 
 /// How far a process has got with a notice.
@@ -94,6 +104,7 @@ impl Watcher {
         progress.next_attempt =
             (!errors.is_empty()).then(|| Instant::now() + BACKOFF.delay(progress.failures));
         for error in errors {
+            self.failures.inc();
             let error = format!("{error:#}");
             tracing::error!(error, "failed to catch up with a deleted or restored tenant, will retry");
         }

@@ -87,7 +87,7 @@ impl MarkedMemtables {
         match tokio::time::timeout(LIST_TIMEOUT, read).await {
             Ok(Ok(table)) => self.mark(&lists.cache.take_pushes(), table.version),
             outcome => {
-                tracing::debug!(tenant = %tenant.id, ?outcome, "failed to read push lists for a query");
+                tracing::warn!(tenant = %tenant.id, ?outcome, "failed to read push lists; recent volumes may be too high");
             }
         }
         lists.attempted_version = Some(self.version);
