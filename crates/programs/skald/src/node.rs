@@ -493,7 +493,7 @@ impl RunningState {
             if let Some(ingester) = ingester {
                 ingester.flush_until_shutdown().await;
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             () = self.drain_and_stop(http) => {}

@@ -143,7 +143,6 @@ fn play(&[name, driver, job, _]: &Situation, wrapper: &str) -> (Outcome, Vec<Str
         .stdout(File::create(&stdout).unwrap())
         .stderr(File::create(&stderr).unwrap());
 
-    #[expect(clippy::zombie_processes, reason = "`try_wait` reaps it")]
     let mut child = command.spawn().unwrap();
     let group = Pid::from_child(&child);
     let status = poll_for(

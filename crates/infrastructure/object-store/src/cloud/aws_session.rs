@@ -27,6 +27,7 @@ const MAX_LIFETIME: Duration = Duration::from_hours(12);
 /// The pause after a failed renewal.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
+#[expect(clippy::large_enum_variant, reason = "a store has one")]
 pub(super) enum Source {
     /// The profile's `role_arn`, assumed with its `source_profile` or `credential_source`.
     Role(Box<DefaultCredentialProvider>),

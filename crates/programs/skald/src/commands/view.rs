@@ -72,8 +72,8 @@ pub(crate) fn run(args: &ViewArgs) -> Result<()> {
     let serve = async {
         let loaded = configure(directory.path(), args.port)?;
         let guard = |router, address| token.guard(router, address);
-        node::run_guarded(loaded, &guard, async |address| show(args, address, &token, directory.path()).await)
-            .await?
+        let on_ready = async |address| show(args, address, &token, directory.path()).await;
+        Box::pin(node::run_guarded(loaded, &guard, on_ready)).await?
     };
 
     // A signal drops the server instead of stopping it, which would flush lines that nobody needs any more.

@@ -483,7 +483,7 @@ fn limits_for_clients_stop_no_event() {
         Server::start_temp(&[&[FAST, length][..], &others.each_ref().map(String::as_str)].concat());
     let lines =
         ["step=1 loss=0.5", "Traceback (most recent call last):", "KeyError: 'lr'"].map(str::to_owned);
-    server.push_lines(&json!({ "run_id": "r1" }), now() - 10 * MINUTE, SECOND, lines.into_iter());
+    server.push_lines(&json!({ "run_id": "r1" }), now() - 10 * MINUTE, SECOND, lines);
 
     let has_event = || server.get("/loki/api/v1/series?match[]={__event__=%22run%22}").1.contains("r1");
     crate::support::poll_until(has_event, || server.log());

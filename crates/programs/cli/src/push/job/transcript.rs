@@ -62,7 +62,7 @@ impl Transcript {
                 self.parser.add_lines(lines, time);
             }
             Message::Skipped(bytes) => {
-                self.end_lines(Some(format!("skald: skipped {bytes} bytes of output")), time)
+                self.end_lines(Some(format!("skald: skipped {bytes} bytes of output")), time);
             }
             Message::Terminated => self.is_terminated = true,
             Message::Exit(code) => self.end(code, time),
