@@ -11,22 +11,33 @@ use skald_runtime::pool::WorkPool;
 use crate::query_cache::CompiledQueryCache;
 use crate::rules::RemovalRules;
 
-/// The maximum number of cached rule sets.
-const CAPACITY: u64 = 32;
+/// Holds the largest rule set of one tenant.
+const CAPACITY_BYTES: u64 = 32 << 20;
+/// Covers the parts of a rule set that are not measured.
+const MIN_ENTRY_BYTES: usize = 1 << 20;
 /// Rule sets that are unused for this long are evicted.
 const TIME_TO_IDLE: Duration = Duration::from_secs(10);
 
 /// Compiles removal rules received from other processes and caches the result. Clones share the cache.
 #[derive(Clone, Debug)]
 pub struct RulesCache {
-    cache: Cache<Arc<RemovalSpec>, RemovalRules>,
+    cache: Cache<Arc<RemovalSpec>, CachedRules>,
     queries: CompiledQueryCache,
+}
+
+#[derive(Clone, Debug)]
+struct CachedRules {
+    rules: RemovalRules,
+    bytes: usize,
 }
 
 impl Default for RulesCache {
     fn default() -> Self {
-        let policy = Policy::new(CAPACITY).time_to_idle(TIME_TO_IDLE);
-        Self { cache: Cache::new(policy), queries: CompiledQueryCache::default() }
+        let policy = Policy::new(CAPACITY_BYTES).lru().time_to_idle(TIME_TO_IDLE);
+        Self {
+            cache: Cache::weighted(policy, |cached: &CachedRules| cached.bytes),
+            queries: CompiledQueryCache::default(),
+        }
     }
 }
 
@@ -44,14 +55,18 @@ impl RulesCache {
     ) -> Result<RemovalRules> {
         let Some(spec) = spec else { return Ok(RemovalRules::default()) };
         if let Some(cached) = self.cache.get(spec) {
-            return Ok(cached);
+            return Ok(cached.rules);
         }
 
         let owned_spec = spec.clone();
         let queries = self.queries.clone();
         let compiled =
             pool.run_for(tenant, move |_| RemovalRules::compile_with(&owned_spec, &queries)).await?;
-        self.cache.insert(spec.clone(), compiled.clone());
+
+        let text_bytes: usize = spec.deletes.iter().map(|rule| rule.query.len()).sum();
+        let regex_bytes: usize = compiled.deletes.iter().map(|delete| delete.compiled.regex_bytes).sum();
+        let bytes = (text_bytes + regex_bytes).max(MIN_ENTRY_BYTES);
+        self.cache.insert(spec.clone(), CachedRules { rules: compiled.clone(), bytes });
         Ok(compiled)
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct CompiledQuery {
     /// matching lines.
     pub(crate) keys: Arc<LineIndexKeys>,
     /// The memory used by its regular expressions.
-    regex_bytes: usize,
+    pub(crate) regex_bytes: usize,
 }
 
 /// A weak cache of compiled queries, keyed by query text. Clones share the cache.

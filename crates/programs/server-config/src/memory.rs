@@ -15,7 +15,8 @@ use super::{Config, to_tree};
 use crate::target;
 
 const MIB: u64 = 1 << 20;
-/// Memory that no budget covers: the binary, connections, the buffer pool and fragmentation (docs/limits.md).
+/// Memory that no budget covers: the binary, connections, the buffer pool, fragmentation, and small caches
+/// with a fixed cap (docs/limits.md).
 const OVERHEAD_BYTES: u64 = 150 * MIB;
 /// Below this factor, ordinary pushes and queries would be rejected.
 const MIN_FACTOR: f64 = 0.125;

@@ -6,8 +6,8 @@
 //! `memory_budget` is split between the flushes and the entries. With the defaults:
 //!
 //! ```text
-//! flushes   2 concurrent flushes × (48 MB memtable / 4 + 2 MB overhead) =  28 MB
-//! entries   160 MB - 28 MB                                             = 132 MB
+//! flushes   2 concurrent flushes × (48 MB memtable / 4 + 6 MB overhead) =  36 MB
+//! entries   160 MB - 36 MB                                             = 124 MB
 //! ```
 
 use std::time::Duration;
@@ -19,9 +19,9 @@ use skald_model::limits::Enforcement;
 
 use crate::wal::WalConfig;
 
-/// Memory that a flush needs in addition to the compressed block: row group column buffers, the line index
-/// and the compressor.
-const FLUSH_OVERHEAD_BYTES: u64 = 2 << 20;
+/// Memory that a flush needs in addition to the compressed block: row group column buffers, the line index,
+/// the dictionary of templates and the compressor.
+const FLUSH_OVERHEAD_BYTES: u64 = 6 << 20;
 /// A conservative estimate of how many times smaller a block is than the memtable that it is built from.
 const BLOCK_COMPRESSION_RATIO: u64 = 4;
 
@@ -63,7 +63,7 @@ pub struct Config {
     #[serde(with = "skald_config::units::bytes")]
     pub segment_target_bytes: u64,
     /// Memory budget for unflushed entries and for blocks being written. Each of `concurrent_flushes` takes a quarter
-    /// of `segment_target_bytes` plus 2 MB, limited to a quarter of the budget. When it is exhausted, pushes wait and
+    /// of `segment_target_bytes` plus 6 MB, limited to a quarter of the budget. When it is exhausted, pushes wait and
     /// then fail with 429.
     #[serde(with = "skald_config::units::bytes")]
     pub memory_budget: u64,

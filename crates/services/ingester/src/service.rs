@@ -516,10 +516,14 @@ impl skald_rpc::Ingester for Ingester {
                 query::parse_metric(&task.query, task.summary.as_ref(), scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
 
-            let memtables = memtables.unflushed(source.read_lsn.unwrap_or(Lsn::MAX), |stream| {
-                !source.skip.contains(&stream.id)
-                    && query.leaves().iter().any(|leaf| leaf.selector.matches(stream.labels.as_ref()))
-            });
+            let memtables = memtables.unflushed(
+                source.read_lsn.unwrap_or(Lsn::MAX),
+                &mut query_reservation,
+                |stream| {
+                    !source.skip.contains(&stream.id)
+                        && query.leaves().iter().any(|leaf| leaf.selector.matches(stream.labels.as_ref()))
+                },
+            )?;
             query::query_metric(
                 &memtables,
                 &rules,
@@ -545,9 +549,11 @@ impl skald_rpc::Ingester for Ingester {
 
         let tenant = task.tenant.clone();
         let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
+        let mut rows_reservation = self.query_memory.new_tenant_reservation(&tenant);
         self.pool
             .run_for(&tenant, move |cancellation| {
-                let memtables = memtables.unflushed(Lsn::MAX, |stream| is_selected(&task, stream));
+                let memtables = memtables
+                    .unflushed(Lsn::MAX, &mut rows_reservation, |stream| is_selected(&task, stream))?;
                 query::streams(&memtables, &rules, &task, cancellation)
             })
             .await
@@ -559,10 +565,12 @@ impl skald_rpc::Ingester for Ingester {
         let tenant = task.tenant.clone();
         let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
         let mut reservation = self.query_memory.new_tenant_reservation(&tenant);
+        let mut rows_reservation = self.query_memory.new_tenant_reservation(&tenant);
         self.pool
             .run_for(&tenant, move |cancellation| {
                 let wanted: HashSet<_> = task.streams.iter().collect();
-                let memtables = memtables.unflushed(read_lsn, |stream| wanted.contains(&stream.id));
+                let memtables = memtables
+                    .unflushed(read_lsn, &mut rows_reservation, |stream| wanted.contains(&stream.id))?;
                 query::entry_keys(&memtables, &rules, &task, read_lsn, &mut reservation, cancellation)
             })
             .await
@@ -629,9 +637,12 @@ impl skald_rpc::Ingester for Ingester {
         let tenant = task.streams.tenant.clone();
         let rules = self.rules.compile(&self.pool, &tenant, task.streams.removals.as_ref()).await?;
         let collector = self.query_memory.volume_collector(&tenant, task.spec, task.streams.range);
+        let mut rows_reservation = self.query_memory.new_tenant_reservation(&tenant);
         self.pool
             .run_for(&tenant, move |cancellation| {
-                let memtables = memtables.unflushed(Lsn::MAX, |stream| is_selected(&task.streams, stream));
+                let memtables = memtables.unflushed(Lsn::MAX, &mut rows_reservation, |stream| {
+                    is_selected(&task.streams, stream)
+                })?;
                 query::volumes(&memtables, &rules, &task.streams, collector, &skip, cancellation)
             })
             .await

@@ -29,7 +29,7 @@ const MAX_WRITE_DELAY: Duration = Duration::from_secs(3600);
 /// The writer runs after each query that has computed something, and at this interval during long ones.
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT_WRITES: usize = 8;
-/// Beyond this, new records are cached only in memory. At half of it, all are written.
+/// Unsaved records get a quarter of the capacity, up to this.
 const MAX_UNSAVED_BYTES: usize = 32 << 20;
 
 /// How long a query waits for a stored aggregate, and how long shutdown waits for the writer.
@@ -85,6 +85,8 @@ struct DayCopy {
 struct Unsaved {
     days: BTreeMap<DayKey, UnsavedDay>,
     bytes: usize,
+    /// Beyond this, new records are cached only in memory. At half of it, all are written.
+    max_bytes: usize,
 }
 
 #[derive(Default)]
@@ -119,12 +121,13 @@ impl ResultsCache {
         failures: IntCounter,
     ) -> Self {
         let weigh = |copy: &DayCopy| ENTRY_OVERHEAD_BYTES + copy.records.bytes();
+        let max_bytes = MAX_UNSAVED_BYTES.min(capacity_bytes as usize / 4);
         Self {
             catalog,
             clock,
-            copies: Cache::weighted(Policy::new(capacity_bytes).lru(), weigh),
+            copies: Cache::weighted(Policy::new(capacity_bytes - max_bytes as u64).lru(), weigh),
             oversized: Cache::new(Policy::new(MAX_OVERSIZED_LEAVES).time_to_live(OVERSIZED_TTL)),
-            unsaved: Mutex::default(),
+            unsaved: Mutex::new(Unsaved { max_bytes, ..Unsaved::default() }),
             wakeup: Notify::new(),
             writing: tokio::sync::Mutex::default(),
             failures,
@@ -300,7 +303,7 @@ impl Unsaved {
     /// Returns the day with room for a record of `bytes`, unless the writer is too far behind.
     fn reserve(&mut self, key: &DayKey, bytes: usize) -> Option<&mut UnsavedDay> {
         let bytes = if self.days.contains_key(key) { bytes } else { ENTRY_OVERHEAD_BYTES + bytes };
-        if self.bytes + bytes > MAX_UNSAVED_BYTES {
+        if self.bytes + bytes > self.max_bytes {
             return None;
         }
 
@@ -311,6 +314,6 @@ impl Unsaved {
     }
 
     fn is_half_full(&self) -> bool {
-        self.bytes >= MAX_UNSAVED_BYTES / 2
+        self.bytes >= self.max_bytes / 2
     }
 }

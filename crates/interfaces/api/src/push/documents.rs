@@ -26,7 +26,7 @@ pub(crate) async fn push_text(state: PushState, request: RequestContext) -> Hand
     let estimated_bytes = upload.body.len() / 4;
     let push = upload.decode(estimated_bytes, text::decode).await?;
     if !push.entries.refs.is_empty() {
-        state.distribute(&request, &upload.tenant, push).await?.into_result()?;
+        state.distribute(&request, &upload.tenant, push, &mut upload.reservation).await?.into_result()?;
     }
     Ok(no_content())
 }
@@ -45,7 +45,7 @@ pub(crate) async fn push_json_lines(state: PushState, request: RequestContext) -
     let rejections = if positions.is_empty() {
         Rejections::default()
     } else {
-        state.distribute(&request, &upload.tenant, push).await?
+        state.distribute(&request, &upload.tenant, push, &mut upload.reservation).await?
     };
     for (index, reason) in rejections.iter() {
         failed.add(positions.get(index).copied().unwrap_or_default(), || reason.description().to_owned());

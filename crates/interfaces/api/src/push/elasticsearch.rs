@@ -49,7 +49,7 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
     let result = if positions.is_empty() {
         Ok(Rejections::default())
     } else {
-        state.distribute(&request, &upload.tenant, push).await
+        state.distribute(&request, &upload.tenant, push, &mut upload.reservation).await
     };
 
     if let Some(failure) = items.iter().find_map(bulk::Item::failure) {
@@ -120,7 +120,7 @@ async fn store_document(state: &PushState, request: RequestContext) -> Result<St
             bulk::decode_single(body, &index, id.as_deref(), context, budget)
         })
         .await?;
-    state.distribute(&request, &upload.tenant, decoded.push).await?.into_result()?;
+    state.distribute(&request, &upload.tenant, decoded.push, &mut upload.reservation).await?.into_result()?;
     Ok(response)
 }
 

@@ -18,6 +18,7 @@ use skald_model::{Error, Push, TenantId};
 use super::rejections::{MALFORMED, note};
 use super::report::{self, PushLayout};
 use super::state::{PushState, RawBody, decode_with_budget, memory_bytes};
+use crate::body::budget::BodyReservation;
 use crate::request::context::RequestContext;
 
 /// `POST /loki/api/v1/push`
@@ -61,7 +62,7 @@ async fn push(state: PushState, request: RequestContext, version: ApiVersion) ->
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
     }
 
-    store(&state, &request, &tenant, Push { imported, ..push }, &malformed).await
+    store(&state, &request, &tenant, Push { imported, ..push }, &mut reservation, &malformed).await
 }
 
 /// Returns whether the push is marked as an import, or 403 if it is and imports are disabled.
@@ -82,10 +83,11 @@ async fn store(
     request: &RequestContext,
     tenant: &TenantId,
     push: Push,
+    reservation: &mut BodyReservation,
     malformed: &MalformedRecords,
 ) -> HandlerResult {
     let layout = report::is_requested(&request.parts.headers).then(|| PushLayout::new(&push));
-    let rejections = state.distribute(request, tenant, push).await?;
+    let rejections = state.distribute(request, tenant, push, reservation).await?;
     if let Some(error) = malformed.to_error(None) {
         note(request, MALFORMED, &error.message);
     }

@@ -130,7 +130,7 @@ impl Export {
         }
 
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
-        let Refusal { records, error } = distribute(state, request, &tenant, push).await?;
+        let Refusal { records, error } = distribute(state, request, &tenant, push, &mut reservation).await?;
         let Some(error) = error else { return Ok(Some(partial)) };
 
         let is_tolerant = limits.behavior.decoding == PushDecoding::Tolerant;
@@ -156,9 +156,10 @@ async fn distribute(
     request: &RequestContext,
     tenant: &TenantId,
     push: Push,
+    reservation: &mut BodyReservation,
 ) -> Result<Refusal, Error> {
     let records = push.entries.refs.len();
-    match state.distribute(request, tenant, push).await {
+    match state.distribute(request, tenant, push, reservation).await {
         Ok(rejections) => Ok(Refusal { records: rejections.iter().count(), error: rejections.to_error() }),
         Err(error) if is_blocked_silently(&error) => {
             note(request, BLOCKED, &error.message);

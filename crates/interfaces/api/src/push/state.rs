@@ -66,7 +66,15 @@ impl PushState {
         request: &RequestContext,
         tenant: &TenantId,
         push: Push,
+        reservation: &mut BodyReservation,
     ) -> Result<Rejections, Error> {
+        let limits = self.limits.for_tenant(tenant);
+        if limits.mask_credentials || !limits.ingestion_rules.is_empty() {
+            // Rules copy the masked lines, and then the batch. The cap keeps them from making a push too large.
+            let copies = (2 * push.entries.memory_bytes()).min(reservation.max_growth_bytes());
+            reservation.resize(reservation.bytes() + copies).await?;
+        }
+
         let rejections = self.distributor.push(tenant, push).await?;
         rejections::note_entries(request, &rejections);
         Ok(rejections)

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{Result, StreamId, TenantId};
+use skald_rpc::memory::QueryReservation;
 use skald_storage::block::PushList;
 
 use crate::core::Core;
@@ -46,12 +47,14 @@ impl MarkedMemtables {
 
     /// Returns the memtables without their flushed pushes, as of `read_lsn`. They may lack the streams that are not wanted.
     ///
-    /// This hashes the remaining entries of partly flushed streams, so it belongs on the work pool.
+    /// This hashes the remaining entries of partly flushed streams, so it belongs on the work pool. It fails if
+    /// `reservation` cannot grow by their rows.
     pub(crate) fn unflushed(
         mut self,
         read_lsn: Lsn,
+        reservation: &mut QueryReservation,
         is_wanted: impl Fn(&StreamRows) -> bool,
-    ) -> Vec<Arc<Memtable>> {
+    ) -> Result<Vec<Arc<Memtable>>> {
         for memtable in &mut self.memtables {
             let flushed = flushed_batches(memtable, self.version);
             if flushed.is_empty() {
@@ -66,11 +69,17 @@ impl MarkedMemtables {
                     let copies = [row.batch, memtable.batches().latest_batch(row, read_lsn)];
                     copies.iter().all(|batch| batches.binary_search(batch).is_ok())
                 };
-                rest.add_rows(stream, stream.rows.iter().filter(|row| !is_flushed(row)).copied().collect());
+                let mut rows: Vec<Row> = stream.rows.iter().filter(|row| !is_flushed(row)).copied().collect();
+                // A whole stream is shared instead.
+                if rows.len() < stream.rows.len() {
+                    rows.shrink_to_fit();
+                    reservation.grow_to(reservation.bytes() + size_of_val(&rows[..]))?;
+                }
+                rest.add_rows(stream, rows);
             }
             *memtable = Arc::new(rest);
         }
-        self.memtables
+        Ok(self.memtables)
     }
 
     async fn read_lists(&self, core: &Core, tenant: &Tenant) {

@@ -14,6 +14,7 @@ use skald_model::{Limits, PushStamp, TenantId, TimeRange};
 use skald_rpc::Ingester as _;
 use skald_rpc::ingester::IngesterPush;
 use skald_rpc::ingester::WriteQuorum;
+use skald_rpc::memory::QueryMemory;
 use skald_rpc::tasks::StreamsTask;
 use skald_runtime::Clock as _;
 use skald_runtime::clock::ManualClock;
@@ -171,7 +172,9 @@ impl Cluster {
     async fn counted(&self, member: usize, version: i64) -> Vec<Entry> {
         let core = &self.nodes[member].as_ref().unwrap().ingester.core;
         let marked = MarkedMemtables::load(core, &tenant("t"), version).await.unwrap();
-        marked.unflushed(u64::MAX, |_| true).iter().flat_map(|memtable| memtable_entries(memtable)).collect()
+        let mut reservation = QueryMemory::default().new_reservation();
+        let memtables = marked.unflushed(u64::MAX, &mut reservation, |_| true).unwrap();
+        memtables.iter().flat_map(|memtable| memtable_entries(memtable)).collect()
     }
 
     /// Returns the entries in the table, including duplicates.
