@@ -3610,7 +3610,7 @@ spec:
         app.kubernetes.io/name: skald
         skald/entrypoint: loki
       annotations:
-        checksum/config: 5fa073e09404590a9f9e6369111a8735384363b18ac6d12090fb0e5343d28f31
+        checksum/config: 9fdfb98c1fc1dcb2485bd3ef2f8aa69938e9902030782a01d839e1ad0f4c0e0f
         checksum/secrets: 2431c5708cd993db225b1d7f669b97ec6baa89f2e7aefabd96e0e711cd632545
     spec:
       automountServiceAccountToken: false

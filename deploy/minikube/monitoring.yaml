@@ -2555,6 +2555,15 @@ data:
         expr: max by (namespace) (skald_cluster_unmasking_distributors) > 0
         labels:
           severity: critical
+      - alert: SkaldTenantNotErased
+        annotations:
+          runbook: docs/runbooks.md#skaldtenantnoterased
+          summary: A server cannot catch up with a deleted or restored tenant
+        expr: sum by (namespace) (increase(skald_tenant_notice_failures_total[10m])) >
+          0
+        for: 15m
+        labels:
+          severity: warning
       - alert: SkaldDiskFilling
         annotations:
           runbook: docs/runbooks.md#skalddiskfilling

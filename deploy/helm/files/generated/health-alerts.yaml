@@ -173,6 +173,13 @@ groups:
     annotations:
       summary: "{{ $value }} distributors run a release that ignores ingestion rules"
       runbook: docs/runbooks.md#skaldentriesnotmasked
+  - alert: SkaldTenantNotErased
+    expr: sum by (namespace) (increase(skald_tenant_notice_failures_total[10m])) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: A server cannot catch up with a deleted or restored tenant
+      runbook: docs/runbooks.md#skaldtenantnoterased
   - alert: SkaldDiskFilling
     expr: 100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
     for: 10m
