@@ -24,7 +24,9 @@ use tokio::time::Instant;
 const RENEWAL_MARGIN: Duration = Duration::from_mins(5);
 /// Credentials without an expiry may still be rotated.
 const MAX_LIFETIME: Duration = Duration::from_hours(12);
-/// The pause after a failed renewal.
+/// How long requests without credentials share a failure.
+const FAILURE_LIFETIME: Duration = Duration::from_secs(2);
+/// The time between attempts to renew valid credentials.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[expect(clippy::large_enum_variant, reason = "a store has one")]
@@ -41,8 +43,19 @@ pub(super) struct Session {
     name: String,
     source: Source,
     context: Context,
-    /// Held during a renewal, so that there is one at a time.
-    lease: Mutex<Option<Lease>>,
+    /// Held while there are no valid credentials and a request fetches some.
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    lease: Option<Lease>,
+    failure: Option<Failure>,
+}
+
+struct Failure {
+    message: String,
+    retry_at: Instant,
 }
 
 struct Lease {
@@ -53,7 +66,16 @@ struct Lease {
 
 impl Session {
     pub(super) fn new(name: String, source: Source, context: Context) -> Self {
-        Self { name, source, context, lease: Mutex::default() }
+        Self { name, source, context, state: Mutex::default() }
+    }
+
+    async fn renew(&self) {
+        match self.fetch().await {
+            Ok(lease) => self.state.lock().await.lease = Some(lease),
+            Err(error) => {
+                tracing::warn!(source = self.name, %error, "failed to renew credentials that expire soon")
+            }
+        }
     }
 
     async fn fetch(&self) -> reqsign_core::Result<Lease> {
@@ -89,7 +111,8 @@ impl Lease {
         }
 
         let expiry = expires_in.map_or(i64::MAX, |time| time.as_second().saturating_mul(SECOND));
-        let lifetime = expiry.since(SystemClock.now()).min(MAX_LIFETIME);
+        // If they seem expired, this clock may be wrong. The store decides.
+        let lifetime = expiry.since(SystemClock.now()).clamp(FAILURE_LIFETIME, MAX_LIFETIME);
         let expires_at = Instant::now() + lifetime;
         let renew_at = expires_at - RENEWAL_MARGIN.min(lifetime / 2);
         Ok(Self { credential: Arc::new(AwsCredential { key_id, secret_key, token }), renew_at, expires_at })
@@ -101,22 +124,36 @@ impl CredentialProvider for Session {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let mut current = self.lease.lock().await;
-        if let Some(lease) = current.as_ref().filter(|lease| Instant::now() < lease.renew_at) {
-            return Ok(lease.credential.clone());
+        let failed = |message: &str| object_store::Error::Generic { store: "S3", source: message.into() };
+
+        let mut state = self.state.lock().await;
+        let now = Instant::now();
+        if let Some(lease) =
+            state.lease.as_mut().filter(|lease| (lease.renew_at..lease.expires_at).contains(&now))
+        {
+            // Other requests go on with the old credentials meanwhile.
+            lease.renew_at = now + RETRY_DELAY;
+            drop(state);
+            self.renew().await;
+            state = self.state.lock().await;
         }
 
-        let error = match self.fetch().await {
-            Ok(lease) => return Ok(current.insert(lease).credential.clone()),
-            Err(error) => format!("failed to get credentials from {}: {error}", self.name),
-        };
-        let Some(lease) = current.as_mut().filter(|lease| Instant::now() < lease.expires_at) else {
-            return Err(object_store::Error::Generic { store: "S3", source: error.into() });
-        };
+        if let Some(lease) = state.lease.as_ref().filter(|lease| Instant::now() < lease.expires_at) {
+            return Ok(lease.credential.clone());
+        }
+        if let Some(failure) = state.failure.as_ref().filter(|failure| Instant::now() < failure.retry_at) {
+            return Err(failed(&failure.message));
+        }
 
-        tracing::warn!(error, "failed to renew credentials that expire soon");
-        lease.renew_at = lease.expires_at.min(Instant::now() + RETRY_DELAY);
-        Ok(lease.credential.clone())
+        match self.fetch().await {
+            Ok(lease) => Ok(state.lease.insert(lease).credential.clone()),
+            Err(error) => {
+                let message = format!("failed to get credentials from {}: {error}", self.name);
+                let failure =
+                    state.failure.insert(Failure { message, retry_at: Instant::now() + FAILURE_LIFETIME });
+                Err(failed(&failure.message))
+            }
+        }
     }
 }
 

@@ -219,13 +219,12 @@ impl Sources<'_> {
             return Ok(Credentials::from_variables("the container's role"));
         }
         if self.variable(Key::ContainerCredentialsFullUri).is_some() {
-            if self.variable(Key::ContainerAuthorizationTokenFile).is_none() {
-                return Ok(Credentials::from_session(
-                    "the container's role",
-                    Source::Container(ECSCredentialProvider::new()),
-                ));
+            // The file takes precedence over the token's variable, because it is rotated.
+            let mut provider = ECSCredentialProvider::new();
+            if let Some(file) = self.variable(Key::ContainerAuthorizationTokenFile) {
+                provider = provider.with_auth_token_file(file);
             }
-            return Ok(Credentials::from_variables("the pod's role"));
+            return Ok(Credentials::from_session("the container's role", Source::Container(provider)));
         }
 
         if self.environment.is_true("AWS_EC2_METADATA_DISABLED") {
@@ -303,12 +302,12 @@ impl Credentials {
                  `aws configure export-credentials --format env`"
             ))
         };
-        let has_any = |keys: [&str; 2]| keys.iter().any(|key| profile.get(key).is_some());
+        let has_any = |keys: &[&str]| keys.iter().any(|key| profile.get(key).is_some());
         if profile.get("login_session").is_some() {
             return Err(unsupported("login_session"));
         }
 
-        if has_any(["source_profile", "credential_source"]) {
+        if has_any(&["source_profile", "credential_source"]) {
             required(&format!("role_arn in {source}"), profile.get("role_arn").unwrap_or_default())?;
             if profile.get("mfa_serial").is_some() {
                 return Err(unsupported("mfa_serial"));
@@ -316,12 +315,12 @@ impl Credentials {
             return Ok(Some(Self::from_session(&source, Source::Role(Box::default()))));
         }
         if let Some(role) = profile.get("role_arn") {
-            let token_file = profile.get("web_identity_token_file").ok_or_else(|| unsupported("role_arn"))?;
+            let token_file = profile.get("web_identity_token_file").ok_or_else(|| Error::Config(format!("{source} has role_arn, but no source_profile, credential_source or web_identity_token_file")))?;
             let options = vec![(Key::RoleArn, role.into()), (Key::WebIdentityTokenFile, token_file.into())];
             return Ok(Some(Self { source, options, session: None }));
         }
 
-        if has_any(["sso_session", "sso_start_url"]) {
+        if has_any(&["sso_session", "sso_start_url", "sso_account_id", "sso_role_name"]) {
             return Ok(Some(Self::from_session(&source, Source::SignOn(SSOCredentialProvider::new()))));
         }
 

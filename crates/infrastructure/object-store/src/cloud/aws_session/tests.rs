@@ -1,6 +1,7 @@
 use std::path::Path;
 
 use axum::extract::Request;
+use futures::FutureExt as _;
 use http::StatusCode;
 use object_store::aws::AwsCredentialProvider;
 
@@ -27,6 +28,8 @@ sso_role_name = logs
 sso_start_url = https://example.com
 sso_region = eu-west-1
 sso_account_id = 123456789012
+sso_role_name = logs
+[profile half]
 sso_role_name = logs
 [sso-session abc]
 sso_start_url = https://example.com
@@ -96,7 +99,7 @@ async fn uses_the_chosen_source_and_never_another() {
     {
         assert_eq!(provider(home.path(), profile, &url).get_credential().await.unwrap().key_id, id);
     }
-    for profile in ["broken", "broken-role", "signed-out"] {
+    for profile in ["broken", "broken-role", "signed-out", "half"] {
         let error = provider(home.path(), profile, &url).get_credential().await.unwrap_err();
         assert!(error.to_string().contains(profile), "{error}");
     }
@@ -124,4 +127,17 @@ async fn renews_before_the_expiry_and_outlasts_a_failure() {
         tokio::time::resume();
         assert_eq!(provider.get_credential().await.ok().map(|key| key.key_id.clone()).as_deref(), expected);
     }
+}
+
+#[tokio::test]
+async fn a_slow_renewal_holds_up_no_other_request() {
+    let home = home();
+    let provider = provider(home.path(), "process", "http://127.0.0.1:1");
+    provider.get_credential().await.unwrap();
+    tokio::time::pause();
+    tokio::time::advance(MAX_LIFETIME - super::RENEWAL_MARGIN).await;
+
+    let mut renewing = provider.get_credential();
+    assert!((&mut renewing).now_or_never().is_none());
+    assert!(provider.get_credential().now_or_never().unwrap().is_ok());
 }
