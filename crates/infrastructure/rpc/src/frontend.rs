@@ -247,6 +247,8 @@ pub struct VolumeQuery {
     pub target_labels: Vec<String>,
     /// Groups by label name instead of label value.
     pub by_name: bool,
+    /// Who asks.
+    pub requester: Requester,
 }
 
 /// The volumes of groups of streams, with their stored bytes.

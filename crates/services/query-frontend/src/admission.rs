@@ -2,6 +2,8 @@
 //!
 //! By default (`Enforcement::Skald`), a [`ReadLimit`] counts the bytes as a query reads them. With the `loki_strict`
 //! setting or a label policy, the size of the selected streams is checked in advance; see [`ByteLimits`]. A limit of 0 is off.
+//!
+//! `log_query` enforces the limits on entries and on the time range, and `metric_query` that on series.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +42,7 @@ impl Frontend {
                 max_query_range: Duration::ZERO,
                 max_query_series: 0,
                 max_streams_matchers_per_query: 0,
+                volume_enabled: true,
                 ..without_required_labels(&limits)
             }),
         }

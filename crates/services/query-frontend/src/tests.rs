@@ -395,7 +395,18 @@ fn volume_query(step: i64) -> VolumeQuery {
         limit: 0,
         target_labels: vec![],
         by_name: false,
+        requester: Default::default(),
     }
+}
+
+#[tokio::test]
+async fn skald_can_size_a_scan_while_volumes_are_disabled() {
+    let limits = Limits { volume_enabled: false, ..Limits::default() };
+    let (frontend, _) = setup(&[vec![(1, 1)]], FakeIngester::default(), limits).await;
+    assert!(frontend.volume(volume_query(0)).await.is_err());
+
+    let requester = skald_rpc::frontend::Requester::Skald;
+    frontend.volume(VolumeQuery { requester, ..volume_query(0) }).await.unwrap();
 }
 
 #[tokio::test]

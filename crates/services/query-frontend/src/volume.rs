@@ -74,7 +74,7 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -
 }
 
 pub(crate) async fn volume(frontend: &Frontend, query: VolumeQuery) -> Result<QueryResponse> {
-    let limits = frontend.limits.for_query(&query.tenant);
+    let limits = frontend.query_limits(&query.tenant, &query.requester);
     if !limits.volume_enabled {
         return Err(Error::invalid("volume queries are disabled (limits_config.volume_enabled)"));
     }

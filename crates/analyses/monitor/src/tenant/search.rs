@@ -140,7 +140,8 @@ impl Tenant {
 /// Returns `None` if a query has exceeded a limit, and would do so again.
 fn within_limits<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
-        Err(error) if error.kind == Kind::InvalidArgument && error.exceeded_limit().is_some() => Ok(None),
+        // A frontend of version 0.2 does not name the limit.
+        Err(error) if error.kind == Kind::InvalidArgument => Ok(None),
         result => result.map(Some),
     }
 }

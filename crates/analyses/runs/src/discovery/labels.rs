@@ -49,6 +49,7 @@ pub(super) async fn exceeds(analyzer: &Analyzer, selection: &Selection, max_byte
         limit: 1,
         target_labels: vec![SERVICE.to_owned()],
         by_name: true,
+        requester: analyzer.requester.clone(),
     };
     // An error is ignored here, because the caller then scans the selection and reports the error of that scan.
     let Ok(QueryResponse { data: QueryData::Vector(names), stats, .. }) =

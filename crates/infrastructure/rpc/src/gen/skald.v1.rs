@@ -2797,6 +2797,9 @@ pub struct VolumeRequest {
     pub target_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "8")]
     pub by_name: bool,
+    /// The requester, encoded as in other queries.
+    #[prost(string, tag = "9")]
+    pub tags: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DetectedLabel {

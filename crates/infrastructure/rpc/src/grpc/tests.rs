@@ -345,6 +345,7 @@ fn volume_query() -> VolumeQuery {
         limit: 3,
         target_labels: vec!["app".into(), "pod".into()],
         by_name: true,
+        requester: crate::frontend::Requester::Skald,
     }
 }
 

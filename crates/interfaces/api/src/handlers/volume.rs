@@ -97,5 +97,6 @@ fn volume_query(params: &Params, scope: Scope, now: Timestamp, step: Duration) -
         limit,
         target_labels: labels.map(str::to_owned).collect(),
         by_name,
+        requester: Default::default(),
     })
 }

@@ -204,6 +204,7 @@ impl Requests {
             limit: 0,
             target_labels,
             by_name: false,
+            requester: Default::default(),
         };
 
         let QueryData::Streams(entries) = frontend.query_range(logs).await.unwrap().data else {
