@@ -17,6 +17,7 @@ use anyhow::{Result, bail, ensure};
 use futures::TryStreamExt as _;
 use object_store::path::Path;
 use skald_model::TenantId;
+use skald_query_frontend::SearchStore;
 use skald_removal::DeleteList;
 use skald_server_config::{Config, Storage};
 use skald_storage::layout;
@@ -169,7 +170,7 @@ impl<'a> Backup<'a> {
         Ok(())
     }
 
-    /// Returns `true` if the backup has entries of `tenant` from before `skald tenant delete`.
+    /// Returns `true` if the backup has anything of `tenant` from before `skald tenant delete`.
     async fn predates_deletion(&self, source: &Catalog, tenant: &str) -> Result<bool> {
         let tenant = TenantId::new(tenant)?;
         let generation = source.view(&tenant).await?.delete_generation();
@@ -180,7 +181,10 @@ impl<'a> Backup<'a> {
         let list = DeleteList::parse(&source.read_delete_list(&tenant, generation).await?)?;
         let Some(deleted) = list.tenant_deleted else { return Ok(false) };
         let backup = self.target.snapshot(&tenant).await?;
-        Ok(backup.delete_generation() < deleted && !backup.blocks.is_empty())
+        if backup.delete_generation() >= deleted {
+            return Ok(false);
+        }
+        Ok(!backup.blocks.is_empty() || has_objects_beside_table(&self.target, &tenant).await?)
     }
 
     async fn copy_table(&mut self, source: &Catalog, tenant: &str) {
@@ -233,6 +237,12 @@ impl<'a> Backup<'a> {
         self.manifest.write(&self.target).await?;
         Ok(self.failures)
     }
+}
+
+/// Returns `true` if `backup` has rules or saved searches of `tenant`.
+async fn has_objects_beside_table(backup: &Catalog, tenant: &TenantId) -> Result<bool> {
+    let rules = read_rules(&default_rule_store(backup), &[tenant.to_string()]).await?;
+    Ok(!rules.is_empty() || SearchStore::new(backup.store().clone()).tenants().await?.contains(tenant))
 }
 
 /// Returns `true` if the store has any object in `_skald`.

@@ -16,7 +16,7 @@ use super::manifest::{Manifest, ManifestState};
 use super::merge::merge_table;
 use super::rules::{RuleGroups, discard_unverified_rules, open_rule_store, read_rules, restore_rules};
 use super::searches::restore_searches;
-use super::tables::{CopyOutcome, TableCopy, list_tables, select_tenants};
+use super::tables::{CopyOutcome, TableCopy, list_tables};
 use crate::servers::{self, Change};
 use crate::stores::{self, Access, default_rule_store};
 
@@ -72,7 +72,7 @@ pub(crate) async fn merge_tenants(config: &Config, storage: &Storage, selected: 
         merge_table(&source.catalog, &target, &TenantId::new(tenant)?).await?;
     }
     let failures = source.copy_beside_tables(config, &target).await?;
-    for tenant in &source.tenants {
+    for tenant in selected {
         servers::notify(config, &target, &TenantId::new(tenant)?, Change::Restored).await?;
     }
 
@@ -100,9 +100,13 @@ impl<'a> Source<'a> {
         let manifest = Manifest::read_or(&catalog, ManifestState::Complete).await?;
         ensure!(manifest.state == ManifestState::Complete, "the copy in {location} is unfinished");
 
-        let mut all_tenants = list_tables(&catalog).await?.readable;
-        all_tenants.extend(manifest.tables.keys().cloned());
-        let tenants = select_tenants(all_tenants, selected)?;
+        let mut tenants = list_tables(&catalog).await?.readable;
+        tenants.extend(manifest.tables.keys().cloned());
+        tenants.retain(|tenant| selected.is_empty() || selected.contains(tenant));
+        for tenant in selected.iter().filter(|tenant| !tenants.contains(*tenant)) {
+            let is_known = super::has_objects_beside_table(&catalog, &TenantId::new(tenant)?).await?;
+            ensure!(is_known, "no table found for tenant {tenant}");
+        }
 
         let rules = read_rules(&default_rule_store(&catalog), selected).await?;
         Ok(Self { catalog, location, manifest, selected, tenants, rules })

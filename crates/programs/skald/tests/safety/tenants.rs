@@ -155,3 +155,17 @@ fn deletion_refuses_an_unknown_tenant_and_audits_an_unflushed_one() {
     let (_, events, _) = server.tenant_request("_audit", &query, None);
     assert!(events.matches("account_kind").count() == 1 && events.contains("fake"), "{events}");
 }
+
+#[test]
+fn backup_keeps_a_deleted_tenant_that_had_only_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, backup] = ["data", "backup"].map(|name| dir.path().join(name));
+    let server = Server::start(&data, &[]);
+    server.set_rules(&json!([{"alert": "A", "expr": "vector(1)", "labels": {"word": SECRET}}]));
+    assert_succeeds(&data, &["backup", "--to", path_str(&backup)]);
+
+    assert_succeeds(&data, &DELETE);
+    assert_fails(&data, &["backup", "--to", path_str(&backup)], "has been deleted since its backup");
+    assert_succeeds(&data, &["restore", "--from", path_str(&backup), "--tenant", "fake"]);
+    server.wait_for_body("/prometheus/api/v1/alerts", SECRET);
+}
