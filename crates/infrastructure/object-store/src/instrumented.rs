@@ -175,7 +175,18 @@ impl<S: ObjectStore> InstrumentedStore<S> {
 
     async fn measure<T>(&self, operation: Operation, request: impl Future<Output = Result<T>>) -> Result<T> {
         let start = self.metrics.begin();
-        let result = request.instrument(request_span(operation)).await;
+        let span = request_span(operation);
+        let result = request.instrument(span.clone()).await;
+        // A missing object or a lost race is an answer.
+        if matches!(
+            result,
+            Err(object_store::Error::Generic { .. }
+                | object_store::Error::PermissionDenied { .. }
+                | object_store::Error::Unauthenticated { .. })
+        ) {
+            skald_runtime::telemetry::mark_failed(&span);
+        }
+
         self.metrics.record(operation, start, &result);
         result.map_err(clarify)
     }

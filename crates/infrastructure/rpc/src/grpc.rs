@@ -43,6 +43,7 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status, Streaming};
+use tracing::Instrument as _;
 
 use credentials::Credentials;
 
@@ -200,7 +201,13 @@ impl Connection {
         deadline: Duration,
         response: impl Future<Output = GrpcResult<T>>,
     ) -> Result<T> {
-        match tokio::time::timeout(deadline, response).await {
+        let span = tracing::trace_span!("rpc::call", otel.kind = "client", operation, peer = %self.peer);
+        let outcome = tokio::time::timeout(deadline, response).instrument(span.clone()).await;
+        if !matches!(outcome, Ok(Ok(_))) {
+            skald_runtime::telemetry::mark_failed(&span);
+        }
+
+        match outcome {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(status)) => Err(error::from_status(&status, &self.peer)),
             Err(_) => Err(Error::new(

@@ -20,7 +20,7 @@ use tracing_subscriber::{Layer as _, util::SubscriberInitExt as _};
 
 pub use level::{AUDIT_TARGET, LogLevel};
 pub use line::{Format, Sink};
-pub use otlp::TracingConfig;
+pub use otlp::{TracingConfig, mark_failed};
 
 use crate::MetricFactory;
 

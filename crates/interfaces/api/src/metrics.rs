@@ -91,6 +91,10 @@ pub(crate) async fn observe(State(route): State<RouteObserver>, request: Request
 
     let status = response.status();
     span.record("status", status.as_u16());
+    if status.is_server_error() {
+        skald_runtime::telemetry::mark_failed(&span);
+    }
+
     let ws = if status == http::StatusCode::SWITCHING_PROTOCOLS { "true" } else { "false" };
     let labels = [method, &*route.label, status.as_str(), ws];
     route.metrics.duration.with_label_values(&labels).observe(start.elapsed().as_secs_f64());

@@ -75,6 +75,7 @@ impl Replicator {
     ///
     /// Failure to reach a quorum is retryable. `Kind::StaleStamp` means that the receive time in `stamp` is not
     /// after the tenant's latest delete request, so the caller must retry with a later time.
+    #[tracing::instrument(name = "distributor::replicate", level = "trace", skip_all)]
     pub(crate) async fn replicate(
         &self,
         view: &Arc<View>,
@@ -120,7 +121,7 @@ impl Replicator {
         };
 
         let (reply_tx, reply_rx) = oneshot::channel();
-        let span = tracing::trace_span!("distributor::replicate");
+        let span = tracing::Span::current();
         self.tasks.spawn("distributor-push", move |_| task.run(reply_tx).instrument(span));
         reply_rx.await.map_err(|_| Error::unavailable("distributor is shutting down; retry the push"))?
     }

@@ -10,14 +10,18 @@
 //!
 //! A span must have no field with a line, a label or a query. Events are not exported, because they may quote those.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, SpanData};
 use serde::{Deserialize, Serialize};
 use skald_secret::SecretUrl;
 use tracing::{Level, Metadata, Subscriber};
+use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{FilterExt as _, dynamic_filter_fn, filter_fn};
 use tracing_subscriber::registry::LookupSpan;
@@ -86,11 +90,39 @@ pub(super) fn provider(config: &TracingConfig) -> Result<Option<SdkTracerProvide
 
     let sampler = Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(config.sample_ratio)));
     let provider = SdkTracerProvider::builder()
-        .with_batch_exporter(exporter)
+        .with_batch_exporter(WarningExporter { exporter, is_failing: AtomicBool::new(false) })
         .with_resource(resource)
         .with_sampler(sampler)
         .build();
     Ok(Some(provider))
+}
+
+/// Logs the start of each outage of the receiver.
+#[derive(Debug)]
+struct WarningExporter {
+    exporter: SpanExporter,
+    is_failing: AtomicBool,
+}
+
+impl opentelemetry_sdk::trace::SpanExporter for WarningExporter {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let result = self.exporter.export(batch).await;
+        let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
+        if result.is_err() && !was_failing {
+            // The error may quote credentials in the endpoint.
+            tracing::warn!("failed to export traces; check that tracing.endpoint accepts OTLP over gRPC");
+        }
+        result
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.exporter.set_resource(resource);
+    }
+}
+
+/// Gives `span` the status of an error. It gets no message, which might quote a line.
+pub fn mark_failed(span: &tracing::Span) {
+    span.set_status(opentelemetry::trace::Status::error(""));
 }
 
 /// Creates the layer that exports spans from Skald's crates. Library spans are excluded, including those of

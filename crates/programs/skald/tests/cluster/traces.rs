@@ -18,7 +18,8 @@ use crate::support::{Server, now, poll_until, url_encode};
 const CANARY: &str = "Swordfish";
 
 /// Each line is a span after some of its ancestors. A `call` is the step into another process.
-const EXPECTED: [&str; 17] = [
+const EXPECTED: [&str; 18] = [
+    "client request Distributor::push distributor::replicate rpc::call",
     "client request api::read_body",
     "client request formats::decode",
     "client request Distributor::push distributor::validate",
