@@ -11,6 +11,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::{pty, termios};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::support::{Server, assert_contains, list_files, poll_for, poll_until, skald};
 
@@ -175,6 +176,10 @@ fn open_terminal() -> (File, String) {
 
 #[test]
 fn job_behaves_the_same_alone_and_wrapped() {
+    // Under `nohup`, a shell could not trap SIGHUP. If this process handles it, its children get the default.
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _hangup = runtime.block_on(async { signal(SignalKind::hangup()) }).unwrap();
+
     let (_data, server) = Server::start_temp(&[]);
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let up = format!("--addr=http://{}", server.address());
