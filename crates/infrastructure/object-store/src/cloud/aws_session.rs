@@ -73,7 +73,7 @@ impl Session {
         match self.fetch().await {
             Ok(lease) => self.state.lock().await.lease = Some(lease),
             Err(error) => {
-                tracing::warn!(source = self.name, %error, "failed to renew credentials that expire soon")
+                tracing::warn!(source = self.name, %error, "failed to renew credentials that expire soon");
             }
         }
     }
