@@ -9,7 +9,7 @@ mod ledger;
 mod pusher;
 mod workload;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, sleep};
@@ -100,6 +100,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let run = Run {
         setup: &setup,
         shared: &shared,
+        has_faults: args.faults,
         deadline: Instant::now() + Duration::from_secs(args.minutes * 60),
         first_entries: vec![0; args.pushers * workload::STREAMS_PER_PUSHER],
     };
@@ -139,6 +140,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 struct Run<'a> {
     setup: &'a Setup,
     shared: &'a Shared,
+    has_faults: bool,
     deadline: Instant,
     /// The number of each stream's first entry, from which a full check starts.
     first_entries: Vec<usize>,
@@ -245,6 +247,10 @@ impl Run<'_> {
         self.check_table(readers)?;
         server.stop()?;
         if self.setup.data_dir().join("tables").is_dir() {
+            if self.has_faults {
+                let count = remove_torn_uploads(&table_test::find_table(&self.setup.data_dir())?)?;
+                println!("{count} torn uploads were left for vacuum");
+            }
             print!("{}", self.setup.check_table()?);
         }
         Ok(())
@@ -343,6 +349,29 @@ limits_config:
   max_entries_limit_per_query: 5000
 "
     )
+}
+
+/// Removes the blocks of `table` that end early, and returns their number.
+///
+/// A torn upload stays if a kill or another fault prevents its cleanup, and `table check` rightly reports it. If a commit
+/// referenced such a file, the check now reports it as missing.
+fn remove_torn_uploads(table: &Path) -> Result<usize> {
+    let mut count = 0;
+    for partition in std::fs::read_dir(table)? {
+        let partition = partition?;
+        if !partition.file_name().to_string_lossy().starts_with("date=") {
+            continue;
+        }
+
+        for file in std::fs::read_dir(partition.path())? {
+            let path = file?.path();
+            if !std::fs::read(&path)?.ends_with(b"PAR1") {
+                std::fs::remove_file(path)?;
+                count += 1;
+            }
+        }
+    }
+    Ok(count)
 }
 
 #[cfg(test)]
