@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use skald_formats::job_facts::{JobFacts, State, count_gpus};
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
+use skald_records::pattern::Pattern;
 
 use crate::Job;
 use crate::facts::written_time;
 use crate::identify::{RunFile, suffixes};
-use crate::pattern::Pattern;
 
 /// The states that a narrow column cuts off, by what remains of them.
 const CUT_STATES: [(&str, State); 6] = [

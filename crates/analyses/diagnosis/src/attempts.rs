@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skald_model::Timestamp;
+use skald_records::pattern::Pattern;
 
 use crate::event::{Claim, Event, Kind, Severity, Verdict};
 use crate::evidence::ACCOUNTING_FILE;
 use crate::identify::RunFile;
 use crate::outcome::{self, Circumstances, Outcome};
-use crate::pattern::Pattern;
 use crate::recovery::Faults;
 use crate::report::signature;
 use crate::timeline::{Liveness, MAX_SHUTDOWN_TIME, Timeline};

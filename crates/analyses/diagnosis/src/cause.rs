@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skald_formats::traceback;
+use skald_records::traceback;
 
 use crate::collectives::Reports;
 use crate::event::{Event, Kind, Role, Severity};

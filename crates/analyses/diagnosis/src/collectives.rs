@@ -10,8 +10,9 @@
 
 use std::collections::BTreeMap;
 
+use skald_records::pattern::Pattern;
+
 use crate::event::Event;
-use crate::pattern::Pattern;
 use crate::{Confidence, Finding, FindingKind, WorkerId};
 
 const MAX_FINDINGS: usize = 8;

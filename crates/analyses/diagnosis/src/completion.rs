@@ -15,7 +15,7 @@ mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skald_formats::progress_bar::has_full_bar;
+use skald_records::progress_bar::has_full_bar;
 
 use crate::event::{Claim, Event, Kind};
 use crate::extract::progress::{Counter, Progress, Unit};

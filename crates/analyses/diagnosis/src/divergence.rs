@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use skald_model::time::TimestampExt;
+use skald_records::pattern::Pattern;
 
 use crate::event::{Event, Kind};
-use crate::pattern::Pattern;
 use crate::timeline::MAX_CLOCK_SKEW;
 use crate::{Finding, FindingKind};
 

@@ -12,6 +12,7 @@ use std::iter::Peekable;
 use std::vec::IntoIter;
 
 use rustc_hash::FxHashMap;
+use skald_records::pattern::Pattern;
 
 use self::exits::ExitReader;
 use self::progress::Progress;
@@ -19,7 +20,6 @@ use self::traces::{Announcement, Offer, Trace};
 use crate::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
 use crate::messages::{self, Meaning, Meanings};
 use crate::normalize::{self, Row};
-use crate::pattern::Pattern;
 use crate::workers::Roster;
 use crate::{Level, Line, Origin, has_nan};
 
@@ -284,6 +284,6 @@ pub fn is_stack_frame(text: &str) -> bool {
     normalize::rows(&lines).iter().all(|row| {
         Meanings::for_row(&row.text).has_any(&[Meaning::Frame, Meaning::TraceHeader])
             || row.text.starts_with("    ")
-            || skald_formats::progress_bar::has_bar(row.text.as_bytes())
+            || skald_records::progress_bar::has_bar(row.text.as_bytes())
     })
 }

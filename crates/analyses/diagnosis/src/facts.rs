@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_formats::line_time;
 use skald_model::time::{SECOND, TimestampExt, nanos};
 use skald_model::{EntryLabels, Labels, Timestamp};
 use skald_patterns::Extent;
+use skald_records::line_time;
+use skald_records::pattern::Pattern;
 
 use crate::metrics::Survey;
-use crate::pattern::Pattern;
 use crate::timeline::MAX_CLOCK_SKEW;
 use crate::{Evidence, Line, settings};
 

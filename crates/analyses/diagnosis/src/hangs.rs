@@ -6,16 +6,16 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use skald_formats::line_time;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
+use skald_records::line_time;
+use skald_records::pattern::Pattern;
 
 use crate::event::Event;
 use crate::extract::progress::Progress;
 use crate::facts::written_time;
 use crate::messages::{Meaning, Meanings};
 use crate::outcome::Circumstances;
-use crate::pattern::Pattern;
 use crate::report::signature;
 use crate::timeline::Timeline;
 use crate::{Evidence, Finding, FindingKind, Job, has_progress, silence};

@@ -5,7 +5,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::pattern::Pattern;
+use skald_records::pattern::Pattern;
+
 use crate::{Line, Origin};
 
 /// The maximum number of [`Heartbeats::patterns`].

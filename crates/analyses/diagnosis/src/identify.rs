@@ -13,8 +13,9 @@
 
 use std::collections::BTreeMap;
 
+use skald_records::pattern::Pattern;
+
 use crate::Source;
-use crate::pattern::Pattern;
 
 /// Names for standard output and standard error, in which the paths of one run may differ.
 const STREAM_WORDS: [&str; 10] =

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use skald_formats::job_facts::{JobFacts, REPEAT_INTERVAL, State};
 use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _};
+use skald_records::pattern::Pattern;
 
-use crate::pattern::Pattern;
 use crate::{Diagnosis, FindingKind, Status};
 
 /// Bounds the expansion of a list such as `gpu[1-999999999]`.

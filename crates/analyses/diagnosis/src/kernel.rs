@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
+use skald_records::pattern::Pattern;
 
 use crate::event::shorten;
 use crate::messages::{Meaning, Meanings};
 pub use crate::nodes::short_name;
-use crate::pattern::Pattern;
 use crate::{Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Status};
 
 /// Each line that can explain a run contains one of these.

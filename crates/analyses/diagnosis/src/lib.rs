@@ -44,7 +44,6 @@ pub mod metrics;
 mod nodes;
 mod normalize;
 mod outcome;
-mod pattern;
 mod ranks;
 mod recovery;
 mod report;

@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 use regex::bytes::{RegexSet, RegexSetBuilder};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use skald_records::pattern::Pattern;
 
 use crate::Category;
-use crate::pattern::Pattern;
 
 const MESSAGES: &str = include_str!("messages.txt");
 /// The memory that each thread may use for the states of a table's automaton.

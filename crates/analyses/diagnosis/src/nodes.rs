@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skald_records::pattern::Pattern;
+
 use crate::normalize::Row;
-use crate::pattern::Pattern;
 use crate::ranks::numbers_a_launcher;
 use crate::{Category, Diagnosis, Evidence, FindingKind, Job, Status};
 

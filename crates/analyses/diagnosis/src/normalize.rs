@@ -13,10 +13,10 @@ use std::hash::{Hash as _, Hasher as _};
 
 use rustc_hash::FxHasher;
 use serde_json::{Map, Value};
-use skald_formats::launcher::{Prefix, process_tag_len};
-use skald_formats::traceback::{FRAME, HEADER as TRACEBACK};
+use skald_records::launcher::{Prefix, process_tag_len};
+use skald_records::pattern::Pattern;
+use skald_records::traceback::{FRAME, HEADER as TRACEBACK};
 
-use crate::pattern::Pattern;
 use crate::{Level, Line, parse_rank, ranks};
 
 /// A longer row is shortened by cutting out its middle.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use skald_formats::launcher::Prefix;
+use skald_records::launcher::Prefix;
+use skald_records::pattern::Pattern;
 
-use crate::pattern::Pattern;
 use crate::{Evidence, Line, has_progress};
 
 /// PyTorch's prefix, the like after a logger's level, or a field with a rank, or else a field with a local rank.

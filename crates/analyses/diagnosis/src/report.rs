@@ -6,8 +6,8 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skald_model::{Timestamp, rfc3339};
 use skald_patterns::Extent;
+use skald_records::pattern::Pattern;
 
-use crate::pattern::Pattern;
 use crate::{Evidence, Facts, Usage, WorkerId, WorkerStats};
 
 const MAX_SIGNATURE_CHARS: usize = 100;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use rustc_hash::FxHashSet;
+use skald_records::pattern::Pattern;
 
 use crate::normalize::without_colors;
-use crate::pattern::Pattern;
 
 /// Longer lines are skipped.
 const MAX_LINE_BYTES: usize = 16 << 10;

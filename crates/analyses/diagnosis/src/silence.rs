@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use skald_model::time::{Timestamp, TimestampExt, duration};
 use skald_patterns::Extent;
+use skald_records::pattern::Pattern;
 
 use crate::completion::has_completed;
 use crate::event::{Event, Role, Severity};
 use crate::outcome::Circumstances;
-use crate::pattern::Pattern;
 use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_TIME, Timeline, Trail};
 use crate::{Confidence, Finding, FindingKind, Rfc3339, WorkerId, extract};
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use skald_model::time::{Timestamp, TimestampExt};
 use skald_patterns::Extent;
+use skald_records::pattern::Pattern;
 
 use crate::Line;
-use crate::pattern::Pattern;
 use crate::timeline::MAX_CLOCK_SKEW;
 
 /// A local and a global rank, in nested prefixes or in torchrun's failure report.

@@ -179,7 +179,7 @@ fn lines_with_field(run: &Selection, survey: &Survey, name: &str) -> Selection {
 
     let has_bars = survey.fields.contains_key(PROGRESS);
     let bars = if has_bars {
-        format!("|{}", regex::escape(skald_formats::progress_bar::MARK))
+        format!("|{}", regex::escape(skald_records::progress_bar::MARK))
     } else {
         String::new()
     };

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use chrono::{DateTime, FixedOffset, Local, SecondsFormat, Utc};
 use skald_config::time::{InvalidTime, parse_time};
-use skald_formats::line_time::LineTime;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_records::line_time::LineTime;
 
 const HALF_YEAR: Duration = Duration::from_secs(182 * 86_400);
 /// Makes chrono write a zero offset as `Z`.

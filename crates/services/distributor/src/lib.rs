@@ -2,7 +2,7 @@
 //!
 //! The entry point is [`Distributor`], which implements [`skald_rpc::Distributor`]. For each push it:
 //!
-//! 1. resolves labels to stream IDs, validates the entries, and detects their log [level](skald_formats::level),
+//! 1. resolves labels to stream IDs, validates the entries, and detects their log [level](skald_records::level),
 //! 2. masks, drops and samples entries by the tenant's [ingestion rules](skald_ingestion_rules),
 //! 3. applies the tenant's ingestion rate limit and shards high-volume streams,
 //! 4. sends each ingester the streams for which it is a replica.

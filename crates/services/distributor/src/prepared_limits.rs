@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use skald_formats::level::LevelDetector;
 use skald_ingestion_rules::{InvalidRule, RuleSet};
 use skald_model::label_text::parse_selector;
 use skald_model::{Error, LabelsRef, Limits, Selector, Timestamp};
+use skald_records::level::LevelDetector;
 
 /// Configuration key for streams that match no policy.
 const NO_POLICY: &str = "*";

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use skald_formats::level::Level;
 use skald_formats::utf8;
 use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited, parse_pushed_labels};
 use skald_model::limits::PushDecoding;
 use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId, events};
+use skald_records::level::Level;
 use skald_rpc::DiscardReason;
 
 use crate::prepared_limits::PreparedLimits;

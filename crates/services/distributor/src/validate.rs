@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use skald_formats::level::{DETECTED_LEVEL, Level, add_detected_levels};
+use skald_formats::detected_level::add_detected_levels;
 use skald_ingestion_rules::{Applied, Leftovers};
 use skald_model::batch::Entries;
 use skald_model::limits::{PushDecoding, RuleAction};
@@ -14,6 +14,7 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{
     Batch, BatchStream, EntryRef, LabelsRef, Limits, Push, Result, TenantId, Timestamp, rfc3339,
 };
+use skald_records::level::{DETECTED_LEVEL, Level};
 use skald_rpc::DiscardReason;
 
 use crate::prepared_limits::PreparedLimits;

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use skald_formats::level::DETECTED_LEVEL;
 use skald_logql::syntax::quote;
 use skald_logql::{Expr, LogExpr};
 use skald_model::label_text::escape_regex;
 use skald_model::{Error, MatchOp, Matcher, Result};
+use skald_records::level::DETECTED_LEVEL;
 
 use super::levels;
 use super::syntax::{Choice, Conjunct, Expression, Field, Value};

@@ -1,7 +1,8 @@
 //! Reads how long a run means to train, for loops that count without a total.
 
+use skald_records::pattern::Pattern;
+
 use crate::extract::progress::Unit;
-use crate::pattern::Pattern;
 use crate::{Evidence, Facts};
 
 /// Settings such as `warmup_epochs` and `save_steps` must not match.

@@ -1,8 +1,9 @@
 //! Reads the lines in which a launcher, such as `torchrun` or `srun`, reports that a process has ended.
 
+use skald_records::pattern::Pattern;
+
 use crate::event::{Fault, Role, Severity};
 use crate::messages::{self, Meaning, Meanings};
-use crate::pattern::Pattern;
 use crate::workers::Roster;
 use crate::{Category, Origin, WorkerId};
 

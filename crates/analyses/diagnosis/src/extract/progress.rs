@@ -6,9 +6,9 @@
 use std::hash::{BuildHasher as _, Hasher as _};
 
 use rustc_hash::{FxBuildHasher, FxHasher};
+use skald_records::pattern::Pattern;
 
 use crate::messages::{Meaning, Meanings};
-use crate::pattern::Pattern;
 
 /// A loop is near its end in the last of this many equal parts.
 const LOOP_PARTS: u64 = 20;

@@ -15,8 +15,9 @@
 
 use std::time::Duration;
 
-use skald_formats::{progress_bar, traceback};
 use skald_model::time::{Timestamp, TimestampExt};
+use skald_records::pattern::Pattern;
+use skald_records::{progress_bar, traceback};
 
 use super::progress::Progress;
 use super::role;
@@ -24,7 +25,6 @@ use crate::Level;
 use crate::event::{Event, Fault, Kind, Role, Severity, shorten};
 use crate::messages::{Meaning, Meanings};
 use crate::normalize::Row;
-use crate::pattern::Pattern;
 
 /// The longest pause between the rows of a trace.
 const MAX_PAUSE: Duration = Duration::from_secs(10);

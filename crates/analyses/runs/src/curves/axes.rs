@@ -125,7 +125,7 @@ impl Tracks {
 
     /// Adds the values of an entry. Entries must be added oldest first.
     pub(super) fn add(&mut self, timestamp: Timestamp, line: &[u8], labels: &EntryLabels) {
-        let has_bar = skald_formats::progress_bar::has_bar(line);
+        let has_bar = skald_records::progress_bar::has_bar(line);
         self.extractor.extract(line, labels, |fields| {
             let Some(y) = find_value(fields, &self.field) else {
                 if has_bar {

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use skald_model::label_text::{parse_pushed_labels, sanitized_name};
 use skald_model::{Error, Labels, LabelsBuilder, Limits, Timestamp};
+use skald_records::line_time;
 
 use crate::json::{Reader, SyntaxError};
-use crate::line_time;
 
 /// Maps documents to entries. Built from the URL parameters.
 pub struct FieldMapping {

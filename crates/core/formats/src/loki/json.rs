@@ -18,6 +18,7 @@ use bytes::Bytes;
 use skald_model::batch::Entries;
 use skald_model::label_text::{is_label_name, quoted};
 use skald_model::{EntryRef, Error, Labels, Push, PushLabels, PushStream, Timestamp, rfc3339};
+use skald_records::line_time;
 
 use super::malformed::MalformedRecords;
 use crate::arrival::NO_TIMESTAMP;
@@ -26,7 +27,7 @@ use crate::budget::{
 };
 use crate::json::{Reader, SyntaxError};
 use crate::metadata::MetadataPacker;
-use crate::{line_time, utf8};
+use crate::utf8;
 
 /// The version of the push API, which determines the JSON format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,12 +8,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use skald_model::Error;
 use skald_model::varint::{MAX_VARINT_BYTES, put_varint};
+use skald_records::line_time;
 
 use super::response::PartialSuccess;
 use super::value::MAX_DEPTH;
 use crate::budget::{BudgetExceeded, DecodeBudget, DecodeError};
 use crate::json::{Reader, SyntaxError};
-use crate::line_time;
 use crate::protobuf::{FIXED64, LENGTH_DELIMITED, VARINT};
 
 /// A length is known only after its content is written, so it gets a fixed size: a varint of zero that is padded

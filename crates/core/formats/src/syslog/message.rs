@@ -14,9 +14,9 @@ use std::time::Duration;
 use chrono::{TimeZone, Utc};
 use skald_model::Timestamp;
 use skald_model::time::{DAY, TimestampExt};
+use skald_records::line_time::{self, LineTime};
 
 use super::cisco::DeviceMessage;
-use crate::line_time::{self, LineTime};
 
 /// Promtail's names of the severities, by number.
 pub const SEVERITIES: [&str; 8] =

@@ -14,8 +14,8 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::rc::Rc;
 
 use skald_diagnosis::{Activity, Evidence, Facts, Line, has_progress};
-use skald_formats::line_time;
 use skald_model::Timestamp;
+use skald_records::line_time;
 
 use crate::time::{InputZone, YearHint};
 

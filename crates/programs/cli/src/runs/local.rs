@@ -15,10 +15,10 @@ use skald_diagnosis::identify::{Content, RunFile, has_name, join_task_files, sho
 use skald_diagnosis::{
     Accounting, Evidence, Heartbeats, Job, Level, Line, Origin, Run, RunReport, parse_rank,
 };
-use skald_formats::level::LevelDetector;
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Limits, Timestamp};
+use skald_records::level::LevelDetector;
 use tokio::runtime::Handle;
 
 use super::excerpt::Excerpt;

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_formats::launcher::{Prefix, find_run_id};
+use skald_records::launcher::{Prefix, find_run_id};
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value};
 use super::stage::{Context, Flow, Stage, parse_config};

@@ -19,9 +19,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use memchr::{memchr, memchr_iter, memchr2, memchr2_iter, memmem};
-use skald_formats::launcher::Prefix;
-use skald_formats::traceback::strip_header;
 use skald_model::time::TimestampExt as _;
+use skald_records::launcher::Prefix;
+use skald_records::traceback::strip_header;
 use smallvec::{SmallVec, smallvec};
 
 use super::buffer::{Buffer, BufferView, ClockTime, Pending, Release};

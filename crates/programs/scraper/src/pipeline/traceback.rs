@@ -26,9 +26,9 @@ use std::time::Duration;
 use anyhow::Result;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_formats::launcher::{Prefix, process_tag_len};
-use skald_formats::progress_bar;
-use skald_formats::traceback::{is_exception, is_frame, is_link, strip_header};
+use skald_records::launcher::{Prefix, process_tag_len};
+use skald_records::progress_bar;
+use skald_records::traceback::{is_exception, is_frame, is_link, strip_header};
 
 use super::buffer::{Buffer, BufferView, ClockTime, Keyed, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner};

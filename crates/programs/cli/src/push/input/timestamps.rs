@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use skald_formats::arrival::ArrivalClock;
-use skald_formats::line_time::{self, LineTime};
 use skald_formats::lines::Line;
 use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _};
+use skald_records::line_time::{self, LineTime};
 
 use crate::push::limits::ServerLimits;
 use crate::time::{InputZone, YearHint};

@@ -1,8 +1,8 @@
 //! Benchmarks log level detection, in line bytes per CPU second. The target is at most 0.3 s per GB.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use skald_formats::level::LevelDetector;
 use skald_model::Limits;
+use skald_records::level::LevelDetector;
 use skald_testkit::CpuTime;
 
 /// Generates `n` lines in the format `kind`. The level is near the line's start, near its end, or absent.

@@ -5,7 +5,7 @@
 //!
 //! ```
 //! let line = "[1,12]<stderr>:out of memory";
-//! let prefix = skald_formats::launcher::Prefix::parse(line.as_bytes()).unwrap();
+//! let prefix = skald_records::launcher::Prefix::parse(line.as_bytes()).unwrap();
 //! assert_eq!([&line[prefix.rank], &line[prefix.len..]], ["12", "out of memory"]);
 //! ```
 

@@ -12,7 +12,6 @@
 //! on neighboring entries. Otherwise a resent entry would not be deduplicated. Detection runs for every
 //! ingested entry, so it does not allocate.
 
-mod annotate;
 mod fields;
 mod header;
 mod loki;
@@ -23,7 +22,6 @@ mod tokens;
 use skald_model::limits::LevelDetection;
 use skald_model::{LabelsRef, Limits};
 
-pub use self::annotate::add_detected_levels;
 use self::fields::LevelFields;
 use self::loki::LokiDetector;
 

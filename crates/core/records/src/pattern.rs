@@ -7,36 +7,41 @@ use regex::bytes::{Regex, RegexBuilder};
 
 /// A regular expression that is compiled on first use. Its classes are ASCII, because a Unicode word boundary makes
 /// the search many times slower on lines such as progress bars.
-pub(crate) struct Pattern {
+#[derive(Debug)]
+pub struct Pattern {
     source: &'static str,
     regex: OnceLock<Regex>,
 }
 
 impl Pattern {
-    pub(crate) const fn new(source: &'static str) -> Self {
+    /// Creates a pattern from `source`, which must be valid.
+    pub const fn new(source: &'static str) -> Self {
         Self { source, regex: OnceLock::new() }
     }
 
-    pub(crate) fn as_str(&self) -> &'static str {
+    /// Returns its source.
+    pub fn as_str(&self) -> &'static str {
         self.source
     }
 
-    pub(crate) fn is_match(&self, text: &str) -> bool {
+    /// Returns `true` if it matches somewhere in `text`.
+    pub fn is_match(&self, text: &str) -> bool {
         self.regex().is_match(text.as_bytes())
     }
 
-    pub(crate) fn find(&self, text: &str) -> Option<Range<usize>> {
+    /// Returns the first match.
+    pub fn find(&self, text: &str) -> Option<Range<usize>> {
         self.find_all(text).next()
     }
 
     /// Returns the matches, except for those that would split a character.
-    pub(crate) fn find_all(&self, text: &str) -> impl Iterator<Item = Range<usize>> {
+    pub fn find_all(&self, text: &str) -> impl Iterator<Item = Range<usize>> {
         let ranges = self.regex().find_iter(text.as_bytes()).map(|found| found.range());
         ranges.filter(|range| text.get(range.clone()).is_some())
     }
 
     /// Returns the first group that takes part in the first match.
-    pub(crate) fn capture<'t>(&self, text: &'t str) -> Option<&'t str> {
+    pub fn capture<'t>(&self, text: &'t str) -> Option<&'t str> {
         // Finding groups is much slower than finding that there is no match.
         if !self.is_match(text) {
             return None;
@@ -45,12 +50,13 @@ impl Pattern {
         text.get(captures.iter().skip(1).flatten().next()?.range())
     }
 
-    pub(crate) fn replace_all(&self, text: &str, replacement: &str) -> String {
+    /// Replaces each match. `$1` in `replacement` stands for the first group.
+    pub fn replace_all(&self, text: &str, replacement: &str) -> String {
         let replaced = self.regex().replace_all(text.as_bytes(), replacement.as_bytes());
         String::from_utf8_lossy(&replaced).into_owned()
     }
 
-    fn regex(&self) -> &Regex {
+    pub(crate) fn regex(&self) -> &Regex {
         self.regex.get_or_init(|| {
             RegexBuilder::new(self.source).unicode(false).build().expect("the pattern is valid")
         })

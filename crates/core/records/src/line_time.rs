@@ -6,7 +6,7 @@
 //!
 //! # Example
 //! ```
-//! use skald_formats::line_time;
+//! use skald_records::line_time;
 //!
 //! let time = line_time::parse(b"2026-01-15 01:00:00,5").unwrap();
 //! let found = line_time::find(b"I0115 01:00:00.500000 7 main.go:12] started").unwrap();

@@ -2,8 +2,8 @@
 
 use skald_model::labels::pack_pair;
 use skald_model::{Batch, LabelsRef};
+use skald_records::level::{DETECTED_LEVEL, Level, LevelDetector};
 
-use super::{DETECTED_LEVEL, Level, LevelDetector};
 use crate::metadata::MetadataSpan;
 
 /// The span, per level, of metadata that contains only `detected_level`. It is stored once per push
