@@ -198,6 +198,14 @@ paths:
     post: {operationId: queryPost, summary: Run an instant query (form), tags: [Query], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/QueryResult"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/records:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Limit"},
+      {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}]
+    get: {operationId: listRecords, summary: Get the whole record of each entry, tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/Records"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: listRecordsPost, summary: Get the whole record of each entry (form), tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/Records"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/search/explanation:
     parameters: [{$ref: "#/components/parameters/Tenant"},
       {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
@@ -1027,6 +1035,19 @@ components:
                 description: The parts of a search that an entry must all satisfy.
                 items: {type: object, properties: {text: {type: string}, meaning: {type: string}, name: {type: string},
                   values: {type: array, items: {type: string}}}}
+    Records:
+      description: The records, newest first.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties:
+              records:
+                type: array
+                items: {type: object, properties: {stream: {type: object}, values: {type: array, items: {type: array, items: {type: string}}},
+                  level: {type: string}, rank: {type: [integer, "null"]}, message: {type: string}, fields: {type: object},
+                  exceptions: {type: array, items: {type: object}}, signature: {type: [string, "null"]}}}
+              warnings: {type: array, items: {type: string}}
     Explanation:
       description: Why a search finds nothing.
       content:

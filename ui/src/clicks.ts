@@ -1,5 +1,6 @@
 /** The fields of an expanded line, and the queries that clicking them builds. Each query finds the line again. */
 
+import { accessFields } from './access'
 import type { Entry, Labels } from './api'
 import { type Pair, parseEntry, textPairs } from './line'
 import { appendStage, approximate, escapeRegExp, filterBy, quote, transformingStages } from './logql'
@@ -39,12 +40,16 @@ export function entryFields(entry: Entry, search: Search): Record<'parsed' | 'me
       appendStage(query, `${exclude ? '!' : '|'}= ${quote(source)}`)
     return { key, name, value, parser: 'logfmt', filter }
   })
+  const ofRequest = accessFields(entry.line).map(([name, value]): EntryField => {
+    const filter = (exclude: boolean) => narrow(search, { name, value, exclude, isLabel: false, parser: 'regexp' })
+    return { key: name, name, value, parser: 'regexp', filter }
+  })
   // The query's parsers add the line's pairs to the metadata. List those once.
   const listed = new Set(
     transformingStages(query).length ? parsed.map(({ name, value }) => `${name}=${value}`) : [],
   )
   const metadata = fromLabels(entry.fields, false).filter(({ name, value }) => !listed.has(`${name}=${value}`))
-  return { parsed: [...parsed, ...inText], metadata, labels: fromLabels(entry.stream, true) }
+  return { parsed: [...parsed, ...ofRequest, ...inText], metadata, labels: fromLabels(entry.stream, true) }
 }
 
 /** Uses a label filter if the label is certain to have the pair's value, and otherwise a line filter. */

@@ -1,5 +1,6 @@
 /** Parses JSON and logfmt lines into a message and key-value pairs for display. */
 
+import { accessFields } from './access'
 import type { Entry, Labels } from './api'
 import { type Level, parseLevel } from './logql'
 
@@ -211,6 +212,7 @@ export function fieldValue(entry: Entry, name: string): string {
     entry.stream[name] ??
     entry.fields[name] ??
     parseEntry(entry).pairs.find((pair) => pair.name === name)?.value ??
+    accessFields(entry.line).find(([field]) => field === name)?.[1] ??
     findInText(entry, name)
   )
 }

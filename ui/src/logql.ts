@@ -1,5 +1,6 @@
 /** Parses and edits LogQL queries. Every filter control works by rewriting the query text. */
 
+import { accessStage } from './access'
 import { signal } from '@preact/signals'
 import { KEYWORD, scanQuery } from './stages'
 
@@ -176,7 +177,8 @@ export function exposeField(query: string, name: string, parser?: string): { que
   const lastChange = stages
     .map((stage) => !/^(json|logfmt|regexp|pattern|label_format)\b/.test(stage))
     .lastIndexOf(true)
-  if (parser && stages.lastIndexOf(parser) <= lastChange) query = appendStage(query, `| ${parser}`)
+  const parse = parser === 'regexp' ? accessStage(name) : parser
+  if (parse && stages.lastIndexOf(parse.toLowerCase()) <= lastChange) query = appendStage(query, `| ${parse}`)
   if (!KEYWORD.test(name)) return { query, label: name }
   // Only a template can refer to a label that is named like a keyword.
   const label = `_${name}`

@@ -7,13 +7,16 @@ interface LogTextProps {
   text: string
   /** A global regular expression whose matches are marked. */
   highlight?: RegExp
-  /** Omits the lines that carriage returns overwrite, and the middle of a text with many lines. */
+  /** Omits the lines that carriage returns overwrite, most frames of a stack trace, and the middle of a text with many lines. */
   compact?: boolean
 }
 
 /** The lines that a compact text keeps. A traceback names its cause at the start or at the end. */
 const HEAD_LINES = 14
 const TAIL_LINES = 6
+const KEPT_FRAME_LINES = 3
+/** An indented line, which may have the prefix of a rank. */
+const INDENTED = /^(\S{1,40}:)?( {2}| ?\t)/
 
 export function LogText({ text, highlight, compact }: LogTextProps) {
   // An overwritten line stays if it is what the search found.
@@ -21,12 +24,34 @@ export function LogText({ text, highlight, compact }: LogTextProps) {
     ({ spans, isOverwritten }) =>
       !(compact && isOverwritten) || (highlight && joinSpans(spans).search(highlight) >= 0),
   )
+  if (compact) foldFrames(lines, highlight)
   const omitted = lines.length - HEAD_LINES - TAIL_LINES
-  if (compact && omitted > 1) {
-    const note = { text: `… ${omitted} more lines`, style: { dim: true, italic: true } }
-    lines.splice(HEAD_LINES, omitted, { spans: [note], isOverwritten: false })
-  }
+  if (compact && omitted > 1) lines.splice(HEAD_LINES, omitted, omission(omitted))
   return <span class="log-text">{lines.map(({ spans }, i) => [i > 0 && '\n', renderLine(spans, highlight)])}</span>
+}
+
+type Line = ReturnType<typeof interpret>[number]
+
+function omission(count: number): Line {
+  return { spans: [{ text: `… ${count} more lines`, style: { dim: true, italic: true } }], isOverwritten: false }
+}
+
+/** Keeps the innermost frames of each stack, and the first that `highlight` matches. Python prints the innermost last. */
+function foldFrames(lines: Line[], highlight: RegExp | undefined) {
+  const texts = lines.map(({ spans }) => joinSpans(spans))
+  for (let end = lines.length; end > KEPT_FRAME_LINES; end--) {
+    let start = end
+    while (start > 1 && INDENTED.test(texts[start - 1])) start--
+    const stack = texts.slice(start, end)
+    const isPython = stack.some((text) => text.includes('File "'))
+    if (stack.length > KEPT_FRAME_LINES + 2 && (isPython || stack.some((text) => /\sat /.test(text)))) {
+      const from = isPython ? start : start + KEPT_FRAME_LINES
+      const folded = lines.slice(from, from + stack.length - KEPT_FRAME_LINES)
+      const found = folded.filter((_, i) => highlight && texts[from + i].search(highlight) >= 0).slice(0, 1)
+      lines.splice(from, folded.length, ...found, omission(folded.length - found.length))
+    }
+    end = start
+  }
 }
 
 /** Renders the spans of one line. A match of `highlight` may extend over several spans. */

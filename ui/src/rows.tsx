@@ -13,6 +13,7 @@ import { condenseHeader, entryLevel, fieldValue, parseEntry, sourceLabel, visibl
 import { highlightPattern, streamQuery } from './logql'
 import { LogText } from './logtext'
 import { parseQuantity } from './numbers'
+import { useRecords } from './records'
 import { type Shortening, planShortening, shorten } from './shorten'
 import { navigate, nextPaint, query, raw, relative, showToast, toggleColumn, utc, view, wrap } from './state'
 import { plainText } from './terminal'
@@ -81,7 +82,8 @@ function planColumn(entries: Entry[], name: string, isSource: boolean): Column {
 }
 
 export function Rows({ feed, order = 'newest', target: at = '', isContext = false, onJumpToNewest }: RowsProps) {
-  const { entries, hasNewest, hasOldest, loading, unseen, dropped } = feed.state.value
+  const { entries: stored, hasNewest, hasOldest, loading, unseen, dropped } = feed.state.value
+  const entries = useRecords(stored, isContext || order === 'given' || raw.value ? '' : query.value)
   const scroller = useRef<HTMLDivElement>(null)
   const expanded = useSignal<ReadonlySet<number>>(new Set())
   /** The key of the entry that the keyboard acts on, or 0. */
@@ -140,7 +142,7 @@ export function Rows({ feed, order = 'newest', target: at = '', isContext = fals
     if (above < PREFETCH_DISTANCE_PX) void (isReversed ? feed.loadOlder() : feed.loadNewer())
     if (below < PREFETCH_DISTANCE_PX) void (isReversed ? feed.loadNewer() : feed.loadOlder())
   }
-  useEffect(() => void nextPaint().then(prefetch), [feed, entries.length, loading])
+  useEffect(() => void nextPaint().then(prefetch), [feed, entries.length, stored.length, loading])
 
   // Scroll to the linked entry if there is one, and otherwise to the newest entry.
   useLayoutEffect(() => {
@@ -376,6 +378,9 @@ class Row extends Component<RowProps> {
       : visiblePairs(parsed).filter(
           ({ name }) => !options.columns.some((column) => !column.isSource && column.name === name),
         )
+    const { exception_stacktrace, exception_type, exception_message } = entry.fields
+    const exception =
+      !options.raw && (exception_stacktrace ?? [exception_type, exception_message].filter(Boolean).join(': '))
     const condensed = condenseHeader(parsed.message)
     const hidesMatch = options.highlight && condensed.search(options.highlight) < 0
     const message = hidesMatch ? parsed.message : condensed
@@ -419,6 +424,7 @@ class Row extends Component<RowProps> {
                 <LogText text={value || '""'} highlight={options.highlight} compact />
               </span>
             ))}
+            {exception && <LogText text={`\n${exception}`} highlight={options.highlight} compact />}
           </span>
         </div>
         {isOpen && <Details entry={entry} />}

@@ -1,4 +1,4 @@
-//! Log analysis on top of queries: patterns, comparisons, searches and cost.
+//! Log analysis on top of queries: patterns, comparisons, records, searches and cost.
 //!
 //! Each analysis is one module. It reads through an [`Analyzer`], computes its result in pure functions, and
 //! returns a type that serializes to the response of the HTTP API. The web UI and the command line only
@@ -27,6 +27,7 @@ pub mod cost;
 pub mod distinctive;
 pub mod memory;
 pub mod patterns;
+pub mod records;
 pub mod search;
 
 pub use analyzer::{Analyzer, Selection, Summaries};

@@ -5,9 +5,9 @@
 //!
 //! | Search | LogQL |
 //! |---|---|
-//! | `timeout OR refused` | `\|~ "(?i)timeout" or "(?i)refused"` |
+//! | `timeout` | `\|= line("timeout") or field("__exception=timeout")` |
 //! | An ID such as `req-8f3a` | `\|= anywhere("req-8f3a")` |
-//! | `status=500 -took>2s` | `\|= field("status=500") != field("took>2s")` |
+//! | `code=5 -took>2s` | `\|= field("code=5") != field("took>2s")` |
 //! | `app:gate*`, if every stream has that label | `{app=~"(?i)gate.*"}` |
 
 mod compile;

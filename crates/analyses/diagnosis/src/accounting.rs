@@ -8,7 +8,7 @@ use skald_model::time::SECOND;
 use skald_records::pattern::Pattern;
 
 use crate::Job;
-use crate::facts::written_time;
+use crate::facts::full_time;
 use crate::identify::{RunFile, suffixes};
 
 /// The states that a narrow column cuts off, by what remains of them.
@@ -170,7 +170,7 @@ fn parse_state(field: &str) -> Option<State> {
 
 /// Reads Unix seconds, or a time without a zone as UTC.
 fn parse_time(field: &str) -> Option<i64> {
-    field.parse().ok().or_else(|| Some(written_time(field)?.div_euclid(SECOND)))
+    field.parse().ok().or_else(|| Some(full_time(field)?.div_euclid(SECOND)))
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
 }
 
 fn verdict_task<'a>(event: &Event<'a>) -> Option<&'a str> {
-    if matches!(event.kind, Kind::Verdict(_)) { TASK_ID.capture(&event.line.text) } else { None }
+    if matches!(event.kind, Kind::Verdict(_)) { TASK_ID.capture(event.line.stored()) } else { None }
 }
 
 impl Context<'_> {

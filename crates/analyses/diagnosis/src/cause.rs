@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skald_records::traceback;
+use skald_records::trace;
 
 use crate::collectives::Reports;
 use crate::event::{Event, Kind, Role, Severity};
@@ -283,7 +283,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
         let exception = self.faults.iter().copied().find(|fault| {
             fault.has_role(Role::Wrapper)
                 && fault.headline.is_some()
-                && (fault.text.starts_with(traceback::HEADER) || fault.text.contains("CalledProcessError"))
+                && (fault.text.starts_with(trace::PYTHON_START) || fault.text.contains("CalledProcessError"))
                 && exit.is_none_or(|exit| exit.follows(fault))
         });
         Cause::Unexplained(exception.or(exit).unwrap_or(self.end))
@@ -326,11 +326,11 @@ impl<'s, 'a> Suspects<'s, 'a> {
     /// Returns the text of `error`. Without a traceback, the next lines up to the exit often have the details.
     fn text_up_to_end(&self, error: &Event<'_>) -> String {
         let mut texts = vec![error.text.as_str()];
-        if !error.text.contains(traceback::FRAME) {
+        if !error.text.contains(trace::PYTHON_FRAME) {
             let later =
                 self.timeline.events.iter().filter(|line| line.follows(error) && line.worker == error.worker);
             let details = later.take_while(|line| {
-                line.progress.is_none() && !line.is_exit() && !line.text.starts_with(traceback::HEADER)
+                line.progress.is_none() && !line.is_exit() && !line.text.starts_with(trace::PYTHON_START)
             });
             texts.extend(details.take(CONTEXT_LINES).map(|line| line.text.as_str()));
         }

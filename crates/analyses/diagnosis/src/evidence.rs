@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skald_model::{TimeRange, Timestamp};
+use skald_model::{LabelsRef, TimeRange, Timestamp};
+use skald_records::envelope::Contents;
+use skald_records::level::Level as Declared;
+use skald_records::trace::Part;
 
 use crate::nodes::Placement;
 use crate::workers::Roster;
@@ -44,8 +47,12 @@ pub struct Line {
     pub source: Arc<Source>,
     /// The detected level.
     pub level: Level,
-    /// The text, which may have several lines.
+    /// The record as a plain logger would write it, which may have several rows.
     pub text: String,
+    /// The line as it is stored, if that differs.
+    pub envelope: Option<String>,
+    /// Whether its level is that of a structured logger.
+    pub is_structured: bool,
 }
 
 /// A sequence of lines whose order is known, such as a log file.
@@ -136,14 +143,81 @@ impl Evidence {
 }
 
 impl Line {
-    /// Returns the text of a stored line. A long one loses its middle, because a traceback ends with its exception.
-    pub fn decode(line: &[u8]) -> String {
-        if line.len() <= MAX_LINE_BYTES {
-            return skald_formats::utf8::repair(line).into_owned();
+    /// Adds the text of a stored `line`, whose structured metadata is `attributes`. Reads the rank and the level if they are unknown.
+    #[must_use]
+    pub fn with_entry(mut self, line: &[u8], attributes: LabelsRef<'_>) -> Self {
+        let stored = skald_formats::utf8::repair(line);
+        let mut contents = Contents::new(&stored, attributes);
+        self.origin.rank = self.origin.rank.or_else(|| contents.rank());
+
+        // A field may be a copy of what the text says.
+        let fields = contents.fields.iter().chain(attributes.iter());
+        let is_new = |(path, value): &(&str, &str)| {
+            let name = path.rsplit('.').next().unwrap_or_default();
+            !contents.message.contains(name) || !contents.message.contains(value)
+        };
+        let measurements = format_measurements(fields.filter(is_new));
+        if contents.was_wrapped() {
+            self.envelope = Some(shorten(&stored));
+            self.is_structured = contents.is_structured();
         }
-        let head = String::from_utf8_lossy(&line[..MAX_LINE_BYTES / 2]);
-        let tail = String::from_utf8_lossy(&line[line.len() - MAX_LINE_BYTES / 2..]);
-        format!("{head} … {tail}")
+
+        // The priority of syslog or the journal is that of the whole stream.
+        if contents.has_priority || self.level == Level::Unknown {
+            let outer = (contents.was_wrapped() && !contents.has_priority).then_some(&stored);
+            let mut levels =
+                outer.into_iter().chain([&contents.message]).map(|text| Declared::in_line(text.as_bytes()));
+            self.level = levels.find(|level| *level != Declared::Unknown).map_or(Level::Unknown, Level::from);
+        }
+
+        if !measurements.is_empty() && Part::new(&contents.message) == Part::Other {
+            let row_end = contents.message.find('\n').unwrap_or(contents.message.len());
+            contents.message.to_mut().insert_str(row_end, &measurements);
+            self.envelope.get_or_insert_with(|| shorten(&stored));
+        }
+        self.text = shorten(&contents.into_text());
+        self
+    }
+
+    /// Returns the line as it is stored, with all its fields.
+    pub fn stored(&self) -> &str {
+        self.envelope.as_ref().unwrap_or(&self.text)
+    }
+
+    /// Returns the size of its texts.
+    pub fn text_bytes(&self) -> usize {
+        self.text.len() + self.envelope.as_ref().map_or(0, String::len)
+    }
+}
+
+/// A long text loses its middle, because a traceback ends with its exception.
+fn shorten(text: &str) -> String {
+    if text.len() <= MAX_LINE_BYTES {
+        return text.to_owned();
+    }
+    let head = &text[..text.floor_char_boundary(MAX_LINE_BYTES / 2)];
+    let tail = &text[text.ceil_char_boundary(text.len() - MAX_LINE_BYTES / 2)..];
+    format!("{head} … {tail}")
+}
+
+/// Returns the fields that show progress or an outcome, as ` name=value`.
+fn format_measurements<'f>(fields: impl Iterator<Item = (&'f str, &'f str)>) -> String {
+    const WORDS: [&str; 6] = ["step", "iter", "epoch", "loss", "grad_norm", "world_size"];
+
+    let mut text = String::new();
+    for (path, value) in fields.filter(|(path, _)| !path.starts_with("kubernetes")) {
+        let name = path.rsplit('.').next().unwrap_or_default();
+        let is_number = value.split('/').all(|part| part.parse::<f64>().is_ok());
+        if name == "final_state" || (is_number && WORDS.iter().any(|word| name.contains(word))) {
+            text += &format!(" {name}={value}");
+        }
+    }
+    text
+}
+
+impl From<Declared> for Level {
+    fn from(level: Declared) -> Self {
+        Self::new(Some(level.as_str()))
     }
 }
 

@@ -12,6 +12,7 @@ use std::iter::Peekable;
 use std::vec::IntoIter;
 
 use rustc_hash::FxHashMap;
+use skald_model::LabelsRef;
 use skald_records::pattern::Pattern;
 
 use self::exits::ExitReader;
@@ -266,7 +267,7 @@ pub fn has_progress(text: &str) -> bool {
 
 /// Returns `true` if diagnoses or curves need `text`, because it has training progress or says how a run ended.
 pub fn is_evidence(text: &str) -> bool {
-    let lines = [Line { text: text.to_owned(), ..Line::default() }];
+    let lines = [Line::default().with_entry(text.as_bytes(), LabelsRef::EMPTY)];
     events(normalize::rows(&lines), &Roster::default()).iter().any(|event| {
         event.progress.is_some()
             || QUALITY.is_match(&event.text)
@@ -280,7 +281,7 @@ pub fn is_evidence(text: &str) -> bool {
 
 /// Returns `true` if `text` is a part of a traceback other than its exception, or a progress bar.
 pub fn is_stack_frame(text: &str) -> bool {
-    let lines = [Line { text: text.to_owned(), ..Line::default() }];
+    let lines = [Line::default().with_entry(text.as_bytes(), LabelsRef::EMPTY)];
     normalize::rows(&lines).iter().all(|row| {
         Meanings::for_row(&row.text).has_any(&[Meaning::Frame, Meaning::TraceHeader])
             || row.text.starts_with("    ")

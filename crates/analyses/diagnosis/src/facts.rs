@@ -94,10 +94,10 @@ fn duration_of_files<'a>(files: impl Iterator<Item = &'a [&'a Line]>) -> Option<
         let mut head = lines.iter().copied().take(TIME_LINES);
         let mut tail = lines.iter().copied().rev().take(TIME_LINES);
         durations.extend(tail.clone().filter_map(stated_duration));
-        if let Some(first) = head.find_map(|line| written_time(&line.text)) {
+        if let Some(first) = head.find_map(written_time) {
             written.add(first);
         }
-        if let Some(last) = tail.find_map(|line| written_time(&line.text)) {
+        if let Some(last) = tail.find_map(written_time) {
             written.add(last);
         }
     }
@@ -106,8 +106,13 @@ fn duration_of_files<'a>(files: impl Iterator<Item = &'a [&'a Line]>) -> Option<
     durations.into_iter().filter(|duration| !duration.is_zero() && *duration < MAX_DURATION).max()
 }
 
-/// Returns the full date and time with which `text` begins. Without a zone, it counts as UTC.
-pub(crate) fn written_time(text: &str) -> Option<Timestamp> {
+/// Returns the full date and time that `line` states. Without a zone, it counts as UTC.
+pub(crate) fn written_time(line: &Line) -> Option<Timestamp> {
+    full_time(line.stored())
+}
+
+/// Like [`written_time`], for any text.
+pub(crate) fn full_time(text: &str) -> Option<Timestamp> {
     line_time::find(text.as_bytes()).filter(line_time::LineTime::has_year)?.resolve(&chrono::Utc, 0)
 }
 
@@ -144,7 +149,7 @@ fn last_loss(lines: &[Line]) -> Option<f64> {
 fn constant_settings<'a>(lines: impl Iterator<Item = &'a Line>) -> BTreeMap<String, String> {
     let mut found = settings::Constants::default();
     for line in lines {
-        found.add(&line.text);
+        found.add(if line.is_structured { line.stored() } else { &line.text });
     }
 
     let mut found: Vec<_> = found.into_values().collect();

@@ -13,6 +13,7 @@ use skald_records::pattern::Pattern;
 
 use crate::event::Event;
 use crate::extract::progress::Progress;
+use crate::facts::full_time;
 use crate::facts::written_time;
 use crate::messages::{Meaning, Meanings};
 use crate::outcome::Circumstances;
@@ -124,8 +125,8 @@ fn silence_until(timeline: &Timeline<'_>, last: &Event<'_>, stop: &Event<'_>) ->
     if has_arrival_times(timeline, last) {
         return Some(stop.since(last));
     }
-    let stopped = written_time(STOP_TIME.capture(&stop.text)?)?;
-    Some(stopped.since(written_time(&last.line.text)?))
+    let stopped = full_time(STOP_TIME.capture(&stop.text)?)?;
+    Some(stopped.since(written_time(last.line)?))
 }
 
 /// Returns `true` if the lines up to `last` have the times at which they were written, although their text has none.
@@ -139,7 +140,7 @@ fn untimed_lines<'a>(timeline: &Timeline<'a>, last: &Event<'_>) -> impl Iterator
         .iter()
         .rev()
         .copied()
-        .take_while(|event| line_time::find(event.line.text.as_bytes()).is_none())
+        .take_while(|event| line_time::find(event.line.stored().as_bytes()).is_none())
 }
 
 /// Returns the routine lines in the source of `last`, up to and including it.
@@ -155,7 +156,7 @@ fn allowed_silence(timeline: &Timeline<'_>, evidence: &Evidence, last: &Event<'_
     let written: Vec<_> = recent
         .iter()
         .filter(|line| line.progress.is_some())
-        .filter_map(|line| written_time(&line.line.text))
+        .filter_map(|line| written_time(line.line))
         .collect();
 
     let start = end_of_startup(timeline, evidence);
@@ -175,7 +176,7 @@ fn allowed_silence(timeline: &Timeline<'_>, evidence: &Evidence, last: &Event<'_
 /// Returns the median time between the `recent` lines that have progress.
 fn usual_step_time(recent: &[&Event<'_>]) -> Duration {
     let steps = recent.iter().filter(|line| line.progress.is_some());
-    let times: Vec<_> = steps.map(|line| written_time(&line.line.text).unwrap_or(line.time())).collect();
+    let times: Vec<_> = steps.map(|line| written_time(line.line).unwrap_or(line.time())).collect();
 
     let mut gaps: Vec<_> = times.windows(2).map(|pair| pair[1].since(pair[0])).collect();
     gaps.sort_unstable();

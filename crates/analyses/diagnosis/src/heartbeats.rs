@@ -102,7 +102,7 @@ impl<'a> Repetition<'a> {
 /// Other numbers must be equal, because they may show progress. If the line calls itself a heartbeat, only its
 /// [`COUNTER`]s must be equal.
 fn pattern(line: &Line) -> Option<String> {
-    let text = line.text.as_str();
+    let text = line.stored();
     if text.len() > MAX_LINE_BYTES || text.trim().is_empty() {
         return None;
     }

@@ -62,7 +62,6 @@ pub use extract::{has_progress, is_evidence, is_stack_frame};
 pub use facts::Facts;
 pub use heartbeats::Heartbeats;
 pub use job::{Job, Usage};
-pub use ranks::{parse_rank, rank_patterns};
 pub use report::{
     Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Run, RunList, RunReport, Status, Worker,
 };

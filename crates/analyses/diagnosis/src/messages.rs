@@ -9,6 +9,7 @@ use regex::bytes::{RegexSet, RegexSetBuilder};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use skald_records::pattern::Pattern;
+use skald_records::trace::Part;
 
 use crate::Category;
 
@@ -40,6 +41,8 @@ pub(crate) enum Meaning {
     TraceHeader,
     Frame,
     Exception,
+    Name,
+    Reason,
     Chain,
     Unfinished,
     DiscardsNext,
@@ -84,9 +87,18 @@ pub(crate) enum Meaning {
 pub(crate) struct Meanings(u64);
 
 impl Meanings {
-    /// Looks `text` up in the `row` sections.
+    /// Looks `text` up in the `row` sections, and among the parts of stack traces.
     pub(crate) fn for_row(text: &str) -> Self {
-        Self::collect(MEANINGS.find(text))
+        let in_trace: &[_] = match Part::new(text) {
+            Part::Start => &[Meaning::TraceHeader],
+            Part::Frame | Part::Filler => &[Meaning::Frame],
+            Part::Exception | Part::Reason => &[Meaning::Exception],
+            Part::Cause => &[Meaning::Exception, Meaning::Chain],
+            Part::Link | Part::Context | Part::Member => &[Meaning::Chain],
+            Part::Name => &[Meaning::Name],
+            Part::Prelude | Part::Crash | Part::Numbered | Part::Note | Part::Other => &[],
+        };
+        Self::collect(MEANINGS.find(text).chain(in_trace.iter().copied()))
     }
 
     /// Looks an error or a completion up in the `detail` sections.
@@ -103,7 +115,7 @@ impl Meanings {
     }
 
     fn collect(meanings: impl Iterator<Item = Meaning>) -> Self {
-        Self(meanings.map(|meaning| 1 << meaning as u32).sum())
+        Self(meanings.fold(0, |bits, meaning| bits | 1 << meaning as u32))
     }
 }
 

@@ -10,15 +10,10 @@ use skald_records::pattern::Pattern;
 
 use crate::{Evidence, Facts, Usage, WorkerId, WorkerStats};
 
-const MAX_SIGNATURE_CHARS: usize = 100;
 /// The signatures of hangs.
 const RUN_HUNG: &str = "the run hung";
 const RANK_SILENT: &str = "a rank went silent";
 
-/// Paths, and words with digits other than the name of an exception.
-static VARIABLE: Pattern = Pattern::new(r#"[^\s'"(]*/[^\s'")]*|\b\d[\w.:-]*|\b[\w-]*\d[\w-]*( |$)"#);
-/// What follows the first sentence of a message.
-static ELABORATION: Pattern = Pattern::new(r"\. [A-Z]|; | \((?:after|at) ");
 static SLURM_PREAMBLE: Pattern = Pattern::new(
     r"^.*\*\*\* (?:JOB|STEP) \S+ (?:ON \S+ )?(CANCELLED) AT \S+| \*\*\*.*|^slurmstepd\S* error: ",
 );
@@ -333,14 +328,11 @@ impl Finding {
     }
 }
 
-/// Returns the part of `message` that is the same whenever the error occurs.
+/// Returns the part of `message` that is the same whenever the error occurs, and whichever exception has wrapped it.
 pub(crate) fn signature(message: &str) -> String {
-    let message = SLURM_PREAMBLE.replace_all(message, "$1");
-    let sentence = match ELABORATION.find(&message) {
-        Some(rest) => &message[..rest.start],
-        None => &message,
-    };
-    VARIABLE.replace_all(sentence, "…$1").chars().take(MAX_SIGNATURE_CHARS).collect()
+    let root = message.rsplit_once(" (after ").and_then(|(_, root)| root.strip_suffix(')'));
+    let root = root.filter(|root| root.contains(": ")).unwrap_or(message);
+    skald_records::signature::shape(&SLURM_PREAMBLE.replace_all(root, "$1"))
 }
 
 impl Status {

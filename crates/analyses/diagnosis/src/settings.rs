@@ -8,8 +8,7 @@ use std::sync::LazyLock;
 
 use rustc_hash::FxHashSet;
 use skald_records::pattern::Pattern;
-
-use crate::normalize::without_colors;
+use skald_records::rows::without_colors;
 
 /// Longer lines are skipped.
 const MAX_LINE_BYTES: usize = 16 << 10;

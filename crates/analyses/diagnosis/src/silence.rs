@@ -49,7 +49,7 @@ pub(crate) fn is_timeout(fault: &Event<'_>) -> bool {
 }
 
 pub(crate) fn is_warning(event: &Event<'_>) -> bool {
-    WARNING.is_match(&event.line.text)
+    WARNING.is_match(event.line.stored())
 }
 
 /// Returns the signs that a run hangs, although it has neither failed nor completed.

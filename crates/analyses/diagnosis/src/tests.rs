@@ -1,12 +1,15 @@
 //! Tests of the diagnosis, on recorded and on invented runs.
 
 use proptest::prelude::*;
+use skald_model::LabelsRef;
 use skald_model::time::SECOND;
+use skald_records::rank::parse as parse_rank;
 
 mod clusters;
+mod envelopes;
 mod jobs;
 
-use crate::{Diagnosis, Evidence, Finding, FindingKind, Level, Line, Origin, Status, parse_rank};
+use crate::{Diagnosis, Evidence, Finding, FindingKind, Level, Line, Origin, Status};
 
 const NCCL_TIMEOUT: &str = "[E1226 ProcessGroupNCCL.cpp:616] Watchdog caught collective operation timeout: \
                             WorkNCCL(SeqNum=91, OpType=ALLREDUCE) ran for 600011 milliseconds before timing out.";
@@ -23,13 +26,8 @@ impl Log {
         let level =
             level.into_iter().find(|(name, _)| text.contains(name)).map_or(Level::Unknown, |pair| pair.1);
         let origin = Origin { host: host.to_owned(), rank: parse_rank(text) };
-        self.0.push(Line {
-            time: (seconds * SECOND as f64) as i64,
-            origin,
-            level,
-            text: text.to_owned(),
-            ..Line::default()
-        });
+        let line = Line { time: (seconds * SECOND as f64) as i64, origin, level, ..Line::default() };
+        self.0.push(line.with_entry(text.as_bytes(), LabelsRef::EMPTY));
         self
     }
 

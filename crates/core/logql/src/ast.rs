@@ -87,7 +87,7 @@ pub enum Stage {
 
 impl Stage {
     /// Returns `true` if later stages may see another line.
-    pub(crate) fn rewrites_line(&self) -> bool {
+    pub fn rewrites_line(&self) -> bool {
         matches!(self, Stage::LineFormat(_) | Stage::Unpack | Stage::Decolorize)
     }
 }

@@ -1,7 +1,8 @@
 //! Field detection for Loki's `detected_fields` and `detected_field/{name}/values` endpoints.
 //!
 //! A field is a structured metadata pair, a label produced by the query's pipeline, or a label that `json`
-//! extracts from the line. Lines that are not JSON fall back to `logfmt`. Fields are named as those parsers
+//! extracts from the line. Lines that are not JSON fall back to `logfmt`, unless they are from an access log.
+//! Fields are named as those parsers
 //! would name them. Cardinality is counted with 64-bit hashes, so it is exact except for hash collisions.
 //! Detection stops early once the [current](Cancellation::current) work is cancelled.
 
@@ -9,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
+use skald_model::limits::Dialect;
 use skald_model::{Cancellation, EntryLabels, LabelsRef, LogEntry};
+use skald_records::access::Request;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ast::Stage;
@@ -87,9 +90,9 @@ impl FieldKind {
 }
 
 /// Returns the first `limit` fields detected in `entries`, sorted by name. Stops at 4 MiB of names.
-pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
+pub fn detect(entries: &[LogEntry], limit: usize, dialect: Dialect) -> Vec<Field> {
     let mut detector = Detector { fields: BTreeMap::new(), limit, name_bytes: 0, missing_paths: Vec::new() };
-    let mut extractor = FieldExtractor::default();
+    let mut extractor = FieldExtractor::new(dialect);
     let cancellation = Cancellation::current();
 
     for entry in sort_by_stream(entries) {
@@ -103,8 +106,8 @@ pub fn detect(entries: &[LogEntry], limit: usize) -> Vec<Field> {
 }
 
 /// Returns the first `limit` distinct values of field `name` in `entries`, sorted. Stops at 4 MiB.
-pub fn values(entries: &[LogEntry], name: &str, limit: usize) -> Vec<String> {
-    let mut extractor = FieldExtractor::default();
+pub fn values(entries: &[LogEntry], name: &str, limit: usize, dialect: Dialect) -> Vec<String> {
+    let mut extractor = FieldExtractor::new(dialect);
     let mut values = BTreeSet::new();
     let mut bytes = 0;
     let cancellation = Cancellation::current();
@@ -126,6 +129,7 @@ pub fn values(entries: &[LogEntry], name: &str, limit: usize) -> Vec<String> {
 
 const JSON: &str = "json";
 const LOGFMT: &str = "logfmt";
+const REGEXP: &str = "regexp";
 
 /// The fields detected so far.
 struct Detector {
@@ -221,18 +225,18 @@ fn sort_by_stream(entries: &[LogEntry]) -> Vec<&LogEntry> {
 struct FieldExtractor {
     json: PipelineTask,
     logfmt: PipelineTask,
+    dialect: Dialect,
 }
 
-impl Default for FieldExtractor {
-    fn default() -> Self {
+impl FieldExtractor {
+    fn new(dialect: Dialect) -> Self {
         Self {
+            dialect,
             json: parser_task(Stage::Json(Vec::new())),
             logfmt: parser_task(Stage::Logfmt { strict: false, keep_empty: false, extractions: Vec::new() }),
         }
     }
-}
 
-impl FieldExtractor {
     /// Calls `visit` with the name, value and parser of each field.
     fn for_each_field(&mut self, entry: &LogEntry, mut visit: impl FnMut(&str, &str, Option<&'static str>)) {
         let EntryLabels { stream, structured_metadata, parsed } = &*entry.labels;
@@ -240,9 +244,18 @@ impl FieldExtractor {
             visit(name, value, None);
         }
 
+        let request = if self.dialect == Dialect::Loki { None } else { Request::parse(&entry.line) };
+        for (name, value) in
+            request.iter().flat_map(Request::fields).filter(|(name, _)| stream.get(name).is_none())
+        {
+            visit(name, &String::from_utf8_lossy(value), Some(REGEXP));
+        }
+
         let from_json = run_parser(&mut self.json, entry);
         let parser = if from_json.is_some() { JSON } else { LOGFMT };
-        let from_line = from_json.or_else(|| run_parser(&mut self.logfmt, entry));
+        // In an access log, `logfmt` finds only scraps of URLs.
+        let from_line =
+            from_json.or_else(|| if request.is_some() { None } else { run_parser(&mut self.logfmt, entry) });
         let line_labels = from_line.as_ref().map_or(LabelsRef::EMPTY, |labels| labels.parsed.as_ref());
 
         let is_field =
@@ -350,13 +363,23 @@ mod tests {
             "req_t_y duration 1 [json] req/t y",
             "trace string 3 [json] trace",
         ];
-        assert_eq!(format_fields(&detect(&run_query(SELECTOR, &stored), 1000)), expected);
+        assert_eq!(
+            format_fields(&detect(
+                &run_query(SELECTOR, &stored),
+                1000,
+                skald_model::Limits::default().behavior.dialect
+            )),
+            expected
+        );
     }
 
     #[test]
     fn pipeline_errors_are_not_fields() {
         let entries = run_query(r#"{app="a"} | json"#, &[("p", &[], "n=1")]);
-        assert_eq!(format_fields(&detect(&entries, 1000)), ["n int 1 [logfmt] "]);
+        assert_eq!(
+            format_fields(&detect(&entries, 1000, skald_model::Limits::default().behavior.dialect)),
+            ["n int 1 [logfmt] "]
+        );
     }
 
     #[test]
@@ -364,7 +387,11 @@ mod tests {
         let stored: [StoredEntry<'_>; 1] = [("p", &[], "10.0.0.1 GET b=2")];
         let query = r#"{app="a"} | pattern "<ip> <method> <_>""#;
         assert_eq!(
-            format_fields(&detect(&run_query(query, &stored), 1000)),
+            format_fields(&detect(
+                &run_query(query, &stored),
+                1000,
+                skald_model::Limits::default().behavior.dialect
+            )),
             ["b int 1 [logfmt] ", "ip string 1 [logfmt] ", "method string 1 [logfmt] "]
         );
     }
@@ -372,7 +399,14 @@ mod tests {
     #[test]
     fn infers_kind_from_last_value_in_stream_order() {
         let stored: [StoredEntry<'_>; 3] = [("p2", &[], "v=1"), ("p1", &[], "v=x"), ("p2", &[], "v=2.5")];
-        assert_eq!(format_fields(&detect(&run_query(SELECTOR, &stored), 1000)), ["v float 3 [logfmt] "]);
+        assert_eq!(
+            format_fields(&detect(
+                &run_query(SELECTOR, &stored),
+                1000,
+                skald_model::Limits::default().behavior.dialect
+            )),
+            ["v float 3 [logfmt] "]
+        );
     }
 
     #[test]
@@ -380,10 +414,19 @@ mod tests {
         let stored: [StoredEntry<'_>; 3] =
             [("p", &[], "v=3 a=1"), ("p", &[], "v=1 b=1"), ("p", &[], "v=2 c=1")];
         let entries = run_query(SELECTOR, &stored);
-        let names: Vec<String> = detect(&entries, 2).into_iter().map(|f| f.name).collect();
+        let names: Vec<String> = detect(&entries, 2, skald_model::Limits::default().behavior.dialect)
+            .into_iter()
+            .map(|f| f.name)
+            .collect();
         assert_eq!(names, ["a", "v"]);
-        assert_eq!(values(&entries, "v", 2), ["1", "3"]);
-        assert_eq!(values(&entries, "v", 100), ["1", "2", "3"]);
-        assert!(values(&entries, "app", 100).is_empty(), "stream labels are not fields");
+        assert_eq!(values(&entries, "v", 2, skald_model::Limits::default().behavior.dialect), ["1", "3"]);
+        assert_eq!(
+            values(&entries, "v", 100, skald_model::Limits::default().behavior.dialect),
+            ["1", "2", "3"]
+        );
+        assert!(
+            values(&entries, "app", 100, skald_model::Limits::default().behavior.dialect).is_empty(),
+            "stream labels are not fields"
+        );
     }
 }

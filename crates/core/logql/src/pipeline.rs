@@ -44,6 +44,7 @@ pub(crate) use columnar::{ColumnPlan, NeedsLine, RowClasses, SampleColumn, unsup
 pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
 pub(crate) use entry_filter::EntryFilter;
 pub use entry_filter::is_field_condition;
+pub use entry_filter::record::{ACCESS_PREFIX, EXCEPTION_FIELD, MESSAGE_FIELD};
 pub(crate) use error::StageError;
 pub use field_reader::field_readers;
 pub(crate) use filter::Filter;
@@ -181,7 +182,8 @@ impl Pipeline {
     pub(crate) fn relevant_names(&self) -> Option<Vec<String>> {
         let LabelProjection::Names(names) = label_projection(&self.input_labels) else { return None };
         let operands = self.entry_filters.iter().flat_map(EntryFilter::operands);
-        operands.map(entry_filter::Operand::field_name).chain(names.iter().cloned().map(Some)).collect()
+        let read: Option<Vec<_>> = operands.map(entry_filter::Operand::label_names).collect();
+        Some(read?.into_iter().flatten().chain(names.iter().cloned()).collect())
     }
 
     /// Returns `true` if any stage reads or rewrites the line, or reads the timestamp. Otherwise the result

@@ -13,6 +13,9 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::tenant::TenantId;
 use crate::varint::{get_varint, put_varint};
 
+/// The label that tells apart the shards of a stream, which are one stream to a reader.
+pub const SHARD_LABEL: &str = "__stream_shard__";
+
 /// Room for the two length prefixes of a pair, for preallocation.
 const PAIR_OVERHEAD_BYTES: usize = 4;
 

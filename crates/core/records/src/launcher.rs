@@ -163,10 +163,16 @@ impl Cursor<'_> {
         if is_backtrace_frame { None } else { Some(rank) }
     }
 
-    /// pdsh, which DeepSpeed uses, names the host: `worker-1: [rank8]:`.
+    /// pdsh, which DeepSpeed uses, names the host: `worker-1: [rank8]:`. So does PALS: `nid001234 8: `.
     fn host_prefix(&mut self) -> Option<Range<usize>> {
         let head = &self.line[..self.line.len().min(MAX_NAME_BYTES)];
         self.offset = memchr(b' ', head)? + 1;
+        if self.line.get(self.offset).is_some_and(u8::is_ascii_digit)
+            && is_cray_node(&head[..self.offset - 1])
+        {
+            return self.srun_prefix();
+        }
+
         let is_host = head[..self.offset].ends_with(b": ") && self.line[self.offset..].starts_with(b"[rank");
         if is_host { self.role_prefix() } else { None }
     }
@@ -251,6 +257,12 @@ impl Cursor<'_> {
     }
 }
 
+fn is_cray_node(name: &[u8]) -> bool {
+    name.first().is_some_and(u8::is_ascii_lowercase)
+        && name.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
+        && name.windows(3).any(|run| run.iter().all(u8::is_ascii_digit))
+}
+
 fn is_quote(byte: u8) -> bool {
     matches!(byte, b'"' | b'\'')
 }
@@ -263,19 +275,30 @@ fn is_rust_symbol(text: &[u8]) -> bool {
         || text == b"main"
 }
 
-/// Returns the length of a leading tag that identifies a process without giving its rank, or 0: Ray's and vLLM's `(Worker pid=1)`, or
-/// pdsh's `node0:`.
+/// Returns the length of a leading tag that identifies a process without giving its rank, or 0: Ray's and vLLM's `(Worker pid=1)`,
+/// kubectl's `[pod/web/main]`, Compose's `web-1  |`, or pdsh's `node0:`.
 pub fn process_tag_len(text: &[u8]) -> usize {
     const MAX_TAG_BYTES: usize = 256;
 
     let head = &text[..text.len().min(MAX_TAG_BYTES)];
     let end = if head.starts_with(b"(") {
         memchr::memchr(b')', head).filter(|end| memchr::memmem::find(&head[..*end], b"pid=").is_some())
+    } else if head.starts_with(b"[pod/") {
+        memchr(b']', head)
+    } else if let Some(bar) = memchr(b'|', head).filter(|bar| is_replica(&head[..*bar])) {
+        Some(bar)
     } else {
         memchr::memchr(b':', head)
             .filter(|end| is_host(&head[..*end]) && text.get(*end + 1).is_none_or(|byte| *byte == b' '))
     };
     end.map_or(0, |end| end + 1)
+}
+
+fn is_replica(column: &[u8]) -> bool {
+    let name = column.trim_ascii_end();
+    matches!(name, [b'a'..=b'z', .., b'-' | b'_', b'1'..=b'9'])
+        && name.len() < column.len()
+        && !name.contains(&b' ')
 }
 
 /// A name must end with a digit, to tell it from that of an exception. `python3:` and `slurmstepd-gpu1:` begin a message of that program.

@@ -19,6 +19,8 @@ mod names;
 mod search;
 mod tokens;
 
+use std::sync::LazyLock;
+
 use skald_model::limits::LevelDetection;
 use skald_model::{LabelsRef, Limits};
 
@@ -52,6 +54,22 @@ pub enum Level {
 impl Level {
     /// The number of levels.
     pub const COUNT: usize = 8;
+
+    /// Reads the name of a level in any spelling, such as `WRN`.
+    pub fn from_name(name: &str) -> Option<Self> {
+        names::parse_value(name.as_bytes())
+    }
+
+    /// Returns the level that `line` declares, with the default limits.
+    pub fn in_line(line: &[u8]) -> Self {
+        static DETECTOR: LazyLock<LevelDetector> = LazyLock::new(|| LevelDetector::new(&Limits::default()));
+        DETECTOR.detect_in_line(line)
+    }
+
+    /// Returns `true` for an error or worse.
+    pub fn is_error(self) -> bool {
+        matches!(self, Self::Error | Self::Critical | Self::Fatal)
+    }
 
     /// Returns the value stored in [`DETECTED_LEVEL`].
     pub fn as_str(self) -> &'static str {
@@ -110,7 +128,9 @@ impl LevelDetector {
     /// Returns the level that a line declares.
     pub fn detect_in_line(&self, line: &[u8]) -> Level {
         let level = match &self.0 {
-            Rules::Default(fields) => header::find_level(line, fields),
+            Rules::Default(fields) => {
+                header::find_level(line, fields).or_else(|| header::find_error_below(line, fields))
+            }
             Rules::Loki(loki) => loki.detect_in_line(line),
         };
         level.unwrap_or(Level::Unknown)

@@ -13,14 +13,19 @@
 //! assert_eq!(found.resolve(&chrono::Utc, time), Some(time));
 //! ```
 
+mod order;
 mod syntax;
 #[cfg(test)]
 mod tests;
 
 use chrono::{DateTime, Datelike as _, NaiveDate, NaiveTime, TimeDelta, TimeZone, Utc};
 use memchr::memchr2_iter;
+use skald_model::LabelsRef;
 use skald_model::time::{DAY, SECOND, Timestamp};
 
+use crate::envelope::Contents;
+use order::Numbers;
+pub use order::{DateOrder, Inference};
 use syntax::Scanner;
 
 /// A timestamp without a key must start within this many bytes of the start of its line.
@@ -28,8 +33,24 @@ const MAX_PREFIX_BYTES: usize = 96;
 /// A time key must be within this many bytes of the start of its line.
 const MAX_KEY_OFFSET: usize = 4096;
 /// JSON and logfmt keys that hold the time of a record. Case is ignored.
-const TIME_KEYS: [&str; 10] =
-    ["time", "ts", "timestamp", "@timestamp", "t", "@t", "asctime", "datetime", "time_ms", "timeMillis"];
+const TIME_KEYS: [&str; 16] = [
+    "time",
+    "ts",
+    "timestamp",
+    "@timestamp",
+    "t",
+    "@t",
+    "asctime",
+    "datetime",
+    "time_ms",
+    "timeMillis",
+    "__REALTIME_TIMESTAMP",
+    "date",
+    "timereported",
+    "time_local",
+    "time_iso8601",
+    "requestReceivedTimestamp",
+];
 /// A number in a line counts as a Unix time only in the years 2001 to 2099. Others are durations or IDs.
 const PLAUSIBLE_TIMES: std::ops::Range<Timestamp> = 1_000_000_000 * SECOND..4_102_444_800 * SECOND;
 /// Words that may precede a timestamp without any punctuation. Case is ignored.
@@ -45,12 +66,21 @@ pub struct LineTime {
     time: NaiveTime,
     /// Seconds east of UTC.
     offset: Option<i32>,
+    /// The date as it was written, if its order depends on the locale.
+    numbers: Option<Numbers>,
 }
 
 impl LineTime {
     fn from_timestamp(timestamp: Timestamp) -> Self {
         let utc = DateTime::from_timestamp_nanos(timestamp);
-        Self { year: Some(utc.year()), month: utc.month(), day: utc.day(), time: utc.time(), offset: Some(0) }
+        Self {
+            year: Some(utc.year()),
+            month: utc.month(),
+            day: utc.day(),
+            time: utc.time(),
+            offset: Some(0),
+            numbers: None,
+        }
     }
 
     /// Returns `true` if the text has a year. The timestamps of glog and syslog usually have none.
@@ -125,8 +155,20 @@ fn parse_whole(text: &[u8], parser: fn(&mut Scanner<'_>) -> Option<LineTime>) ->
 ///    `01/15/2026`, `26/01/15` or `01-15`. It must be at the start of the line or after a short prefix such as a
 ///    level, a rank or a host. A date within a sentence does not count.
 /// 2. The value of a common JSON or logfmt key, such as `time`, `ts` or MLPerf's `time_ms`.
+/// 3. Either of them within an [envelope](crate::envelope).
 pub fn find(line: &[u8]) -> Option<LineTime> {
-    find_in_prefix(line).or_else(|| find_by_key(line))
+    find_in_prefix(line).or_else(|| find_by_key(line)).or_else(|| find_in_envelope(line))
+}
+
+fn find_in_envelope(line: &[u8]) -> Option<LineTime> {
+    memchr::memchr(b'"', line)?;
+    let contents = Contents::new(str::from_utf8(line).ok()?, LabelsRef::EMPTY);
+    let in_field = || {
+        syntax::date_time(&mut Scanner::new(
+            TIME_KEYS.iter().find_map(|key| contents.fields.get(key))?.as_bytes(),
+        ))
+    };
+    find_in_prefix(contents.message.as_bytes()).or_else(in_field)
 }
 
 /// Finds the first timestamp near the start of `line`, and accepts it if only header fields precede it:
@@ -211,7 +253,11 @@ fn find_by_key(line: &[u8]) -> Option<LineTime> {
         }
 
         let mut value = Scanner::new(line[separator + 1..].trim_ascii_start());
-        value.eat(b'"');
+        // MongoDB wraps its dates.
+        if value.eat_text(br#"{"$date":"#) {
+            value.eat(b' ');
+        }
+        value.take_while(|byte| b"\"'".contains(&byte));
         syntax::date_time(&mut value.clone()).or_else(|| syntax::plausible_unix(&mut value))
     })
 }

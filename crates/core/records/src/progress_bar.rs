@@ -14,10 +14,3 @@ pub fn has_bar(line: &[u8]) -> bool {
 pub fn has_full_bar(line: &[u8]) -> bool {
     memmem::find(line, b"100%|").is_some()
 }
-
-/// Returns `true` for a bar without a description. It pads its percentage with spaces, and so looks like an indented line.
-pub fn is_untitled(line: &[u8]) -> bool {
-    let text = line.trim_ascii_start();
-    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    text[digits..].starts_with(MARK.as_bytes())
-}

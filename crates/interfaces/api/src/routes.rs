@@ -104,6 +104,7 @@ pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
         route(Read, GET.or(POST), "/loki/api/v1/detected_labels", detected::labels),
         route(Read, GET.or(POST), "/loki/api/v1/detected_fields", detected::fields),
         route(Read, GET.or(POST), "/loki/api/v1/detected_field/{name}/values", detected::field_values),
+        route(Read, GET.or(POST), "/api/v1/records", analysis::records::list),
         route(Read, GET.or(POST), "/api/v1/search", analysis::search::search),
         route(Read, GET.or(POST), "/api/v1/search/explanation", analysis::search::explanation),
         route(Read, GET.or(POST), "/api/v1/entries", entries::entries),

@@ -7,7 +7,7 @@ use chrono::{DateTime, FixedOffset, Local, SecondsFormat, Utc};
 use skald_config::time::{InvalidTime, parse_time};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
-use skald_records::line_time::LineTime;
+use skald_records::line_time::{DateOrder, LineTime};
 
 const HALF_YEAR: Duration = Duration::from_secs(182 * 86_400);
 /// Makes chrono write a zero offset as `Z`.
@@ -63,6 +63,16 @@ impl FromStr for InputZone {
                 Err(_) => text.parse().map(Self::Fixed).map_err(|_| InvalidZone),
             },
         }
+    }
+}
+
+/// Parses the value of `--date-order`.
+pub(crate) fn parse_date_order(text: &str) -> anyhow::Result<DateOrder> {
+    match text {
+        "day" => Ok(DateOrder::Day),
+        "month" => Ok(DateOrder::Month),
+        "year" => Ok(DateOrder::Year),
+        _ => anyhow::bail!("expected day, month or year"),
     }
 }
 

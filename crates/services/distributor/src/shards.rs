@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use skald_model::labels::SHARD_LABEL;
 use skald_model::limits::ShardStreams;
 use skald_model::time::{SECOND, TimestampExt};
 use skald_model::{Batch, BatchStream, LabelsBuilder, StreamId, TenantId, Timestamp};
 
 use crate::validate::entry_bytes;
 
-const SHARD_LABEL: &str = "__stream_shard__";
 /// Maximum number of streams whose rate is tracked. Untracked streams are not sharded.
 const MAX_STREAMS: usize = 200_000;
 /// Idle time after which a stream's rate is evicted.

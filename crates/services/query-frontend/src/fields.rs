@@ -3,6 +3,7 @@
 
 use skald_logql::Expr;
 use skald_logql::fields::{self, Field};
+use skald_model::limits::Dialect;
 use skald_model::{Direction, Error, LogEntry, Result};
 use skald_rpc::QueryFrontend as _;
 use skald_rpc::frontend::{DetectedField, DetectedFieldsQuery, QueryData, RangeQuery};
@@ -14,7 +15,9 @@ pub(crate) async fn detected_fields(
     query: DetectedFieldsQuery,
 ) -> Result<Vec<DetectedField>> {
     let limit = query.limit;
-    let detected = analyze_entries(frontend, query, move |entries| fields::detect(&entries, limit)).await?;
+    let detected =
+        analyze_entries(frontend, query, move |entries, dialect| fields::detect(&entries, limit, dialect))
+            .await?;
     Ok(detected.into_iter().map(to_detected_field).collect())
 }
 
@@ -35,14 +38,15 @@ pub(crate) async fn detected_field_values(
 ) -> Result<Vec<String>> {
     let limit = query.limit;
     let name = name.to_owned();
-    analyze_entries(frontend, query, move |entries| fields::values(&entries, &name, limit)).await
+    analyze_entries(frontend, query, move |entries, dialect| fields::values(&entries, &name, limit, dialect))
+        .await
 }
 
 /// Runs a log query and passes its entries to `analyze` on the work pool.
 async fn analyze_entries<T: Send + 'static>(
     frontend: &Frontend,
     query: DetectedFieldsQuery,
-    analyze: impl FnOnce(Vec<LogEntry>) -> T + Send + 'static,
+    analyze: impl FnOnce(Vec<LogEntry>, Dialect) -> T + Send + 'static,
 ) -> Result<T> {
     // Reject metric queries before planning: with a step of 1 ns they could exceed the step limit.
     let limits = frontend.limits.for_query(&query.tenant);
@@ -76,7 +80,7 @@ async fn analyze_entries<T: Send + 'static>(
     frontend
         .compute(&tenant, move |_| {
             let _reservations = reservations;
-            Ok(analyze(entries))
+            Ok(analyze(entries, limits.behavior.dialect))
         })
         .await
 }

@@ -262,6 +262,14 @@ impl Generator {
         self.lines.push(line.clone());
 
         let mut metadata = Vec::new();
+        if self.chance(2) {
+            metadata.push(("exception_message", std::mem::replace(&mut line, "failed".to_owned())));
+        } else if self.chance(2) {
+            line = format!(
+                r#"::1 - - [02/Jan/2027:03:04:05 +0000] "GET / HTTP/1.1" {} 404"#,
+                self.pick(&[200, 404, 503])
+            );
+        }
         let shares = [("level", 30), ("trace", 40), ("user", 10), ("status", 5), ("req_ms", 15), ("pod", 3)];
         for (name, percent) in shares.into_iter().chain([("level_extracted", self.odd_percent / 4)]) {
             if stream.get("pod") != Some("2") && self.chance(percent) {
@@ -506,7 +514,14 @@ impl Generator {
         let name = self.name();
         let op = self.pick(&["|=", "|=", "|=", "!="]);
 
-        match self.rng.u32(..23) {
+        match self.rng.u32(..27) {
+            23 => format!(r#" {op} line("{text}") or field("__exception={text}")"#),
+            24 => format!(r#" {op} regex("(?i)disk \\w+") or regex("__exception", "(?is).*disk.*")"#),
+            25 => format!(
+                r#" {op} field("status=404") or field("__access.status{}")"#,
+                self.pick(&["=404", ">404"])
+            ),
+            26 => format!(r#" {op} field("__message={text}")"#),
             0 => format!(r#" != "{text}""#),
             19 => format!(
                 r#" {op} regex("{name}", "{}")"#,

@@ -1,22 +1,25 @@
 //! Writes a search as LogQL.
 //!
 //! A pipeline is a conjunction of filters, and a filter is a list of alternatives. An expression therefore becomes one
-//! filter for each *clause* of its conjunctive normal form. A clause of words alone is an ordinary regex filter, and any other
-//! is an entry filter. Both use the indexes.
+//! filter for each *clause* of its conjunctive normal form. It is an entry filter, which also sees the record. Only after a
+//! stage that rewrites the line is a clause of words an ordinary regex filter. Both use the indexes.
 
 use std::collections::BTreeMap;
 
+use skald_logql::ast::Stage;
+use skald_logql::pipeline::{ACCESS_PREFIX, EXCEPTION_FIELD, MESSAGE_FIELD};
 use skald_logql::syntax::quote;
 use skald_logql::{Expr, LogExpr};
 use skald_model::label_text::escape_regex;
 use skald_model::{Error, MatchOp, Matcher, Result};
+use skald_records::access;
 use skald_records::level::DETECTED_LEVEL;
 
 use super::levels;
-use super::syntax::{Choice, Conjunct, Expression, Field, Value};
+use super::syntax::{Choice, Conjunct, Expression, Field, Value, without_escapes};
 
 /// The number of operands in all filters. The normal form of `(a b) OR (c d) OR …` grows exponentially.
-const MAX_OPERANDS: usize = 1000;
+const MAX_OPERANDS: usize = 2000;
 const MIN_ID_BYTES: usize = 3;
 /// From this length on, hexadecimal letters alone are an ID and not a word.
 const MIN_HEX_ID_BYTES: usize = 8;
@@ -96,6 +99,11 @@ pub(super) fn to_logql(base: &LogExpr, conjuncts: &[Conjunct], schema: &Schema) 
             _ => clauses.extend(normal_form(expression, false)?),
         }
     }
+
+    let is_rewritten = base.stages.iter().any(Stage::rewrites_line);
+    if !is_rewritten {
+        clauses = clauses.iter().map(with_exception).collect::<Result<Vec<_>>>()?.concat();
+    }
     check_size(clauses.iter().map(Vec::len).sum())?;
 
     let mut parts = vec![skald_logql::canonical(&Expr::Log(base))];
@@ -103,7 +111,7 @@ pub(super) fn to_logql(base: &LogExpr, conjuncts: &[Conjunct], schema: &Schema) 
     if parts[0].ends_with(|c: char| c.is_alphanumeric() || c == '_') && !clauses.is_empty() {
         parts.push(r#"|= """#.to_owned());
     }
-    parts.extend(clauses.iter().map(line_filter));
+    parts.extend(clauses.iter().map(|clause| line_filter(clause, is_rewritten)));
     parts.extend(level_filters);
     Ok(parts.join(" "))
 }
@@ -141,7 +149,7 @@ fn pattern(choice: &Choice<'_>) -> String {
 
 fn value_pattern(value: &Value) -> String {
     match value {
-        Value::Exact(text) | Value::Comparison(text) => escape_regex(text),
+        Value::Exact(text) | Value::Comparison(text) => literal_pattern(text),
         Value::Wildcard(text) if text == "*" => ".+".to_owned(),
         Value::Wildcard(text) => wildcard_pattern(text, ".*"),
         // The group confines the regex's flags.
@@ -149,8 +157,15 @@ fn value_pattern(value: &Value) -> String {
     }
 }
 
+fn literal_pattern(text: &str) -> String {
+    match without_escapes(text) {
+        Some(plain) => format!("(?:{}|{})", escape_regex(text), escape_regex(&plain)),
+        None => escape_regex(text),
+    }
+}
+
 fn wildcard_pattern(text: &str, wildcard: &str) -> String {
-    text.split('*').map(escape_regex).collect::<Vec<_>>().join(wildcard)
+    text.split('*').map(literal_pattern).collect::<Vec<_>>().join(wildcard)
 }
 
 /// Returns the matcher that decides about the streams that have `label`. It selects all that lack it.
@@ -250,6 +265,12 @@ fn check_size(operands: usize) -> Result<()> {
 }
 
 fn text_tests(text: &str) -> Vec<Test> {
+    let mut tests = literal_tests(text);
+    tests.extend(without_escapes(text).iter().flat_map(|text| literal_tests(text)));
+    tests
+}
+
+fn literal_tests(text: &str) -> Vec<Test> {
     if is_id(text) {
         return vec![Test::Anywhere(text.to_owned())];
     }
@@ -261,10 +282,12 @@ fn text_tests(text: &str) -> Vec<Test> {
 
 fn field_tests(field: &Field) -> Vec<Test> {
     let mut tests = Vec::new();
-    for name in names(&field.name) {
+    for name in names(&field.name).into_iter().chain(record_name(field)) {
         match &field.value {
             Value::Exact(value) => {
-                tests.extend(spellings(&format!("{name}={value}")).into_iter().map(Test::Field));
+                for value in [value.clone()].into_iter().chain(without_escapes(value)) {
+                    tests.extend(spellings(&format!("{name}={value}")).into_iter().map(Test::Field));
+                }
             }
             Value::Comparison(comparison) => tests.push(Test::Field(format!("{name}{comparison}"))),
             value => tests.push(Test::FieldRegex { name, pattern: format!("(?i){}", value_pattern(value)) }),
@@ -284,13 +307,32 @@ fn field_tests(field: &Field) -> Vec<Test> {
     tests
 }
 
-fn line_filter(clause: &Clause) -> String {
+/// Returns the part of a record that `field` may mean.
+fn record_name(field: &Field) -> Option<String> {
+    if field.is_in_message() {
+        return Some(MESSAGE_FIELD.to_owned());
+    }
+    Some(format!("{ACCESS_PREFIX}{}", access::field_name(&field.name)?))
+}
+
+/// Lets the tests of the line also look at the exception in the attributes.
+fn with_exception(clause: &Clause) -> Result<Vec<Clause>> {
+    let alternatives = clause.iter().map(|literal| {
+        let in_exception = literal.test.for_exception().map(|test| Literal { test, ..*literal });
+        let both = [literal.clone()].into_iter().chain(in_exception);
+        if literal.is_negated { both.map(|literal| vec![literal]).collect() } else { vec![both.collect()] }
+    });
+    distribute(alternatives.collect())
+}
+
+fn line_filter(clause: &Clause, is_rewritten: bool) -> String {
     let is_negated = matches!(clause[..], [Literal { is_negated: true, .. }]);
     let has_one_sign = clause.iter().all(|literal| literal.is_negated == is_negated);
 
     let regexes: Option<Vec<_>> = clause.iter().map(|literal| literal.test.line_regex()).collect();
     if let Some(regexes) = regexes
         && has_one_sign
+        && is_rewritten
     {
         return format!("{} {}", if is_negated { "!~" } else { "|~" }, regexes.join(" or "));
     }
@@ -303,6 +345,17 @@ fn line_filter(clause: &Clause) -> String {
 }
 
 impl Test {
+    fn for_exception(&self) -> Option<Self> {
+        match self {
+            Self::Line(text) => Some(Self::Field(format!("{EXCEPTION_FIELD}={text}"))),
+            Self::Regex(pattern) => Some(Self::FieldRegex {
+                name: EXCEPTION_FIELD.to_owned(),
+                pattern: format!("(?is).*(?-s:{pattern}).*"),
+            }),
+            _ => None,
+        }
+    }
+
     /// Returns the operand of `|~`, unless the test needs more than the line.
     fn line_regex(&self) -> Option<String> {
         match self {

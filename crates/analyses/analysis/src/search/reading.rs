@@ -84,9 +84,11 @@ fn describe_part(part: &Expression, is_negated: bool) -> String {
     }
 }
 
-fn describe_field(Field { name, value, .. }: &Field, is_negated: bool) -> String {
+fn describe_field(field: &Field, is_negated: bool) -> String {
+    let Field { name, value, .. } = field;
     let is = if is_negated { "is not" } else { "is" };
     match value {
+        Value::Exact(value) if field.is_in_message() => format!("“{value}” {is} in the message"),
         Value::Exact(value) => format!("{name} {is} {value}"),
         Value::Wildcard(pattern) if pattern == "*" => format!("{name} {is} set"),
         Value::Wildcard(pattern) => format!("{name} {is} like {pattern}"),

@@ -162,6 +162,26 @@ pub(super) fn other_reading(conjuncts: &[Conjunct]) -> Option<String> {
     Some(format!("{} ({})", common.join(" "), choices.join(" OR ")))
 }
 
+/// Removes the backslashes with which Lucene escapes punctuation, if `text` has any. Pasted text may mean them literally, so a search
+/// looks for both.
+pub(super) fn without_escapes(text: &str) -> Option<String> {
+    let mut plain = String::new();
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        let escaped =
+            characters.next_if(|next| character == '\\' && (next.is_ascii_punctuation() || *next == ' '));
+        plain.push(escaped.unwrap_or(character));
+    }
+    (plain.len() < text.len()).then_some(plain)
+}
+
+impl Field {
+    /// Returns `true` for `message:text`, which looks within the message.
+    pub(super) fn is_in_message(&self) -> bool {
+        self.prefers_label && ["message", "msg"].iter().any(|name| self.name.eq_ignore_ascii_case(name))
+    }
+}
+
 impl Expression {
     fn negated(self) -> Self {
         match self {
@@ -470,7 +490,10 @@ fn split_subject(text: &str) -> Option<(Subject<'_>, &str)> {
 
     // `https://host`, `C:\data` and `std::vector`
     let is_text = operator.starts_with(':')
-        && (after_name.starts_with(' ') || value.starts_with("//") || value.starts_with(['\\', ':']));
+        && (after_name.starts_with(' ')
+            || value.starts_with("//")
+            || value.starts_with(':')
+            || (value.starts_with('\\') && !value[1..].starts_with(['/', '-', '(', '[', '*', '+'])));
     let has_value = value.starts_with(|c: char| !c.is_whitespace());
     let is_condition = has_value && !is_text && is_field_condition(&format!("{name}="));
     is_condition.then_some((Subject { name, operator }, value))
@@ -489,7 +512,11 @@ fn take_value(text: &mut &str) -> Result<Value> {
 }
 
 fn word_value(word: &str) -> Value {
-    if word.contains('*') { Value::Wildcard(word.to_owned()) } else { Value::Exact(word.to_owned()) }
+    if word.replace(r"\*", "").contains('*') {
+        Value::Wildcard(word.to_owned())
+    } else {
+        Value::Exact(word.to_owned())
+    }
 }
 
 /// Parses `/regex/`. Text between slashes is a path unless it has the syntax of a regex.
@@ -533,7 +560,7 @@ fn is_word_with_wildcard(word: &str) -> bool {
     word.contains('*')
         && !word.contains("**")
         && word.chars().any(char::is_alphabetic)
-        && word.chars().all(|c| c.is_alphanumeric() || "*_-".contains(c))
+        && word.replace(r"\-", "").chars().all(|c| c.is_alphanumeric() || "*_-".contains(c))
 }
 
 fn take_word<'t>(text: &mut &'t str) -> &'t str {
@@ -547,14 +574,23 @@ fn is_word_end(rest: &str) -> bool {
 }
 
 fn split_word(text: &str) -> (&str, &str) {
-    text.split_at(text.find(char::is_whitespace).unwrap_or(text.len()))
+    // A backslash escapes a space within a word.
+    let is_escaped = |at: usize| {
+        text[..at].strip_suffix('\\').is_some_and(|word| word.ends_with(|c: char| c != '\\'))
+            && !is_word_end(&text[at + 1..])
+    };
+    let end = text.match_indices(char::is_whitespace).find(|(at, space)| *space != " " || !is_escaped(*at));
+    text.split_at(end.map_or(text.len(), |(at, _)| at))
 }
 
 /// Splits off a quoted phrase. Only a quote at the end of a word closes it, so it may contain others.
 fn split_phrase(text: &str) -> Option<(&str, &str)> {
     let inner = text.strip_prefix(QUOTES)?;
     let mut ends = inner.match_indices(QUOTES).map(|(at, quote)| (&inner[..at], &inner[at + quote.len()..]));
-    ends.find(|(_, rest)| is_word_end(rest))
+    let unescaped = ends.clone().find(|(phrase, rest)| is_word_end(rest) && !phrase.ends_with('\\'));
+    let first = ends.find(|(_, rest)| is_word_end(rest))?;
+    // Escaped quotes come in pairs, unlike a backslash at the end of a path.
+    Some(unescaped.filter(|_| first.0.contains("\\\"")).unwrap_or(first))
 }
 
 /// Splits off text in parentheses that end a word. Parentheses in phrases and after a backslash do not count.

@@ -35,7 +35,7 @@ fn translates_each_kind_of_term() {
         ("cuda  Memory", r#" |~ "(?i)cuda" |~ "(?i)Memory""#),
         (r#""out of" -"a b" -cd"#, r#" |~ "(?i)out of" !~ "(?i)a b" !~ "(?i)cd""#),
         ("req-8f3a -404 -9", r#" |= anywhere("req-8f3a") != anywhere("404") |~ "(?i)-9""#),
-        ("status!=200 took > 2s", r#" != field("status=200") |= field("took>2s")"#),
+        ("code!=200 took > 2s", r#" != field("code=200") |= field("took>2s")"#),
         ("level=error", r#" |= field("level=error") or field("detected_level=error")"#),
         ("main()", r#" |~ "(?i)main\\(\\)""#),
         ("*", ""),
@@ -46,7 +46,47 @@ fn translates_each_kind_of_term() {
         ("pod=api-*", r#" |= regex("pod", "(?i)api-.*")"#),
         ("level:WARNING", r#" | detected_level=~"(?i)warn|warning|wrn""#),
     ] {
-        assert_eq!(translate(text, "{}").unwrap().query, format!("{{}}{stages}"));
+        // After a stage that rewrites the line, words are looked for in its result alone.
+        let query = translate(&format!("{{}} | decolorize {text}"), "{}").unwrap().query;
+        assert_eq!(query.replace(r#" |= """#, ""), format!("{{}} | decolorize{stages}"));
+    }
+}
+
+#[test]
+fn sees_the_exception_in_attributes() {
+    let stream = Labels::from_pairs([("app", "api")]);
+    let metadata = Labels::from_pairs([
+        ("exception_stacktrace", "Traceback\nRuntimeError: CUDA out of memory"),
+        ("user", "eve"),
+    ]);
+    for text in [r#""out of memory""#, "failed cuda", "mem*ry", "/o.t of?/", "-eve", "-api", "none OR cuda"] {
+        assert!(finds_entry(text, "Training failed", &stream, metadata.as_ref()), "{text}");
+        assert!(
+            !finds_entry(&format!("NOT ({text})"), "Training failed", &stream, metadata.as_ref()),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn sees_messages_access_logs_and_escapes() {
+    let request =
+        |end: &str| format!(r#"192.0.2.7 - - [02/Jan/2027:03:04:05 +0000] "GET /a HTTP/1.1" {end}"#);
+    for (text, found, other) in [
+        ("status:404", &*request("404 153"), &*request("200 404")),
+        ("status>=500 method:get path:/a* ip=192.0.2.7", &request("503 1"), &request("200 503")),
+        (
+            r#"message:"port 1/0""#,
+            r#"{"message":"Port 1\/0 is down"}"#,
+            r#"{"message":"down","at":"port 1/0"}"#,
+        ),
+        ("message:disk", "10:00:00 WARN disk full", "10:00:00 WARN [disk] full"),
+        (r"site\-a1", "on site-a1", "on site-a2"),
+        (r"disk\ full", "disk full", "full disk"),
+        (r"dir:\/a\:b", "dir=/a:b", "dir=/a"),
+        (r#""said \"no\" twice""#, r#"said "no" twice"#, r#"twice said "no""#),
+    ] {
+        assert!(finds(text, found) && !finds(text, other), "{text}");
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) fn planned_total(evidence: &Evidence, unit: Unit) -> Option<u64> {
     };
 
     let opening = evidence.head.iter().chain(evidence.lines.iter().take(Facts::HEAD_LINES));
-    let mut totals = opening.filter_map(|line| setting.capture(&line.text)?.parse::<u64>().ok());
+    let mut totals = opening.filter_map(|line| setting.capture(line.stored())?.parse::<u64>().ok());
     // A value that changes is a counter, such as the `total steps` so far.
     let first = totals.next()?;
     totals.all(|total| total == first).then_some(first)

@@ -13,33 +13,26 @@
 //! During handling of the above exception, …   Link
 //! ```
 
-use std::time::Duration;
-
 use skald_model::time::{Timestamp, TimestampExt};
 use skald_records::pattern::Pattern;
-use skald_records::{progress_bar, traceback};
+use skald_records::{MAX_PAUSE, progress_bar, trace};
 
 use super::progress::Progress;
-use super::role;
+use super::{has_progress, role};
 use crate::Level;
 use crate::event::{Event, Fault, Kind, Role, Severity, shorten};
 use crate::messages::{Meaning, Meanings};
 use crate::normalize::Row;
 
-/// The longest pause between the rows of a trace.
-const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// The number of consecutive other rows after which a trace has ended.
 const MAX_OTHER_ROWS: usize = 12;
 /// The number of rows that a headline takes from the rest of a message.
 const MAX_DETAILS: usize = 2;
 
-/// Directly after frames, an exception can have any name.
-static ANY_EXCEPTION: Pattern =
-    Pattern::new(r"^(?:(?:[\w<>]+\.)+\w+(?:\(\w+\))?: |(?:\w+\.)+[A-Z]\w+:?$|[A-Z]\w+(?::|$)|[Ee]rror: )");
 /// The outermost frame of an exception that nothing caught.
 static TOP_FRAME: Pattern = Pattern::new(r"in (?:<module>|_run_module_as_main)");
 /// A whole exception with a message, as opposed to the pieces of several.
-static INTACT: Pattern = Pattern::new(r"^[\w.]+: [^\s:^]");
+static INTACT: Pattern = Pattern::new(r"^[\w.]+(?: \w+)*: [^\s:^]");
 /// Signs that the output of several processes is mixed in one message.
 static GARBLED: Pattern = Pattern::new(r#"Error[\w.]*Error|\^\^|\^$|File ""#);
 /// The repeated exception names and the carets that are removed from a garbled message.
@@ -199,8 +192,7 @@ impl Trace {
             Some(Part::Header)
         } else if meanings.has(Meaning::Frame) {
             Some(Part::Frame)
-        } else if meanings.has(Meaning::Exception) || (expects_exception && ANY_EXCEPTION.is_match(&row.text))
-        {
+        } else if meanings.has(Meaning::Exception) || (expects_exception && meanings.has(Meaning::Name)) {
             Some(Part::Message)
         } else if meanings.has(Meaning::Chain) {
             Some(Part::Link)
@@ -213,9 +205,9 @@ impl Trace {
         }
     }
 
-    /// Returns `true` if `row` is the source code of a frame, relayed by a logger that removed its indentation.
+    /// Returns `true` if `row` is the source code of a frame, relayed by a logger or syslog, which removed its indentation.
     fn expects_code(&self, row: &Row<'_>) -> bool {
-        row.has_header && self.rows.last().is_some_and(|last| last.starts_with(traceback::FRAME))
+        self.rows.last().is_some_and(|last| last.starts_with(trace::PYTHON_FRAME)) && !has_progress(&row.text)
     }
 
     /// Returns `true` if a row of the kind `part` starts another error instead of continuing this one.
@@ -244,7 +236,10 @@ impl Trace {
         let is_awaited = message.text.ends_with(':') && message.details < MAX_DETAILS;
         // Removing the header of a quoted line also removes its indentation.
         let is_quoted = self.quotation != Quotation::None && row.line.text.starts_with(' ');
-        is_adjacent && !is_independent && (is_awaited || is_quoted || row.text.starts_with([' ', '\t', ':']))
+        let is_reason = meanings.has(Meaning::Reason);
+        is_adjacent
+            && !is_independent
+            && (is_reason || is_awaited || is_quoted || row.text.starts_with([' ', '\t', ':']))
     }
 
     fn push(&mut self, row: &Row<'_>, meanings: Meanings, part: Part) {
@@ -272,6 +267,8 @@ impl Trace {
             .trim()
             .trim_start_matches("what():")
             .trim_start_matches("Caused by")
+            .trim_start_matches("caused by")
+            .trim_start_matches("[cause]")
             .trim_start_matches([':', ' ']);
 
         // A row of carets may stand between the statement and the message.
@@ -284,6 +281,11 @@ impl Trace {
     fn push_detail(&mut self, row: &Row<'_>, meanings: Meanings) {
         let text = &row.text;
         self.rows.push(text.clone());
+        if let Some(message) = self.messages.last_mut().filter(|_| meanings.has(Meaning::Reason)) {
+            let kind = message.text.split(':').next().unwrap_or_default();
+            message.text = format!("{kind}: {text}");
+            return;
+        }
         if self.quotation != Quotation::None {
             let is_error = (row.has_header && row.level == Level::Error) || meanings.has(Meaning::Error);
             if !is_error && !meanings.has_any(&[Meaning::Complaint, Meaning::Crash]) {
@@ -360,9 +362,9 @@ impl Trace {
             return Some(shorten(intact));
         }
 
-        let longest = texts
-            .chain(self.rows.iter().filter(|row| row.contains("Error") && row.contains(": ")))
-            .max_by_key(|text| text.len())?;
+        let is_piece =
+            |row: &&String| row.contains("Error") && row.contains(": ") && !row.starts_with("frame #");
+        let longest = texts.chain(self.rows.iter().filter(is_piece)).max_by_key(|text| text.len())?;
         Some(shorten(&DEBRIS.replace_all(longest, "$1$2")))
     }
 }

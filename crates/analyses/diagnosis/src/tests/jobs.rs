@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use skald_model::LabelsRef;
 
 use crate::identify::RunFile;
-use crate::{Evidence, Line, Origin, Run, parse_rank};
+use crate::{Evidence, Line, Run};
 
 /// Returns the expectation and the files of each case.
-fn cases() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
+pub(super) fn cases() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
     include_str!("jobs.txt").split("\n=== ").skip(1).map(|case| {
         let mut parts = case.split("\n--- ");
         (parts.next().unwrap(), parts.collect())
@@ -17,6 +18,11 @@ fn cases() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
 
 /// Diagnoses `files` as if they had been pushed in this order, long ago.
 fn diagnose(files: &[&str]) -> Run {
+    let evidence = Evidence::from_lines(lines(files));
+    evidence.diagnose(i64::MAX).to_run(&evidence)
+}
+
+pub(super) fn lines(files: &[&str]) -> Vec<Line> {
     let mut lines = Vec::new();
     for file in files {
         let (path, text) = file.split_once('\n').unwrap();
@@ -34,18 +40,11 @@ fn diagnose(files: &[&str]) -> Run {
                 "Traceback (most recent call last):\n  File \"fit.py\", line 4, in load\n    go()\n",
             );
         for text in text.lines() {
-            let origin = Origin { host: String::new(), rank: parse_rank(text) };
-            lines.push(Line {
-                time: lines.len() as i64,
-                origin,
-                source: source.clone(),
-                text: text.to_owned(),
-                ..Line::default()
-            });
+            let line = Line { time: lines.len() as i64, source: source.clone(), ..Line::default() };
+            lines.push(line.with_entry(text.as_bytes(), LabelsRef::EMPTY));
         }
     }
-    let evidence = Evidence::from_lines(lines);
-    evidence.diagnose(i64::MAX).to_run(&evidence)
+    lines
 }
 
 #[test]

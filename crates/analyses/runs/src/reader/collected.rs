@@ -11,13 +11,13 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use skald_analysis::Summaries;
 use skald_analysis::memory::Reservation;
 use skald_analysis::patterns::LEVEL;
-use skald_diagnosis::{
-    Activity, Evidence, Level, Line, Origin, Source, WorkerId, WorkerStats, parse_rank, rank_patterns,
-};
+use skald_diagnosis::{Activity, Evidence, Level, Line, Origin, Source, WorkerId, WorkerStats};
 use skald_logql::syntax::quote;
 use skald_model::digest::EntryHash;
 use skald_model::{EntryLabels, Labels, LogEntry, Result, StreamId, SummarySpec, Timestamp};
 use skald_patterns::Extent;
+use skald_records::envelope::{Contents, LEAD_PATTERN};
+use skald_records::rank;
 use skald_rpc::memory::QueryReservation;
 
 use crate::candidate::{Candidate, FILENAME, RANK, SERVICE, any_of, none_of, run_file};
@@ -88,14 +88,10 @@ impl Collected {
         tail: &[LogEntry],
         memory: QueryReservation,
     ) -> Self {
-        let ranked = tail.iter().filter(|entry| parsed_rank(entry).is_some());
-        let texts: Vec<_> = ranked.filter_map(|entry| str::from_utf8(&entry.line).ok()).collect();
-        let stages: Vec<_> =
-            rank_patterns(&texts).iter().map(|pattern| format!(" | regexp `{pattern}`")).collect();
         Self {
             only_named,
             tail_start: tail.first().map_or(0, |entry| entry.timestamp),
-            rank_parser: stages.concat(),
+            rank_parser: rank_parser(tail),
             srun_tasks: run
                 .files
                 .iter()
@@ -252,10 +248,8 @@ impl Collected {
             let template = templates
                 .entry(&*entry.labels)
                 .or_insert_with(|| self.line_template(&self.project(&entry.labels)));
-            let mut line =
-                Line { time: entry.timestamp, text: Line::decode(&entry.line), ..template.clone() };
-            line.origin.rank =
-                line.origin.rank.or_else(|| parse_rank(&line.text)).or(self.srun_task(&line.source));
+            let mut line = to_line(entry, template);
+            line.origin.rank = line.origin.rank.or(self.srun_task(&line.source));
             self.bytes += line_bytes(&line);
             self.evidence.lines.push(line);
         }
@@ -265,12 +259,7 @@ impl Collected {
     pub(super) fn add_head(&mut self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
         let template = self.line_template(&self.project(&first.labels));
-        let lines = entries.iter().map(|entry| Line {
-            time: entry.timestamp,
-            text: Line::decode(&entry.line),
-            ..template.clone()
-        });
-        self.evidence.head.extend(lines);
+        self.evidence.head.extend(entries.iter().map(|entry| to_line(entry, &template)));
     }
 
     /// Charges the lines added so far to the query memory budget, until `self` is dropped.
@@ -363,8 +352,32 @@ fn container_instance(labels: &Labels) -> Option<String> {
     Some(parts.map(Option::unwrap_or_default).join("/"))
 }
 
+fn to_line(entry: &LogEntry, template: &Line) -> Line {
+    Line { time: entry.timestamp, ..template.clone() }
+        .with_entry(&entry.line, entry.labels.structured_metadata.as_ref())
+}
+
+fn contents(entry: &LogEntry) -> Option<Contents<'_>> {
+    Some(Contents::new(str::from_utf8(&entry.line).ok()?, entry.labels.structured_metadata.as_ref()))
+}
+
+/// Returns the stages that extract the forms of ranks that `entries` have.
+fn rank_parser(entries: &[LogEntry]) -> String {
+    let unlabeled = entries.iter().filter(|entry| label(&entry.labels, RANK).is_none());
+    let ranked: Vec<_> =
+        unlabeled.filter_map(contents).filter(|contents| contents.rank().is_some()).collect();
+    let texts: Vec<_> = ranked.iter().map(|contents| &*contents.message).collect();
+
+    let start =
+        if ranked.iter().any(Contents::was_wrapped) { format!("^{LEAD_PATTERN}*?") } else { "^".to_owned() };
+    let stages = rank::patterns(&texts)
+        .into_iter()
+        .map(|pattern| format!(" | regexp `{}`", pattern.replacen('^', &start, 1)));
+    Vec::from_iter(stages).concat()
+}
+
 fn line_bytes(line: &Line) -> usize {
-    size_of::<Line>() + line.text.len()
+    size_of::<Line>() + line.text_bytes()
 }
 
 fn rank_value(rank: Option<u32>) -> String {
@@ -373,7 +386,7 @@ fn rank_value(rank: Option<u32>) -> String {
 
 /// Returns the rank in the line of an entry that has none as a label.
 fn parsed_rank(entry: &LogEntry) -> Option<u32> {
-    let rank = parse_rank(str::from_utf8(&entry.line).ok()?)?;
+    let rank = contents(entry)?.rank()?;
     label(&entry.labels, RANK).is_none().then_some(rank)
 }
 

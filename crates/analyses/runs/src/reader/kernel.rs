@@ -54,5 +54,9 @@ fn kernel_line(entry: &LogEntry, host_key: &str) -> Option<KernelLine> {
     }
 
     let node = short_name(labels.get(host_key)?).to_owned();
-    Some(KernelLine { node, time: entry.timestamp, text: skald_diagnosis::Line::decode(&entry.line) })
+    Some(KernelLine {
+        node,
+        time: entry.timestamp,
+        text: skald_diagnosis::Line::default().with_entry(&entry.line, skald_model::LabelsRef::EMPTY).text,
+    })
 }

@@ -47,7 +47,7 @@ const MAX_COLUMN_FILTERS: usize = 16;
 /// Maximum number of labels that a pipeline may read to be evaluated on columns. Planning is quadratic in it.
 const MAX_INPUT_LABELS: usize = 64;
 /// Maximum number of operands of entry filters. Each takes a pass over the line templates.
-const MAX_ENTRY_OPERANDS: usize = 16;
+const MAX_ENTRY_OPERANDS: usize = 32;
 /// Combined classes are indexes into a table while there are at most this many, and hash keys beyond that.
 const MAX_DENSE_CLASSES: usize = 1 << 17;
 /// If one row in this many is selected, a pass over all rows is faster than following the selection vector.

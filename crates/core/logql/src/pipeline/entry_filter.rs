@@ -4,18 +4,20 @@
 //! affects them, so a pipeline evaluates them first, and storage can prune by their text. Apart from regular
 //! expressions they ignore ASCII case, and they extract no labels.
 
+pub(super) mod record;
 mod templates;
 
 use memchr::memmem::Finder;
 use skald_literals::strings::to_bytes;
 use skald_model::line_fields::is_same_name;
-use skald_model::line_template::Match;
-use skald_model::{LabelsRef, ansi};
+use skald_model::line_template::{Match, TemplateFilter};
+use skald_model::{LabelsRef, LinePredicate, ansi};
 use skald_regex::Regex;
 
+use self::record::RecordTest;
 use super::StageError;
 use super::json_scan::{self, Kind, Visit};
-use super::line::matched_substrings;
+use super::line::{lower_regex, matched_substrings};
 use crate::ast::{self, Comparison, EntryOperand, LineOp, LineOperand};
 use crate::units;
 
@@ -50,8 +52,9 @@ pub(crate) struct Operand {
 enum Test {
     Anywhere(Finder<'static>),
     Line(Finder<'static>),
-    LineRegex(Regex),
+    LineRegex(Regex, Option<TemplateFilter>),
     Field(Box<Field>),
+    Record(Box<RecordTest>),
     Label(String),
 }
 
@@ -180,7 +183,12 @@ impl Operand {
             _ if self.is_negated => return None,
             Test::Label(_) => return None,
             Test::Anywhere(text) | Test::Line(text) => text.needle(),
-            Test::LineRegex(regex) => return matched_substrings(regex),
+            Test::LineRegex(regex, _) => return matched_substrings(regex),
+            Test::Record(test) => match &test.field.condition {
+                Condition::Matches(regex) if test.is_verbatim() => return matched_substrings(regex),
+                _ if test.required.needle().is_empty() => return None,
+                _ => test.required.needle(),
+            },
             Test::Field(field) => match &field.condition {
                 Condition::Equals(value) => value,
                 Condition::Matches(regex) => return matched_substrings(regex),
@@ -197,7 +205,9 @@ impl Operand {
 
     /// Evaluates the operand on an `entry` without its line, given whether its test finds something in that line.
     fn match_with(&self, in_line: Match, entry: &Entry<'_>) -> Match {
-        let is_found = in_line.max(self.test.finds(entry).into());
+        // A regex such as `^$` would match the missing line.
+        let is_in_labels = !matches!(self.test, Test::LineRegex(..)) && self.test.finds(entry);
+        let is_found = in_line.max(is_in_labels.into());
         if self.is_negated { !is_found } else { is_found }
     }
 }
@@ -209,21 +219,31 @@ impl Test {
             EntryOperand::Anywhere(text) => Self::Anywhere(lowercase_finder(text)),
             EntryOperand::Line(text) => Self::Line(lowercase_finder(text)),
             EntryOperand::Label(name) => Self::Label(name.clone()),
-            EntryOperand::LineRegex(regex) => Self::LineRegex(regex.clone()),
+            EntryOperand::LineRegex(regex) => {
+                let predicate = LinePredicate { all: lower_regex(regex.clone(), false) };
+                Self::LineRegex(regex.clone(), TemplateFilter::new(&predicate))
+            }
             EntryOperand::Field(text) => {
                 let field = Field::parse(text).ok_or_else(|| {
                     invalid("field() expects a condition such as status=500 or duration>2s")
                 })?;
-                Self::Field(field.into())
+                Self::for_field(field)
             }
             EntryOperand::FieldRegex(name, regex) => {
                 let field = Field::new(name, Condition::Matches(regex.clone())).ok_or_else(|| {
                     invalid("regex() expects a name such as http.status before the expression")
                 })?;
-                Self::Field(field.into())
+                Self::for_field(field)
             }
             EntryOperand::Not(operand) => Self::new(operand)?,
         })
+    }
+
+    fn for_field(field: Field) -> Self {
+        match RecordTest::new(&field) {
+            Some(test) => Self::Record(test.into()),
+            None => Self::Field(field.into()),
+        }
     }
 
     #[inline]
@@ -236,7 +256,8 @@ impl Test {
             }
             Self::Line(text) => text.find(entry.lowercase_line).is_some(),
             Self::Label(name) => entry.stream.get(name).is_some(),
-            Self::LineRegex(regex) => regex.is_match(entry.line),
+            Self::LineRegex(regex, _) => regex.is_match(entry.line),
+            Self::Record(test) => test.finds(entry),
             Self::Anywhere(text) if text.find(entry.lowercase_line).is_some() => true,
             // One search of the packed labels rejects most entries without a visit to each value.
             Self::Anywhere(text) => {

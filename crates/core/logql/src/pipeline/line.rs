@@ -132,7 +132,7 @@ impl CustomFilter for OpaqueFilter {
 
 /// Lowers a regex to predicates. An alternation of literals becomes substring searches. Any other regex is
 /// annotated with the literals that every match must contain.
-fn lower_regex(regex: Regex, negated: bool) -> Vec<LineFilter> {
+pub(super) fn lower_regex(regex: Regex, negated: bool) -> Vec<LineFilter> {
     let hir = parse_hir(&regex).as_ref().map(trim_optional);
     if let Some(literals) = hir.as_ref().and_then(exact_literals) {
         let needles: Vec<LineFilter> =

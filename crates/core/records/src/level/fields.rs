@@ -30,8 +30,8 @@ const BUILT_IN_FIELDS: [(&str, Option<Scale>); 15] = [
     ("PRIORITY", Some(Scale::Syslog)),
 ];
 
-/// JSON fields that hold the text of a wrapped line, as in Docker's `json-file` format.
-const MESSAGE_FIELDS: [&str; 4] = ["log", "message", "msg", "MESSAGE"];
+/// Fields that hold the text of a wrapped line, as in Docker's `json-file` format.
+const MESSAGE_FIELDS: [&str; 5] = ["log", "_entry", "message", "msg", "MESSAGE"];
 
 /// The nesting depth of the keys of the outermost JSON object.
 const TOP_LEVEL: usize = 1;
@@ -150,6 +150,15 @@ impl LevelFields {
     /// Returns the level in a sequence of `name=value` pairs.
     pub(super) fn find_in_logfmt(&self, pairs: &[u8]) -> Option<Level> {
         self.level_finder.logfmt_fields(pairs).find_map(|field| names::parse_value(field.scalar()))
+    }
+
+    /// Like [`Self::json_message`], for a sequence of `name=value` pairs.
+    pub(super) fn logfmt_message<'a>(&self, pairs: &'a [u8]) -> Option<&'a [u8]> {
+        memchr::memchr(b'"', pairs)?;
+        // `msg` is that of a logger, which would have stated its level.
+        let mut fields =
+            self.message_finder.logfmt_fields(pairs).filter(|field| MESSAGE_FIELDS[field.name] != "msg");
+        fields.find_map(|field| field.rest.strip_prefix(b"\""))
     }
 
     /// Returns the rest of a JSON object from the start of its message, which is still escaped.

@@ -63,10 +63,41 @@ fn find_in_json(object: &[u8], fields: &LevelFields) -> Option<Level> {
         return Some(Level::Info);
     }
 
-    // Without its quotes, the message cannot contain another object, which bounds the recursion.
-    let message = prefix(fields.json_message(object)?);
-    let len = memchr::memchr(b'"', message).unwrap_or(message.len());
-    Header::default().scan(&message[..len], fields)
+    find_in_string(fields.json_message(object)?, fields)
+}
+
+/// Returns the level in a wrapped line, which is escaped and ends at a quote.
+///
+/// Each further envelope doubles the backslashes before a quote, which bounds the recursion.
+fn find_in_string(mut string: &[u8], fields: &LevelFields) -> Option<Level> {
+    let plain_len = memchr::memchr2(b'"', b'\\', string).unwrap_or(string.len());
+    if string.get(plain_len) != Some(&b'\\') {
+        return Header::default().scan(&string[..plain_len], fields);
+    }
+
+    let mut buffer = [0; 2 * MAX_HEADER_BYTES];
+    let mut len = 0;
+    while len < buffer.len() {
+        (buffer[len], string) = match string {
+            [] | [b'"', ..] => break,
+            [b'\\', b'u', b'0', b'0', b'1', b'b' | b'B', rest @ ..] => (ESCAPE, rest),
+            [b'\\', b'n' | b'r', rest @ ..] => (b'\n', rest),
+            [b'\\', b't', rest @ ..] => (b'\t', rest),
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (*byte, rest),
+        };
+        len += 1;
+    }
+    find_level(&buffer[..len], fields)
+}
+
+/// Returns the level of a stack trace that begins in one of the next rows of `line`.
+pub(super) fn find_error_below(line: &[u8], fields: &LevelFields) -> Option<Level> {
+    // Node prints this many rows of source code first.
+    const MAX_ROWS: usize = 5;
+
+    let rows = memchr::memchr_iter(b'\n', line).take(MAX_ROWS).map(|end| &line[end + 1..]);
+    let unindented = rows.filter(|row| !row.starts_with(b"  "));
+    unindented.filter_map(|row| find_level(prefix(row), fields)).find(|level| level.is_error())
 }
 
 fn prefix(line: &[u8]) -> &[u8] {
@@ -116,7 +147,9 @@ impl<'a> Header<'a> {
                 if !searched_pairs && self.plain_words <= max_words {
                     searched_pairs = true;
                     let key_start = header.len() - token.rest.len() - token.text.len();
-                    if let Some(level) = fields.find_in_logfmt(&line[key_start..]) {
+                    let pairs = &line[key_start..];
+                    let in_message = || find_in_string(fields.logfmt_message(pairs)?, fields);
+                    if let Some(level) = fields.find_in_logfmt(pairs).or_else(in_message) {
                         return Some(level);
                     }
                 }

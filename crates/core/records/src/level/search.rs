@@ -35,9 +35,9 @@ pub(super) struct Field<'a> {
 impl<'a> Field<'a> {
     /// Returns a short scalar value: a string without its quotes, or an unquoted token.
     pub(super) fn scalar(&self) -> &'a [u8] {
-        let (rest, terminators): (&[u8], &[u8]) = match self.rest.strip_prefix(b"\"") {
-            Some(unquoted) => (unquoted, b"\""),
-            None => (self.rest, b" ,}]\t\r\n"),
+        let (rest, terminators): (&[u8], &[u8]) = match self.rest {
+            [b'"' | b'\'', unquoted @ ..] => (unquoted, b"\"'"),
+            _ => (self.rest, b" ,}]\t\r\n"),
         };
         let len = rest.iter().take(MAX_SCALAR_BYTES).take_while(|b| !terminators.contains(b)).count();
         &rest[..len]

@@ -8,7 +8,7 @@ use std::ops::{Range, RangeInclusive};
 use chrono::NaiveTime;
 use skald_model::Timestamp;
 
-use super::{LineTime, PLAUSIBLE_TIMES, is_level};
+use super::{LineTime, Numbers, PLAUSIBLE_TIMES, is_level};
 
 /// A four-digit number next to a date counts as its year only within this range.
 const PLAUSIBLE_YEARS: Range<u32> = 1970..2100;
@@ -64,7 +64,14 @@ pub(super) fn date(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     let separator = scanner.one_of(b"-/.")?;
     let month = scanner.number(1..=2)?;
     scanner.one_of(&[separator])?;
-    Some(LineTime { year, month, day: scanner.number(1..=2)?, time: NaiveTime::MIN, offset: None })
+    Some(LineTime {
+        year,
+        month,
+        day: scanner.number(1..=2)?,
+        time: NaiveTime::MIN,
+        offset: None,
+        numbers: None,
+    })
 }
 
 /// `2026-01-15T01:00:00.5+01:00` and its variants, including Airflow's `2026-01-15, 01:00:00 UTC`.
@@ -92,6 +99,7 @@ fn compact(scanner: &mut Scanner<'_>) -> Option<LineTime> {
         day: yyyymmdd % 100,
         time,
         offset: scanner.attempt(zone),
+        numbers: None,
     })
 }
 
@@ -103,15 +111,28 @@ fn day_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     scanner.one_of(&[separator])?;
     let year = Some(scanner.number(4..=4)? as i32);
     scanner.one_of(b" :")?;
-    Some(LineTime { year, month, day, time: time_of_day(scanner)?, offset: scanner.attempt(zone) })
+    Some(LineTime {
+        year,
+        month,
+        day,
+        time: time_of_day(scanner)?,
+        offset: scanner.attempt(zone),
+        numbers: None,
+    })
 }
 
-/// Syslog's `Jan 15 01:00:00`, `ctime`'s `Jan 15 01:00:00 2026`, or `date`'s `Jan 15 01:00:00 UTC 2026`.
+/// Syslog's `Jan 15 01:00:00`, `ctime`'s `Jan 15 01:00:00 2026`, `date`'s `Jan 15 01:00:00 UTC 2026`, or Java's `Jan 15, 2026 1:00:00 AM`.
 fn month_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     let month = scanner.name(&MONTHS)? as u32 + 1;
     scanner.spaces()?;
     let day = scanner.number(1..=2)?;
+    scanner.eat(b',');
     scanner.spaces()?;
+    let leading_year = scanner.attempt(|scanner| {
+        let year = scanner.number(4..=4)?;
+        scanner.eat(b',');
+        scanner.spaces().map(|()| year as i32)
+    });
 
     let time = time_of_day(scanner)?;
     let offset = scanner.attempt(zone);
@@ -120,7 +141,7 @@ fn month_first(scanner: &mut Scanner<'_>) -> Option<LineTime> {
         let year = scanner.number(4..=4).filter(|year| PLAUSIBLE_YEARS.contains(year))?;
         scanner.rest.first().is_none_or(|byte| b" ]:\"".contains(byte)).then_some(year as i32)
     });
-    Some(LineTime { year, month, day, time, offset })
+    Some(LineTime { year: leading_year.or(year), month, day, time, offset, numbers: None })
 }
 
 /// glog's and klog's `I0115 01:00:00.500000`, or `I20260115 01:00:00.500000`.
@@ -136,51 +157,43 @@ fn glog(scanner: &mut Scanner<'_>) -> Option<LineTime> {
         day: date % 100,
         time: time_of_day(scanner)?,
         offset: None,
+        numbers: None,
     })
 }
 
-/// `01/15/2026 01:00:00`, Spark's `26/01/15 01:00:00`, or `01-15 01:00:00`, with slashes or dashes.
-///
-/// The first number is taken as the month, unless it exceeds 12:
-///
-/// ```text
-///                    first ≤ 12    first > 12
-/// no year            mm/dd         invalid
-/// four-digit year    mm/dd/yyyy    dd/mm/yyyy
-/// two-digit year     mm/dd/yy      yy/mm/dd
-/// ```
+/// `01/15/2026 01:00:00`, `15.01.2026 01:00:00`, Spark's `26/01/15 01:00:00`, or `01-15 01:00:00`, in the most usual order that is valid.
 fn numeric(scanner: &mut Scanner<'_>) -> Option<LineTime> {
     let start = scanner.rest.len();
     let first = scanner.number(1..=2)?;
-    let separator = scanner.one_of(b"/-")?;
+    let separator = scanner.one_of(b"/-.")?;
     let second = scanner.number(1..=2)?;
     let is_padded = start - scanner.rest.len() == "01/15".len();
+    let third = if scanner.eat(separator) { Some(scanner.number(2..=4)?) } else { None };
 
-    let (year, month, day) = if !scanner.eat(separator) {
-        (None, first, second)
-    } else if let Some(year) = scanner.attempt(|scanner| scanner.number(4..=4)) {
-        if first > 12 { (Some(year), second, first) } else { (Some(year), first, second) }
-    } else {
-        if !is_padded {
-            return None;
-        }
-        let third = scanner.number(2..=2)?;
-        if first > 12 { (Some(2000 + first), second, third) } else { (Some(2000 + third), first, second) }
-    };
-
+    scanner.eat(b',');
     scanner.one_of(b" ")?;
     let has_seconds = matches!(scanner.rest, [_, _, b':', _, _, b':', ..]);
     let time = time_of_day(scanner)?;
 
     // Without a year, this could be a counter and a duration, as in `12/25 00:00:01`.
-    let is_date = match year {
-        Some(year) => PLAUSIBLE_YEARS.contains(&year),
+    let is_date = match third {
+        Some(third) => PLAUSIBLE_YEARS.contains(&third) || (third < 100 && is_padded),
         None => is_padded && has_seconds && (separator == b'-' || continues_header(scanner.rest)),
     };
-    if !is_date || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
+    if !is_date {
         return None;
     }
-    Some(LineTime { year: year.map(|year| year as i32), month, day, time, offset: scanner.attempt(zone) })
+
+    let numbers = Numbers { first, second, third, is_dotted: separator == b'.' };
+    let undated = LineTime {
+        year: None,
+        month: 0,
+        day: 0,
+        time,
+        offset: scanner.attempt(zone),
+        numbers: Some(numbers),
+    };
+    numbers.usual_orders().into_iter().find_map(|order| undated.in_order(order))
 }
 
 /// Returns `true` if `rest` starts with a logger's name, as in ` d2.engine]:`, or an uppercase level is near.
@@ -250,7 +263,10 @@ fn time_of_day(scanner: &mut Scanner<'_>) -> Option<NaiveTime> {
 
     // The half of the day is 0 for AM and 1 for PM.
     let half = scanner.attempt(|scanner| {
-        scanner.one_of(b" ")?;
+        // Since version 20, Java writes a narrow space.
+        if !scanner.eat_text("\u{202f}".as_bytes()) {
+            scanner.one_of(b" ")?;
+        }
         scanner.name(&["AM", "PM"])
     });
     if let Some(half) = half

@@ -5,6 +5,7 @@ pub(crate) mod compare;
 pub(crate) mod cost;
 pub(crate) mod curves;
 pub(crate) mod patterns;
+pub(crate) mod records;
 pub(crate) mod runs;
 pub(crate) mod search;
 

@@ -11,6 +11,7 @@ mod reader;
 #[cfg(test)]
 mod tests;
 mod timestamps;
+mod traces;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -25,6 +26,7 @@ use anyhow::{Context as _, Result};
 use clap::builder::ArgPredicate;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, LabelsBuilder, TimeRange};
+use skald_records::line_time::DateOrder;
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 use tokio::sync::mpsc;
 
@@ -35,8 +37,9 @@ use crate::files::decode::Medium;
 use crate::files::walk;
 use crate::http::Client;
 use crate::reporter::{Reporter, format_count, format_quantity};
-use crate::time::InputZone;
+use crate::time::{InputZone, parse_date_order};
 pub(super) use parser::Parser;
+use parser::Sources;
 use reader::{Event, Reader};
 use timestamps::TimestampMode;
 
@@ -69,6 +72,12 @@ pub(super) struct InputFlags {
     /// Time zone of timestamps that name none: UTC, Europe/Berlin or +05:30 [default: local time]
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     timezone: Option<InputZone>,
+    /// What comes first in dates such as 11/03/25: day, month or year [default: what fits each file]
+    #[arg(long, value_name = "PART", value_parser = parse_date_order)]
+    date_order: Option<DateOrder>,
+    /// Make each stack trace one entry, together with the line that logged it
+    #[arg(long, conflicts_with = "format")]
+    join_traces: bool,
     /// Copy stdin to stdout
     #[arg(long)]
     pub(super) tee: bool,
@@ -85,7 +94,11 @@ fn parse_name_value(text: &str) -> Result<(String, String)> {
 
 impl InputFlags {
     /// Returns the flags that read text files with their own timestamps.
-    pub(super) fn for_files(paths: Vec<PathBuf>, timezone: Option<InputZone>) -> Self {
+    pub(super) fn for_files(
+        paths: Vec<PathBuf>,
+        timezone: Option<InputZone>,
+        date_order: Option<DateOrder>,
+    ) -> Self {
         Self {
             paths,
             format: InputFormat::Lines,
@@ -93,6 +106,8 @@ impl InputFlags {
             metadata: Vec::new(),
             timestamps: TimestampMode::File,
             timezone,
+            date_order,
+            join_traces: true,
             tee: false,
             exec: Vec::new(),
         }
@@ -286,8 +301,18 @@ impl Input {
         self.parser.extent.time_range()
     }
 
+    /// Prints what was guessed about the times of the files.
+    pub(super) fn print_guesses(&self) {
+        for (guess, Sources { first, count }) in &self.parser.guesses {
+            let others =
+                if *count > 1 { format!(" and {} more", format_count(count - 1)) } else { String::new() };
+            self.parser.reporter.info(&format!("{first}{others}: {}", guess.describe()));
+        }
+    }
+
     /// Prints what was not read, and a query for the entries that were. `flags` are appended to the query.
     pub(super) fn print_summary(&self, flags: &str) {
+        self.print_guesses();
         let Parser { reporter, incomplete_inputs, invalid_lines, extent, .. } = &self.parser;
         if *incomplete_inputs > 0 {
             let inputs = format_quantity(*incomplete_inputs, "input was", "inputs were");

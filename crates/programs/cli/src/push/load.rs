@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use skald_model::TimeRange;
+use skald_records::line_time::DateOrder;
 use skald_runtime::CancellationToken;
 use skald_secret::Secret;
 use skald_sender::Batch;
@@ -17,7 +18,7 @@ use crate::connection::{Connection, CredentialFlags};
 use crate::files::decode::Medium;
 use crate::http::Client;
 use crate::reporter::{Reporter, format_quantity};
-use crate::time::InputZone;
+use crate::time::{InputZone, parse_date_order};
 
 const BATCH_BYTES: u64 = 1 << 20;
 const RETRIES: u32 = 100;
@@ -31,6 +32,9 @@ pub struct Files {
     /// Time zone of timestamps that name none: UTC, Europe/Berlin or +05:30 [default: local time]
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     timezone: Option<InputZone>,
+    /// What comes first in dates such as 11/03/25: day, month or year [default: what fits each file]
+    #[arg(long, value_name = "PART", value_parser = parse_date_order)]
+    date_order: Option<DateOrder>,
 }
 
 impl Files {
@@ -42,7 +46,7 @@ impl Files {
     pub async fn load(&self, address: SocketAddr, token: &Secret) -> Result<TimeRange> {
         let credentials = CredentialFlags { bearer_token: Some(token.clone()), ..CredentialFlags::default() };
         let args = Args {
-            input: InputFlags::for_files(self.paths.clone(), self.timezone),
+            input: InputFlags::for_files(self.paths.clone(), self.timezone, self.date_order),
             rate: None,
             batch_bytes: BATCH_BYTES,
             batch_wait: Duration::from_secs(1),
@@ -80,6 +84,7 @@ impl Files {
         let Summary { counts, .. } = pusher.delivery.finish().await?;
 
         let range = input.time_range().context("the files have no lines")?;
+        input.print_guesses();
         if counts.is_complete() {
             reporter.info(&format!("loaded {}", format_quantity(lines, "line", "lines")));
         } else {

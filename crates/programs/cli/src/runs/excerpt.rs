@@ -15,7 +15,7 @@ use std::rc::Rc;
 
 use skald_diagnosis::{Activity, Evidence, Facts, Line, has_progress};
 use skald_model::Timestamp;
-use skald_records::line_time;
+use skald_records::line_time::{self, DateOrder};
 
 use crate::time::{InputZone, YearHint};
 
@@ -103,7 +103,9 @@ impl Excerpt {
     }
 
     pub(super) fn push(&mut self, mut line: Line) {
-        shorten(&mut line.text, self.tail.max_bytes / MIN_TAIL_LINES);
+        for text in line.envelope.iter_mut().chain([&mut line.text]) {
+            shorten(text, self.tail.max_bytes / MIN_TAIL_LINES);
+        }
         line.origin.rank.take_if(|rank| *rank >= MAX_RANKS);
         self.activities.entry(line.origin.rank).or_insert_with(|| Activity::for_line(&line)).add(&line);
         let numbered = NumberedLine { number: self.line_count, line: Rc::new(line) };
@@ -183,7 +185,12 @@ impl Excerpt {
 
         if has_grown && let Some(last) = lines.last() {
             // The last timestamp in a file can be much older than its last line, so a blank line marks the last write.
-            lines.push(Line { time: last.time.max(modified_at), text: String::new(), ..last.clone() });
+            lines.push(Line {
+                time: last.time.max(modified_at),
+                text: String::new(),
+                envelope: None,
+                ..last.clone()
+            });
         }
         set_extents(&mut self.activities, head.iter().chain(&lines), modified_at);
         evidence.activities.extend(self.activities.into_values());
@@ -219,7 +226,7 @@ fn shorten(text: &mut String, max_bytes: usize) {
 }
 
 fn line_bytes(line: &Line) -> usize {
-    LINE_OVERHEAD_BYTES + line.text.len()
+    LINE_OVERHEAD_BYTES + line.text_bytes()
 }
 
 /// Returns a hash of the first words of `text` that have no digits.
@@ -263,7 +270,9 @@ fn set_extents<'a>(
 
 /// Gives each line the latest timestamp so far, so that the lines keep their order.
 fn assign_times(lines: Vec<&mut Line>, modified_at: Timestamp) {
-    let written: Vec<_> = lines.iter().map(|line| line_time::find(line.text.as_bytes())).collect();
+    let written: Vec<_> = lines.iter().map(|line| line_time::find(line.stored().as_bytes())).collect();
+    let order = DateOrder::infer(written.iter().flatten().copied(), modified_at).order;
+    let written: Vec<_> = written.into_iter().map(|time| time?.in_order(order)).collect();
     let mut year = YearHint::new(Some(modified_at));
     // Resolve the first timestamp that has a year in advance, so that earlier lines can take their year from it.
     if let Some(dated) = written.iter().flatten().find(|time| time.has_year()) {

@@ -12,13 +12,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use skald_diagnosis::identify::{Content, RunFile, has_name, join_task_files, short_names};
-use skald_diagnosis::{
-    Accounting, Evidence, Heartbeats, Job, Level, Line, Origin, Run, RunReport, parse_rank,
-};
+use skald_diagnosis::{Accounting, Evidence, Heartbeats, Job, Line, Origin, Run, RunReport};
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
 use skald_model::time::TimestampExt as _;
-use skald_model::{Limits, Timestamp};
-use skald_records::level::LevelDetector;
+use skald_model::{LabelsRef, Timestamp};
 use tokio::runtime::Handle;
 
 use super::excerpt::Excerpt;
@@ -58,7 +55,6 @@ struct Folder {
 pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) -> Result<Reports> {
     let Folder { runs, accounting, mut warnings } = Folder::list(paths)?;
     let names = short_names(&runs.keys().map(String::as_str).collect::<Vec<_>>());
-    let detector = LevelDetector::new(&Limits::default());
 
     let mut runs: Vec<_> = runs.iter().zip(names).collect();
     runs.retain(|((run_path, files), _)| {
@@ -78,7 +74,7 @@ pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) 
 
     let mut reports = Vec::new();
     for ((_, files), name) in runs {
-        let mut reader = RunReader::new(files, &detector, now);
+        let mut reader = RunReader::new(files, now);
         // What the small files leave of the budget goes to the large ones.
         let mut by_size = Vec::from_iter(files);
         by_size.sort_by_cached_key(|(path, _)| path.metadata().map_or(u64::MAX, |metadata| metadata.len()));
@@ -218,8 +214,7 @@ fn for_each_line(path: &Path, mut visit: impl FnMut(&str)) -> io::Result<()> {
 }
 
 /// Collects the evidence of one run.
-struct RunReader<'a> {
-    detector: &'a LevelDetector,
+struct RunReader {
     evidence: Evidence,
     has_several_tasks: bool,
     spare_bytes: usize,
@@ -230,11 +225,10 @@ struct RunReader<'a> {
     now: Timestamp,
 }
 
-impl<'a> RunReader<'a> {
-    fn new(files: &BTreeMap<PathBuf, RunFile>, detector: &'a LevelDetector, now: Timestamp) -> Self {
+impl RunReader {
+    fn new(files: &BTreeMap<PathBuf, RunFile>, now: Timestamp) -> Self {
         let tasks: BTreeSet<_> = files.values().map(|file| &file.source.task).collect();
         Self {
-            detector,
             evidence: Evidence::default(),
             has_several_tasks: tasks.len() > 1,
             spare_bytes: RUN_BYTES,
@@ -260,16 +254,11 @@ impl<'a> RunReader<'a> {
         let mut excerpt =
             Excerpt::new(self.spare_bytes / self.unread_files, file.rank.or(file.srun_task).is_some());
         let result = for_each_line(path, |text| {
-            excerpt.push(Line {
-                time: modified_at,
-                origin: Origin {
-                    host: host.to_owned(),
-                    rank: file.rank.or_else(|| parse_rank(text)).or(file.srun_task),
-                },
-                source: source.clone(),
-                level: Level::new(Some(self.detector.detect_in_line(text.as_bytes()).as_str())),
-                text: Line::decode(text.as_bytes()),
-            });
+            let origin = Origin { host: host.to_owned(), rank: file.rank };
+            let line = Line { time: modified_at, origin, source: source.clone(), ..Line::default() };
+            let mut line = line.with_entry(text.as_bytes(), LabelsRef::EMPTY);
+            line.origin.rank = line.origin.rank.or(file.srun_task);
+            excerpt.push(line);
         });
         // An empty file of a scheduled job gets a blank line, so that its run is still reported.
         if excerpt.is_empty() && result.is_ok() && file.is_scheduled {

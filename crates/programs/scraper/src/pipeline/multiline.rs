@@ -155,7 +155,7 @@ impl Stage for MultilineStage {
 
         let mut open = self.open_entries.take(&self.key);
         if let Some((_, merged)) = open.take_if(|(_, merged)| is_first || merged.has_expired_before(entry)) {
-            ctx.flushed.extend(merged.into_entries());
+            ctx.flushed.push(merged.into_entry());
         }
 
         let (key, merged) = match open {
@@ -171,7 +171,7 @@ impl Stage for MultilineStage {
         };
 
         if merged.state >= self.max_lines || merged.is_full() {
-            ctx.flushed.extend(merged.into_entries());
+            ctx.flushed.push(merged.into_entry());
         } else {
             self.open_entries.put(key, merged);
         }

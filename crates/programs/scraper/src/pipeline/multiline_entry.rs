@@ -1,4 +1,4 @@
-//! Multiline entries: consecutive lines that the `multiline` and `traceback` stages merge into one.
+//! Multiline entries: consecutive lines that the `multiline` stage merges into one.
 
 use std::time::Duration;
 
@@ -11,19 +11,16 @@ use super::entry::{BufferedEntry, Entry, EntryTime};
 use super::stage::WeakString;
 
 /// A multiline entry is flushed when it reaches this size.
-const MAX_MULTILINE_BYTES: usize = 1 << 20;
+pub(super) const MAX_MULTILINE_BYTES: usize = 1 << 20;
 
 /// Promtail's default `max_wait_time`. A gap between the timestamps of two lines ends a multiline entry only if it also
 /// exceeds this duration, because timestamps in whole seconds make short gaps look longer than they were.
-const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(3);
+pub(super) const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// Merged lines, and the state `S` that the stage keeps for them.
 pub(super) struct MultilineEntry<S> {
     /// Has the labels, timestamp and structured metadata of the first line.
     entry: BufferedEntry,
-    /// Trailing blank lines. They join the multiline entry if another line follows, and otherwise become separate
-    /// entries.
-    blanks: Vec<BufferedEntry>,
     last_time: EntryTime,
     max_wait: Duration,
     deadline: ClockTime,
@@ -40,7 +37,7 @@ impl<S> MultilineEntry<S> {
     /// Starts a multiline entry that expires `max_wait` after its last line.
     pub(super) fn new(entry: BufferedEntry, state: S, max_wait: Duration, clock: ClockTime) -> Box<Self> {
         let deadline = clock.plus(max_wait);
-        Box::new(Self { last_time: entry.time, entry, blanks: vec![], max_wait, deadline, state })
+        Box::new(Self { last_time: entry.time, entry, max_wait, deadline, state })
     }
 
     /// Returns `true` if `next` was written after the multiline entry would have expired.
@@ -52,21 +49,7 @@ impl<S> MultilineEntry<S> {
         self.entry.line.len() >= MAX_MULTILINE_BYTES
     }
 
-    pub(super) fn has_blank(&self) -> bool {
-        !self.blanks.is_empty()
-    }
-
-    pub(super) fn blank_count(&self) -> usize {
-        self.blanks.len()
-    }
-
     pub(super) fn append(&mut self, next: &Entry<'_>, clock: ClockTime) {
-        for blank in self.blanks.drain(..) {
-            self.entry.line.push(b'\n');
-            self.entry.line.extend_from_slice(&blank.line);
-            self.entry.extent.append(&blank.extent);
-        }
-
         self.entry.line.push(b'\n');
         self.entry.line.extend_from_slice(next.line());
         self.entry.extent.append(&next.extent);
@@ -75,13 +58,8 @@ impl<S> MultilineEntry<S> {
         self.deadline = clock.plus(self.max_wait);
     }
 
-    /// Holds back a blank line until the next line shows whether the multiline entry continues.
-    pub(super) fn hold_blank(&mut self, blank: &Entry<'_>) {
-        self.blanks.push(blank.to_buffered());
-    }
-
-    pub(super) fn into_entries(self) -> impl Iterator<Item = BufferedEntry> {
-        std::iter::once(self.entry).chain(self.blanks)
+    pub(super) fn into_entry(self) -> BufferedEntry {
+        self.entry
     }
 }
 
@@ -92,13 +70,12 @@ impl<S> Pending for MultilineEntry<S> {
 
     fn for_each_entry(&self, visit: &mut dyn FnMut(&BufferedEntry)) {
         visit(&self.entry);
-        self.blanks.iter().for_each(visit);
     }
 }
 
 impl<S> Buffer<MultilineEntry<S>> {
     /// Implements [`Stage::release`](super::stage::Stage::release) for a stage that buffers multiline entries.
     pub(super) fn release_entries(&mut self, release: Release) -> Vec<BufferedEntry> {
-        self.release(release, |_| true).into_iter().flat_map(|(_, merged)| merged.into_entries()).collect()
+        self.release(release, |_| true).into_iter().map(|(_, merged)| merged.entry).collect()
     }
 }

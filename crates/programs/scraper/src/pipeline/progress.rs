@@ -21,7 +21,7 @@ use std::time::Duration;
 use memchr::{memchr, memchr_iter, memchr2, memchr2_iter, memmem};
 use skald_model::time::TimestampExt as _;
 use skald_records::launcher::Prefix;
-use skald_records::traceback::strip_header;
+use skald_records::trace::PYTHON_START;
 use smallvec::{SmallVec, smallvec};
 
 use super::buffer::{Buffer, BufferView, ClockTime, Pending, Release};
@@ -201,7 +201,7 @@ fn is_launcher_prefix(text: &[u8]) -> bool {
 fn split_after_bar(line: &[u8]) -> Parts {
     if let Some(Bar { len, .. }) = Bar::parse(line) {
         let rest = &line[len..];
-        if Prefix::parse(rest).is_some() || strip_header(rest).is_some() {
+        if Prefix::parse(rest).is_some() || memmem::find(rest, PYTHON_START.as_bytes()).is_some() {
             return smallvec![Part::text(0..len), Part::text(len..line.len())];
         }
     }

@@ -104,3 +104,34 @@ fn empty_result_is_explained() {
         assert_eq!(explain(text), expected, "{text}");
     }
 }
+
+#[test]
+fn an_entry_leads_to_its_whole_record() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 60 * SECOND;
+    let frames = ["\tat shop.Cart.save(Cart.java:7)"; 400];
+    let lines = [
+        &["INFO before", "ERROR failed", "java.io.IOException: full"][..],
+        &frames,
+        &["\t... 3 more", "INFO after"],
+    ]
+    .concat();
+    let values: Vec<_> =
+        lines.iter().zip(start..).map(|(line, time)| json!([time.to_string(), line])).collect();
+    let streams = json!([
+        {"stream": {"app": "a"}, "values": values},
+        {"stream": {"app": "a", "pod": "b"}, "values": [[(start + 9).to_string(), "INFO another stream"]]},
+    ]);
+    assert_eq!(
+        server.post("/loki/api/v1/push", "application/json", &json!({ "streams": streams }).to_string()).0,
+        204
+    );
+
+    for text in ["failed", "Cart", "3 more"] {
+        let response =
+            server.get_json(&url("/api/v1/records", &[("query", &format!("{{app=\"a\"}} |= \"{text}\""))]));
+        let [record] = &response["records"].as_array().unwrap()[..] else { panic!("{response}") };
+        assert_eq!(record["values"], json!(values[1..values.len() - 1]));
+        assert_eq!(record["signature"], "IOException in shop.Cart.save (Cart.java)");
+    }
+}

@@ -18,13 +18,23 @@ impl Operand {
         Some(crate::pipeline::sanitize(&String::from_utf8_lossy(&field.name)))
     }
 
-    /// Returns `true` if templates can rule out lines, which they cannot for a number, an ID or a regex on the line.
+    /// Returns the names of the labels that it reads, or `None` if it reads all.
+    pub(crate) fn label_names(&self) -> Option<Vec<String>> {
+        match &self.test {
+            Test::Line(_) | Test::LineRegex(..) => Some(Vec::new()),
+            Test::Record(test) => Some(test.attributes().iter().map(|name| (*name).to_owned()).collect()),
+            Test::Field(_) => Some(vec![self.field_name()?]),
+            Test::Anywhere(_) | Test::Label(_) => None,
+        }
+    }
+
+    /// Returns `true` if templates can rule out lines, which they cannot for a number, an ID or a regex without a word.
     pub(crate) fn uses_templates(&self) -> bool {
         let text = match &self.test {
             Test::Anywhere(text) | Test::Line(text) => text,
             Test::Field(field) => &field.last_word,
-            Test::LineRegex(_) => return false,
-            Test::Label(_) => return true,
+            Test::LineRegex(_, filter) => return filter.is_some(),
+            Test::Label(_) | Test::Record(_) => return true,
         };
         !verbatim_fragments(text.needle()).is_empty()
     }
@@ -41,7 +51,9 @@ impl Operand {
         match &self.test {
             Test::Field(field) => field.match_lines(templates, values, rows),
             Test::Anywhere(text) | Test::Line(text) => match_text(text, templates),
-            Test::LineRegex(_) => vec![Match::Maybe; row_count],
+            Test::Record(test) => templates.by_row(&test.match_templates(templates)).collect(),
+            Test::LineRegex(_, Some(filter)) => templates.by_row(&filter.evaluate(templates)).collect(),
+            Test::LineRegex(_, None) => vec![Match::Maybe; row_count],
             Test::Label(_) => vec![Match::Never; row_count],
         }
     }

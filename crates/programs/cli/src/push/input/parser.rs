@@ -4,6 +4,8 @@
 //! a complete entry. A plain line gets its timestamp from the stamper, which holds back the first lines of each
 //! source as a *sample*, to decide whether the timestamps in their text are usable.
 
+use std::collections::BTreeMap;
+
 use skald_formats::lines::{Line, LineAssembler};
 use skald_formats::ties::ConsecutiveTies;
 use skald_model::{Labels, Timestamp};
@@ -11,7 +13,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::InputFlags;
 use super::reader::{Event, Source};
-use super::timestamps::{Liveness, MAX_LIVE_OFFSET_NANOS, Settings, StampedLine, Stamper, TimestampMode};
+use super::timestamps::{
+    Guess, Liveness, MAX_LIVE_OFFSET_NANOS, Settings, StampedLine, Stamper, TimestampMode,
+};
+use super::traces::Traces;
 use crate::files::walk::Problem;
 use crate::push::entry::{self, InputEntry, InputFormat};
 use crate::push::extent::Extent;
@@ -36,6 +41,8 @@ pub(crate) struct Parser {
     ties: ConsecutiveTies,
     assembler: LineAssembler,
     stamper: Stamper,
+    traces: Traces,
+    pub(super) guesses: BTreeMap<Guess, Sources>,
     /// The finished entries, which the caller takes.
     pub(in crate::push) entries: Vec<InputEntry>,
     pub(super) extent: Extent,
@@ -45,6 +52,13 @@ pub(crate) struct Parser {
     has_warned_of_range: bool,
 }
 
+/// The sources about which something was guessed.
+#[derive(Debug)]
+pub(super) struct Sources {
+    pub(super) first: String,
+    pub(super) count: u64,
+}
+
 impl Parser {
     pub(super) fn new(flags: InputFlags, limits: ServerLimits, reporter: Reporter) -> Self {
         let max_record_bytes = match flags.format {
@@ -52,7 +66,13 @@ impl Parser {
             InputFormat::Jsonl => MAX_RECORD_BYTES,
         };
         let live_offset_nanos = (skald_runtime::random() % MAX_LIVE_OFFSET_NANOS) as i64;
-        let settings = Settings { mode: flags.timestamps, zone: flags.timezone, limits, live_offset_nanos };
+        let settings = Settings {
+            mode: flags.timestamps,
+            zone: flags.timezone,
+            order: flags.date_order,
+            limits,
+            live_offset_nanos,
+        };
 
         Self {
             max_line_bytes: limits.max_line_bytes,
@@ -63,6 +83,8 @@ impl Parser {
             ties: ConsecutiveTies::default(),
             assembler: LineAssembler::new(max_record_bytes),
             stamper: Stamper::new(settings),
+            traces: Traces::new(limits.max_line_bytes),
+            guesses: BTreeMap::new(),
             entries: Vec::new(),
             extent: Extent::default(),
             incomplete_inputs: 0,
@@ -113,7 +135,8 @@ impl Parser {
         if !self.source.may_be_live || self.flags.format != InputFormat::Lines {
             return None;
         }
-        let deadlines = [self.assembler.progress_deadline(), self.stamper.sample_deadline()];
+        let deadlines =
+            [self.assembler.progress_deadline(), self.stamper.sample_deadline(), self.traces.deadline()];
         deadlines.into_iter().flatten().min()
     }
 
@@ -125,6 +148,7 @@ impl Parser {
         if self.stamper.sample_deadline().is_some_and(|deadline| deadline <= now) {
             self.end_sample(Liveness::Live, now);
         }
+        self.release_traces(now);
     }
 
     /// Converts the text of the current source that is still held back.
@@ -133,11 +157,20 @@ impl Parser {
         self.assembler.finish(&mut lines);
         self.add_lines(lines, now);
         self.end_sample(Liveness::Recorded, now);
+        self.release_traces(Timestamp::MAX);
+
+        for guess in std::mem::take(&mut self.stamper.guesses) {
+            self.guesses
+                .entry(guess)
+                .or_insert_with(|| Sources { first: self.source.name.clone(), count: 0 })
+                .count += 1;
+        }
     }
 
     /// Drops the text of the current source that is still held back.
     pub(super) fn discard_source(&mut self) {
         self.assembler.finish(&mut Vec::new());
+        self.traces.release(Timestamp::MAX);
         self.stamper.start_source(None);
         self.stamper.start_stream();
     }
@@ -145,7 +178,7 @@ impl Parser {
     fn end_sample(&mut self, liveness: Liveness, now: Timestamp) {
         let mut stamped = Vec::new();
         self.stamper.end_sample(liveness, now, &mut stamped);
-        self.add_stamped(stamped);
+        self.join_traces(stamped, now);
     }
 
     pub(crate) fn add_lines(&mut self, lines: Vec<Line>, now: Timestamp) {
@@ -158,7 +191,17 @@ impl Parser {
                 InputFormat::Jsonl => self.add_record(&line.text, now),
             }
         }
-        self.add_stamped(stamped);
+        self.join_traces(stamped, now);
+    }
+
+    fn join_traces(&mut self, stamped: Vec<StampedLine>, now: Timestamp) {
+        let complete = if self.flags.join_traces { self.traces.join(stamped, now) } else { stamped };
+        self.add_stamped(complete);
+    }
+
+    fn release_traces(&mut self, now: Timestamp) {
+        let released = self.traces.release(now);
+        self.add_stamped(released);
     }
 
     fn add_stamped(&mut self, stamped: Vec<StampedLine>) {

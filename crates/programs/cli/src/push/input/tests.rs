@@ -72,3 +72,24 @@ fn invalid_json_record_affects_only_itself() {
     let entries: Vec<_> = parser.entries.iter().map(|entry| (entry.timestamp, entry.line.as_str())).collect();
     assert_eq!((entries, parser.invalid_lines), (vec![(SECOND, "aaaa"), (SECOND + 1, "aaaa")], 1));
 }
+
+#[test]
+fn joins_traces_only_on_request() {
+    let trace = "ERROR failed\njava.io.IOException\n\tat a.B.c(B.java:1)";
+    for (arguments, expected) in [(&[][..], trace.lines().collect()), (&["--join-traces"], vec![trace])] {
+        let mut parser = parser(arguments);
+        add_file(&mut parser, "/a", trace);
+        assert_eq!(Vec::from_iter(parser.entries.iter().map(|entry| &entry.line)), expected);
+    }
+}
+
+#[test]
+fn a_later_date_decides_the_order_of_a_file() {
+    let mut parser = parser(&["--timestamps", "line", "--timezone", "UTC"]);
+    add_file(&mut parser, "/a", "12/03/2025 10:00:00 a\n13/03/2025 10:00:00 b");
+    assert_eq!(parser.entries[1].timestamp - parser.entries[0].timestamp, 86_400 * SECOND);
+    assert!(parser.guesses.is_empty());
+
+    add_file(&mut parser, "/b", "12/03/2025 10:00:00 a");
+    assert!(parser.guesses.keys().eq([&timestamps::Guess::MonthFirst]));
+}

@@ -8,6 +8,7 @@
 //! timestamp are spaced one nanosecond apart, so that they keep their order and are not deduplicated. With
 //! their own timestamps, the lines of a file get the same result every time that it is pushed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -16,7 +17,7 @@ use skald_formats::lines::Line;
 use skald_formats::ties::TieBreaker;
 use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_records::line_time::{self, LineTime};
+use skald_records::line_time::{self, DateOrder, LineTime};
 
 use crate::push::limits::ServerLimits;
 use crate::time::{InputZone, YearHint};
@@ -57,6 +58,8 @@ pub(super) struct Settings {
     pub(super) mode: TimestampMode,
     /// The value of `--timezone`.
     pub(super) zone: Option<InputZone>,
+    /// The value of `--date-order`.
+    pub(super) order: Option<DateOrder>,
     pub(super) limits: ServerLimits,
     /// Nanoseconds added to the coarse timestamps of a live pipe. It differs between processes, so that the
     /// server does not deduplicate their equal lines.
@@ -71,8 +74,41 @@ pub(super) enum Liveness {
     Recorded,
 }
 
+/// What was guessed about the times of a source, or could not be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Guess {
+    ModificationTime,
+    CurrentTime,
+    MonthFirst,
+    DayFirst,
+    YearFirst,
+    /// A date contradicts the order of the others.
+    OtherOrder,
+    Year,
+    Zone,
+}
+
+impl Guess {
+    pub(super) fn describe(self) -> &'static str {
+        match self {
+            Self::ModificationTime => {
+                "found no timestamps, so the lines have the time at which the file was modified"
+            }
+            Self::CurrentTime => "found no timestamps, so the lines have the current time",
+            Self::MonthFirst => "guessed that dates begin with the month; --date-order corrects that",
+            Self::DayFirst => "guessed that dates begin with the day; --date-order corrects that",
+            Self::YearFirst => "guessed that dates begin with the year; --date-order corrects that",
+            Self::OtherOrder => {
+                "some dates do not fit the order of the others, and were read in another; see --date-order"
+            }
+            Self::Year => "timestamps have no year, so it was taken from other lines or from the file",
+            Self::Zone => "timestamps have no zone, and were read as local time; --timezone corrects that",
+        }
+    }
+}
+
 /// A line whose timestamp is decided.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct StampedLine {
     pub(super) timestamp: Timestamp,
     pub(super) text: String,
@@ -83,6 +119,10 @@ pub(super) struct StampedLine {
 pub(super) struct Stamper {
     settings: Settings,
     year: YearHint,
+    /// The order of the dates of the source, once it has had one.
+    order: Option<DateOrder>,
+    /// What was guessed since the caller last took these.
+    pub(super) guesses: BTreeSet<Guess>,
     modified_at: Option<Timestamp>,
     state: State,
     ties: TieBreaker,
@@ -134,6 +174,8 @@ impl Stamper {
         Self {
             settings,
             year: YearHint::default(),
+            order: None,
+            guesses: BTreeSet::new(),
             modified_at: None,
             state: State::Arrival,
             ties: TieBreaker::default(),
@@ -147,6 +189,7 @@ impl Stamper {
     pub(super) fn start_source(&mut self, modified_at: Option<Timestamp>) {
         self.year = YearHint::new(modified_at);
         self.modified_at = modified_at;
+        self.order = self.settings.order;
         if self.settings.mode != TimestampMode::Now {
             self.state = State::Sampling(Sample::default());
         }
@@ -185,19 +228,68 @@ impl Stamper {
         let State::Sampling(sample) = &mut self.state else { return };
         let mut lines = std::mem::take(&mut sample.lines);
 
-        self.infer_years(&mut lines, now);
+        self.infer_dates(&mut lines, now);
         self.state = self.decide(&lines, liveness, now);
+        self.note_guesses(&lines);
 
         for SampledLine { text, own } in lines {
             out.push(StampedLine { timestamp: self.assign(own, now), text });
         }
     }
 
-    /// Resolves the sampled timestamps again, so that those without a year can take it from a later line.
-    fn infer_years(&mut self, lines: &mut [SampledLine], now: Timestamp) {
-        let Some(dated) = own_times(lines).find(|own| own.written.has_year()) else { return };
+    /// Reads a date in the order of its source.
+    fn apply_order(&mut self, time: LineTime, now: Timestamp) -> LineTime {
+        if !matches!(self.state, State::Sampling(_)) {
+            self.infer_order(std::iter::once(time), now);
+        }
+
+        let ordered = self.order.map_or(Some(time), |order| time.in_order(order));
+        if ordered.is_none() {
+            self.guesses.insert(Guess::OtherOrder);
+        }
+        ordered.unwrap_or(time)
+    }
+
+    fn infer_order(&mut self, times: impl Iterator<Item = LineTime>, now: Timestamp) {
+        let mut times = times.filter(LineTime::needs_order).peekable();
+        if self.order.is_some() || times.peek().is_none() {
+            return;
+        }
+
+        let inference = DateOrder::infer(times, self.modified_at.unwrap_or(now));
+        self.order = Some(inference.order);
+        if inference.is_guess {
+            self.guesses.insert(match inference.order {
+                DateOrder::Month => Guess::MonthFirst,
+                DateOrder::Day => Guess::DayFirst,
+                DateOrder::Year => Guess::YearFirst,
+            });
+        }
+    }
+
+    fn note_guesses(&mut self, lines: &[SampledLine]) {
+        if matches!(self.state, State::Arrival) {
+            self.guesses.clear();
+        } else {
+            self.guesses.extend(own_times(lines).any(|own| !own.written.has_year()).then_some(Guess::Year));
+            self.guesses.extend(own_times(lines).any(|own| !own.is_zone_known).then_some(Guess::Zone));
+        }
+
+        // Lines that are piped in are expected to get the current time.
+        let expects_times = self.modified_at.is_some() || self.settings.mode.keeps_any_age();
+        if expects_times && !lines.is_empty() && own_times(lines).next().is_none() {
+            let uses_file = self.settings.mode == TimestampMode::File && self.modified_at.is_some();
+            self.guesses.insert(if uses_file { Guess::ModificationTime } else { Guess::CurrentTime });
+        }
+    }
+
+    /// Resolves the sampled timestamps again, so that they can take their order and their year from later lines.
+    fn infer_dates(&mut self, lines: &mut [SampledLine], now: Timestamp) {
+        self.infer_order(own_times(lines).map(|own| own.written), now);
         // Resolving a timestamp that has a year makes it the reference in `self.year`.
-        self.resolve(dated.written, now);
+        if let Some(dated) = own_times(lines).find(|own| own.written.has_year()) {
+            self.resolve(dated.written, now);
+        }
         for line in lines {
             line.own = line.own.and_then(|own| self.resolve(own.written, now));
         }
@@ -238,6 +330,7 @@ impl Stamper {
 
     fn resolve(&mut self, time: LineTime, now: Timestamp) -> Option<OwnTime> {
         let Settings { mode, zone, limits, .. } = self.settings;
+        let time = self.apply_order(time, now);
         let timestamp = self.year.resolve(time, zone.unwrap_or(InputZone::Local), now)?;
         Some(OwnTime {
             written: time,
@@ -296,6 +389,7 @@ mod tests {
         let mut stamper = Stamper::new(Settings {
             mode,
             zone: None,
+            order: None,
             limits: ServerLimits::default(),
             live_offset_nanos: 0,
         });

@@ -1,0 +1,253 @@
+//! Returns the whole [record](skald_records) of each entry, also if its stack trace is stored line by line.
+//!
+//! An entry's *window* is the lines around it in its stream. They are joined as the collector would have joined them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::Serialize;
+use skald_logql::syntax::quote;
+use skald_model::labels::SHARD_LABEL;
+use skald_model::time::TimestampExt as _;
+use skald_model::{Direction, Error, Labels, LogEntry, Result, TimeRange};
+use skald_records::{Exception, Joiner, MAX_PAUSE, Record, Scope};
+
+use crate::memory::Reservation;
+use crate::{Analyzer, Selection};
+
+/// The lines that are read on each side of an entry, at first and if its record may reach further.
+const WINDOW_LINES: [usize; 2] = [250, 5000];
+const MAX_WINDOWS: usize = 100;
+/// A record that comes this close to the end of a window may go on beyond it.
+const EDGE_LINES: usize = 100;
+/// The memory of a label or a field, apart from its text.
+const PAIR_BYTES: usize = 128;
+const MAX_RECORD_BYTES: usize = 1 << 20;
+
+/// The response of `/api/v1/records`.
+#[derive(Debug, Serialize)]
+pub struct RecordList {
+    /// The records, newest first.
+    pub records: Vec<StoredRecord>,
+    /// Reasons why the result is incomplete.
+    pub warnings: Vec<String>,
+    #[serde(skip)]
+    memory: Reservation,
+}
+
+/// A [`Record`], and the entries in which it is stored.
+#[derive(Debug, Serialize)]
+pub struct StoredRecord {
+    /// The labels of its stream.
+    pub stream: BTreeMap<String, String>,
+    /// The timestamp in nanoseconds and the line of each entry, oldest first.
+    pub values: Vec<[String; 2]>,
+    /// See [`Record::level`].
+    pub level: &'static str,
+    /// See [`Record::rank`].
+    pub rank: Option<u32>,
+    /// See [`Record::message`].
+    pub message: String,
+    /// See [`Record::fields`].
+    pub fields: BTreeMap<String, String>,
+    /// See [`Record::exceptions`].
+    pub exceptions: Vec<Exception>,
+    /// Its signature, if it is an error or has an exception.
+    pub signature: Option<String>,
+}
+
+struct Window {
+    /// Oldest first.
+    entries: Vec<LogEntry>,
+    range: TimeRange,
+    is_start_cut: bool,
+    is_end_cut: bool,
+}
+
+/// The entries of one record.
+struct Group {
+    entries: Vec<LogEntry>,
+    may_be_cut: bool,
+}
+
+/// Returns the records of the newest `limit` entries of `selection`, each once.
+///
+/// # Errors
+/// Fails if the query changes stream labels, or as [`Analyzer::entries`] does.
+pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> Result<RecordList> {
+    let mut wanted = analyzer.entries(selection, Direction::Backward, limit).await?;
+    let memory = Reservation(Some(Arc::new(analyzer.memory.new_tenant_reservation(&analyzer.tenant))));
+    let mut list = RecordList { records: Vec::new(), warnings: Vec::new(), memory };
+
+    let mut found = Vec::new();
+    let mut bytes = entry_bytes(&wanted);
+    for _ in 0..MAX_WINDOWS {
+        let Some(anchor) = wanted.first().cloned() else { break };
+        let keys: BTreeSet<_> = wanted.iter().map(key).collect();
+        let mut groups = groups_around(analyzer, &anchor).await?;
+        groups.retain(|group| {
+            group.has(&anchor)
+                || (!group.may_be_cut && group.entries.iter().any(|entry| keys.contains(&key(entry))))
+        });
+        if groups.iter().any(|group| group.may_be_cut) && list.warnings.is_empty() {
+            list.warnings
+                .push(format!("a record may reach beyond the {} lines that were read", WINDOW_LINES[1]));
+        }
+
+        let done: BTreeSet<_> =
+            groups.iter().flat_map(|group| &group.entries).chain([&anchor]).map(key).collect();
+        wanted.retain(|entry| !done.contains(&key(entry)));
+        bytes += groups.iter().map(Group::bytes).sum::<usize>();
+        list.memory.resize(bytes).await?;
+        found.extend(groups);
+    }
+    if !wanted.is_empty() {
+        list.warnings.push(format!(
+            "the entries are in more than {MAX_WINDOWS} places, so {} were left out",
+            wanted.len()
+        ));
+    }
+
+    found.sort_by_key(|group| std::cmp::Reverse(group.entries[0].timestamp));
+    list.records = analyzer.compute(move |_| Ok(found.iter().map(Group::read).collect())).await?;
+    Ok(list)
+}
+
+fn key(entry: &LogEntry) -> impl Ord + use<> {
+    (entry.timestamp, entry.stream, entry.identity)
+}
+
+/// A record has the text again as lines, and as its message, fields or frames.
+fn entry_bytes(entries: &[LogEntry]) -> usize {
+    entries
+        .iter()
+        .map(|entry| {
+            4 * (size_of::<LogEntry>()
+                + entry.line.len()
+                + entry.labels.structured_metadata.as_ref().packed().len())
+        })
+        .sum()
+}
+
+async fn groups_around(analyzer: &Analyzer, anchor: &LogEntry) -> Result<Vec<Group>> {
+    let mut groups = Vec::new();
+    for lines in WINDOW_LINES {
+        let window = Window::read(analyzer, anchor, lines).await?;
+        groups = analyzer.compute(move |_| Ok(window.join())).await?;
+        if groups.iter().any(|group| group.has(anchor) && !group.may_be_cut) {
+            break;
+        }
+    }
+    if !groups.iter().any(|group| group.has(anchor)) {
+        return Err(Error::invalid(
+            "failed to find an entry in its stream; the query must not change stream labels",
+        ));
+    }
+    Ok(groups)
+}
+
+fn unsharded(labels: &Labels) -> impl Iterator<Item = (&str, &str)> {
+    labels.iter().filter(|(name, _)| *name != SHARD_LABEL)
+}
+
+impl Window {
+    async fn read(analyzer: &Analyzer, anchor: &LogEntry, lines: usize) -> Result<Self> {
+        let matchers: Vec<_> = unsharded(&anchor.labels.stream)
+            .map(|(name, value)| format!("{name}={}", quote(value)))
+            .collect();
+        let query = format!("{{{}}}", matchers.join(", "));
+        let time = anchor.timestamp;
+        let reach = 6 * MAX_PAUSE;
+
+        let before = Selection { query: query.clone(), range: TimeRange::new(time.minus(reach), time) };
+        let after = Selection { query, range: TimeRange::new(time, time.plus(reach)) };
+        let mut entries = analyzer.entries(&before, Direction::Backward, lines).await?;
+        let later = analyzer.entries(&after, Direction::Forward, lines).await?;
+        let is_start_cut = entries.len() >= lines;
+        let is_end_cut = later.len() >= lines;
+
+        entries.reverse();
+        entries.extend(later);
+        // The selector also matches the streams that have further labels.
+        entries.retain(|entry| unsharded(&entry.labels.stream).eq(unsharded(&anchor.labels.stream)));
+        Ok(Self {
+            entries,
+            is_start_cut,
+            is_end_cut,
+            range: TimeRange::new(before.range.start, after.range.end),
+        })
+    }
+
+    fn join(&self) -> Vec<Group> {
+        let mut joiner = Joiner::<usize>::new(Scope::Record, MAX_RECORD_BYTES);
+        let mut groups = Vec::new();
+        for (index, entry) in self.entries.iter().enumerate() {
+            joiner.close_while(
+                |last| entry.timestamp.since(self.entries[*last].timestamp) > MAX_PAUSE,
+                &mut groups,
+            );
+            let rank = entry.labels.structured_metadata.get("rank").unwrap_or_default();
+            if !joiner.push_from(rank, &entry.line, || index, &mut groups) {
+                groups.push(vec![index]);
+            }
+        }
+        joiner.close_while(|_| true, &mut groups);
+
+        let groups = groups.into_iter().map(|indexes| Group {
+            may_be_cut: indexes.iter().any(|index| self.is_at_edge(*index)),
+            entries: indexes.iter().map(|index| self.entries[*index].clone()).collect(),
+        });
+        groups.collect()
+    }
+
+    fn is_at_edge(&self, index: usize) -> bool {
+        let time = self.entries[index].timestamp;
+        (self.is_start_cut && index < EDGE_LINES)
+            || (self.is_end_cut && index + EDGE_LINES >= self.entries.len())
+            || time.since(self.range.start).min(self.range.end.since(time)) < MAX_PAUSE
+    }
+}
+
+impl Group {
+    fn bytes(&self) -> usize {
+        let labels = self.entries[0]
+            .labels
+            .stream
+            .iter()
+            .map(|(name, value)| PAIR_BYTES + 2 * (name.len() + value.len()));
+        let fields = self.entries[0].line.iter().filter(|byte| b"=:".contains(byte)).count();
+        entry_bytes(&self.entries) + labels.sum::<usize>() + PAIR_BYTES * fields
+    }
+
+    fn has(&self, entry: &LogEntry) -> bool {
+        self.entries.iter().any(|own| key(own) == key(entry))
+    }
+
+    fn read(&self) -> StoredRecord {
+        let labels = &self.entries[0].labels;
+        let lines: Vec<_> = self.entries.iter().map(|entry| String::from_utf8_lossy(&entry.line)).collect();
+        let record = Record::read(&lines.join("\n"), labels.structured_metadata.as_ref());
+
+        let mut fields = BTreeMap::new();
+        for (name, value) in record.fields.iter() {
+            fields.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        }
+        StoredRecord {
+            stream: unsharded(&labels.stream)
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            values: self
+                .entries
+                .iter()
+                .zip(lines)
+                .map(|(entry, line)| [entry.timestamp.to_string(), line.into_owned()])
+                .collect(),
+            signature: (record.level.is_error() || !record.exceptions.is_empty()).then(|| record.signature()),
+            level: record.level.as_str(),
+            rank: record.rank,
+            message: record.message,
+            fields,
+            exceptions: record.exceptions,
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Reads the chain of exceptions in the rows of a record.
+
+use serde::Serialize;
+
+use crate::rows::Row;
+use crate::trace::{self, INNER_EXCEPTION, Language, Part, Syntax};
+
+const MAX_EXCEPTIONS: usize = 32;
+const MAX_FRAMES: usize = 256;
+
+/// An exception, a panic or an abort.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Exception {
+    /// Its class as it was printed, or a word such as `panic`. Empty for a stack alone.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The first row of its message.
+    pub message: String,
+    /// Up to 256 frames, innermost first.
+    pub frames: Vec<Frame>,
+    /// Whether it was only being handled when the previous one of its chain occurred, and need not be its cause.
+    pub is_context: bool,
+}
+
+/// A frame of a stack. What the runtime does not print is empty.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Frame {
+    /// The path or the name of the source file.
+    pub file: String,
+    /// The function, with its class or package.
+    pub function: String,
+}
+
+/// The exceptions of a record.
+#[derive(Default)]
+pub(crate) struct Chain {
+    /// The outermost first.
+    pub(crate) exceptions: Vec<Exception>,
+    /// The index of the row with which the stack trace begins.
+    pub(crate) first_row: Option<usize>,
+    /// The frames of a Python traceback that still lacks its exception.
+    traceback: Option<Vec<Frame>>,
+    /// Where the next of Python's exceptions goes. It prints causes first, but quoted tracebacks last.
+    position: usize,
+    /// The exception that was read last.
+    current: usize,
+    is_in_group: bool,
+    is_suppressed: bool,
+}
+
+impl Chain {
+    pub(crate) fn new(rows: &[Row]) -> Self {
+        let mut chain = Self::default();
+        for (index, row) in rows.iter().enumerate() {
+            let syntax = Syntax::new(&row.text);
+            let is_later_member =
+                syntax.part == Part::Member && std::mem::replace(&mut chain.is_in_group, true);
+            if is_later_member || chain.exceptions.len() == MAX_EXCEPTIONS {
+                break;
+            }
+
+            chain.add(&row.text, syntax, &rows[..index]);
+            if chain.traceback.is_some() || !chain.exceptions.is_empty() {
+                chain.first_row.get_or_insert(index);
+            }
+        }
+
+        if chain.exceptions.is_empty() && chain.traceback.is_some() {
+            chain.end_traceback(Exception::default());
+        }
+        chain
+    }
+
+    fn add(&mut self, text: &str, syntax: Syntax, earlier: &[Row]) {
+        // What Java has suppressed is indented, with its causes.
+        self.is_suppressed &= text.starts_with(['\t', ' ']);
+        self.is_suppressed |= text.trim_start().starts_with("Suppressed: ");
+        if self.is_suppressed {
+            return;
+        }
+
+        match syntax.part {
+            Part::Start | Part::Member => self.start_traceback(),
+            Part::Link | Part::Context => {
+                if let Some(previous) = self.exceptions.get_mut(self.position) {
+                    previous.is_context = syntax.part == Part::Context;
+                }
+                self.traceback = Some(Vec::new());
+            }
+            Part::Exception | Part::Name if self.traceback.is_some() => {
+                self.end_traceback(Exception::new(text))
+            }
+            Part::Exception | Part::Crash if self.exceptions.is_empty() => self.push(Exception::new(text)),
+            // The statement has quoted the exception that follows it.
+            Part::Exception
+                if earlier.len() == 1 && earlier[0].header.has_fields && !text.starts_with(' ') =>
+            {
+                self.exceptions = vec![Exception::new(text)];
+            }
+            Part::Cause => self.push(Exception::new(text)),
+            Part::Frame | Part::Filler => self.add_frame(text, syntax, earlier),
+            Part::Reason => self.complete_message(trace::groups(text).get("message")),
+            _ if earlier.last().is_some_and(|row| row.text.ends_with(':')) => self.complete_message(text),
+            _ => {}
+        }
+    }
+
+    fn push(&mut self, exception: Exception) {
+        self.current = self.exceptions.len();
+        self.exceptions.push(exception);
+    }
+
+    fn start_traceback(&mut self) {
+        if self.traceback.is_none() {
+            self.exceptions.pop_if(|quoted| quoted.frames.is_empty());
+            self.position = self.exceptions.len();
+            self.traceback = Some(Vec::new());
+        }
+    }
+
+    fn end_traceback(&mut self, exception: Exception) {
+        let frames = self.traceback.take().into_iter().flatten().rev().take(MAX_FRAMES).collect();
+        self.current = self.position;
+        self.exceptions.insert(self.position, Exception { frames, ..exception });
+    }
+
+    fn complete_message(&mut self, text: &str) {
+        if let Some(exception) = self.exceptions.get_mut(self.current)
+            && exception.message.is_empty()
+            && text.contains(char::is_alphanumeric)
+        {
+            trace::beginning(text.trim()).clone_into(&mut exception.message);
+        }
+    }
+
+    fn add_frame(&mut self, text: &str, syntax: Syntax, earlier: &[Row]) {
+        if self.exceptions.is_empty() && self.traceback.is_none() && syntax.part == Part::Frame {
+            if syntax.language == Language::Python {
+                self.start_traceback();
+            } else {
+                self.push(Exception::above_frames(earlier));
+            }
+        }
+
+        let groups = trace::groups(text);
+        let mut function = groups.get("function");
+        let file = groups.get("file");
+        if let Some(previous) = earlier.last()
+            && function.is_empty()
+        {
+            function = function_above(file, &previous.text);
+        }
+        let frame = Frame::new(file, function);
+
+        if let Some(frames) = &mut self.traceback {
+            frames.extend(frame);
+        } else if let Some(exception) = self.exceptions.get_mut(self.current) {
+            if exception.kind.is_empty() {
+                groups.get("type").clone_into(&mut exception.kind);
+            }
+            exception.frames.extend(frame);
+            exception.frames.truncate(MAX_FRAMES);
+        }
+    }
+}
+
+/// Go and Rust print the function in the row above its file.
+fn function_above<'t>(file: &str, row: &'t str) -> &'t str {
+    match file.rsplit('.').next() {
+        Some("go" | "s") if row.ends_with(')') => row.rsplit_once('(').map_or(row, |(function, _)| function),
+        Some("go" | "s") => row,
+        Some("rs") => trace::groups(row).get("function"),
+        _ => "",
+    }
+}
+
+impl Exception {
+    fn new(text: &str) -> Self {
+        let groups = trace::groups(text);
+        Self {
+            kind: groups.get("type").to_owned(),
+            message: groups.get("message").trim().to_owned(),
+            frames: Vec::from_iter(Frame::new(groups.get("file"), "")),
+            is_context: false,
+        }
+    }
+
+    /// Finds the exception in the rows before a stack, none of which starts with an obvious one.
+    fn above_frames(rows: &[Row]) -> Self {
+        let texts = rows.iter().map(|row| row.text.trim());
+        let mut names = texts.clone().filter(|text| Part::new(text) == Part::Name).map(Self::new);
+        let last_name = names.clone().next_back();
+
+        let class = names.find(|name| name.kind.contains('.') || name.kind == "Error");
+        let inner = || texts.clone().find_map(Self::within);
+        class.or_else(inner).or(last_name).unwrap_or_default()
+    }
+
+    /// Reads an exception behind a statement. That may itself end with a word such as `Error:`.
+    fn within(row: &str) -> Option<Self> {
+        let mut found = INNER_EXCEPTION.find_all(row);
+        let first = found.next()?;
+        let is_word = matches!(&row[first.clone()], "Error: " | "Exception: ");
+        let text =
+            &row[found.next().filter(|next| is_word && next.start <= first.end + 1).unwrap_or(first).start..];
+
+        let name = text.split([' ', ']', ')', ',', ';']).next().unwrap_or_default();
+        Some(Self::new(if Part::new(text) == Part::Other { name } else { text }))
+    }
+}
+
+impl Frame {
+    fn new(file: &str, function: &str) -> Option<Self> {
+        let function = trace::beginning(function.trim());
+        (!file.is_empty() || !function.is_empty())
+            .then(|| Self { file: file.to_owned(), function: function.to_owned() })
+    }
+}

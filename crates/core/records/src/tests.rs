@@ -1,0 +1,228 @@
+//! Tests of joining and reading whole records.
+
+use proptest::prelude::*;
+use serde_json::json;
+use skald_model::LabelsRef;
+
+use crate::access::Request;
+use crate::level::Level;
+use crate::line_time::{self, DateOrder};
+use crate::{Joiner, Record, Scope};
+
+const TRACES: &str = include_str!("tests/traces.txt");
+const LIBRARIES: &str = include_str!("tests/libraries.txt");
+const MAX_RECORD_BYTES: usize = 8192;
+
+/// Returns the heading and the text of each sample.
+fn samples(file: &str) -> impl Iterator<Item = (&str, &str)> {
+    file.split("\n=== ").skip(1).map(|sample| sample.trim_end().split_once('\n').unwrap())
+}
+
+fn read(text: &str) -> Record {
+    Record::read(text, LabelsRef::EMPTY)
+}
+
+fn group(lines: &[impl AsRef<str>]) -> Vec<Vec<usize>> {
+    let mut joiner = Joiner::new(Scope::Record, MAX_RECORD_BYTES);
+    let mut groups = Vec::new();
+    for (index, line) in lines.iter().enumerate() {
+        if !joiner.push(line.as_ref().as_bytes(), || index, &mut groups) {
+            groups.push(vec![index]);
+        }
+    }
+    joiner.close_while(|_| true, &mut groups);
+    groups.sort();
+    groups
+}
+
+fn join(text: &str) -> Vec<String> {
+    let lines: Vec<_> = text.lines().collect();
+    group(&lines)
+        .iter()
+        .map(|group| Vec::from_iter(group.iter().map(|index| lines[*index])).join("\n"))
+        .collect()
+}
+
+fn map_lines(text: &str, wrap: impl Fn(&str) -> String) -> String {
+    Vec::from_iter(text.lines().map(wrap)).join("\n")
+}
+
+#[test]
+fn a_trace_is_one_record_with_one_signature_in_any_envelope() {
+    let wrappers: [fn(&str) -> String; 8] = [
+        str::to_owned,
+        |line| line.replace("71", "40912"),
+        |line| format!("[rank3]: {line}"),
+        |line| format!("nid001234 3: {line}"),
+        |line| format!("web-1  | {line}"),
+        |line| format!("Jan  2 03:04:05 node1 app[9]: {}", line.replace('\t', "#011")),
+        |line| json!({ "log": line }).to_string(),
+        |line| format!("message={}", json!(line)),
+    ];
+    for (signature, trace) in samples(TRACES) {
+        for wrap in wrappers {
+            let records = ["step 1", trace, trace, "step 2", "INFO done"].map(|text| map_lines(text, wrap));
+            assert_eq!(join(&records.join("\n")), records);
+            assert_eq!(read(&records[1]).signature(), signature, "{}", records[1]);
+            assert!(read(&records[1]).level.is_error());
+        }
+    }
+}
+
+#[test]
+fn learns_an_unknown_header() {
+    let trace = "<7> ~ oops: Traceback (most recent call last):\n<8> ~   File \"a.py\", line 1, in f\n<9> ~ KeyError: 3";
+    assert_eq!(join(&format!("{trace}\n<10> ~ next")), [trace, "<10> ~ next"]);
+    assert_eq!(read(trace).signature(), "KeyError in f (a.py)");
+}
+
+#[test]
+fn reads_what_libraries_write() {
+    for (name, text) in samples(LIBRARIES) {
+        let records: Vec<_> = join(text).iter().map(|text| read(text)).collect();
+        let [step, crash] = &records[..] else { panic!("{name}: {records:#?}") };
+        let message = if name == "rich-uncaught" { "RuntimeError: bad batch" } else { "Training failed" };
+        let signature = if name == "ecs-logging" {
+            "RuntimeError: bad batch in step (train.py)"
+        } else {
+            "KeyError in label (train.py)"
+        };
+        assert_eq!(
+            [&step.message, &crash.message, &crash.signature()],
+            ["step=1 loss=2.5", message, signature],
+            "{name}"
+        );
+        assert_eq!(crash.level, Level::Error, "{name}");
+    }
+}
+
+#[test]
+fn detects_the_level_within_envelopes_and_below_the_first_row() {
+    for line in [
+        r#"message="KeyError: 3""#,
+        r#"{"log":"{\"msg\":\"no\",\"level\":\"error\"}"}"#,
+        "event='no' level='error'",
+        "Bad request to the shop\nTraceback (most recent call last):",
+    ] {
+        assert_eq!(Level::in_line(line.as_bytes()), Level::Error, "{line}");
+    }
+}
+
+#[test]
+fn finds_the_times_of_the_journal_java_and_mongodb() {
+    for line in [
+        r#"{"__REALTIME_TIMESTAMP":"1772377200000000","MESSAGE":"a"}"#,
+        "Mar 01, 2026 3:00:00 PM shop.Cart save",
+        r#"{"t":{"$date":"2026-03-01T15:00:00.000+00:00"},"s":"I"}"#,
+        r#"{"log":"01.03.2026 15:00:00 a"}"#,
+    ] {
+        assert_eq!(
+            read(line).time.unwrap().resolve(&chrono::Utc, 0),
+            line_time::parse(b"2026-03-01 15:00"),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_file_has_one_order_of_dates() {
+    for (dates, order, is_guess) in [
+        ("30/06/2025 01/07/2025", DateOrder::Day, false),
+        ("10/03/2025 11/03/2025", DateOrder::Day, true),
+        ("10/03/2025", DateOrder::Month, true),
+        ("30/06/25", DateOrder::Day, true),
+        ("25/06/14 25/06/15", DateOrder::Year, true),
+    ] {
+        let times =
+            dates.split(' ').map(|date| line_time::find(format!("{date} 10:00:00").as_bytes()).unwrap());
+        let inference = DateOrder::infer(times, line_time::parse(b"2026-01-01").unwrap());
+        assert_eq!((inference.order, inference.is_guess), (order, is_guess), "{dates}");
+    }
+}
+
+#[test]
+fn the_web_ui_reads_access_logs_alike() {
+    let source = include_str!("../../../../ui/src/access.ts");
+    let parts = source.lines().filter_map(|line| line.split_once("String.raw`")?.1.strip_suffix("`,"));
+    let pattern = parts.map(str::to_owned).rev().reduce(|rest, part| format!("{part}(?:{rest})?")).unwrap();
+    let regex = regex::bytes::Regex::new(&pattern).unwrap();
+
+    for (rest, count) in [
+        (r#""GET /a?b=1 HTTP/1.1" 404 -"#, 7),
+        (r#""-" 400 0 "-" "-""#, 4),
+        (
+            r#""PUT / HTTP/2.0" 502 7 "http://a/" "b (c)" 91 0.5 [web-80] [] 10.0.0.1:80, 10.0.0.2:80 0, 7 0.1, 0.4 504, 502 ab12"#,
+            17,
+        ),
+    ] {
+        let bare = format!("::1 - eve [02/Jan/2027:03:04:05 +0000] {rest}");
+        for line in [json!({ "log": bare }).to_string(), bare] {
+            let found = regex.captures(line.as_bytes()).unwrap();
+            let groups =
+                regex.capture_names().flatten().filter_map(|name| Some((name, found.name(name)?.as_bytes())));
+            let expected: Vec<_> = groups.filter(|(_, value)| !value.is_empty()).collect();
+            assert_eq!(Vec::from_iter(Request::parse(line.as_bytes()).unwrap().fields()), expected, "{line}");
+            assert_eq!(expected.len(), count);
+        }
+    }
+}
+
+/// Quadratic work on these would take hours, and unbounded recursion would overflow the stack.
+#[test]
+fn survives_repetition() {
+    for unit in [
+        "[a]",
+        "0: ",
+        "{\"log\":",
+        "log=\"",
+        "a=\" ",
+        "\\",
+        "] \"",
+        "\tat a.b(c)\n",
+        "Caused by: a.B\n",
+        "KeyError: 1\n",
+        "\r1",
+        "a.",
+    ] {
+        let text = unit.repeat((256 << 10) / unit.len());
+        assert!(read(&text).signature().len() < MAX_RECORD_BYTES);
+        assert_eq!(join(&text).join("\n"), text.trim_end_matches('\n'));
+    }
+}
+
+/// Lines of the samples that are cut and glued together at random.
+fn garbled_lines() -> impl Strategy<Value = Vec<String>> {
+    let known: Vec<_> = TRACES.lines().chain(LIBRARIES.lines()).collect();
+    let piece = (
+        prop::sample::select(known),
+        0..200usize,
+        r#"(|||\[rank[01]\]: | 1: |\r|█|\x1b\[1m|log="|\PC{1,3})"#,
+    )
+        .prop_map(|(line, len, glue)| glue + &line[..line.floor_char_boundary(len)]);
+    prop::collection::vec(prop::collection::vec(piece, 1..3).prop_map(|pieces| pieces.concat()), 0..40)
+}
+
+proptest! {
+    #[test]
+    fn any_line_is_in_exactly_one_record(lines in garbled_lines()) {
+        let mut indexes = group(&lines).concat();
+        indexes.sort_unstable();
+        prop_assert_eq!(indexes, Vec::from_iter(0..lines.len()));
+        for text in join(&lines.join("\n")).iter().chain([&lines.join("\n")]) {
+            prop_assert!(read(text).signature().len() < MAX_RECORD_BYTES);
+        }
+    }
+
+    #[test]
+    fn interleaving_ranks_changes_no_record(turns in prop::collection::vec(0..9usize, 0..200)) {
+        let traces = samples(TRACES).enumerate().map(|(rank, (_, trace))| map_lines(trace, |line| format!("[rank{rank}]: {line}")));
+        let expected: Vec<_> = traces.collect();
+        let mut queues: Vec<_> = expected.iter().map(|trace| trace.lines()).collect();
+        let mut lines: Vec<_> = turns.iter().filter_map(|rank| queues[*rank].next()).collect();
+        lines.extend(queues.into_iter().flatten());
+
+        let mut records = join(&lines.join("\n"));
+        records.sort();
+        prop_assert_eq!(records, expected);
+    }
+}

@@ -1,0 +1,94 @@
+/** Shows a stack trace that is stored line by line as one row, which reads downwards. */
+
+import { useSignal } from '@preact/signals'
+import { useEffect, useMemo } from 'preact/hooks'
+import { type Entry, type Labels, get } from './api'
+import { appendStage, quote, transformingStages } from './logql'
+
+/** See `/api/v1/records`. */
+interface StoredRecord {
+  stream: Labels
+  values: [ts: string, line: string][]
+  level: string
+}
+
+/** The server is asked only about lines with a match. Each trace has some, and few other lines do. */
+const TRACE_HINT = String.raw`Traceback \(|File \\?".*, line |(\s\s|\t|\\t)at \S|\w(Error|Exception)(: |$)|Caused by|panic(:|ked)|goroutine \d|\.go:\d+ \+0x|terminate called|what\(\):|frame #|@ +0x`
+const HINT = new RegExp(TRACE_HINT)
+/** Lets a trace arrive completely, and limits the requests of a live tail. */
+const REQUEST_INTERVAL_MS = 1000
+const MAX_ASKED = 1000
+
+const mayBeLoose = ({ line }: Entry) => !/\n./.test(line) && HINT.test(line)
+const isInStream = (entry: Entry, stream: Labels) =>
+  Object.entries(stream).every(([name, value]) => (entry.stream[name] ?? entry.fields[name]) === value)
+
+/** The records of the entries that one query has returned. */
+class Records {
+  private asked = new WeakSet<Entry>()
+  /** The record that an entry is a part of, by the entry's timestamp and line. */
+  private parts = new Map<string, Entry[]>()
+  private isBusy = false
+  readonly abort = new AbortController()
+
+  constructor(private query: string) {}
+
+  /** Asks about the new ones of `entries`, which are newest first. Calls `onChange` when that is worth doing again. */
+  async update(entries: Entry[], onChange: () => void) {
+    if (this.isBusy) return
+    const unknown = entries.filter((entry) => !this.asked.has(entry))
+    const loose = unknown.filter((entry) => mayBeLoose(entry) && !this.find(entry))
+    for (const entry of unknown) this.asked.add(entry)
+    if (!loose.length) return
+
+    this.isBusy = true
+    const params = {
+      query: appendStage(this.query, `|~ ${quote(TRACE_HINT)}`),
+      start: BigInt(loose.at(-1)!.ts),
+      end: BigInt(loose[0].ts) + 1n,
+      limit: MAX_ASKED,
+    }
+    // Without an answer, the lines stay as they are stored.
+    const answer = await get<{ records: StoredRecord[] }>('api/v1/records', this.abort.signal, params).catch(
+      () => {},
+    )
+    this.forgetAllBut(entries)
+    for (const record of answer?.records ?? []) this.add(record, entries)
+    onChange()
+
+    await new Promise((resolve) => setTimeout(resolve, REQUEST_INTERVAL_MS))
+    this.isBusy = false
+    onChange()
+  }
+
+  find = (entry: Entry) => this.parts.get(entry.ts + entry.line)?.find(({ stream }) => isInStream(entry, stream))
+
+  private add({ stream, values, level }: StoredRecord, entries: Entry[]) {
+    if (values.length < 2) return
+    const times = new Set(values.map(([ts]) => ts))
+    const shown = entries.findLast((entry) => times.has(entry.ts) && isInStream(entry, stream))
+    const line = values.map(([, text]) => text.trimEnd()).join('\n')
+    const whole = { ts: values[0][0], line, stream, fields: { ...shown?.fields, detected_level: level } }
+    for (const [ts, text] of values) this.parts.set(ts + text, [whole, ...(this.parts.get(ts + text) ?? [])])
+  }
+
+  private forgetAllBut(entries: Entry[]) {
+    const shown = new Set(entries.map(this.find))
+    for (const [key, records] of this.parts) if (!records.some((whole) => shown.has(whole))) this.parts.delete(key)
+  }
+}
+
+/** Returns the `entries` of `query`, with one entry in place of those of each trace. An empty `query` changes nothing. */
+export function useRecords(entries: Entry[], query: string): Entry[] {
+  const records = useMemo(() => new Records(query), [query])
+  const version = useSignal(0)
+  useEffect(() => () => records.abort.abort(), [records])
+  useEffect(() => {
+    if (query && !transformingStages(query).length) void records.update(entries, () => version.value++)
+  }, [records, entries, version.value])
+
+  return useMemo(
+    () => [...new Set(entries.map((entry) => records.find(entry) ?? entry))],
+    [records, entries, version.value],
+  )
+}
