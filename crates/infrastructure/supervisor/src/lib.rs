@@ -89,11 +89,12 @@ fn run(command: &mut Command, inheritance: &Inheritance, ship: impl FnOnce(Feed)
     let mut socket = Some(socket);
     let (standby_process, standby) = Standby::fork(command, inheritance, &mut streams, &mut socket)?;
 
+    standby.watch(command)?;
     let standby = Arc::new(standby);
     let shipper = Shipper::start(socket.expect("only the standby closes its copy"))?;
     let relays = Relays::start(streams, shipper.queue(), &standby)?;
 
-    let spawned = Job::spawn(command);
+    let spawned = Job::spawn(command).inspect_err(|_| standby.forget_job());
     stream::inherit(command);
     let spawned = match spawned {
         // The helpers may have used up the limit on processes.
@@ -106,7 +107,6 @@ fn run(command: &mut Command, inheritance: &Inheritance, ship: impl FnOnce(Feed)
 
     let exit = match spawned {
         Ok(mut job) => {
-            standby.watch(job.id());
             inheritance.close_descriptors();
             os::redirect_to_null(&[libc::STDIN_FILENO, libc::STDOUT_FILENO]);
 

@@ -93,6 +93,20 @@ impl Inheritance {
     }
 }
 
+/// Makes the process of `command` send `tag` and its ID to `socket`. It starts even if that fails.
+pub(crate) fn send_pid_before_exec(command: &mut Command, socket: std::os::fd::OwnedFd, tag: u8) {
+    let send = move || {
+        let mut message = [tag; 5];
+        message[1..].copy_from_slice(&std::process::id().to_ne_bytes());
+        let fd = std::os::fd::AsRawFd::as_raw_fd(&socket);
+        // SAFETY: the pointer and the length are those of `message`.
+        unsafe { libc::send(fd, message.as_ptr().cast(), message.len(), libc::MSG_NOSIGNAL) };
+        Ok(())
+    };
+    // SAFETY: the closure makes only async-signal-safe calls.
+    unsafe { command.pre_exec(send) };
+}
+
 fn is_inheritable(fd: RawFd) -> bool {
     // SAFETY: only reads the flags, and fails for a closed descriptor.
     unsafe { libc::fcntl(fd, libc::F_GETFD) == 0 }

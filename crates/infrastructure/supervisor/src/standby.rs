@@ -71,13 +71,15 @@ impl Standby {
         Ok((process, standby))
     }
 
-    pub(crate) fn watch(&self, job: pid_t) {
-        self.request(WATCH_JOB, job);
+    /// Makes the process of `command` report to the standby, because the supervisor may be stopped or killed before it could.
+    pub(crate) fn watch(&self, command: &mut Command) -> io::Result<()> {
+        os::send_pid_before_exec(command, self.socket.try_clone()?.into(), WATCH_JOB);
+        Ok(())
     }
 
     /// Says that the job has ended, so that its ID may be another process's.
     pub(crate) fn forget_job(&self) {
-        self.watch(NO_JOB);
+        self.request(WATCH_JOB, NO_JOB);
     }
 
     pub(crate) fn close_stream(&self, index: usize) {
