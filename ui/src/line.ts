@@ -28,7 +28,7 @@ export interface ParsedLine {
   parser?: 'json' | 'logfmt'
 }
 
-const MESSAGE_KEYS = ['message', 'msg', 'event', 'log', 'text', 'body', 'error', 'err']
+const MESSAGE_KEYS = ['message', 'MESSAGE', 'msg', 'event', 'log', 'text', 'body', 'error', 'err']
 /** Longer lines are displayed as text. */
 const MAX_PARSED_LENGTH = 100_000
 /** Objects that are nested more deeply are displayed as written. */
@@ -113,8 +113,17 @@ const cache = new WeakMap<Entry, ParsedLine>()
 
 export function parseEntry(entry: Entry): ParsedLine {
   let parsed = cache.get(entry)
-  if (!parsed) cache.set(entry, (parsed = parseLine(entry.line)))
+  if (!parsed) cache.set(entry, (parsed = parseJoined(entry.line) ?? parseLine(entry.line)))
   return parsed
+}
+
+/** Parses the lines of a stack trace that were joined with their envelopes. The pairs are those of the first. */
+function parseJoined(text: string): ParsedLine | undefined {
+  if (!/^\{.*\}\n\{/.test(text)) return
+  const rows = text.split('\n').map(parseLine)
+  if (!rows[0].messagePair) return
+  const message = rows.map((row) => row.message.trimEnd()).join('\n')
+  return { ...rows[0], message }
 }
 
 export function parseLine(line: string): ParsedLine {

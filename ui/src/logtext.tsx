@@ -47,8 +47,13 @@ function foldFrames(lines: Line[], highlight: RegExp | undefined) {
     if (stack.length > KEPT_FRAME_LINES + 2 && (isPython || stack.some((text) => /\sat /.test(text)))) {
       const from = isPython ? start : start + KEPT_FRAME_LINES
       const folded = lines.slice(from, from + stack.length - KEPT_FRAME_LINES)
-      const found = folded.filter((_, i) => highlight && texts[from + i].search(highlight) >= 0).slice(0, 1)
-      lines.splice(from, folded.length, ...found, omission(folded.length - found.length))
+      const found = folded.findIndex((_, i) => highlight && texts[from + i].search(highlight) >= 0)
+      const parts = found < 0 ? [folded] : [folded.slice(0, found), [folded[found]], folded.slice(found + 1)]
+      lines.splice(
+        from,
+        folded.length,
+        ...parts.flatMap((part) => (part.length > 1 ? [omission(part.length)] : part)),
+      )
     }
     end = start
   }

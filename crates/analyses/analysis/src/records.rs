@@ -10,6 +10,7 @@ use skald_logql::syntax::quote;
 use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Error, Labels, LogEntry, Result, TimeRange};
+use skald_records::envelope::Contents;
 use skald_records::{Exception, Joiner, MAX_PAUSE, Record, Scope};
 
 use crate::memory::Reservation;
@@ -20,6 +21,8 @@ const WINDOW_LINES: [usize; 2] = [250, 5000];
 const MAX_WINDOWS: usize = 100;
 /// A record that comes this close to the end of a window may go on beyond it.
 const EDGE_LINES: usize = 100;
+/// The more ranks alternate, the further apart are the lines of each.
+const EDGE_LINES_PER_RANK: usize = 3;
 /// The memory of a label or a field, apart from its text.
 const PAIR_BYTES: usize = 128;
 const MAX_RECORD_BYTES: usize = 1 << 20;
@@ -39,7 +42,8 @@ pub struct RecordList {
 #[derive(Debug, Serialize)]
 pub struct StoredRecord {
     /// The labels of its stream.
-    pub stream: BTreeMap<String, String>,
+    #[serde(serialize_with = "serialize_stream")]
+    pub stream: Labels,
     /// The timestamp in nanoseconds and the line of each entry, oldest first.
     pub values: Vec<[String; 2]>,
     /// See [`Record::level`].
@@ -150,6 +154,13 @@ fn unsharded(labels: &Labels) -> impl Iterator<Item = (&str, &str)> {
     labels.iter().filter(|(name, _)| *name != SHARD_LABEL)
 }
 
+fn serialize_stream<S: serde::Serializer>(
+    labels: &Labels,
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
+    serializer.collect_map(unsharded(labels))
+}
+
 impl Window {
     async fn read(analyzer: &Analyzer, anchor: &LogEntry, lines: usize) -> Result<Self> {
         let matchers: Vec<_> = unsharded(&anchor.labels.stream)
@@ -193,17 +204,27 @@ impl Window {
         }
         joiner.close_while(|_| true, &mut groups);
 
+        let edge_lines = EDGE_LINES.max(EDGE_LINES_PER_RANK * self.rank_count());
         let groups = groups.into_iter().map(|indexes| Group {
-            may_be_cut: indexes.iter().any(|index| self.is_at_edge(*index)),
+            may_be_cut: indexes.iter().any(|index| self.is_at_edge(*index, edge_lines)),
             entries: indexes.iter().map(|index| self.entries[*index].clone()).collect(),
         });
         groups.collect()
     }
 
-    fn is_at_edge(&self, index: usize) -> bool {
+    fn rank_count(&self) -> usize {
+        let ranks = self.entries.iter().filter_map(|entry| {
+            let metadata = entry.labels.structured_metadata.as_ref();
+            let stated = metadata.get("rank").and_then(|rank| rank.parse().ok());
+            stated.or_else(|| Contents::new(&String::from_utf8_lossy(&entry.line), metadata).rank())
+        });
+        ranks.collect::<BTreeSet<_>>().len()
+    }
+
+    fn is_at_edge(&self, index: usize, edge_lines: usize) -> bool {
         let time = self.entries[index].timestamp;
-        (self.is_start_cut && index < EDGE_LINES)
-            || (self.is_end_cut && index + EDGE_LINES >= self.entries.len())
+        (self.is_start_cut && index < edge_lines)
+            || (self.is_end_cut && index + edge_lines >= self.entries.len())
             || time.since(self.range.start).min(self.range.end.since(time)) < MAX_PAUSE
     }
 }
@@ -233,9 +254,7 @@ impl Group {
             fields.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
         StoredRecord {
-            stream: unsharded(&labels.stream)
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
+            stream: labels.stream.clone(),
             values: self
                 .entries
                 .iter()

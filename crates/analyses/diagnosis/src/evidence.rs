@@ -53,6 +53,8 @@ pub struct Line {
     pub envelope: Option<String>,
     /// Whether its level is that of a structured logger.
     pub is_structured: bool,
+    /// See [`Contents::writer`].
+    pub writer: u64,
 }
 
 /// A sequence of lines whose order is known, such as a log file.
@@ -149,6 +151,7 @@ impl Line {
         let stored = skald_formats::utf8::repair(line);
         let mut contents = Contents::new(&stored, attributes);
         self.origin.rank = self.origin.rank.or_else(|| contents.rank());
+        self.writer = contents.writer;
 
         // A field may be a copy of what the text says.
         let fields = contents.fields.iter().chain(attributes.iter());

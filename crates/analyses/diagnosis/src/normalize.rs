@@ -17,7 +17,7 @@ const TAIL_BYTES: usize = MAX_ROW_BYTES / 4;
 pub(crate) struct Row<'a> {
     pub(crate) line: &'a Line,
     pub(crate) rank: Option<u32>,
-    /// See [`rows::Header::process`].
+    /// Combines [`rows::Header::process`] and [`Line::writer`].
     pub(crate) process: u64,
     /// The level in the last of the row's headers, or else the level that was detected for its line.
     pub(crate) level: Level,
@@ -58,7 +58,7 @@ impl<'a> Row<'a> {
         Self {
             line,
             rank: line.origin.rank.or(rank),
-            process: header.process,
+            process: header.process ^ line.writer,
             level: header.level.map_or(detected, Level::from),
             is_warning: header.level == Some(Declared::Warn),
             is_debug: header.level == Some(Declared::Debug),

@@ -11,7 +11,9 @@
 mod fields;
 
 use std::borrow::Cow;
+use std::hash::BuildHasher as _;
 
+use rustc_hash::FxBuildHasher;
 use skald_model::LabelsRef;
 
 pub use self::fields::Fields;
@@ -72,6 +74,10 @@ const EXCEPTION_KEYS: [[&str; 2]; 6] = [
     ["thrown.name", "thrown.message"],
 ];
 
+/// The fields with which shippers say where a line was written.
+const WRITER_KEYS: [&str; 6] =
+    ["stream", "_HOSTNAME", "_PID", "container_id", "kubernetes.pod_name", "kubernetes.container_name"];
+
 /// The prefix of a container runtime or a CI system, and the header of RFC 5424.
 static TRANSPORT: Pattern = Pattern::new(concat!(
     r"^(?:\d{4}-\d\d-\d\dT[\d:]{8}(?:\S+ std(?:out|err) [FP]|\.\d{7,9}Z)",
@@ -98,6 +104,8 @@ pub struct Contents<'a> {
     pub fields: Fields,
     /// Whether syslog or the journal has given the line a priority.
     pub has_priority: bool,
+    /// A hash of the host, the process and the standard stream that the envelopes name, or 0. A record has only one writer.
+    pub writer: u64,
 }
 
 impl<'a> Contents<'a> {
@@ -110,6 +118,7 @@ impl<'a> Contents<'a> {
             exception: format_exception(kind, message, stack),
             fields: Fields::default(),
             has_priority: false,
+            writer: 0,
         };
 
         if line.trim_end().contains('\n') && line.lines().take(2).all(is_wrapped) {
@@ -117,11 +126,15 @@ impl<'a> Contents<'a> {
             return contents;
         }
         for _ in 0..MAX_DEPTH {
-            let inner = strip_transport(&contents.message).or_else(|| contents.unwrap_fields());
+            let inner =
+                strip_transport(&contents.message, &mut contents.writer).or_else(|| contents.unwrap_fields());
             let Some(inner) = inner else { break };
             contents.message = inner.into();
         }
 
+        for name in WRITER_KEYS.iter().filter_map(|key| contents.fields.get(key)) {
+            add_writer(&mut contents.writer, name);
+        }
         contents.has_priority =
             contents.was_wrapped() && (line.starts_with('<') || contents.fields.get("PRIORITY").is_some());
 
@@ -158,6 +171,7 @@ impl<'a> Contents<'a> {
             let mut contents = Contents::new(line, LabelsRef::EMPTY);
             if rows.is_empty() {
                 self.fields = std::mem::take(&mut contents.fields);
+                self.writer = contents.writer;
             }
             rows.push(contents.into_text());
         }
@@ -195,16 +209,33 @@ fn is_wrapped(line: &str) -> bool {
     Contents::new(line, LabelsRef::EMPTY).was_wrapped()
 }
 
-fn strip_transport(line: &str) -> Option<String> {
+fn add_writer(writer: &mut u64, name: &str) {
+    *writer = FxBuildHasher.hash_one((*writer, name));
+}
+
+/// The name of a program counts only with a process ID, because syslog-ng takes the first word of any line for one.
+fn strip_transport(line: &str, writer: &mut u64) -> Option<String> {
     if let Some(prefix) = TRANSPORT.find(line) {
+        match Vec::from_iter(line[..prefix.end].split_whitespace().take(5))[..] {
+            [_, stream, _] => add_writer(writer, stream),
+            [_, _, host, _, pid] => {
+                add_writer(writer, host);
+                if pid.parse::<u32>().is_ok() {
+                    add_writer(writer, pid);
+                }
+            }
+            _ => {}
+        }
         return Some(line[prefix.end..].to_owned());
     }
 
     let (header, mut rest) = line.split_at(SYSLOG.find(line)?.end);
-    if begins_message(header.split_whitespace().next_back()?) {
-        return None;
-    }
+    let host = header.split_whitespace().next_back().filter(|word| !begins_message(word))?;
+    add_writer(writer, host);
     if let Some(tag) = SYSLOG_TAG.find(rest).filter(|tag| !begins_message(rest[..tag.end].trim_end())) {
+        if let Some(process) = rest[..tag.end].trim_end().strip_suffix("]:") {
+            add_writer(writer, process);
+        }
         rest = &rest[tag.end..];
     }
     // rsyslog writes control characters in octal.

@@ -88,7 +88,7 @@ impl Chain {
                 self.traceback = Some(Vec::new());
             }
             Part::Exception | Part::Name if self.traceback.is_some() => {
-                self.end_traceback(Exception::new(text))
+                self.end_traceback(Exception::new(text));
             }
             Part::Exception | Part::Crash if self.exceptions.is_empty() => self.push(Exception::new(text)),
             // The statement has quoted the exception that follows it.

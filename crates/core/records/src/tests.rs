@@ -190,6 +190,20 @@ fn survives_repetition() {
     }
 }
 
+#[test]
+fn each_writer_has_its_own_records() {
+    let lines = ["Traceback (most recent call last):", "  File \"a.py\", line 1, in f", "KeyError: 1"];
+    for prefixes in [
+        ["Jan  2 08:00:05 n1 app:", "Jan  2 08:00:05 n2 app:"],
+        ["Jan  2 08:00:05 n1 app[1]:", "Jan  2 08:00:05 n1 app[2]:"],
+        ["<14>1 2027-01-02T08:00:05Z n1 app 1 - -", "<14>1 2027-01-02T08:00:05Z n1 app 2 - -"],
+        ["2027-01-02T08:00:05.1Z stdout F", "2027-01-02T08:00:05.1Z stderr F"],
+    ] {
+        let mixed = lines.map(|line| prefixes.map(|prefix| format!("{prefix} {line}")));
+        assert_eq!(group(mixed.as_flattened()), [[0, 2, 4], [1, 3, 5]], "{prefixes:?}");
+    }
+}
+
 /// Lines of the samples that are cut and glued together at random.
 fn garbled_lines() -> impl Strategy<Value = Vec<String>> {
     let known: Vec<_> = TRACES.lines().chain(LIBRARIES.lines()).collect();

@@ -227,6 +227,10 @@ fn normal_form(expression: &Expression, is_negated: bool) -> Result<Vec<Clause>>
         Expression::Text(text) => text_tests(text),
         Expression::Wildcard(text) => vec![Test::Regex(wildcard_pattern(text.trim_matches('*'), r"\S*"))],
         Expression::Regex(pattern) => vec![Test::Regex(pattern.clone())],
+        // Agents use `path` for the log file too.
+        Expression::Field(field) if access::FIELDS.contains(&field.name.as_str()) && field.name != "path" => {
+            return Ok(request_clauses(field, is_negated));
+        }
         Expression::Field(field) => field_tests(field),
     };
 
@@ -234,11 +238,29 @@ fn normal_form(expression: &Expression, is_negated: bool) -> Result<Vec<Clause>>
     Ok(if is_negated { literals.map(|literal| vec![literal]).collect() } else { vec![literals.collect()] })
 }
 
+/// Lets the field of an access log decide alone if the line has it, because a client can put `status=200` into its URL.
+fn request_clauses(field: &Field, is_negated: bool) -> Vec<Clause> {
+    let name = format!("{ACCESS_PREFIX}{}", field.name);
+    let literals = field_tests(field).into_iter().map(|test| Literal { test, is_negated });
+    let (in_request, elsewhere): (Clause, Clause) = literals.partition(|literal| {
+        matches!(&literal.test, Test::Field(text) | Test::FieldRegex { name: text, .. } if text.starts_with(&name))
+    });
+    let guard =
+        Literal { test: Test::FieldRegex { name, pattern: ".+".to_owned() }, is_negated: !is_negated };
+
+    if is_negated {
+        let guarded = elsewhere.into_iter().map(|literal| vec![literal, guard.clone()]);
+        guarded.chain(in_request.into_iter().map(|literal| vec![literal])).collect()
+    } else {
+        vec![[elsewhere, in_request.clone()].concat(), [in_request, vec![guard]].concat()]
+    }
+}
+
 /// Returns the clauses of a disjunction, given those of each alternative.
 fn distribute(alternatives: Vec<Vec<Clause>>) -> Result<Vec<Clause>> {
     let mut clauses = vec![Clause::new()];
     for alternative in alternatives {
-        let mut product = Vec::new();
+        let mut product = Vec::<Clause>::new();
         let mut operands = 0;
         for (left, right) in
             clauses.iter().flat_map(|left| alternative.iter().map(move |right| (left, right)))
@@ -247,6 +269,9 @@ fn distribute(alternatives: Vec<Vec<Clause>>) -> Result<Vec<Clause>> {
             let clause: Clause = left.iter().chain(new_literals).cloned().collect();
             operands += clause.len();
             check_size(operands)?;
+
+            // A clause implies those that have all of its literals.
+            product.retain(|other| !clause.iter().all(|literal| other.contains(literal)));
             product.push(clause);
         }
         clauses = product;

@@ -106,7 +106,7 @@ impl<'l> Line<'l> {
     pub(super) fn new(text: &'l str, rank: &str, contents: &Contents<'_>) -> Self {
         // A progress bar may precede the line.
         let whole = text.trim_end().rsplit('\r').next().unwrap_or_default();
-        let mut header = Header::default();
+        let mut header = Header { process: contents.writer, parent: contents.writer, ..Header::default() };
         let mut rest = whole;
         match Prefix::parse_outermost(whole.as_bytes()) {
             Some(prefix) if Prefix::parse_launcher(whole.as_bytes()).is_none() => {
@@ -354,6 +354,8 @@ impl State {
                 self.mixed += usize::from(!is_linked);
                 self.take_frames(line)
             }
+            // After other lines, a word such as `Done` is more likely another of them.
+            Part::Name if self.passed > 0 && !line.text.contains([':', '.']) => self.interrupt(line),
             Part::Exception | Part::Name => self.take(Section::Message),
             Part::Frame | Part::Filler | Part::Note => Step::Take,
             _ if self.is_indented(line) || self.expects_more => Step::Take,

@@ -133,10 +133,20 @@ impl LevelFields {
             } else if from_name.is_some() {
                 return from_name;
             } else {
-                from_number = from_number.or_else(|| self.scales[field.name]?.parse(field.scalar()));
+                from_number = from_number.or_else(|| self.json_level_number(&field, object));
             }
         }
         from_number.or(from_nested)
+    }
+
+    fn json_level_number(&self, field: &Field<'_>, object: &[u8]) -> Option<Level> {
+        let scale = self.scales[field.name]?;
+        let level = scale.parse(field.scalar())?;
+
+        // The journal gives this priority to all that a service prints.
+        let is_default = matches!((scale, level), (Scale::Syslog, Level::Info));
+        let message = if is_default { self.json_message(object) } else { None };
+        message.and_then(|message| super::header::find_in_string(message, self)).or(Some(level))
     }
 
     fn json_level_name<'a>(&self, field: &Field<'a>) -> Option<&'a [u8]> {

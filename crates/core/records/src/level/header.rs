@@ -69,7 +69,7 @@ fn find_in_json(object: &[u8], fields: &LevelFields) -> Option<Level> {
 /// Returns the level in a wrapped line, which is escaped and ends at a quote.
 ///
 /// Each further envelope doubles the backslashes before a quote, which bounds the recursion.
-fn find_in_string(mut string: &[u8], fields: &LevelFields) -> Option<Level> {
+pub(super) fn find_in_string(mut string: &[u8], fields: &LevelFields) -> Option<Level> {
     let plain_len = memchr::memchr2(b'"', b'\\', string).unwrap_or(string.len());
     if string.get(plain_len) != Some(&b'\\') {
         return Header::default().scan(&string[..plain_len], fields);

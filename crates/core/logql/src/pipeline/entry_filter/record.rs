@@ -8,11 +8,11 @@ use skald_records::Record;
 use skald_records::access::{self, Request};
 use skald_records::envelope::EXCEPTION_ATTRIBUTES;
 
-use super::{Condition, Entry, Field};
+use super::{Condition, Entry, Field, Quantity};
 
 /// The name of the exception in an entry's attributes. `=` tests whether it contains a text.
 pub const EXCEPTION_FIELD: &str = "__exception";
-/// The name of the message. `=` tests whether it contains a text.
+/// The name of the message, and of the types and messages of its exceptions. `=` tests whether it contains a text.
 pub const MESSAGE_FIELD: &str = "__message";
 /// What precedes the name of a field of an access log.
 pub const ACCESS_PREFIX: &str = "__access.";
@@ -48,7 +48,15 @@ impl RecordTest {
             Condition::Equals(text) => text,
             Condition::Compares { .. } | Condition::Matches(_) => &[],
         };
-        Some(Self { part, field: field.clone(), required: Finder::new(required).into_owned() })
+
+        // nginx writes seconds without a unit.
+        let mut field = field.clone();
+        if matches!(part, Part::Access("request_time" | "upstream_response_time"))
+            && let Condition::Compares { quantity: quantity @ Quantity::Duration, .. } = &mut field.condition
+        {
+            *quantity = Quantity::Number;
+        }
+        Some(Self { part, field, required: Finder::new(required).into_owned() })
     }
 
     /// Returns `true` if the part is a substring of the line or of structured metadata.
@@ -73,9 +81,14 @@ impl RecordTest {
                 .iter()
                 .filter_map(|name| entry.metadata.get(name))
                 .any(|text| self.is_in(text)),
-            Part::Message => self.is_in(
-                &Record::read(&String::from_utf8_lossy(entry.line), skald_model::LabelsRef::EMPTY).message,
-            ),
+            Part::Message => {
+                let record =
+                    Record::read(&String::from_utf8_lossy(entry.line), skald_model::LabelsRef::EMPTY);
+                let mut exceptions = record.exceptions.iter();
+                self.is_in(&record.message)
+                    || exceptions
+                        .any(|exception| self.is_in(&exception.kind) || self.is_in(&exception.message))
+            }
             Part::Access(name) => Request::parse(entry.line)
                 .and_then(|request| request.get(name))
                 .is_some_and(|value| self.field.accepts(value)),
