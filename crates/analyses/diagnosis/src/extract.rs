@@ -8,8 +8,7 @@ mod exits;
 pub(crate) mod progress;
 mod traces;
 
-use std::iter::Peekable;
-use std::vec::IntoIter;
+use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
 use skald_model::LabelsRef;
@@ -56,9 +55,9 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
     let mut processes = FxHashMap::<_, Process>::default();
     let mut exits = ExitReader::default();
 
-    let mut rows = rows.into_iter().peekable();
+    let mut rows = VecDeque::from(rows);
 
-    while let Some(mut row) = rows.next() {
+    while let Some(mut row) = rows.pop_front() {
         let meanings = join_unfinished(&mut row, &mut rows);
         let line = row.line;
         let next_source = sources.len();
@@ -117,10 +116,16 @@ fn is_statement(text: &str, meanings: Meanings) -> bool {
 }
 
 /// Appends the rows that a message continues in, and returns the meanings of the whole.
-fn join_unfinished(row: &mut Row<'_>, later: &mut Peekable<IntoIter<Row<'_>>>) -> Meanings {
+fn join_unfinished(row: &mut Row<'_>, later: &mut VecDeque<Row<'_>>) -> Meanings {
+    /// The rows of other writers that may come between.
+    const LOOKAHEAD: usize = 64;
+
     let mut meanings = Meanings::for_row(&row.text);
     while meanings.has(Meaning::Unfinished)
-        && let Some(next) = later.next_if(|next| next.line.source == row.line.source && !next.has_header)
+        && let Some(index) = later.iter().take(LOOKAHEAD).position(|next| next.line.writer == row.line.writer)
+        && later[index].line.source == row.line.source
+        && !later[index].has_header
+        && let Some(next) = later.remove(index)
     {
         row.text = format!("{} {}", row.text, next.text.trim());
         meanings = Meanings::for_row(&row.text);

@@ -55,7 +55,7 @@ impl Header {
         for _ in 0..MAX_FIELDS {
             // Behind a prefix, `   1: x` is indented code. `srun` is the outermost launcher.
             let is_indented = self.prefix_len > 0 && rest.starts_with("   ");
-            if let Some(len) = process_prefix_len(rest).filter(|_| !is_indented) {
+            if !is_indented && let Some(len) = process_prefix_len(rest) {
                 self.add_process(&rest[..len]);
                 rest = &rest[len..];
                 self.prefix_len = row.len() - rest.len();

@@ -122,7 +122,11 @@ fn unwrap_column<'t>(
 
     let word = text.chars().take_while(|c| *c != ' ').count();
     let is_wrapped = word > 0 && filled + 1 + word > column.width && Part::new(text) == Part::Other;
-    let Some(previous) = previous.filter(|_| is_wrapped) else { return Some(text.into()) };
+    if !is_wrapped {
+        return Some(text.into());
+    }
+
+    let Some(previous) = previous else { return Some(text.into()) };
     let is_word_cut = filled == column.width && !previous.text.chars().rev().take(filled).any(|c| c == ' ');
     if !is_word_cut {
         previous.text.push(' ');

@@ -590,7 +590,7 @@ fn split_phrase(text: &str) -> Option<(&str, &str)> {
     let unescaped = ends.clone().find(|(phrase, rest)| is_word_end(rest) && !phrase.ends_with('\\'));
     let first = ends.find(|(_, rest)| is_word_end(rest))?;
     // Escaped quotes come in pairs, unlike a backslash at the end of a path.
-    Some(unescaped.filter(|_| first.0.contains("\\\"")).unwrap_or(first))
+    Some(if first.0.contains("\\\"") { unescaped.unwrap_or(first) } else { first })
 }
 
 /// Splits off text in parentheses that end a word. Parentheses in phrases and after a backslash do not count.

@@ -281,7 +281,9 @@ impl Trace {
     fn push_detail(&mut self, row: &Row<'_>, meanings: Meanings) {
         let text = &row.text;
         self.rows.push(text.clone());
-        if let Some(message) = self.messages.last_mut().filter(|_| meanings.has(Meaning::Reason)) {
+        if meanings.has(Meaning::Reason)
+            && let Some(message) = self.messages.last_mut()
+        {
             let kind = message.text.split(':').next().unwrap_or_default();
             message.text = format!("{kind}: {text}");
             return;

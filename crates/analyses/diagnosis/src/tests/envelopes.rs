@@ -106,3 +106,15 @@ fn reads_the_exception_in_attributes() {
     let line = Line::default().with_entry(b"Training failed", attributes.as_ref());
     assert_eq!(answer(vec![line]), "failed Some(Code) KeyError: 'label'");
 }
+
+#[test]
+fn another_writer_is_no_part_of_the_cause() {
+    let lines = [
+        "app[1]: thread 'main' panicked at src/main.rs:2:5:",
+        "cron[5]: session opened",
+        "app[1]: disk full",
+    ];
+    let answer =
+        answer(lines.map(|text| rewrite(&Line::default(), &format!("Jan  2 08:00:05 n1 {text}"))).into());
+    assert!(answer.ends_with("2:5: disk full"), "{answer}");
+}

@@ -242,7 +242,9 @@ impl State {
         if line.is_complete {
             return Step::End;
         }
-        if let Some(head) = self.head.as_ref().filter(|_| !line.is_frame()) {
+        if !line.is_frame()
+            && let Some(head) = &self.head
+        {
             self.margin = Margin::learn(head, line.text);
         }
         let line = match self.margin.as_ref().map(|margin| line.behind(margin)) {
