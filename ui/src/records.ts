@@ -19,6 +19,9 @@ const HINT = new RegExp(TRACE_HINT)
 const REQUEST_INTERVAL_MS = 1000
 const MAX_ASKED = 1000
 
+/** The entry whose row a record takes over. The row stays open if it was. */
+export const replacedEntries = new WeakMap<Entry, Entry>()
+
 const mayBeLoose = ({ line }: Entry) => !/\n./.test(line) && HINT.test(line)
 const isInStream = (entry: Entry, stream: Labels) =>
   Object.entries(stream).every(([name, value]) => (entry.stream[name] ?? entry.fields[name]) === value)
@@ -65,10 +68,12 @@ class Records {
 
   private add({ stream, values, level }: StoredRecord, entries: Entry[]) {
     if (values.length < 2) return
-    const times = new Set(values.map(([ts]) => ts))
-    const shown = entries.findLast((entry) => times.has(entry.ts) && isInStream(entry, stream))
+    const lines = new Set(values.map(([ts, text]) => ts + text))
+    const shown = entries.findLast((entry) => lines.has(entry.ts + entry.line) && isInStream(entry, stream))
     const line = values.map(([, text]) => text.trimEnd()).join('\n')
-    const whole = { ts: values[0][0], line, stream, fields: { ...shown?.fields, detected_level: level } }
+    const fields = { ...shown?.fields, detected_level: level }
+    const whole = { ts: shown?.ts ?? values[0][0], line, stream, fields }
+    if (shown && !this.find(shown)) replacedEntries.set(whole, shown)
     for (const [ts, text] of values) this.parts.set(ts + text, [whole, ...(this.parts.get(ts + text) ?? [])])
   }
 

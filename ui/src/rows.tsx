@@ -13,7 +13,7 @@ import { condenseHeader, entryLevel, fieldValue, parseEntry, sourceLabel, visibl
 import { highlightPattern, streamQuery } from './logql'
 import { LogText } from './logtext'
 import { parseQuantity } from './numbers'
-import { useRecords } from './records'
+import { replacedEntries, useRecords } from './records'
 import { type Shortening, planShortening, shorten } from './shorten'
 import { navigate, nextPaint, query, raw, relative, showToast, toggleColumn, utc, view, wrap } from './state'
 import { plainText } from './terminal'
@@ -49,7 +49,8 @@ interface RowOptions {
 const keys = new WeakMap<Entry, number>()
 let lastKey = 0
 /** Returns a stable render key for an entry. */
-function entryKey(entry: Entry): number {
+function entryKey(shown: Entry): number {
+  const entry = replacedEntries.get(shown) ?? shown
   let key = keys.get(entry)
   if (!key) keys.set(entry, (key = ++lastKey))
   return key

@@ -35,7 +35,7 @@ export default {
     await page.reload()
     await waitVisible(page.locator('.context .row.target', { hasText: 'KeyError' }))
     deepStrictEqual(await page.locator('.context .row .text').allInnerTexts(), lines)
-    await waitVisible(page.locator('.content .row'))
+    await waitVisible(page.locator('.content .row', { hasText: 'Traceback' }))
     strictEqual(await page.locator('.content .row').count(), 1)
     await checkAccessibility(page)
     await screenshot(page, 'reading-context')

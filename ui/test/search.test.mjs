@@ -97,8 +97,8 @@ export default {
     await waitForRows(page, 1)
     await page.getByRole('button', { name: 'LogQL' }).click()
     await page.getByRole('button', { name: 'Edit as LogQL' }).click()
-    await waitVisible(editor(page).getByText('"(?i)ch"'))
-    await page.getByRole('button', { name: 'Remove !~ "(?i)ch"' }).click()
+    await waitVisible(editor(page).getByText('"ch"'))
+    await page.getByRole('button', { name: 'Remove != line("ch")' }).click()
     await waitForRows(page, 2)
 
     await search(page, 'main()')
