@@ -138,6 +138,9 @@ impl<T> Joiner<T> {
                     record.push(keep(), stored.len(), step);
                     if !line.is_blank() {
                         record.process = line.header.process;
+                        if let Some(earlier) = self.processes.get(&record.process).copied() {
+                            self.remove(earlier).close(out);
+                        }
                     }
                     self.hold(record, out);
                     return true;
@@ -195,10 +198,10 @@ impl<T> Joiner<T> {
         let mut children =
             self.open.iter().rev().take(MAX_CANDIDATES).filter(|(_, record)| record.parent == process);
 
-        // PyTorch omits its prefix from blank lines, and a script prints its own only before the first line.
+        // PyTorch omits its prefix from blank lines, and its C++ logger and scripts print theirs only before the first line.
         let child = if line.is_blank() {
             children.find(|(_, record)| record.state.awaits_blank())
-        } else if own.is_none() && line.is_frame() {
+        } else if line.is_within_trace() && own.is_none_or(|number| self.open[&number].state.is_at_rest()) {
             children
                 .next()
                 .filter(|(number, record)| **number + 1 == self.line_count && record.lines.len() == 1)

@@ -100,7 +100,7 @@ pub(crate) fn for_record(message: &str, chain: &[Exception]) -> String {
         0
     };
     let words: Vec<_> = message.split_whitespace().take(count).collect();
-    format!("{} in {}", title(kind, &words.join(" ")), frame.place())
+    format!("{} in {}", title(kind, &words.join(" ")), frame.place()).trim_start().to_owned()
 }
 
 pub(crate) fn title(kind: &str, message: &str) -> String {

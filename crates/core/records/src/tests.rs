@@ -204,6 +204,14 @@ fn each_writer_has_its_own_records() {
     }
 }
 
+#[test]
+fn a_trace_may_have_its_rank_only_on_the_first_line() {
+    let [first, second] = [0, 1].map(|rank| {
+        format!("[rank{rank}]:[E401 07:37:04.815635604 group.cpp:12] CUDA error\nFor debugging consider a break\n\nframe #0: clone + 0x43")
+    });
+    assert_eq!(join(&format!("WARNING slow\n{first}\n\n{second}")), ["WARNING slow", &first, "", &second]);
+}
+
 /// Lines of the samples that are cut and glued together at random.
 fn garbled_lines() -> impl Strategy<Value = Vec<String>> {
     let known: Vec<_> = TRACES.lines().chain(LIBRARIES.lines()).collect();

@@ -146,7 +146,11 @@ impl<'l> Line<'l> {
         self.text.trim().is_empty()
     }
 
-    pub(super) fn is_frame(&self) -> bool {
+    pub(super) fn is_within_trace(&self) -> bool {
+        matches!(self.syntax.part, Part::Frame | Part::Note)
+    }
+
+    fn is_frame(&self) -> bool {
         self.syntax.part == Part::Frame
     }
 
@@ -230,7 +234,15 @@ impl State {
     }
 
     pub(super) fn awaits_blank(&self) -> bool {
-        self.blanks == 0 && matches!(self.section, Section::Message | Section::Traceback { is_linked: true })
+        let may_end = self.section == Section::Message
+            || (self.section == Section::Frames && self.language == Language::Python);
+        self.blanks == 0 && (may_end || self.section == Section::Traceback { is_linked: true })
+    }
+
+    /// Returns `true` if no trace has begun, or a blank line has followed its frames.
+    pub(super) fn is_at_rest(&self) -> bool {
+        matches!(self.section, Section::Statement { .. })
+            || (self.section == Section::Frames && self.blanks > 0)
     }
 
     pub(super) fn numbers_frames(&self) -> bool {
