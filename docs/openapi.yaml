@@ -1328,7 +1328,7 @@ components:
     Run:
       type: object
       properties: {id: {type: string}, by: {type: string}, service: {type: string},
-        status: {enum: [running, succeeded, failed, diverged, stalled, cancelled, stopped, unknown]}, cause: {type: string},
+        status: {enum: [running, succeeded, failed, diverged, stalled, lost, cancelled, stopped, unknown]}, cause: {type: string},
         category: {enum: [out_of_memory, hardware, network, code, data, time_limit, preempted, unknown, null]}, signature: {type: string},
         confidence: {enum: [high, medium, low, null]}, node: {type: string}, nodes: {$ref: "#/components/schemas/Strings"},
         duration_seconds: {type: [number, "null"]}, loss: {type: [number, "null"]}, settings: {$ref: "#/components/schemas/Labels"},

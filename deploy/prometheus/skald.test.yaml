@@ -245,6 +245,7 @@ tests:
   input_series:
   - {series: 'skald_ruler_group_stalled_seconds{job="skald", rule_group="g"}', values: "0+60x20"}
   - {series: 'loki_ruler_config_last_reload_successful{job="skald"}', values: "0x20"}
+  - {series: 'skald_run_monitor_lag_seconds{job="skald"}', values: "0+60x20"}
   - {series: 'skald_run_monitor_failures_total{job="skald"}', values: "0+6x20"}
   - {series: 'skald_cluster_members{role="distributor"}', values: "1 0x20"}
   # A cluster that never had a ruler needs none.
@@ -274,6 +275,13 @@ tests:
       exp_annotations:
         summary: "skald: runs cannot be examined, so the events of failures and hangs are late"
         runbook: docs/runbooks.md#skaldrunmonitorfailing
+  - eval_time: 12m
+    alertname: SkaldRunMonitorLagging
+    exp_alerts:
+    - exp_labels: {severity: warning, job: skald}
+      exp_annotations:
+        summary: "skald: failures and hangs of runs are reported over five minutes late"
+        runbook: docs/runbooks.md#skaldrunmonitorlagging
   - eval_time: 4m
     alertname: SkaldRoleMissing
     exp_alerts:

@@ -35,7 +35,7 @@ groups:
       e_start: ""
       e_query: ""
     annotations: &annotations
-      summary: "Run {{ $labels.e_id }}{{ with $labels.e_job }} ({{ . }}){{ end }} has {{ $labels.e_status }}"
+      summary: "Run {{ $labels.e_id }}{{ with $labels.e_job }} ({{ . }}){{ end }} {{ if eq $labels.e_status `lost` }}is{{ else }}has{{ end }} {{ $labels.e_status }}"
       description: |-
         {{ with $labels.e_cause }}Cause: {{ . }}
         {{ end }}{{ with $labels.e_category }}Category: {{ . }}

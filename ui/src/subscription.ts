@@ -16,7 +16,7 @@ export const WINDOWS = {
   '1d': 'day',
 }
 /** The events that put a run into each status. */
-const RUN_EVENTS = { failed: 'ended', stalled: 'stalled', diverged: 'diverged|ended', succeeded: 'ended' }
+const RUN_EVENTS = { failed: 'ended', stalled: 'stalled', lost: 'stalled', diverged: 'diverged|ended', succeeded: 'ended' }
 export const RUN_STATUSES = Object.keys(RUN_EVENTS)
 
 export interface Subscription {
@@ -42,7 +42,7 @@ export const DEFAULTS: Subscription = {
   subject: 'lines',
   search: '',
   selector: '',
-  statuses: 'failed,stalled,diverged',
+  statuses: 'failed,stalled,lost,diverged',
   view: '',
   condition: 'any',
   threshold: '10',

@@ -10,7 +10,7 @@ const MAX_LANES = 16
 const MAX_MOMENTS = 30
 /** The events of the monitor that no line of the run tells. */
 const EVENTS: Record<string, string> = {
-  stalled: 'Skald reported it as stalled',
+  stalled: 'Skald reported it as stalled or lost',
   diverged: 'Skald reported it as diverged',
   interrupted: 'Requeued after a node failed',
   resumed: 'Resumed',
@@ -39,7 +39,7 @@ export function Timeline({ report, span }: { report: Report; span: TimeSpan }) {
   const events = useLoad((abort) => loadEvents(report, span, abort), [report.id, report.last]).value ?? []
   const findings = report.findings.slice(0, MAX_MOMENTS)
   const moments: Moment[] = [
-    { time: report.first, text: 'First line in this time range' },
+    { time: report.first, text: 'First line' },
     ...findings.map((finding) => ({
       time: finding.time,
       text: `${finding.worker && `${finding.worker}: `}${finding.message}${finding.recovered ? ' (recovered)' : ''}`,

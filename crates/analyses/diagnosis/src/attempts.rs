@@ -79,6 +79,7 @@ pub(crate) fn diagnose(
         node: String::new(),
         usage: Usage::default(),
         kernel_fault: None,
+        hints: Vec::new(),
     }
 }
 
@@ -163,7 +164,8 @@ impl Context<'_> {
         let [.., previous, last] = *starts else { return self.attempt_outcome(events) };
 
         let mut outcome = self.attempt_outcome(&events[last..]);
-        let before = self.attempt_outcome(&events[previous..last]);
+        // A later attempt shows that this one is over.
+        let before = Context { now: Timestamp::MAX, ..*self }.attempt_outcome(&events[previous..last]);
         if before.status == Status::Failed
             && let Some(cause) = before.findings.into_iter().next()
         {

@@ -10,7 +10,7 @@ use crate::timeline::MAX_CLOCK_SKEW;
 use crate::{Finding, FindingKind};
 
 /// A regular expression for a loss that is not finite. Hugging Face logs it as 0 with a gradient norm of NaN.
-pub const NAN_PATTERN: &str = concat!(
+pub(crate) const NAN_PATTERN: &str = concat!(
     r#"(?i)loss["']?(?: is| became)?[ =:]+(?:tensor\(|["'])?-?(?:nan|inf|infinity)\b|\b(?:nan|non-finite) loss"#,
     r#"|\bloss["']?[ =:]+["']?0(?:\.0+)?["', ].*grad_norm["']?[ =:]+["']?nan"#,
 );
@@ -48,6 +48,16 @@ pub(crate) fn first_nan(events: &[Event<'_>]) -> Option<Finding> {
         message: format!("{lead} {value}: {}", first.message()),
         recovered,
         ..first.to_finding(FindingKind::Nan)
+    })
+}
+
+/// Returns `true` if the last losses of a worker are several NaNs in a row.
+pub(crate) fn is_repeated(events: &[Event<'_>]) -> bool {
+    const MIN_NANS: usize = 3;
+
+    lasting_nans(events).iter().any(|first| {
+        let later = events.iter().rev().take_while(|event| event.index >= first.index);
+        later.filter(|event| event.kind == Kind::Nan && event.worker == first.worker).count() >= MIN_NANS
     })
 }
 

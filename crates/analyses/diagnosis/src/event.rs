@@ -109,6 +109,8 @@ pub(crate) enum Verdict {
     /// The job holds its resources, but need not make progress.
     Running,
     Succeeded,
+    /// The attempt has failed, and the scheduler will make another.
+    Retrying,
     Failed,
     Cancelled,
     /// The scheduler ended the job, for example at its time limit.

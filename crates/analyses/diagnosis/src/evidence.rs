@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skald_model::{LabelsRef, TimeRange, Timestamp};
 use skald_records::envelope::Contents;
@@ -32,8 +33,20 @@ pub struct Evidence {
     pub heartbeats: Heartbeats,
     /// The node of each [`Origin::host`], as labels state it. It is empty for a pod whose node is unknown.
     pub nodes: BTreeMap<String, String>,
+    /// The longest pause that the run has stated in a label.
+    pub max_pause: Option<Duration>,
     pub(crate) job: Option<Job>,
     pub(crate) pauses: Vec<TimeRange>,
+    pub(crate) step_pauses: Vec<TimeRange>,
+}
+
+/// When a run has logged. The minutes are enough.
+#[derive(Debug, Default)]
+pub struct Rhythm {
+    /// The times of its lines.
+    pub lines: Vec<Timestamp>,
+    /// The times of its steps.
+    pub steps: Vec<Timestamp>,
 }
 
 /// An entry of a run.
@@ -95,7 +108,7 @@ impl Evidence {
         let mut evidence = Self { activities: activities.into_values().collect(), lines, ..Self::default() };
         evidence.drop_doubtful_ranks();
         evidence.heartbeats = Heartbeats::new(&evidence.lines);
-        evidence.set_rhythm(evidence.lines.iter().map(|line| line.time).collect());
+        evidence.set_rhythm(Rhythm::new(&evidence.lines));
         evidence
     }
 
@@ -113,10 +126,12 @@ impl Evidence {
         self.job.as_ref()
     }
 
-    /// Learns how long the run usually pauses from `times`: those of consecutive lines, or of the minutes that have lines.
-    pub fn set_rhythm(&mut self, mut times: Vec<Timestamp>) {
-        times.sort_unstable();
-        self.pauses = hangs::longest_pauses(&times);
+    /// Learns how long the run usually pauses.
+    pub fn set_rhythm(&mut self, mut rhythm: Rhythm) {
+        rhythm.lines.sort_unstable();
+        rhythm.steps.sort_unstable();
+        self.pauses = hangs::longest_pauses(&rhythm.lines);
+        self.step_pauses = hangs::longest_pauses(&rhythm.steps);
     }
 
     /// Removes the ranks of lines that only look as if a launcher had numbered them, such as R's `[1] "done"`.
@@ -132,6 +147,7 @@ impl Evidence {
         let events = extract::events(rows, &roster);
 
         let mut diagnosis = attempts::diagnose(self, &roster, events, now);
+        diagnosis.hints.extend(hangs::buffering_hint(self));
         placement.locate(self, &mut diagnosis);
         if let Some(mut job) = self.job.clone() {
             for line in self.lines.iter().filter(|line| line.text.contains("DUE TO NODE FAILURE")) {
@@ -141,6 +157,17 @@ impl Evidence {
             diagnosis.usage = job.usage(&diagnosis, now);
         }
         diagnosis
+    }
+}
+
+impl Rhythm {
+    /// Returns the rhythm of consecutive `lines`.
+    pub fn new(lines: &[Line]) -> Self {
+        let steps = lines.iter().filter(|line| extract::has_progress(&line.text));
+        Self {
+            lines: lines.iter().map(|line| line.time).collect(),
+            steps: steps.map(|line| line.time).collect(),
+        }
     }
 }
 

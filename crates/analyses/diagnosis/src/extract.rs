@@ -24,10 +24,11 @@ use crate::workers::Roster;
 use crate::{Level, Line, Origin, has_nan};
 
 /// In the order of precedence.
-const VERDICTS: [(Meaning, Verdict); 8] = [
+const VERDICTS: [(Meaning, Verdict); 9] = [
     (Meaning::Ended, Verdict::Ended),
     (Meaning::Succeeded, Verdict::Succeeded),
     (Meaning::Cancelled, Verdict::Cancelled),
+    (Meaning::Retrying, Verdict::Retrying),
     (Meaning::Failed, Verdict::Failed),
     (Meaning::Paused, Verdict::Paused),
     (Meaning::Running, Verdict::Running),

@@ -40,6 +40,7 @@ static LOW_RANK: Pattern = Pattern::new(r"(?i)(?:lora|low|svd).*rank");
 static JOB_ID: Pattern = Pattern::new(
     r"^slurm[._-](\d+(?:_\d+)?)(?:\.|$)|(?:^|[._-])(\d{4,}_\d+)$|^.*?(?:^|[._-])(\d{4,})$|(?:^|[._-])(\d{5,}(?:_\d+)?)[._-]|(?:^|[._-])(\d+(?:_\d+)?)$",
 );
+static SUBMITIT_STEM: Pattern = Pattern::new(r"^(\d+(?:_\d+){1,2})_log\.(?:out|err)$");
 static DATE: Pattern = Pattern::new(r"^\d{4}-\d\d-\d\dT");
 /// Code and data that lie beside logs, and the logs of Airflow itself and of W&B.
 static NO_JOB_LOG: Pattern = Pattern::new(concat!(
@@ -98,8 +99,10 @@ impl RunFile {
             if path.contains(NEXTFLOW_LOG) { path.to_owned() } else { ROTATION.replace_all(path, "$1") };
         let parts: Vec<&str> = plain.split('/').collect();
 
-        let mut file =
-            Self::airflow(&parts).or_else(|| Self::torchrun(&parts)).unwrap_or_else(|| Self::named(&parts));
+        let mut file = Self::airflow(&parts)
+            .or_else(|| Self::torchrun(&parts))
+            .or_else(|| Self::submitit(&parts))
+            .unwrap_or_else(|| Self::named(&parts));
         path.clone_into(&mut file.source.file);
         file
     }
@@ -151,6 +154,19 @@ impl RunFile {
             rank: Some(rank.parse().ok()?),
             srun_task: None,
             source: Source { attempt, ..Source::default() },
+        })
+    }
+
+    /// `JOB_TASK_log.out` and `.err`, where `JOB` may be an element of an array.
+    fn submitit(parts: &[&str]) -> Option<Self> {
+        let (name, directories) = parts.split_last()?;
+        let (job, task) = SUBMITIT_STEM.capture(name)?.rsplit_once('_')?;
+        Some(Self {
+            run: [directories, &[job]].concat().join("/"),
+            job_id: Some(job.to_owned()),
+            is_scheduled: true,
+            srun_task: task.parse().ok(),
+            ..Self::default()
         })
     }
 

@@ -29,6 +29,8 @@ pub struct Job {
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
     pub(crate) was_followed: bool,
+    /// Whether the facts are repeated while it runs, so that their absence means something.
+    pub(crate) is_repeated: bool,
 }
 
 /// Who ran a run, and on how many GPUs. All fields are empty or 0 unless the scheduler has told.
@@ -86,7 +88,13 @@ impl Job {
 
         let mut parts: Vec<_> = attempts.into_values().collect();
         parts.sort_by_key(|part| (part.requeues, part.state == State::Running, part.start_second));
-        Some(Self { parts, observed: observed?, was_followed })
+        Some(Self { parts, observed: observed?, was_followed, is_repeated: false })
+    }
+
+    /// Declares that its facts are repeated for as long as it runs.
+    #[must_use]
+    pub fn repeated(self) -> Self {
+        Self { is_repeated: true, ..self }
     }
 
     /// Returns the facts of the latest attempt, or of the pod that is the last to run.

@@ -2,7 +2,7 @@
 //!
 //! The diagnosis has five stages, one module each:
 //!
-//! 1. [`identify`] finds the run to which a file belongs.
+//! 1. [`identity`] finds the run to which a stream belongs, and [`identify`] that of a file.
 //! 2. `normalize` splits lines into rows, and removes colors and prefixes.
 //! 3. `extract` turns rows into events: errors, progress and verdicts. What each framework prints is in `messages.txt`.
 //! 4. `outcome` decides how the run ended. It asks `recovery` which errors the run survived.
@@ -37,6 +37,7 @@ mod facts;
 mod hangs;
 mod heartbeats;
 pub mod identify;
+pub mod identity;
 mod job;
 pub mod kernel;
 mod messages;
@@ -53,16 +54,19 @@ pub mod summary;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod window;
 mod workers;
 
 pub use accounting::Accounting;
-pub use divergence::{NAN_PATTERN, has_nan};
-pub use evidence::{Evidence, Level, Line, Source};
+pub use divergence::has_nan;
+pub use evidence::{Evidence, Level, Line, Rhythm, Source};
 pub use extract::{has_progress, is_evidence, is_stack_frame};
 pub use facts::Facts;
+pub use hangs::{MAX_PAUSE_LABEL, parse_pause};
 pub use heartbeats::Heartbeats;
 pub use job::{Job, Usage};
 pub use report::{
     Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Run, RunList, RunReport, Status, Worker,
 };
+pub use window::Window;
 pub use workers::{Activity, Origin, WorkerId, WorkerStats};

@@ -34,6 +34,7 @@ pub(crate) enum Meaning {
     ContainerCompleted,
     Paused,
     Running,
+    Retrying,
     Failed,
     Ended,
     Cancelled,
@@ -76,6 +77,7 @@ pub(crate) enum Meaning {
     QuotesOutput,
     Transport,
     LongStage,
+    Retry,
     // Kernel logs.
     Symptom,
     NodeFault,

@@ -10,6 +10,7 @@
 //! faults are a subset of the standing ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use skald_model::time::{Timestamp, TimestampExt};
 use skald_patterns::Extent;
@@ -24,6 +25,8 @@ use crate::{
     hangs, messages, silence,
 };
 
+/// An announced retry that has not begun after this time is not coming.
+const MAX_RETRY_DELAY: Duration = Duration::from_hours(6);
 const MAX_SURVIVED_CRASHES: usize = 8;
 
 /// What the outcome of an attempt depends on, apart from its events.
@@ -53,16 +56,18 @@ struct Attempt<'a> {
 /// Applies the rules of `docs/analyses.md` in order.
 pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome {
     let is_running = silence::is_running(circumstances);
+    // An error amid the steps is not the end before the next step is overdue.
+    let may_go_on = is_running || hangs::awaits_step(timeline, circumstances.now);
     let lines = timeline.events.iter().map(|event| event.line);
     let liveness =
-        if is_running && !facts::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
+        if may_go_on && !facts::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
     let faults = Faults::new(timeline, liveness);
     let attempt = Attempt { timeline, circumstances, faults, is_running, liveness };
 
     let mut outcome =
         attempt.by_verdict().or_else(|| attempt.by_faults()).unwrap_or_else(|| attempt.by_wording());
 
-    outcome.add_divergence(timeline);
+    outcome.add_divergence(timeline, liveness);
     outcome.findings.extend(attempt.survived_crashes(outcome.status));
     outcome
 }
@@ -86,7 +91,12 @@ impl<'a> Attempt<'a> {
             }
             Verdict::Paused => Some(Outcome::new(Status::Running)),
             Verdict::Running => Some(self.while_running()),
-            Verdict::Failed => Some(self.by_faults().unwrap_or_else(|| self.failure(event))),
+            Verdict::Retrying if self.circumstances.now.since(event.time()) < MAX_RETRY_DELAY => {
+                Some(Outcome::new(Status::Running))
+            }
+            Verdict::Retrying | Verdict::Failed => {
+                Some(self.by_faults().unwrap_or_else(|| self.failure(event)))
+            }
             Verdict::Cancelled => Some(self.stopped_by(event, Status::Cancelled)),
             Verdict::Ended => Some(self.stopped_by(event, Status::Failed)),
         }
@@ -104,13 +114,19 @@ impl<'a> Attempt<'a> {
 
     /// Returns the outcome of a job that its scheduler calls running, as it does one that hangs.
     fn while_running(&self) -> Outcome {
+        let crash = self.faults.decisive.iter().find(|fault| fault.is_at_least(Severity::Crash));
         let mut findings = silence::stalls(self.timeline, self.circumstances);
         findings.extend(hangs::while_running(self.timeline, self.circumstances));
         if findings.is_empty() {
-            return Outcome::new(Status::Running);
+            return match hangs::without_signs_of_life(self.timeline, self.circumstances) {
+                Some(loss) => crash.map_or(Outcome { status: Status::Lost, findings: vec![loss] }, |crash| {
+                    self.failure(crash)
+                }),
+                None => Outcome::new(Status::Running),
+            };
         }
 
-        if let Some(crash) = self.faults.decisive.iter().find(|fault| fault.is_at_least(Severity::Crash)) {
+        if let Some(crash) = crash {
             findings.retain(|finding| finding.worker.is_empty());
             findings.splice(..0, self.failure(crash).findings);
         }
@@ -124,7 +140,8 @@ impl<'a> Attempt<'a> {
             if let Kind::Verdict(verdict) = event.kind
                 && !is_resumed(self.timeline, event)
                 && !is_outlived(event, self.circumstances.evidence)
-                && (verdict == Verdict::Succeeded || best.is_none_or(|(best, _)| verdict > best))
+                && (verdict == Verdict::Succeeded
+                    || best.is_none_or(|(best, _)| verdict > best || verdict == Verdict::Retrying))
             {
                 best = Some((verdict, event));
             }
@@ -275,6 +292,16 @@ impl<'a> Attempt<'a> {
         }
 
         let findings = silence::stalls(self.timeline, self.circumstances);
+        if findings.is_empty()
+            && hangs::is_short_of_end(self.timeline)
+            && self.circumstances.evidence.job.is_none()
+        {
+            return match hangs::without_scheduler(self.timeline, self.circumstances) {
+                Some(loss) => Outcome { status: Status::Lost, findings: vec![loss] },
+                None => Outcome::new(Status::Running),
+            };
+        }
+
         let status = if !findings.is_empty() {
             Status::Stalled
         } else if self.is_running {
@@ -332,8 +359,14 @@ impl Outcome {
 
     /// Adds a finding for a loss that is not finite. It becomes the cause, unless the loss recovered or the attempt
     /// ended for an unrelated reason.
-    fn add_divergence(&mut self, timeline: &Timeline<'_>) {
+    fn add_divergence(&mut self, timeline: &Timeline<'_>, liveness: Liveness) {
         let Some(nan) = divergence::first_nan(timeline.events) else { return };
+        // Training with mixed precision skips a step now and then.
+        let is_open = self.status == Status::Running && liveness == Liveness::Live;
+        if is_open && !nan.recovered && !divergence::is_repeated(timeline.events) {
+            return;
+        }
+
         let has_ended = matches!(self.status, Status::Failed | Status::Cancelled);
         if nan.recovered || (has_ended && !self.findings.first().is_some_and(divergence::is_about_nan)) {
             self.findings.push(nan);

@@ -14,8 +14,11 @@
 
 use std::collections::BTreeSet;
 
+use skald_model::time::SECOND;
+
 use crate::Category;
 use crate::event::{Claim, Event, Role, Severity};
+use crate::messages::{Meaning, Meanings};
 use crate::report::signature;
 use crate::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after};
 
@@ -83,7 +86,9 @@ fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liven
     if fault.is_at_least(Severity::Fatal) {
         return false;
     }
-    if keeps_logging(timeline, fault) {
+    let may_go_on =
+        liveness == Liveness::Live && (!fault.is_at_least(Severity::Caught) || is_handled(timeline, fault));
+    if may_go_on || keeps_logging(timeline, fault) {
         return true;
     }
 
@@ -95,7 +100,22 @@ fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liven
     if fault.is_at_least(Severity::Caught) {
         return is_completed || is_teardown(timeline, fault);
     }
-    is_completed || !is_last_word(timeline, fault, liveness)
+    is_completed || !is_last_word(timeline, fault)
+}
+
+fn announces_retry(event: &Event<'_>) -> bool {
+    Meanings::details(&event.text).has(Meaning::Retry)
+}
+
+/// Returns `true` if a line next to the exception `fault` announces a retry, or if its process logs on after it.
+fn is_handled<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let position = timeline.events.partition_point(|event| event.index < fault.index);
+    let mut neighbors = timeline.events.iter().skip(position.saturating_sub(1)).take(3);
+    let later = after(&timeline.process(fault).routine, fault);
+    neighbors
+        .any(|event| announces_retry(event) && event.time().abs_diff(fault.time()) < SECOND.unsigned_abs())
+        || (!fault.is_at_least(Severity::Crash)
+            && later.iter().any(|line| line.since(fault) > MAX_SHUTDOWN_TIME / 4))
 }
 
 /// Returns `true` if the process wrote more after `fault` than a dying one would.
@@ -134,15 +154,12 @@ fn completes_credibly<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool
 }
 
 /// Returns `true` if nothing shows that the run did anything after the error line `fault`.
-fn is_last_word<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liveness) -> bool {
+fn is_last_word<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let own = timeline.process(fault);
-    let max_lines = match liveness {
-        Liveness::Live => 0,
-        Liveness::Final => MAX_LAST_WORDS,
-    };
     let works_elsewhere = timeline.other_sources(fault).any(Trail::shows_work);
 
-    after(&own.routine, fault).len() <= max_lines
+    after(&own.routine, fault).len() <= MAX_LAST_WORDS
+        && !announces_retry(fault)
         && after(&own.progress, fault).is_empty()
         && timeline.source(fault).completion(Claim::Sentence).is_none_or(|done| own.advances_after(done))
         && !works_elsewhere

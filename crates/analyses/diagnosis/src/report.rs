@@ -12,6 +12,8 @@ use crate::{Evidence, Facts, Usage, WorkerId, WorkerStats};
 
 /// The signatures of hangs.
 const RUN_HUNG: &str = "the run hung";
+const NO_LOGS: &str = "no logs from node";
+const RUN_LOST: &str = "the run was lost";
 const RANK_SILENT: &str = "a rank went silent";
 
 static SLURM_PREAMBLE: Pattern = Pattern::new(
@@ -39,6 +41,8 @@ pub struct Diagnosis {
     pub usage: Usage,
     /// What a kernel log has contributed, in words that quote nothing of it.
     pub kernel_fault: Option<String>,
+    /// Advice on how to make its logs tell more.
+    pub hints: Vec<String>,
     /// The time of the last progress, or the smallest timestamp.
     pub(crate) last_progress: Timestamp,
 }
@@ -95,9 +99,9 @@ pub struct Run {
     pub nodes: BTreeSet<String>,
     /// The cause without its numbers and paths, by which runs can be grouped. Empty if the run recovered.
     pub signature: String,
-    /// The time of its oldest line in the range.
+    /// The time of its oldest line.
     pub first: Rfc3339,
-    /// The time of its newest line in the range.
+    /// The time of its newest line.
     pub last: Rfc3339,
     /// The number of lines.
     pub lines: u64,
@@ -121,7 +125,7 @@ pub struct Run {
     pub context_query: String,
 }
 
-/// The state of a run at the end of the time range, from worst to best.
+/// The state of a run, from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
@@ -131,6 +135,8 @@ pub enum Status {
     Diverged,
     /// It hangs: a rank went silent before the others, or all did although the job still runs.
     Stalled,
+    /// It is gone without a word: its signs of life have stopped, or its steps short of their end.
+    Lost,
     /// A person stopped it.
     Cancelled,
     /// It logged recently.
@@ -278,9 +284,12 @@ impl Diagnosis {
         self.findings.iter().any(Finding::is_hang)
     }
 
-    /// Returns `true` if the run has logged a step, a loss or a progress bar.
-    pub fn has_progress(&self) -> bool {
-        self.last_progress > Timestamp::MIN
+    /// Explains the silence of the run by that of all streams of its `node`.
+    pub fn blame_sender(&mut self, node: &str) {
+        let Some(hang) = self.findings.iter().find(|finding| finding.is_hang()) else { return };
+        self.findings = vec![Finding { message: format!("{NO_LOGS} {node}"), ..hang.clone() }];
+        self.status = Status::Lost;
+        node.clone_into(&mut self.node);
     }
 
     /// Returns the known workers, without their queries.
@@ -320,6 +329,8 @@ impl Finding {
 
     fn signature(&self) -> String {
         match self.kind {
+            _ if self.is_hang() && self.message.starts_with(NO_LOGS) => self.message.clone(),
+            _ if self.is_hang() && self.message.starts_with("lost") => RUN_LOST.to_owned(),
             _ if self.is_hang() => RUN_HUNG.to_owned(),
             FindingKind::Nan => "the loss is not finite".to_owned(),
             FindingKind::Silent => RANK_SILENT.to_owned(),
@@ -336,6 +347,11 @@ pub(crate) fn signature(message: &str) -> String {
 }
 
 impl Status {
+    /// Returns `true` if the run's owner should be told.
+    pub fn is_incident(self) -> bool {
+        self <= Self::Lost
+    }
+
     /// Returns `true` if the run's work is in vain.
     pub fn is_failure(self) -> bool {
         matches!(self, Self::Failed | Self::Diverged)
@@ -343,6 +359,17 @@ impl Status {
 }
 
 impl Run {
+    /// Returns its ID, and the name of its job if that says more, as in `4711 (finetune)`.
+    pub fn title(&self) -> String {
+        let name = &self.usage.job_name;
+        if self.id.contains(name) { self.id.clone() } else { format!("{} ({name})", self.id) }
+    }
+
+    /// Returns `true` if it is lost along with everything else on its node.
+    pub fn is_lost_with_node(&self) -> bool {
+        self.status == Status::Lost && self.signature.starts_with(NO_LOGS)
+    }
+
     /// Returns `true` if a rank or the whole run hangs, or did until it ended.
     pub fn has_hung(&self) -> bool {
         self.status == Status::Stalled || [RUN_HUNG, RANK_SILENT].contains(&self.signature.as_str())

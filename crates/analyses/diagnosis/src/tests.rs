@@ -369,7 +369,8 @@ fn partial_completion_is_not_success() {
     ] {
         let mut log = Log::default();
         assert_eq!(log.steps(&[0], 0..5).rank(5.0, 0, text).state(), "Running", "{text}");
-        log.expect(Status::Stopped, "");
+        let status = Evidence::from_lines(log.0.clone()).diagnose(skald_model::time::DAY).status;
+        assert!(matches!(status, Status::Stopped | Status::Lost), "{text}: {status}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Asks the ingesters which tenants have pushed entries, and for which times.
+//! Asks the ingesters which streams have new entries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,30 +10,44 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 
-/// How far the first poll of an ingester looks back. It covers a restart or a handover.
-const FIRST_LOOKBACK: Duration = Duration::from_mins(10);
+/// How far the first poll of an ingester looks back. That is all it remembers.
+const FIRST_LOOKBACK: Duration = Duration::from_hours(1);
 /// An ingester that takes longer is asked about the same time again in the next poll.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Allows for the time that a request takes to arrive.
-const OVERLAP: Duration = Duration::from_millis(100);
+const OVERLAP: Duration = TIMEOUT;
+
+/// What has arrived since the last poll. Replicas report the same.
+pub(crate) struct Poll {
+    pub(crate) arrivals: Vec<Arrivals>,
+    /// Whether an ingester has left or restarted, so that some of it is only in the tables.
+    pub(crate) has_gap: bool,
+    /// For how long the slowest ingester has not answered.
+    pub(crate) delay: Duration,
+}
 
 #[derive(Default)]
 pub(crate) struct ArrivalPoller {
     /// When the last successful poll of each ingester began.
     polled: BTreeMap<String, Instant>,
+    /// When the last poll began that all of them answered.
+    completed: Option<Instant>,
 }
 
 impl ArrivalPoller {
-    /// Returns what has arrived since the last poll. Replicas report the same ranges.
-    pub(crate) async fn poll(&mut self, context: &Context) -> Vec<Arrivals> {
+    pub(crate) async fn poll(&mut self, context: &Context) -> Poll {
         let start = Instant::now();
         let view = context.view();
         let ingesters = view.ingesters();
+        let known = self.polled.len();
         self.polled.retain(|name, _| ingesters.iter().any(|ingester| ingester.name == *name));
 
+        let mut has_gap = self.polled.len() < known;
         let calls = ingesters.iter().map(|ingester| {
-            let within =
-                self.polled.get(&ingester.name).map_or(FIRST_LOOKBACK, |polled| start - *polled + OVERLAP);
+            let within = self
+                .polled
+                .get(&ingester.name)
+                .map_or(FIRST_LOOKBACK, |polled| start - *polled + OVERLAP.min(context.interval));
             tokio::time::timeout(TIMEOUT, ingester.service.arrivals(within))
         });
         let responses = join_all(calls).await;
@@ -44,11 +58,16 @@ impl ArrivalPoller {
             {
                 Ok(arrivals) => {
                     self.polled.insert(ingester.name.clone(), start);
-                    all.extend(arrivals);
+                    has_gap |= arrivals.has_gap;
+                    all.extend(arrivals.tenants);
                 }
                 Err(error) => context.report(None, &format!("poll the ingester {}", ingester.name), &error),
             }
         }
-        all
+
+        if ingesters.iter().all(|ingester| self.polled.get(&ingester.name) == Some(&start)) {
+            self.completed = Some(start);
+        }
+        Poll { arrivals: all, has_gap, delay: self.completed.get_or_insert(start).elapsed() }
     }
 }

@@ -23,8 +23,6 @@ use crate::metrics::Metrics;
 
 /// The memory for the watched runs of all tenants.
 const WATCH_BUDGET_BYTES: usize = 64 << 20;
-/// The memory for their [announced](crate::announced) ends. It is separate, so that those never displace a run.
-const ANNOUNCED_BUDGET_BYTES: usize = 8 << 20;
 /// The number of tenants whose new lines are examined at once.
 const MAX_PASSES: usize = 4;
 /// How long the store has to list the tenants.
@@ -40,7 +38,7 @@ pub struct Dependencies {
     pub topology: Arc<Topology>,
     /// Decides which tenants this process monitors.
     pub ownership: Ownership,
-    /// Lists the tenants.
+    /// Lists the tenants and their blocks. Its store holds the checkpoints.
     pub catalog: Arc<Catalog>,
     /// Tells when events have been erased.
     pub deletes: Arc<dyn DeleteRequests>,
@@ -55,7 +53,6 @@ pub(crate) struct Context {
     pub(crate) services: Dependencies,
     pub(crate) metrics: Metrics,
     pub(crate) watch_memory: MemoryBudget,
-    pub(crate) announced_memory: MemoryBudget,
     pub(crate) passes: Semaphore,
     background: Mutex<()>,
     pool: Arc<WorkPool>,
@@ -73,7 +70,6 @@ impl Context {
             services,
             metrics: Metrics::new(registry)?,
             watch_memory: MemoryBudget::new(WATCH_BUDGET_BYTES),
-            announced_memory: MemoryBudget::new(ANNOUNCED_BUDGET_BYTES),
             passes: Semaphore::new(MAX_PASSES),
             background: Mutex::default(),
             pool: Arc::new(WorkPool::new(MAX_PASSES)),

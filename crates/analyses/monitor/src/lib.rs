@@ -2,16 +2,20 @@
 //! [event](skald_runs::events). It runs beside the ruler, and each tenant has one owner among the rulers.
 //!
 //! ```text
-//! ingesters ─► arrivals ─► sightings ─► schedule ─► examination ─► lifecycle ─► events
-//!              (when)      (which runs)  (which now)  (state)        (what changed)
+//! ingesters ─► arrivals ─► identity ─► tracker ─► examination ─► lifecycle ─► events
+//!              (what is new) (whose)    (when)      (state)        (what changed)
 //! ```
 //!
 //! # Guarantees
-//! - The events are the only stored state. Before a change is written, the run's latest event is read, so a restart or a handover
-//!   neither skips nor repeats one. Two rulers that own a tenant at the same instant may both write it.
-//! - Logs that arrive late, or whose events a delete request has erased, are examined too. Their events get the time of the logs.
-//! - It pauses while a member runs a release that does not know events, and catches up afterward.
-//! - The cost follows the new lines and the active runs. A tenant that pushes nothing and has no unfinished run is not queried.
+//! `skald-sim --runs` checks the first three.
+//!
+//! - **Told.** Each incident has an event, under one ID, however late its lines or the monitor are. The *cursor*, up to which all arrivals
+//!   are accounted for, is saved together with the runs that await an examination.
+//! - **Independent.** A run has the identity and the state that a list gives it.
+//! - **Corrected.** If a run goes on after an incident, an event says so.
+//! - **Proportional.** A tenant without runs is queried only to catch up after a restart. Overload shows as lag, and loses nothing.
+//!
+//! It pauses while a member runs a release that does not know events.
 //!
 //! # Non-goals
 //! The monitor notifies nobody. Rules on its events do.
@@ -29,15 +33,14 @@
 //! }
 //! ```
 
-mod announced;
 mod arrivals;
 mod backlog;
+mod checkpoint;
 mod context;
-mod crowds;
 mod lifecycle;
 mod metrics;
-mod schedule;
 mod tenant;
+mod tracker;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -47,14 +50,15 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use prometheus::Registry;
-use skald_model::{TenantId, TimeRange};
+use skald_model::time::TimestampExt as _;
+use skald_model::{TenantId, Timestamp};
 use skald_runtime::Tasks;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::arrivals::ArrivalPoller;
 use crate::context::Context;
 pub use crate::context::Dependencies;
-use crate::tenant::Tenant;
+use crate::tenant::{Inbox, Tenant};
 
 /// See the [crate documentation](crate).
 pub struct Monitor {
@@ -69,8 +73,9 @@ pub struct Monitor {
 struct Slot {
     /// `None` during a pass.
     tenant: Option<Box<Tenant>>,
-    /// Where entries have arrived since the last pass began.
-    arrivals: Vec<TimeRange>,
+    inbox: Inbox,
+    /// Since when its oldest work has been due, as of the start of the last pass.
+    due_since: Timestamp,
 }
 
 type Passes = FuturesUnordered<BoxFuture<'static, Box<Tenant>>>;
@@ -108,23 +113,24 @@ impl Monitor {
 
         loop {
             tokio::select! {
-                biased;
-                Some(tenant) = passes.next() => self.put_back(tenant),
-                _ = ticks.tick() => {
-                    let current = self.context.rulers();
-                    if current != rulers {
-                        rulers = current;
-                        self.poller = ArrivalPoller::default();
-                        self.has_listed_tenants = false;
-                    }
-                    if rulers.is_empty() {
-                        self.tenants.retain(|_, slot| slot.tenant.is_none());
-                        continue;
-                    }
-                    self.find_work().await;
-                    self.start_passes(&passes);
-                }
-            }
+                            biased;
+                            Some(tenant) = passes.next() => self.put_back(tenant),
+                            _ = ticks.tick() => {
+                                let current = self.context.rulers();
+                                if current != rulers {
+                                    rulers = current;
+                                    self.poller = ArrivalPoller::default();
+                                    self.has_listed_tenants = false;
+                                }
+                                if rulers.is_empty() {
+                                    self.tenants.retain(|_, slot| slot.tenant.is_none());
+                                    continue;
+                                }
+                                self.find_work().await;
+                                self.start_passes(&passes);
+            self.report_lag();
+                            }
+                        }
         }
     }
 
@@ -144,11 +150,19 @@ impl Monitor {
             }
         }
 
-        for arrivals in self.poller.poll(&self.context).await {
+        let poll = self.poller.poll(&self.context).await;
+        let now = self.context.services.clock.now();
+        for arrivals in poll.arrivals {
             if let Some(slot) = self.slot(&arrivals.tenant) {
-                slot.arrivals.extend(arrivals.ranges);
-                slot.arrivals = TimeRange::merge(std::mem::take(&mut slot.arrivals));
+                slot.inbox.add(arrivals);
             }
+        }
+
+        // A tenant may have had all its entries in the gap.
+        self.has_listed_tenants &= !poll.has_gap;
+        for slot in self.tenants.values_mut() {
+            slot.inbox.has_gap |= poll.has_gap;
+            slot.inbox.cursor = now.minus(poll.delay);
         }
     }
 
@@ -159,7 +173,8 @@ impl Monitor {
         }
         let new_slot = || Slot {
             tenant: Some(Box::new(Tenant::new(id.clone(), self.context.clone()))),
-            arrivals: Vec::new(),
+            inbox: Inbox::default(),
+            due_since: Timestamp::MAX,
         };
         Some(self.tenants.entry(id.clone()).or_insert_with(new_slot))
     }
@@ -167,7 +182,8 @@ impl Monitor {
     fn start_passes(&mut self, passes: &Passes) {
         for slot in self.tenants.values_mut() {
             let Some(tenant) = &mut slot.tenant else { continue };
-            tenant.add_arrivals(std::mem::take(&mut slot.arrivals));
+            tenant.receive(&mut slot.inbox);
+            slot.due_since = tenant.due_since();
 
             if let Some(mut tenant) = slot.tenant.take_if(|tenant| tenant.has_work()) {
                 passes.push(Box::pin(async move {
@@ -176,6 +192,14 @@ impl Monitor {
                 }));
             }
         }
+    }
+
+    fn report_lag(&self) {
+        let now = self.context.services.clock.now();
+        let lag = self.tenants.values().map(|slot| now.since(slot.due_since.min(slot.inbox.cursor))).max();
+        self.context.metrics.lag.set(lag.unwrap_or_default().as_secs() as i64);
+        let runs = self.context.watch_memory.used() / tenant::WATCH_BYTES;
+        self.context.metrics.runs.set(runs as i64);
     }
 
     fn put_back(&mut self, tenant: Box<Tenant>) {

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use skald_diagnosis::{Rfc3339, Run, Status, Usage};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_runs::Locator;
 use skald_runs::events::{EventKind, RunEvent};
-use skald_runs::watch::{Examination, Locator};
+use skald_runs::watch::Examination;
 
 /// A run that neither logs nor is mentioned by a scheduler for this long has ended, even if it seemed to hang.
 const MAX_ABSENCE: Duration = Duration::from_hours(1);
@@ -14,11 +16,9 @@ const MAX_ABSENCE: Duration = Duration::from_hours(1);
 const MAX_ABSENCE_AFTER_DIVERGENCE: Duration = Duration::from_mins(5);
 /// Another cause in lines that come later than this is that of another program with the same ID.
 const MAX_SHUTDOWN_TIME: Duration = Duration::from_mins(5);
-/// The events of a run that ended longer ago get the time of its end, so that no rule takes them for news.
-pub(crate) const MAX_NEWS_AGE: Duration = Duration::from_hours(1);
 
 /// The state of a run, without its details.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Phase {
     pub(crate) status: Status,
     pub(crate) has_ended: bool,
@@ -43,7 +43,7 @@ impl Phase {
             // A script may go on to its next program.
             Status::Succeeded => is_scheduled != Some(true) || is_gone,
             Status::Diverged if is_scheduled.is_none() => absence > MAX_ABSENCE_AFTER_DIVERGENCE,
-            Status::Diverged | Status::Stalled => is_scheduled == Some(false) || is_gone,
+            Status::Diverged | Status::Stalled | Status::Lost => is_scheduled == Some(false) || is_gone,
             // A job can wait in the queue for days, and its facts are not repeated meanwhile.
             Status::Running => is_scheduled == Some(false) || (is_gone && run.usage.is_allocated()),
         };
@@ -62,6 +62,14 @@ impl<'a> State<'a> {
         Self { run: &event.run, phase: Phase { status: event.run.status, has_ended: event.kind.is_final() } }
     }
 
+    /// Returns a hash of all that [`Self::change_from`] compares.
+    pub(crate) fn digest(self) -> u64 {
+        let end = self.phase.has_ended.then(|| (verdict(self.run), self.run.restarts));
+        xxhash_rust::xxh3::xxh3_64(
+            format!("{:?} {end:?} {}", self.phase, self.run.usage.failed_nodes.len()).as_bytes(),
+        )
+    }
+
     /// Returns the event that leads to this state from the `previous` one, or from the start of the run.
     pub(crate) fn change_from(self, previous: Option<State<'_>>) -> Option<EventKind> {
         let before =
@@ -69,7 +77,7 @@ impl<'a> State<'a> {
         if before != self.phase {
             return Some(match self.phase.status {
                 _ if self.phase.has_ended => EventKind::Ended,
-                Status::Stalled => EventKind::Stalled,
+                Status::Stalled | Status::Lost => EventKind::Stalled,
                 Status::Diverged => EventKind::Diverged,
                 _ => EventKind::Resumed,
             });
@@ -93,16 +101,18 @@ impl<'a> State<'a> {
 }
 
 /// Returns the details of a run's end for which an event is revised.
-fn verdict(run: &Run) -> impl PartialEq {
+fn verdict(run: &Run) -> impl PartialEq + std::fmt::Debug {
     (run.category, &run.signature, &run.node, run.usage.job_state)
 }
 
-/// Returns the events to write for `run` in `phase`, whose latest stored event is `stored`.
+/// Returns the events to write for `run` in `phase`, whose latest stored event is `stored`. Without a `news_time`, they get the time of
+/// its last line, so that no rule takes them for news. `reported` is the status in its last event, even if that was erased.
 pub(crate) fn new_events(
     stored: Option<&RunEvent>,
     state: State<'_>,
     locator: &Locator,
-    now: Timestamp,
+    reported: Option<Status>,
+    news_time: Option<Timestamp>,
 ) -> Vec<RunEvent> {
     let mut events = Vec::new();
     if stored.is_none() {
@@ -110,19 +120,34 @@ pub(crate) fn new_events(
         events.push(RunEvent {
             time: locator.first,
             kind: EventKind::Started,
+            corrects: None,
             locator: locator.clone(),
             run,
         });
     }
 
     if let Some(kind) = state.change_from(stored.map(State::from_event)) {
-        let is_news = !state.phase.has_ended || now.since(locator.last) < MAX_NEWS_AGE;
         // A delete request finds an event only if it is not older than the lines that it quotes.
-        let time = if is_news { now.max(locator.last) } else { locator.last };
+        let time = news_time.map_or(locator.last, |time| time.max(locator.last));
         let after_previous = stored.map_or(locator.first, |stored| stored.time).saturating_add(1);
 
         let run = Run { status: state.phase.status, ..state.run.clone() };
-        events.push(RunEvent { time: time.max(after_previous), kind, locator: locator.clone(), run });
+        let before = stored.map(|stored| stored.run.status).into_iter().chain(reported).min();
+        let corrects = before.filter(|before| {
+            before.is_incident()
+                && matches!(run.status, Status::Running | Status::Succeeded | Status::Stopped)
+        });
+        let mut event =
+            RunEvent { time: time.max(after_previous), kind, locator: locator.clone(), corrects, run };
+
+        // A monitor that was late must still tell of a hang that is over.
+        let is_untold =
+            matches!(event.run.status, Status::Stalled | Status::Lost) && before != Some(event.run.status);
+        if kind == EventKind::Ended && is_untold && news_time.is_some() {
+            events.push(RunEvent { kind: EventKind::Stalled, ..event.clone() });
+            event.time += 1;
+        }
+        events.push(event);
     }
     events
 }
@@ -175,7 +200,13 @@ mod tests {
 
             let state = State { run: &examination.run, phase: Phase::new(&examination, now) };
             let locator = Locator { first: START, last, ..Locator::default() };
-            stored.extend(new_events(stored.last(), state, &locator, now));
+            stored.extend(new_events(
+                stored.last(),
+                state,
+                &locator,
+                None,
+                (now - last < DAY).then_some(now),
+            ));
         }
 
         let stored =
@@ -223,6 +254,6 @@ mod tests {
     #[test]
     fn hang_without_a_scheduler_ends_after_an_hour() {
         let findings = [(6, 1, Status::Stalled, None), (62, 1, Status::Stalled, None)];
-        assert_eq!(events(&findings), ["Started running 0", "Stalled stalled 6", "Ended stalled 6"]);
+        assert_eq!(events(&findings), ["Started running 0", "Stalled stalled 6", "Ended stalled 62"]);
     }
 }

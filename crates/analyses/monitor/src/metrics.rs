@@ -5,6 +5,7 @@ use skald_runtime::MetricFactory;
 
 pub(crate) struct Metrics {
     pub(crate) runs: IntGauge,
+    pub(crate) lag: IntGauge,
     pub(crate) examinations: IntCounter,
     pub(crate) events: IntCounterVec,
     pub(crate) failures: IntCounter,
@@ -15,6 +16,10 @@ impl Metrics {
         let factory = MetricFactory(registry);
         Ok(Self {
             runs: factory.gauge("skald_run_monitor_runs", "Runs that the monitor watches.")?,
+            lag: factory.gauge(
+                "skald_run_monitor_lag_seconds",
+                "How long the monitor is overdue with its oldest work.",
+            )?,
             examinations: factory
                 .counter("skald_run_monitor_examinations_total", "Diagnoses of runs by the monitor.")?,
             events: factory.counter_vec(
@@ -24,7 +29,7 @@ impl Metrics {
             )?,
             failures: factory.counter(
                 "skald_run_monitor_failures_total",
-                "Times that the monitor failed to read logs, to store an event, or to find memory for a run.",
+                "Times that the monitor failed to read logs, or to store an event or a checkpoint.",
             )?,
         })
     }

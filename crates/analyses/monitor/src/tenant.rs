@@ -1,75 +1,83 @@
 //! The monitor's state for one tenant, and the *pass* that brings its events up to date.
 
+mod catch_up;
 mod check;
 mod nodes;
-mod search;
-mod sweep;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skald_analysis::Analyzer;
+use skald_diagnosis::identity::{Identity, run_file};
 use skald_model::time::TimestampExt as _;
-use skald_model::{Error, Kind, Labels, Matcher, Result, Selector, TenantId, TimeRange, Timestamp, events};
-use skald_rpc::deletes::{DeleteStatus, NewDeleteRequest};
-use skald_runs::events::{EventReader, Kinds, Progress, STATUS_INTERVAL, STATUS_VALIDITY};
-use skald_runs::watch::{Reach, RunKey, Sighting};
+use skald_model::{Error, Kind, Labels, Result, TenantId, TimeRange, Timestamp, events};
+use skald_rpc::ingester::{Arrivals, StreamArrival};
+use skald_runs::events::Progress;
+use skald_runs::{Locator, RunKey};
+use skald_runtime::memory::Reservation;
 use tokio::time::Instant;
 
-use self::check::Watch;
 use self::nodes::NodeReview;
-use self::sweep::Sweep;
-use crate::announced::Announced;
 use crate::backlog::Backlog;
+use crate::checkpoint::{Checkpoint, Checkpoints};
 use crate::context::Context;
-use crate::crowds::Crowds;
-use crate::schedule::{DueRun, Schedule, Standing, plan_pass};
+use crate::tracker::{MAX_NEWS_AGE, Tracker};
 use crate::writer::{self, Entry};
 
-/// Logs of this long ago are examined at once, and older ones go to the backlog.
-const RECENT: Duration = Duration::from_hours(1);
-/// Recent logs are searched for runs in parts of this length.
-const SIGHTING_LENGTH: Duration = Duration::from_mins(3);
-/// How far back runs get their events when a tenant has its first.
-const HISTORY: Duration = Duration::from_hours(31 * 24);
-/// How far back the events that a delete request has erased are written again.
-const MAX_HISTORY: Duration = Duration::from_hours(400 * 24);
-/// How often the progress of a tenant with new logs is stored, and an idle tenant is checked for delete requests.
-const UPKEEP_INTERVAL: Duration = Duration::from_mins(5);
-/// A delete request takes effect within this time of its creation.
-const MAX_DELETE_DELAY: Duration = Duration::from_secs(5);
-/// The part of each interval that the backlog may take, and that a review of nodes waits for its turn.
+/// The memory of a typical tracker.
+pub(crate) const WATCH_BYTES: usize = 1 << 10;
+/// Further runs wait in the backlog.
+const MAX_WATCHED_RUNS: usize = 20_000;
+/// Further streams are left to a search of their time ranges.
+const MAX_INBOX_STREAMS: usize = 50_000;
+/// The intervals after an event, and after any arrival, by which a checkpoint is saved. A later one only means more to catch up with.
+const SAVE_AFTER_EVENT: u32 = 6;
+const SAVE_AFTER_ARRIVAL: u32 = 180;
+/// The intervals between two checks of an idle tenant for delete requests, and between two tries of a run that cannot be examined.
+const UPKEEP: u32 = 30;
+/// The part of each interval that old logs may take.
 const BACKGROUND_SHARE: f64 = 0.4;
-/// Rules are taken to have seen an event that has existed for this many passes.
-const PASSES_UNTIL_SEEN: u32 = 12;
-const MAX_WATCHED_RUNS: usize = 10_000;
-/// IDs in lines need not be those of runs, so they must leave room for the jobs of a scheduler.
-const MAX_RUNS_WITH_NAMED: usize = 8_000;
-/// Files of services must not take the place of runs.
-const MAX_RUNS_WITH_DOUBTFUL: usize = 2_000;
+
+/// What has arrived since a tenant last took it.
+#[derive(Default)]
+pub(crate) struct Inbox {
+    streams: Vec<StreamArrival>,
+    /// The times of the entries whose streams are not known.
+    ranges: Backlog,
+    /// See [`Poll::has_gap`](crate::arrivals::Poll::has_gap).
+    pub(crate) has_gap: bool,
+    /// Everything that was received by this time has been added.
+    pub(crate) cursor: Timestamp,
+}
 
 pub(crate) struct Tenant {
     id: TenantId,
     context: Arc<Context>,
-    is_loaded: bool,
-    /// `None` until the tenant has had a run.
+    checkpoints: Checkpoints,
+    /// `None` until the checkpoint is loaded.
     progress: Option<Progress>,
-    /// The progress in the table, and when it was stored.
-    stored: Option<(Progress, Timestamp)>,
     watched: BTreeMap<RunKey, Watch>,
-    crowds: Crowds,
-    /// Where recent entries have arrived that are yet to be searched for runs.
-    unseen: Vec<TimeRange>,
-    /// Where old entries have arrived since the last pass. They wait for a pass, because more may follow.
-    late: Vec<TimeRange>,
+    /// The times of the lines that are yet to be searched for runs.
     backlog: Backlog,
-    sweep: Option<Sweep>,
+    /// See [`Checkpoint::news_since`].
+    news_since: Timestamp,
+    /// The cursor from which arrivals must be looked up in the table.
+    missed_since: Option<Timestamp>,
+    has_events: bool,
     /// The last events that were written.
     written: Option<Written>,
-    announced: Announced,
     nodes: NodeReview,
+    /// When it was taken over with runs.
+    resumed_at: Option<Timestamp>,
+    /// When a pass last succeeded.
     passed_at: Timestamp,
+    save_at: Timestamp,
+}
+
+struct Watch {
+    tracker: Tracker,
+    _memory: Reservation,
 }
 
 #[derive(Clone, Copy)]
@@ -78,24 +86,33 @@ struct Written {
     timestamps: TimeRange,
 }
 
+impl Inbox {
+    pub(crate) fn add(&mut self, arrivals: Arrivals) {
+        if arrivals.streams.is_empty() || self.streams.len() > MAX_INBOX_STREAMS {
+            arrivals.ranges.into_iter().for_each(|range| self.ranges.add(range));
+        } else {
+            self.streams.extend(arrivals.streams);
+        }
+    }
+}
+
 impl Tenant {
     pub(crate) fn new(id: TenantId, context: Arc<Context>) -> Self {
         Self {
+            checkpoints: Checkpoints::new(&id),
+            progress: None,
+            watched: BTreeMap::new(),
+            backlog: Backlog::default(),
+            news_since: 0,
+            missed_since: None,
+            has_events: false,
+            written: None,
+            nodes: NodeReview::default(),
+            resumed_at: None,
+            passed_at: context.services.clock.now(),
+            save_at: Timestamp::MAX,
             id,
             context,
-            is_loaded: false,
-            progress: None,
-            stored: None,
-            watched: BTreeMap::new(),
-            crowds: Crowds::default(),
-            unseen: Vec::new(),
-            late: Vec::new(),
-            backlog: Backlog::default(),
-            sweep: None,
-            written: None,
-            announced: Announced::default(),
-            nodes: NodeReview::default(),
-            passed_at: Timestamp::MIN,
         }
     }
 
@@ -103,306 +120,236 @@ impl Tenant {
         &self.id
     }
 
-    /// Adds the times of the entries that have arrived since the last call.
-    pub(crate) fn add_arrivals(&mut self, ranges: Vec<TimeRange>) {
-        let boundary = self.now().minus(RECENT);
-        let earlier = std::mem::take(&mut self.late);
-        for range in ranges {
-            self.unseen.push(TimeRange::new(range.start.max(boundary), range.end));
-            self.late.push(TimeRange::new(range.start, range.end.min(boundary)));
+    /// Takes the arrivals in `inbox`, and advances the cursor.
+    pub(crate) fn receive(&mut self, inbox: &mut Inbox) {
+        let now = self.now();
+        let interval = self.context.interval;
+        let Some(progress) = &mut self.progress else { return };
+        if std::mem::take(&mut inbox.has_gap) {
+            self.missed_since.get_or_insert(progress.seen_until);
         }
-        self.unseen.retain(|range| !range.is_empty());
-        self.unseen = TimeRange::merge(std::mem::take(&mut self.unseen));
-        self.late.retain(|range| !range.is_empty());
+        if self.missed_since.is_none() && self.backlog.is_empty() {
+            self.news_since = progress.seen_until.minus(MAX_NEWS_AGE);
+        }
+        progress.seen_until = inbox.cursor;
 
-        for range in earlier {
-            if !self.late.iter().any(|late| late.covers(range.start, range.end - 1)) {
-                self.backlog.add(range);
+        while let Some(range) = inbox.ranges.pop_day() {
+            self.backlog.add(range);
+        }
+        if inbox.streams.is_empty() {
+            return;
+        }
+        self.request_save(interval * SAVE_AFTER_ARRIVAL);
+
+        // The steps in one stream of a pod make its others a part of a run.
+        inbox.streams.sort_by_key(|arrival| !arrival.has_step);
+        let selectors =
+            self.context.services.limits.for_tenant(&self.id).parse_run_selectors().unwrap_or_default();
+        for arrival in std::mem::take(&mut inbox.streams) {
+            let Some(identity) =
+                Identity::new(&arrival.labels, run_file(&arrival.labels).as_ref(), &selectors)
+            else {
+                continue;
+            };
+            let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
+            let is_news = arrival.times.end > self.news_since;
+            if (identity.is_declared || arrival.has_step || self.watched.contains_key(&key))
+                && let Some(tracker) = self.admit(Tracker::new(Locator::new(&identity, arrival.times)))
+            {
+                tracker.is_news |= is_news;
+                tracker.add_arrival(&arrival, interval, now);
             }
         }
     }
 
+    /// Returns the tracker of the run, which is `new` unless it has one. Without room, the run waits in the backlog.
+    fn admit(&mut self, new: Tracker) -> Option<&mut Tracker> {
+        let key = new.locator.key.clone();
+        if !self.watched.contains_key(&key) {
+            let memory = self
+                .context
+                .watch_memory
+                .try_reserve(WATCH_BYTES)
+                .filter(|_| self.watched.len() < MAX_WATCHED_RUNS);
+            let Some(memory) = memory else {
+                self.backlog.add(new.locator.times());
+                return None;
+            };
+            self.watched.insert(key.clone(), Watch { tracker: new, _memory: memory });
+        }
+        self.watched.get_mut(&key).map(|watch| &mut watch.tracker)
+    }
+
+    /// Returns since when news have been waiting for the monitor, or a time in the future.
+    pub(crate) fn due_since(&self) -> Timestamp {
+        let news = self.watched.values().filter(|watch| watch.tracker.is_news);
+        let runs = news.map(|watch| watch.tracker.due_at(self.context.interval));
+        let has_unsearched_news = self.backlog.bounds().any(|[_, end]| end > self.news_since);
+        let is_behind = self.progress.is_none() || self.missed_since.is_some();
+        let tenant = [
+            is_behind.then_some(self.passed_at),
+            has_unsearched_news.then_some(self.news_since.plus(MAX_NEWS_AGE)),
+        ];
+        runs.chain(tenant.into_iter().flatten()).min().unwrap_or(Timestamp::MAX)
+    }
+
     pub(crate) fn has_work(&self) -> bool {
-        let idle = self.now().since(self.passed_at);
-        let has_runs = self.progress.is_some();
-        let is_busy = !self.watched.is_empty()
-            || self.has_backlog()
+        let now = self.now();
+        let needs_upkeep = self.has_events && now.since(self.passed_at) > self.context.interval * UPKEEP;
+        let is_behind = self.progress.is_none() || self.missed_since.is_some() || !self.backlog.is_empty();
+        is_behind
+            || needs_upkeep
             || self.written.is_some()
-            || self.nodes.is_due(self.now());
-        // A tenant that has never had a run skips every other pass.
-        let has_new_logs = !self.unseen.is_empty() && (has_runs || idle > self.context.interval * 3 / 2);
-        !self.is_loaded || is_busy || has_new_logs || (has_runs && idle > UPKEEP_INTERVAL)
+            || self.save_at <= now
+            || self.nodes.is_due(now)
+            || !self.due_runs().is_empty()
+    }
+
+    /// Returns the runs to examine: news first, and then those that have waited longest.
+    fn due_runs(&self) -> Vec<RunKey> {
+        let now = self.now();
+        let trackers =
+            self.watched.values().map(|watch| &watch.tracker).filter(|tracker| tracker.retry_at <= now);
+        let mut due: Vec<_> =
+            trackers.filter(|tracker| tracker.due_at(self.context.interval) <= now).collect();
+        due.sort_by_cached_key(|tracker| (!tracker.is_news, tracker.due_at(self.context.interval)));
+        due.into_iter().map(|tracker| tracker.locator.key.clone()).collect()
     }
 
     #[tracing::instrument(name = "monitor::pass", level = "debug", parent = None, skip_all, fields(tenant = %self.id))]
     pub(crate) async fn pass(&mut self) {
-        self.passed_at = self.now();
-        if let Err(error) = self.try_pass().await
-            && error.kind != Kind::Cancelled
-        {
-            self.context.report(Some(&self.id), "examine runs", &error);
+        match self.try_pass().await {
+            Ok(()) => self.passed_at = self.now(),
+            Err(error) if error.kind == Kind::Cancelled => {}
+            Err(error) => self.context.report(Some(&self.id), "examine runs", &error),
         }
     }
 
     async fn try_pass(&mut self) -> Result<()> {
         let context = self.context.clone();
-        let permit = context.passes.acquire().await;
-        self.follow_recent_logs().await?;
-        drop(permit);
+        let _permit = context.passes.acquire().await;
+        let started = Instant::now();
+        let background_end = started + context.interval.mul_f64(BACKGROUND_SHARE);
 
-        let background_time = context.interval.mul_f64(BACKGROUND_SHARE);
-        self.sweep(Instant::now() + background_time).await?;
-        self.store_progress().await?;
+        if self.progress.is_none() {
+            // The arrivals in the inbox come before any verdict.
+            return self.load().await;
+        }
+        let had_events = self.has_events;
+        if had_events {
+            self.notice_deletes().await?;
+        } else if let Some(progress) = &mut self.progress {
+            progress.deletes_until = context.services.clock.now();
+        }
+        if let Some(cursor) = self.missed_since {
+            self.add_missed_blocks(cursor).await?;
+            self.missed_since = None;
+        }
 
+        let searched = self.search_backlog(background_end).await;
+        self.check_due_runs(started).await;
+        if self.save_at <= self.now() || self.has_events != had_events {
+            self.save().await?;
+        }
         if self.nodes.is_due(self.now())
-            && let Some(_turn) = context.background_turn(Instant::now() + background_time).await
+            && let Some(_turn) = context.background_turn(Instant::now() + context.interval).await
         {
             self.review_nodes().await?;
         }
-        Ok(())
+        searched
     }
 
-    async fn follow_recent_logs(&mut self) -> Result<()> {
-        let deadline = Instant::now() + self.context.interval;
-        self.notice_deletes().await?;
-        if !self.is_loaded {
-            self.load().await?;
-        }
-
-        self.sight_runs(deadline).await?;
-        self.check_due_runs(deadline).await?;
-
-        let now = self.now();
-        self.watched.retain(|_, watch| !watch.schedule.is_over(now));
-        self.announced.expire(now);
-        Ok(())
-    }
-
-    /// Forgets what was read before a new delete request.
-    async fn notice_deletes(&mut self) -> Result<()> {
-        let Some(progress) = &self.progress else { return Ok(()) };
-        let deletes = &self.context.services.deletes;
-        let latest = deletes.latest_created_at(&self.id).await?.unwrap_or_default();
-        if latest <= progress.deletes_until {
-            self.written = None;
-            return Ok(());
-        }
-
-        // A request does not apply to events that were pushed after it, although they may quote what was read before.
-        if let Some(Written { at, timestamps }) = self.written
-            && self
-                .new_deletes(progress)
-                .await?
-                .iter()
-                .any(|request| request.created <= at.plus(MAX_DELETE_DELAY))
-        {
-            // A regular expression would use up the budget of the tenant's own requests.
-            let other_kinds =
-                ["", events::RUN_MONITOR, events::NODE].map(|kind| Matcher::not_equal(events::LABEL, kind));
-            let query = Selector::new(other_kinds.into()).to_string();
-            let request = NewDeleteRequest {
-                tenant: self.id.clone(),
-                query,
-                start: timestamps.start,
-                end: Some(timestamps.end),
-            };
-            deletes.add(request).await?;
-        }
-
-        self.written = None;
-        self.is_loaded = false;
-        Ok(())
-    }
-
-    async fn new_deletes(&self, progress: &Progress) -> Result<Vec<DeleteStatus>> {
-        let mut requests = self.context.services.deletes.list(&self.id).await?;
-        requests.retain(|request| request.created > progress.deletes_until);
-        Ok(requests)
-    }
-
-    /// Resumes from the stored progress and events.
-    async fn load(&mut self) -> Result<()> {
-        let analyzer = self.analyzer()?;
-        let now = self.now();
-        if let Some(sweep) = self.sweep.take() {
-            self.backlog.add(sweep.range);
-        }
-        for watch in self.watched.values_mut() {
-            watch.forget();
-        }
-
-        // The progress is gone if the tenant was deleted.
-        let Some(mut progress) = Progress::load(&analyzer, now).await? else {
-            self.progress = None;
-            self.stored = None;
-            self.announced = Announced::default();
-            self.is_loaded = true;
-            return Ok(());
-        };
-        self.stored = Some((progress.clone(), progress.seen_until));
-
-        for [start, end] in std::mem::take(&mut progress.backlog) {
-            self.backlog.add(TimeRange::new(start, end));
-        }
-        let mut resume_from = progress.seen_until.minus(SIGHTING_LENGTH);
-        for request in self.new_deletes(&progress).await? {
-            progress.deletes_until = progress.deletes_until.max(request.created);
-            self.announced.forget_since(request.created.minus(self.context.interval * PASSES_UNTIL_SEEN));
-            resume_from = resume_from.min(request.start.max(now.minus(MAX_HISTORY)));
-        }
-        self.watch_unfinished_runs(&analyzer, progress.seen_until).await?;
-
-        let boundary = now.minus(RECENT);
-        self.backlog.add(TimeRange::new(resume_from, boundary));
-        self.unseen.push(TimeRange::new(resume_from.max(boundary), now));
-        self.progress = Some(progress);
-        self.is_loaded = true;
-        Ok(())
-    }
-
-    /// Watches the runs that had not ended at `time`, or have started since.
-    async fn watch_unfinished_runs(&mut self, analyzer: &Analyzer, time: Timestamp) -> Result<()> {
-        let range = TimeRange::new(time.minus(STATUS_VALIDITY), self.now().plus(STATUS_INTERVAL));
-        let mut reader = EventReader::new(analyzer, Kinds::All, &[], range);
-        let mut seen = BTreeSet::new();
-        while let Some(events) = reader.next_page().await? {
-            for event in events {
-                if seen.insert(event.locator.key.clone()) && !event.kind.is_final() {
-                    self.watch(Schedule::new(event.locator, Standing::New, self.now()));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Searches the new logs for runs, newest first.
-    async fn sight_runs(&mut self, deadline: Instant) -> Result<()> {
-        let started = self.passed_at;
-        let had_logs = !self.unseen.is_empty();
-        while let Some(newest) = self.unseen.last().copied() {
-            let part = TimeRange::new(newest.start.max(newest.end.minus(SIGHTING_LENGTH)), newest.end);
-            let result = self.search_new_logs(part).await;
-            self.unless_permanent(result, "find runs")?;
-
-            self.unseen.pop();
-            if newest.start < part.start {
-                self.unseen.push(TimeRange::new(newest.start, part.start));
-            }
-            if Instant::now() >= deadline {
-                return Ok(());
-            }
-        }
-
-        if had_logs && let Some(progress) = &mut self.progress {
-            progress.seen_until = started;
-        }
-        Ok(())
-    }
-
-    fn add_sightings(&mut self, sightings: Vec<Sighting>) {
-        let now = self.now();
-        // A process that has announced a run works on it, also while its lines do not say so.
-        let named = self.watched.values().filter(|watch| watch.schedule.standing != Standing::Doubtful);
-        let mut claimed: BTreeSet<_> = named.flat_map(|watch| watch.processes.iter().copied()).collect();
-        claimed
-            .extend(sightings.iter().filter(|sighting| !sighting.is_doubtful).flat_map(Sighting::processes));
-
-        for sighting in sightings {
-            let key = &sighting.locator.key;
-            if !self.watched.contains_key(key) {
-                let is_claimed = sighting.processes().any(|process| claimed.contains(&process));
-                if sighting.is_doubtful && (is_claimed || self.watched.len() >= MAX_RUNS_WITH_DOUBTFUL) {
-                    continue;
-                }
-                let standing = if sighting.is_doubtful { Standing::Doubtful } else { Standing::New };
-                let mut watch = Watch::new(Schedule::new(sighting.locator.clone(), standing, now));
-                watch.add_sighting(&sighting, now);
-                self.keep(watch);
-            } else if let Some(watch) = self.watched.get_mut(key) {
-                watch.add_sighting(&sighting, now);
-            }
-        }
-    }
-
-    /// Starts to watch a run, unless it is watched already.
-    fn watch(&mut self, schedule: Schedule) {
-        if !self.watched.contains_key(&schedule.locator.key) {
-            self.keep(Watch::new(schedule));
-        }
-    }
-
-    fn keep(&mut self, mut watch: Watch) {
-        let max_runs = if watch.naming_service.is_some() { MAX_RUNS_WITH_NAMED } else { MAX_WATCHED_RUNS };
-        if self.watched.len() < max_runs && watch.reserve(&self.context) {
-            self.watched.insert(watch.schedule.locator.key.clone(), watch);
-            return;
-        }
-
-        let message = format!("too many runs are active at once ({} in this tenant)", self.watched.len());
-        self.context.report(Some(&self.id), "watch a run", &Error::invalid(message));
-    }
-
-    /// Examines the urgent runs, and some of those that have waited longest.
-    async fn check_due_runs(&mut self, deadline: Instant) -> Result<()> {
-        let now = self.now();
-        let mut due = Vec::new();
-        for (key, watch) in &self.watched {
-            due.extend(watch.schedule.due(now).map(|due| DueRun {
-                key: key.clone(),
-                due,
-                examined_at: watch.schedule.examined_at,
-                is_named_in_lines: watch.naming_service.is_some(),
-            }));
-        }
-
-        for DueRun { key, due, .. } in plan_pass(due) {
-            self.check_watched(&key, due.reach).await?;
-            if Instant::now() >= deadline {
+    /// Searches a day at a time, newest first, while there is room for its runs.
+    async fn search_backlog(&mut self, deadline: Instant) -> Result<()> {
+        while let Some(range) = self.backlog.pop_day() {
+            let result = self.search(range).await;
+            self.unless_permanent(result, "find runs").inspect_err(|_| self.backlog.add(range))?;
+            self.request_save(self.context.interval * SAVE_AFTER_EVENT);
+            if Instant::now() >= deadline || self.is_crowded() {
                 break;
             }
         }
-        self.repeat_states(deadline).await
+        Ok(())
     }
 
-    async fn check_watched(&mut self, key: &RunKey, reach: Reach) -> Result<()> {
-        let Some(mut watch) = self.watched.remove(key) else { return Ok(()) };
-        let result = self.check(&mut watch, reach).await;
-        self.watched.insert(key.clone(), watch);
-        result
+    fn is_crowded(&self) -> bool {
+        self.watched.len() > MAX_WATCHED_RUNS / 2
+            || self.context.watch_memory.try_reserve(MAX_WATCHED_RUNS / 4 * WATCH_BYTES).is_none()
     }
 
-    /// Makes the tenant one that has runs. Its earlier logs may have some too.
-    async fn begin_history(&mut self, deletes_until: Timestamp) -> Result<()> {
-        let now = self.now();
-        let history_start = now.minus(HISTORY);
-        self.progress = Some(Progress { seen_until: now, history_start, backlog: Vec::new(), deletes_until });
+    async fn check_due_runs(&mut self, started: Instant) {
+        let interval = self.context.interval;
+        for key in self.due_runs() {
+            let Some(mut watch) = self.watched.remove(&key) else { continue };
+            if let Err(error) = self.check(&mut watch.tracker).await {
+                // The event may have been stored.
+                watch.tracker.doubt_records();
+                watch.tracker.retry_at =
+                    self.now().plus(interval * if error.kind == Kind::InvalidArgument { UPKEEP } else { 2 });
+                self.context.report(Some(&self.id), "examine a run", &error);
+            }
 
-        // In a backfill, the first run is found in a sweep. Another one would examine all files of services again.
-        let swept = self.sweep.as_ref().map_or(TimeRange::new(now, now), |sweep| sweep.range);
-        self.backlog.add(TimeRange::new(history_start, swept.start));
-        self.backlog.add(TimeRange::new(history_start.max(swept.end), now));
-        self.store_progress().await
-    }
-
-    async fn store_progress(&mut self) -> Result<()> {
-        let Some(progress) = &self.progress else { return Ok(()) };
-        let pending = self.sweep.iter().map(|sweep| &sweep.range).chain(&self.late);
-        let backlog = self.backlog.bounds().chain(pending.map(|range| [range.start, range.end])).collect();
-        let progress = Progress { backlog, ..progress.clone() };
-
-        let now = self.now();
-        if let Some((stored, at)) = &self.stored {
-            let has_only_seen_more =
-                Progress { seen_until: stored.seen_until, ..progress.clone() } == *stored;
-            if progress == *stored || (has_only_seen_more && now.since(*at) < UPKEEP_INTERVAL) {
-                return Ok(());
+            // Leave time to return before the next poll.
+            let share = if watch.tracker.is_news { 0.95 } else { BACKGROUND_SHARE };
+            self.watched.insert(key, watch);
+            if started.elapsed() >= interval.mul_f64(share) {
+                break;
             }
         }
 
-        let labels = Labels::from_pairs([(events::LABEL, events::RUN_MONITOR)]);
-        self.write(&[Entry { labels, time: now, line: progress.to_line() }]).await?;
-        self.stored = Some((progress, now));
+        let forget_at = if self.is_crowded() { Timestamp::MAX } else { self.now() };
+        let count = self.watched.len();
+        self.watched.retain(|_, watch| !watch.tracker.is_over(interval, forget_at));
+        if self.watched.len() < count {
+            self.request_save(interval * SAVE_AFTER_ARRIVAL);
+        }
+    }
+
+    fn request_save(&mut self, within: Duration) {
+        self.save_at = self.save_at.min(self.now().plus(within));
+    }
+
+    async fn save(&mut self) -> Result<()> {
+        let Some(progress) = self.progress.clone() else { return Ok(()) };
+        let checkpoint = Checkpoint {
+            progress: Progress { backlog: self.backlog.bounds().collect(), ..progress },
+            news_since: self.news_since,
+            has_events: self.has_events,
+            runs: self.watched.values().map(|watch| watch.tracker.clone()).collect(),
+        };
+        if !self.checkpoints.save(&**self.context.services.catalog.store(), &checkpoint).await? {
+            return Err(self.start_over());
+        }
+
+        // Lists read this to tell whether the events are complete.
+        if self.has_events {
+            let mut progress = checkpoint.progress;
+            let waiting = checkpoint
+                .runs
+                .iter()
+                .filter(|run| !run.is_news && run.due_at(self.context.interval) < Timestamp::MAX);
+            let times = waiting
+                .filter(|run| run.records.is_empty())
+                .map(|run| run.locator.times())
+                .reduce(|all, times| all.hull(&times));
+            progress.backlog.extend(times.map(|times| [times.start, times.end]));
+
+            let labels = Labels::from_pairs([(events::LABEL, events::RUN_MONITOR)]);
+            self.write(&[Entry { labels, time: self.now(), line: progress.to_line() }]).await?;
+        }
+        self.save_at = Timestamp::MAX;
         Ok(())
+    }
+
+    /// Has the next pass load the checkpoint that another ruler has written. The runs that only this one knows are looked for again.
+    fn start_over(&mut self) -> Error {
+        let mut fresh = Self::new(self.id.clone(), self.context.clone());
+        fresh.backlog = std::mem::take(&mut self.backlog);
+        for watch in self.watched.values() {
+            fresh.backlog.add(watch.tracker.locator.times());
+        }
+        *self = fresh;
+        Error::new(Kind::Cancelled, "the checkpoint has changed")
     }
 
     async fn write(&self, entries: &[Entry]) -> Result<()> {

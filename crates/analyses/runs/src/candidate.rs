@@ -9,14 +9,14 @@ use std::time::Duration;
 use skald_analysis::Selection;
 use skald_analysis::patterns::LEVEL;
 use skald_diagnosis::identify::{self, Content, RunFile};
-use skald_diagnosis::{Level, Rfc3339, Run};
+pub(super) use skald_diagnosis::identity::{FILENAME, is_facts, run_file};
+use skald_diagnosis::{Level, MAX_PAUSE_LABEL, Rfc3339, Run, parse_pause};
 use skald_formats::job_facts;
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt;
 use skald_model::{Labels, MatchOp, TimeRange, Timestamp};
 use skald_patterns::Extent;
 
-pub(super) const FILENAME: &str = "filename";
 pub(super) const JOB_ID: &str = "job_id";
 pub(super) const JOB_NAME: &str = "job_name";
 pub(super) const NAMESPACE: &str = "namespace";
@@ -34,24 +34,26 @@ const MAX_ANNOUNCEMENTS: u64 = 2;
 pub(super) const MAX_ERROR_DELAY: Duration = Duration::from_mins(35);
 /// The maximum number of alternatives in a generated matcher.
 pub(super) const MAX_MATCHER_VALUES: usize = 256;
-/// The path of a container's log has one of these.
-pub(super) const CONTAINER_DIRECTORIES: [&str; 2] = ["/var/log/pods/", "/containers/"];
 
 /// The lines that have one value of a key.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Candidate {
     pub(super) key: String,
     /// The value of the key. With a [`qualifier`], it is `QUALIFIER/NAME`, and for [`FILENAME`], [`RunFile::run`].
     pub(super) value: String,
     /// The name that users see: `value`, or a shortened form of it.
     pub(super) id: String,
+    /// The matchers that select exactly its streams, if its identity gives them.
+    pub(super) matchers: Vec<String>,
+    /// Its streams, by the label and the name of their node.
+    pub(super) senders: BTreeMap<(&'static str, String), BTreeSet<Labels>>,
+    /// The longest pause that its labels state.
+    pub(super) max_pause: Option<Duration>,
     /// All its lines, including the scheduler's facts.
     pub(super) extent: Extent,
     /// The lines that it has logged itself.
     pub(super) output: Extent,
     pub(super) errors: Extent,
-    /// The lines that have new facts, as opposed to repeated ones.
-    pub(super) fact_changes: Extent,
     /// The selector for the facts of its pods, if those lack its ID.
     pub(super) facts_selector: Option<String>,
     pub(super) source: Source,
@@ -120,11 +122,6 @@ pub(super) fn qualifier(key: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns `true` for the labels of a scheduler's facts.
-pub(super) fn is_facts(labels: &Labels) -> bool {
-    labels.get(job_facts::LABEL) == Some(job_facts::LABEL_VALUE)
-}
-
 /// Returns the matcher for the streams of facts, or with [`MatchOp::NotEqual`], for all others.
 pub(super) fn facts_matcher(op: MatchOp) -> String {
     format!("{}{}{}", job_facts::LABEL, op.as_str(), quote(job_facts::LABEL_VALUE))
@@ -132,21 +129,6 @@ pub(super) fn facts_matcher(op: MatchOp) -> String {
 
 pub(super) fn process_labels(labels: &Labels) -> [&str; PROCESS_KEYS.len()] {
     PROCESS_KEYS.map(|name| labels.get(name).unwrap_or_default())
-}
-
-/// Identifies the log file of a stream. A container's file is ignored, because the pod's labels already identify it.
-pub(super) fn run_file(labels: &Labels) -> Option<RunFile> {
-    let path = labels.get(FILENAME)?;
-    // Some loggers set `filename` to the name of the source file that logged the line.
-    let is_source_code = !path.contains('/') && Content::from_path(path) != Content::Log;
-    let is_container = CONTAINER_DIRECTORIES.iter().any(|directory| path.contains(directory));
-    if is_source_code || is_container {
-        return None;
-    }
-
-    let file = RunFile::new(path);
-    let has_pod = labels.get("pod").or(labels.get("k8s_pod_name")).is_some();
-    (file.is_scheduled || !has_pod).then_some(file)
 }
 
 impl Source {
@@ -184,12 +166,11 @@ impl Candidate {
         self.extent.merge(extent);
         if !is_facts(labels) {
             self.output.merge(extent);
-        } else if labels.get(LEVEL) != Some("debug") {
-            self.fact_changes.merge(extent);
         }
         if Level::new(labels.get(LEVEL)).is_error() {
             self.errors.merge(extent);
         }
+        self.max_pause = self.max_pause.max(labels.get(MAX_PAUSE_LABEL).and_then(parse_pause));
         self.ranks.extend(labels.get(RANK).map(str::to_owned));
 
         let process = Process {
@@ -215,7 +196,10 @@ impl Candidate {
     pub(super) fn has_name(&self, name: &str) -> bool {
         let has_job_id =
             self.key == FILENAME && self.only_job().is_some_and(|file| file.job_id.as_deref() == Some(name));
-        self.id == name || has_job_id || (self.is_path() && identify::has_name(&self.value, name))
+        self.id == name
+            || self.value == name
+            || has_job_id
+            || (self.is_path() && identify::has_name(&self.value, name))
     }
 
     /// Returns the lines that it has logged itself, or its facts if it has logged nothing.
@@ -237,9 +221,8 @@ impl Candidate {
         self.key == FILENAME || qualifier(&self.key).is_some()
     }
 
-    /// Returns the run without a diagnosis.
-    pub(super) fn to_run(&self, selection: &Selection) -> Run {
-        let query = self.query(selection);
+    /// Returns the run without a diagnosis and queries.
+    pub(super) fn to_run(&self) -> Run {
         Run {
             id: self.id.clone(),
             by: self.key.clone(),
@@ -249,8 +232,6 @@ impl Candidate {
             lines: self.output.lines,
             errors: self.errors.lines,
             files: if self.key == FILENAME { self.files.keys().cloned().collect() } else { Vec::new() },
-            context_query: query.clone(),
-            query,
             ..Run::default()
         }
     }
@@ -290,6 +271,9 @@ impl Candidate {
 
     /// Returns the matchers for the value of the key.
     pub(super) fn condition(&self) -> String {
+        if !self.matchers.is_empty() {
+            return self.matchers.join(", ");
+        }
         if self.key == FILENAME {
             return self.file_matcher();
         }

@@ -21,7 +21,7 @@ use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp, events};
 
 pub use self::nodes::NodeEvent;
-use super::watch::{Locator, RunKey};
+use crate::{Locator, RunKey};
 
 /// How often the state of an unfinished run is repeated. Whoever looks for such runs need not read further back.
 pub const STATUS_INTERVAL: Duration = Duration::from_hours(1);
@@ -37,7 +37,7 @@ const PAGE_EVENTS: usize = 10_000;
 pub enum EventKind {
     /// It has its first line.
     Started,
-    /// It hangs.
+    /// It hangs, or is lost.
     Stalled,
     /// It runs again, after a hang or after its end.
     Resumed,
@@ -62,6 +62,8 @@ pub struct RunEvent {
     pub kind: EventKind,
     /// Identifies and finds the run.
     pub locator: Locator,
+    /// The status that was reported, if the run has gone on since.
+    pub corrects: Option<Status>,
     /// The run, without its settings.
     pub run: Run,
 }
@@ -76,6 +78,13 @@ struct Header {
     /// `first` in Unix seconds, which LogQL can compare.
     first_second: i64,
     locator: String,
+    /// See [`RunKey::by`]. Absent if it is the `by` of the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incident: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    corrects: Option<Status>,
 }
 
 /// How far the monitor has got in a tenant.
@@ -125,7 +134,7 @@ impl RunEvent {
 
         let level = match self.run.status {
             Status::Failed | Status::Diverged => "error",
-            Status::Stalled => "warn",
+            Status::Stalled | Status::Lost => "warn",
             _ if self.kind == EventKind::Interrupted => "warn",
             _ => "info",
         };
@@ -135,8 +144,20 @@ impl RunEvent {
             run: self.locator.key.run.clone(),
             first_second: self.locator.first.div_euclid(SECOND),
             locator: self.locator.query.clone(),
+            run_by: Some(self.locator.key.by.clone()).filter(|by| *by != self.run.by),
+            incident: self.incident(),
+            corrects: self.corrects,
         };
         serde_json::to_string(&Line { header, run: &self.run }).expect("a run is serializable")
+    }
+
+    /// Returns the ID of the incident, if the run has one. Whoever writes the event, and whenever, it is the same.
+    pub fn incident(&self) -> Option<String> {
+        let Run { status, signature, .. } = &self.run;
+        let RunKey { by, run } = &self.locator.key;
+        let subject = if self.run.is_lost_with_node() { String::new() } else { format!("{by}={run}") };
+        let hash = xxhash_rust::xxh3::xxh3_64(format!("{subject}\n{status}\n{signature}").as_bytes());
+        status.is_incident().then(|| format!("{hash:016x}"))
     }
 
     /// Reads an entry, or returns `None` if a later release wrote a kind of event that this one does not know.
@@ -144,13 +165,13 @@ impl RunEvent {
         let header: Header = serde_json::from_slice(line).ok()?;
         let run: Run = serde_json::from_slice(line).ok()?;
         let locator = Locator {
-            key: RunKey { by: run.by.clone(), run: header.run },
+            key: RunKey { by: header.run_by.unwrap_or_else(|| run.by.clone()), run: header.run },
             query: header.locator,
             first: header.first_second.saturating_mul(SECOND),
             last: run.last.0,
             ranks: run.ranks,
         };
-        Some(Self { time, kind: header.event, locator, run })
+        Some(Self { time, kind: header.event, locator, corrects: header.corrects, run })
     }
 
     /// Returns the latest event of the run `key` in `range`.
@@ -158,9 +179,10 @@ impl RunEvent {
     /// # Errors
     /// See [`Analyzer::summarize`].
     pub async fn latest(analyzer: &Analyzer, key: &RunKey, range: TimeRange) -> Result<Option<Self>> {
-        let fields = [("run", &key.run), ("by", &key.by)];
+        // The second matches `by` and `run_by`.
+        let fields = [("\"run", &key.run), ("by", &key.by)];
         let filters = fields.map(|(name, value)| {
-            format!("|= {}", quote(&format!(r#""{name}":{}"#, serde_json::json!(value))))
+            format!("|= {}", quote(&format!(r#"{name}":{}"#, serde_json::json!(value))))
         });
         let selection =
             Selection { query: format!("{} {}", selector(Kinds::All, &[]), filters.join(" ")), range };

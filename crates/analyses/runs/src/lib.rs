@@ -1,6 +1,6 @@
 //! Runs of batch and training jobs: which ones there are, and how each ended.
 //!
-//! `discovery` finds the runs with two summaries. For each run, `reader` then reads a bounded number of lines, from
+//! `discovery` finds the runs of a selection, and `resolve` all streams of each. `reader` then reads a bounded number of lines, from
 //! which [`skald_diagnosis`] draws the conclusions. The monitor does the same in the background, through [`watch`], and records the
 //! results as [`events`]. A list of very many or very large runs is read from those. [`curves`] charts their metrics.
 //!
@@ -23,28 +23,37 @@ mod candidate;
 pub mod curves;
 mod discovery;
 pub mod events;
+mod grouping;
 mod reader;
+mod resolve;
 pub mod watch;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use skald_analysis::{Analyzer, Selection};
+use skald_diagnosis::identify::{RunFile, has_name, short_names};
 pub use skald_diagnosis::summary::GroupBy;
 use skald_diagnosis::summary::{RunSummary, Tally};
-use skald_diagnosis::{Accounting, Run, RunList, RunReport, Worker};
-use skald_model::{Cancellation, MatchOp, Result, Timestamp};
+use skald_diagnosis::{Accounting, Run, RunList, RunReport, Status, Worker};
+use skald_model::{Cancellation, Limits, MatchOp, Result, Timestamp};
 use skald_rpc::memory::RequestMemory;
 
-use self::candidate::{Candidate, Scope, add_matcher, facts_matcher};
-use self::discovery::{Discovery, Wanted};
+use self::candidate::{Candidate, FILENAME, add_matcher, facts_matcher};
+pub use self::discovery::{Discovery, Found, Locator, RunKey, discover};
 use self::events::history::History;
+use self::grouping::Scan;
 use self::reader::{Depth, Examined, Reader, job};
+pub use self::resolve::MAX_REACH;
+use self::resolve::{Resolved, resolve};
 
 /// In a selection that is too large to read, a list diagnoses runs until they have this many lines together.
 const MAX_DIAGNOSED_LINES: u64 = 5_000_000;
 /// A list diagnoses at least this many runs, however large they are.
 const MIN_DIAGNOSED_RUNS: usize = 20;
+/// The number of runs among which one is looked for by name, before the lines are searched for it.
+const MAX_SEARCHED_RUNS: usize = 100;
 const MAX_CONCURRENT_DIAGNOSES: usize = 8;
 /// A summary that cannot use events diagnoses at most this many runs.
 const MAX_SUMMARIZED_RUNS: usize = 2000;
@@ -53,93 +62,236 @@ const QUERY_COPIES: usize = 4;
 /// The estimated memory of a setting or a node.
 const SETTING_BYTES: usize = 128;
 
+/// A question about the runs of a selection.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// Reads on behalf of the caller.
+    pub analyzer: &'a Analyzer,
+    /// The tenant's limits.
+    pub limits: &'a Limits,
+    /// Chooses the runs. Each is judged by all its lines.
+    pub selection: &'a Selection,
+    /// A valid label name. If it is set, each value of that label or field in the selection is a run instead.
+    pub by: Option<&'a str>,
+    /// The present.
+    pub now: Timestamp,
+}
+
+/// The runs to diagnose.
+#[derive(Default)]
+struct Chosen {
+    /// Most recently active first.
+    runs: Vec<Resolved>,
+    total_runs: usize,
+    keys: Vec<String>,
+    is_from_labels: bool,
+    warnings: Vec<String>,
+}
+
 /// What the diagnoses of one request share.
-struct Evaluator<'a> {
-    analyzer: &'a Analyzer,
-    selection: &'a Selection,
-    runs: &'a [Candidate],
+struct Evaluator {
+    analyzer: Analyzer,
     accounting: Accounting,
     now: Timestamp,
 }
 
-/// Lists the `limit` most recently active runs of `selection`. `by` is the label or field that identifies a
-/// run, or `None` to detect it. It must be a valid label name.
-///
-/// # Errors
-/// See [`Analyzer::summarize`].
-pub async fn list(
-    analyzer: &Analyzer,
-    selection: &Selection,
-    by: Option<&str>,
-    limit: usize,
-    now: Timestamp,
-) -> Result<RunList> {
-    if by.is_none()
-        && let Some(history) = History::open(analyzer, selection, now).await?
-    {
-        return history.list(limit).await;
-    }
-    list_from_logs(analyzer, selection, by, limit, now).await
-}
-
-/// Adds up the runs of `selection`. See [`list`] for `by`.
-///
-/// # Errors
-/// See [`Analyzer::summarize`].
-pub async fn summarize(
-    analyzer: &Analyzer,
-    selection: &Selection,
-    by: Option<&str>,
-    group_by: GroupBy,
-    now: Timestamp,
-) -> Result<RunSummary> {
-    let mut tally = Tally::new(group_by);
-    let history = if by.is_none() { History::open(analyzer, selection, now).await? } else { None };
-    let warnings = match history {
-        Some(history) => history.add_to(&mut tally).await?,
-        None => {
-            let list = list_from_logs(analyzer, selection, by, MAX_SUMMARIZED_RUNS, now).await?;
-            for run in &list.runs {
-                tally.add(run);
-            }
-            list.warnings
+impl Request<'_> {
+    /// Lists the `limit` most recently active runs.
+    ///
+    /// # Errors
+    /// See [`Analyzer::summarize`].
+    pub async fn list(self, limit: usize) -> Result<RunList> {
+        match self.history().await? {
+            Some(history) => history.list(limit).await,
+            None => self.list_from_logs(limit).await,
         }
-    };
-    analyzer.compute(move |_| Ok(RunSummary { warnings, ..tally.finish() })).await
-}
+    }
 
-async fn list_from_logs(
-    analyzer: &Analyzer,
-    selection: &Selection,
-    by: Option<&str>,
-    limit: usize,
-    now: Timestamp,
-) -> Result<RunList> {
-    let Discovery { keys, runs: candidates, total_runs, is_from_labels, mut warnings } =
-        discovery::run(analyzer, selection, by, Wanted::Newest(limit)).await?;
-    let listed = &candidates[..candidates.len().min(limit)];
-    let diagnosed = if is_from_labels { affordable_runs(listed) } else { listed.len() };
+    /// Adds up the runs.
+    ///
+    /// # Errors
+    /// See [`Analyzer::summarize`].
+    pub async fn summarize(self, group_by: GroupBy) -> Result<RunSummary> {
+        let mut tally = Tally::new(group_by);
+        let warnings = match self.history().await? {
+            Some(history) => history.add_to(&mut tally).await?,
+            None => {
+                let list = self.list_from_logs(MAX_SUMMARIZED_RUNS).await?;
+                for run in &list.runs {
+                    tally.add(run);
+                }
+                list.warnings
+            }
+        };
+        self.analyzer.compute(move |_| Ok(RunSummary { warnings, ..tally.finish() })).await
+    }
 
-    let accounting = job::accounting(analyzer, listed, selection.range).await?;
-    let evaluator = Evaluator::new(analyzer, selection, &candidates, accounting, now);
-    let runs = evaluator.list(listed, diagnosed, &mut warnings).await?;
+    /// Diagnoses the run `id`, or else the lines that have that ID. Returns `None` if there are none.
+    ///
+    /// # Errors
+    /// See [`Analyzer::summarize`].
+    pub async fn diagnose(self, id: &str) -> Result<Option<RunReport>> {
+        let Some(run) = Box::pin(self.find(id)).await? else { return Ok(None) };
+        let evaluator = Evaluator::new(self.analyzer, std::slice::from_ref(&run), self.now).await?;
+        // Boxing keeps the large future of the report out of the futures of the callers.
+        let mut report = Box::pin(evaluator.report(&run, Depth::Full)).await?;
+        report.warnings.sort();
+        report.warnings.dedup();
+        Ok(Some(report))
+    }
 
-    if is_from_labels {
-        warnings.push(
+    async fn history(&self) -> Result<Option<History<'_>>> {
+        if self.by.is_some() {
+            Ok(None)
+        } else {
+            History::open(self.analyzer, self.selection, self.now).await
+        }
+    }
+
+    async fn find(self, id: &str) -> Result<Option<Resolved>> {
+        let (mut found, others): (Vec<_>, Vec<_>) = discover(self.analyzer, self.limits, self.selection)
+            .await?
+            .runs
+            .into_iter()
+            .partition(|run| may_be_named(&run.locator.key, id));
+        if found.is_empty() {
+            // Only its lines tell the ID of a trial.
+            found.extend(
+                others.into_iter().filter(|run| skald_diagnosis::identity::is_process(&run.locator.key.by)),
+            );
+        }
+        found.truncate(MAX_SEARCHED_RUNS);
+
+        let mut runs = self.resolve_all(&found).await?;
+        runs.retain(|run| {
+            (run.candidate.has_name(id) || run.locator.key.run == id)
+                && self.by.is_none_or(|by| run.candidate.key == by)
+        });
+        // An ID that several processes log stands for all of them.
+        let is_shared = runs.len() > 1 && runs.iter().all(|run| run.candidate.key != run.locator.key.by);
+        if runs.is_empty() || is_shared {
+            let name = id.to_owned();
+            runs = self.groups(MAX_SEARCHED_RUNS, move |group| group.has_name(&name)).await?.runs;
+        }
+        Ok(runs.into_iter().min_by_key(|run| run.candidate.id != id))
+    }
+
+    async fn list_from_logs(self, limit: usize) -> Result<RunList> {
+        let chosen = if self.by.is_some() {
+            self.groups(limit, |_| true).await?
+        } else {
+            Box::pin(self.newest(limit)).await?
+        };
+        let Chosen { runs: listed, total_runs, keys, is_from_labels, mut warnings } = chosen;
+        let diagnosed = if is_from_labels { affordable_runs(&listed) } else { listed.len() };
+        let evaluator = Evaluator::new(self.analyzer, &listed, self.now).await?;
+        let mut runs = evaluator.list(&listed, diagnosed, &mut warnings).await?;
+        make_ids_unique(&mut runs, &Vec::from_iter(listed.iter().map(|run| &run.locator.key)));
+
+        if is_from_labels {
+            warnings.push(
             "the selection is too large to read, so only runs with a stream label are listed; narrow the \
              query or the time range to find the others"
                 .to_owned(),
         );
-    }
-    if diagnosed < listed.len() {
-        warnings
-            .push(format!("the runs are large, so only the latest {diagnosed} were diagnosed in advance"));
-    }
-    warnings.extend(limit_warning(limit, total_runs));
+        }
+        if diagnosed < listed.len() {
+            warnings.push(format!(
+                "the runs are large, so only the latest {diagnosed} were diagnosed in advance"
+            ));
+        }
+        warnings.extend(limit_warning(limit, total_runs));
 
-    warnings.sort();
-    warnings.dedup();
-    Ok(RunList { keys, total_runs, runs, warnings })
+        warnings.sort();
+        warnings.dedup();
+        Ok(RunList { keys, total_runs, runs, warnings })
+    }
+
+    async fn newest(self, limit: usize) -> Result<Chosen> {
+        let Discovery { runs: found, mut keys, is_from_labels } =
+            discover(self.analyzer, self.limits, self.selection).await?;
+        let (newest, older) = found.split_at(limit.min(found.len()));
+        let mut runs = self.resolve_all(newest).await?;
+        runs.sort_by_key(|run| Reverse(run.locator.last));
+        let total_runs = runs.len() + older.len();
+        runs.truncate(limit);
+
+        for run in &runs {
+            if !keys.contains(&run.candidate.key) {
+                keys.insert(0, run.candidate.key.clone());
+            }
+        }
+        Ok(Chosen { runs, total_runs, keys, is_from_labels, warnings: Vec::new() })
+    }
+
+    async fn resolve_all(self, found: &[Found]) -> Result<Vec<Resolved>> {
+        let analyzer = self.analyzer.for_skald();
+        let runs = futures::stream::iter(0..found.len()).map(|index| {
+            Box::pin(resolve(&analyzer, self.limits, &found[index].locator, self.selection.range))
+        });
+        let mut runs: Vec<Resolved> = runs.buffered(MAX_CONCURRENT_DIAGNOSES).try_concat().await?;
+
+        // The files of several tasks lead to the same job.
+        let mut seen = std::collections::BTreeSet::new();
+        runs.retain(|run| seen.insert(run.locator.key.clone()));
+        Ok(runs)
+    }
+
+    /// Returns the newest `limit` groups of the key `by`, or of any key, that are `wanted`.
+    async fn groups(
+        self,
+        limit: usize,
+        wanted: impl Fn(&Candidate) -> bool + Send + 'static,
+    ) -> Result<Chosen> {
+        let scan = Scan::read(self.analyzer, self.selection, self.by).await?;
+        let by = self.by.map(str::to_owned);
+        let selection = self.selection.clone();
+        let memory = self.analyzer.memory.clone();
+        let choose = move |_: &_| {
+            let all = scan.candidates();
+            let mut keys: Vec<_> = all.iter().map(|group| group.key.clone()).collect();
+            keys.dedup();
+
+            let mut groups: Vec<_> = all
+                .iter()
+                .filter(|group| by.as_ref().is_none_or(|by| group.key == *by) && wanted(group))
+                .collect();
+            groups.sort_by_key(|group| Reverse(group.extent.last));
+            memory.charge(QUERY_COPIES * selection.query.len() * groups.len().min(limit))?;
+            let runs =
+                groups.iter().take(limit).map(|group| Resolved::for_group(group, &selection, &all)).collect();
+            Ok(Chosen {
+                runs,
+                total_runs: groups.len(),
+                keys,
+                is_from_labels: false,
+                warnings: scan.warnings(),
+            })
+        };
+        self.analyzer.compute(choose).await
+    }
+}
+
+fn may_be_named(key: &RunKey, id: &str) -> bool {
+    let is_trial = id.strip_prefix(&key.run).is_some_and(|rest| rest.starts_with('/'));
+    has_name(&key.run, id)
+        || is_trial
+        || (key.by == FILENAME && RunFile::new(&key.run).job_id.as_deref() == Some(id))
+}
+
+/// Lengthens the IDs that several of `runs` have, up to their `keys`.
+fn make_ids_unique(runs: &mut [Run], keys: &[&RunKey]) {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for run in runs.iter() {
+        *counts.entry((run.by.clone(), run.id.clone())).or_default() += 1;
+    }
+
+    let paths = short_names(&Vec::from_iter(keys.iter().map(|key| key.run.as_str())));
+    for ((run, key), path) in runs.iter_mut().zip(keys).zip(paths) {
+        if counts[&(run.by.clone(), run.id.clone())] > 1 {
+            run.id = if key.by == FILENAME { path.to_owned() } else { key.run.clone() };
+        }
+    }
 }
 
 fn limit_warning(limit: usize, total_runs: usize) -> Option<String> {
@@ -149,40 +301,13 @@ fn limit_warning(limit: usize, total_runs: usize) -> Option<String> {
 }
 
 /// Returns how many of the first `runs` can be diagnosed within the budget of lines.
-fn affordable_runs(runs: &[Candidate]) -> usize {
+fn affordable_runs(runs: &[Resolved]) -> usize {
     let mut lines = 0;
     let within_budget = runs.iter().take_while(|run| {
-        lines += run.extent.lines;
+        lines += run.candidate.extent.lines;
         lines <= MAX_DIAGNOSED_LINES
     });
     within_budget.count().max(MIN_DIAGNOSED_RUNS).min(runs.len())
-}
-
-/// Diagnoses the run `id`, or returns `None` if `selection` has no such run. See [`list`] for `by`.
-///
-/// # Errors
-/// See [`Analyzer::summarize`].
-pub async fn diagnose(
-    analyzer: &Analyzer,
-    selection: &Selection,
-    by: Option<&str>,
-    id: &str,
-    now: Timestamp,
-) -> Result<Option<RunReport>> {
-    let Discovery { runs, warnings, .. } = discovery::run(analyzer, selection, by, Wanted::Id(id)).await?;
-    // Several runs may answer to the name. An exact match of the ID is preferred.
-    let Some(run) = runs.iter().filter(|run| run.has_name(id)).min_by_key(|run| run.id != id) else {
-        return Ok(None);
-    };
-
-    let accounting = job::accounting(analyzer, std::slice::from_ref(run), selection.range).await?;
-    let evaluator = Evaluator::new(analyzer, selection, &runs, accounting, now);
-    // Boxing keeps the large future of the report out of the futures of the callers.
-    let mut report = Box::pin(evaluator.report(run, Depth::Full)).await?;
-    report.warnings.extend(warnings);
-    report.warnings.sort();
-    report.warnings.dedup();
-    Ok(Some(report))
 }
 
 /// Counts the runs of `list` by service, status and category, in the text format of Prometheus.
@@ -203,22 +328,17 @@ pub fn to_prometheus(list: &RunList) -> String {
     text
 }
 
-impl<'a> Evaluator<'a> {
-    /// `runs` are all that may share processes with those that are diagnosed.
-    fn new(
-        analyzer: &'a Analyzer,
-        selection: &'a Selection,
-        runs: &'a [Candidate],
-        accounting: Accounting,
-        now: Timestamp,
-    ) -> Self {
-        Self { analyzer, selection, runs, accounting, now: now.min(selection.range.end) }
+impl Evaluator {
+    async fn new(analyzer: &Analyzer, runs: &[Resolved], now: Timestamp) -> Result<Self> {
+        // The client has not chosen how long the runs are.
+        let analyzer = analyzer.for_skald();
+        Ok(Self { accounting: job::accounting(&analyzer, runs, now).await?, analyzer, now })
     }
 
     /// Returns the runs of `candidates`, with a diagnosis for the first `diagnosed`.
     async fn list(
         &self,
-        candidates: &[Candidate],
+        candidates: &[Resolved],
         diagnosed: usize,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<Run>> {
@@ -236,9 +356,9 @@ impl<'a> Evaluator<'a> {
                 }
                 Some(Err(error)) => {
                     warnings.push(format!("some runs could not be diagnosed: {}", error.message));
-                    candidate.to_run(self.selection)
+                    name_run(candidate)
                 }
-                None => candidate.to_run(self.selection),
+                None => name_run(candidate),
             };
             self.analyzer.memory.charge(memory_bytes(&run))?;
             runs.push(run);
@@ -246,11 +366,10 @@ impl<'a> Evaluator<'a> {
         Ok(runs)
     }
 
-    async fn report(&self, candidate: &Candidate, depth: Depth) -> Result<RunReport> {
-        let scope = candidate.scope(self.selection, self.runs);
-        let examined = self.examine(candidate, &scope, depth).await?;
+    async fn report(&self, run: &Resolved, depth: Depth) -> Result<RunReport> {
+        let examined = self.examine(run, depth).await?;
 
-        let named = name_run(candidate, self.selection, scope);
+        let named = name_run(run);
         let memory = self.analyzer.memory.clone();
         self.analyzer
             .compute(move |cancellation| {
@@ -261,15 +380,18 @@ impl<'a> Evaluator<'a> {
                     Depth::Full => describe_workers(&examined, &run.context_query, &memory, cancellation)?,
                 };
                 let Examined { collected, diagnosis, .. } = examined;
-                Ok(RunReport { run, findings: diagnosis.findings, workers, warnings: collected.warnings })
+                let mut warnings = collected.warnings;
+                warnings.extend(diagnosis.hints.into_iter().filter(|_| depth == Depth::Full));
+                Ok(RunReport { run, findings: diagnosis.findings, workers, warnings })
             })
             .await
     }
 
-    async fn examine(&self, candidate: &Candidate, scope: &Scope, depth: Depth) -> Result<Examined> {
+    async fn examine(&self, run: &Resolved, depth: Depth) -> Result<Examined> {
+        let Resolved { candidate, scope, .. } = run;
         let mut job = None;
         if !scope.shares_processes {
-            job = job::from_facts(self.analyzer, candidate, self.selection.range).await?;
+            job = job::from_facts(&self.analyzer, candidate, run.range).await?;
         }
         let job = job.or_else(|| self.accounting.job(candidate.only_job()?));
 
@@ -278,14 +400,21 @@ impl<'a> Evaluator<'a> {
             context.query = add_matcher(&context.query, &facts_matcher(MatchOp::NotEqual));
         }
         let reader = Reader {
-            analyzer: self.analyzer,
+            analyzer: &self.analyzer,
             run: candidate,
             context: &context,
             counts_named_lines: scope.query != scope.context.query,
             depth,
             now: self.now,
         };
-        reader.examine(job).await
+        let mut examined = reader.examine(job).await?;
+
+        // A sweep ends its poor trials early.
+        if run.is_superseded && matches!(examined.diagnosis.status, Status::Lost | Status::Running) {
+            examined.diagnosis.status = Status::Stopped;
+            examined.diagnosis.findings.retain(|finding| finding.recovered);
+        }
+        Ok(examined)
     }
 }
 
@@ -296,8 +425,8 @@ fn memory_bytes(run: &Run) -> usize {
 }
 
 /// Returns the run as it was discovered, with its queries.
-fn name_run(candidate: &Candidate, selection: &Selection, scope: Scope) -> Run {
-    Run { query: scope.query, context_query: scope.context.query, ..candidate.to_run(selection) }
+fn name_run(Resolved { candidate, scope, .. }: &Resolved) -> Run {
+    Run { query: scope.query.clone(), context_query: scope.context.query.clone(), ..candidate.to_run() }
 }
 
 /// Combines what the diagnosis and the discovery know about a run.

@@ -3,7 +3,7 @@
 //! A run can be too large to read, so it is read in up to three rounds:
 //!
 //! 1. The *tail*, which is the last lines of the run. For a small run, this is everything.
-//! 2. The first and last lines of its sources, its errors, and the first NaN loss.
+//! 2. The first and last lines of its sources, and each [`Window`].
 //! 3. The lines that a preliminary diagnosis points to, such as those before the suspected cause.
 //!
 //! A suspected hang is then checked against the run's earlier pauses, and a failure against the kernel logs of its nodes.
@@ -11,10 +11,12 @@
 mod collected;
 pub(super) mod job;
 mod kernel;
+mod sender;
 
-use skald_analysis::patterns::LEVEL;
+use std::time::Duration;
+
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::{Category, Diagnosis, Facts, Heartbeats, Job, NAN_PATTERN, Run, Status, has_nan};
+use skald_diagnosis::{Category, Diagnosis, Facts, Heartbeats, Job, Rhythm, Run, Status, Window};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt};
 use skald_model::{Direction, Result, TimeRange, Timestamp};
@@ -28,8 +30,6 @@ const TAIL_LINES: usize = 250;
 const RANK_LINES: usize = 4;
 /// The maximum length of a tail. This many lines are read if a failure may have begun before the regular tail.
 const LONG_TAIL_LINES: usize = 5000;
-/// How many of the run's latest error lines are read.
-const ERROR_LINES: usize = 2000;
 /// The maximum number of sources whose last lines are read.
 const MAX_SOURCES: usize = 256;
 /// The maximum number of sources whose first lines are read.
@@ -87,10 +87,14 @@ impl Reader<'_> {
     pub(super) async fn examine(&self, job: Option<Job>) -> Result<Examined> {
         let mut examined = self.examine_lines(job).await?;
         if examined.diagnosis.depends_on_rhythm() {
-            let times = self.analyzer.for_skald().active_minutes(self.context).await?;
-            examined.collected.evidence.set_rhythm(times);
+            let lines = self.analyzer.active_minutes(self.context).await?;
+            let steps =
+                self.analyzer.active_minutes(&self.context.with_stages(&Window::Progress.filter())).await?;
+            examined.collected.evidence.set_rhythm(Rhythm { lines, steps });
             examined = self.diagnose(examined.collected).await?;
         }
+
+        sender::explain_silence(self, &mut examined.diagnosis).await?;
 
         match kernel::search(self.analyzer, &examined.diagnosis).await {
             Ok(lines) if lines.is_empty() => {}
@@ -122,6 +126,8 @@ impl Reader<'_> {
         self.read_heads(&mut collected).await?;
         let reads = self.first_reads(&mut collected);
         let collected = self.read(collected, reads).await?;
+        let reads = self.context_reads(&collected);
+        let collected = self.read(collected, reads).await?;
         let Examined { collected, diagnosis, .. } = self.diagnose(collected).await?;
 
         let mut reads = self.worker_reads(&collected, &diagnosis);
@@ -130,7 +136,10 @@ impl Reader<'_> {
             Status::Failed => reads.extend(self.read_before_cause(&collected, &diagnosis)),
             _ => {}
         }
-        reads.extend(self.reads_around_survived_crash(&collected, &diagnosis));
+        // The frames of a crash tell whether it was caught, and the lines after it whether the work went on.
+        if let Some(crash) = diagnosis.findings.first().filter(|crash| crash.recovered) {
+            reads.extend(self.reads_around(crash.time.0, &collected));
+        }
 
         let known_lines = collected.evidence.lines.len();
         let collected = self.read(collected, reads).await?;
@@ -149,6 +158,7 @@ impl Reader<'_> {
         let only_named = self.counts_named_lines.then(|| self.run.key.clone());
         let memory = self.analyzer.memory.new_tenant_reservation(&self.analyzer.tenant);
         let mut collected = Collected::new(self.run, only_named, &tail, memory);
+        collected.evidence.max_pause = self.run.max_pause;
         collected.is_complete = tail.len() < limit;
         let summaries = if collected.is_complete {
             None
@@ -189,16 +199,53 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Plans to read the end of each source, the errors, and the first NaN.
+    /// Plans to read the end of each source, and the windows of which the tail may lack something.
     fn first_reads(&self, collected: &mut Collected) -> Vec<Read> {
-        let context = self.context;
         let mut reads = self.source_tail_reads(collected);
-        reads.extend(self.error_read(collected));
-
-        if self.depth == Depth::Full || collected.evidence.lines.iter().any(|line| has_nan(&line.text)) {
-            reads.push(Read::first(WORKER_LINES, context.with_stages(&format!("|~ `{NAN_PATTERN}`"))));
+        let errors: u64 = collected.evidence.activities.iter().map(|activity| activity.errors).sum();
+        let max_errors = Window::Errors.max_lines();
+        if self.depth == Depth::Full && errors > max_errors as u64 {
+            collected
+                .warnings
+                .push(format!("only the latest {max_errors} of {errors} error lines were examined"));
         }
+
+        let lines = &collected.evidence.lines;
+        let count = |window: Window| lines.iter().filter(|line| window.admits(line)).count();
+        let has_steps = count(Window::Progress)
+            > 2 * collected.evidence.activities.len().min(Window::Progress.max_lines() / 4);
+        let is_needed = |window: &Window| match window {
+            Window::Errors => errors > count(*window) as u64,
+            Window::Progress => !has_steps,
+            Window::Divergence => self.depth == Depth::Full || !has_steps || count(*window) > 0,
+            Window::Stages => {
+                !has_steps || self.now.since(self.run.own_extent().last) > Duration::from_mins(5)
+            }
+        };
+        reads.extend(Window::ALL.into_iter().filter(is_needed).map(|window| {
+            let read = if window.keeps_first() { Read::first } else { Read::last };
+            read(window.max_lines(), self.context.with_stages(&window.filter()))
+        }));
         reads
+    }
+
+    /// Plans to read around the last error and the last step, if they precede the tail.
+    fn context_reads(&self, collected: &Collected) -> Vec<Read> {
+        let windows = Window::ALL.into_iter().filter(|window| window.has_context());
+        let times = windows.filter_map(|window| {
+            collected.evidence.lines.iter().filter(|line| window.admits(line)).map(|line| line.time).max()
+        });
+        times.flat_map(|time| self.reads_around(time, collected)).collect()
+    }
+
+    fn reads_around(&self, time: Timestamp, collected: &Collected) -> Vec<Read> {
+        if time >= collected.tail_start {
+            return Vec::new();
+        }
+        let Selection { query, range } = self.context;
+        let before = Selection { query: query.clone(), range: TimeRange::new(range.start, time) };
+        let after = Selection { query: query.clone(), range: TimeRange::new(time, range.end) };
+        vec![Read::last(Window::CONTEXT_LINES, before), Read::first(Window::CONTEXT_LINES, after)]
     }
 
     fn source_tail_reads(&self, collected: &mut Collected) -> Vec<Read> {
@@ -219,22 +266,6 @@ impl Reader<'_> {
             }
         }
         reads
-    }
-
-    /// Plans to read the error lines, unless the tail has them all.
-    fn error_read(&self, collected: &mut Collected) -> Option<Read> {
-        let errors: u64 = collected.evidence.activities.iter().map(|activity| activity.errors).sum();
-        if self.depth == Depth::Full && errors > ERROR_LINES as u64 {
-            let warning = format!("only the latest {ERROR_LINES} of {errors} error lines were examined");
-            collected.warnings.push(warning);
-        }
-
-        let errors_in_tail = collected.evidence.lines.iter().filter(|line| line.level.is_error()).count();
-        if errors <= errors_in_tail as u64 {
-            return None;
-        }
-        let filter = format!(r#"| {LEVEL}=~"error|critical|fatal""#);
-        Some(Read::last(ERROR_LINES, self.context.with_stages(&filter)))
     }
 
     /// Plans to read the last lines of the workers that stopped before the tail, and those around the cause.
@@ -259,21 +290,6 @@ impl Reader<'_> {
             Read::last(WORKER_LINES, Selection { query, range })
         });
         reads.collect()
-    }
-
-    /// Plans to read around a crash before the tail, of which only the exception line is known so far. The stack frames
-    /// tell whether the exception was caught, and the following lines tell whether the work went on.
-    fn reads_around_survived_crash(&self, collected: &Collected, diagnosis: &Diagnosis) -> Vec<Read> {
-        let Some(crash) = diagnosis.findings.first() else { return Vec::new() };
-        let time = crash.time.0;
-        if !crash.recovered || time >= collected.tail_start {
-            return Vec::new();
-        }
-
-        let Selection { query, range } = self.context;
-        let before = Selection { query: query.clone(), range: TimeRange::new(range.start, time) };
-        let after = Selection { query: query.clone(), range: TimeRange::new(time, range.end) };
-        vec![Read::last(WORKER_LINES, before), Read::first(TAIL_LINES, after)]
     }
 
     /// Plans to read the last lines that are not heartbeats, because heartbeats can push all progress out of the tail.

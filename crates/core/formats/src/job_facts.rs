@@ -14,6 +14,7 @@
 //! ```
 
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use serde::de::IntoDeserializer as _;
@@ -144,6 +145,25 @@ impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
     }
+}
+
+/// Returns where the values of the free text are in a `line` of facts: the name, the owner and the account. Returns `None` unless
+/// [`JobFacts::to_line`] has written exactly this line.
+pub fn free_text(line: &[u8]) -> Option<Vec<Range<usize>>> {
+    let facts = JobFacts::parse(line)?;
+    let line = [Occasion::Change, Occasion::Repetition]
+        .map(|occasion| facts.to_line(occasion))
+        .into_iter()
+        .find(|own| own.as_bytes() == line)?;
+
+    let values = [("name", facts.name), ("owner", facts.owner), ("account", facts.account)].into_iter().map(
+        |(name, value)| {
+            let lead = format!(r#","{name}":""#);
+            let start = line.find(&lead)? + lead.len();
+            Some(start..start + serde_json::to_string(&value).ok()?.len() - 2)
+        },
+    );
+    values.collect()
 }
 
 /// Returns the number of GPUs in one of Slurm's lists of trackable resources, such as `cpu=8,gres/gpu=4` or `gres:gpu:a100:4`.

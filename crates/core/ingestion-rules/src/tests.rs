@@ -149,3 +149,29 @@ fn masks_a_value_on_the_line_after_its_name() {
     rule_set(&json!([])).unwrap().apply(&mut batch, Leftovers::None).unwrap();
     assert_eq!(stored(&batch), lines.map(|line| format!("1 {}", line.replace("hunter2", MASK))));
 }
+
+#[test]
+fn facts_lose_only_their_free_text() {
+    use skald_formats::job_facts::{JobFacts, Occasion};
+
+    let rules = rule_set(&json!([
+        {"name": "debug", "query": r#"{job="slurm"} |= "debug""#, "action": "drop"},
+        {"name": "numbers", "query": r#"{job="slurm"}"#, "action": "mask", "regex": r"\d+"},
+    ]))
+    .unwrap();
+    let mut evaluator = Evaluator::new(&rules);
+    evaluator.start_stream(&Labels::from_pairs([("job", "slurm"), ("stream", "scheduler")]));
+    let mut evaluate = |line: &str| evaluator.evaluate(0, line.as_bytes(), skald_model::LabelsRef::EMPTY);
+
+    let facts = JobFacts {
+        job: "4711".into(),
+        name: "fit-77".into(),
+        owner: "a\u{1}".into(),
+        gpus: 8,
+        ..JobFacts::default()
+    };
+    let masked = JobFacts { name: "fit-<masked>".into(), owner: "<masked>".into(), ..facts.clone() };
+    let line = masked.to_line(Occasion::Repetition).into_bytes();
+    assert_eq!(evaluate(&facts.to_line(Occasion::Repetition)), Outcome::Mask { line, metadata: Vec::new() });
+    assert_eq!(evaluate(r#"{"level":"debug","job":"1","note":"no facts"}"#), Outcome::Drop);
+}

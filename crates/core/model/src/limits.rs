@@ -145,6 +145,8 @@ pub struct Limits {
     pub cardinality_limit: usize,
     /// Labels for which every selector must have a matcher.
     pub required_labels: Vec<String>,
+    /// Selectors for the pods, files and processes that are runs even before they log a step.
+    pub run_selectors: Vec<String>,
     /// Minimum matchers per selector.
     pub minimum_labels_number: usize,
     /// Queries to reject, as `[{pattern, regex, hash, types}]`.
@@ -328,6 +330,7 @@ impl Default for Limits {
             max_querier_bytes_read: 150 << 30,
             cardinality_limit: 0,
             required_labels: Vec::new(),
+            run_selectors: [r#"{app="training"}"#, r#"{job=~"(.+/)?training-.*"}"#].map(str::to_owned).into(),
             minimum_labels_number: 0,
             blocked_queries: Vec::new(),
             query_timeout: Duration::from_mins(1),
@@ -359,6 +362,16 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Parses `run_selectors`.
+    ///
+    /// # Errors
+    /// Fails if one is no stream selector.
+    pub fn parse_run_selectors(&self) -> crate::Result<Vec<crate::Selector>> {
+        let selectors: Result<_, _> =
+            self.run_selectors.iter().map(|text| crate::label_text::parse_selector(text)).collect();
+        selectors.map_err(|reason| crate::Error::invalid(format!("invalid run_selectors: {reason}")))
+    }
+
     /// Returns the defaults of a tenant with `loki_strict`, which are Loki's.
     pub fn loki() -> Self {
         Self {

@@ -29,6 +29,11 @@ impl Pattern {
         self.regex().is_match(text.as_bytes())
     }
 
+    /// Like [`Self::is_match`], for text that need not be UTF-8.
+    pub fn is_match_in_bytes(&self, text: &[u8]) -> bool {
+        self.regex().is_match(text)
+    }
+
     /// Returns the first match.
     pub fn find(&self, text: &str) -> Option<Range<usize>> {
         self.find_all(text).next()

@@ -96,6 +96,30 @@ pub struct FlushProgress {
     pub oldest_stamp: Option<i64>,
 }
 
+/// What an ingester has recently received.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ArrivalReport {
+    /// The tenants that have pushed.
+    pub tenants: Vec<Arrivals>,
+    /// Whether the ingester does not remember as far back as was asked. What it has forgotten is in the tables.
+    pub has_gap: bool,
+}
+
+/// The new entries of one stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamArrival {
+    /// The stream.
+    pub labels: skald_model::Labels,
+    /// Covers their timestamps, and ends with the newest.
+    pub times: TimeRange,
+    /// Whether one shows training.
+    pub has_step: bool,
+    /// Whether the last one does.
+    pub ends_with_step: bool,
+    /// Whether one is an error, a loss that is not finite, or a new fact of a scheduler.
+    pub has_alarm: bool,
+}
+
 /// The timestamps of the entries that a tenant has recently pushed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Arrivals {
@@ -103,6 +127,8 @@ pub struct Arrivals {
     pub tenant: TenantId,
     /// Ranges that cover the timestamps, to within 10 seconds. For entries that were over an hour old, to within an hour.
     pub ranges: Vec<TimeRange>,
+    /// The streams of the entries. Empty if there are too many, and from version 0.2.
+    pub streams: Vec<StreamArrival>,
 }
 
 /// What an ingester knows about the time of a tenant's pushes, in Unix seconds.
@@ -162,8 +188,8 @@ pub trait Ingester: Send + Sync + 'static {
     async fn flush_progress(&self) -> Result<FlushProgress>;
 
     /// Returns the tenants whose logs this ingester has received `within` the given time, of at most an hour.
-    async fn arrivals(&self, _within: Duration) -> Result<Vec<Arrivals>> {
-        Ok(Vec::new())
+    async fn arrivals(&self, _within: Duration) -> Result<ArrivalReport> {
+        Ok(ArrivalReport::default())
     }
 
     /// Raises the tenant's fence to the Unix `second` of a committed delete request, if one is given. Later

@@ -93,6 +93,8 @@ contents! {
     Searches: "_skald/searches", Tenant, QuotesLogs, AsSearches;
     /// Active alerts and unsent notifications.
     AlertState: "_skald/ruler", Tenant, QuotesLogs, Omitted;
+    /// The cursor of the monitor, and the labels of the runs that it follows.
+    MonitorState: "_skald/monitor", Tenant, QuotesLogs, Omitted;
     /// An index for the compacted blocks of each day.
     DayIndexes: "_skald/days", Tenant, QuotesLogs, Omitted;
     /// Stored results of metric queries.

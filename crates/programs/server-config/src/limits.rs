@@ -351,6 +351,7 @@ fn validate(limits: &Limits) -> Result<()> {
     }
 
     Retention::from_limits(limits)?;
+    limits.parse_run_selectors()?;
     RuleSet::new(&limits.ingestion_rules, limits.mask_credentials)?;
     let status = limits.block_ingestion_status_code;
     if !(200..600).contains(&status) {

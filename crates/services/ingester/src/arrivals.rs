@@ -1,4 +1,4 @@
-//! Remembers for which times each tenant has recently pushed entries.
+//! Remembers in which streams and for which times each tenant has recently pushed entries.
 //!
 //! The monitor of runs reads only there. It thus spends nothing on an idle tenant, and misses no entry that arrives late.
 
@@ -6,9 +6,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skald_model::time::{DAY, MINUTE, SECOND, TimestampExt as _};
-use skald_model::{Batch, TenantId, TimeRange, Timestamp, events};
-use skald_rpc::ingester::Arrivals;
+use skald_diagnosis::has_nan;
+use skald_diagnosis::identity::{TRAINING, is_facts, shows_training};
+use skald_formats::job_facts::REPETITION_TEXT;
+use skald_model::time::{DAY, MINUTE, SECOND};
+use skald_model::{Batch, BatchStream, Labels, StreamId, TenantId, TimeRange, Timestamp, events};
+use skald_records::level::DETECTED_LEVEL;
+use skald_rpc::ingester::{ArrivalReport, Arrivals, StreamArrival};
+use tokio::time::Instant;
 
 /// How long an arrival is remembered.
 const RETENTION: Duration = Duration::from_hours(1);
@@ -18,28 +23,55 @@ const RECENT_SLOT: i64 = 10 * SECOND;
 /// Older entries are ignored, as are those over an hour ahead. This bounds a tenant's slots to about 11,000.
 const MAX_AGE: i64 = 400 * DAY;
 
-/// When each slot last got an entry, by the slot's start and end.
-type Slots = BTreeMap<(Timestamp, Timestamp), Timestamp>;
+/// The memory for the notes of all streams, and the size of those in one report. A tenant beyond them is reported without its streams.
+const MAX_NOTE_BYTES: usize = 32 << 20;
+const MAX_REPORT_BYTES: usize = 3 << 20;
 
-#[derive(Default)]
-pub(crate) struct ArrivalLog(Mutex<State>);
+/// Times of arrival are monotonic, so that a step of the clock hides nothing.
+pub(crate) struct ArrivalLog {
+    started: Instant,
+    state: Mutex<State>,
+}
 
-#[derive(Default)]
 struct State {
-    tenants: BTreeMap<TenantId, Slots>,
-    pruned_at: Timestamp,
+    tenants: BTreeMap<TenantId, Tenant>,
+    note_bytes: usize,
+    pruned: Instant,
+}
+
+#[derive(Default)]
+struct Tenant {
+    /// When each slot last got an entry, by the slot's start and end.
+    slots: BTreeMap<(Timestamp, Timestamp), Instant>,
+    notes: BTreeMap<StreamId, Note>,
+    /// When a stream last found no room for its note.
+    overflowed: Option<Instant>,
+}
+
+/// When a stream last got each kind of line. Notes merge by maximum, so replicas and replays are harmless.
+struct Note {
+    labels: Labels,
+    times: TimeRange,
+    line: Instant,
+    step: Option<Instant>,
+    alarm: Option<Instant>,
+    ends_with_step: bool,
 }
 
 impl ArrivalLog {
+    pub(crate) fn new() -> Self {
+        let started = Instant::now();
+        Self {
+            started,
+            state: Mutex::new(State { tenants: BTreeMap::new(), note_bytes: 0, pruned: started }),
+        }
+    }
+
     /// Records that the entries of `batch` became visible `now`.
     pub(crate) fn record(&self, tenant: &TenantId, batch: &Batch, now: Timestamp) {
         let logs = batch.streams.iter().filter(|stream| stream.labels.get(events::LABEL).is_none());
-        let entries = logs.flat_map(|stream| {
-            &batch.entries.refs[stream.entries.start as usize..stream.entries.end as usize]
-        });
-
         let mut found = Vec::<TimeRange>::new();
-        for entry in entries {
+        for entry in logs.clone().flat_map(|stream| batch.stream_entries(stream)) {
             if !found.last().is_some_and(|slot| slot.contains(entry.timestamp)) {
                 found.extend(slot(entry.timestamp, now));
             }
@@ -48,38 +80,130 @@ impl ArrivalLog {
             return;
         }
 
-        let mut state = self.0.lock();
-        state.prune(now);
-        let slots = state.tenants.entry(tenant.clone()).or_default();
-        slots.extend(found.iter().map(|slot| ((slot.start, slot.end), now)));
-    }
+        // One search of the body spares most batches a search of each line.
+        let may_train = TRAINING[0].is_match_in_bytes(&batch.entries.body);
+        let arrivals: Vec<_> =
+            logs.filter_map(|stream| Some((stream.id, describe(batch, stream, may_train)?))).collect();
 
-    /// Returns what has arrived since `start`.
-    pub(crate) fn since(&self, start: Timestamp) -> Vec<Arrivals> {
-        let mut arrivals = Vec::new();
-        for (tenant, slots) in &self.0.lock().tenants {
-            let recent = slots.iter().filter(|(_, arrived)| **arrived >= start);
-            let ranges =
-                TimeRange::merge(recent.map(|((start, end), _)| TimeRange::new(*start, *end)).collect());
-            if !ranges.is_empty() {
-                arrivals.push(Arrivals { tenant: tenant.clone(), ranges });
+        let state = &mut *self.state.lock();
+        let arrived = Instant::now();
+        state.prune(arrived);
+        let tenant = state.tenants.entry(tenant.clone()).or_default();
+        tenant.slots.extend(found.iter().map(|slot| ((slot.start, slot.end), arrived)));
+        for (id, arrival) in arrivals {
+            let note = Note::new(arrival, arrived);
+            if let Some(known) = tenant.notes.get_mut(&id) {
+                known.merge(&note);
+            } else if state.note_bytes < MAX_NOTE_BYTES {
+                state.note_bytes += note.bytes();
+                tenant.notes.insert(id, note);
+            } else {
+                tenant.overflowed = Some(arrived);
             }
         }
-        arrivals
+    }
+
+    /// Returns what has arrived `within` this time.
+    pub(crate) fn report(&self, within: Duration) -> ArrivalReport {
+        let now = Instant::now();
+        let is_new = |arrived: Instant| now.duration_since(arrived) <= within;
+
+        let mut tenants = Vec::new();
+        let mut spare_bytes = MAX_REPORT_BYTES;
+        for (id, tenant) in &self.state.lock().tenants {
+            let recent = tenant.slots.iter().filter(|(_, arrived)| is_new(**arrived));
+            let ranges =
+                TimeRange::merge(recent.map(|((start, end), _)| TimeRange::new(*start, *end)).collect());
+            let Some(oldest) = ranges.first() else { continue };
+
+            let notes = tenant.notes.values().filter(|note| is_new(note.line));
+            let bytes: usize = notes.clone().map(Note::bytes).sum();
+            let mut streams = Vec::new();
+            if bytes <= spare_bytes && !tenant.overflowed.is_some_and(is_new) {
+                spare_bytes -= bytes;
+                streams.extend(notes.map(|note| StreamArrival {
+                    labels: note.labels.clone(),
+                    times: TimeRange::new(
+                        note.times.start.max(oldest.start).min(note.times.end - 1),
+                        note.times.end,
+                    ),
+                    has_step: note.step.is_some_and(is_new),
+                    ends_with_step: note.ends_with_step,
+                    has_alarm: note.alarm.is_some_and(is_new),
+                }));
+            }
+            tenants.push(Arrivals { tenant: id.clone(), ranges, streams });
+        }
+        ArrivalReport { tenants, has_gap: within > RETENTION || is_new(self.started) }
+    }
+}
+
+/// Returns `None` for a stream without entries.
+fn describe(batch: &Batch, stream: &BatchStream, may_train: bool) -> Option<StreamArrival> {
+    let entries = batch.stream_entries(stream);
+    let line = |entry| batch.entries.line(entry);
+    let times = entries.iter().map(|entry| entry.timestamp);
+    let step = if may_train { entries.iter().rposition(|entry| shows_training(line(entry))) } else { None };
+
+    let has_alarm = if is_facts(&stream.labels) {
+        entries.iter().any(|entry| !String::from_utf8_lossy(line(entry)).contains(REPETITION_TEXT))
+    } else {
+        // Entries that have only their level share their metadata.
+        let mut distinct = entries
+            .chunk_by(|a, b| a.metadata_start == b.metadata_start)
+            .map(|run| batch.entries.metadata(&run[0]));
+        distinct.any(|metadata| matches!(metadata.get(DETECTED_LEVEL), Some("error" | "critical" | "fatal")))
+            || step.is_some_and(|step| has_nan(&String::from_utf8_lossy(line(&entries[step]))))
+    };
+    Some(StreamArrival {
+        labels: stream.labels.clone(),
+        times: TimeRange::inclusive(times.clone().min()?, times.max()?),
+        has_step: step.is_some(),
+        ends_with_step: step == Some(entries.len() - 1),
+        has_alarm,
+    })
+}
+
+impl Note {
+    fn new(arrival: StreamArrival, now: Instant) -> Self {
+        let StreamArrival { labels, times, has_step, ends_with_step, has_alarm } = arrival;
+        Self {
+            labels,
+            times,
+            line: now,
+            step: has_step.then_some(now),
+            alarm: has_alarm.then_some(now),
+            ends_with_step,
+        }
+    }
+
+    fn merge(&mut self, later: &Self) {
+        self.times = self.times.hull(&later.times);
+        self.line = later.line;
+        self.step = self.step.max(later.step);
+        self.alarm = self.alarm.max(later.alarm);
+        self.ends_with_step = later.ends_with_step;
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<(StreamId, Self)>() + self.labels.as_ref().packed().len()
     }
 }
 
 impl State {
-    fn prune(&mut self, now: Timestamp) {
-        if now.abs_diff(self.pruned_at) < MINUTE.unsigned_abs() {
+    fn prune(&mut self, now: Instant) {
+        if now - self.pruned < Duration::from_mins(1) {
             return;
         }
-        self.pruned_at = now;
+        self.pruned = now;
 
-        for slots in self.tenants.values_mut() {
-            slots.retain(|_, arrived| now.since(*arrived) < RETENTION);
+        for tenant in self.tenants.values_mut() {
+            tenant.slots.retain(|_, arrived| now - *arrived <= RETENTION);
+            tenant.notes.retain(|_, note| now - note.line <= RETENTION);
         }
-        self.tenants.retain(|_, slots| !slots.is_empty());
+        self.tenants.retain(|_, tenant| !tenant.slots.is_empty());
+        self.note_bytes =
+            self.tenants.values().flat_map(|tenant| tenant.notes.values()).map(Note::bytes).sum();
     }
 }
 
@@ -118,17 +242,25 @@ mod tests {
         }
     }
 
-    #[test]
-    fn reports_the_times_of_recently_pushed_logs() {
+    #[tokio::test(start_paused = true)]
+    async fn reports_the_times_of_recently_pushed_logs() {
         let tenant = TenantId::new("t").unwrap();
-        let log = ArrivalLog::default();
+        let log = ArrivalLog::new();
         log.record(&tenant, &batch("app", &[5 * MINUTE]), NOW - MINUTE);
+        tokio::time::advance(Duration::from_mins(1)).await;
         log.record(&tenant, &batch("app", &[SECOND, 15 * SECOND, DAY - 1, 500 * DAY]), NOW);
         log.record(&tenant, &batch(events::LABEL, &[2 * DAY]), NOW);
 
-        let ranges =
-            vec![TimeRange::new(NOW - DAY, NOW - DAY + HOUR), TimeRange::new(NOW - 20 * SECOND, NOW)];
-        assert_eq!(log.since(NOW), [Arrivals { tenant, ranges }]);
-        assert_eq!(log.since(NOW + 1), []);
+        let report = log.report(Duration::from_secs(10));
+        assert_eq!(
+            report.tenants[0].ranges,
+            [TimeRange::new(NOW - DAY, NOW - DAY + HOUR), TimeRange::new(NOW - 20 * SECOND, NOW)]
+        );
+        assert_eq!(report.tenants[0].streams.len(), 1);
+        assert!(!report.has_gap);
+
+        assert!(log.report(Duration::from_mins(2)).has_gap);
+        tokio::time::advance(Duration::from_mins(1)).await;
+        assert!(log.report(Duration::from_secs(10)).tenants.is_empty());
     }
 }

@@ -134,7 +134,7 @@ impl Core {
             shutting_down: AtomicBool::new(false),
             joining: AtomicBool::new(false),
             tails: Arc::default(),
-            arrivals: ArrivalLog::default(),
+            arrivals: ArrivalLog::new(),
             write_through: WriteThroughQueue::default(),
             unusable_tables: UnusableTables::default(),
             stalled: StalledUsage::default(),

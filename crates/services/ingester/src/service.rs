@@ -20,12 +20,12 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use prometheus::Registry;
 use skald_cluster::Topology;
-use skald_model::time::{SECOND, TimestampExt as _};
+use skald_model::time::SECOND;
 use skald_model::{Error, GroupVolume, Result, StreamId, TenantId, TenantLimits, Timestamp};
 use skald_removal::RulesCache;
 use skald_rpc::Rejections;
 use skald_rpc::ingester::{
-    Arrivals, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
+    ArrivalReport, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
 };
 use skald_rpc::memory::{QueryMemory, SCAN_HEADROOM_BYTES};
 use skald_rpc::tail::{TailStream, TailTask, buffer};
@@ -587,8 +587,8 @@ impl skald_rpc::Ingester for Ingester {
         Ok(ReceiveTimes { now, latest_stamp })
     }
 
-    async fn arrivals(&self, within: Duration) -> Result<Vec<Arrivals>> {
-        Ok(self.core.arrivals.since(self.core.clock.now().minus(within)))
+    async fn arrivals(&self, within: Duration) -> Result<ArrivalReport> {
+        Ok(self.core.arrivals.report(within))
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {

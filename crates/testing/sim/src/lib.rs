@@ -12,6 +12,8 @@
 //! scenarios in `tests/` drive a [`Cluster`] by hand inside [`simulate`], each targeting one safety
 //! mechanism.
 //!
+//! [`runs`] adds rulers, and jobs whose fate is known, and checks what is reported about them.
+//!
 //! The membership protocol (gossip and ingester registration) is not simulated. Instead, each process
 //! receives the new cluster view after a random delay, within the bounds that the protocol must guarantee.
 //!
@@ -33,6 +35,7 @@ mod link;
 mod network;
 mod rng;
 pub mod run;
+pub mod runs;
 mod store;
 mod table;
 mod trace;

@@ -2,10 +2,13 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use skald_model::{GroupVolume, Result, StreamId, TenantId};
-use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
+use skald_rpc::ingester::{
+    ArrivalReport, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes,
+};
 use skald_rpc::tail::{TailStream, TailTask};
 use skald_rpc::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamsTask, VolumesTask,
@@ -60,6 +63,10 @@ impl Ingester for Link {
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
         self.call("flush_progress", |i| async move { i.flush_progress().await }).await
+    }
+
+    async fn arrivals(&self, within: Duration) -> Result<ArrivalReport> {
+        self.call("arrivals", |i| async move { i.arrivals(within).await }).await
     }
 
     async fn tail(&self, task: TailTask) -> Result<TailStream> {

@@ -14,6 +14,9 @@ struct Args {
     /// Number of seeds to run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
+    /// Check the events of runs instead of the store.
+    #[arg(long)]
+    runs: bool,
     /// First seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -40,7 +43,8 @@ fn main() -> ExitCode {
     let mut runs = 0u64;
 
     for seed in args.from..args.from.saturating_add(args.seeds) {
-        let outcome = run(seed, args.events);
+        let outcome =
+            if args.runs { skald_sim::runs::run(seed, args.events) } else { run(seed, args.events) };
         runs += 1;
         events += outcome.trace_digest.events;
         acknowledged += outcome.acknowledged;
@@ -49,7 +53,7 @@ fn main() -> ExitCode {
 
         if !outcome.violations.is_empty() {
             failed_seeds += 1;
-            print_failure(seed, &outcome, args.tail);
+            print_failure(seed, &outcome, &args);
             if !args.keep_going {
                 break;
             }
@@ -67,9 +71,9 @@ fn main() -> ExitCode {
     if failed_seeds == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Prints the last `tail` trace events of a failing seed, and its violations.
-fn print_failure(seed: u64, outcome: &Outcome, tail: usize) {
-    let first_event = outcome.trace_tail.len().saturating_sub(tail);
+/// Prints the last trace events of a failing seed, and its violations.
+fn print_failure(seed: u64, outcome: &Outcome, args: &Args) {
+    let first_event = outcome.trace_tail.len().saturating_sub(args.tail);
     for event in &outcome.trace_tail[first_event..] {
         println!("{event}");
     }
@@ -78,5 +82,6 @@ fn print_failure(seed: u64, outcome: &Outcome, tail: usize) {
     for violation in &outcome.violations {
         println!("  {violation}");
     }
-    println!("to reproduce: cargo xtask sim --from {seed} --seeds 1 --events");
+    let subject = if args.runs { " --runs" } else { "" };
+    println!("to reproduce: cargo xtask sim{subject} --from {seed} --seeds 1 --events");
 }

@@ -29,3 +29,8 @@ pub(crate) fn shuffled<T>(mut items: Vec<T>) -> Vec<T> {
     }
     items
 }
+
+/// Returns one of `items`, which must not be empty.
+pub(crate) fn pick<T: Copy>(items: &[T]) -> T {
+    items[index(items.len())]
+}

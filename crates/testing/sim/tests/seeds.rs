@@ -57,3 +57,12 @@ fn same_seed_reproduces_trace() {
     }
     assert_ne!(run(1, false).trace_digest, run(2, false).trace_digest);
 }
+
+#[test]
+fn runs_are_told_rightly() {
+    for seed in 0..SEEDS_PER_TEST {
+        let outcome = skald_sim::runs::run(seed, false);
+        assert!(outcome.violations.is_empty(), "seed {seed} violates {:#?}", outcome.violations);
+        assert!(outcome.acknowledged > 0);
+    }
+}

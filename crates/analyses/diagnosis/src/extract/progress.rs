@@ -14,7 +14,7 @@ use crate::messages::{Meaning, Meanings};
 const LOOP_PARTS: u64 = 20;
 
 /// A counter with its optional total, a fraction with its unit, a loss, or the fraction of a bar.
-pub(super) static MARK: Pattern = Pattern::new(concat!(
+pub(crate) static MARK: Pattern = Pattern::new(concat!(
     r#"(?i)(?:best.|\b|_)(?:step|iter|iteration|epoch|batch|fold|round|trial|episode)(?:\((?:train|val)\))?"#,
     r#"["']?[ =:\[(#]+["']?"#,
     r"\d+(?:,\d\d\d)*(?:(?: */ *| of | out of )\d+(?:,\d\d\d)*)?",
@@ -119,6 +119,11 @@ impl Progress {
         let mut inner =
             self.counters.iter().filter(|counter| counter.unit < Unit::Epoch && counter.total.is_some());
         inner.any(|counter| !counter.is_far_from_total())
+    }
+
+    /// Returns `true` if a counter is clearly short of its total.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.counters.iter().any(|counter| counter.is_far_from_total())
     }
 
     pub(crate) fn is_short_of_total(&self) -> bool {

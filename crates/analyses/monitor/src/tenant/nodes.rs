@@ -7,8 +7,8 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, Timestamp, events};
 use skald_runs::events::{NodeEvent, RunEvent};
 
-use super::{RECENT, Tenant};
-use crate::schedule::Standing;
+use super::Tenant;
+use crate::tracker::MAX_NEWS_AGE;
 use crate::writer::Entry;
 
 /// A review reads the events of a week, so it serves the failures of this many passes.
@@ -30,7 +30,7 @@ pub(super) struct NodeReview {
 impl NodeReview {
     /// Notes the nodes of a run that has just failed or hung.
     pub(super) fn add(&mut self, RunEvent { time, run, .. }: &RunEvent, now: Timestamp) {
-        if now.since(*time) > RECENT || self.candidates.len() >= MAX_CANDIDATES {
+        if now.since(*time) > MAX_NEWS_AGE || self.candidates.len() >= MAX_CANDIDATES {
             return;
         }
         self.candidates.extend(run.usage.failed_nodes.iter().cloned());
@@ -47,7 +47,8 @@ impl NodeReview {
 impl Tenant {
     pub(super) async fn review_nodes(&mut self) -> Result<()> {
         // Amid a burst of runs, a node would be cleared on a part of the evidence.
-        let has_new_runs = self.watched.values().any(|watch| watch.schedule.standing == Standing::New);
+        let has_new_runs =
+            self.watched.values().any(|watch| watch.tracker.records.is_empty() && watch.tracker.is_news);
         if has_new_runs && self.nodes.postponements < MAX_POSTPONEMENTS {
             self.nodes.postponements += 1;
             return Ok(());

@@ -13,8 +13,7 @@ use skald_model::{Direction, Matcher, Result, Selector, TimeRange, Timestamp, ev
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{EventReader, Kinds, PAGE_EVENTS, Progress, RunEvent, STATUS_VALIDITY, selector, unrestricted};
-use crate::candidate::Candidate;
-use crate::{discovery, limit_warning, memory_bytes};
+use crate::{discovery, limit_warning, make_ids_unique, memory_bytes};
 
 /// Up to this many runs are diagnosed for each request. That is more recent than their events, and adds their settings.
 const MAX_DIAGNOSED_RUNS: u64 = 1000;
@@ -143,10 +142,10 @@ pub(super) fn hash(event: &RunEvent) -> u64 {
 
 /// Returns the runs with IDs that are unique among them.
 fn with_short_ids(events: Vec<RunEvent>) -> Vec<Run> {
-    let keys = events.iter().map(|event| &event.locator.key);
-    let mut names: Vec<_> = keys.map(|key| Candidate::new(&key.by, &key.run)).collect();
-    discovery::shorten_paths(&mut names);
-    events.into_iter().zip(names).map(|(event, name)| Run { id: name.id, ..event.run }).collect()
+    let (keys, mut runs): (Vec<_>, Vec<_>) =
+        events.into_iter().map(|event| (event.locator.key, event.run)).unzip();
+    make_ids_unique(&mut runs, &Vec::from_iter(&keys));
+    runs
 }
 
 /// Returns `true` if no monitor has been running lately.

@@ -5,9 +5,10 @@ use skald_diagnosis::{Accounting, Job};
 use skald_formats::job_facts::{JobFacts, REPEAT_INTERVAL, REPETITION_TEXT};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Direction, LogEntry, Result, TimeRange};
+use skald_model::{Direction, LogEntry, Result, TimeRange, Timestamp};
 
 use crate::candidate::{Candidate, FILENAME};
+use crate::resolve::{MAX_REACH, Resolved};
 
 /// Selects the files that `sacct` has written.
 pub(crate) const ACCOUNTING_FILES: &str = r#"{filename=~".*sacct[^/]*"}"#;
@@ -45,19 +46,28 @@ pub(crate) async fn from_facts(
             let oldest_first = entries.iter().rev();
             Ok(Job::new(
                 oldest_first.filter_map(|entry| Some((entry.timestamp, JobFacts::parse(&entry.line)?))),
-            ))
+            )
+            .map(Job::repeated))
         })
         .await
 }
 
-/// Reads the rows of the accounting in `range` that `runs` may need.
-pub(crate) async fn accounting(
-    analyzer: &Analyzer,
-    runs: &[Candidate],
-    range: TimeRange,
-) -> Result<Accounting> {
+/// Reads the rows of the accounting that `runs` may need.
+pub(crate) async fn accounting(analyzer: &Analyzer, runs: &[Resolved], now: Timestamp) -> Result<Accounting> {
+    let Some(mut range) = runs.iter().map(|run| run.range).reduce(|all, range| all.hull(&range)) else {
+        return Ok(Accounting::default());
+    };
+    // The output of `sacct` may have been pushed long after the timestamps of a run's files.
+    if now.since(range.end) < MAX_REACH {
+        range.end = range.end.max(now);
+    }
+
     let files = Selection { query: ACCOUNTING_FILES.to_owned(), range };
-    let mut jobs = runs.iter().filter(|run| run.facts_query().is_none()).filter_map(|run| run.only_job());
+    let mut jobs = runs
+        .iter()
+        .map(|run| &run.candidate)
+        .filter(|run| run.facts_query().is_none())
+        .filter_map(|run| run.only_job());
 
     let rows = match (jobs.next(), jobs.next()) {
         (None, _) => Vec::new(),

@@ -859,6 +859,9 @@ pub struct ArrivalsRequest {
 pub struct ArrivalsResponse {
     #[prost(message, repeated, tag = "1")]
     pub tenants: ::prost::alloc::vec::Vec<TenantArrivals>,
+    /// Whether the ingester does not remember as far back as was asked.
+    #[prost(bool, tag = "2")]
+    pub has_gap: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TenantArrivals {
@@ -867,6 +870,22 @@ pub struct TenantArrivals {
     /// These cover the timestamps of the entries.
     #[prost(message, repeated, tag = "2")]
     pub ranges: ::prost::alloc::vec::Vec<TimeRange>,
+    /// Empty if there are too many.
+    #[prost(message, repeated, tag = "3")]
+    pub streams: ::prost::alloc::vec::Vec<StreamArrival>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamArrival {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub labels: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub times: ::core::option::Option<TimeRange>,
+    #[prost(bool, tag = "3")]
+    pub has_step: bool,
+    #[prost(bool, tag = "4")]
+    pub ends_with_step: bool,
+    #[prost(bool, tag = "5")]
+    pub has_alarm: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailTask {

@@ -21,7 +21,8 @@ use super::{
     volumes,
 };
 use crate::ingester::{
-    Arrivals, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
+    ArrivalReport, Arrivals, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes,
+    StreamArrival, WriteQuorum,
 };
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
@@ -101,13 +102,17 @@ impl Ingester for IngesterClient {
         Ok(ReceiveTimes { now, latest_stamp })
     }
 
-    async fn arrivals(&self, within: Duration) -> Result<Vec<Arrivals>> {
+    async fn arrivals(&self, within: Duration) -> Result<ArrivalReport> {
         let deadline = self.connection.config.remote_timeout;
         let message = proto::ArrivalsRequest { within_millis: within.as_millis() as u64 };
         let mut client = self.client.clone();
         let response = client.arrivals(request_with_deadline(message, deadline));
         let response = self.connection.call("ingester arrivals", deadline, response).await?;
-        response.into_inner().tenants.into_iter().map(arrivals_from_proto).collect()
+        let proto::ArrivalsResponse { tenants, has_gap } = response.into_inner();
+        Ok(ArrivalReport {
+            tenants: tenants.into_iter().map(arrivals_from_proto).collect::<Result<_>>()?,
+            has_gap,
+        })
     }
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
@@ -255,7 +260,8 @@ impl ingester_server::Ingester for Adapter {
         let within = Duration::from_millis(req.into_inner().within_millis);
         let arrivals = self.0.arrivals(within).await.map_err(to_status)?;
         Ok(Response::new(proto::ArrivalsResponse {
-            tenants: arrivals.into_iter().map(arrivals_to_proto).collect(),
+            has_gap: arrivals.has_gap,
+            tenants: arrivals.tenants.into_iter().map(arrivals_to_proto).collect(),
         }))
     }
 
@@ -291,10 +297,34 @@ impl ingester_server::Ingester for Adapter {
 
 fn arrivals_to_proto(arrivals: Arrivals) -> proto::TenantArrivals {
     let ranges = arrivals.ranges.into_iter().filter_map(convert::range_to_proto).collect();
-    proto::TenantArrivals { tenant: arrivals.tenant.as_str().to_owned(), ranges }
+    let streams = arrivals.streams.into_iter().map(|stream| {
+        let StreamArrival { labels, times, has_step, ends_with_step, has_alarm } = stream;
+        proto::StreamArrival {
+            labels: convert::encode_labels(&labels),
+            times: convert::range_to_proto(times),
+            has_step,
+            ends_with_step,
+            has_alarm,
+        }
+    });
+    proto::TenantArrivals { tenant: arrivals.tenant.as_str().to_owned(), ranges, streams: streams.collect() }
 }
 
 fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
     let ranges = arrivals.ranges.into_iter().map(|range| convert::range_from_proto(Some(range)));
-    Ok(Arrivals { tenant: convert::parse_tenant(&arrivals.tenant)?, ranges: ranges.collect::<Result<_>>()? })
+    let streams = arrivals.streams.into_iter().map(|stream| {
+        let proto::StreamArrival { labels, times, has_step, ends_with_step, has_alarm } = stream;
+        Ok(StreamArrival {
+            labels: convert::decode_labels(&labels)?,
+            times: convert::range_from_proto(times)?,
+            has_step,
+            ends_with_step,
+            has_alarm,
+        })
+    });
+    Ok(Arrivals {
+        streams: streams.collect::<Result<_>>()?,
+        tenant: convert::parse_tenant(&arrivals.tenant)?,
+        ranges: ranges.collect::<Result<_>>()?,
+    })
 }

@@ -29,7 +29,7 @@ const MIN_RUNS_PER_SHARED_CAUSE: usize = 2;
 pub(super) struct Runs {
     #[serde(flatten)]
     selection: SelectionArgs,
-    /// failed, diverged, stalled, cancelled, running, stopped (log ends without a verdict) or succeeded
+    /// failed, diverged, stalled, lost, cancelled, running, stopped (log ends without a verdict) or succeeded
     #[schemars(with = "Option<String>")]
     status: Option<Status>,
     /// Only runs with this text in their name, cause or category (out_of_memory, time_limit, preempted, hardware, network, data, code)

@@ -5,6 +5,7 @@
 //! | Window | Shows |
 //! |---|---|
 //! | The tail | How the run ended |
+//! | Each [`Kind`] of evidence | What the server reads too |
 //! | Errors, and the lines after them | Whether each was caught, and whether the work went on |
 //! | The same for errors with a new wording | The first error, before thousands of ranks repeat its consequence |
 //! | For each rank: its progress, its errors, and any other line | Which rank differs from the others |
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::rc::Rc;
 
-use skald_diagnosis::{Activity, Evidence, Facts, Line, has_progress};
+use skald_diagnosis::{Activity, Evidence, Facts, Line, Rhythm, Window as Kind, has_progress};
 use skald_model::Timestamp;
 use skald_records::line_time::{self, DateOrder};
 
@@ -22,9 +23,8 @@ use crate::time::{InputZone, YearHint};
 const TAIL_LINES: usize = 5000;
 /// Lines are shortened so that about this many fit, even if thousands of files share the budget.
 const MIN_TAIL_LINES: usize = 8;
-const ERROR_LINES: usize = 2000;
 /// How many lines are kept after an error, and after one with a new wording.
-const ERROR_CONTEXT_LINES: usize = 200;
+const ERROR_CONTEXT_LINES: usize = Kind::CONTEXT_LINES;
 const NEW_ERROR_CONTEXT_LINES: usize = 50;
 /// A rank that dies of a timeout logs up to this many errors, and it takes two steps to show progress.
 const RANK_ERROR_LINES: usize = 8;
@@ -43,6 +43,7 @@ pub(super) struct Excerpt {
     tail: Window,
     errors: Window,
     new_errors: Window,
+    kinds: [KindWindows; Kind::ALL.len()],
     /// The numbers of the lines at which the contexts of the latest error and of the latest new one end.
     context_end: usize,
     new_context_end: usize,
@@ -57,7 +58,7 @@ pub(super) struct Excerpt {
 pub(super) struct Added {
     pub(super) bytes: usize,
     /// The times of the tail, whose lines are consecutive.
-    pub(super) tail_times: Vec<Timestamp>,
+    pub(super) rhythm: Rhythm,
 }
 
 #[derive(Clone)]
@@ -73,6 +74,14 @@ struct Window {
     max_bytes: usize,
 }
 
+struct KindWindows {
+    kind: Kind,
+    own: Window,
+    /// The lines around the last of them.
+    context: Window,
+    context_end: usize,
+}
+
 struct RankWindows {
     progress: Window,
     errors: Window,
@@ -86,9 +95,15 @@ impl Excerpt {
         Self {
             line_count: 0,
             head: Window::new(Facts::HEAD_LINES, budget / 16),
-            errors: Window::new(ERROR_LINES, budget / 16),
-            new_errors: Window::new(ERROR_LINES, budget / 8),
-            tail: Window::new(TAIL_LINES, budget * 3 / 4 - rank_bytes),
+            errors: Window::new(Kind::Errors.max_lines(), budget / 16),
+            new_errors: Window::new(Kind::Errors.max_lines(), budget / 8),
+            kinds: Kind::ALL.map(|kind| KindWindows {
+                kind,
+                own: Window::new(kind.max_lines(), budget / 128),
+                context: Window::new(2 * Kind::CONTEXT_LINES, budget / 64),
+                context_end: 0,
+            }),
+            tail: Window::new(TAIL_LINES, budget * 11 / 16 - rank_bytes),
             context_end: 0,
             new_context_end: 0,
             wordings: HashSet::new(),
@@ -118,6 +133,9 @@ impl Excerpt {
         }
         self.keep_if_near_error(&numbered);
         self.keep_for_rank(&numbered);
+        for windows in &mut self.kinds {
+            windows.offer(&numbered, &self.tail);
+        }
         self.tail.push(&numbered);
     }
 
@@ -176,11 +194,13 @@ impl Excerpt {
 
         let rank_windows = self.ranks.into_values().flat_map(|rank| [rank.progress, rank.errors, rank.other]);
         let mut head = merge([self.head]);
-        let mut lines = merge(rank_windows.chain([self.errors, self.new_errors, self.tail]));
+        let kind_windows = self.kinds.into_iter().flat_map(|kind| [kind.own, kind.context]);
+        let mut lines =
+            merge(rank_windows.chain(kind_windows).chain([self.errors, self.new_errors, self.tail]));
         assign_times(head.iter_mut().chain(&mut lines).collect(), modified_at);
         let added = Added {
             bytes: head.iter().chain(&lines).map(line_bytes).sum(),
-            tail_times: lines.iter().rev().take(tail_lines).map(|line| line.time).collect(),
+            rhythm: Rhythm::new(&lines[lines.len() - tail_lines..]),
         };
 
         if has_grown && let Some(last) = lines.last() {
@@ -197,6 +217,25 @@ impl Excerpt {
         evidence.head.append(&mut head);
         evidence.lines.append(&mut lines);
         added
+    }
+}
+
+impl KindWindows {
+    fn offer(&mut self, numbered: &NumberedLine, tail: &Window) {
+        let is_full = self.kind.keeps_first() && self.own.lines.len() == self.own.max_lines;
+        if !is_full && self.kind.admits(&numbered.line) {
+            self.own.push(numbered);
+            if self.kind.has_context() {
+                let missing = numbered.number.saturating_sub(self.context_end).min(Kind::CONTEXT_LINES);
+                for earlier in tail.lines.range(tail.lines.len().saturating_sub(missing)..) {
+                    self.context.push(earlier);
+                }
+                self.context_end = numbered.number + Kind::CONTEXT_LINES;
+            }
+        }
+        if numbered.number < self.context_end {
+            self.context.push(numbered);
+        }
     }
 }
 

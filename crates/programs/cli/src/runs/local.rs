@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use skald_diagnosis::identify::{Content, RunFile, has_name, join_task_files, short_names};
-use skald_diagnosis::{Accounting, Evidence, Heartbeats, Job, Line, Origin, Run, RunReport};
+use skald_diagnosis::{Accounting, Evidence, Heartbeats, Job, Line, Origin, Rhythm, Run, RunReport};
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
 use skald_model::time::TimestampExt as _;
 use skald_model::{LabelsRef, Timestamp};
@@ -219,7 +219,7 @@ struct RunReader {
     has_several_tasks: bool,
     spare_bytes: usize,
     unread_files: usize,
-    tail_times: Vec<Timestamp>,
+    rhythm: Rhythm,
     /// Whether a file has grown since its creation, so that it may still be growing.
     has_grown: bool,
     now: Timestamp,
@@ -233,7 +233,7 @@ impl RunReader {
             has_several_tasks: tasks.len() > 1,
             spare_bytes: RUN_BYTES,
             unread_files: files.len(),
-            tail_times: Vec::new(),
+            rhythm: Rhythm::default(),
             has_grown: false,
             now,
         }
@@ -268,7 +268,8 @@ impl RunReader {
         let added = excerpt.add_to(&mut self.evidence, modified_at, self.has_grown);
         self.spare_bytes -= added.bytes;
         self.unread_files -= 1;
-        self.tail_times.extend(added.tail_times);
+        self.rhythm.lines.extend(added.rhythm.lines);
+        self.rhythm.steps.extend(added.rhythm.steps);
         result
     }
 
@@ -277,7 +278,7 @@ impl RunReader {
         let evidence = &mut self.evidence;
         evidence.lines.sort_by(|a, b| (a.time, &a.source.file).cmp(&(b.time, &b.source.file)));
         evidence.drop_doubtful_ranks();
-        evidence.set_rhythm(self.tail_times);
+        evidence.set_rhythm(self.rhythm);
         evidence.heartbeats = Heartbeats::new(&evidence.lines);
         let time = evidence.lines.last()?.time;
         if let Some(job) = job {

@@ -20,7 +20,7 @@ const MAX_TEXT_LINES: usize = 40;
 pub(super) fn list(out: &mut impl Write, runs: &[Run], zone: Zone) -> io::Result<()> {
     let rows = runs.iter().map(|run| {
         [
-            printable(&run.id),
+            printable(&run.title()),
             run.status.to_string(),
             or_dash(run.category),
             format_minutes(run.last.0, zone),

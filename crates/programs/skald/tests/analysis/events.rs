@@ -272,7 +272,6 @@ fn services_with_an_id_in_each_request_do_not_hide_runs() {
 fn old_logs_have_every_kind_of_run_beside_a_service_with_an_id_in_each_request() {
     let (_dir, server) = Server::start_temp(&[FAST, "--set=limits_config.max_entries_limit_per_query=1000"]);
     let noon = (now() / DAY - 2) * DAY + DAY / 2;
-    // Only the first has enough lines for a sample.
     for (service, requests) in [("large", 2_000), ("small", 100)] {
         let lines = (0..requests).map(|request| format!("served experiment_id={service}{request}"));
         server.push_lines(&json!({ "app": service }), noon + 5 * MINUTE, SECOND / 10, lines);
@@ -296,9 +295,8 @@ fn old_logs_have_every_kind_of_run_beside_a_service_with_an_id_in_each_request()
         ended.sort();
         ended
     };
-    let is_sampled = || server.log().contains("in a day of old logs");
     poll_until(
-        || is_sampled() && ended() == ["file", "job", "label", "rank", "text"],
+        || ended() == ["file", "job", "label", "rank", "text"],
         || format!("{:?}\n{}", ended(), server.log()),
     );
 }

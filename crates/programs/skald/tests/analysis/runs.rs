@@ -1,5 +1,6 @@
 //! Runs: discovery, and the diagnosis of recorded torchrun jobs.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
@@ -52,7 +53,7 @@ impl Server {
             log += &format!("{} {rest}\n", skald_model::rfc3339::format(time));
         }
         let dir = tempfile::tempdir().unwrap();
-        let labels = json!({ "app": "trainer", "job": job, "pod": format!("{job}-0") });
+        let labels = json!({ "app": "trainer", "job": job, "pod": job });
         let config = json!({
             "server": { "disable": true },
             "positions": { "filename": dir.path().join("positions.yaml") },
@@ -131,6 +132,40 @@ fn diagnoses_torchrun_jobs_collected_line_by_line() {
     check_torchrun_jobs(&json!([{ "cri": {} }]));
 }
 
+#[test]
+fn a_padded_recording_has_the_same_diagnosis_in_its_file_and_on_the_server() {
+    let (dir, server) = Server::start_temp(&["--set=ruler.run_monitor_interval=0s"]);
+    let address = format!("http://{}", server.address());
+    let logs = dir.path().join("logs");
+    std::fs::create_dir(&logs).unwrap();
+
+    let padding: Vec<_> = (0..7000).map(|part| format!("copied part-{part}")).collect();
+    for (job, ..) in JOBS {
+        let recording =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/analysis/torchrun/{job}.log"));
+        let recording = std::fs::read_to_string(recording).unwrap();
+        let lines: Vec<_> =
+            recording.lines().map(|line| line.splitn(4, ' ').nth(3).unwrap_or_default().to_owned()).collect();
+        for (place, at) in [("before", 0), ("within", 30), ("after", lines.len())] {
+            std::fs::write(
+                logs.join(format!("{job}-{place}.log")),
+                [&lines[..at], &padding, &lines[at..]].concat().join("\n"),
+            )
+            .unwrap();
+        }
+    }
+    assert!(
+        run(&["push", "--addr", &address, "--timestamps", "now", logs.to_str().unwrap()]).status.success()
+    );
+
+    let local: Value =
+        serde_json::from_slice(&run(&["runs", "-o", "json", logs.to_str().unwrap()]).stdout).unwrap();
+    let [local, stored] = [local["runs"].as_array().unwrap(), &server.runs(&[])]
+        .map(|runs| BTreeSet::from_iter(columns(runs, &["id", "status", "cause"])));
+    assert_eq!(local.len(), 3 * JOBS.len());
+    assert_eq!(&local - &stored, &stored - &local);
+}
+
 /// Most lines precede the tail, so the counts and the queries of the workers must find their ranks too.
 #[test]
 fn names_the_silent_rank_behind_any_launcher() {
@@ -191,15 +226,15 @@ fn reads_the_kernel_log_of_the_node_if_the_policy_allows() {
 }
 
 #[test]
-fn finds_runs_wherever_their_id_is() {
+fn names_runs_wherever_their_id_is() {
     let (_dir, server) = Server::start_temp(&["--set=limits_config.reject_old_samples=false"]);
     let start = now() - 20 * 86_400 * SECOND;
     let lines = [
-        r#"{"run_id": 42, "msg": "step"}"#,
-        r#"{"run_id": "my run", "msg": "step"}"#,
+        r#"{"run_id": 42, "step": 1}"#,
+        r#"{"run_id": "my run", "step": 1}"#,
         "level=info run_id=1234567890123456789 step=1",
-        "INFO:main:{'run_id': 'a.b', 'loss': 1}",
-        r#"{"message": "step", "extra": {"experiment_id": "exp_1"}}"#,
+        "INFO:main:{'run_id': 'a.b', 'epoch': 1, 'loss': 1}",
+        r#"{"message": "step 1 loss 2", "extra": {"run_name": "exp_1"}}"#,
     ];
     for (index, line) in (0..).zip(lines) {
         server.push_lines(&json!({ "app": format!("t{index}") }), start + index, SECOND, [line; 5]);
@@ -298,7 +333,7 @@ fn counts_container_restarts() {
     let start = now() - 3600 * SECOND;
     for (rank, attempt) in [(0, 0), (1, 0), (0, 1), (1, 1)] {
         let file = format!("/var/log/pods/x_trainer-{rank}_1/main/{attempt}.log");
-        let labels = json!({ "app": "trainer", "pod": format!("trainer-{rank}"), "filename": file });
+        let labels = json!({ "job_name": "trainer", "pod": format!("trainer-{rank}"), "filename": file });
         let lines = (0..5).map(|step| format!(r#"{{"run_id":"r","rank":{rank},"step":{step}}}"#));
         server.push_lines(&labels, start + attempt * 60 * SECOND, SECOND, lines);
     }
@@ -440,7 +475,7 @@ fn lists_runs_of_large_selection_from_labels() {
     // One block per day.
     server.push_lines(&json!({ "app": "web" }), start - 520 * DAY, DAY, ["ok"; 520]);
     server.push_lines(&json!({ "app": "train", "run_id": "labeled" }), start, SECOND, TRACEBACK);
-    server.push_lines(&json!({ "app": "etl" }), start - SECOND, SECOND, ["run_id=inline"]);
+    server.push_lines(&json!({ "app": "etl" }), start - SECOND, SECOND, ["run_id=inline step=1"]);
     server.flush();
     assert_eq!(columns(&server.runs(&[]), &["id"]), ["labeled", "inline"]);
 

@@ -31,7 +31,15 @@ pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerR
         other => return Err(invalid("format", format!("expected json or prometheus, got {other:?}"))),
     };
 
-    let list = runs::list(&request.analyzer, &selection, by, limit, request.now).await?;
+    let limits = request.shared.limits.for_query(&request.analyzer.tenant);
+    let question = runs::Request {
+        analyzer: &request.analyzer,
+        limits: &limits,
+        selection: &selection,
+        by,
+        now: request.now,
+    };
+    let list = question.list(limit).await?;
     match format {
         ListFormat::Json => request.responder().json(list).await,
         ListFormat::Prometheus => {
@@ -53,7 +61,15 @@ pub(crate) async fn summary(state: QueryState, request: RequestContext) -> Handl
         other => return Err(invalid("group_by", format!("expected node, owner or category, got {other:?}"))),
     };
 
-    let summary = runs::summarize(&request.analyzer, &selection, by, group_by, request.now).await?;
+    let limits = request.shared.limits.for_query(&request.analyzer.tenant);
+    let question = runs::Request {
+        analyzer: &request.analyzer,
+        limits: &limits,
+        selection: &selection,
+        by,
+        now: request.now,
+    };
+    let summary = question.summarize(group_by).await?;
     request.responder().json(summary).await
 }
 
@@ -67,7 +83,15 @@ pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> Han
         return Err(invalid("run", "it is required; expected the ID of a run"));
     }
 
-    match runs::diagnose(&request.analyzer, &selection, by, id, request.now).await? {
+    let limits = request.shared.limits.for_query(&request.analyzer.tenant);
+    let question = runs::Request {
+        analyzer: &request.analyzer,
+        limits: &limits,
+        selection: &selection,
+        by,
+        now: request.now,
+    };
+    match question.diagnose(id).await? {
         Some(report) => request.responder().json(report).await,
         None => Err(invalid("run", format!("there is no run {id:?} in this time range"))),
     }

@@ -1,0 +1,235 @@
+//! Follows one run by its arrivals, and decides when its state may have changed. It does no I/O.
+//!
+//! ```text
+//!            an error, a fact, a silence                    the result has held for the settling time
+//! stepping ──────────────────────────────► examined ───────────────────────────────────────────────► recorded
+//!    ▲                                        │ a step                                                  │ a line
+//!    └────────────────────────────────────────┴─────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! Waits are multiples of the monitor's interval. Their comments give them for the default of 10 seconds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skald_diagnosis::identity::{is_facts, is_process};
+use skald_diagnosis::{Run, Status};
+use skald_model::time::TimestampExt as _;
+use skald_model::{TimeRange, Timestamp};
+use skald_rpc::ingester::StreamArrival;
+use skald_runs::Locator;
+use skald_runs::events::STATUS_INTERVAL;
+
+use crate::lifecycle::Phase;
+
+/// An exception is a failure after 45 seconds without a step.
+const SETTLING: f64 = 4.5;
+/// A silent run is examined each minute, and any other that is open each 5 minutes. Both slow down with time.
+const SILENT_PERIOD: u32 = 6;
+const ROUTINE_PERIOD: u32 = 30;
+/// From this silence on, the status of a run can change without a line.
+const LONG_SILENCE: Duration = Duration::from_mins(5);
+/// Lines that arrive later than this are an import, unless they arrive at the pace at which they were written.
+pub(crate) const MAX_NEWS_AGE: Duration = Duration::from_hours(1);
+/// A run that has ended is remembered for this long. Only while it is known to have trained does the crash of a pod count.
+const MEMORY: Duration = Duration::from_hours(2);
+const PROCESS_MEMORY: Duration = Duration::from_hours(24);
+
+/// What is known about a run, or about a process and its trials. Times that end in `_at` are by the monitor's clock, and 0 is never.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Tracker {
+    pub(crate) locator: Locator,
+    /// The timestamp from which its trials are open or have new lines.
+    pub(crate) since: Timestamp,
+    /// What the events say, by the hash of the key of each trial.
+    pub(crate) records: BTreeMap<u64, Record>,
+    /// Whether its events get the present time, so that they are told.
+    pub(crate) is_news: bool,
+    /// How far the clock of its lines is behind, in nanoseconds.
+    skew: i64,
+    /// The timestamp of its newest line, and when that arrived.
+    newest: Timestamp,
+    newest_at: Timestamp,
+    line_at: Timestamp,
+    step_at: Timestamp,
+    alarm_at: Timestamp,
+    examined_at: Timestamp,
+    ends_with_step: bool,
+    has_new_lines: bool,
+    /// An examination that has been asked for.
+    requested_at: Option<Timestamp>,
+    /// Since when a change has waited to settle.
+    held_at: Option<Timestamp>,
+    /// When to try again after a failure.
+    #[serde(skip)]
+    pub(crate) retry_at: Timestamp,
+}
+
+/// The latest event of a run.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) phase: Phase,
+    pub(crate) time: Timestamp,
+    /// A hash of all that an event is written for. `None` if the event may have been erased or superseded.
+    pub(crate) digest: Option<u64>,
+}
+
+impl Tracker {
+    pub(crate) fn new(locator: Locator) -> Self {
+        Self { since: locator.first, locator, ..Self::default() }
+    }
+
+    pub(crate) fn add_arrival(&mut self, arrival: &StreamArrival, interval: Duration, now: Timestamp) {
+        self.is_news |= now.since(arrival.times.end) < MAX_NEWS_AGE;
+        if is_facts(&arrival.labels) {
+            self.locator.extend(arrival.times);
+            if arrival.has_alarm || self.records.values().all(|record| record.phase.status == Status::Lost) {
+                self.request(now.plus(interval / 2));
+            }
+            return;
+        }
+
+        self.measure_skew(arrival.times.end - 1, interval, now);
+        if self.examined_at == 0 && !arrival.has_alarm && self.is_news {
+            self.request(now);
+        }
+        // Of the streams that one poll reports, any may have the end.
+        self.ends_with_step = arrival.ends_with_step && (self.ends_with_step || self.line_at < now);
+        self.add_lines(arrival.times, interval, now);
+        if arrival.has_step {
+            self.step_at = now;
+        }
+        if arrival.has_alarm {
+            self.alarm_at = now;
+            self.request(now.plus(interval.mul_f64(SETTLING)));
+        }
+    }
+
+    /// Notes lines that a search of the table has found.
+    pub(crate) fn add_found(&mut self, times: TimeRange, interval: Duration, now: Timestamp) {
+        self.ends_with_step = false;
+        self.newest = self.newest.max(times.end - 1);
+        self.add_lines(times, interval, self.line_at.max(times.end.min(now)));
+        self.requested_at =
+            Some(self.requested_at.map_or(now.plus(interval.mul_f64(SETTLING)), |time| time.max(now)));
+    }
+
+    fn add_lines(&mut self, times: TimeRange, interval: Duration, arrived: Timestamp) {
+        self.locator.extend(times);
+        self.since = self.since.min(times.start);
+        self.line_at = arrived;
+        self.has_new_lines = true;
+        if self.records.values().all(|record| record.phase.status != Status::Running) {
+            self.request(arrived.plus(interval.mul_f64(SETTLING)));
+        }
+    }
+
+    /// Lines whose timestamps advance as fast as the clock are live, whatever time they state.
+    fn measure_skew(&mut self, newest: Timestamp, interval: Duration, now: Timestamp) {
+        if newest <= self.newest || now == self.newest_at {
+            self.newest = self.newest.max(newest);
+            return;
+        }
+
+        let advance = newest.since(self.newest);
+        let waited = now.since(self.newest_at);
+        if advance.abs_diff(waited) <= interval && advance > interval / 2 {
+            self.is_news = true;
+            self.skew =
+                if now.abs_diff(newest) > LONG_SILENCE.as_nanos() as u64 / 2 { now - newest } else { 0 };
+        } else if self.skew > 0 {
+            self.skew = self.skew.min(now - newest);
+        }
+        self.newest = newest;
+        self.newest_at = now;
+    }
+
+    /// Returns the present by the clock of its lines.
+    pub(crate) fn own_time(&self, now: Timestamp) -> Timestamp {
+        now - self.skew
+    }
+
+    pub(crate) fn request(&mut self, time: Timestamp) {
+        self.requested_at = Some(self.requested_at.map_or(time, |earlier| earlier.min(time)));
+    }
+
+    /// Stops trusting what is remembered of its events.
+    pub(crate) fn doubt_records(&mut self) {
+        for record in self.records.values_mut() {
+            record.digest = None;
+        }
+    }
+
+    /// Returns when it is to be examined, or the largest time.
+    pub(crate) fn due_at(&self, interval: Duration) -> Timestamp {
+        let mut due = self.requested_at.unwrap_or(Timestamp::MAX);
+        if self.has_new_lines {
+            // A step says nothing about an end, unless it was the last.
+            let quiet =
+                if self.ends_with_step { interval * 2 * SILENT_PERIOD } else { interval.mul_f64(SETTLING) };
+            due = due.min(self.line_at.plus(quiet));
+        }
+
+        let open = self.records.values().filter(|record| !record.phase.has_ended);
+        let Some(oldest_event) = open.clone().map(|record| record.time).min() else { return due };
+        let last_line = self.newest.saturating_add(self.skew).max(self.locator.first);
+        let last_work = if self.step_at == 0 { last_line } else { last_line.min(self.step_at) };
+        let while_silent = (interval * SILENT_PERIOD).max(self.examined_at.since(last_work) / 20);
+        // The steps of one trial hide the silence of another.
+        let routine = if open.count() > 1 {
+            interval * 2 * SILENT_PERIOD
+        } else {
+            (interval * ROUTINE_PERIOD).max(self.locator.last.since(self.locator.first) / 12)
+        };
+
+        due.min(self.examined_at.plus(while_silent).max(last_work.plus(LONG_SILENCE)))
+            .min(self.examined_at.plus(routine.max(while_silent)))
+            .min(oldest_event.plus(STATUS_INTERVAL).max(self.examined_at.plus(interval)))
+    }
+
+    /// Returns from when on the new `phase` of `run` can be believed. `has_peers` tells whether other trials log beside it.
+    pub(crate) fn settled_at(
+        &self,
+        run: &Run,
+        phase: Phase,
+        has_peers: bool,
+        interval: Duration,
+        now: Timestamp,
+    ) -> Timestamp {
+        let held_at = self.held_at.unwrap_or(now);
+        let since = match phase.status {
+            Status::Running => return 0,
+            _ if run.usage.job_state.is_some_and(|state| !state.is_active()) => {
+                return self.line_at.min(held_at).plus(interval / 2);
+            }
+            // While old steps arrive, an agent is catching up.
+            Status::Stalled | Status::Lost | Status::Stopped
+                if !has_peers && self.own_time(now).since(self.newest) > LONG_SILENCE =>
+            {
+                self.line_at
+            }
+            Status::Failed if self.alarm_at >= self.step_at.max(1) => self.alarm_at.min(held_at),
+            Status::Diverged => return 0,
+            _ => self.line_at.min(held_at),
+        };
+        since.plus(interval.mul_f64(SETTLING))
+    }
+
+    /// Records an examination. `held_until` is set if it has found a change that has not settled.
+    pub(crate) fn set_examined(&mut self, held_until: Option<Timestamp>, now: Timestamp) {
+        self.examined_at = now;
+        self.has_new_lines = false;
+        self.requested_at = held_until;
+        self.held_at = held_until.and(self.held_at.or(Some(now)));
+        self.records.retain(|_, record| !record.phase.has_ended || now.since(record.time) < PROCESS_MEMORY);
+    }
+
+    /// Returns `true` if nothing is due, and it need no longer be remembered.
+    pub(crate) fn is_over(&self, interval: Duration, now: Timestamp) -> bool {
+        let memory = if is_process(&self.locator.key.by) && self.is_news { PROCESS_MEMORY } else { MEMORY };
+        self.due_at(interval) == Timestamp::MAX
+            && now.since(if self.is_news { self.examined_at } else { self.line_at }) > memory
+    }
+}

@@ -1,0 +1,41 @@
+//! Tells missing logs from a hung job: if all other streams of its node have stopped with it, the node or its agent is down.
+
+use std::time::Duration;
+
+use skald_diagnosis::identity::is_facts;
+use skald_diagnosis::{Diagnosis, Status};
+use skald_model::time::TimestampExt as _;
+use skald_model::{Matcher, Result, TimeRange};
+
+use super::Reader;
+
+/// Streams have stopped together if their last lines are at most this far apart.
+const MAX_SPREAD: Duration = Duration::from_mins(2);
+/// How long the node must have been silent.
+const MIN_SILENCE: Duration = Duration::from_mins(8);
+
+/// Makes a silent run `lost` if its sender is silent too.
+pub(super) async fn explain_silence(reader: &Reader<'_>, diagnosis: &mut Diagnosis) -> Result<()> {
+    let Reader { analyzer, run, .. } = reader;
+    let last = run.own_extent().last;
+    if !matches!(diagnosis.status, Status::Stalled | Status::Lost) || reader.now.since(last) < MIN_SILENCE {
+        return Ok(());
+    }
+    let Some(((label, node), own)) = run.senders.first_key_value().filter(|_| run.senders.len() == 1) else {
+        return Ok(());
+    };
+
+    let range = TimeRange::new(last.minus(MAX_SPREAD), last.plus(MIN_SILENCE));
+    let request = analyzer.metadata_request(range, vec![format!("{{{}}}", Matcher::equal(label, node))]);
+    let mut others = analyzer.frontend.series(request).await?;
+    others.retain(|stream| {
+        !own.contains(&stream.labels)
+            && stream.labels.get("stream") != Some("events")
+            && !is_facts(&stream.labels)
+    });
+
+    if !others.is_empty() && others.iter().all(|stream| stream.max_ts.since(last) <= MAX_SPREAD) {
+        diagnosis.blame_sender(node);
+    }
+    Ok(())
+}

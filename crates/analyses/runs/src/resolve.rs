@@ -1,0 +1,185 @@
+//! Finds all of a run, of which some lines are known. The list and the monitor both go through here, so no time range cuts a run.
+//!
+//! A process that announces one *trial* after another is split into a run for each.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skald_analysis::search::widest_selector;
+use skald_analysis::{Analyzer, Selection};
+use skald_diagnosis::identify::short_names;
+use skald_diagnosis::identity::{self, FILENAME, ID_KEYS, POD_KEYS, run_file};
+use skald_model::time::TimestampExt as _;
+use skald_model::{Kind, Limits, Matcher, Result, TimeRange};
+use skald_rpc::tasks::StreamStats;
+
+use crate::candidate::{Candidate, Scope};
+use crate::discovery::{Locator, Member, RunKey, identify};
+use crate::grouping::Scan;
+
+/// How far around its known lines a run is first looked for.
+pub(crate) const MARGIN: Duration = Duration::from_hours(24);
+/// How far a run and its events are followed.
+pub const MAX_REACH: Duration = Duration::from_hours(28 * 24);
+/// The labels that name the machine whose agent sends a stream.
+const SENDER_KEYS: [&str; 4] = ["node_name", "k8s_node_name", "node", "host"];
+/// A process with more IDs mentions them, and does not execute them.
+const MAX_TRIALS: usize = 5000;
+
+/// A run with all its streams.
+pub(crate) struct Resolved {
+    pub(crate) locator: Locator,
+    pub(crate) candidate: Candidate,
+    pub(crate) scope: Scope,
+    /// Where its facts are.
+    pub(crate) range: TimeRange,
+    /// Whether its process has gone on to another trial.
+    pub(crate) is_superseded: bool,
+}
+
+/// Returns the run of `locator`, or those of its trials that have lines in `active`. Returns none if its lines are gone.
+pub(crate) async fn resolve(
+    analyzer: &Analyzer,
+    limits: &Limits,
+    locator: &Locator,
+    active: TimeRange,
+) -> Result<Vec<Resolved>> {
+    let earliest = locator.last.minus(MAX_REACH);
+    let mut range = TimeRange::new(locator.first.minus(MARGIN).max(earliest), locator.last.plus(MARGIN));
+    let (key, mut whole) = loop {
+        let streams =
+            analyzer.frontend.series(analyzer.metadata_request(range, vec![locator.query.clone()])).await?;
+        let key = locator.key.clone();
+        let Some((key, run)) = analyzer.compute(move |_| Ok(assemble(&key, &streams, range))).await? else {
+            return Ok(Vec::new());
+        };
+
+        // Lines near an end of the range may go on beyond it.
+        let start = if run.extent.first.since(range.start) < MARGIN / 2 { earliest } else { range.start };
+        let end = if range.end.since(run.extent.last) < MARGIN / 2 {
+            locator.last.plus(MAX_REACH)
+        } else {
+            range.end
+        };
+        if range == TimeRange::new(start, end) {
+            break (key, run);
+        }
+        range = TimeRange::new(start, end);
+    };
+    whole.known_ranks = locator.ranks;
+
+    let scope = whole.scope(&Selection { query: widest_selector(limits, &[]), range }, &[]);
+    let locator = Locator { key, first: whole.extent.first, last: whole.extent.last, ..locator.clone() };
+    let run = Resolved { locator, candidate: whole, scope, range, is_superseded: false };
+    if !identity::is_process(&run.locator.key.by) {
+        return Ok(vec![run]);
+    }
+
+    match Scan::read(analyzer, &run.scope.context, None).await {
+        Ok(scan) => analyzer.compute(move |_| Ok(run.split(scan.candidates(), active))).await,
+        // It has too many IDs for a query.
+        Err(error) if error.kind == Kind::InvalidArgument => Ok(vec![run]),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the run `key` among `streams`. The file of a task turns out to be a part of its job here.
+fn assemble(key: &RunKey, streams: &[StreamStats], range: TimeRange) -> Option<(RunKey, Candidate)> {
+    let members = identify(streams, &[]);
+    let is_task = |member: &&Member<'_>| {
+        key.by == FILENAME && run_file(&member.stream.labels).is_some_and(|file| file.run == key.run)
+    };
+    let first = members
+        .iter()
+        .find(|member| member.key() == (&key.by, &key.run))
+        .or_else(|| members.iter().find(is_task))?;
+    let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.key() == first.key());
+
+    let identity = &first.identity;
+    let mut run = Candidate {
+        is_label: true,
+        selects_streams: true,
+        has_stream_processes: true,
+        ..Candidate::new(identity.by, &identity.run)
+    };
+    for member in &own {
+        run.add(&member.stream.labels, member.file.as_ref(), member.extent(range));
+        let labels = &member.stream.labels;
+        if let Some(sender) = SENDER_KEYS.into_iter().find_map(|key| Some((key, labels.get(key)?.to_owned())))
+        {
+            run.senders.entry(sender).or_default().insert(labels.clone());
+        }
+    }
+
+    if identity.by == FILENAME {
+        short_names(&[&identity.run])[0].clone_into(&mut run.id);
+    } else {
+        let names = |members: &[&Member<'_>]| {
+            BTreeSet::from_iter(
+                identity::label_names()
+                    .filter(|name| members.iter().any(|member| member.stream.labels.get(name).is_some())),
+            )
+        };
+        let exclusions = (&names(&others) - &names(&own)).into_iter().map(|name| Matcher::equal(name, ""));
+        run.matchers =
+            identity.matchers.iter().cloned().chain(exclusions).map(|matcher| matcher.to_string()).collect();
+        run.id.clone_from(&identity.name);
+    }
+    Some((RunKey { by: identity.by.to_owned(), run: identity.run.clone() }, run))
+}
+
+impl Resolved {
+    /// Returns a group that a caller has asked for by its key. `all` are the groups with which it may share processes.
+    pub(crate) fn for_group(candidate: &Candidate, selection: &Selection, all: &[Candidate]) -> Self {
+        let key = RunKey { by: candidate.key.clone(), run: candidate.value.clone() };
+        let locator =
+            Locator { key, first: candidate.extent.first, last: candidate.extent.last, ..Locator::default() };
+        Self {
+            locator,
+            scope: candidate.scope(selection, all),
+            candidate: candidate.clone(),
+            range: selection.range,
+            is_superseded: false,
+        }
+    }
+
+    /// Names a process after its only trial, or splits it into those of its trials that have lines in `active`.
+    fn split(mut self, mut trials: Vec<Candidate>, active: TimeRange) -> Vec<Self> {
+        // Without a pod, many processes may share a stream, and tell themselves apart in structured metadata.
+        let is_pod = POD_KEYS.contains(&self.candidate.key.as_str());
+        let keys = if is_pod { ID_KEYS.to_vec() } else { [&[FILENAME][..], &ID_KEYS, &POD_KEYS].concat() };
+        let key = keys.into_iter().find(|key| trials.iter().any(|trial| trial.key == *key));
+        trials.retain(|trial| Some(trial.key.as_str()) == key);
+        trials.sort_by_key(|trial| trial.extent.first);
+
+        if let [only] = &trials[..] {
+            self.candidate.key.clone_from(&only.key);
+            self.candidate.id.clone_from(&only.id);
+        }
+        let is_sequence = trials.windows(2).all(|pair| pair[0].extent.last < pair[1].extent.first);
+        if !(2..=MAX_TRIALS).contains(&trials.len()) || (is_pod && !is_sequence) {
+            return vec![self];
+        }
+
+        let mut runs = Vec::new();
+        for (index, trial) in trials.iter().enumerate() {
+            let next_start = trials.get(index + 1).map_or(active.end, |next| next.extent.first);
+            if trial.extent.first >= active.end || next_start.max(trial.extent.last + 1) <= active.start {
+                continue;
+            }
+
+            let mut run = Self::for_group(trial, &self.scope.context, &trials);
+            run.is_superseded = is_sequence && index + 1 < trials.len();
+            run.locator =
+                Locator { first: run.locator.first, last: run.locator.last, ..self.locator.clone() };
+            // The first one was the whole run until the second began.
+            if index == 0 {
+                run.locator.first = self.locator.first;
+            } else {
+                run.locator.key.run += &format!("/{}", trial.value);
+            }
+            runs.push(run);
+        }
+        runs
+    }
+}

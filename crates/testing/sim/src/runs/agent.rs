@@ -1,0 +1,69 @@
+//! Sends what a program logs, in order and at least once.
+
+use std::time::Duration;
+
+use skald_formats::job_facts::{Occasion, REPEAT_INTERVAL, State};
+use skald_model::batch::Entries;
+use skald_model::time::TimestampExt as _;
+use skald_model::{EntryRef, Push, PushLabels, PushStream, Timestamp};
+use tokio::time::sleep;
+
+use super::program::{Fate, Line, Program, Shape};
+use crate::Cluster;
+
+const BATCH_WAIT: Duration = Duration::from_secs(4);
+
+pub(super) async fn send_output(cluster: &Cluster, program: &Program) {
+    let mut unsent = &program.lines[..];
+    while let Some(next) = unsent.first() {
+        wait_until(cluster, program, next.time.plus(BATCH_WAIT)).await;
+        let (batch, rest) = unsent.split_at(unsent.partition_point(|line| line.time <= cluster.now()));
+        send(cluster, program, batch).await;
+        unsent = rest;
+    }
+}
+
+/// Says that the job runs, for as long as it does.
+pub(super) async fn repeat_facts(cluster: &Cluster, program: &Program) {
+    let mut time = program.start.plus(REPEAT_INTERVAL);
+    while program.shape == Shape::SlurmJob && (time < program.end || program.fate == Fate::Hangs) {
+        wait_until(cluster, program, time).await;
+        let text = program.facts(State::Running).to_line(Occasion::Repetition);
+        send(cluster, program, &[Line { time, stream: "scheduler", text }]).await;
+        time = time.plus(REPEAT_INTERVAL);
+    }
+}
+
+async fn wait_until(cluster: &Cluster, program: &Program, time: Timestamp) {
+    let time = if program.agent_outage.contains(time) { program.agent_outage.end } else { time };
+    sleep(time.since(cluster.now())).await;
+}
+
+async fn send(cluster: &Cluster, program: &Program, lines: &[Line]) {
+    // The trace has each failed call.
+    while cluster.distributor().push(&cluster.0.tenant, to_push(program, lines)).await.is_err() {
+        sleep(BATCH_WAIT).await;
+    }
+}
+
+fn to_push(program: &Program, lines: &[Line]) -> Push {
+    let mut streams = Vec::new();
+    let mut refs = Vec::new();
+    let mut body = Vec::new();
+    for lines in lines.chunk_by(|a, b| a.stream == b.stream) {
+        let entries = refs.len() as u32..(refs.len() + lines.len()) as u32;
+        streams.push(PushStream { labels: PushLabels::Set(program.labels(lines[0].stream)), entries });
+
+        for Line { time, text, .. } in lines {
+            refs.push(EntryRef {
+                timestamp: time + program.skew,
+                line_start: body.len() as u32,
+                line_len: text.len() as u32,
+                metadata_start: 0,
+                metadata_len: 0,
+            });
+            body.extend_from_slice(text.as_bytes());
+        }
+    }
+    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, imported: false }
+}

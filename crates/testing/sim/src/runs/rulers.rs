@@ -1,0 +1,163 @@
+//! The processes that run the monitor. Each has its own view of the others, so two may own the tenant for a while.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use prometheus::Registry;
+use skald_cluster::topology::Member;
+use skald_cluster::{Ownership, Role, Topology};
+use skald_distributor::Distributor;
+use skald_model::{Push, Result, TenantId, TenantLimits};
+use skald_monitor::{Dependencies, Monitor};
+use skald_removal::DeleteLists;
+use skald_rpc::memory::QueryMemory;
+use skald_rpc::{QueryFrontend, Rejections};
+use skald_runtime::Tasks;
+
+use super::check::Event;
+use crate::cluster::{CANCEL_PERIOD, READER, empty_topology};
+use crate::trace::trace_event;
+use crate::{Cluster, rng};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) struct Rulers {
+    cluster: Cluster,
+    /// Oldest first.
+    running: Mutex<Vec<Process>>,
+    /// Each event that a monitor has tried to store.
+    pub(super) written: Arc<Mutex<Vec<Event>>>,
+}
+
+struct Process {
+    name: String,
+    topology: Arc<Topology>,
+    registry: Registry,
+    tasks: Tasks,
+}
+
+/// Records events on their way, because a delete request may erase them.
+struct Recorder {
+    cluster: Cluster,
+    distributor: Distributor,
+    written: Arc<Mutex<Vec<Event>>>,
+}
+
+impl Rulers {
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        Self { cluster: cluster.clone(), running: Mutex::default(), written: Arc::default() }
+    }
+
+    /// Starts one more.
+    pub(super) fn start(&self) {
+        let cluster = &self.cluster;
+        let name = format!("ruler-{}", rng::below(1 << 32));
+        trace_event!(cluster.0.trace, "start {name}");
+
+        let process = Process {
+            name,
+            topology: empty_topology(cluster.0.config.replication_factor),
+            registry: Registry::new(),
+            tasks: Tasks::new(),
+        };
+        self.start_services(&process).expect("failed to register metrics");
+        self.running.lock().push(process);
+        self.update_views(1.0);
+    }
+
+    fn start_services(
+        &self,
+        Process { name, topology, registry, tasks }: &Process,
+    ) -> prometheus::Result<()> {
+        let cluster = &self.cluster;
+        let clock = Arc::new(cluster.0.clock.fork());
+        let limits: Arc<dyn TenantLimits> = Arc::new(cluster.0.limits.clone());
+        let catalog = cluster.catalog_for(name, registry);
+        let lists = Arc::new(DeleteLists::new(catalog.clone()));
+        let deletes =
+            skald_removal::Service::new(lists, clock.clone(), topology.clone(), CANCEL_PERIOD, registry)?;
+        let distributor =
+            Distributor::new(&Default::default(), clock.clone(), limits.clone(), topology.clone(), registry)?
+                .for_events();
+
+        let dependencies = Dependencies {
+            clock,
+            limits,
+            topology: topology.clone(),
+            ownership: Ownership::new(topology.clone(), Role::Ruler, name.clone()),
+            catalog,
+            deletes: Arc::new(deletes),
+            distributor: Arc::new(Recorder {
+                cluster: cluster.clone(),
+                distributor,
+                written: self.written.clone(),
+            }),
+            query_memory: QueryMemory::default(),
+        };
+        Monitor::new(INTERVAL, dependencies, registry)?.start(tasks);
+        Ok(())
+    }
+
+    /// Kills it wherever it waits.
+    pub(super) async fn stop_oldest(&self) {
+        let process = self.running.lock().remove(0);
+        trace_event!(self.cluster.0.trace, "kill {}", process.name);
+        process.tasks.shutdown(Duration::from_millis(1)).await;
+    }
+
+    pub(super) async fn stop_all(&self) {
+        while !self.running.lock().is_empty() {
+            self.stop_oldest().await;
+        }
+    }
+
+    /// Keeps the views nearly up to date, forever.
+    pub(super) async fn gossip(&self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            self.update_views(0.4);
+        }
+    }
+
+    /// Updates the view of the newest ruler with this `probability`, and those of the others more rarely.
+    fn update_views(&self, probability: f64) {
+        let running = self.running.lock();
+        let names: Vec<_> = running.iter().map(|process| process.name.clone()).collect();
+        for (age, process) in (1..).zip(running.iter().rev()) {
+            if rng::chance(probability / f64::from(age)) {
+                let service: Arc<dyn QueryFrontend> = Arc::new(self.cluster.0.frontend.clone());
+                let view = self
+                    .cluster
+                    .view_for(&process.name)
+                    .with_frontends(vec![Member { name: READER.to_owned(), service }]);
+                process
+                    .topology
+                    .publish(view.with_active(Role::Ruler, names.clone()).with_read_level(u32::MAX));
+            }
+        }
+    }
+
+    /// Returns the largest lag that a monitor reports, in seconds.
+    pub(super) fn lag(&self) -> Option<f64> {
+        let families: Vec<_> =
+            self.running.lock().iter().flat_map(|process| process.registry.gather()).collect();
+        let gauges = families.iter().filter(|family| family.name() == "skald_run_monitor_lag_seconds");
+        gauges.map(|family| family.get_metric()[0].get_gauge().get_value()).reduce(f64::max)
+    }
+}
+
+#[async_trait]
+impl skald_rpc::Distributor for Recorder {
+    async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
+        for entry in &push.entries.refs {
+            if let Ok(event) = serde_json::from_slice::<Event>(push.entries.line(entry)) {
+                let event = Event { time: entry.timestamp, written_at: self.cluster.now(), ..event };
+                trace_event!(self.cluster.0.trace, "write {event:?}");
+                self.written.lock().push(event);
+            }
+        }
+        self.distributor.push(tenant, push).await
+    }
+}
