@@ -126,7 +126,10 @@ pub(crate) fn new_events(
         });
     }
 
-    if let Some(kind) = state.change_from(stored.map(State::from_event)) {
+    let has_resumed = state.phase.status == Status::Running && reported.is_some_and(Status::is_incident);
+    if let Some(kind) =
+        state.change_from(stored.map(State::from_event)).or(has_resumed.then_some(EventKind::Resumed))
+    {
         // A delete request finds an event only if it is not older than the lines that it quotes.
         let time = news_time.map_or(locator.last, |time| time.max(locator.last));
         let after_previous = stored.map_or(locator.first, |stored| stored.time).saturating_add(1);

@@ -31,7 +31,8 @@ impl Log {
 fn the_allowed_silence_follows_from_the_last_line() {
     for (last, minutes) in [
         ("step=30 loss=1", 8),
-        ("lr changed", 30),
+        ("lr changed", 8),
+        ("max_pause=45m", 45),
         ("Running evaluation\n  Batch size = 8", 120),
         ("Saving checkpoint at step 30", 120),
     ] {
