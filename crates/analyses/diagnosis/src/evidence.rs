@@ -11,7 +11,9 @@ use skald_records::trace::Part;
 
 use crate::nodes::Placement;
 use crate::workers::Roster;
-use crate::{Activity, Diagnosis, Heartbeats, Job, Origin, attempts, extract, hangs, normalize, ranks};
+use crate::{
+    Activity, Diagnosis, Heartbeats, Job, Origin, Status, attempts, extract, hangs, normalize, ranks,
+};
 
 /// A longer line is shortened by cutting out its middle.
 const MAX_LINE_BYTES: usize = 32 << 10;
@@ -149,6 +151,12 @@ impl Evidence {
         let mut diagnosis = attempts::diagnose(self, &roster, events, now);
         diagnosis.hints.extend(hangs::buffering_hint(self));
         placement.locate(self, &mut diagnosis);
+        if matches!(diagnosis.status, Status::Stalled | Status::Lost)
+            && let [node] = &Vec::from_iter(diagnosis.nodes.clone())[..]
+            && hangs::has_lost_node(self, diagnosis.last_progress)
+        {
+            diagnosis.blame_sender(node);
+        }
         if let Some(mut job) = self.job.clone() {
             for line in self.lines.iter().filter(|line| line.text.contains("DUE TO NODE FAILURE")) {
                 job.add_node_failure(line.time);

@@ -13,6 +13,7 @@ use skald_records::line_time;
 use skald_records::pattern::Pattern;
 
 use crate::event::{Claim, Event};
+use crate::evidence::ACCOUNTING_FILE;
 use crate::extract::progress::Progress;
 use crate::facts::{full_time, written_time};
 use crate::messages::{Meaning, Meanings};
@@ -57,6 +58,8 @@ const MIN_BLOCK_STEPS: usize = 20;
 pub const MAX_PAUSE_LABEL: &str = "max_pause";
 
 static STATED_PAUSE: Pattern = Pattern::new(r"\bmax_pause[=:] ?(\w+)");
+/// What Kubernetes says about a pod is no sign of its life.
+static POD_EVENT: Pattern = Pattern::new(r" reason=(\w+) kind=Pod name=");
 static STOP_TIME: Pattern = Pattern::new(r"CANCELLED AT (\S+)");
 
 /// Returns the longest gaps between sorted `times`, longest first.
@@ -72,12 +75,52 @@ fn length(pause: TimeRange) -> Duration {
     pause.end.since(pause.start)
 }
 
+fn last_output<'a>(timeline: &Timeline<'a>) -> Option<&'a Event<'a>> {
+    timeline.events.iter().rfind(|event| event.is_routine() && !is_pod_event(event.line))
+}
+
+fn last_write(circumstances: &Circumstances<'_>) -> Option<Timestamp> {
+    let lines = circumstances.evidence.lines.iter().rev().filter(|line| line.source.file != ACCOUNTING_FILE);
+    if lines.clone().next().is_some_and(is_pod_event) {
+        return lines.filter(|line| !is_pod_event(line)).map(|line| line.time).next();
+    }
+    circumstances.workers.values().map(|stats| stats.extent.last).max()
+}
+
+fn is_pod_event(line: &Line) -> bool {
+    POD_EVENT.is_match(line.stored())
+}
+
+/// Returns `true` if Kubernetes has lost touch with a node of the run since `time`.
+pub(crate) fn has_lost_node(evidence: &Evidence, time: Timestamp) -> bool {
+    evidence
+        .lines
+        .iter()
+        .any(|line| line.time > time && POD_EVENT.capture(line.stored()) == Some("NodeNotReady"))
+}
+
+/// Returns `true` if the log ends with a step, although Airflow or the kubelet would have reported the end of its process.
+pub(crate) fn lacks_ending(timeline: &Timeline<'_>, evidence: &Evidence) -> bool {
+    let Some(last) = last_output(timeline)
+        .filter(|last| last.progress.is_some() && timeline.source(last).trained.is_some())
+    else {
+        return false;
+    };
+    let is_task = !last.line.source.task.is_empty() && !last.line.source.file.is_empty();
+    is_task
+        || evidence
+            .head
+            .iter()
+            .chain(&evidence.lines)
+            .any(|line| POD_EVENT.capture(line.stored()) == Some("Started"))
+}
+
 /// Returns the hang of a job that its scheduler calls running.
 pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstances<'_>) -> Option<Finding> {
     let job = circumstances.evidence.job.as_ref()?;
     let alive = job.known_until(circumstances.now);
-    let last_write = circumstances.workers.values().map(|stats| stats.extent.last).max()?;
-    let last = timeline.events.iter().rfind(|event| event.is_routine())?;
+    let last_write = last_write(circumstances)?;
+    let last = last_output(timeline)?;
 
     // Steps without a timestamp have inherited an earlier one, unless they were collected live or their file tells better.
     let has_untimed_steps = untimed_lines(timeline, last).any(|line| line.progress.is_some());
@@ -105,9 +148,8 @@ pub(crate) fn without_signs_of_life(
     circumstances: &Circumstances<'_>,
 ) -> Option<Finding> {
     let job = circumstances.evidence.job.as_ref().filter(|job| job.is_repeated)?;
-    let last_sign =
-        circumstances.workers.values().map(|stats| stats.extent.last).fold(job.observed, Timestamp::max);
-    let last = timeline.events.iter().rfind(|event| event.is_routine()).or(timeline.events.last())?;
+    let last_sign = job.observed.max(last_write(circumstances).unwrap_or_default());
+    let last = last_output(timeline).or(timeline.events.last())?;
     (circumstances.now.since(last_sign) > WITHIN_LOOP).then(|| Finding {
         message: format!("lost: no sign of life after {}; its machine or its agent may be down", place(last)),
         ..finding(timeline, last, Duration::ZERO)
@@ -147,8 +189,8 @@ fn overdue<'a>(
     circumstances: &Circumstances<'_>,
     now: Timestamp,
 ) -> Option<(&'a Event<'a>, Duration)> {
-    let last = timeline.events.iter().rfind(|event| event.is_routine())?;
-    let last_write = circumstances.workers.values().map(|stats| stats.extent.last).max()?;
+    let last = last_output(timeline)?;
+    let last_write = last_write(circumstances)?;
     let evidence = circumstances.evidence;
     let exceeds = |line, time, pauses| {
         let silence = now.since(time);

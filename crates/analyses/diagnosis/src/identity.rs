@@ -141,7 +141,10 @@ impl Identity {
             });
         }
 
-        let is_selected = selectors.iter().any(|selector| selector.matches(labels.as_ref()));
+        // The events of a Job or a Deployment are not those of a process.
+        let is_about_workload = labels.get("stream") == Some("events") && find(&POD_KEYS).is_none();
+        let is_selected =
+            !is_about_workload && selectors.iter().any(|selector| selector.matches(labels.as_ref()));
         let is_declared =
             !is_deployed && (is_selected || is_facts(labels) || find(&DECLARING_KEYS).is_some());
         if let Some(file) = file {

@@ -293,7 +293,8 @@ impl<'a> Attempt<'a> {
 
         let findings = silence::stalls(self.timeline, self.circumstances);
         if findings.is_empty()
-            && hangs::is_short_of_end(self.timeline)
+            && (hangs::is_short_of_end(self.timeline)
+                || hangs::lacks_ending(self.timeline, self.circumstances.evidence))
             && self.circumstances.evidence.job.is_none()
         {
             return match hangs::without_scheduler(self.timeline, self.circumstances) {

@@ -103,3 +103,14 @@ fn a_kernel_log_explains_only_what_it_can_have_caused() {
         assert_eq!(is_explained.then(|| diagnosis.category.unwrap()), expected, "{error}, {kernel}");
     }
 }
+
+#[test]
+fn an_event_of_a_pod_is_no_sign_of_life() {
+    let mut log = Log::default();
+    log.steps(&[0], 0..30).line(
+        400.0,
+        "",
+        r#"level=info msg="Marking for deletion" reason=TaintManagerEviction kind=Pod name=fit"#,
+    );
+    assert_eq!(log.status_while_running(3, 3), Status::Stalled);
+}
