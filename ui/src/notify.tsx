@@ -17,9 +17,8 @@ import {
   WINDOWS,
   countFirings,
   countQuery,
-  countedWindow,
   groupName,
-  isPerRun,
+  isPerOccurrence,
   runEventsQuery,
   toRuleGroup,
 } from './subscription'
@@ -83,7 +82,10 @@ async function toLogQuery(subscription: Subscription): Promise<string> {
   // The stream labels of this time decide how the search is read.
   const end = now()
   const span = { start: end - 7n * 24n * 60n * MINUTE, end }
-  const { query, error } = await translate(subscription.search.trim(), span)
+  const { query, error } = await translate(
+    subscription.search.trim() || (subscription.condition === 'new' ? 'level:error' : ''),
+    span,
+  )
   if (error) throw new Error(error)
   if (parseQuery(query).isMetric)
     throw new Error('Enter a search for lines. For a metric query, write a rule file.')
@@ -97,14 +99,17 @@ async function toLogQuery(subscription: Subscription): Promise<string> {
 async function preview(subscription: Subscription, signal: AbortSignal): Promise<number> {
   const logQuery = await toLogQuery(subscription)
   const end = (now() / MINUTE + 1n) * MINUTE
-  if (isPerRun(subscription)) {
-    const query = `count(sum by (e_run, e_status) (count_over_time(${logQuery} [1d])))`
+  if (isPerOccurrence(subscription)) {
+    const query =
+      subscription.subject === 'runs'
+        ? `count(sum by (e_run, e_status) (count_over_time(${logQuery} [1d])))`
+        : countQuery(logQuery, '1d')
     const { data } = await (await request('loki/api/v1/query', { query, time: end }, { signal })).json()
     return Number(data.result[0]?.value[1] ?? 0)
   }
 
   const start = end - BigInt(MINUTES_PER_DAY) * MINUTE
-  const params = { query: countQuery(logQuery, countedWindow(subscription)), start, end, step: 60 }
+  const params = { query: countQuery(logQuery, subscription.window), start, end, step: 60 }
   const { data } = await (await request('loki/api/v1/query_range', params, { signal })).json()
   // The last minute is not over, so a silence in it means nothing.
   const counts = Array<number>(MINUTES_PER_DAY + Number(subscription.condition !== 'none')).fill(0)
@@ -168,7 +173,13 @@ export function NotifyForm({ initial, stored, close }: Props) {
           {subject === 'runs' ? 'Runs' : 'Search'}
           <input
             value={search}
-            placeholder={subject === 'runs' ? 'All runs. Or a name, owner=…, node=… or category=…' : 'All lines'}
+            placeholder={
+              subject === 'runs'
+                ? 'All runs. Or a name, owner=…, node=… or category=…'
+                : condition === 'new'
+                  ? 'All errors'
+                  : 'All lines'
+            }
             onInput={onInput('search')}
           />
         </label>
@@ -185,6 +196,7 @@ export function NotifyForm({ initial, stored, close }: Props) {
             When
             <select aria-label="When" value={condition} onChange={onInput('condition')}>
               <option value="any">any {noun} matches</option>
+              {subject === 'lines' && <option value="new">only new kinds of error match</option>}
               <option value="more">more {noun}s match than</option>
               <option value="none">no {noun} matches</option>
             </select>
@@ -199,7 +211,7 @@ export function NotifyForm({ initial, stored, close }: Props) {
               onInput={onInput('threshold')}
             />
           )}
-          {condition !== 'any' && (
+          {!isPerOccurrence(subscription) && (
             <label>
               in the last
               <select aria-label="Period" value={window} onChange={onInput('window')}>
@@ -235,7 +247,7 @@ function Outcomes({ statuses, onChange }: { statuses: string; onChange: (statuse
     RUN_STATUSES.filter((other) => chosen.includes(other) !== (other === status)).join()
   return (
     <div class="condition" role="group" aria-label="Outcomes">
-      That have
+      Status
       {RUN_STATUSES.map((status) => (
         <label class="checkbox">
           <input type="checkbox" checked={chosen.includes(status)} onChange={() => onChange(toggle(status))} />
@@ -252,11 +264,14 @@ function Preview({ subscription }: { subscription: Subscription }) {
   const { value, error, isLoading } = useLoad((abort) => preview(JSON.parse(settled), abort), [settled])
 
   const times = value === 1 ? 'once' : `${formatCount(value ?? 0)} times`
+  const verb = subscription.subject === 'lines' && isPerOccurrence(subscription) ? 'matched' : 'fired'
   const outcome = value
-    ? `It would have fired ${times} in the last day.`
-    : 'It would not have fired in the last day.'
+    ? `It would have ${verb} ${times} in the last day.`
+    : `It would not have ${verb} in the last day.`
   const repeat = {
-    any: isPerRun(subscription) ? '' : 'It fires again after a minute without a match.',
+    any:
+      subscription.subject === 'runs' ? '' : 'Each kind of line is sent at once, and its repeats every 15 minutes.',
+    new: 'A kind is new if its service has not logged it for a week.',
     more: 'It fires again after the count has fallen.',
     none: 'It fires again after a match.',
   }[subscription.condition]

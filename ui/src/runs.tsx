@@ -203,7 +203,8 @@ function LoadedRuns({ report, span }: { report: RunList; span: TimeSpan }) {
       {!shown.length && runs.length > 0 && <p class="empty">No run matches these filters.</p>}
       {!runs.length && (
         <p class="empty">
-          No runs in this time range. A run is a scheduler’s job, or a pod or file that logs training steps. To add other pods, set <code>limits_config.run_selectors</code>.{' '}
+          No runs in this time range. A run is a scheduler’s job, or a pod or file that logs training steps. To add
+          other pods, set <code>limits_config.run_selectors</code>.{' '}
           <button class="link" onClick={() => navigate({ range: ALL_TIME })}>
             Search all time
           </button>
@@ -346,7 +347,7 @@ function RunRow({ run, details }: { run: Run; details: Column[] }) {
             onChange={() => navigate({ charted: isTicked ? charted.filter((k) => k !== key) : [...charted, key] })}
           />
           <ViewLink change={runPage}>{run.id}</ViewLink>
-{!run.id.includes(run.job_name) && <div class="muted">{run.job_name}</div>}
+          {!run.id.includes(run.job_name) && <div class="muted">{run.job_name}</div>}
         </div>
       </td>
       <td class="outcome" onClick={() => getSelection()?.isCollapsed !== false && navigate(runPage)}>

@@ -3,7 +3,17 @@
 import type { Run } from './diagnosis'
 
 /** From worst to best. */
-export const STATUSES = ['failed', 'diverged', 'stalled', 'lost', 'running', 'cancelled', 'stopped', 'succeeded', 'unknown']
+export const STATUSES = [
+  'failed',
+  'diverged',
+  'stalled',
+  'lost',
+  'running',
+  'cancelled',
+  'stopped',
+  'succeeded',
+  'unknown',
+]
 export const PROBLEMS = STATUSES.slice(0, 3)
 
 /** The signatures of runs that hung before they ended. */

@@ -1,4 +1,4 @@
-/** A subscription is what the form "Notify me" asks for. This module turns it into an ordinary rule group. */
+/** A subscription is what the form "Notify me" asks for. This module turns it into a rule group. */
 
 import { escapeRegExp, quote } from './logql'
 
@@ -16,7 +16,13 @@ export const WINDOWS = {
   '1d': 'day',
 }
 /** The events that put a run into each status. */
-const RUN_EVENTS = { failed: 'ended', stalled: 'stalled', lost: 'stalled', diverged: 'diverged|ended', succeeded: 'ended' }
+const RUN_EVENTS = {
+  failed: 'ended',
+  stalled: 'stalled',
+  lost: 'stalled',
+  diverged: 'diverged|ended',
+  succeeded: 'ended',
+}
 export const RUN_STATUSES = Object.keys(RUN_EVENTS)
 
 export interface Subscription {
@@ -30,7 +36,7 @@ export interface Subscription {
   statuses: string
   /** For lines, the URL parameters of the page that a message links to, apart from the search and the time. */
   view: string
-  condition: 'any' | 'more' | 'none'
+  condition: 'any' | 'new' | 'more' | 'none'
   threshold: string
   window: keyof typeof WINDOWS
   /** Empty for Alertmanager alone. */
@@ -69,35 +75,14 @@ const RUN_FIELDS = {
   e_event: 'event',
   e_run: 'run',
   e_id: 'id',
-  e_by: 'by',
   e_job: 'job_name',
   e_service: 'service',
   e_owner: 'owner',
   e_status: 'status',
   e_category: 'category',
   e_cause: 'cause',
-  e_node: 'node',
-  e_gpus: 'gpus',
-  e_hours: 'gpu_hours',
-  e_start: 'first_second',
-  e_query: 'locator',
 }
-/** The labels of a run's alert. */
-const RUN_LABELS = { run: 'e_id', run_key: 'e_run', owner: 'e_owner', status: 'e_status', category: 'e_category' }
 const SEARCHED_FIELDS = ['e_run', 'e_id', 'e_job', 'e_service', 'e_owner', 'e_status', 'e_category', 'e_cause']
-
-const RUN_ANNOTATIONS = {
-  summary: 'Run {{ $labels.e_id }}{{ with $labels.e_job }} ({{ . }}){{ end }} has {{ $labels.e_status }}',
-  description: [
-    '{{ with $labels.e_cause }}Cause: {{ . }}',
-    '{{ end }}{{ with $labels.e_category }}Category: {{ . }}',
-    '{{ end }}{{ with $labels.e_owner }}Owner: {{ . }}',
-    '{{ end }}{{ with $labels.e_node }}Node: {{ . }}',
-    '{{ end }}{{ if ne $labels.e_gpus "0" }}GPU hours: {{ $labels.e_hours }}{{ end }}',
-  ].join('\n'),
-  skald_view:
-    'tab=runs&run={{ urlquery $labels.e_by }}%3D{{ urlquery $labels.e_id }}&query={{ urlquery $labels.e_query }}&from={{ $labels.e_start }}000000000&to=now',
-}
 
 /** Returns the LogQL stage for one word of a filter of runs. Throws if events cannot tell. */
 function runFilter(word: string): string {
@@ -128,12 +113,8 @@ export function runEventsQuery({ search, selector, statuses }: Subscription): st
   ].join(' ')
 }
 
-/** Returns `true` if each matching run gets an alert of its own. */
-export const isPerRun = ({ subject, condition }: Subscription) => subject === 'runs' && condition === 'any'
-
-/** Returns the range over which the rule counts. */
-export const countedWindow = (subscription: Subscription) =>
-  subscription.condition !== 'any' ? subscription.window : isPerRun(subscription) ? '5m' : '1m'
+/** Returns `true` if it is about each occurrence, and not about their number. */
+export const isPerOccurrence = ({ condition }: Subscription) => condition === 'any' || condition === 'new'
 
 /** Returns the query for the number of lines of `logQuery` in `window`. Lines that a parser fails on count, as in the list. */
 export function countQuery(logQuery: string, window: string): string {
@@ -146,37 +127,35 @@ export function countQuery(logQuery: string, window: string): string {
 /** Returns `text` as a template that expands to it. */
 const literal = (text: string) => text.replaceAll('{{', '{{ "{{" }}')
 
-function perRunRule(logQuery: string): RuleDefinition {
-  const fields = Object.keys(RUN_FIELDS)
-  const copies = Object.entries(RUN_LABELS).map(([name, field]) => [name, `{{ $labels.${field} }}`])
-  return {
-    expr: `topk by (e_run, e_status) (1, sum by (${fields.join(', ')}) (count_over_time(${logQuery} [5m]))) > 0`,
-    labels: Object.fromEntries([...copies, ...fields.map((name) => [name, ''])]),
-    annotations: RUN_ANNOTATIONS,
-  }
+function linkedView({ subject, search, selector, view }: Subscription): string {
+  const parameters = new URLSearchParams(
+    subject === 'runs' ? { tab: 'runs', run_search: search, query: selector } : view,
+  )
+  if (subject === 'lines') parameters.set('query', search)
+  return String(parameters)
+}
+
+function subscribingRule(subscription: Subscription, logQuery: string): RuleDefinition {
+  const mode = subscription.condition === 'new' ? 'new' : 'all'
+  return { expr: logQuery, annotations: { skald_subscription: mode, skald_view: linkedView(subscription) } }
 }
 
 function countingRule(subscription: Subscription, logQuery: string): RuleDefinition {
-  const { subject, search, condition, threshold, statuses, selector } = subscription
-  const window = countedWindow(subscription)
+  const { subject, search, condition, threshold, statuses, window } = subscription
   const isRuns = subject === 'runs'
   const lines = isRuns ? `${logQuery} | line_format "{{.e_id}} {{.e_status}} {{.e_cause}}"` : logQuery
   const count = countQuery(lines, window)
 
-  const view = new URLSearchParams(
-    isRuns ? { tab: 'runs', run_search: search, query: selector } : subscription.view,
-  )
-  if (!isRuns) view.set('query', search)
   const outcome = isRuns ? ` ${statuses.replaceAll(',', ' or ')}` : ''
   const rest = literal(`${outcome} in the last ${WINDOWS[window]}${search.trim() && `: ${search.trim()}`}`)
   const noun = isRuns ? 'run' : 'line'
-  const annotations = { skald_view: String(view) }
+  const annotations = { skald_view: linkedView(subscription) }
   if (condition === 'none')
     return { expr: `vector(0) unless ${count}`, annotations: { summary: `No ${noun}${rest}`, ...annotations } }
 
   const summary = `{{ printf "%.0f" $value }} ${noun}{{ if ne $value 1.0 }}s{{ end }}${rest}`
   return {
-    expr: `${count} > ${condition === 'more' ? Number(threshold) : 0}`,
+    expr: `${count} > ${Number(threshold)}`,
     annotations: { summary, lines: '{{ samples 3 }}', ...annotations },
   }
 }
@@ -194,8 +173,8 @@ export const groupName = (name: string) =>
 
 /** `logQuery` selects the lines or events that count. */
 export function toRuleGroup(subscription: Subscription, logQuery: string, name: string): RuleGroup {
-  const { expr, labels, annotations } = isPerRun(subscription)
-    ? perRunRule(logQuery)
+  const { expr, labels, annotations } = isPerOccurrence(subscription)
+    ? subscribingRule(subscription, logQuery)
     : countingRule(subscription, logQuery)
   const form = Object.entries(subscription).filter(([key, value]) => value !== DEFAULTS[key as keyof Subscription])
   const rule = {
@@ -205,7 +184,7 @@ export function toRuleGroup(subscription: Subscription, logQuery: string, name: 
     annotations: { ...annotations, [FORM_ANNOTATION]: String(new URLSearchParams(form)) },
   }
   // Longer ranges cost more, and are less urgent.
-  const interval = ['1m', '5m', '15m'].includes(countedWindow(subscription)) ? '15s' : '1m'
+  const interval = isPerOccurrence(subscription) || ['1m', '5m', '15m'].includes(subscription.window) ? '15s' : '1m'
   return { name, interval, query_offset: '5s', rules: [rule] }
 }
 
@@ -226,9 +205,14 @@ export function countFirings({ condition, threshold }: Subscription, counts: num
 export function describe(subscription: Subscription): string {
   const { subject, search, selector, statuses, condition, threshold, window } = subscription
   const noun = subject === 'runs' ? 'run' : 'line'
-  const amount = { any: `Any ${noun}`, more: `More than ${threshold} ${noun}s`, none: `No ${noun}` }[condition]
+  const amount = {
+    any: `Any ${noun}`,
+    new: 'New kinds of error',
+    more: `More than ${threshold} ${noun}s`,
+    none: `No ${noun}`,
+  }[condition]
   const outcome = subject === 'runs' ? ` ${statuses.replaceAll(',', ' or ')}` : ''
-  const period = condition === 'any' ? '' : ` in the last ${WINDOWS[window]}`
+  const period = isPerOccurrence(subscription) ? '' : ` in the last ${WINDOWS[window]}`
   const filter = `${selector} ${search}`.trim()
   return `${amount}${outcome}${period}${filter && `: ${filter}`}`
 }

@@ -72,7 +72,7 @@ export default {
     await search(page, text)
     await waitVisible(rows(page, 'Declined'))
     await button(page, 'Notify me').click()
-    await waitVisible(page.getByText('It would have fired 2 times in the last day.'))
+    await waitVisible(page.getByText('It would have matched 8 times in the last day.'))
     await button(page, 'Send a test message').click()
     await waitVisible(page.getByText('Delivered.'))
     await screenshot(page, 'notify')
@@ -80,15 +80,15 @@ export default {
     await button(page, 'Save').click()
     await page.getByRole('dialog').waitFor({ state: 'detached' })
 
-    await push(6)
+    await push(1)
     const { annotations, link } = await webhook.waitFor(text)
-    strictEqual(annotations.summary, `4 lines in the last minute: ${text}`)
-    strictEqual(annotations.lines.split('\n').length, 3)
+    strictEqual(annotations.summary, '4 lines from shop')
+    strictEqual(annotations.lines, 'card 3 Declined')
     await page.goto(link)
     await page.waitForFunction(() => document.querySelectorAll('.row').length === 4)
 
     await pageLink(page, /^Alerts/).click()
-    await waitVisible(page.getByRole('row', { name: /4 lines in the last minute.* default sent/ }))
+    await waitVisible(page.getByRole('row', { name: /4 lines from shop.* default sent/ }))
     await screenshot(page, 'notifications')
     await checkAccessibility(page)
   },
@@ -184,10 +184,10 @@ export default {
   async 'the preview counts the starts of a condition'() {
     const { DEFAULTS, countFirings } = await importSources('subscription')
     const counts = [0, 2, 9, 9, 0, 0, 3, 9]
-    const firings = ['any', 'more', 'none'].map((condition) =>
+    const firings = ['more', 'none'].map((condition) =>
       countFirings({ ...DEFAULTS, condition, threshold: '3' }, counts),
     )
-    deepStrictEqual(firings, [2, 2, 2])
+    deepStrictEqual(firings, [2, 2])
     strictEqual(countFirings({ ...DEFAULTS, condition: 'more', threshold: '9' }, counts), 0)
   },
 

@@ -15,8 +15,6 @@ class Webhook(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"])).decode()
         self.server.reported.update(map(int, re.findall(r"Run (\d+) \(fit\) has failed", body)))
-        alerts = json.loads(body)["alerts"]
-        self.server.redacted.update(alert["id"] for alert in alerts if alert["name"] == "RunFailed" and not alert["labels"])
         self.send_response(204)
         self.end_headers()
 
@@ -32,8 +30,6 @@ class Jobs:
         self.failure_times = {}
         self.webhook = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Webhook)
         self.webhook.reported = set()
-        # A notification that waits during a delete request loses its details, including the name of the job.
-        self.webhook.redacted = set()
         threading.Thread(target=self.webhook.serve_forever, daemon=True).start()
 
     def settings(self):
@@ -83,8 +79,7 @@ class Jobs:
         due = self.due(now)
         reported = self.webhook.reported
         missing = sorted(due - reported)
-        redacted = len(self.webhook.redacted)
-        print(f"{len(due):,} jobs failed, {len(due & reported):,} were reported by name, and {redacted} reports had no details")
+        print(f"{len(due):,} jobs failed, and {len(due & reported):,} were reported by name")
         self.print_unreported(server, now)
 
         response = server.get("query_range", query='{job="slurm"} |= "HF_TOKEN"', start=(now - 3600) * S, end=now * S)

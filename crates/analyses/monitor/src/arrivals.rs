@@ -13,9 +13,9 @@ use crate::context::Context;
 /// How far the first poll of an ingester looks back. That is all it remembers.
 const FIRST_LOOKBACK: Duration = Duration::from_hours(1);
 /// An ingester that takes longer is asked about the same time again in the next poll.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 /// Allows for the time that a request takes to arrive.
-const OVERLAP: Duration = TIMEOUT;
+pub(crate) const OVERLAP: Duration = TIMEOUT;
 
 /// What has arrived since the last poll. Replicas report the same.
 pub(crate) struct Poll {

@@ -1,5 +1,6 @@
-//! The time ranges of old logs that are yet to be examined.
+//! The time ranges that are yet to be read.
 
+use serde::{Deserialize, Serialize};
 use skald_model::time::epoch_day;
 use skald_model::{TimeRange, Timestamp};
 
@@ -7,11 +8,13 @@ use skald_model::{TimeRange, Timestamp};
 const MAX_RANGES: usize = 64;
 
 /// Sorted, disjoint time ranges.
-#[derive(Debug, Default)]
-pub(crate) struct Backlog(Vec<TimeRange>);
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<[Timestamp; 2]>", into = "Vec<[Timestamp; 2]>")]
+pub struct Backlog(Vec<TimeRange>);
 
 impl Backlog {
-    pub(crate) fn add(&mut self, range: TimeRange) {
+    /// Adds `range`, which may be empty.
+    pub fn add(&mut self, range: TimeRange) {
         if range.is_empty() {
             return;
         }
@@ -22,6 +25,22 @@ impl Backlog {
             let oldest = self.0.remove(0);
             self.0[0].start = oldest.start;
         }
+    }
+
+    /// Returns the oldest range.
+    pub fn first(&self) -> Option<TimeRange> {
+        self.0.first().copied()
+    }
+
+    /// Removes the times of `done`.
+    pub fn remove(&mut self, done: TimeRange) {
+        let sides = [TimeRange::new(Timestamp::MIN, done.start), TimeRange::new(done.end, Timestamp::MAX)];
+        self.0 = self
+            .0
+            .iter()
+            .flat_map(|range| sides.map(|side| side.intersect(range)))
+            .filter(|rest| !rest.is_empty())
+            .collect();
     }
 
     /// Removes and returns the newest part that lies within one day.
@@ -40,6 +59,18 @@ impl Backlog {
     /// Returns the start and end of each range.
     pub(crate) fn bounds(&self) -> impl Iterator<Item = [Timestamp; 2]> {
         self.0.iter().map(|range| [range.start, range.end])
+    }
+}
+
+impl From<Vec<[Timestamp; 2]>> for Backlog {
+    fn from(bounds: Vec<[Timestamp; 2]>) -> Self {
+        Self(bounds.into_iter().map(|[start, end]| TimeRange::new(start, end)).collect())
+    }
+}
+
+impl From<Backlog> for Vec<[Timestamp; 2]> {
+    fn from(backlog: Backlog) -> Self {
+        backlog.bounds().collect()
     }
 }
 

@@ -4,21 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::Registry;
-use skald_analysis::Analyzer;
 use skald_cluster::{Ownership, Role, Topology, View};
 use skald_model::limits::TenantLimits;
-use skald_model::{Error, LabelPolicy, Result, TenantId, events};
+use skald_model::{Error, Result, TenantId, events};
 use skald_rpc::Distributor;
 use skald_rpc::deletes::DeleteRequests;
-use skald_rpc::frontend::Requester;
-use skald_rpc::memory::{QueryMemory, RequestMemory};
 use skald_runtime::memory::MemoryBudget;
-use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, LogThrottle};
 use skald_storage::table::Catalog;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
 
+use crate::Feed;
 use crate::metrics::Metrics;
 
 /// The memory for the watched runs of all tenants.
@@ -27,6 +24,9 @@ const WATCH_BUDGET_BYTES: usize = 64 << 20;
 const MAX_PASSES: usize = 4;
 /// How long the store has to list the tenants.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Hears of a tenant.
+pub type Listener = Box<dyn Fn(&TenantId) + Send + Sync>;
 
 /// The services that a [`Monitor`](crate::Monitor) needs.
 pub struct Dependencies {
@@ -44,8 +44,10 @@ pub struct Dependencies {
     pub deletes: Arc<dyn DeleteRequests>,
     /// Stores the events. It must accept their reserved labels.
     pub distributor: Arc<dyn Distributor>,
-    /// Is charged for the lines that are being examined.
-    pub query_memory: QueryMemory,
+    /// Reads the logs.
+    pub feed: Arc<Feed>,
+    /// Is told of each tenant of this process that has runs.
+    pub on_runs: Listener,
 }
 
 pub(crate) struct Context {
@@ -55,7 +57,6 @@ pub(crate) struct Context {
     pub(crate) watch_memory: MemoryBudget,
     pub(crate) passes: Semaphore,
     background: Mutex<()>,
-    pool: Arc<WorkPool>,
     throttle: LogThrottle,
 }
 
@@ -72,7 +73,7 @@ impl Context {
             watch_memory: MemoryBudget::new(WATCH_BUDGET_BYTES),
             passes: Semaphore::new(MAX_PASSES),
             background: Mutex::default(),
-            pool: Arc::new(WorkPool::new(MAX_PASSES)),
+
             throttle: LogThrottle::default(),
         })
     }
@@ -102,23 +103,6 @@ impl Context {
             Ok(tenants) => Ok(tenants?),
             Err(_) => Err(Error::unavailable("the object store did not respond in time")),
         }
-    }
-
-    /// Returns an analyzer that reads all streams of `tenant` through one of the query frontends.
-    pub(crate) fn analyzer(&self, tenant: &TenantId) -> Result<Analyzer> {
-        let view = self.view();
-        let frontends = view.frontends();
-        let chosen = frontends.get(skald_runtime::random() as usize % frontends.len().max(1));
-        let frontend = chosen.ok_or_else(|| Error::unavailable("no query frontend is available"))?;
-
-        Ok(Analyzer {
-            frontend: frontend.service.clone(),
-            pool: self.pool.clone(),
-            memory: RequestMemory::new(self.services.query_memory.new_tenant_reservation(tenant)),
-            tenant: tenant.clone(),
-            policy: LabelPolicy::default(),
-            requester: Requester::Skald,
-        })
     }
 
     /// Counts and logs a failure to do `action`.

@@ -18,7 +18,7 @@
 //! It pauses while a member runs a release that does not know events.
 //!
 //! # Non-goals
-//! The monitor notifies nobody. Rules on its events do.
+//! The monitor notifies nobody. Subscriptions to its events do, which read the [`Feed`].
 //!
 //! # Example
 //! ```
@@ -37,6 +37,7 @@ mod arrivals;
 mod backlog;
 mod checkpoint;
 mod context;
+mod feed;
 mod lifecycle;
 mod metrics;
 mod tenant;
@@ -56,8 +57,10 @@ use skald_runtime::Tasks;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::arrivals::ArrivalPoller;
+pub use crate::backlog::Backlog;
 use crate::context::Context;
-pub use crate::context::Dependencies;
+pub use crate::context::{Dependencies, Listener};
+pub use crate::feed::{Changes, Cursor, Feed};
 use crate::tenant::{Inbox, Tenant};
 
 /// See the [crate documentation](crate).

@@ -121,6 +121,7 @@ pub(crate) fn new_events(
             time: locator.first,
             kind: EventKind::Started,
             corrects: None,
+            is_history: news_time.is_none(),
             locator: locator.clone(),
             run,
         });
@@ -140,8 +141,14 @@ pub(crate) fn new_events(
             before.is_incident()
                 && matches!(run.status, Status::Running | Status::Succeeded | Status::Stopped)
         });
-        let mut event =
-            RunEvent { time: time.max(after_previous), kind, locator: locator.clone(), corrects, run };
+        let mut event = RunEvent {
+            time: time.max(after_previous),
+            kind,
+            locator: locator.clone(),
+            corrects,
+            is_history: news_time.is_none(),
+            run,
+        };
 
         // A monitor that was late must still tell of a hang that is over.
         let is_untold =

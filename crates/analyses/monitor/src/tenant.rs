@@ -11,7 +11,7 @@ use std::time::Duration;
 use skald_analysis::Analyzer;
 use skald_diagnosis::identity::{Identity, run_file};
 use skald_model::time::TimestampExt as _;
-use skald_model::{Error, Kind, Labels, Result, TenantId, TimeRange, Timestamp, events};
+use skald_model::{Error, Kind, LabelPolicy, Labels, Result, TenantId, TimeRange, Timestamp, events};
 use skald_rpc::ingester::{Arrivals, StreamArrival};
 use skald_runs::events::Progress;
 use skald_runs::{Locator, RunKey};
@@ -374,7 +374,7 @@ impl Tenant {
     }
 
     fn analyzer(&self) -> Result<Analyzer> {
-        self.context.analyzer(&self.id)
+        self.context.services.feed.analyzer(&self.id, LabelPolicy::default())
     }
 
     fn now(&self) -> Timestamp {

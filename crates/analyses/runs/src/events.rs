@@ -64,6 +64,8 @@ pub struct RunEvent {
     pub locator: Locator,
     /// The status that was reported, if the run has gone on since.
     pub corrects: Option<Status>,
+    /// Whether it is about old logs, and so no news.
+    pub is_history: bool,
     /// The run, without its settings.
     pub run: Run,
 }
@@ -85,6 +87,8 @@ struct Header {
     incident: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     corrects: Option<Status>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    history: bool,
 }
 
 /// How far the monitor has got in a tenant.
@@ -147,6 +151,7 @@ impl RunEvent {
             run_by: Some(self.locator.key.by.clone()).filter(|by| *by != self.run.by),
             incident: self.incident(),
             corrects: self.corrects,
+            history: self.is_history,
         };
         serde_json::to_string(&Line { header, run: &self.run }).expect("a run is serializable")
     }
@@ -171,7 +176,14 @@ impl RunEvent {
             last: run.last.0,
             ranks: run.ranks,
         };
-        Some(Self { time, kind: header.event, locator, corrects: header.corrects, run })
+        Some(Self {
+            time,
+            kind: header.event,
+            locator,
+            corrects: header.corrects,
+            is_history: header.history,
+            run,
+        })
     }
 
     /// Returns the latest event of the run `key` in `range`.

@@ -103,7 +103,8 @@ pub(crate) fn for_record(message: &str, chain: &[Exception]) -> String {
     format!("{} in {}", title(kind, &words.join(" ")), frame.place()).trim_start().to_owned()
 }
 
-pub(crate) fn title(kind: &str, message: &str) -> String {
+/// Returns the type and the message of an exception, as in `KeyError: 7`. Either may be empty.
+pub fn title(kind: &str, message: &str) -> String {
     let separator = if kind.is_empty() || message.is_empty() { "" } else { ": " };
     [kind, separator, message].concat()
 }

@@ -103,6 +103,8 @@ pub struct ArrivalReport {
     pub tenants: Vec<Arrivals>,
     /// Whether the ingester does not remember as far back as was asked. What it has forgotten is in the tables.
     pub has_gap: bool,
+    /// Whether it reports [`Arrivals::event_ranges`], as version 0.2 does not.
+    pub knows_events: bool,
 }
 
 /// The new entries of one stream.
@@ -118,6 +120,8 @@ pub struct StreamArrival {
     pub ends_with_step: bool,
     /// Whether one is an error, a loss that is not finite, or a new fact of a scheduler.
     pub has_alarm: bool,
+    /// Whether its timestamps advance as fast as the clock, whatever time they state.
+    pub is_live: bool,
 }
 
 /// The timestamps of the entries that a tenant has recently pushed.
@@ -129,6 +133,8 @@ pub struct Arrivals {
     pub ranges: Vec<TimeRange>,
     /// The streams of the entries. Empty if there are too many, and from version 0.2.
     pub streams: Vec<StreamArrival>,
+    /// Like `ranges`, for its [events](skald_model::events).
+    pub event_ranges: Vec<TimeRange>,
 }
 
 /// What an ingester knows about the time of a tenant's pushes, in Unix seconds.

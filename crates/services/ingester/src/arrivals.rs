@@ -1,6 +1,6 @@
 //! Remembers in which streams and for which times each tenant has recently pushed entries.
 //!
-//! The monitor of runs reads only there. It thus spends nothing on an idle tenant, and misses no entry that arrives late.
+//! The monitor and subscriptions read only there. They thus spend nothing on an idle tenant, and miss no entry that arrives late.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use skald_diagnosis::has_nan;
 use skald_diagnosis::identity::{TRAINING, is_facts, shows_training};
 use skald_formats::job_facts::REPETITION_TEXT;
-use skald_model::time::{DAY, MINUTE, SECOND};
+use skald_model::time::{DAY, MINUTE, SECOND, TimestampExt as _};
 use skald_model::{Batch, BatchStream, Labels, StreamId, TenantId, TimeRange, Timestamp, events};
 use skald_records::level::DETECTED_LEVEL;
 use skald_rpc::ingester::{ArrivalReport, Arrivals, StreamArrival};
@@ -18,9 +18,9 @@ use tokio::time::Instant;
 /// How long an arrival is remembered.
 const RETENTION: Duration = Duration::from_hours(1);
 const HOUR: i64 = 60 * MINUTE;
-/// The resolution for entries of the last hour. That of older ones is an hour.
-const RECENT_SLOT: i64 = 10 * SECOND;
-/// Older entries are ignored, as are those over an hour ahead. This bounds a tenant's slots to about 11,000.
+/// The pace of a stream is measured over at least this time.
+const PACE_TIME: Duration = Duration::from_secs(5);
+/// Older entries are ignored, as are those over an hour ahead. This bounds a tenant's slots to about 15,000.
 const MAX_AGE: i64 = 400 * DAY;
 
 /// The memory for the notes of all streams, and the size of those in one report. A tenant beyond them is reported without its streams.
@@ -41,12 +41,16 @@ struct State {
 
 #[derive(Default)]
 struct Tenant {
-    /// When each slot last got an entry, by the slot's start and end.
-    slots: BTreeMap<(Timestamp, Timestamp), Instant>,
+    slots: Slots,
+    event_slots: Slots,
     notes: BTreeMap<StreamId, Note>,
     /// When a stream last found no room for its note.
     overflowed: Option<Instant>,
 }
+
+/// When each slot of time last got an entry, by the slot's start and end.
+#[derive(Default)]
+struct Slots(BTreeMap<(Timestamp, Timestamp), Instant>);
 
 /// When a stream last got each kind of line. Notes merge by maximum, so replicas and replays are harmless.
 struct Note {
@@ -56,6 +60,10 @@ struct Note {
     step: Option<Instant>,
     alarm: Option<Instant>,
     ends_with_step: bool,
+    is_live: bool,
+    /// When its pace was last measured, and where its times ended then.
+    paced_at: Instant,
+    paced_end: Timestamp,
 }
 
 impl ArrivalLog {
@@ -70,13 +78,13 @@ impl ArrivalLog {
     /// Records that the entries of `batch` became visible `now`.
     pub(crate) fn record(&self, tenant: &TenantId, batch: &Batch, now: Timestamp) {
         let logs = batch.streams.iter().filter(|stream| stream.labels.get(events::LABEL).is_none());
-        let mut found = Vec::<TimeRange>::new();
-        for entry in logs.clone().flat_map(|stream| batch.stream_entries(stream)) {
-            if !found.last().is_some_and(|slot| slot.contains(entry.timestamp)) {
-                found.extend(slot(entry.timestamp, now));
-            }
-        }
-        if found.is_empty() {
+        let found = slots(batch, logs.clone(), now);
+        let changes = batch
+            .streams
+            .iter()
+            .filter(|stream| matches!(stream.labels.get(events::LABEL), Some(events::RUN | events::NODE)));
+        let found_events = slots(batch, changes, now);
+        if found.is_empty() && found_events.is_empty() {
             return;
         }
 
@@ -89,7 +97,8 @@ impl ArrivalLog {
         let arrived = Instant::now();
         state.prune(arrived);
         let tenant = state.tenants.entry(tenant.clone()).or_default();
-        tenant.slots.extend(found.iter().map(|slot| ((slot.start, slot.end), arrived)));
+        tenant.slots.add(&found, arrived);
+        tenant.event_slots.add(&found_events, arrived);
         for (id, arrival) in arrivals {
             let note = Note::new(arrival, arrived);
             if let Some(known) = tenant.notes.get_mut(&id) {
@@ -111,10 +120,9 @@ impl ArrivalLog {
         let mut tenants = Vec::new();
         let mut spare_bytes = MAX_REPORT_BYTES;
         for (id, tenant) in &self.state.lock().tenants {
-            let recent = tenant.slots.iter().filter(|(_, arrived)| is_new(**arrived));
-            let ranges =
-                TimeRange::merge(recent.map(|((start, end), _)| TimeRange::new(*start, *end)).collect());
-            let Some(oldest) = ranges.first() else { continue };
+            let ranges = tenant.slots.ranges(is_new);
+            let event_ranges = tenant.event_slots.ranges(is_new);
+            let Some(oldest) = ranges.first().or(event_ranges.first()) else { continue };
 
             let notes = tenant.notes.values().filter(|note| is_new(note.line));
             let bytes: usize = notes.clone().map(Note::bytes).sum();
@@ -129,12 +137,13 @@ impl ArrivalLog {
                     ),
                     has_step: note.step.is_some_and(is_new),
                     ends_with_step: note.ends_with_step,
+                    is_live: note.is_live,
                     has_alarm: note.alarm.is_some_and(is_new),
                 }));
             }
-            tenants.push(Arrivals { tenant: id.clone(), ranges, streams });
+            tenants.push(Arrivals { tenant: id.clone(), ranges, streams, event_ranges });
         }
-        ArrivalReport { tenants, has_gap: within > RETENTION || is_new(self.started) }
+        ArrivalReport { tenants, knows_events: true, has_gap: within > RETENTION || is_new(self.started) }
     }
 }
 
@@ -161,16 +170,20 @@ fn describe(batch: &Batch, stream: &BatchStream, may_train: bool) -> Option<Stre
         has_step: step.is_some(),
         ends_with_step: step == Some(entries.len() - 1),
         has_alarm,
+        is_live: false,
     })
 }
 
 impl Note {
     fn new(arrival: StreamArrival, now: Instant) -> Self {
-        let StreamArrival { labels, times, has_step, ends_with_step, has_alarm } = arrival;
+        let StreamArrival { labels, times, has_step, ends_with_step, has_alarm, is_live } = arrival;
         Self {
             labels,
             times,
             line: now,
+            is_live,
+            paced_at: now,
+            paced_end: times.end,
             step: has_step.then_some(now),
             alarm: has_alarm.then_some(now),
             ends_with_step,
@@ -183,6 +196,13 @@ impl Note {
         self.step = self.step.max(later.step);
         self.alarm = self.alarm.max(later.alarm);
         self.ends_with_step = later.ends_with_step;
+
+        let waited = self.line - self.paced_at;
+        if waited >= PACE_TIME {
+            self.is_live = self.times.end.since(self.paced_end).abs_diff(waited) <= waited / 2;
+            self.paced_at = self.line;
+            self.paced_end = self.times.end;
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -198,13 +218,40 @@ impl State {
         self.pruned = now;
 
         for tenant in self.tenants.values_mut() {
-            tenant.slots.retain(|_, arrived| now - *arrived <= RETENTION);
+            for Slots(slots) in [&mut tenant.slots, &mut tenant.event_slots] {
+                slots.retain(|_, arrived| now - *arrived <= RETENTION);
+            }
             tenant.notes.retain(|_, note| now - note.line <= RETENTION);
         }
-        self.tenants.retain(|_, tenant| !tenant.slots.is_empty());
+        self.tenants.retain(|_, tenant| !tenant.slots.0.is_empty() || !tenant.event_slots.0.is_empty());
         self.note_bytes =
             self.tenants.values().flat_map(|tenant| tenant.notes.values()).map(Note::bytes).sum();
     }
+}
+
+impl Slots {
+    fn add(&mut self, slots: &[TimeRange], arrived: Instant) {
+        self.0.extend(slots.iter().map(|slot| ((slot.start, slot.end), arrived)));
+    }
+
+    fn ranges(&self, is_new: impl Fn(Instant) -> bool) -> Vec<TimeRange> {
+        let recent = self.0.iter().filter(|(_, arrived)| is_new(**arrived));
+        TimeRange::merge(recent.map(|((start, end), _)| TimeRange::new(*start, *end)).collect())
+    }
+}
+
+fn slots<'b>(
+    batch: &Batch,
+    streams: impl Iterator<Item = &'b BatchStream>,
+    now: Timestamp,
+) -> Vec<TimeRange> {
+    let mut found = Vec::<TimeRange>::new();
+    for entry in streams.flat_map(|stream| batch.stream_entries(stream)) {
+        if !found.last().is_some_and(|slot| slot.contains(entry.timestamp)) {
+            found.extend(slot(entry.timestamp, now));
+        }
+    }
+    found
 }
 
 fn slot(timestamp: Timestamp, now: Timestamp) -> Option<TimeRange> {
@@ -213,7 +260,11 @@ fn slot(timestamp: Timestamp, now: Timestamp) -> Option<TimeRange> {
         return None;
     }
 
-    let length = if age < HOUR { RECENT_SLOT } else { HOUR };
+    let length = match age {
+        ..HOUR => 2 * SECOND,
+        HOUR..DAY => MINUTE,
+        _ => HOUR,
+    };
     let start = timestamp - timestamp.rem_euclid(length);
     Some(TimeRange::new(start, start + length))
 }
@@ -248,13 +299,13 @@ mod tests {
         let log = ArrivalLog::new();
         log.record(&tenant, &batch("app", &[5 * MINUTE]), NOW - MINUTE);
         tokio::time::advance(Duration::from_mins(1)).await;
-        log.record(&tenant, &batch("app", &[SECOND, 15 * SECOND, DAY - 1, 500 * DAY]), NOW);
+        log.record(&tenant, &batch("app", &[SECOND, 3 * SECOND, DAY, 500 * DAY]), NOW);
         log.record(&tenant, &batch(events::LABEL, &[2 * DAY]), NOW);
 
         let report = log.report(Duration::from_secs(10));
         assert_eq!(
             report.tenants[0].ranges,
-            [TimeRange::new(NOW - DAY, NOW - DAY + HOUR), TimeRange::new(NOW - 20 * SECOND, NOW)]
+            [TimeRange::new(NOW - DAY, NOW - DAY + HOUR), TimeRange::new(NOW - 4 * SECOND, NOW)]
         );
         assert_eq!(report.tenants[0].streams.len(), 1);
         assert!(!report.has_gap);

@@ -1,4 +1,4 @@
-//! Sends firing alerts to *channels*: Slack-compatible and plain webhooks that the operator has named.
+//! Sends firing alerts to *channels*: the webhooks of chat and other services that the operator has named.
 //!
 //! ```text
 //! evaluation ─► outbox of the group ─► dispatcher ─► message ─► channel
@@ -11,9 +11,12 @@
 mod client;
 mod config;
 mod dispatcher;
+mod formats;
+mod layout;
 mod links;
 mod message;
 mod pace;
+mod refresh;
 mod slack;
 
 use std::collections::{BTreeMap, HashMap};
@@ -36,8 +39,13 @@ use message::Message;
 /// The channel of the rules that name none.
 pub(crate) const DEFAULT_CHANNEL: &str = "default";
 
+/// Stands for the Alertmanagers in the notifications of subscriptions. No configured channel can have this name.
+pub(crate) const ALERTMANAGER_CHANNEL: &str = "(Alertmanager)";
 /// The time between two test messages to one channel.
 const TEST_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Takes the JSON of a message, and returns whether it was delivered.
+pub type Transport = Arc<dyn Fn(serde_json::Value) -> bool + Send + Sync>;
 
 pub(crate) type ChannelConfigs = BTreeMap<String, ChannelConfig>;
 
@@ -54,6 +62,7 @@ pub(crate) struct Channels {
     limits: Arc<dyn TenantLimits>,
     pub(crate) ui: WebUi,
     metrics: ChannelMetrics,
+    transport: Option<Transport>,
     tested_at: Mutex<HashMap<ChannelId, Instant>>,
 }
 
@@ -63,8 +72,16 @@ impl Channels {
         ui: WebUi,
         limits: Arc<dyn TenantLimits>,
         metrics: ChannelMetrics,
+        transport: Option<Transport>,
     ) -> Self {
-        Self { defaults: Arc::new(config.all_channels()), limits, ui, metrics, tested_at: Mutex::default() }
+        Self {
+            defaults: Arc::new(config.all_channels()),
+            limits,
+            ui,
+            metrics,
+            transport,
+            tested_at: Mutex::default(),
+        }
     }
 
     /// Returns the tenant's own channels, or else those of all tenants.
@@ -99,7 +116,9 @@ impl Channels {
         let sending = async { Client::new(config).await?.send(&message).await };
         sending
             .await
-            .map_err(|failure| Error::new(Kind::Blocked(502), format!("channel {name}: {}", failure.message)))
+            .map_err(|failure| {
+            tracing::warn!(%tenant, channel = name, error = failure.message, reason = failure.reason, "failed to send a test message");
+Error::new(Kind::Blocked(502), format!("channel {name}: {}", failure.message))})
     }
 
     fn admit_test(&self, id: ChannelId) -> Result<()> {

@@ -7,11 +7,12 @@ use skald_literals::strings::quote;
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, canonical, format_one_line};
 use skald_model::time::TimestampExt as _;
-use skald_model::{Labels, TimeRange, Timestamp};
+use skald_model::{Error, Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::alerts::AlertOptions;
 use crate::rules::{Pairs, Rule, RuleGroup, parse_expression};
+use crate::subscription::Subscription;
 use crate::template::NamedTemplate;
 
 /// The annotation that holds sample log lines when `alert_lines` is set.
@@ -24,12 +25,13 @@ pub(crate) struct CompiledRule {
     pub(crate) rule: Rule,
     /// The query formatted on one line, for API responses and generator URLs.
     pub(crate) display_query: String,
-    /// Whether the query is a log query. Such a rule always fails, because it returns no samples.
+    /// Whether the query is a log query. Unless it is a subscription, such a rule fails, because it returns no samples.
     pub(crate) is_log_query: bool,
     /// See [`RuleGroup::is_suspended`].
     pub(crate) is_suspended: bool,
     /// Selects the log lines that triggered an alert; `None` if the query has no range aggregation.
     pub(crate) line_source: Option<LineSource>,
+    pub(crate) subscription: Option<Subscription>,
     /// Label and annotation templates. Empty for recording rules.
     pub(crate) labels: Vec<NamedTemplate>,
     pub(crate) annotations: Vec<NamedTemplate>,
@@ -65,12 +67,22 @@ impl CompiledRule {
             display_query: format_one_line(&expr),
             is_log_query: matches!(expr, Expr::Log(_)),
             is_suspended: group.is_suspended,
+            subscription: Subscription::for_rule(&rule),
             line_source: LineSource::from_expr(&expr),
             labels: parse_templates(&rule, &rule.labels)?,
             annotations: parse_templates(&rule, &annotations)?,
             key: state_key(&rule, &group.scope()),
             rule,
         })
+    }
+
+    pub(crate) fn check_access(&self) -> Result<(), Error> {
+        if self.is_suspended {
+            return Err(Error::invalid(
+                "not evaluated: the account that created this rule may no longer read the tenant; create the rule anew",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the state machine options for this rule. `limit` is the group's alert limit.

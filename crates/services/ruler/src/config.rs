@@ -61,9 +61,11 @@ pub struct Config {
     pub external_labels: BTreeMap<String, String>,
     /// Number of the most recent matching lines attached to an alert as the annotation `lines`. Skald only.
     pub alert_lines: usize,
-    /// URL of a Slack-compatible or plain webhook, which becomes the [channel](alerting.md#channels) `default`. The flag
+    /// URL of a webhook, which becomes the [channel](alerting.md#channels) `default`. The flag
     /// `--notify-url` sets it. Skald only.
     pub notify_url: Secret,
+    /// Tell the channel `default` of each run that fails, diverges, stalls or is lost, without any rule. Skald only.
+    pub notify_runs: bool,
     /// Further [channels](alerting.md#channels), as `name: {url: …}`. Skald only.
     pub channels: BTreeMap<String, ChannelConfig>,
     /// URL of Skald's web UI, for the links in the messages to channels. Skald only.
@@ -101,6 +103,7 @@ impl Default for Config {
             external_labels: BTreeMap::new(),
             alert_lines: 0,
             notify_url: Secret::default(),
+            notify_runs: true,
             channels: BTreeMap::new(),
             ui_url: SecretUrl::default(),
             alertmanager: AlertmanagerConfig::default(),

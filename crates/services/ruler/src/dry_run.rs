@@ -132,6 +132,9 @@ impl DryRun {
 
     async fn evaluate_rule(&self, group: &Group, index: usize, time: Timestamp) -> Result<Vec<Sample>> {
         let rule = &group.rules[index];
+        if rule.subscription.is_some() && rule.is_log_query {
+            return Ok(Vec::new());
+        }
         let memory = group.memory.state.reservation();
         let output = self.evaluator.evaluate(rule, time.minus(group.query_offset), memory).await?;
 

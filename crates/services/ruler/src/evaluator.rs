@@ -112,11 +112,7 @@ impl Evaluator {
 
     /// Runs the rule's query as an instant query at `time`.
     pub(crate) async fn query(&self, rule: &CompiledRule, time: Timestamp) -> Result<Vec<Sample>> {
-        if rule.is_suspended {
-            return Err(Error::invalid(
-                "not evaluated: the account that created this rule may no longer read the tenant; create the rule anew",
-            ));
-        }
+        rule.check_access()?;
         if rule.is_log_query {
             return Err(not_a_vector());
         }

@@ -3,6 +3,7 @@
 mod handover;
 mod notify;
 mod run;
+mod subscribe;
 mod watchdog;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use crate::rules::RuleGroup;
 use crate::schedule::Schedule;
 use crate::state::GroupState;
 
+pub(crate) use notify::{notification_id, without_own};
 pub(crate) use run::{GroupContext, GroupRunner};
 use watchdog::Watchdog;
 
@@ -51,7 +53,15 @@ pub(crate) struct GroupId {
 impl GroupId {
     /// Returns the key used to shard groups across rulers.
     pub(crate) fn key(&self) -> String {
+        // Only the ruler that monitors the tenant knows that it has runs.
+        if self.is_built_in() {
+            return self.tenant.to_string();
+        }
         format!("{}/{}/{}", self.tenant, self.namespace, self.name)
+    }
+
+    pub(crate) fn is_built_in(&self) -> bool {
+        self.namespace == crate::subscription::BUILT_IN_NAMESPACE
     }
 }
 

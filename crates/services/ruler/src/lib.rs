@@ -18,6 +18,8 @@
 //! - A group reads only the streams that its [label policy](rules::RuleGroup::policy) allows, and that its
 //!   [owner](rules::RuleGroup::owner), if it has one, may still read.
 //! - A channel is told of each alert at least once, and a repeat has the same ID.
+//! - A subscription covers each matching line and run with a message, however late they or the ruler are. No message has text that was
+//!   deleted, or that its owner may no longer read.
 //!
 //! # Non-goals
 //! The ruler does not read blocks or query ingesters directly; it uses the query frontends like any other
@@ -68,9 +70,10 @@ mod service;
 mod state;
 mod state_store;
 pub mod store;
+mod subscription;
 mod template;
 
-pub use channels::{ChannelConfig, ChannelFormat, WebUi};
+pub use channels::{ChannelConfig, ChannelFormat, Transport, WebUi};
 pub use config::{
     AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, QueueConfig, RemoteWriteConfig,
     WalConfig, WriteClientConfig,

@@ -60,6 +60,7 @@ pub fn selectors(rule: &Rule) -> Vec<Selector> {
 
 fn lint_rule(rule: &Rule, interval: Duration) -> Vec<String> {
     let metric = match parse_expression(&rule.expr) {
+        Ok(_) if crate::subscription::Mode::for_rule(rule).is_some() => return Vec::new(),
         Ok(Expr::Metric(metric)) => metric,
         Ok(Expr::Log(_)) => {
             return vec![

@@ -1,4 +1,4 @@
-//! The outbox of a rule group. A *notification* tells a channel that one alert has begun to fire.
+//! The outbox of a rule group. A *notification* tells a channel that one alert has begun to fire, or that a subscription has news.
 //!
 //! The outbox is part of the group's state, so it is saved together with the evaluation that filled it. After a crash, a
 //! ruler either finds a notification there, or repeats that evaluation and arrives at the same one, with the same ID.
@@ -13,6 +13,7 @@ use skald_model::time::TimestampExt as _;
 use crate::alerts::predates_delete;
 use crate::memory::{Account, Reservation, pairs_bytes, text_bytes};
 use crate::rules::Pairs;
+use crate::subscription::Reference;
 
 /// Delivery is attempted for this long. No notification quotes logs any longer, because they may have expired.
 const MAX_AGE: Duration = Duration::from_hours(24);
@@ -25,6 +26,8 @@ const MAX_PENDING: usize = 2000;
 const MAX_TEXT_BYTES: usize = 8 << 10;
 /// The size of a notification apart from its text.
 const OVERHEAD_BYTES: usize = 256;
+/// The usual size of the text for a reference.
+const RENDERED_BYTES: usize = 768;
 /// A notification is in the outbox, in a message and its request, and in the state that is being saved or listed.
 const COPIES: usize = 5;
 
@@ -57,6 +60,14 @@ pub(crate) struct Notification {
     pub(crate) expanded_at: Timestamp,
     /// See [`Alert::known_delete`](crate::alerts::Alert::known_delete).
     pub(crate) known_delete: Option<Timestamp>,
+    /// For a subscription, the entries from which each attempt renders the text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reference: Option<Reference>,
+    /// A message shows the notifications with the same cause as one.
+    #[serde(skip)]
+    pub(crate) cause: String,
+    #[serde(skip)]
+    pub(crate) is_good_news: bool,
     /// The number of later alerts for which the outbox had no room.
     pub(crate) omitted: u64,
 
@@ -101,10 +112,16 @@ impl Outbox {
         self.iter().filter(|notification| notification.finished_at.is_none())
     }
 
-    /// Forgets all notifications if they were made in another scope, because they may quote streams that are now hidden.
+    /// Forgets all but the waiting references if they were made in another scope, because they may quote streams that are now hidden.
     pub(crate) fn set_scope(&mut self, scope: String) {
         if self.scope != scope {
-            *self = Self { scope, ..Self::default() };
+            self.scope = scope;
+            self.notifications.retain(|notification| {
+                notification.reference.is_some() && notification.finished_at.is_none()
+            });
+            for notification in &mut self.notifications {
+                notification.remove_details("Waiting to be sent");
+            }
         }
     }
 
@@ -131,6 +148,32 @@ impl Outbox {
             pending += 1;
             self.notifications.push(notification);
         }
+    }
+
+    /// Returns `false` if subscriptions must wait before they [push](Self::push) more.
+    pub(crate) fn has_room(&mut self, account: &Account) -> bool {
+        let bytes = self.memory_bytes();
+        let fits = self.memory.get_or_insert_with(|| account.reservation()).resize(bytes).is_ok();
+        self.pending().count() < if fits { MAX_PENDING / 2 } else { 1 }
+    }
+
+    pub(crate) fn push(&mut self, notification: Notification) {
+        self.notifications.push(notification);
+    }
+
+    /// Keeps what the Alerts page shows of a notification that was `rendered`.
+    pub(crate) fn set_summary(&mut self, rendered: &Notification) {
+        if let Some(own) = self.notifications.iter_mut().rfind(|own| own.id == rendered.id) {
+            own.set_labels(&[("alertname", &rendered.rule)]);
+            own.annotate("summary", rendered.summary());
+            own.view.clone_from(&rendered.view);
+            own.expanded_at = rendered.expanded_at;
+            own.known_delete = rendered.known_delete;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, id: &str) {
+        self.notifications.retain(|notification| notification.id != id);
     }
 
     /// Reserves the memory of an outbox that was loaded. It is kept even if that fails, because it is bounded.
@@ -168,7 +211,8 @@ impl Outbox {
             if !notification.labels.is_empty() {
                 notification.remove_details("Details are kept for a day");
             }
-            if notification.finished_at.is_none() {
+            let can_wait = notification.reference.is_some() && now.since(notification.fired_at) < HISTORY_AGE;
+            if notification.finished_at.is_none() && !can_wait {
                 notification.status = Status::Failed;
                 notification.finished_at = Some(now);
                 expired.push(notification.clone());
@@ -205,6 +249,16 @@ impl Outbox {
 }
 
 impl Notification {
+    /// Sets those of `labels` that have a value.
+    pub(crate) fn set_labels(&mut self, labels: &[(&str, &str)]) {
+        let present = labels.iter().filter(|(_, value)| !value.is_empty());
+        self.labels.extend(present.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+    }
+
+    pub(crate) fn annotate(&mut self, name: &str, text: String) {
+        self.annotations.insert(name.to_owned(), text);
+    }
+
     /// Returns the number of alerts that it stands for.
     pub(crate) fn count(&self) -> u64 {
         1 + self.omitted
@@ -224,7 +278,8 @@ impl Notification {
 
     /// Returns about its size as JSON.
     pub(crate) fn payload_bytes(&self) -> usize {
-        let text = text_bytes(&self.rule) + text_bytes(&self.view);
+        let text =
+            self.reference.map_or(0, |_| RENDERED_BYTES) + text_bytes(&self.rule) + text_bytes(&self.view);
         OVERHEAD_BYTES + text + pairs_bytes(&self.labels) + pairs_bytes(&self.annotations)
     }
 
@@ -251,7 +306,7 @@ impl Notification {
         self.status == Status::Pending && self.channel == later.channel && self.rule == later.rule
     }
 
-    fn truncate(&mut self) {
+    pub(crate) fn truncate(&mut self) {
         for text in self.labels.values_mut().chain(self.annotations.values_mut()) {
             if text.len() > MAX_TEXT_BYTES {
                 *text = format!("{}…", &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]);

@@ -12,13 +12,14 @@ use prometheus::Registry;
 use skald_cluster::Ownership;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TenantId, TenantLimits, Timestamp};
+use skald_monitor::Feed;
 use skald_rpc::deletes::DeleteRequests;
 use skald_rpc::rules::Accounts;
 use skald_runtime::pool::WorkPool;
 use skald_runtime::{CancellationToken, Clock, FairQueue, Tasks};
 use tokio::sync::{Notify, watch};
 
-use crate::channels::{Channels, Dispatcher, WebUi};
+use crate::channels::{Channels, Dispatcher, Transport, WebUi};
 use crate::config::Config;
 use crate::evaluator::Evaluator;
 use crate::group::{Group, GroupContext, GroupId, GroupName, GroupRunner, GroupSnapshot, GroupsByName};
@@ -52,6 +53,10 @@ pub struct Dependencies {
     pub ownership: Ownership,
     /// Runs rule queries.
     pub query_client: Arc<dyn QueryClient>,
+    /// Finds and reads the entries of subscriptions.
+    pub feed: Option<Arc<Feed>>,
+    /// Takes the place of HTTP for the messages to channels.
+    pub transport: Option<Transport>,
     /// The rule store.
     pub rules: Arc<dyn RuleStore>,
     /// Additional rules from Kubernetes objects, if enabled.
@@ -85,6 +90,8 @@ pub struct Ruler {
     evaluations: Tasks,
     /// Tenants that are due for a sync.
     changed_tenants: Mutex<BTreeSet<TenantId>>,
+    /// The tenants that get the built-in subscription.
+    tenants_with_runs: Mutex<BTreeSet<TenantId>>,
     wake: Notify,
     accounts: Option<Arc<dyn Accounts>>,
     /// Counts the changes through this ruler's API.
@@ -151,6 +158,7 @@ impl Ruler {
             evaluations: Tasks::new(),
             changed_tenants: Mutex::default(),
             wake: Notify::new(),
+            tenants_with_runs: Mutex::default(),
             accounts,
             edits: watch::Sender::new(0),
         }))
@@ -226,6 +234,13 @@ impl Ruler {
         self.wake.notify_one();
     }
 
+    /// Has the tenant's default channel told of the incidents of its runs.
+    pub fn notice_runs(&self, tenant: &TenantId) {
+        if self.config.notify_runs && self.tenants_with_runs.lock().insert(tenant.clone()) {
+            self.notify_rules_changed(tenant);
+        }
+    }
+
     /// Returns the number of changes through this ruler's API. When it grows, the other rulers must be told to sync.
     pub fn subscribe_to_edits(&self) -> watch::Receiver<u64> {
         self.edits.subscribe()
@@ -290,13 +305,7 @@ impl Ruler {
     /// Spawns a group's evaluation task and returns its cancellation token.
     fn start_group(&self, group: Arc<Group>) -> CancellationToken {
         let tenant = &group.id.tenant;
-        let evaluator = Evaluator {
-            query_client: self.query_client.clone(),
-            tenant: tenant.clone(),
-            policy: group.definition.policy.clone(),
-            external: self.external.clone(),
-            pool: self.pool.clone(),
-        };
+        let evaluator = self.evaluator(&group);
         let label = self.metric_label(&group.id);
         let metrics = self.metrics.register_group(&label, tenant.as_str(), group.rules.len(), group.interval);
         let runner = GroupRunner { group, evaluator, context: self.context.clone(), metrics };
@@ -315,6 +324,16 @@ impl Ruler {
             },
         );
         stop
+    }
+
+    pub(crate) fn evaluator(&self, group: &Group) -> Evaluator {
+        Evaluator {
+            query_client: self.query_client.clone(),
+            tenant: group.id.tenant.clone(),
+            policy: group.definition.policy.clone(),
+            external: self.external.clone(),
+            pool: self.pool.clone(),
+        }
     }
 
     /// Returns the `rule_group` label value in Loki's format: `<rule file path>;<group name>`.
@@ -449,7 +468,8 @@ fn group_context(
     if let Some(url) = config.configured_ui_url() {
         ui.url = ExternalConfig::new(BTreeMap::new(), url.expose()).url;
     }
-    let channels = Channels::new(config, ui, limits.clone(), metrics.channels.clone());
+    let channels =
+        Channels::new(config, ui, limits.clone(), metrics.channels.clone(), deps.transport.clone());
 
     GroupContext {
         ownership: deps.ownership.clone(),
@@ -461,6 +481,7 @@ fn group_context(
         writer,
         notifier,
         channels: Arc::new(channels),
+        feed: deps.feed.clone(),
         warning_throttle: Arc::default(),
         state_store: Arc::new(state_store),
         deletes: deps.deletes.clone(),

@@ -470,9 +470,9 @@ fn is_restricted(tenant: &TenantId, policy: &LabelPolicy) -> bool {
 
 fn render_groups(snapshots: &[GroupSnapshot], filter: &RuleFilter, receivers: &Receivers) -> Result<String> {
     let selectors = parse_selectors(&filter.selectors)?;
-    let groups = snapshots.iter().filter_map(|GroupSnapshot { group, state }| {
-        group_response(group, state, filter, &selectors, receivers)
-    });
+    let groups = snapshots.iter().filter(|snapshot| !snapshot.group.id.is_built_in()).filter_map(
+        |GroupSnapshot { group, state }| group_response(group, state, filter, &selectors, receivers),
+    );
     to_json(&groups.collect::<Vec<_>>())
 }
 

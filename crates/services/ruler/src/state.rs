@@ -15,6 +15,7 @@ use crate::evaluator::RuleOutput;
 use crate::memory::{ALERT_COPIES, Account, Reservation, series_bytes, text_bytes};
 use crate::outbox::Outbox;
 use crate::query_client::Sample;
+use crate::subscription::Ledger;
 
 /// Prometheus' stale marker: a special NaN that ends a series.
 pub(crate) const STALE_NAN: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
@@ -51,6 +52,9 @@ pub(crate) struct RuleState {
     /// Identifies the rule by a hash of its name, query and labels. See [`CompiledRule::key`].
     pub(crate) key: String,
     pub(crate) alerts: Alerts,
+    /// Set for a subscription.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ledger: Option<Ledger>,
     /// Wall-clock time of the last evaluation; `None` before the first.
     pub(crate) evaluated_at: Option<Timestamp>,
     /// Duration of the last evaluation.
@@ -125,7 +129,7 @@ impl RuleState {
         // The charge for an alert already includes its series, so take the larger of the two totals, not their sum.
         let series: usize = self.series.iter().flatten().map(series_bytes).sum();
         let error = ALERT_COPIES * text_bytes(&self.error).saturating_sub(PREPAID_ERROR_BYTES);
-        self.alerts.memory_bytes().max(series) + error
+        self.alerts.memory_bytes().max(series) + error + self.ledger.as_ref().map_or(0, Ledger::memory_bytes)
     }
 
     /// Applies the output of the evaluation at `time`, and returns the samples to write.

@@ -249,6 +249,8 @@ impl Cluster {
         faults.set_enabled(false);
 
         let dependencies = Dependencies {
+            feed: None,
+            transport: None,
             name: name.to_owned(),
             clock: self.world.clone(),
             limits: Arc::new(Arc::new(Limits::default())),
@@ -379,6 +381,8 @@ async fn only_a_new_delete_request_redacts_what_fired_while_the_requests_were_un
         }
         world.fail_jobs(1, 10 * MINUTE).await;
         sleep(MINUTE).await;
+        // An evaluation that is repeated finds nothing.
+        world.failures.lock().clear();
         world.are_deletes_unreadable.store(false, Ordering::SeqCst);
         sleep(5 * MINUTE).await;
 

@@ -342,6 +342,8 @@ impl Cluster {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let dependencies = Dependencies {
+            feed: None,
+            transport: None,
             accounts: None,
             ui: Default::default(),
             deletes: None,

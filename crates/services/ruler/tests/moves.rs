@@ -109,6 +109,8 @@ fn start_ruler(
     let view = View::new(Vec::new(), Vec::new(), 1).with_active(Role::Ruler, vec![name.to_owned()]);
     let topology = Topology::new(view);
     let dependencies = Dependencies {
+        feed: None,
+        transport: None,
         accounts: None,
         ui: Default::default(),
         deletes: None,

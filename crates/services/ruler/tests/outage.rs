@@ -74,6 +74,8 @@ async fn outage_is_counted_and_ends_only_the_heartbeat() {
     let queries = Arc::new(Queries::default());
     let store = Arc::new(ThrottledStore::new(InMemory::new(), ThrottleConfig::default()));
     let dependencies = Dependencies {
+        feed: None,
+        transport: None,
         accounts: None,
         ui: Default::default(),
         deletes: None,

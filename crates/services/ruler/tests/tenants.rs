@@ -71,6 +71,8 @@ impl QueryClient for MockQueryClient {
 
 fn start_ruler(store: &Arc<InMemory>, query_client: Arc<MockQueryClient>) -> Arc<Ruler> {
     let dependencies = Dependencies {
+        feed: None,
+        transport: None,
         accounts: None,
         ui: Default::default(),
         deletes: None,

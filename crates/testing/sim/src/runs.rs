@@ -1,4 +1,4 @@
-//! Simulates jobs and services whose fate is known, and checks the [guarantees of the monitor](skald_monitor#guarantees).
+//! Simulates jobs and services whose fate is known, and checks the [guarantees of the monitor](skald_monitor#guarantees) and of subscriptions.
 //!
 //! A *calm* seed has no faults, so each incident must also be told in time, and only once. The others have late agents, skewed clocks,
 //! restarts and handovers of rulers, outages of hours, crashes of ingesters, faults of the network and the store, deletes, tight limits
@@ -6,9 +6,11 @@
 
 mod agent;
 mod check;
+mod messages;
 mod program;
 mod rulers;
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -23,7 +25,7 @@ use crate::trace::trace_event;
 use crate::{Cluster, ClusterConfig, NetworkFaults, rng, simulate};
 
 /// The time after the last fault and the last step by which everything must have been told.
-const SETTLING: Duration = Duration::from_mins(13);
+const SETTLING: Duration = Duration::from_mins(18);
 
 /// Runs the simulation for `seed`. If `print_events` is set, prints the trace to standard error.
 pub fn run(seed: u64, print_events: bool) -> Outcome {
@@ -36,8 +38,11 @@ pub fn run(seed: u64, print_events: bool) -> Outcome {
         }
 
         let rulers = Rulers::new(&cluster);
+        rulers.receiver.subscribe(&cluster).await;
         rulers.start();
         let scenario = async {
+            // A subscription begins with its first evaluation.
+            sleep(Duration::from_secs(25)).await;
             let agents = join_all(programs.iter().map(|program| agent::send_output(&cluster, program)));
             tokio::join!(
                 agents,
@@ -100,13 +105,19 @@ fn cluster_config(print_events: bool) -> ClusterConfig {
 async fn inject_faults(cluster: &Cluster, rulers: &Rulers, count: u64) {
     let pause = || sleep(rng::millis_between(0, 90_000));
 
+    let outage = || match rng::below(100) {
+        0 => sleep(Duration::from_hours(24)),
+        // The ingesters remember arrivals for an hour.
+        1..15 => sleep(Duration::from_mins(90)),
+        _ => pause(),
+    };
+
     for _ in 0..count {
         pause().await;
-        match rng::below(7) {
+        match rng::below(8) {
             0 | 1 => {
                 rulers.stop_all().await;
-                // The ingesters remember arrivals for an hour.
-                if rng::chance(0.15) { sleep(Duration::from_mins(90)) } else { pause() }.await;
+                outage().await;
                 rulers.start();
             }
             2 => {
@@ -131,10 +142,25 @@ async fn inject_faults(cluster: &Cluster, rulers: &Rulers, count: u64) {
                 cluster.set_store_faults(false);
                 cluster.heal();
             }
-            _ => {
-                // It erases the events of all runs, but none of their lines. The trace has the result.
-                let _ = cluster.delete(r#"{service_name=~".+"} |= "customer 77""#).await;
+            5 => {
+                rulers.receiver.is_down.store(true, Ordering::Relaxed);
+                outage().await;
+                if rng::chance(0.5) {
+                    delete(cluster, rulers).await;
+                }
+                pause().await;
+                rulers.receiver.is_down.store(false, Ordering::Relaxed);
             }
+            _ => delete(cluster, rulers).await,
         }
     }
+}
+
+/// Erases some lines of the service, and with them the events of all runs.
+async fn delete(cluster: &Cluster, rulers: &Rulers) {
+    // The trace has each failure.
+    while cluster.delete(&format!(r#"{{service_name=~".+"}} |= "{}""#, messages::SECRET)).await.is_err() {
+        sleep(Duration::from_secs(5)).await;
+    }
+    rulers.receiver.deleted_at.lock().get_or_insert(cluster.now());
 }

@@ -21,8 +21,6 @@ const HISTORY: Duration = Duration::from_hours(31 * 24);
 const MAX_HISTORY: Duration = Duration::from_hours(400 * 24);
 /// A tenant without a checkpoint may have begun this long ago, while no monitor ran.
 const MAX_FIRST_OUTAGE: Duration = Duration::from_hours(26);
-/// The clocks that stamp pushes may be this far behind.
-const MAX_CLOCK_SKEW: Duration = Duration::from_mins(5);
 /// A delete request takes effect within this time of its creation.
 const MAX_DELETE_DELAY: Duration = Duration::from_secs(5);
 /// Rules are taken to have seen an event that has existed for this many intervals.
@@ -45,7 +43,10 @@ impl Tenant {
             tracker.doubt_records();
             self.admit(tracker);
         }
-        self.resumed_at = has_events.then_some(now);
+        if has_events {
+            self.resumed_at = Some(now);
+            (self.context.services.on_runs)(&self.id);
+        }
         self.missed_since = Some(progress.seen_until);
         self.news_since = news_since;
         self.has_events = has_events;
@@ -81,19 +82,10 @@ impl Tenant {
 
     /// Adds the times of the blocks that have received entries since `cursor` to the backlog.
     pub(super) async fn add_missed_blocks(&mut self, cursor: Timestamp) -> Result<()> {
-        let second = cursor.minus(MAX_CLOCK_SKEW).div_euclid(SECOND);
-        let oldest = self.now().minus(MAX_HISTORY);
-        let view = self.context.services.catalog.view(&self.id).await?;
-        for (date, day) in view.day_summaries().await? {
-            if day.max_received < second || TimeRange::for_day(date).end < oldest {
-                continue;
-            }
-            let snapshot = view.load([date]).await?;
-            for block in
-                snapshot.blocks_for_date(date).iter().filter(|block| block.origin.max_received >= second)
-            {
-                self.backlog.add(TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts));
-            }
+        for range in
+            self.context.services.feed.flushed_since(&self.id, cursor, self.now().minus(MAX_HISTORY)).await?
+        {
+            self.backlog.add(range);
         }
         Ok(())
     }

@@ -130,6 +130,7 @@ impl Tenant {
                 kind: EventKind::Ongoing,
                 locator: locator.clone(),
                 corrects: None,
+                is_history: false,
                 run,
             });
         }
@@ -154,6 +155,7 @@ impl Tenant {
         let result = self.write(&entries).await;
         self.written = Some(Written { at: self.now(), timestamps });
         self.has_events = true;
+        (self.context.services.on_runs)(&self.id);
         // If a delete request erases an incident, only the checkpoint knows that a correction is owed.
         self.request_save(if last.run.status.is_incident() {
             Duration::ZERO

@@ -862,6 +862,9 @@ pub struct ArrivalsResponse {
     /// Whether the ingester does not remember as far back as was asked.
     #[prost(bool, tag = "2")]
     pub has_gap: bool,
+    /// False in version 0.2.
+    #[prost(bool, tag = "3")]
+    pub knows_events: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TenantArrivals {
@@ -873,6 +876,8 @@ pub struct TenantArrivals {
     /// Empty if there are too many.
     #[prost(message, repeated, tag = "3")]
     pub streams: ::prost::alloc::vec::Vec<StreamArrival>,
+    #[prost(message, repeated, tag = "4")]
+    pub event_ranges: ::prost::alloc::vec::Vec<TimeRange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamArrival {
@@ -886,6 +891,8 @@ pub struct StreamArrival {
     pub ends_with_step: bool,
     #[prost(bool, tag = "5")]
     pub has_alarm: bool,
+    #[prost(bool, tag = "6")]
+    pub is_live: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailTask {

@@ -108,10 +108,11 @@ impl Ingester for IngesterClient {
         let mut client = self.client.clone();
         let response = client.arrivals(request_with_deadline(message, deadline));
         let response = self.connection.call("ingester arrivals", deadline, response).await?;
-        let proto::ArrivalsResponse { tenants, has_gap } = response.into_inner();
+        let proto::ArrivalsResponse { tenants, has_gap, knows_events } = response.into_inner();
         Ok(ArrivalReport {
             tenants: tenants.into_iter().map(arrivals_from_proto).collect::<Result<_>>()?,
             has_gap,
+            knows_events,
         })
     }
 
@@ -261,6 +262,7 @@ impl ingester_server::Ingester for Adapter {
         let arrivals = self.0.arrivals(within).await.map_err(to_status)?;
         Ok(Response::new(proto::ArrivalsResponse {
             has_gap: arrivals.has_gap,
+            knows_events: arrivals.knows_events,
             tenants: arrivals.tenants.into_iter().map(arrivals_to_proto).collect(),
         }))
     }
@@ -298,31 +300,43 @@ impl ingester_server::Ingester for Adapter {
 fn arrivals_to_proto(arrivals: Arrivals) -> proto::TenantArrivals {
     let ranges = arrivals.ranges.into_iter().filter_map(convert::range_to_proto).collect();
     let streams = arrivals.streams.into_iter().map(|stream| {
-        let StreamArrival { labels, times, has_step, ends_with_step, has_alarm } = stream;
+        let StreamArrival { labels, times, has_step, ends_with_step, has_alarm, is_live } = stream;
         proto::StreamArrival {
             labels: convert::encode_labels(&labels),
             times: convert::range_to_proto(times),
             has_step,
             ends_with_step,
             has_alarm,
+            is_live,
         }
     });
-    proto::TenantArrivals { tenant: arrivals.tenant.as_str().to_owned(), ranges, streams: streams.collect() }
+    proto::TenantArrivals {
+        tenant: arrivals.tenant.as_str().to_owned(),
+        ranges,
+        streams: streams.collect(),
+        event_ranges: arrivals.event_ranges.into_iter().filter_map(convert::range_to_proto).collect(),
+    }
 }
 
 fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
     let ranges = arrivals.ranges.into_iter().map(|range| convert::range_from_proto(Some(range)));
     let streams = arrivals.streams.into_iter().map(|stream| {
-        let proto::StreamArrival { labels, times, has_step, ends_with_step, has_alarm } = stream;
+        let proto::StreamArrival { labels, times, has_step, ends_with_step, has_alarm, is_live } = stream;
         Ok(StreamArrival {
             labels: convert::decode_labels(&labels)?,
             times: convert::range_from_proto(times)?,
             has_step,
             ends_with_step,
             has_alarm,
+            is_live,
         })
     });
     Ok(Arrivals {
+        event_ranges: arrivals
+            .event_ranges
+            .into_iter()
+            .map(|range| convert::range_from_proto(Some(range)))
+            .collect::<Result<_>>()?,
         streams: streams.collect::<Result<_>>()?,
         tenant: convert::parse_tenant(&arrivals.tenant)?,
         ranges: ranges.collect::<Result<_>>()?,

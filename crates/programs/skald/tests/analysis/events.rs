@@ -195,6 +195,26 @@ fn a_failure_is_sent_with_its_owner_cause_and_page() {
 }
 
 #[test]
+fn only_a_kind_of_error_without_a_precedent_is_sent() {
+    let webhook = Webhook::start();
+    let (_dir, server) = Server::start_temp(&[&webhook.flag]);
+    let labels = json!({ "app": "shop", "pod": "shop-1" });
+    server.push_lines(&labels, now() - 2 * DAY, 1, ["ERROR order 17 has no address"]);
+
+    let rule = json!({ "alert": "New", "expr": r#"{app="shop"} |~ "ERROR|Traceback""#, "annotations": { "skald_subscription": "new" } });
+    let group = json!({ "name": "new", "interval": "200ms", "query_offset": "10m", "rules": [rule] });
+    assert_eq!(server.post("/loki/api/v1/rules/team", "application/yaml", &group.to_string()).0, 202);
+    server.push_lines(&labels, now() - MINUTE, 1, ["ERROR order 4711 has no address"]);
+    server.push_lines(&labels, now(), 1, CRASH);
+
+    assert_contains(
+        &webhook.wait_for_alert("New")["annotations"].to_string(),
+        &["from shop in shop-1", "RuntimeError: canary"],
+    );
+    assert_eq!(server.get_json("/api/v1/notifications")["total_notifications"], 1);
+}
+
+#[test]
 fn a_node_that_fails_the_jobs_of_many_is_reported() {
     let (_dir, server, webhook) = start_with_bundled_rule("NodeSuspect");
     let end = now() - 2 * MINUTE;

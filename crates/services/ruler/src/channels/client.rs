@@ -10,19 +10,22 @@ use skald_http_client::{HttpClient, Request, retry_after};
 use url::Url;
 
 use super::config::{ChannelConfig, ChannelFormat, parse_webhook_url};
+use super::formats::{self, Payload};
 use super::message::Message;
 use super::slack;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// Slack explains a refusal with a word such as `channel_is_archived`, which has at most this length.
-const MAX_REASON_BYTES: usize = 48;
+const MAX_REASON_BYTES: usize = 300;
+const MIN_SECRET_BYTES: usize = 4;
 
 /// The client of one channel.
 pub(super) struct Client {
     http: HttpClient,
     url: Url,
     format: ChannelFormat,
+    template: Option<skald_gotext::Template>,
+    secrets: Vec<String>,
 }
 
 /// Why a message was not delivered.
@@ -30,6 +33,8 @@ pub(super) struct Client {
 pub(super) struct Failure {
     /// Every reader of the tenant may see this, so it has no part of the URL.
     pub(super) message: String,
+    /// What the receiver has said. It may quote the message, so it is only for the operator.
+    pub(super) reason: String,
     pub(super) remedy: Remedy,
 }
 
@@ -46,7 +51,7 @@ pub(super) enum Remedy {
 
 impl Failure {
     pub(super) fn transient(message: impl Into<String>) -> Self {
-        Self { message: message.into(), remedy: Remedy::Retry(None) }
+        Self { message: message.into(), reason: String::new(), remedy: Remedy::Retry(None) }
     }
 }
 
@@ -75,25 +80,43 @@ impl Client {
         Ok(Self {
             http: HttpClient::from_settings(headers, &config.tls_config, &config.proxy_url, TIMEOUT)?,
             format: config.format.unwrap_or_else(|| ChannelFormat::for_url(&url)),
+            template: (!config.template.is_empty())
+                .then(|| formats::parse_template(config.template.expose()))
+                .transpose()?,
+            secrets: config
+                .headers
+                .values()
+                .map(|value| value.expose().to_owned())
+                .chain([url.to_string()])
+                .collect(),
             url,
         })
     }
 
     pub(super) async fn send(&self, message: &Message) -> Result<(), Failure> {
-        let payload = match self.format {
-            ChannelFormat::Slack => slack::payload(message),
-            ChannelFormat::Webhook => message.to_webhook_payload(),
-        };
-        let key = HeaderValue::from_str(&message.id).expect("an ID is hexadecimal");
-        let request = Request {
-            method: Method::POST,
-            url: self.url.clone(),
-            headers: HeaderMap::from_iter([(IDEMPOTENCY_KEY, key)]),
-            body: payload.to_string().into(),
-        };
+        let Payload { mut headers, body } = self.payload(message)?;
+        headers.insert(IDEMPOTENCY_KEY, HeaderValue::from_str(&message.id).expect("an ID is hexadecimal"));
+        let request = Request { method: Method::POST, url: self.url.clone(), headers, body: body.into() };
 
         let response = tokio::time::timeout(TIMEOUT, self.post(&request, message.notifications.len())).await;
         response.unwrap_or_else(|_| Err(Failure::transient(format!("no response within {TIMEOUT:?}"))))
+    }
+
+    fn payload(&self, message: &Message) -> Result<Payload, Failure> {
+        if let Some(template) = &self.template {
+            return formats::templated(message, template).map_err(|error| Failure {
+                reason: error.to_string(),
+                ..Failure::transient("its template has failed")
+            });
+        }
+        Ok(match self.format {
+            ChannelFormat::Slack => slack::payload(message).into(),
+            ChannelFormat::Teams => formats::teams(message).into(),
+            ChannelFormat::Discord => formats::discord(message).into(),
+            ChannelFormat::Mattermost => formats::mattermost(message).into(),
+            ChannelFormat::Ntfy => formats::ntfy(message),
+            ChannelFormat::Webhook => message.to_webhook_payload().into(),
+        })
     }
 
     async fn post(&self, request: &Request, notifications: usize) -> Result<(), Failure> {
@@ -105,7 +128,12 @@ impl Client {
 
         let retry_after = retry_after(response.headers());
         let body = response.chunk().await.ok().flatten().unwrap_or_default();
-        let reason = self.reason(&body).map(|reason| format!(" ({reason})")).unwrap_or_default();
+        let reason = self.reason(&body);
+        // Slack explains a refusal with a word such as `channel_is_archived`.
+        let is_code = self.format == ChannelFormat::Slack
+            && reason.contains('_')
+            && reason.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+        let code = if is_code { format!(" ({reason})") } else { String::new() };
         let remedy = match status {
             StatusCode::PAYLOAD_TOO_LARGE if notifications > 1 => Remedy::Split,
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => {
@@ -113,19 +141,22 @@ impl Client {
             }
             _ => Remedy::Retry(retry_after),
         };
-        Err(Failure { message: format!("the receiver returned {status}{reason}"), remedy })
+        Err(Failure { message: format!("the receiver returned {status}{code}"), reason, remedy })
     }
 
-    /// Returns the body of a refusal if it is one of Slack's words. Any other text could echo the request.
-    fn reason<'a>(&self, body: &'a [u8]) -> Option<&'a str> {
-        let word = str::from_utf8(body).ok()?.trim();
-        let is_word =
-            word.len() <= MAX_REASON_BYTES && word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
-        (is_word
-            && word.contains('_')
-            && self.format == ChannelFormat::Slack
-            && !self.url.as_str().contains(word))
-        .then_some(word)
+    /// Returns the beginning of a refusal, without the words of the URL and the headers, which it may echo.
+    fn reason(&self, body: &[u8]) -> String {
+        let mut text = String::from_utf8_lossy(&body[..body.len().min(4 * MAX_REASON_BYTES)]).into_owned();
+        // An echo of the headers has credentials in other encodings.
+        if ["idempotency-key", "basic "].iter().any(|sign| text.to_ascii_lowercase().contains(sign)) {
+            return "an echo of the request".to_owned();
+        }
+
+        let words = self.secrets.iter().flat_map(|secret| secret.split(|c: char| !c.is_alphanumeric()));
+        for word in words.filter(|word| word.len() >= MIN_SECRET_BYTES) {
+            text = text.replace(word, "…");
+        }
+        text[..text.floor_char_boundary(MAX_REASON_BYTES)].trim().to_owned()
     }
 }
 

@@ -26,6 +26,9 @@ pub struct ChannelConfig {
     /// The payload. By default, the URL decides.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<ChannelFormat>,
+    /// A Go template for the body, in place of a format.
+    #[serde(skip_serializing_if = "Secret::is_empty")]
+    pub template: Secret,
     /// Extra headers sent with every request, such as `Authorization`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, Secret>,
@@ -43,16 +46,36 @@ pub struct ChannelConfig {
 pub enum ChannelFormat {
     /// That of Slack's incoming webhooks.
     Slack,
+    /// An Adaptive Card for a workflow of Microsoft Teams.
+    Teams,
+    /// That of Discord's webhooks.
+    Discord,
+    /// Markdown for Mattermost.
+    Mattermost,
+    /// Plain text for a topic of ntfy.
+    Ntfy,
     /// A JSON object with all notifications.
     Webhook,
 }
 
 impl ChannelFormat {
-    /// Recognizes the URLs of Slack, and those of Mattermost and Rocket.Chat, which begin with `/hooks/`.
     pub(super) fn for_url(url: &Url) -> Self {
-        let is_slack = matches!(url.host_str(), Some("hooks.slack.com" | "hooks.slack-gov.com"));
-        let has_slack_path = ["/hooks/", "/services/"].iter().any(|prefix| url.path().starts_with(prefix));
-        if is_slack || has_slack_path { Self::Slack } else { Self::Webhook }
+        const MATTERMOST_KEY_BYTES: usize = 26;
+
+        let host = url.host_str().unwrap_or_default();
+        let path: Vec<_> = url.path().trim_matches('/').split('/').collect();
+        match path[..] {
+            _ if matches!(host, "hooks.slack.com" | "hooks.slack-gov.com") => Self::Slack,
+            ["api", "webhooks", id, _] | ["api", _, "webhooks", id, _] if id.parse::<u64>().is_ok() => {
+                Self::Discord
+            }
+            [.., "workflows", _, "triggers", _, "paths", "invoke"] | ["webhookb2", ..] => Self::Teams,
+            [.., "hooks", key] if key.len() == MATTERMOST_KEY_BYTES => Self::Mattermost,
+            // Rocket.Chat and others imitate Slack.
+            ["hooks" | "services", _, ..] | [_, .., "slack"] => Self::Slack,
+            [_] if host.split(['.', '-']).next() == Some("ntfy") => Self::Ntfy,
+            _ => Self::Webhook,
+        }
     }
 }
 
@@ -77,6 +100,8 @@ fn validate_channel(config: &ChannelConfig) -> anyhow::Result<()> {
     if !config.url.is_empty() {
         parse_webhook_url(config.url.expose())?;
     }
+    ensure!(config.template.is_empty() || config.format.is_none(), "set either format or template");
+    super::formats::parse_template(config.template.expose())?;
     parse_headers(&config.headers)?;
     Ok(())
 }
@@ -115,5 +140,21 @@ mod tests {
         assert_eq!(format("https://hooks.slack.com/services/T/B/x"), ChannelFormat::Slack);
         assert_eq!(format("https://chat.example.com/hooks/x"), ChannelFormat::Slack);
         assert_eq!(format("https://example.com/skald"), ChannelFormat::Webhook);
+    }
+
+    #[test]
+    fn recognizes_each_service() {
+        for (url, format) in [
+            ("https://discord.com/api/v10/webhooks/123/token", ChannelFormat::Discord),
+            ("https://discord.com/api/webhooks/123/token/slack", ChannelFormat::Slack),
+            (
+                "https://a.example/direct/workflows/0a/triggers/manual/paths/invoke?sig=x",
+                ChannelFormat::Teams,
+            ),
+            ("https://chat.example/hooks/abcdefghijklmnopqrstuvwxyz", ChannelFormat::Mattermost),
+            ("https://ntfy.sh/runs", ChannelFormat::Ntfy),
+        ] {
+            assert_eq!(ChannelFormat::for_url(&url.parse().unwrap()), format, "{url}");
+        }
     }
 }

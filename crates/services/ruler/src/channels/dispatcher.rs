@@ -1,20 +1,26 @@
 //! Collects the pending notifications of the groups that this ruler evaluates, and delivers them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use skald_model::TenantId;
+use skald_model::time::TimestampExt as _;
 use skald_runtime::KeyedLogThrottle;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::ChannelId;
 use super::client::{Client, Failure, Remedy};
 use super::message::Message;
-use super::pace::Pace;
+use super::pace::{Destinations, Pace};
+use super::refresh::refresh;
+use super::{ALERTMANAGER_CHANNEL, ChannelId};
+use crate::group::Group;
+use crate::notifier::AlertUpdate;
 use crate::outbox::{Notification, Outcome, Status};
 use crate::ruler::Ruler;
+use crate::serde_helpers::pairs_to_labels;
 
 /// How often the outboxes are checked. Slack accepts one message per second.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,12 +28,20 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_MESSAGE_BYTES: usize = 800 << 10;
 /// Each channel has at most one request in flight, and all of them together this many.
 const MAX_CONCURRENT_MESSAGES: usize = 32;
+/// Longer than the default `group_interval` of Alertmanager.
+const ALERT_DURATION: Duration = Duration::from_mins(10);
 const DELETES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that sends the messages of all channels.
 pub(crate) struct Dispatcher<'a> {
     ruler: &'a Ruler,
     throttle: KeyedLogThrottle,
+}
+
+/// The notifications of one group in a message.
+struct Batch {
+    group: Arc<Group>,
+    notifications: Vec<Notification>,
 }
 
 /// The result of one attempt to send a message.
@@ -45,6 +59,7 @@ impl<'a> Dispatcher<'a> {
     /// Delivers notifications until the future is dropped. An interrupted message is sent again later.
     pub(crate) async fn run(&self) {
         let mut paces = HashMap::<ChannelId, Pace>::new();
+        let mut destinations = Destinations::default();
         let mut busy = BTreeSet::new();
         let mut attempts = FuturesUnordered::new();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
@@ -56,9 +71,14 @@ impl<'a> Dispatcher<'a> {
                 Some(Attempt { channel, notifications, result }) = attempts.next() => {
                     let now = Instant::now();
                     busy.remove(&channel);
+                    let destination = self.destination(&channel);
                     let pace = paces.entry(channel).or_insert_with(|| Pace::new(now));
                     match result.map_err(|failure| failure.remedy) {
-                        Err(Remedy::Retry(retry_after)) => pace.record_failure(now, retry_after),
+                        Err(Remedy::Retry(retry_after)) => {
+                            pace.record_failure(now, retry_after);
+                            destinations.pause(destination, now, retry_after);
+                        }
+                        Ok(()) if notifications == 0 => {}
                         Err(Remedy::Split) => pace.record_oversize(now, notifications),
                         Ok(()) | Err(Remedy::None) => pace.record_message(now),
                     }
@@ -71,7 +91,8 @@ impl<'a> Dispatcher<'a> {
                     let mut waiting = self.waiting_channels();
                     waiting.retain(|id| !busy.contains(id) && paces.get(id).is_none_or(|pace| pace.allows(now)));
                     waiting.sort_by_key(|id| paces.get(id).map(Pace::retry_at));
-                    for channel in waiting.into_iter().take(MAX_CONCURRENT_MESSAGES - busy.len()) {
+                    let admitted = waiting.into_iter().filter(|id| destinations.admit(self.destination(id), now));
+                    for channel in admitted.take(MAX_CONCURRENT_MESSAGES - busy.len()) {
                         busy.insert(channel.clone());
                         let limit = paces.get(&channel).map_or(usize::MAX, Pace::max_notifications);
                         attempts.push(self.attempt(channel, limit));
@@ -111,19 +132,21 @@ impl<'a> Dispatcher<'a> {
 
     #[tracing::instrument(name = "ruler::notify", level = "debug", parent = None, skip_all, fields(tenant = %channel.tenant))]
     async fn attempt(&self, channel: ChannelId, limit: usize) -> Attempt {
-        let mut notifications = self.next_notifications(&channel);
-        notifications.truncate(limit);
-        if notifications.is_empty() {
-            return Attempt { channel, notifications: 0, result: Ok(()) };
-        }
-
-        let ids: BTreeSet<_> = notifications.iter().map(|notification| notification.id.clone()).collect();
+        let batches = self.next_notifications(&channel, limit);
+        let ids: BTreeSet<_> = batches
+            .iter()
+            .flat_map(|batch| &batch.notifications)
+            .map(|notification| notification.id.clone())
+            .collect();
         self.record(&channel.tenant, &ids, &Outcome::Attempting);
-        let result = match self.redact(&channel.tenant, &mut notifications).await {
-            Ok(()) => self.send(&channel, notifications).await,
+
+        let result = match Box::pin(self.refresh(&channel.tenant, batches)).await {
+            Ok(notifications) if notifications.is_empty() => {
+                return Attempt { channel, notifications: 0, result: Ok(()) };
+            }
+            Ok(notifications) => self.send(&channel, notifications).await,
             Err(failure) => Err(failure),
         };
-
         self.report(&channel, ids.len(), &result);
         let outcome = match &result {
             Ok(()) => Outcome::Sent,
@@ -136,56 +159,108 @@ impl<'a> Dispatcher<'a> {
 
     /// Returns the notifications of the channel's next message. A message that may have arrived already is repeated
     /// as it was, so that it keeps its ID.
-    fn next_notifications(&self, channel: &ChannelId) -> Vec<Notification> {
+    fn next_notifications(&self, channel: &ChannelId, limit: usize) -> Vec<Batch> {
         // The storm of one group must not hold up the others.
         let mut groups = self.ruler.groups_with_notifications(Some(&channel.tenant));
         groups.sort_by_cached_key(|group| group.state.lock().outbox.pending().count());
 
         for status in [Status::Retrying, Status::Pending] {
-            let mut notifications = Vec::new();
+            let mut batches = Vec::new();
             let mut bytes = 0;
+            let mut count = 0;
             for group in &groups {
+                let mut notifications = Vec::new();
                 for notification in group.state.lock().outbox.pending() {
                     if notification.channel == channel.name
                         && notification.status == status
                         && bytes < MAX_MESSAGE_BYTES
+                        && count < limit
                     {
                         bytes += notification.payload_bytes();
+                        count += 1;
                         notifications.push(notification.clone());
                     }
                 }
+                if !notifications.is_empty() {
+                    batches.push(Batch { group: group.clone(), notifications });
+                }
             }
-            if !notifications.is_empty() {
-                return notifications;
+            if !batches.is_empty() {
+                return batches;
             }
         }
         Vec::new()
     }
 
-    /// Removes what may quote lines that were deleted while the notifications waited.
-    async fn redact(&self, tenant: &TenantId, notifications: &mut [Notification]) -> Result<(), Failure> {
-        let Some(deletes) = &self.ruler.context.deletes else { return Ok(()) };
-        let Ok(Ok(latest)) = tokio::time::timeout(DELETES_TIMEOUT, deletes.latest_created_at(tenant)).await
-        else {
-            return Err(Failure::transient("waiting for the object store, to check for delete requests"));
-        };
-
-        if let Some(created_at) = latest {
-            for notification in notifications {
-                notification.redact(created_at);
-            }
+    async fn refresh(&self, tenant: &TenantId, batches: Vec<Batch>) -> Result<Vec<Notification>, Failure> {
+        let mut latest_delete = None;
+        if let Some(deletes) = &self.ruler.context.deletes {
+            let Ok(Ok(latest)) =
+                tokio::time::timeout(DELETES_TIMEOUT, deletes.latest_created_at(tenant)).await
+            else {
+                return Err(Failure::transient("waiting for the object store, to check for delete requests"));
+            };
+            latest_delete = latest;
         }
-        Ok(())
+
+        let mut all = Vec::new();
+        for Batch { group, notifications } in batches {
+            let refreshed = refresh(self.ruler, &group, notifications, latest_delete).await;
+            all.extend(refreshed.map_err(|error| {
+                Failure::transient(format!("waiting to read its lines: {}", error.message))
+            })?);
+        }
+        Ok(all)
+    }
+
+    /// Returns a hash of where the messages of a channel go. Tenants may share that.
+    fn destination(&self, id: &ChannelId) -> u64 {
+        let text = match self.ruler.context.channels.for_tenant(&id.tenant).get(&id.name) {
+            Some(config) => format!("{}{}", config.url.expose(), config.url_file.display()),
+            None => format!("{id:?}"),
+        };
+        xxhash_rust::xxh3::xxh3_64(text.as_bytes())
+    }
+
+    /// Sends each incident as an alert that soon resolves by itself.
+    fn send_to_alertmanager(&self, tenant: &TenantId, notifications: Vec<Notification>) {
+        let context = &self.ruler.context;
+        let to_alert = |mut notification: Notification| {
+            if notification.is_good_news {
+                notification.set_labels(&[("severity", "info")]);
+            }
+            notification.labels.insert("notification".to_owned(), notification.id);
+            AlertUpdate {
+                labels: pairs_to_labels(&notification.labels),
+                annotations: notification.annotations,
+                starts_at: notification.fired_at,
+                ends_at: context.clock.now().plus(ALERT_DURATION),
+                is_resolved: false,
+                query: Arc::default(),
+                trigger_range: None,
+                link: Some(context.channels.ui.link(tenant, &notification.view)),
+            }
+        };
+        context.notifier.send(tenant, notifications.into_iter().map(to_alert).collect());
     }
 
     async fn send(&self, id: &ChannelId, notifications: Vec<Notification>) -> Result<(), Failure> {
+        if id.name == ALERTMANAGER_CHANNEL {
+            self.send_to_alertmanager(&id.tenant, notifications);
+            return Ok(());
+        }
+
         let channels = &self.ruler.context.channels;
         let configs = channels.for_tenant(&id.tenant);
         let config =
             configs.get(&id.name).ok_or_else(|| Failure::transient("the channel is no longer configured"))?;
 
         let message = Message::new(&id.tenant, &id.name, notifications, &channels.ui);
-        Client::new(config).await?.send(&message).await
+        match &channels.transport {
+            Some(transport) if transport(message.to_webhook_payload()) => Ok(()),
+            Some(_) => Err(Failure::transient("the transport has failed")),
+            None => Client::new(config).await?.send(&message).await,
+        }
     }
 
     /// Updates the groups as they are now. They may have been edited during the request.
@@ -211,8 +286,8 @@ impl<'a> Dispatcher<'a> {
             metrics.dropped.with_label_values(&labels).inc_by(notifications as u64);
         }
         if let Some(repeats) = self.throttle.record(&id.tenant) {
-            let error = &failure.message;
-            tracing::warn!(tenant = %id.tenant, channel = id.name, error, will_retry, repeats, "failed to notify a channel");
+            let Failure { message: error, reason, .. } = failure;
+            tracing::warn!(tenant = %id.tenant, channel = id.name, error, reason, will_retry, repeats, "failed to notify a channel");
         }
     }
 }

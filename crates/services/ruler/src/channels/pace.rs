@@ -1,5 +1,6 @@
 //! Decides when a channel may get its next message, and how large that may be.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use skald_runtime::Backoff;
@@ -13,6 +14,13 @@ const BACKOFF: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::f
 /// A receiver that asks for a longer pause is tried again after this time.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(10);
 
+/// The time between two requests to one URL. Discord takes 30 messages a minute, and Slack 60.
+const DESTINATION_PERIOD: Duration = Duration::from_secs(2);
+
+/// When each URL may get its next request, from whichever tenant.
+#[derive(Default)]
+pub(super) struct Destinations(HashMap<u64, Instant>);
+
 /// A rate limit in the form of the generic cell rate algorithm, with backoff after failures.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
@@ -21,6 +29,22 @@ pub(super) struct Pace {
     retry_at: Instant,
     failures: u32,
     max_notifications: usize,
+}
+
+impl Destinations {
+    /// Returns `true`, and counts a request, if `destination` may get one.
+    pub(super) fn admit(&mut self, destination: u64, now: Instant) -> bool {
+        self.0.retain(|_, ready_at| *ready_at > now);
+        let is_ready = !self.0.contains_key(&destination);
+        self.0.entry(destination).or_insert(now + DESTINATION_PERIOD);
+        is_ready
+    }
+
+    pub(super) fn pause(&mut self, destination: u64, now: Instant, retry_after: Option<Duration>) {
+        self.0.extend(
+            retry_after.map(|pause| (destination, now + pause.clamp(DESTINATION_PERIOD, MAX_RETRY_AFTER))),
+        );
+    }
 }
 
 impl Pace {

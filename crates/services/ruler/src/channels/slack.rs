@@ -2,207 +2,52 @@
 //!
 //! Slack shows the `blocks`. Compatible servers, and Slack's own pop-ups, show the `text`. Names and annotations can
 //! hold any log text, so they appear only where no markup applies: in plain text and preformatted elements of the
-//! blocks, and in code spans of the text. They are also [defused](defuse), for servers that look for mentions anywhere.
-
-use std::collections::BTreeMap;
+//! blocks, and in code spans of the text. They are also defused, for servers that look for mentions anywhere.
 
 use serde_json::{Value, json};
-use skald_model::ansi;
 
+use super::layout::{Item, Layout, escape};
 use super::message::Message;
-use crate::outbox::Notification;
 
-/// Slack's [limits](https://docs.slack.dev/reference/block-kit/blocks) are 150 characters in a header, 3,000 in a
-/// section, and 50 blocks. It recommends 4,000 for the text, and refuses blocks of about 13,000 together.
-const MAX_TITLE_CHARS: usize = 140;
-const MAX_SUMMARY_CHARS: usize = 200;
-const MAX_DESCRIPTION_CHARS: usize = 700;
-const MAX_LINE_CHARS: usize = 300;
-const MAX_LINES: usize = 3;
-const MAX_LINK_CHARS: usize = 1500;
-/// Notifications are shown while their text stays within this length. The others are counted.
-const MAX_SHOWN_CHARS: usize = 3400;
-const MAX_SHOWN: usize = 10;
-/// A message with more notifications shows only their summaries.
-const MAX_DETAILED: usize = 3;
-
-/// Invisible, and allows no line break.
-const WORD_JOINER: char = '\u{2060}';
-
-/// What a message shows. All text is defused.
-struct Layout {
-    title: String,
-    items: Vec<Item>,
-    /// The number of alerts that are not among the items.
-    others: u64,
-    others_link: String,
-}
-
-/// What a message shows of one notification.
-struct Item {
-    /// The summary, then the lines of the description.
-    text: Vec<String>,
-    lines: Vec<String>,
-    link: String,
-}
+/// Slack's [limits](https://docs.slack.dev/reference/block-kit/blocks). It recommends 4,000 characters for the text.
+const MAX_TEXT_CHARS: usize = 4000;
+const MAX_BLOCK_CHARS: usize = 3000;
+const MAX_BLOCKS: usize = 50;
 
 pub(super) fn payload(message: &Message) -> Value {
-    let layout = Layout::new(message);
+    let layout = Layout::new(message, fits);
+    json!({ "text": to_text(&layout), "blocks": blocks(&layout), "unfurl_links": false, "unfurl_media": false })
+}
+
+/// Returns the message in Slack's markup.
+pub(super) fn text(message: &Message) -> String {
+    to_text(&Layout::new(message, fits))
+}
+
+fn fits(layout: &Layout) -> bool {
+    let blocks = blocks(layout);
+    to_text(layout).chars().count() <= MAX_TEXT_CHARS
+        && blocks.len() <= MAX_BLOCKS
+        && blocks.iter().all(|block| block.to_string().chars().count() <= MAX_BLOCK_CHARS)
+}
+
+fn blocks(layout: &Layout) -> Vec<Value> {
     let mut blocks = vec![json!({ "type": "header", "text": plain_text(&layout.title) })];
-    for Item { text, lines, link } in &layout.items {
+    for Item { text, lines, link, .. } in &layout.items {
         blocks.push(json!({ "type": "section", "text": plain_text(&text.join("\n")) }));
         if !lines.is_empty() {
             let code = json!({ "type": "text", "text": lines.join("\n") });
             let preformatted = json!({ "type": "rich_text_preformatted", "elements": [code] });
             blocks.push(json!({ "type": "rich_text", "elements": [preformatted] }));
         }
-        blocks.push(context(&link_markup(link, "Open in Skald")));
+        blocks.extend(link.as_ref().map(|link| context(&link_markup(link, "Open in Skald"))));
     }
-    blocks.push(context(&layout.footer(&message.id)));
-
-    json!({ "text": layout.to_text(&message.id), "blocks": blocks, "unfurl_links": false, "unfurl_media": false })
+    blocks.push(context(&layout.footer(link_markup)));
+    blocks
 }
 
-/// Returns the message in Slack's markup.
-pub(super) fn text(message: &Message) -> String {
-    Layout::new(message).to_text(&message.id)
-}
-
-impl Layout {
-    fn new(message: &Message) -> Self {
-        let is_detailed = message.notifications.len() <= MAX_DETAILED;
-        let mut items = Vec::new();
-        let mut chars = 0;
-        for notification in message.notifications.iter().take(MAX_SHOWN) {
-            let link = Some(message.link(notification)).filter(|link| link.len() <= MAX_LINK_CHARS);
-            let item = Item::new(notification, link.unwrap_or_else(|| message.alerts_link()), is_detailed);
-            chars += item.to_text().chars().count();
-            if chars > MAX_SHOWN_CHARS && !items.is_empty() {
-                break;
-            }
-            items.push(item);
-        }
-
-        Self {
-            title: defuse(&title(message), MAX_TITLE_CHARS),
-            others: message.count() - items.len() as u64,
-            others_link: message.alerts_link(),
-            items,
-        }
-    }
-
-    fn to_text(&self, id: &str) -> String {
-        let mut parts = vec![format!("*Skald* {}", code_span(&self.title))];
-        parts.extend(self.items.iter().map(Item::to_text));
-        parts.push(self.footer(id));
-        parts.join("\n")
-    }
-
-    fn footer(&self, id: &str) -> String {
-        if self.others == 0 {
-            return format!("ID {id}");
-        }
-        format!("{} · ID {id}", link_markup(&self.others_link, &format!("and {} more", self.others)))
-    }
-}
-
-impl Item {
-    fn new(notification: &Notification, link: String, is_detailed: bool) -> Self {
-        let mut item =
-            Self { text: vec![defuse(&notification.summary(), MAX_SUMMARY_CHARS)], lines: vec![], link };
-        if !is_detailed {
-            return item;
-        }
-
-        let nonblank_lines = |name: &str| {
-            let text = notification.annotations.get(name).map_or("", String::as_str);
-            text.lines().filter(|line| !line.trim().is_empty())
-        };
-        let mut room = MAX_DESCRIPTION_CHARS;
-        for line in nonblank_lines("description") {
-            if room < MAX_SUMMARY_CHARS / 2 {
-                break;
-            }
-            let line = defuse(line, room.min(MAX_DESCRIPTION_CHARS / 2));
-            // Each line also takes its markup.
-            room = room.saturating_sub(line.chars().count() + "``\n".len());
-            item.text.push(line);
-        }
-
-        item.lines.extend(nonblank_lines("lines").take(MAX_LINES).map(|line| defuse(line, MAX_LINE_CHARS)));
-        item
-    }
-
-    fn to_text(&self) -> String {
-        let mut parts: Vec<_> = self.text.iter().chain(&self.lines).map(|text| code_span(text)).collect();
-        parts.push(link_markup(&self.link, "Open in Skald"));
-        parts.join("\n")
-    }
-}
-
-/// Returns the rule's name, or for several alerts, such a text as `12 alerts: RunFailed (11), NodeSuspect (1)`.
-fn title(message: &Message) -> String {
-    let mut counts = BTreeMap::<&str, u64>::new();
-    for notification in &message.notifications {
-        *counts.entry(&notification.rule).or_default() += notification.count();
-    }
-    let mut counts = Vec::from_iter(counts);
-    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-
-    match counts[..] {
-        [(rule, 1)] => rule.to_owned(),
-        [(rule, count)] => format!("{count} alerts: {rule}"),
-        _ => {
-            let rules: Vec<_> = counts.iter().map(|(rule, count)| format!("{rule} ({count})")).collect();
-            format!("{} alerts: {}", message.count(), rules.join(", "))
-        }
-    }
-}
-
-/// Returns `text` as one line that is not empty, and has no mention, URL, control character or backtick. It has at most
-/// `max_chars` characters, also after [`code_span`] has escaped it.
-fn defuse(text: &str, max_chars: usize) -> String {
-    let mut defused = String::new();
-    let mut length = 0;
-    let plain = ansi::plain_text(text);
-    let mut chars = plain.trim().chars().peekable();
-    while let Some(c) = chars.next() {
-        let next = chars.peek().copied().unwrap_or(' ');
-        let starts_markup = match c {
-            '@' | '<' => !next.is_whitespace(),
-            ':' => next == '/',
-            ']' => next == '(',
-            '.' => defused.len() >= 3 && defused.as_bytes()[defused.len() - 3..].eq_ignore_ascii_case(b"www"),
-            _ => false,
-        };
-
-        length += escape(c).map_or(1, str::len) + usize::from(starts_markup);
-        if length >= max_chars {
-            defused.push('…');
-            break;
-        }
-
-        let changes_direction = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        defused.push(match c {
-            '`' => '\'',
-            _ if c.is_control() || c.is_whitespace() || changes_direction => ' ',
-            _ => c,
-        });
-        if starts_markup {
-            defused.push(WORD_JOINER);
-        }
-    }
-    if defused.trim().is_empty() { "…".to_owned() } else { defused }
-}
-
-/// Returns the [escape](https://docs.slack.dev/messaging/formatting-message-text#escaping) of a control character.
-fn escape(c: char) -> Option<&'static str> {
-    match c {
-        '&' => Some("&amp;"),
-        '<' => Some("&lt;"),
-        '>' => Some("&gt;"),
-        _ => None,
-    }
+fn to_text(layout: &Layout) -> String {
+    format!("*Skald* {}\n{}", code_span(&layout.title), layout.to_text(code_span, link_markup))
 }
 
 fn code_span(defused: &str) -> String {
@@ -235,7 +80,8 @@ mod tests {
     use skald_model::TenantId;
 
     use super::*;
-    use crate::channels::WebUi;
+    use crate::channels::{WebUi, formats};
+    use crate::outbox::Notification;
 
     const UI: &str = "https://skald.example.com";
 
@@ -303,6 +149,16 @@ mod tests {
         }
 
         #[test]
+        fn other_payloads_are_within_their_limits(text in hostile_text(), count in 1..30usize) {
+            let message = message(count, &text);
+            let content = formats::discord(&message)["content"].as_str().unwrap().to_owned();
+            prop_assert!(content.encode_utf16().count() <= 2000 && content.lines().count() > 2);
+            prop_assert!(chars(&formats::mattermost(&message)["text"]) <= 16_383);
+            prop_assert!(formats::teams(&message).to_string().len() <= 28_000);
+            prop_assert!(formats::ntfy(&message).body.len() < 4096);
+        }
+
+        #[test]
         fn log_text_cannot_mention_link_or_format(text in hostile_text(), count in 1..6usize) {
             let payload = payload(&message(count, &text));
             let all = payload.to_string();
@@ -324,6 +180,15 @@ mod tests {
     fn storm_is_summarized() {
         let text = text(&message(500, "RunFailed"));
         assert!(text.starts_with("*Skald* `500 alerts: RunFailed`"), "{text}");
-        assert!(text.contains("|and 490 more>"), "{text}");
+        assert!(text.contains("|and 480 more>"), "{text}");
+    }
+
+    #[test]
+    fn the_rarest_cause_comes_first() {
+        let mut message = message(41, "Cause: a typo");
+        message.notifications[40].annotate("description", "Cause: ECC error".to_owned());
+        let text = text(&message);
+        assert_eq!(text.lines().nth(2), Some("`Cause: ECC error`"));
+        assert_eq!(text.matches("Open in Skald").count(), 2);
     }
 }

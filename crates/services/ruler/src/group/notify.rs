@@ -10,7 +10,7 @@ use skald_runtime::pool::MAX_INLINE_BYTES;
 use url::form_urlencoded;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::GroupRunner;
+use super::{Group, GroupRunner};
 use crate::alerts::Alert;
 use crate::compiled::CompiledRule;
 use crate::notifier::AlertUpdate;
@@ -112,9 +112,8 @@ impl GroupRunner {
         channel: String,
     ) -> Notification {
         let fired_at = starts_at(alert);
-        let identity = format!("{:?}", (self.group.id.key(), &rule.key, labels.to_string(), fired_at));
         Notification {
-            id: format!("{:032x}", xxh3_128(identity.as_bytes())),
+            id: notification_id(&self.group, rule, labels, fired_at),
             rule: rule.rule.alert.clone(),
             channel,
             fired_at,
@@ -159,7 +158,17 @@ impl GroupRunner {
     }
 }
 
-fn is_muted(rule: &CompiledRule, time: Timestamp) -> bool {
+pub(crate) fn notification_id(
+    group: &Group,
+    rule: &CompiledRule,
+    labels: &Labels,
+    fired_at: Timestamp,
+) -> String {
+    let identity = format!("{:?}", (group.id.key(), &rule.key, labels.to_string(), fired_at));
+    format!("{:032x}", xxh3_128(identity.as_bytes()))
+}
+
+pub(super) fn is_muted(rule: &CompiledRule, time: Timestamp) -> bool {
     muted_until(&rule.rule) > Some(time)
 }
 
@@ -167,7 +176,7 @@ fn starts_at(alert: &Alert) -> Timestamp {
     alert.fired_at.unwrap_or(alert.active_at)
 }
 
-fn without_own(mut annotations: Pairs) -> Pairs {
+pub(crate) fn without_own(mut annotations: Pairs) -> Pairs {
     annotations.retain(|name, _| !name.starts_with(OWN_PREFIX));
     annotations
 }

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use skald_cluster::Ownership;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Kind, Labels, Result, TenantId, Timestamp};
+use skald_model::{Error, Kind, Labels, Result, TenantId, Timestamp};
+use skald_monitor::Feed;
 use skald_rpc::deletes::DeleteRequests;
 use skald_runtime::{Backoff, Clock, FairQueue, KeyedLogThrottle};
 use tokio::time::Instant;
@@ -44,6 +45,9 @@ const DELETES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of steps into which [`GroupRunner::look_back`] divides the `for` duration.
 const MAX_LOOKBACK_STEPS: u32 = 60;
 
+/// Keeps the state of quiet subscriptions from expiring.
+const IDLE_SAVE_DELAY: Duration = Duration::from_hours(6);
+
 /// Services and settings shared by all rule groups.
 #[derive(Clone)]
 pub(crate) struct GroupContext {
@@ -54,6 +58,7 @@ pub(crate) struct GroupContext {
     pub(crate) max_concurrent: usize,
     pub(crate) writer: Arc<RemoteWriter>,
     pub(crate) notifier: Arc<Notifier>,
+    pub(crate) feed: Option<Arc<Feed>>,
     pub(crate) channels: Arc<Channels>,
     /// Limits the warnings of alerts that reach nobody.
     pub(crate) warning_throttle: Arc<KeyedLogThrottle>,
@@ -67,6 +72,10 @@ pub(crate) struct GroupContext {
 }
 
 impl GroupContext {
+    pub(crate) fn feed(&self) -> Result<&Feed> {
+        self.feed.as_deref().ok_or_else(|| Error::invalid("this ruler cannot follow subscriptions"))
+    }
+
     pub(crate) fn receivers(&self, tenant: &TenantId) -> Receivers {
         Receivers {
             channels: self.channels.for_tenant(tenant),
@@ -139,6 +148,7 @@ impl GroupRunner {
 
     /// Evaluates the group until this ruler is [superseded](super::handover).
     async fn run_schedule(&self) {
+        self.open_ledgers();
         let mut last_evaluation = self.group.state.lock().last_evaluation;
         // Treat the time before this call as an outage: the group was not being evaluated.
         let mut backfill = BackfillWindow::new(self.now(), self.context.outage_tolerance);
@@ -216,7 +226,15 @@ impl GroupRunner {
             known_delete: self.known_delete().await.or(known_delete),
             ..Iteration::default()
         };
-        for index in 0..self.group.rules.len() {
+        for (index, rule) in self.group.rules.iter().enumerate() {
+            if let Some(subscription) = &rule.subscription {
+                // One evaluation makes up for all that were missed.
+                if self.group.state.lock().rules[index].evaluated_at < Some(time) || !self.is_overdue(time) {
+                    Box::pin(self.follow(index, subscription)).await;
+                }
+                continue;
+            }
+
             let result = self.query_rule(index, &mut iteration).await;
             if self.is_superseded(time).await {
                 return None;
@@ -231,7 +249,7 @@ impl GroupRunner {
 
     /// Returns when the tenant's newest delete request was created, if any rule has alerts to redact.
     async fn known_delete(&self) -> Option<Timestamp> {
-        if !self.group.rules.iter().any(|rule| rule.rule.is_alerting()) {
+        if !self.group.rules.iter().any(|rule| rule.rule.is_alerting() && rule.subscription.is_none()) {
             return None;
         }
         self.latest_delete(DELETES_TIMEOUT).await
@@ -255,6 +273,8 @@ impl GroupRunner {
             self.context.state_store.mark_changed(self.tenant());
         } else if self.group.state.lock().has_alerts() {
             self.context.state_store.schedule_save(self.tenant(), alert_save_delay(self.resend_period()));
+        } else if self.group.rules.iter().all(|rule| rule.subscription.is_some()) {
+            self.context.state_store.schedule_save(self.tenant(), IDLE_SAVE_DELAY);
         } else {
             self.context.state_store.mark_evaluated(self.tenant());
         }
@@ -341,7 +361,7 @@ impl GroupRunner {
     }
 
     /// Counts a failed evaluation, and logs it unless that would repeat the last message.
-    fn report_failure(&self, rule: &CompiledRule, error: &str, previous_error: &str) {
+    pub(super) fn report_failure(&self, rule: &CompiledRule, error: &str, previous_error: &str) {
         if error != previous_error {
             let tenant = self.tenant();
             let group = &self.group.id.name;

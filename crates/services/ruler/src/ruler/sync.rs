@@ -15,12 +15,14 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::{LoadedGroup, Ruler};
+use crate::channels::DEFAULT_CHANNEL;
 use crate::config::Config;
 use crate::group::{Group, GroupDefaults, GroupId, GroupName, GroupsByName};
 use crate::memory::{Reservation, TenantMemory};
 use crate::query_client::Sample;
 use crate::rules::RuleGroup;
 use crate::state::{GroupState, STALE_NAN};
+use crate::subscription::{BUILT_IN_NAMESPACE, built_in_group};
 
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_SYNCS: usize = 8;
@@ -88,6 +90,7 @@ impl Ruler {
             return Ok(());
         }
 
+        self.tenants_with_runs.lock().remove(tenant);
         // The series of its rules get no stale markers, which would have their labels.
         self.reconcile(tenant, GroupsByName::new(), None);
         self.state_store.save(tenant, &[]).await?;
@@ -104,6 +107,9 @@ impl Ruler {
     async fn schedule_all(&self) -> Result<()> {
         let mut tenants = self.rules.tenants().await?;
         tenants.extend(self.tenants.lock().keys().cloned());
+        let has_channel =
+            |tenant: &&TenantId| self.context.channels.for_tenant(tenant).contains_key(DEFAULT_CHANNEL);
+        tenants.extend(self.tenants_with_runs.lock().iter().filter(has_channel).cloned());
         self.changed_tenants.lock().extend(tenants);
         Ok(())
     }
@@ -125,6 +131,17 @@ impl Ruler {
 
     /// Syncs one tenant. Returns the errors of namespaces and groups that failed to load.
     async fn sync_tenant(&self, tenant: &TenantId) -> Result<Vec<anyhow::Error>> {
+        // Its first save would drop the state of the built-in group, if the monitor has not named the tenant by then.
+        if !self.tenants.lock().contains_key(tenant)
+            && self.config.notify_runs
+            && !self.context.channels.for_tenant(tenant).is_empty()
+        {
+            let states = self.load_persisted_states(tenant, &self.state_store.reservation()).await?;
+            if states.keys().any(|name| name.namespace == BUILT_IN_NAMESPACE) {
+                self.tenants_with_runs.lock().insert(tenant.clone());
+            }
+        }
+
         let definitions = self.read_definitions(tenant).await?;
         let RuleSet { groups, errors } = self.compile(tenant, definitions).await?;
 
@@ -159,6 +176,13 @@ impl Ruler {
             for group in groups {
                 definitions.groups.insert(GroupName::new(&namespace, &group.name), group);
             }
+        }
+
+        if self.tenants_with_runs.lock().contains(tenant)
+            && self.context.channels.for_tenant(tenant).contains_key(DEFAULT_CHANNEL)
+        {
+            let group = built_in_group(definitions.groups.values());
+            definitions.groups.insert(GroupName::new(BUILT_IN_NAMESPACE, &group.name), Arc::new(group));
         }
         Ok(definitions)
     }

@@ -9,6 +9,7 @@ use skald_model::limits::Dialect;
 use super::error::{ValidationError, ValidationErrors};
 use super::{Rule, RuleGroup};
 use crate::routing::{MUTED_ANNOTATION, muted_until};
+use crate::subscription::{ANNOTATION, Subscription};
 use crate::template::NamedTemplate;
 
 /// Validates the rule groups of a request or file.
@@ -54,6 +55,12 @@ fn validate_rule(rule: &Rule, group: &str) -> Result<(), ValidationError> {
     if rule.annotations.contains_key(MUTED_ANNOTATION) && muted_until(rule).is_none() {
         let expected = "expected a time such as 2026-01-31T12:00:00Z";
         return Err(ValidationError(format!("annotation \"{MUTED_ANNOTATION}\": {expected}")));
+    }
+    if rule.annotations.contains_key(ANNOTATION)
+        && (Subscription::for_rule(rule).is_none() || rule.hold_duration.is_some())
+    {
+        let expected = "expected `all` or `new`, in a rule with a log query and without `for`";
+        return Err(ValidationError(format!("annotation \"{ANNOTATION}\": {expected}")));
     }
     validate_templates(rule)
 }

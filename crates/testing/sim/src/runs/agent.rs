@@ -19,6 +19,7 @@ pub(super) async fn send_output(cluster: &Cluster, program: &Program) {
         wait_until(cluster, program, next.time.plus(BATCH_WAIT)).await;
         let (batch, rest) = unsent.split_at(unsent.partition_point(|line| line.time <= cluster.now()));
         send(cluster, program, batch).await;
+        program.delivered_at.lock().extend(batch.last().map(|line| [line.time, cluster.now()]));
         unsent = rest;
     }
 }

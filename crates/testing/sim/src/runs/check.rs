@@ -54,6 +54,8 @@ pub(super) async fn all(
                 .flatten(),
         );
 
+        faults.extend(rulers.receiver.check(program, is_calm));
+
         let answers = answers(cluster, program, index == 1).await;
         let expected = (program.fate != Fate::Serves)
             .then(|| program.lasting_incident().map_or("succeeded", |incident| incident.status));
@@ -98,13 +100,10 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
 
     let ids: BTreeSet<_> = told.iter().map(|event| &event.incident).collect();
     let kinds: BTreeSet<_> = told.iter().map(|event| &event.kind).collect();
-    // Lines that are old when the first of them arrives are an import.
-    let was_seen_live = program.skew > -5 * MINUTE
-        && (program.agent_outage.is_empty() || program.agent_outage.start > program.start + MINUTE);
 
     let fault = if ids.len() > 1 || first.incident.is_none() {
         "its incident does not have one ID"
-    } else if was_seen_live && told.iter().all(|event| event.written_at - event.time > 2 * MINUTE) {
+    } else if program.was_seen_live() && told.iter().all(|event| event.written_at - event.time > 2 * MINUTE) {
         "its incident is recorded as history"
     } else if is_calm && first.written_at > incident.deadline {
         "its incident was told late"

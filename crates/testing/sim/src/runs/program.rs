@@ -57,6 +57,10 @@ pub(super) struct Program {
     pub(super) skew: i64,
     /// When its agent holds its lines back.
     pub(super) agent_outage: TimeRange,
+    /// The true time and the message of each error of a service.
+    pub(super) errors: Vec<(Timestamp, &'static str)>,
+    /// The time of the last line of each push, and when it was acknowledged.
+    pub(super) delivered_at: parking_lot::Mutex<Vec<[Timestamp; 2]>>,
     logs_json: bool,
     step: u64,
     step_time: i64,
@@ -124,6 +128,8 @@ impl Program {
                 start,
                 end: start,
                 incident: None,
+                errors: Vec::new(),
+                delivered_at: Default::default(),
                 skew: 0,
                 agent_outage: TimeRange::new(0, 0),
                 logs_json: rng::chance(0.3),
@@ -224,7 +230,16 @@ impl Program {
         for request in 0..8 {
             self.end += 30 * SECOND;
             self.log("INFO", &format!("predict ok for customer 77 run_id=r4711{request:03}"));
+            let error = rng::pick(&[
+                "favicon is missing",
+                "favicon is missing",
+                "database is corrupt",
+                "no card of customer 77",
+            ]);
+            self.log("ERROR", error);
+            self.errors.push((self.end, error));
             if rng::chance(0.3) {
+                self.end += 10 * SECOND;
                 self.print_traceback("ValueError: could not convert string to float");
             }
         }
@@ -289,6 +304,13 @@ impl Program {
         Labels::from_pairs(
             text.split(' ').filter_map(|pair| pair.split_once('=')).chain([("stream", stream)]),
         )
+    }
+
+    /// Lines that are old when the first of them arrives are an import.
+    pub(super) fn was_seen_live(&self) -> bool {
+        self.skew > -5 * MINUTE
+            && (self.agent_outage.end - self.start < 50 * MINUTE
+                || self.agent_outage.start > self.start + MINUTE)
     }
 
     /// Returns the incident that is not over in the end.

@@ -1,4 +1,4 @@
-//! The processes that run the monitor. Each has its own view of the others, so two may own the tenant for a while.
+//! The processes that run the ruler and the monitor. Each has its own view of the others, so two may own the tenant for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,16 @@ use skald_cluster::topology::Member;
 use skald_cluster::{Ownership, Role, Topology};
 use skald_distributor::Distributor;
 use skald_model::{Push, Result, TenantId, TenantLimits};
-use skald_monitor::{Dependencies, Monitor};
+use skald_monitor::{Dependencies, Feed, Monitor};
 use skald_removal::DeleteLists;
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::{QueryFrontend, Rejections};
+use skald_ruler::store::BucketRuleStore;
+use skald_ruler::{FrontendQueryClient, Ruler};
 use skald_runtime::Tasks;
 
 use super::check::Event;
+use super::messages::{self, Receiver};
 use crate::cluster::{CANCEL_PERIOD, READER, empty_topology};
 use crate::trace::trace_event;
 use crate::{Cluster, rng};
@@ -25,6 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Rulers {
     cluster: Cluster,
+    pub(super) receiver: Arc<Receiver>,
     /// Oldest first.
     running: Mutex<Vec<Process>>,
     /// Each event that a monitor has tried to store.
@@ -36,6 +40,7 @@ struct Process {
     topology: Arc<Topology>,
     registry: Registry,
     tasks: Tasks,
+    ruler: Option<Arc<Ruler>>,
 }
 
 /// Records events on their way, because a delete request may erase them.
@@ -47,7 +52,12 @@ struct Recorder {
 
 impl Rulers {
     pub(super) fn new(cluster: &Cluster) -> Self {
-        Self { cluster: cluster.clone(), running: Mutex::default(), written: Arc::default() }
+        Self {
+            cluster: cluster.clone(),
+            running: Mutex::default(),
+            receiver: Arc::default(),
+            written: Arc::default(),
+        }
     }
 
     /// Starts one more.
@@ -56,21 +66,22 @@ impl Rulers {
         let name = format!("ruler-{}", rng::below(1 << 32));
         trace_event!(cluster.0.trace, "start {name}");
 
-        let process = Process {
+        let mut process = Process {
             name,
             topology: empty_topology(cluster.0.config.replication_factor),
             registry: Registry::new(),
             tasks: Tasks::new(),
+            ruler: None,
         };
-        self.start_services(&process).expect("failed to register metrics");
+        process.ruler = Some(self.start_services(&process).expect("failed to register metrics"));
         self.running.lock().push(process);
         self.update_views(1.0);
     }
 
     fn start_services(
         &self,
-        Process { name, topology, registry, tasks }: &Process,
-    ) -> prometheus::Result<()> {
+        Process { name, topology, registry, tasks, .. }: &Process,
+    ) -> prometheus::Result<Arc<Ruler>> {
         let cluster = &self.cluster;
         let clock = Arc::new(cluster.0.clock.fork());
         let limits: Arc<dyn TenantLimits> = Arc::new(cluster.0.limits.clone());
@@ -82,29 +93,61 @@ impl Rulers {
             Distributor::new(&Default::default(), clock.clone(), limits.clone(), topology.clone(), registry)?
                 .for_events();
 
+        let deletes = Arc::new(deletes);
+        let feed =
+            Arc::new(Feed::new(clock.clone(), topology.clone(), catalog.clone(), QueryMemory::default()));
+
+        let dependencies = skald_ruler::Dependencies {
+            name: name.clone(),
+            clock: clock.clone(),
+            limits: limits.clone(),
+            ownership: Ownership::new(topology.clone(), Role::Ruler, name.clone()),
+            query_client: Arc::new(FrontendQueryClient::new(topology.clone())),
+            feed: Some(feed.clone()),
+            transport: Some(self.receiver.clone().transport(cluster.clone())),
+            rules: Arc::new(BucketRuleStore::new(self.receiver.rules.clone())),
+            kubernetes: None,
+            state_storage: catalog.store().clone(),
+            deletes: Some(deletes.clone()),
+            accounts: None,
+            ui: Default::default(),
+        };
+        let ruler = Ruler::new(&messages::config(), dependencies, tasks, registry)?;
+        ruler.start(tasks);
+
+        let listener = ruler.clone();
         let dependencies = Dependencies {
             clock,
             limits,
             topology: topology.clone(),
             ownership: Ownership::new(topology.clone(), Role::Ruler, name.clone()),
             catalog,
-            deletes: Arc::new(deletes),
+            deletes,
             distributor: Arc::new(Recorder {
                 cluster: cluster.clone(),
                 distributor,
                 written: self.written.clone(),
             }),
-            query_memory: QueryMemory::default(),
+            feed,
+            on_runs: Box::new(move |tenant| listener.notice_runs(tenant)),
         };
         Monitor::new(INTERVAL, dependencies, registry)?.start(tasks);
-        Ok(())
+        Ok(ruler)
     }
 
     /// Kills it wherever it waits.
     pub(super) async fn stop_oldest(&self) {
         let process = self.running.lock().remove(0);
         trace_event!(self.cluster.0.trace, "kill {}", process.name);
-        process.tasks.shutdown(Duration::from_millis(1)).await;
+        // It reaches the store no more, so it cannot save its state.
+        self.cluster.freeze(&process.name, true);
+        let stopping = async {
+            process.tasks.shutdown(Duration::from_millis(1)).await;
+            if let Some(ruler) = &process.ruler {
+                ruler.stop().await;
+            }
+        };
+        let _ = tokio::time::timeout(Duration::from_millis(10), stopping).await;
     }
 
     pub(super) async fn stop_all(&self) {

@@ -10,7 +10,7 @@ use prometheus::Registry;
 use skald_auth::Auth;
 use skald_cluster::Ownership;
 use skald_model::TenantId;
-use skald_monitor::Monitor;
+use skald_monitor::{Feed, Monitor};
 use skald_rpc::rules::Accounts;
 use skald_ruler::store::{
     BucketRuleStore, KubernetesRuleWatcher, LocalRuleStore, PersonalRuleStore, RuleStore,
@@ -63,7 +63,15 @@ pub(super) async fn create(
     }
 
     let name = context.member_name();
+    let feed = Arc::new(Feed::new(
+        context.clock.clone(),
+        context.topology.clone(),
+        context.catalog.clone(),
+        context.query_memory.clone(),
+    ));
     let dependencies = Dependencies {
+        feed: Some(feed.clone()),
+        transport: None,
         name: sanitize_file_name(name),
         clock: context.clock.clone(),
         limits: context.limits.clone(),
@@ -85,12 +93,18 @@ pub(super) async fn create(
             .spawn_cancellable("ruler-gossip", cluster.gossip_rule_edits(ruler.subscribe_to_edits()));
     }
     if !config.run_monitor_interval.is_zero() {
-        start_monitor(config.run_monitor_interval, distributor, context)?;
+        start_monitor(config.run_monitor_interval, distributor, feed, ruler.clone(), context)?;
     }
     Ok(ruler)
 }
 
-fn start_monitor(interval: Duration, section: &DistributorSection, context: &NodeContext) -> Result<()> {
+fn start_monitor(
+    interval: Duration,
+    section: &DistributorSection,
+    feed: Arc<Feed>,
+    ruler: Arc<Ruler>,
+    context: &NodeContext,
+) -> Result<()> {
     let distributor =
         internal_distributor::create(section, &context.clock, &context.limits, &context.topology)?
             .for_events();
@@ -102,7 +116,8 @@ fn start_monitor(interval: Duration, section: &DistributorSection, context: &Nod
         catalog: context.catalog.clone(),
         deletes: context.deletes.clone(),
         distributor: Arc::new(distributor),
-        query_memory: context.query_memory.clone(),
+        feed,
+        on_runs: Box::new(move |tenant| ruler.notice_runs(tenant)),
     };
     Monitor::new(interval, dependencies, &context.registry)?.start(&context.tasks);
     Ok(())

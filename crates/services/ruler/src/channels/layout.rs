@@ -1,0 +1,240 @@
+//! Chooses what a message shows, in any format: one item for each cause, the rarest first.
+
+use std::collections::BTreeMap;
+
+use skald_model::ansi;
+
+use super::message::Message;
+use crate::outbox::Notification;
+
+const MAX_TITLE_CHARS: usize = 140;
+const MAX_SUMMARY_CHARS: usize = 200;
+const MAX_LINE_CHARS: usize = 300;
+const MAX_LINES: usize = 3;
+const MAX_DESCRIPTION_LINES: usize = 10;
+const MAX_ITEMS: usize = 20;
+/// A message with more causes shows only the summary and one more line of each.
+const MAX_DETAILED: usize = 3;
+/// Invisible, and allows no line break.
+const WORD_JOINER: char = '\u{2060}';
+
+/// What a message shows. All text is [defused](defuse).
+pub(super) struct Layout {
+    pub(super) title: String,
+    pub(super) is_good_news: bool,
+    pub(super) items: Vec<Item>,
+    /// The number of alerts that are not among the items.
+    others: u64,
+    /// The page that lists all.
+    pub(super) link: String,
+    pub(super) id: String,
+}
+
+/// What a message shows of one cause.
+pub(super) struct Item {
+    /// The summary, then the lines of the description.
+    pub(super) text: Vec<String>,
+    pub(super) lines: Vec<String>,
+    pub(super) link: Option<String>,
+    alerts: u64,
+}
+
+impl Layout {
+    /// Returns the fullest layout that `fits`.
+    pub(super) fn new(message: &Message, fits: impl Fn(&Self) -> bool) -> Self {
+        let causes = causes(message);
+        let is_good_news = message.notifications.iter().all(|notification| notification.is_good_news);
+        let items: Vec<_> = causes.iter().take(MAX_ITEMS).map(|alike| Item::new(message, alike)).collect();
+        let mut layout = Self {
+            title: if is_good_news {
+                "News of runs".to_owned()
+            } else {
+                defuse(&title(message), MAX_TITLE_CHARS)
+            },
+            is_good_news,
+            others: message.count() - items.iter().map(|item| item.alerts).sum::<u64>(),
+            items,
+            link: message.alerts_link(),
+            id: message.id.clone(),
+        };
+
+        if causes.len() > MAX_DETAILED || !fits(&layout) {
+            layout.items.iter_mut().for_each(Item::abridge);
+        }
+        for index in (0..layout.items.len()).rev() {
+            if !fits(&layout) {
+                layout.items[index].link = None;
+            }
+        }
+        while !fits(&layout)
+            && let Some(item) = layout.items.pop()
+        {
+            layout.others += item.alerts;
+        }
+        layout
+    }
+
+    /// Returns the label for [`Self::link`], if that shows more.
+    pub(super) fn more(&self) -> Option<String> {
+        if self.others > 0 {
+            return Some(format!("and {} more", self.others));
+        }
+        self.items
+            .iter()
+            .any(|item| item.link.is_none() || item.alerts > 1)
+            .then(|| "See all in Skald".to_owned())
+    }
+
+    /// Returns the items and the footer, a line each. `quote` marks up log text, and `link` a URL with its label.
+    pub(super) fn to_text(
+        &self,
+        quote: impl Fn(&str) -> String,
+        link: impl Fn(&str, &str) -> String,
+    ) -> String {
+        let mut parts = Vec::new();
+        for item in &self.items {
+            parts.extend(item.text.iter().chain(&item.lines).map(|text| quote(text)));
+            parts.extend(item.link.as_ref().map(|url| link(url, "Open in Skald")));
+        }
+        parts.push(self.footer(link));
+        parts.join("\n")
+    }
+
+    pub(super) fn footer(&self, link: impl Fn(&str, &str) -> String) -> String {
+        let more = self.more().map(|label| link(&self.link, &label) + " · ");
+        format!("{}ID {}", more.unwrap_or_default(), self.id)
+    }
+}
+
+/// Groups the notifications by their cause. Problems come before repeats and good news.
+fn causes(message: &Message) -> Vec<Vec<&Notification>> {
+    let mut by_cause = BTreeMap::<_, Vec<_>>::new();
+    for notification in &message.notifications {
+        let stated =
+            nonblank_lines(notification, "description").next().filter(|line| line.starts_with("Cause: "));
+        let cause = if notification.cause.is_empty() {
+            stated.unwrap_or(&notification.id)
+        } else {
+            &notification.cause
+        };
+        by_cause.entry(cause).or_default().push(notification);
+    }
+
+    let mut causes: Vec<_> = by_cause.into_values().collect();
+    causes.sort_by_cached_key(|alike| {
+        let count: u64 = alike.iter().map(|each| each.reference.map_or(1, |reference| reference.count)).sum();
+        (
+            alike[0].is_good_news,
+            alike[0].reference.is_some_and(|reference| reference.is_digest()),
+            count,
+            alike[0].fired_at,
+        )
+    });
+    causes
+}
+
+impl Item {
+    fn new(message: &Message, alike: &[&Notification]) -> Self {
+        let first = alike[0];
+        let mut summary = first.summary();
+        let others: Vec<_> =
+            alike[1..].iter().filter_map(|other| other.labels.get("run").map(String::as_str)).collect();
+        if !others.is_empty() {
+            summary += &format!(", like {} more: {}", others.len(), others.join(", "));
+        }
+
+        let shown =
+            |name, count| nonblank_lines(first, name).take(count).map(|line| defuse(line, MAX_LINE_CHARS));
+        Self {
+            text: [defuse(&summary, MAX_SUMMARY_CHARS)]
+                .into_iter()
+                .chain(shown("description", MAX_DESCRIPTION_LINES))
+                .collect(),
+            lines: shown("lines", MAX_LINES).collect(),
+            link: Some(message.link(first)),
+            alerts: alike.len() as u64,
+        }
+    }
+
+    fn abridge(&mut self) {
+        self.text.truncate(2);
+        self.lines.truncate(1);
+    }
+}
+
+fn nonblank_lines<'n>(
+    notification: &'n Notification,
+    annotation: &str,
+) -> impl Iterator<Item = &'n str> + use<'n> {
+    notification
+        .annotations
+        .get(annotation)
+        .map_or("", String::as_str)
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+}
+
+/// Returns the rule's name, or for several alerts, such a text as `12 alerts: RunFailed (11), NodeSuspect (1)`.
+fn title(message: &Message) -> String {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for notification in &message.notifications {
+        *counts.entry(&notification.rule).or_default() += notification.count();
+    }
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+
+    match counts[..] {
+        [(rule, 1)] => rule.to_owned(),
+        [(rule, count)] => format!("{count} alerts: {rule}"),
+        _ => {
+            let rules: Vec<_> = counts.iter().map(|(rule, count)| format!("{rule} ({count})")).collect();
+            format!("{} alerts: {}", message.count(), rules.join(", "))
+        }
+    }
+}
+
+/// Returns `text` as one line that is not empty, and has no mention, URL, control character or backtick. It has at most
+/// `max_chars` characters, also after it is [escaped](escape).
+fn defuse(text: &str, max_chars: usize) -> String {
+    let mut defused = String::new();
+    let mut length = 0;
+    let plain = ansi::plain_text(text);
+    let mut chars = plain.trim().chars().peekable();
+    while let Some(c) = chars.next() {
+        let next = chars.peek().copied().unwrap_or(' ');
+        let starts_markup = match c {
+            '@' | '<' => !next.is_whitespace(),
+            ':' => next == '/',
+            ']' => next == '(',
+            '.' => defused.len() >= 3 && defused.as_bytes()[defused.len() - 3..].eq_ignore_ascii_case(b"www"),
+            _ => false,
+        };
+
+        length += escape(c).map_or(1, str::len) + usize::from(starts_markup);
+        if length >= max_chars {
+            defused.push('…');
+            break;
+        }
+
+        let changes_direction = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        defused.push(match c {
+            '`' => '\'',
+            _ if c.is_control() || c.is_whitespace() || changes_direction => ' ',
+            _ => c,
+        });
+        if starts_markup {
+            defused.push(WORD_JOINER);
+        }
+    }
+    if defused.trim().is_empty() { "…".to_owned() } else { defused }
+}
+
+/// Returns the [escape](https://docs.slack.dev/messaging/formatting-message-text#escaping) of a control character.
+pub(super) fn escape(c: char) -> Option<&'static str> {
+    match c {
+        '&' => Some("&amp;"),
+        '<' => Some("&lt;"),
+        '>' => Some("&gt;"),
+        _ => None,
+    }
+}

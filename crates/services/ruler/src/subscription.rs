@@ -1,0 +1,137 @@
+//! A *subscription* tells a channel of occurrences: the lines or the events of runs that match a log query.
+//!
+//! ```text
+//! feed ─► backlog ─► occurrences ─► ledger ─► references ─► outbox ─► text
+//!         (where)    (of which kind) (is it news)                     (when it is sent)
+//! ```
+//!
+//! It is written as an alerting rule with [`ANNOTATION`], so it has the storage, permissions, ownership and saved state of its group.
+
+mod ledger;
+mod occurrence;
+pub(crate) mod render;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skald_logql::syntax::try_for_each_range;
+use skald_logql::{Expr, canonical};
+use skald_model::{LabelPolicy, Selector, events};
+use url::form_urlencoded;
+
+pub(crate) use self::ledger::{Ledger, Reference};
+pub(crate) use self::occurrence::{Occurrence, has_precedent};
+use crate::channels::DEFAULT_CHANNEL;
+use crate::routing::CHANNEL_LABEL;
+use crate::rules::{Rule, RuleGroup, parse_expression};
+
+/// Makes a rule a subscription. Its value is a [`Mode`].
+pub(crate) const ANNOTATION: &str = "skald_subscription";
+/// The namespace of the [built-in group](built_in_group). No stored group can have it.
+pub(crate) const BUILT_IN_NAMESPACE: &str = "";
+/// Holds the form of the web UI. Version 0.2 saved its condition "any" as a rule.
+const FORM_ANNOTATION: &str = "skald_form";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// New kinds at once, and repeats as a digest.
+    All,
+    /// Only the kinds that the last week did not have.
+    New,
+}
+
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    pub(crate) mode: Mode,
+    pub(crate) query: String,
+    pub(crate) selector: Selector,
+}
+
+/// The events of runs of which a rule tells the default channel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Coverage {
+    pub(crate) query: String,
+    pub(crate) policy: LabelPolicy,
+}
+
+impl Mode {
+    pub(crate) fn for_rule(rule: &Rule) -> Option<Self> {
+        match rule.annotations.get(ANNOTATION).map(String::as_str) {
+            Some("all") => Some(Self::All),
+            Some("new") => Some(Self::New),
+            Some(_) => None,
+            None => {
+                let mut form = form_urlencoded::parse(rule.annotations.get(FORM_ANNOTATION)?.as_bytes());
+                form.all(|(name, value)| name != "condition" || value == "any").then_some(Self::All)
+            }
+        }
+    }
+
+    /// Returns after how long a quiet a kind is new again.
+    fn memory(self) -> Duration {
+        Duration::from_hours(if self == Self::All { 1 } else { 7 * 24 })
+    }
+}
+
+impl Subscription {
+    /// Returns `None` for an ordinary rule.
+    pub(crate) fn for_rule(rule: &Rule) -> Option<Self> {
+        Self::new(Mode::for_rule(rule)?, &rule.expr)
+    }
+
+    /// Of a metric query, only the lines that it counts matter.
+    fn new(mode: Mode, expr: &str) -> Option<Self> {
+        let log = match parse_expression(expr).ok()? {
+            Expr::Log(log) => log,
+            Expr::Metric(metric) => try_for_each_range(&metric, &mut |range| Err(range)).err()?.log.clone(),
+        };
+        Some(Self { mode, selector: log.selector.clone(), query: canonical(&Expr::Log(log)) })
+    }
+
+    pub(crate) fn is_for_runs(&self) -> bool {
+        self.selector
+            .matchers
+            .iter()
+            .any(|matcher| &*matcher.name == events::LABEL && &*matcher.value == events::RUN)
+    }
+
+    /// Returns the query for the events in which a run goes on. Who was told of an incident hears of those, whatever the filter.
+    pub(crate) fn recovery_query(&self) -> String {
+        format!(r#"{} |= `"event":"resumed"` or `"corrects":` or `"status":"succeeded"`"#, self.selector)
+    }
+}
+
+/// Returns the group that tells the default channel of the incidents which none of the tenant's `groups` tells it.
+pub(crate) fn built_in_group<'g>(groups: impl Iterator<Item = &'g Arc<RuleGroup>>) -> RuleGroup {
+    let mut covered = Vec::new();
+    for group in groups.filter(|group| !group.is_suspended) {
+        for rule in &group.rules {
+            let channel = rule.labels.get(CHANNEL_LABEL).or(group.labels.get(CHANNEL_LABEL));
+            // The bundled rules of version 0.2 have this label.
+            let is_per_run = Mode::for_rule(rule).is_some() || rule.labels.contains_key("run_key");
+            if is_per_run && channel.is_none_or(|channel| channel == DEFAULT_CHANNEL) {
+                let subscription = Subscription::new(Mode::All, &rule.expr).filter(Subscription::is_for_runs);
+                covered.extend(subscription.map(|subscription| Coverage {
+                    query: subscription.query,
+                    policy: group.policy.clone(),
+                }));
+            }
+        }
+    }
+
+    let rule = Rule {
+        alert: "Problems of runs".to_owned(),
+        expr: r#"{__event__="run"} |= `"incident":`"#.to_owned(),
+        annotations: [(ANNOTATION.to_owned(), "all".to_owned())].into(),
+        ..Rule::default()
+    };
+    RuleGroup {
+        name: "runs".to_owned(),
+        interval: Some(Duration::from_secs(15)),
+        // It is created after the tenant's first event.
+        query_offset: Some(Duration::from_mins(10)),
+        rules: vec![rule],
+        covered,
+        ..RuleGroup::default()
+    }
+}

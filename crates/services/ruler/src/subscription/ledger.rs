@@ -1,0 +1,367 @@
+//! The *ledger* of a subscription decides what is news. It does no I/O, and holds hashes, times and counts, but no log text.
+//!
+//! Entries may be shown to it any number of times.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skald_diagnosis::Status;
+use skald_model::time::TimestampExt as _;
+use skald_model::{TimeRange, Timestamp};
+use skald_monitor::{Backlog, Changes, Cursor};
+use skald_runs::events::{EventKind, RunEvent};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::occurrence::hash_stream;
+use super::{Mode, Occurrence};
+
+/// Lines that arrive later than this are an import.
+const MAX_LATENESS: Duration = Duration::from_hours(26);
+const DIGEST_PERIOD: Duration = Duration::from_mins(15);
+/// Another cause in lines this much later is another crash, and not a better diagnosis.
+const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(10);
+/// The kinds, runs and shifted streams that are remembered.
+pub(super) const CAPACITY: usize = 5000;
+const MAX_STREAMS_PER_KIND: usize = 8;
+/// The memory for each of them, with the copies that a save makes.
+const ITEM_BYTES: usize = 768;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Ledger {
+    /// When the subscription began. Older lines are news only in `shifted` streams.
+    since: Timestamp,
+    pub(crate) cursor: Cursor,
+    /// Where the entries are that arrived before the cursor, and are yet to be read.
+    pub(crate) backlog: Backlog,
+    shifted: BTreeSet<u64>,
+    kinds: BTreeMap<u64, Kind>,
+    runs: BTreeMap<u64, Told>,
+    digest_at: Option<Timestamp>,
+    /// The last line of the kinds that were forgotten for lack of room.
+    forgotten_until: Timestamp,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Kind {
+    /// The time of its newest line in each of the streams that last had one.
+    newest: BTreeMap<u64, Timestamp>,
+    /// The repeats that wait for the digest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repeats: Option<Reference>,
+}
+
+/// What was last said about a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Told {
+    /// The time of the event.
+    time: Timestamp,
+    last_line: Timestamp,
+    status: Status,
+    signature: u64,
+    /// The number of messages so far.
+    sequence: u64,
+    /// Whether another rule has said it.
+    is_covered: bool,
+    /// Whether a message was withdrawn, because its event had been erased. An earlier attempt may have delivered it.
+    is_owed: bool,
+}
+
+/// Finds the entries of a notification again.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Reference {
+    pub(crate) kind: u64,
+    pub(crate) first: Timestamp,
+    /// The time of the entry that is shown.
+    pub(crate) last: Timestamp,
+    pub(crate) count: u64,
+    pub(crate) news: News,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum News {
+    NewKind {
+        may_be_forgotten: bool,
+    },
+    Repeats,
+    /// `identity` does not depend on when the event was written.
+    Run {
+        identity: u64,
+        before: Told,
+    },
+}
+
+impl Ledger {
+    pub(crate) fn new(since: Timestamp) -> Self {
+        Self { since, cursor: Cursor::new(since), ..Self::default() }
+    }
+
+    /// Returns the oldest timestamp that an arrival can have and still be news.
+    pub(crate) fn horizon(&self) -> Timestamp {
+        self.cursor.time.minus(MAX_LATENESS)
+    }
+
+    pub(crate) fn add_changes(&mut self, changes: Changes) {
+        let oldest = changes.shifted.iter().map(|stream| stream.times.start).fold(self.since, Timestamp::min);
+        let news = TimeRange::new(oldest.max(self.horizon()), Timestamp::MAX);
+        for range in changes.ranges {
+            self.backlog.add(range.intersect(&news));
+        }
+
+        if self.horizon() > self.since {
+            self.shifted.clear();
+        }
+        let room = CAPACITY - self.shifted.len().min(CAPACITY);
+        self.shifted.extend(changes.shifted.iter().map(|stream| hash_stream(&stream.labels)).take(room));
+        self.cursor = changes.cursor;
+    }
+
+    /// Returns until when the ledger cannot tell whether there were lines like `line`, unless it knows one.
+    pub(crate) fn unknown_until(&self, line: &Occurrence) -> Option<Timestamp> {
+        (!self.kinds.contains_key(&line.kind) && self.is_recent(line))
+            .then(|| self.since.max(self.forgotten_until + 1))
+    }
+
+    fn is_recent(&self, line: &Occurrence) -> bool {
+        line.time >= self.since || self.shifted.contains(&line.stream)
+    }
+
+    /// Notes `lines`, oldest first, and returns what is to be told at once.
+    pub(crate) fn add_lines<'o>(
+        &mut self,
+        lines: impl Iterator<Item = &'o Occurrence>,
+        mode: Mode,
+        now: Timestamp,
+    ) -> Vec<Reference> {
+        let mut new_kinds = BTreeMap::new();
+        for line in lines {
+            if !self.is_recent(line) {
+                continue;
+            }
+            let kind = self.kinds.entry(line.kind).or_default();
+            let is_new = kind.newest.is_empty() || line.time.since(kind.last()) > mode.memory();
+            if !kind.advance(line) {
+                continue;
+            }
+
+            if is_new || new_kinds.contains_key(&line.kind) {
+                let news =
+                    News::NewKind { may_be_forgotten: line.time.since(self.forgotten_until) < mode.memory() };
+                new_kinds.entry(line.kind).or_insert_with(|| Reference::new(line, news)).add(line);
+            } else if mode == Mode::All {
+                kind.repeats.get_or_insert_with(|| Reference::new(line, News::Repeats)).add(line);
+                self.digest_at.get_or_insert(now.plus(DIGEST_PERIOD));
+            }
+        }
+        new_kinds.into_values().collect()
+    }
+
+    /// Returns `true` if `event` says that a run goes on whose incident was told.
+    pub(crate) fn is_recovery(&self, event: &Occurrence) -> bool {
+        self.runs
+            .get(&event.kind)
+            .is_some_and(|told| told.is_owed || (told.status.is_incident() && !told.is_covered))
+    }
+
+    /// Notes an event, and returns its reference if it is news.
+    pub(crate) fn add_event(&mut self, occurrence: &Occurrence, is_covered: bool) -> Option<Reference> {
+        let event = occurrence.event.as_deref()?;
+        let before = self.runs.get(&occurrence.kind).copied().unwrap_or_default();
+        let told = Told {
+            time: event.time,
+            last_line: event.run.last.0,
+            status: event.run.status,
+            signature: xxh3_64(event.run.signature.as_bytes()),
+            sequence: before.sequence + 1,
+            is_covered,
+            is_owed: false,
+        };
+        if !self.is_news(event, &told, &before) {
+            return None;
+        }
+
+        self.runs.insert(occurrence.kind, told);
+        let identity = xxh3_64(
+            format!("{} {} {} {}", told.status, told.signature, told.sequence, event.locator.first)
+                .as_bytes(),
+        );
+        (!is_covered)
+            .then(|| Reference { count: 1, ..Reference::new(occurrence, News::Run { identity, before }) })
+    }
+
+    fn is_news(&self, event: &RunEvent, told: &Told, before: &Told) -> bool {
+        let is_sequel = event.kind == EventKind::Revised
+            || (event.kind == EventKind::Ended && matches!(told.status, Status::Stalled | Status::Lost));
+        let is_old = event.is_history || (is_sequel && told.last_line < self.since);
+        if told.time <= before.time || (is_old && !before.is_owed) {
+            return false;
+        }
+
+        let progress = told.last_line.since(before.last_line);
+        match told.status {
+            Status::Running => {
+                event.kind == EventKind::Resumed && (before.status.is_incident() || before.is_owed)
+            }
+            status if status != before.status => true,
+            Status::Failed if told.signature != before.signature => progress > MIN_ATTEMPT_TIME,
+            // A job of the same name has run again, or a crash loop goes on.
+            Status::Failed | Status::Succeeded => progress > DIGEST_PERIOD,
+            _ => false,
+        }
+    }
+
+    /// Returns the repeats, if they are due.
+    pub(crate) fn take_digest(&mut self, now: Timestamp) -> Vec<Reference> {
+        if self.digest_at.take_if(|due| *due <= now).is_none() {
+            return Vec::new();
+        }
+        self.kinds.values_mut().filter_map(|kind| kind.repeats.take()).collect()
+    }
+
+    /// Forgets the oldest kinds and runs beyond the capacity, and returns their repeats.
+    pub(crate) fn shrink(&mut self) -> Vec<Reference> {
+        remove_oldest(&mut self.runs, |told| told.time);
+        let forgotten = remove_oldest(&mut self.kinds, Kind::last);
+        self.forgotten_until = forgotten.iter().map(Kind::last).fold(self.forgotten_until, Timestamp::max);
+        forgotten.into_iter().filter_map(|kind| kind.repeats).collect()
+    }
+
+    /// Takes back a notification whose entry is gone. What remains of its kind is read again, and is then news.
+    pub(crate) fn withdraw(&mut self, reference: &Reference, now: Timestamp) {
+        let mut range = TimeRange::inclusive(reference.first, now.max(reference.last));
+        if let News::Run { before, .. } = reference.news {
+            if let Some(told) =
+                self.runs.get_mut(&reference.kind).filter(|told| told.sequence > before.sequence)
+            {
+                // An event that is written again may get the time of the run's last line.
+                range.start = range.start.min(told.last_line);
+                *told = Told { is_owed: true, ..before };
+            }
+        } else if let Some(Kind { repeats: Some(repeats), .. }) = self.kinds.remove(&reference.kind) {
+            range = range.hull(&repeats.times());
+        }
+        self.backlog.add(range);
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        ITEM_BYTES * (self.kinds.len() + self.runs.len() + self.shifted.len())
+    }
+}
+
+fn remove_oldest<T>(items: &mut BTreeMap<u64, T>, time: impl Fn(&T) -> Timestamp) -> Vec<T> {
+    let Some(excess) = items.len().checked_sub(CAPACITY) else { return Vec::new() };
+    let mut keys: Vec<_> = items.iter().map(|(key, item)| (time(item), *key)).collect();
+    keys.sort_unstable();
+    keys[..excess].iter().filter_map(|(_, key)| items.remove(key)).collect()
+}
+
+impl Kind {
+    fn last(&self) -> Timestamp {
+        self.newest.values().copied().max().unwrap_or_default()
+    }
+
+    /// Returns `false` if `line`, or a later one that covers it, has been counted.
+    fn advance(&mut self, line: &Occurrence) -> bool {
+        let is_full = self.newest.len() >= MAX_STREAMS_PER_KIND;
+        let replaced = match self.newest.get_key_value(&line.stream) {
+            None if is_full => self.newest.iter().min_by_key(|(_, time)| **time),
+            own => own,
+        };
+        if let Some((&stream, &time)) = replaced {
+            if line.time <= time {
+                return false;
+            }
+            self.newest.remove(&stream);
+        }
+        self.newest.insert(line.stream, line.time);
+        true
+    }
+}
+
+impl Reference {
+    fn new(occurrence: &Occurrence, news: News) -> Self {
+        Self { kind: occurrence.kind, first: occurrence.time, last: occurrence.time, count: 0, news }
+    }
+
+    fn add(&mut self, line: &Occurrence) {
+        self.first = self.first.min(line.time);
+        self.last = self.last.max(line.time);
+        self.count += 1;
+    }
+
+    pub(crate) fn times(&self) -> TimeRange {
+        TimeRange::inclusive(self.first, self.last)
+    }
+
+    pub(crate) fn is_digest(&self) -> bool {
+        self.news == News::Repeats
+    }
+
+    pub(crate) fn is_for_run(&self) -> bool {
+        matches!(self.news, News::Run { .. })
+    }
+
+    /// Returns what is the same if another ruler tells it again.
+    pub(crate) fn identity(&self) -> [u64; 2] {
+        [self.kind, if let News::Run { identity, .. } = self.news { identity } else { self.first as u64 }]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use skald_model::time::DAY;
+
+    use super::*;
+
+    const START: Timestamp = 1000 * DAY;
+
+    fn line(offset: i64, kind: u64, stream: u64) -> Occurrence {
+        Occurrence { time: START + offset, kind, stream, event: None }
+    }
+
+    proptest! {
+        #[test]
+        fn counts_each_line_once_however_often_it_is_read(lines in prop::collection::vec((0..3u64, 0..20u64), 1..80), overlap in 0..30usize) {
+            let lines: Vec<_> = lines.into_iter().zip(0..).map(|((kind, stream), offset)| line(offset, kind, stream)).collect();
+            let mut ledger = Ledger::new(START);
+            let mut told = Vec::new();
+            for end in 0..lines.len() {
+                told.extend(ledger.add_lines(lines[end.saturating_sub(overlap)..=end].iter(), Mode::All, START));
+                ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
+            }
+
+            prop_assert_eq!(told.len(), BTreeSet::from_iter(lines.iter().map(|line| line.kind)).len());
+            told.extend(ledger.take_digest(START + DAY));
+            prop_assert_eq!(told.iter().map(|reference| reference.count).sum::<u64>(), lines.len() as u64);
+        }
+    }
+
+    #[test]
+    fn a_kind_is_new_again_after_a_quiet_week() {
+        let mut ledger = Ledger::new(START);
+        let told = [0, 6, 12, 20]
+            .map(|day| ledger.add_lines([line(day * DAY, 1, 1)].iter(), Mode::New, START).len());
+        assert_eq!(told, [1, 0, 0, 1]);
+        assert_eq!(ledger.take_digest(Timestamp::MAX), []);
+    }
+
+    #[test]
+    fn says_when_it_has_overflowed() {
+        let mut ledger = Ledger::new(START);
+        ledger.add_lines(
+            Vec::from_iter((0..=CAPACITY).map(|kind| line(kind as i64, kind as u64, 1))).iter(),
+            Mode::New,
+            START,
+        );
+        ledger.shrink();
+
+        assert_eq!(ledger.kinds.len(), CAPACITY);
+        assert_eq!(
+            ledger.add_lines([line(DAY, 0, 1)].iter(), Mode::New, START)[0].news,
+            News::NewKind { may_be_forgotten: true }
+        );
+    }
+}

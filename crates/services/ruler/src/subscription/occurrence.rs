@@ -1,0 +1,107 @@
+//! Tells of which *kind* an entry is: a line by its service and signature, and an event by its run.
+
+use std::collections::HashMap;
+
+use skald_analysis::{Analyzer, Selection};
+use skald_logql::syntax::quote;
+use skald_model::time::TimestampExt as _;
+use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
+use skald_records::Record;
+use skald_runs::events::RunEvent;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::Subscription;
+
+/// The first of these that a stream has names its service.
+const SERVICE_KEYS: [&str; 3] = ["service_name", "app", "job"];
+/// The lines among which a precedent is looked for, and the words that select them.
+const PRECEDENT_LINES: usize = 500;
+const PRECEDENT_WORDS: usize = 12;
+
+/// A matching entry.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Occurrence {
+    pub(crate) time: Timestamp,
+    /// A hash of its kind.
+    pub(crate) kind: u64,
+    /// A hash of its stream.
+    pub(crate) stream: u64,
+    pub(crate) event: Option<Box<RunEvent>>,
+}
+
+impl Occurrence {
+    /// Returns one for each of `entries`.
+    pub(crate) async fn read(analyzer: &Analyzer, entries: &[LogEntry]) -> Result<Vec<Self>> {
+        if entries.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let entries = entries.to_vec();
+        let classify = move |_: &_| {
+            let mut signatures = HashMap::new();
+            Ok(entries.iter().map(|entry| Self::new(entry, &mut signatures)).collect())
+        };
+        analyzer.compute(classify).await
+    }
+
+    /// `signatures` has the hashes of those of earlier entries, by their [`outline`].
+    fn new(entry: &LogEntry, signatures: &mut HashMap<u64, u64>) -> Self {
+        let labels = &entry.labels.stream;
+        let event = labels.get(events::LABEL).and_then(|_| RunEvent::parse(entry.timestamp, &entry.line));
+
+        let kind = if let Some(RunEvent { locator, .. }) = &event {
+            xxh3_64(format!("{}={}", locator.key.by, locator.key.run).as_bytes())
+        } else {
+            let signature = signatures
+                .entry(outline(entry))
+                .or_insert_with(|| xxh3_64(record(entry).signature().as_bytes()));
+            xxh3_64_with_seed(service(labels).unwrap_or_default().1.as_bytes(), *signature)
+        };
+        Self { time: entry.timestamp, kind, stream: hash_stream(labels), event: event.map(Box::new) }
+    }
+}
+
+/// Returns a hash in which entries agree that differ only in their digits.
+fn outline(entry: &LogEntry) -> u64 {
+    let bytes = entry.line.iter().chain(entry.labels.structured_metadata.as_ref().packed());
+    xxh3_64(&Vec::from_iter(bytes.map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte })))
+}
+
+pub(super) fn hash_stream(labels: &Labels) -> u64 {
+    xxh3_64(labels.as_ref().packed())
+}
+
+pub(super) fn record(entry: &LogEntry) -> Record {
+    Record::read(&String::from_utf8_lossy(&entry.line), entry.labels.structured_metadata.as_ref())
+}
+
+/// Returns the label that names the service, and its value.
+pub(super) fn service(labels: &Labels) -> Option<(&str, &str)> {
+    SERVICE_KEYS.into_iter().find_map(|key| Some((key, labels.get(key)?)))
+}
+
+/// Returns `true` if a line of the `kind` of `entry` has matched before `end`, and recently enough to count.
+///
+/// Asking for each kind as it occurs is exact however many lines the past has, and the indexes answer it.
+pub(crate) async fn has_precedent(
+    analyzer: &Analyzer,
+    subscription: &Subscription,
+    entry: &LogEntry,
+    kind: u64,
+    end: Timestamp,
+) -> Result<bool> {
+    let line = String::from_utf8_lossy(&entry.line);
+    let signature = record(entry).signature();
+    let words =
+        signature.split(|c: char| !c.is_alphabetic()).filter(|word| word.len() > 2 && line.contains(word));
+
+    let mut query = subscription.query.clone();
+    if let Some((key, name)) = service(&entry.labels.stream) {
+        query = query.replacen('{', &format!("{{{key}={}, ", quote(name)), 1);
+    }
+    query.extend(words.take(PRECEDENT_WORDS).map(|word| format!(" |= {}", quote(word))));
+
+    let range = TimeRange::new(entry.timestamp.minus(subscription.mode.memory()), end.min(entry.timestamp));
+    let entries = analyzer.entries(&Selection { query, range }, Direction::Backward, PRECEDENT_LINES).await?;
+    Ok(Occurrence::read(analyzer, &entries).await?.iter().any(|earlier| earlier.kind == kind))
+}

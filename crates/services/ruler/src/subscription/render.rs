@@ -1,0 +1,281 @@
+//! Gives a notification its text, from the entries as they are now. Deletes and label policies thus apply by themselves.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use skald_analysis::records::{self, StoredRecord};
+use skald_analysis::{Analyzer, Selection};
+use skald_diagnosis::{Run, Status};
+use skald_literals::units::format_prometheus_duration;
+use skald_model::time::{SECOND, TimestampExt as _};
+use skald_model::{Direction, LogEntry, Result, TimeRange, Timestamp};
+use skald_records::Exception;
+use skald_records::signature::title;
+use skald_runs::events::RunEvent;
+use url::form_urlencoded;
+
+use super::ledger::{CAPACITY, News};
+use super::occurrence::{record, service};
+use super::{Mode, Occurrence, Reference, Subscription};
+use crate::outbox::Notification;
+use crate::routing::VIEW_ANNOTATION;
+use crate::rules::Rule;
+
+/// The notifications of one message for which further lines are read: a whole trace, or the last metrics.
+const MAX_DETAILED: usize = 10;
+const PAGE_EVENTS: usize = 500;
+const EXCERPT_BYTES: usize = 260;
+/// A link shows this much around the lines.
+const LINK_MARGIN: Duration = Duration::from_mins(1);
+const PLACE_KEYS: [&str; 5] = ["pod", "k8s_pod_name", "host", "instance", "filename"];
+
+/// Renders the notifications of one subscription, best in the order of their times.
+pub(crate) struct Renderer<'r> {
+    analyzer: Analyzer,
+    rule: &'r Rule,
+    subscription: &'r Subscription,
+    /// The entries that were read last, by their time and kind.
+    page: HashMap<(Timestamp, u64), LogEntry>,
+    rendered: usize,
+}
+
+impl<'r> Renderer<'r> {
+    pub(crate) fn new(analyzer: Analyzer, rule: &'r Rule, subscription: &'r Subscription) -> Self {
+        Self { analyzer, rule, subscription, page: HashMap::new(), rendered: 0 }
+    }
+
+    /// Returns `false` if the entry is gone.
+    pub(crate) async fn render(
+        &mut self,
+        notification: &mut Notification,
+        reference: &Reference,
+    ) -> Result<bool> {
+        let Some(entry) = self.find(reference).await? else { return Ok(false) };
+        self.rendered += 1;
+        let is_detailed = self.rendered <= MAX_DETAILED;
+
+        let fixed = |(_, value): &(String, String)| !value.is_empty() && !value.contains("{{");
+        notification.labels = self.rule.labels.clone().into_iter().filter(fixed).collect();
+        notification.annotations = self
+            .rule
+            .annotations
+            .clone()
+            .into_iter()
+            .filter(fixed)
+            .filter(|(name, _)| !name.starts_with("skald_"))
+            .collect();
+        notification.set_labels(&[("alertname", &self.rule.alert)]);
+
+        if reference.is_for_run()
+            && let Some(event) = RunEvent::parse(entry.timestamp, &entry.line)
+        {
+            describe_run(notification, &event);
+            if is_detailed
+                && event.run.status == Status::Succeeded
+                && let Some(line) = self.last_metrics(&event.run).await
+            {
+                notification.annotate("lines", line);
+            }
+        } else {
+            let whole = if is_detailed { self.whole_record(&entry).await } else { None };
+            self.describe_lines(notification, reference, &entry, whole);
+        }
+        Ok(true)
+    }
+
+    async fn find(&mut self, reference: &Reference) -> Result<Option<LogEntry>> {
+        let Reference { last, kind, .. } = *reference;
+        if !self.page.contains_key(&(last, kind)) {
+            let selection = if reference.is_for_run() {
+                Selection {
+                    query: self.subscription.selector.to_string(),
+                    range: TimeRange::new(last, last.plus(LINK_MARGIN)),
+                }
+            } else {
+                self.at(last)
+            };
+            let entries = self.analyzer.entries(&selection, Direction::Forward, PAGE_EVENTS).await?;
+            let occurrences = Occurrence::read(&self.analyzer, &entries).await?;
+            self.page = occurrences
+                .iter()
+                .map(|occurrence| (occurrence.time, occurrence.kind))
+                .zip(entries)
+                .collect();
+        }
+        Ok(self.page.get(&(last, kind)).cloned())
+    }
+
+    fn at(&self, time: Timestamp) -> Selection {
+        Selection { query: self.subscription.query.clone(), range: TimeRange::inclusive(time, time) }
+    }
+
+    /// Returns the trace of which `entry` is a line. If that fails, the entry alone must do.
+    async fn whole_record(&self, entry: &LogEntry) -> Option<StoredRecord> {
+        let list = records::list(&self.analyzer, &self.at(entry.timestamp), 1).await.ok()?;
+        list.records.into_iter().find(|record| {
+            record.stream == entry.labels.stream
+                && record.values.iter().any(|[_, line]| line.as_bytes() == &entry.line[..])
+        })
+    }
+
+    async fn last_metrics(&self, run: &Run) -> Option<String> {
+        let lines = Selection {
+            query: run.context_query.clone(),
+            range: TimeRange::inclusive(run.first.0, run.last.0),
+        };
+        let metrics = lines.with_stages(r"|~ `(?i)(loss|acc|accuracy|f1|auc|perplexity|reward)\W{1,4}\d`");
+        let entries = self.analyzer.entries(&metrics, Direction::Backward, 1).await.ok()?;
+        Some(excerpt(&String::from_utf8_lossy(&entries.first()?.line), "loss"))
+    }
+
+    fn describe_lines(
+        &self,
+        notification: &mut Notification,
+        reference: &Reference,
+        entry: &LogEntry,
+        whole: Option<StoredRecord>,
+    ) {
+        let labels = &entry.labels.stream;
+        let (_, service) = service(labels).unwrap_or_default();
+        let (place_key, place) =
+            PLACE_KEYS.into_iter().find_map(|key| Some((key, labels.get(key)?))).unwrap_or_default();
+        let own = record(entry);
+        let signature =
+            whole.as_ref().and_then(|whole| whole.signature.clone()).unwrap_or_else(|| own.signature());
+        let exceptions = whole.map_or(own.exceptions, |whole| whole.exceptions);
+
+        let count = reference.count;
+        let noun = if count == 1 { "line" } else { "lines" };
+        let amount = match reference.news {
+            News::Repeats => format!("{count} more {noun}"),
+            _ if self.subscription.mode == Mode::New => format!("{count} {noun} of a new kind"),
+            _ => format!("{count} {noun}"),
+        };
+        notification
+            .annotate("summary", format!("{amount}{}{}", phrase(" from ", service), phrase(" in ", place)));
+        if reference.news == (News::NewKind { may_be_forgotten: true }) {
+            notification.annotate("description", format!("It may not be new: this search has over {CAPACITY} kinds of line, more than are remembered."));
+        }
+
+        let line = String::from_utf8_lossy(&entry.line);
+        let filters = self.subscription.query.split_once('}').unwrap_or_default().1;
+        // The fields of a long line would displace its message.
+        let message =
+            (line.len() > EXCERPT_BYTES && !own.message.is_empty()).then(|| excerpt(&own.message, filters));
+        let mut shown: Vec<_> = exceptions
+            .last()
+            .map(describe_exception)
+            .into_iter()
+            .chain(message)
+            .chain([excerpt(&line, filters)])
+            .collect();
+        shown.dedup_by(|later, earlier| earlier.starts_with(&**later));
+        notification.annotate("lines", shown.join("\n"));
+
+        notification.set_labels(&[("service_name", service), (place_key, place), ("signature", &signature)]);
+        notification.cause = format!("{service}\n{signature}");
+        notification.view = self.view(reference);
+    }
+
+    fn view(&self, reference: &Reference) -> String {
+        let named = self.rule.annotations.get(VIEW_ANNOTATION).cloned();
+        let page = named.unwrap_or_else(|| encode(&[("query", &self.subscription.query)]));
+        format!("{page}&from={}&to={}", reference.first.minus(LINK_MARGIN), reference.last.plus(LINK_MARGIN))
+    }
+}
+
+fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: &RunEvent) {
+    let outcome = match run.status {
+        Status::Running => "is running again".to_owned(),
+        Status::Lost => "is lost".to_owned(),
+        Status::Cancelled => "was cancelled".to_owned(),
+        status => format!("has {status}"),
+    };
+    notification.annotate("summary", format!("Run {} {outcome}", run.title()));
+
+    let category = run.category.map(|category| category.to_string()).unwrap_or_default();
+    let duration = run
+        .facts
+        .duration_seconds
+        .map(|seconds| format_prometheus_duration((seconds as i64).saturating_mul(SECOND)));
+    let facts = [
+        ("Cause: ", run.status.is_incident().then(|| run.cause.clone())),
+        ("Category: ", Some(category.clone())),
+        ("Duration: ", duration),
+        ("Last loss: ", run.facts.loss.map(|loss| loss.to_string())),
+        ("Owner: ", Some(run.usage.owner.clone())),
+        ("Service: ", Some(run.service.clone())),
+        ("Node: ", Some(run.node.clone())),
+        ("GPU hours: ", (run.usage.gpus > 0).then(|| run.usage.gpu_hours.to_string())),
+    ];
+    let lines = facts.map(|(lead, value)| phrase(lead, &value.unwrap_or_default()));
+    notification.annotate(
+        "description",
+        Vec::from_iter(lines.into_iter().filter(|line| !line.is_empty())).join("\n"),
+    );
+
+    let status = run.status.to_string();
+    notification.set_labels(&[
+        ("run", &run.id),
+        ("run_key", &locator.key.run),
+        ("status", &status),
+        ("owner", &run.usage.owner),
+        ("category", &category),
+    ]);
+    notification.cause = format!("{status}\n{}", run.signature);
+    notification.is_good_news = !run.status.is_incident();
+    notification.view = encode(&[
+        ("tab", "runs"),
+        ("run", &format!("{}={}", run.by, run.id)),
+        ("query", &locator.query),
+        ("from", &locator.first.to_string()),
+        ("to", "now"),
+    ]);
+}
+
+fn describe_exception(exception: &Exception) -> String {
+    let place = exception.frames.first().map(|frame| format!(" (in {} {})", frame.file, frame.function));
+    excerpt(&title(&exception.kind, &exception.message), "") + &place.unwrap_or_default()
+}
+
+/// Returns the row of `text` that has the longest of the words of `filters`, or else the first, shortened around that word.
+fn excerpt(text: &str, filters: &str) -> String {
+    let lowercase = text.to_ascii_lowercase();
+    let words = filters.split(|c: char| !c.is_alphanumeric()).filter(|word| word.len() > 2);
+    let (_, at) = words
+        .filter_map(|word| Some((word.len(), lowercase.find(&word.to_ascii_lowercase())?)))
+        .max()
+        .unwrap_or_default();
+
+    let row_start = text[..at].rfind('\n').map_or(0, |end| end + 1);
+    let row = text[row_start..].lines().next().unwrap_or_default();
+    let wanted =
+        (at - row_start).saturating_sub(EXCERPT_BYTES / 3).min(row.len().saturating_sub(EXCERPT_BYTES));
+    let start = row.floor_char_boundary(wanted);
+    let end = row.floor_char_boundary(wanted + EXCERPT_BYTES);
+    [if start > 0 { "…" } else { "" }, &row[start..end], if end < row.len() { "…" } else { "" }].concat()
+}
+
+/// Returns `value` behind `lead`, or nothing if it is empty.
+fn phrase(lead: &str, value: &str) -> String {
+    if value.is_empty() { String::new() } else { format!("{lead}{value}") }
+}
+
+fn encode(parameters: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn an_excerpt_has_the_match(before in "[aé \n]{0,9}[aé ]{0,600}", after in "[aé ]{0,600}") {
+            let shown = excerpt(&format!("{before}Corrupt{after}"), r#"|~ "(?i)corrupt""#);
+            prop_assert!(shown.contains("Corrupt") && shown.len() < EXCERPT_BYTES + 10);
+        }
+    }
+}
