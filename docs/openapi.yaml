@@ -1331,6 +1331,8 @@ components:
         status: {enum: [running, succeeded, failed, diverged, stalled, lost, cancelled, stopped, unknown]}, cause: {type: string},
         category: {enum: [out_of_memory, hardware, network, code, data, time_limit, preempted, unknown, null]}, signature: {type: string},
         confidence: {enum: [high, medium, low, null]}, node: {type: string}, nodes: {$ref: "#/components/schemas/Strings"},
+        verdict: {enum: [retry, retry_elsewhere, fix_first, unknown, null]}, advice: {type: string}, link: {type: string},
+        seen: {type: object, properties: {times: {type: integer}, first: {type: string, format: date-time}}},
         duration_seconds: {type: [number, "null"]}, loss: {type: [number, "null"]}, settings: {$ref: "#/components/schemas/Labels"},
         files: {$ref: "#/components/schemas/Strings"},
         first: {type: string, format: date-time}, last: {type: string, format: date-time}, lines: {type: integer},

@@ -13,6 +13,10 @@ export interface Run {
   cause: string
   category: string | null
   confidence: 'high' | 'medium' | 'low' | null
+  verdict: 'retry' | 'retry_elsewhere' | 'fix_first' | 'unknown' | null
+  advice: string
+  link: string
+  seen?: { times: number; first: string }
   signature: string
   node: string
   nodes: string[]
@@ -110,19 +114,41 @@ export function ErrorCount({ run, query, errors }: { run: Run; query: string; er
   )
 }
 
-/** Where the cause occurred, how sure it is, and what the scheduler says. */
+const VERDICTS = {
+  retry: 'Retry.',
+  retry_elsewhere: 'Retry on another node.',
+  fix_first: 'Fix it before you retry.',
+  unknown: 'The logs do not tell whether a retry would help.',
+}
+
+/** What to do, where the cause occurred, how sure it is, and what the scheduler says. */
 function Circumstances({ run }: { run: Run }) {
   const lost = run.lost_gpu_hours ? `, ${formatHours(run.lost_gpu_hours)} of them lost` : ''
   const sentences = [
     run.node && `The cause occurred on ${run.node}.`,
     run.confidence &&
       run.confidence !== 'high' &&
-      `No line states the cause outright, so the confidence in it is ${run.confidence}.`,
+      `No line states both the cause and its category, so the confidence is ${run.confidence}.`,
+    run.seen && `Seen ${run.seen.times} times, first on ${run.seen.first.slice(0, 10)}.`,
     run.owner && `Job ${run.job_name} of ${run.owner}.`,
     run.failed_nodes.length && `It was requeued after a failure of ${run.failed_nodes.join(', ')}.`,
     run.gpus && `${formatHours(run.gpu_hours)} GPU hours${lost}.`,
   ].filter(Boolean)
-  return sentences.length ? <p class="muted">{sentences.join(' ')}</p> : null
+  return (
+    <>
+      {run.verdict && (
+        <p class="verdict">
+          <b>{VERDICTS[run.verdict]}</b> {run.advice}{' '}
+          {run.link && (
+            <a href={run.link} rel="noreferrer">
+              More about this failure
+            </a>
+          )}
+        </p>
+      )}
+      {sentences.length > 0 && <p class="muted">{sentences.join(' ')}</p>}
+    </>
+  )
 }
 
 const hasOthers = ({ workers }: Report) => workers.filter(({ lines }) => lines).length > 1

@@ -38,6 +38,10 @@ class Diagnosis:
         self.cause: str = response["cause"]
         #: How sure the cause is: `high`, `medium` or `low`.
         self.confidence: str | None = response["confidence"]
+        #: `retry`, `retry_elsewhere`, `fix_first` or `unknown`, if the run has failed or hangs.
+        self.verdict: str | None = response.get("verdict")
+        #: What to do, in one sentence, or empty.
+        self.advice: str = response.get("advice", "")
         #: The node on which the cause occurred, or empty.
         self.node: str = response["node"]
         #: LogQL for the lines of the run.
@@ -46,10 +50,10 @@ class Diagnosis:
         self.findings = [Finding(row["kind"], row["worker"], row["message"], row["text"], row["recovered"]) for row in response["findings"]]
 
     def __repr__(self) -> str:
-        return _printable("\n".join([self._title(), *map(str, self.findings)]))
+        return _printable("\n".join([self._title(), *map(str, self.findings), *self._next_step()]))
 
     def _repr_html_(self) -> str:
-        parts = [f"<p><b>{escape(self._title())}</b></p>"]
+        parts = [f"<p><b>{escape(self._title())}</b></p>", *(f"<p>{escape(line)}</p>" for line in self._next_step())]
         for index, finding in enumerate(self.findings):
             state = " open" if index == 0 and not finding.recovered else ""
             parts.append(f"<details{state}><summary>{escape(str(finding))}</summary><pre>{escape(finding.text)}</pre></details>")
@@ -59,6 +63,12 @@ class Diagnosis:
         if len(workers) > 1:
             parts.append(_html_table(names, workers))
         return CONTAINER.format("".join(parts))
+
+    def _next_step(self) -> list[str]:
+        lines = [f"Verdict: {self.verdict.replace('_', ' ')}. {self.advice} {self.response['link']}".strip()] if self.verdict else []
+        if seen := self.response.get("seen"):
+            lines.append(f"Seen {seen['times']} times, first on {seen['first'][:10]}.")
+        return lines
 
     def _title(self) -> str:
         category = f" ({self.category.replace('_', ' ')})" if self.category else ""

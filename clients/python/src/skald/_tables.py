@@ -17,6 +17,7 @@ RUN_SCHEMA = pa.schema({
     "query": pa.string(), "context_query": pa.string(), "confidence": pa.string(), "node": pa.string(), "nodes": pa.list_(pa.string()),
     "owner": pa.string(), "account": pa.string(), "job_name": pa.string(), "gpus": pa.int64(), "gpu_hours": pa.float64(),
     "lost_gpu_hours": pa.float64(), "hung_gpu_hours": pa.float64(), "failed_nodes": pa.list_(pa.string()),
+    "verdict": pa.string(), "advice": pa.string(), "link": pa.string(),
 })
 GROUP_SCHEMA = pa.schema({
     "name": pa.string(), "runs": pa.int64(), "failed": pa.int64(), "hung": pa.int64(), "unmetered": pa.int64(), "gpu_hours": pa.float64(),

@@ -66,11 +66,12 @@ pub(crate) fn diagnose(
     // The worst status sorts first, and among equals, the earliest cause.
     outcomes.sort_by_key(|outcome| (outcome.status, outcome.findings.first().map(|finding| finding.time)));
     let status = outcomes.first().map_or(Status::Stopped, |outcome| outcome.status);
-    let category = outcomes.first().and_then(Outcome::category);
+    let has_restarted = restarts > 0 || evidence.job.as_ref().is_some_and(|job| job.latest().requeues > 0);
     let findings = outcomes.into_iter().flat_map(|outcome| outcome.findings).take(MAX_FINDINGS).collect();
     Diagnosis {
         status,
-        category,
+        category: None,
+        repeated: tasks.iter().find_map(|events| crate::next::repeated_crash(events, has_restarted)),
         findings,
         workers,
         restarts,

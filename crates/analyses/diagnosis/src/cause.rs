@@ -105,13 +105,22 @@ impl<'s, 'a> Suspects<'s, 'a> {
 
     /// Applies the rules of `docs/analyses.md` in order. The first that matches names the cause.
     fn cause(&self) -> Cause<'a> {
-        self.hardware_fault()
+        self.known_cause()
+            .or_else(|| self.hardware_fault())
             .or_else(|| self.ranks_that_fell_behind())
             .or_else(|| self.own_crash().map(Cause::Error))
             .or_else(|| self.transport_error().or_else(|| self.rank_out_of_step()).map(Cause::Collective))
             .or_else(|| self.what_peers_waited_for())
             .or_else(|| self.message_before_the_end())
             .unwrap_or_else(|| self.least_vague())
+    }
+
+    /// A program that has logged on for long has got over it.
+    fn known_cause(&self) -> Option<Cause<'a>> {
+        let mut known = self.faults.iter().copied().filter(|fault| fault.is_known_cause);
+        known
+            .find(|fault| fault.follows(self.end) || self.is_near_end(fault, MAX_SHUTDOWN_LINES))
+            .map(Cause::Error)
     }
 
     fn hardware_fault(&self) -> Option<Cause<'a>> {
@@ -319,6 +328,21 @@ impl<'s, 'a> Suspects<'s, 'a> {
             text: self.text_up_to_end(error),
             ..error.to_finding(FindingKind::Error)
         }];
+        // Of uncaught exceptions of different kinds, the first is only the likeliest.
+        let category = error.category();
+        let is_rival = |other: &&Event<'_>| {
+            is_crash(other)
+                && other.is_at_least(Severity::Fatal)
+                && ![category, Category::Unknown].contains(&other.category())
+        };
+        if findings[0].confidence == Confidence::High
+            && !error.is_known_cause
+            && !category.is_local()
+            && self.faults.iter().take(MAX_FOLLOW_UPS).any(is_rival)
+        {
+            findings[0].confidence = Confidence::Medium;
+        }
+
         findings.extend(silence::findings(self.timeline, &self.bystanders(&worker)));
         findings
     }

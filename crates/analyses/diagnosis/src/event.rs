@@ -7,7 +7,7 @@ use std::time::Duration;
 use skald_model::time::{Timestamp, TimestampExt};
 
 use crate::extract::progress::Progress;
-use crate::{Category, Confidence, Finding, FindingKind, Line, Rfc3339, WorkerId, messages};
+use crate::{Category, Confidence, Finding, FindingKind, Line, Rfc3339, WorkerId, known};
 
 /// A row, or all rows of a traceback.
 #[derive(Clone, Debug)]
@@ -26,6 +26,8 @@ pub(crate) struct Event<'a> {
     pub(crate) text: String,
     /// Describes the event, if the first row does not.
     pub(crate) headline: Option<String>,
+    /// Whether the site's file calls it a cause.
+    pub(crate) is_known_cause: bool,
 }
 
 /// What an event means for the outcome.
@@ -169,7 +171,7 @@ impl Event<'_> {
     }
 
     pub(crate) fn category(&self) -> Category {
-        messages::category(&self.message())
+        known::category(&self.message())
     }
 
     pub(crate) fn to_finding(&self, kind: FindingKind) -> Finding {
@@ -189,7 +191,11 @@ impl Event<'_> {
             (FindingKind::Silent, _) => Confidence::Medium,
             (FindingKind::Killed | FindingKind::Nan, _) => Confidence::High,
             (FindingKind::Error, Kind::Fault(Fault { role: Role::Specific, severity })) => {
-                if severity >= Severity::Crash { Confidence::High } else { Confidence::Medium }
+                if severity >= Severity::Crash || self.is_known_cause {
+                    Confidence::High
+                } else {
+                    Confidence::Medium
+                }
             }
             _ => Confidence::Low,
         }

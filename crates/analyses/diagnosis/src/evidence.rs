@@ -12,7 +12,8 @@ use skald_records::trace::Part;
 use crate::nodes::Placement;
 use crate::workers::Roster;
 use crate::{
-    Activity, Diagnosis, Heartbeats, Job, Origin, Status, attempts, extract, hangs, normalize, ranks,
+    Activity, Diagnosis, Heartbeats, Job, KnownFailures, Origin, Status, attempts, extract, hangs, normalize,
+    ranks,
 };
 
 /// A longer line is shortened by cutting out its middle.
@@ -37,6 +38,8 @@ pub struct Evidence {
     pub nodes: BTreeMap<String, String>,
     /// The longest pause that the run has stated in a label.
     pub max_pause: Option<Duration>,
+    /// The site's own known failures.
+    pub site: Arc<KnownFailures>,
     pub(crate) job: Option<Job>,
     pub(crate) pauses: Vec<TimeRange>,
     pub(crate) step_pauses: Vec<TimeRange>,
@@ -146,9 +149,10 @@ impl Evidence {
         let roster = Roster::new(&self.activities, &self.lines);
         let rows = normalize::rows(&self.lines);
         let placement = Placement::new(&rows, self);
-        let events = extract::events(rows, &roster);
+        let events = extract::events(rows, &roster, &self.site);
 
         let mut diagnosis = attempts::diagnose(self, &roster, events, now);
+        diagnosis.classify(&self.site);
         diagnosis.hints.extend(hangs::buffering_hint(self));
         placement.locate(self, &mut diagnosis);
         if matches!(diagnosis.status, Status::Stalled | Status::Lost)

@@ -18,10 +18,11 @@ use self::exits::ExitReader;
 use self::progress::Progress;
 use self::traces::{Announcement, Offer, Trace};
 use crate::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
-use crate::messages::{self, Meaning, Meanings};
+use crate::known;
+use crate::messages::{Meaning, Meanings};
 use crate::normalize::{self, Row};
 use crate::workers::Roster;
-use crate::{Level, Line, Origin, has_nan};
+use crate::{KnownFailures, Level, Line, Origin, has_nan};
 
 /// In the order of precedence.
 const VERDICTS: [(Meaning, Verdict); 9] = [
@@ -50,7 +51,7 @@ struct Process {
 }
 
 /// Returns the events of `rows`, in order.
-pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> {
+pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster, site: &KnownFailures) -> Vec<Event<'a>> {
     let mut events = Vec::with_capacity(rows.len());
     let mut sources = FxHashMap::default();
     let mut processes = FxHashMap::<_, Process>::default();
@@ -74,7 +75,8 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
         let progress = Progress::parse(&row.text, meanings);
         let kind = match &exit {
             Some(exit) => Some(Kind::Fault(exit.fault)),
-            None => classify(&row, meanings, progress.as_ref()),
+            None => classify(&row, meanings, progress.as_ref())
+                .or_else(|| site.find_cause(&row.text).map(|_| Kind::Ordinary)),
         };
 
         // Reports of a launcher or a scheduler are never part of a trace.
@@ -100,12 +102,16 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster) -> Vec<Event<'a>> 
             kind,
             progress: if matches!(kind, Kind::Fault(_) | Kind::Verdict(_)) { None } else { progress },
             text: row.text,
+            is_known_cause: false,
             headline: exit.map(|exit| exit.headline),
         });
     }
 
     for process in processes.values_mut() {
         process.end_trace(&mut events);
+    }
+    for event in &mut events {
+        site.apply(event);
     }
     events
 }
@@ -236,7 +242,7 @@ pub(crate) fn role(message: &str) -> Role {
         Role::Terminated
     } else if meanings.has(Meaning::TraceHeader) || details.has(Meaning::Wrapper) {
         Role::Wrapper
-    } else if details.has(Meaning::Peer) && !messages::category(message).is_local() {
+    } else if details.has(Meaning::Peer) && !known::category(message).is_local() {
         Role::Peer
     } else if details.has(Meaning::LostConnection) {
         Role::LostConnection
@@ -274,7 +280,7 @@ pub fn has_progress(text: &str) -> bool {
 /// Returns `true` if diagnoses or curves need `text`, because it has training progress or says how a run ended.
 pub fn is_evidence(text: &str) -> bool {
     let lines = [Line::default().with_entry(text.as_bytes(), LabelsRef::EMPTY)];
-    events(normalize::rows(&lines), &Roster::default()).iter().any(|event| {
+    events(normalize::rows(&lines), &Roster::default(), &KnownFailures::default()).iter().any(|event| {
         event.progress.is_some()
             || QUALITY.is_match(&event.text)
             || event.is_at_least(Severity::Caught)

@@ -8,6 +8,8 @@
 //! 4. `outcome` decides how the run ended. It asks `recovery` which errors the run survived.
 //! 5. `cause` ranks the remaining errors. It asks `silence` and `collectives` which ranks the others waited for.
 //!
+//! `next` then looks the cause up among the [`KnownFailures`], and says whether to retry.
+//!
 //! Beside them, `hangs` judges the silence of a whole run, `nodes` finds where the cause occurred, and [`kernel`] adds what
 //! the kernels of those nodes logged. [`summary`] adds up many runs by node, owner or category.
 //!
@@ -40,8 +42,10 @@ pub mod identify;
 pub mod identity;
 mod job;
 pub mod kernel;
+mod known;
 mod messages;
 pub mod metrics;
+mod next;
 mod nodes;
 mod normalize;
 mod outcome;
@@ -65,6 +69,8 @@ pub use facts::Facts;
 pub use hangs::{MAX_PAUSE_LABEL, parse_pause};
 pub use heartbeats::Heartbeats;
 pub use job::{Job, Usage};
+pub use known::KnownFailures;
+pub use next::{NextStep, RetryVerdict, Seen};
 pub use report::{
     Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Run, RunList, RunReport, Status, Worker,
 };

@@ -1,27 +1,20 @@
 //! Looks up what a row (one line of text) means in `messages.txt`, which also describes each meaning.
 //!
 //! That file consists of sections. Each has a heading `== KIND NAME`, followed by one regular expression per line.
-//! `KIND` is `row`, `detail` or `category`, and `NAME` is a variant of [`Meaning`] or [`Category`].
+//! `KIND` is `row` or `detail`, and `NAME` is a variant of [`Meaning`].
 
 use std::sync::LazyLock;
 
 use regex::bytes::{RegexSet, RegexSetBuilder};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use skald_records::pattern::Pattern;
 use skald_records::trace::Part;
-
-use crate::Category;
 
 const MESSAGES: &str = include_str!("messages.txt");
 /// The memory that each thread may use for the states of a table's automaton.
 const MAX_AUTOMATON_BYTES: usize = 16 << 20;
 
-/// Quoted names and directories, whose words say nothing about an error.
-static NAME: Pattern = Pattern::new(r"'[^' ]*'|\B/[^ ]*/");
-static MEANINGS: LazyLock<Table<Meaning>> = LazyLock::new(|| Table::new("row"));
-static DETAILS: LazyLock<Table<Meaning>> = LazyLock::new(|| Table::new("detail"));
-static CATEGORIES: LazyLock<Table<Category>> = LazyLock::new(|| Table::new("category"));
+static MEANINGS: LazyLock<Table> = LazyLock::new(|| Table::new("row"));
+static DETAILS: LazyLock<Table> = LazyLock::new(|| Table::new("detail"));
 
 /// A section of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -78,6 +71,9 @@ pub(crate) enum Meaning {
     Transport,
     LongStage,
     Retry,
+    Shutdown,
+    ShutdownDone,
+    LostHelper,
     // Kernel logs.
     Symptom,
     NodeFault,
@@ -121,14 +117,9 @@ impl Meanings {
     }
 }
 
-/// Returns the first category that matches `message`.
-pub(crate) fn category(message: &str) -> Category {
-    CATEGORIES.find(&NAME.replace_all(message, "'")).next().unwrap_or(Category::Unknown)
-}
-
 /// The sections of one kind.
-struct Table<T> {
-    sections: Vec<T>,
+struct Table {
+    sections: Vec<Meaning>,
     /// Finds the matches at the start of a text. A single automaton for all matches would need a state for each
     /// combination of the states of the two, and take a second to warm up.
     at_start: RegexSet,
@@ -136,7 +127,7 @@ struct Table<T> {
     within: RegexSet,
 }
 
-impl<T: Copy + DeserializeOwned> Table<T> {
+impl Table {
     fn new(kind: &str) -> Self {
         let mut sections = Vec::new();
         let mut patterns = Vec::new();
@@ -154,7 +145,7 @@ impl<T: Copy + DeserializeOwned> Table<T> {
         Self { sections, at_start: compile(&anchored), within: compile(&patterns) }
     }
 
-    fn find(&self, text: &str) -> impl Iterator<Item = T> {
+    fn find(&self, text: &str) -> impl Iterator<Item = Meaning> {
         let second_byte = text.len().min(1);
         let found = matching_bits(&self.at_start, text, 0) | matching_bits(&self.within, text, second_byte);
         let indexes = (0..self.sections.len()).filter(move |index| found & (1 << index) != 0);

@@ -22,7 +22,7 @@ use crate::report::signature;
 use crate::timeline::{Liveness, MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
 use crate::{
     Category, Evidence, Finding, FindingKind, Status, WorkerId, WorkerStats, completion, divergence, facts,
-    hangs, messages, silence,
+    hangs, known, silence,
 };
 
 /// An announced retry that has not begun after this time is not coming.
@@ -214,7 +214,7 @@ impl<'a> Attempt<'a> {
     /// cause, because a job often hangs after a crash until it is cancelled or reaches its time limit.
     fn stopped_by(&self, stop: &'a Event<'a>, status: Status) -> Outcome {
         // A stop for lack of memory or a hardware fault is itself the cause of any crash.
-        let explains_crashes = messages::category(&stop.text).is_local();
+        let explains_crashes = known::category(&stop.text).is_local();
         let crash =
             self.faults.decisive.iter().find(|fault| self.is_crash(fault) && self.precedes_stop(fault, stop));
 
@@ -378,17 +378,5 @@ impl Outcome {
             self.status = Status::Diverged;
         }
         self.findings.insert(0, nan);
-    }
-
-    pub(crate) fn category(&self) -> Option<Category> {
-        if self.status != Status::Failed {
-            return None;
-        }
-        let cause = self.findings.first()?;
-        Some(if cause.kind == FindingKind::Unexplained {
-            Category::Unknown
-        } else {
-            messages::category(&cause.message)
-        })
     }
 }

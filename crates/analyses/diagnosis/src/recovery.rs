@@ -80,7 +80,10 @@ fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
 
 /// The more severe `fault` is, the stronger the sign of survival that it takes to excuse it.
 fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liveness) -> bool {
-    if timeline.process(fault).completes_after(fault, Claim::Framework) && !fault.is_exit() {
+    if (timeline.process(fault).completes_after(fault, Claim::Framework)
+        || is_part_of_orderly_end(timeline, fault))
+        && !fault.is_exit()
+    {
         return true;
     }
     if fault.is_at_least(Severity::Fatal) {
@@ -101,6 +104,29 @@ fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liven
         return is_completed || is_teardown(timeline, fault);
     }
     is_completed || !is_last_word(timeline, fault)
+}
+
+/// Returns `true` for a fault within a shutdown that then completes, and for the loss of a helper between the last step and the results.
+fn is_part_of_orderly_end(timeline: &Timeline<'_>, fault: &Event<'_>) -> bool {
+    let (earlier, later) =
+        timeline.events.split_at(timeline.events.partition_point(|event| event.index <= fault.index));
+    let says = |event: &Event<'_>, meaning| Meanings::details(&event.text).has(meaning);
+    let mut later = later.iter().take(MAX_SHUTDOWN_LINES);
+
+    let last_step = earlier.iter().rev().take(MAX_SHUTDOWN_LINES).find_map(|event| event.progress.as_ref());
+    if last_step.is_some_and(|step| {
+        !step.is_short_of_total() && step.counters.iter().any(|counter| counter.total.is_some())
+    }) {
+        return says(fault, Meaning::LostHelper)
+            && later.any(|event| event.fault().is_none() && says(event, Meaning::Result));
+    }
+    timeline
+        .events
+        .iter()
+        .rev()
+        .take(2 * MAX_LAST_WORDS)
+        .any(|event| event.index > fault.index && says(event, Meaning::ShutdownDone))
+        && earlier.iter().rev().take(MAX_SHUTDOWN_LINES).any(|event| says(event, Meaning::Shutdown))
 }
 
 fn announces_retry(event: &Event<'_>) -> bool {

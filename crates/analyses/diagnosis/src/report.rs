@@ -8,7 +8,7 @@ use skald_model::{Timestamp, rfc3339};
 use skald_patterns::Extent;
 use skald_records::pattern::Pattern;
 
-use crate::{Evidence, Facts, Usage, WorkerId, WorkerStats};
+use crate::{Evidence, Facts, NextStep, Usage, WorkerId, WorkerStats};
 
 /// The signatures of hangs.
 const RUN_HUNG: &str = "the run hung";
@@ -45,6 +45,8 @@ pub struct Diagnosis {
     pub hints: Vec<String>,
     /// The time of the last progress, or the smallest timestamp.
     pub(crate) last_progress: Timestamp,
+    /// The signature with which two attempts in a row have crashed, without progress.
+    pub(crate) repeated: Option<String>,
 }
 
 /// The response of `/api/v1/runs`.
@@ -111,6 +113,9 @@ pub struct Run {
     pub restarts: usize,
     /// The number of ranks, or of pods if the lines have no rank. 0 if they have neither.
     pub ranks: usize,
+    /// What to do about it.
+    #[serde(flatten)]
+    pub next: NextStep,
     /// Its duration, loss and settings.
     #[serde(flatten)]
     pub facts: Facts,
@@ -181,7 +186,7 @@ pub enum Confidence {
     /// It is inferred, such as from the order of lines or by comparing ranks.
     #[default]
     Medium,
-    /// A crash or the scheduler states it.
+    /// A crash or the scheduler states it, and its category.
     High,
 }
 
@@ -275,6 +280,7 @@ impl Diagnosis {
             ranks: self.workers.keys().filter(|worker| worker.is_known()).count(),
             facts: Facts::new(evidence, extent),
             usage: self.usage.clone(),
+            next: self.next_step(&evidence.site),
             ..Run::default()
         }
     }

@@ -8,6 +8,7 @@ use skald_records::rank::parse as parse_rank;
 mod clusters;
 mod envelopes;
 mod jobs;
+mod verdicts;
 
 use crate::{Diagnosis, Evidence, Finding, FindingKind, Level, Line, Origin, Status};
 

@@ -10,12 +10,13 @@
 pub(super) mod history;
 mod nodes;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::{Run, Status};
+use skald_diagnosis::{Run, Seen, Status};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp, events};
@@ -29,6 +30,7 @@ pub const STATUS_INTERVAL: Duration = Duration::from_hours(1);
 pub const STATUS_VALIDITY: Duration = Duration::from_mins(70);
 /// How far back the monitor's progress is looked for.
 const PROGRESS_LOOKBACK: Duration = Duration::from_hours(7 * 24);
+const SEEN_LOOKBACK: Duration = Duration::from_hours(30 * 24);
 const PAGE_EVENTS: usize = 10_000;
 
 /// What has happened to a run.
@@ -267,6 +269,32 @@ impl EventReader {
             })
             .await
     }
+}
+
+/// Counts the incidents of the last 30 days that have the signature of `run`, up to 10,000. Returns `None` if it is the only one.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn seen(analyzer: &Analyzer, run: &Run, now: Timestamp) -> Result<Option<Seen>> {
+    if !run.status.is_incident() {
+        return Ok(None);
+    }
+
+    let mut reader = EventReader::new(
+        analyzer,
+        Kinds::Changes,
+        &[],
+        TimeRange::new(now.minus(SEEN_LOOKBACK), now.plus(STATUS_INTERVAL)),
+    );
+    reader.selection.query +=
+        &format!(" |= {}", quote(&format!(r#""signature":{}"#, serde_json::json!(run.signature))));
+    let events = reader.next_page().await?.unwrap_or_default();
+
+    // Its own event may not have been written yet, and others have several.
+    let runs = events.iter().map(|event| &event.run).chain([run]);
+    let incidents: BTreeSet<_> = runs.clone().map(|run| (&run.query, run.restarts)).collect();
+    let first = runs.map(|run| run.last).fold(run.last, Ord::min);
+    Ok((incidents.len() > 1).then_some(Seen { times: incidents.len() as u64, first }))
 }
 
 fn selector(kinds: Kinds, matchers: &[String]) -> String {

@@ -26,18 +26,20 @@ pub mod events;
 mod grouping;
 mod reader;
 mod resolve;
+mod site;
 pub mod watch;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identify::{RunFile, has_name, short_names};
 pub use skald_diagnosis::summary::GroupBy;
 use skald_diagnosis::summary::{RunSummary, Tally};
-use skald_diagnosis::{Accounting, Run, RunList, RunReport, Status, Worker};
-use skald_model::{Cancellation, Limits, MatchOp, Result, Timestamp};
+use skald_diagnosis::{Accounting, KnownFailures, Run, RunList, RunReport, Status, Worker};
+use skald_model::{Cancellation, MatchOp, Result, TenantLimits, Timestamp};
 use skald_rpc::memory::RequestMemory;
 
 use self::candidate::{Candidate, FILENAME, add_matcher, facts_matcher};
@@ -67,8 +69,8 @@ const SETTING_BYTES: usize = 128;
 pub struct Request<'a> {
     /// Reads on behalf of the caller.
     pub analyzer: &'a Analyzer,
-    /// The tenant's limits.
-    pub limits: &'a Limits,
+    /// The limits and the known failures.
+    pub limits: &'a dyn TenantLimits,
     /// Chooses the runs. Each is judged by all its lines.
     pub selection: &'a Selection,
     /// A valid label name. If it is set, each value of that label or field in the selection is a run instead.
@@ -92,6 +94,7 @@ struct Chosen {
 struct Evaluator {
     analyzer: Analyzer,
     accounting: Accounting,
+    site: Arc<KnownFailures>,
     now: Timestamp,
 }
 
@@ -132,9 +135,16 @@ impl Request<'_> {
     /// See [`Analyzer::summarize`].
     pub async fn diagnose(self, id: &str) -> Result<Option<RunReport>> {
         let Some(run) = Box::pin(self.find(id)).await? else { return Ok(None) };
-        let evaluator = Evaluator::new(self.analyzer, std::slice::from_ref(&run), self.now).await?;
+        let evaluator =
+            Evaluator::new(self.analyzer, self.limits, std::slice::from_ref(&run), self.now).await?;
         // Boxing keeps the large future of the report out of the futures of the callers.
         let mut report = Box::pin(evaluator.report(&run, Depth::Full)).await?;
+        match events::seen(self.analyzer, &report.run, self.now).await {
+            Ok(seen) => report.run.next.seen = seen,
+            Err(error) => {
+                report.warnings.push(format!("failed to count earlier incidents: {}", error.message))
+            }
+        }
         report.warnings.sort();
         report.warnings.dedup();
         Ok(Some(report))
@@ -149,11 +159,12 @@ impl Request<'_> {
     }
 
     async fn find(self, id: &str) -> Result<Option<Resolved>> {
-        let (mut found, others): (Vec<_>, Vec<_>) = discover(self.analyzer, self.limits, self.selection)
-            .await?
-            .runs
-            .into_iter()
-            .partition(|run| may_be_named(&run.locator.key, id));
+        let (mut found, others): (Vec<_>, Vec<_>) =
+            discover(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection)
+                .await?
+                .runs
+                .into_iter()
+                .partition(|run| may_be_named(&run.locator.key, id));
         if found.is_empty() {
             // Only its lines tell the ID of a trial.
             found.extend(
@@ -184,7 +195,7 @@ impl Request<'_> {
         };
         let Chosen { runs: listed, total_runs, keys, is_from_labels, mut warnings } = chosen;
         let diagnosed = if is_from_labels { affordable_runs(&listed) } else { listed.len() };
-        let evaluator = Evaluator::new(self.analyzer, &listed, self.now).await?;
+        let evaluator = Evaluator::new(self.analyzer, self.limits, &listed, self.now).await?;
         let mut runs = evaluator.list(&listed, diagnosed, &mut warnings).await?;
         make_ids_unique(&mut runs, &Vec::from_iter(listed.iter().map(|run| &run.locator.key)));
 
@@ -209,7 +220,7 @@ impl Request<'_> {
 
     async fn newest(self, limit: usize) -> Result<Chosen> {
         let Discovery { runs: found, mut keys, is_from_labels } =
-            discover(self.analyzer, self.limits, self.selection).await?;
+            discover(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection).await?;
         let (newest, older) = found.split_at(limit.min(found.len()));
         let mut runs = self.resolve_all(newest).await?;
         runs.sort_by_key(|run| Reverse(run.locator.last));
@@ -226,9 +237,9 @@ impl Request<'_> {
 
     async fn resolve_all(self, found: &[Found]) -> Result<Vec<Resolved>> {
         let analyzer = self.analyzer.for_skald();
-        let runs = futures::stream::iter(0..found.len()).map(|index| {
-            Box::pin(resolve(&analyzer, self.limits, &found[index].locator, self.selection.range))
-        });
+        let limits = self.limits.for_query(&analyzer.tenant);
+        let runs = futures::stream::iter(0..found.len())
+            .map(|index| Box::pin(resolve(&analyzer, &limits, &found[index].locator, self.selection.range)));
         let mut runs: Vec<Resolved> = runs.buffered(MAX_CONCURRENT_DIAGNOSES).try_concat().await?;
 
         // The files of several tasks lead to the same job.
@@ -329,10 +340,20 @@ pub fn to_prometheus(list: &RunList) -> String {
 }
 
 impl Evaluator {
-    async fn new(analyzer: &Analyzer, runs: &[Resolved], now: Timestamp) -> Result<Self> {
+    async fn new(
+        analyzer: &Analyzer,
+        limits: &dyn TenantLimits,
+        runs: &[Resolved],
+        now: Timestamp,
+    ) -> Result<Self> {
         // The client has not chosen how long the runs are.
         let analyzer = analyzer.for_skald();
-        Ok(Self { accounting: job::accounting(&analyzer, runs, now).await?, analyzer, now })
+        Ok(Self {
+            accounting: job::accounting(&analyzer, runs, now).await?,
+            site: site::known_failures(limits),
+            analyzer,
+            now,
+        })
     }
 
     /// Returns the runs of `candidates`, with a diagnosis for the first `diagnosed`.
@@ -402,6 +423,7 @@ impl Evaluator {
         let reader = Reader {
             analyzer: &self.analyzer,
             run: candidate,
+            site: &self.site,
             context: &context,
             counts_named_lines: scope.query != scope.context.query,
             depth,

@@ -13,10 +13,13 @@ pub(super) mod job;
 mod kernel;
 mod sender;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::{Category, Diagnosis, Facts, Heartbeats, Job, Rhythm, Run, Status, Window};
+use skald_diagnosis::{
+    Category, Diagnosis, Facts, Heartbeats, Job, KnownFailures, Rhythm, Run, Status, Window,
+};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt};
 use skald_model::{Direction, Result, TimeRange, Timestamp};
@@ -56,6 +59,7 @@ pub(super) struct Reader<'a> {
     pub(super) context: &'a Selection,
     /// Whether only the lines with its ID count as its own.
     pub(super) counts_named_lines: bool,
+    pub(super) site: &'a Arc<KnownFailures>,
     pub(super) depth: Depth,
     pub(super) now: Timestamp,
 }
@@ -158,6 +162,7 @@ impl Reader<'_> {
         let only_named = self.counts_named_lines.then(|| self.run.key.clone());
         let memory = self.analyzer.memory.new_tenant_reservation(&self.analyzer.tenant);
         let mut collected = Collected::new(self.run, only_named, &tail, memory);
+        collected.evidence.site = self.site.clone();
         collected.evidence.max_pause = self.run.max_pause;
         collected.is_complete = tail.len() < limit;
         let summaries = if collected.is_complete {

@@ -3,7 +3,7 @@
 use skald_analysis::Analyzer;
 use skald_diagnosis::Run;
 use skald_logql::Expr;
-use skald_model::limits::Limits;
+use skald_model::limits::TenantLimits;
 use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
 
 use crate::reader::job::ACCOUNTING_FILES;
@@ -37,13 +37,19 @@ pub struct Examination {
 /// See [`Analyzer::summarize`].
 pub async fn examine(
     analyzer: &Analyzer,
-    limits: &Limits,
+    limits: &dyn TenantLimits,
     locator: &Locator,
     since: Timestamp,
     now: Timestamp,
 ) -> Result<Vec<Examination>> {
-    let runs = resolve(analyzer, limits, locator, TimeRange::new(since, Timestamp::MAX)).await?;
-    let evaluator = Evaluator::new(analyzer, &runs, now).await?;
+    let runs = resolve(
+        analyzer,
+        &limits.for_tenant(&analyzer.tenant),
+        locator,
+        TimeRange::new(since, Timestamp::MAX),
+    )
+    .await?;
+    let evaluator = Evaluator::new(analyzer, limits, &runs, now).await?;
 
     let mut examinations = Vec::new();
     for run in runs {

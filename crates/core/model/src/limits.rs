@@ -489,6 +489,11 @@ pub trait TenantLimits: Send + Sync + 'static {
     /// Returns the current limits of `tenant`.
     fn for_tenant(&self, tenant: &crate::TenantId) -> std::sync::Arc<Limits>;
 
+    /// Returns the text of the site's file of known failures, which has been validated.
+    fn known_failures(&self) -> Option<std::sync::Arc<String>> {
+        None
+    }
+
     /// Returns the limits for a query. A multi-tenant query gets the strictest limits of its tenants.
     fn for_query(&self, tenant: &crate::TenantId) -> std::sync::Arc<Limits> {
         let mut tenant_limits = tenant.tenants().map(|t| self.for_tenant(&t));

@@ -24,6 +24,9 @@ const MAX_QUEUE_BYTES: usize = 64 << 20;
 /// The line with which the shipper lets the supervisor exit.
 pub(crate) const DETACH: &str = "\0";
 
+/// Begins the line of [`Feed::set_exit_code`].
+pub(crate) const EXIT_CODE: char = '\u{1}';
+
 /// Something that the job did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
@@ -93,6 +96,12 @@ impl Feed {
     pub fn release_files(&self) {
         self.inheritance.close_descriptors();
         let _ = std::env::set_current_dir("/");
+    }
+
+    /// Has the supervisor exit with `code` in place of the job's. `None` says that one may follow, so that it waits longer.
+    pub fn set_exit_code(&self, code: Option<u8>) {
+        let line = format!("{EXIT_CODE}{}\n", code.map(|code| code.to_string()).unwrap_or_default());
+        let _ = io::stderr().write_all(line.as_bytes());
     }
 
     /// Lets the supervisor exit. From now on, nobody reads standard error, and signals end this process.

@@ -126,9 +126,9 @@ fn run(command: &mut Command, inheritance: &Inheritance, ship: impl FnOnce(Feed)
         }
     };
 
-    shipper.finish(exit.code());
+    let chosen = shipper.finish(exit.code());
     standby.dismiss();
-    Ok(exit)
+    Ok(chosen.map_or(exit, |code| Exit::Code(code.into())))
 }
 
 /// Writes one line to standard error, unless that is blocked.

@@ -1,26 +1,27 @@
 //! Starts the shipper, feeds it, and prints its warnings.
 
-use std::convert::Infallible;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-use crate::feed::{DETACH, Event, Feed, Message, Queue};
+use crate::feed::{DETACH, EXIT_CODE, Event, Feed, Message, Queue};
 use crate::os::{self, Helper, Inheritance};
 use crate::warn;
 
 /// How long the exit waits for a shipper that is behind or frozen. Slurm and container runtimes kill it afterward.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long it waits for one that chooses the exit code of a failed job.
+const CHOICE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The supervisor's connection to the shipper.
 pub(crate) struct Shipper {
     queue: Arc<Queue>,
     /// Each thread waits for one message.
     begin: [SyncSender<()>; 2],
-    /// Disconnects when the shipper has detached or died.
-    attached: Receiver<Infallible>,
+    /// Has each call of [`Feed::set_exit_code`], and disconnects when the shipper has detached or died.
+    attached: Receiver<Option<u8>>,
 }
 
 /// Starts the process, and returns it with the socket that leads to it.
@@ -47,13 +48,10 @@ impl Shipper {
     /// Starts the threads, which wait for [`Shipper::begin`].
     pub(crate) fn start(socket: UnixStream) -> io::Result<Self> {
         let queue = Arc::<Queue>::default();
-        let (guard, attached) = mpsc::sync_channel(0);
+        let (choices, attached) = mpsc::sync_channel(2);
 
         let warnings = socket.try_clone()?;
-        let printer = spawn_paused(move || {
-            print_warnings(warnings);
-            drop(guard);
-        })?;
+        let printer = spawn_paused(move || print_warnings(warnings, &choices))?;
 
         let events = queue.clone();
         let feeder = spawn_paused(move || {
@@ -81,10 +79,24 @@ impl Shipper {
     }
 
     /// Reports the job's exit, and waits until the shipper has secured its output.
-    pub(crate) fn finish(self, code: u8) {
+    /// Returns the exit code that it has chosen, if any.
+    pub(crate) fn finish(self, code: u8) -> Option<u8> {
         self.send(Message::Exit(code));
-        if self.attached.recv_timeout(EXIT_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-            warn("the last logs are not sent yet; skald-shipper goes on in the background");
+
+        let mut timeout = EXIT_TIMEOUT;
+        let mut chosen = None;
+        loop {
+            match self.attached.recv_timeout(timeout) {
+                Ok(choice) => {
+                    timeout = if choice.is_none() && code != 0 { CHOICE_TIMEOUT } else { EXIT_TIMEOUT };
+                    chosen = choice;
+                }
+                Err(RecvTimeoutError::Disconnected) => return chosen,
+                Err(RecvTimeoutError::Timeout) => {
+                    warn("the last logs are not sent yet; skald-shipper goes on in the background");
+                    return chosen;
+                }
+            }
         }
     }
 }
@@ -97,12 +109,16 @@ fn spawn_paused(work: impl FnOnce() + Send + 'static) -> io::Result<SyncSender<(
 }
 
 /// The shipper does not get the real standard error, because whoever reads that would wait for its end.
-fn print_warnings(socket: UnixStream) {
+fn print_warnings(socket: UnixStream, choices: &SyncSender<Option<u8>>) {
     for line in BufReader::new(socket).lines().map_while(Result::ok) {
         if line == DETACH {
             return;
         }
-        warn(&line);
+        if let Some(code) = line.strip_prefix(EXIT_CODE) {
+            let _ = choices.try_send(code.parse().ok());
+        } else {
+            warn(&line);
+        }
     }
     warn("skald-shipper has crashed; the command runs on, but its further logs are not sent");
 }

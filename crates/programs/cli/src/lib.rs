@@ -123,6 +123,7 @@ pub enum Command {
 pub fn run(command: &Command) -> ExitCode {
     match run_on_new_runtime(command) {
         Ok(Outcome::Success) => ExitCode::SUCCESS,
+        Ok(Outcome::Verdict(verdict)) => ExitCode::from(runs::verdict::exit_code(verdict)),
         Ok(Outcome::Incomplete) => ExitCode::FAILURE,
         Ok(Outcome::Interrupted) => ExitCode::from(EXIT_INTERRUPTED),
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -139,6 +140,8 @@ enum Outcome {
     Success,
     /// The command finished, but some entries were rejected or are missing.
     Incomplete,
+    /// The run has failed, and its verdict was asked for.
+    Verdict(skald_diagnosis::RetryVerdict),
     /// The user pressed Ctrl-C.
     Interrupted,
 }
@@ -209,7 +212,7 @@ impl Command {
             Command::Patterns(args) => patterns::run(args, session).await?,
             Command::Compare(args) => compare::run(args, session).await?,
             Command::Cost(args) => cost::run(args, session).await?,
-            Command::Runs(args) => runs::run(args, session).await?,
+            Command::Runs(args) => return runs::run(args, session).await,
             Command::Delete(command) => delete::run(command, session).await?,
             Command::Ingestion(ingestion::Command::Preview(args)) => ingestion::run(args, session).await?,
             Command::Mcp(_) => mcp::run(session).await?,

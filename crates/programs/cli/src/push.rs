@@ -52,6 +52,8 @@ pub struct Args {
     #[command(flatten)]
     delivery: DeliveryFlags,
     #[command(flatten)]
+    verdict: crate::runs::verdict::VerdictFlags,
+    #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
@@ -59,6 +61,7 @@ pub struct Args {
 pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
     let Session { client, reporter, interrupt, .. } = &session;
     ensure!(args.input.exec.is_empty(), "--exec needs a command");
+    ensure!(!args.verdict.exit_verdict, "--exit-verdict needs --exec");
     let mode = if args.delivery.resume.is_some() { ReadMode::Files } else { args.input.read_mode() };
     let signals = Signals::install(mode, &session)?;
     let mut input = match args.delivery.resume {

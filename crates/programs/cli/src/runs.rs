@@ -2,10 +2,11 @@
 //!
 //! The *diagnosis* of a run says how it ended and why.
 
-mod excerpt;
+pub(crate) mod excerpt;
 mod local;
 mod print;
 mod sacct;
+pub(crate) mod verdict;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use skald_diagnosis::{Category, Run, RunList, RunReport, Status};
 use skald_model::TimeRange;
 use skald_model::time::DAY;
 
+use crate::Outcome;
 use crate::connection::Connection;
 use crate::files::walk::STDIN;
 use crate::flags::TimeFlags;
@@ -72,6 +74,8 @@ pub struct Args {
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
+    verdict: verdict::VerdictFlags,
+    #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
@@ -87,7 +91,7 @@ fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, serde::de::value:
     T::deserialize(text.replace(['-', ' '], "_").into_deserializer())
 }
 
-pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
+pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
     let has_filter =
         args.causes || args.run.is_some() || !args.status.is_empty() || !args.category.is_empty();
     if args.group_by().is_some() && has_filter {
@@ -136,7 +140,16 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         Response::Summary(summary) => session.reporter.info(&print::summary_totals(&summary.totals)),
         Response::Diagnosis(_) => {}
     }
-    Ok(())
+    if args.verdict.exit_verdict { verdict_outcome(&response) } else { Ok(Outcome::Success) }
+}
+
+fn verdict_outcome(response: &Response) -> Result<Outcome> {
+    let run = match response {
+        Response::Diagnosis(report) => &report.run,
+        Response::List(list) if list.runs.len() == 1 => &list.runs[0],
+        _ => bail!("--exit-verdict needs exactly one run; name its file, or add --run"),
+    };
+    Ok(run.next.verdict.map_or(Outcome::Success, Outcome::Verdict))
 }
 
 fn is_path(target: &Path) -> bool {
@@ -176,8 +189,9 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
     let paths = args.targets.clone();
     let wanted = args.run.clone();
     let now = session.now;
+    let site = args.verdict.load_known_failures()?;
     #[expect(clippy::disallowed_methods, reason = "the command has no other work, and must react to Ctrl-C")]
-    let reading = tokio::task::spawn_blocking(move || local::diagnose(&paths, wanted.as_deref(), now));
+    let reading = tokio::task::spawn_blocking(move || local::diagnose(&paths, wanted.as_deref(), &site, now));
     let local::Reports { mut reports, warnings } = reading.await??;
 
     let range = args.times.range(now)?;
@@ -214,6 +228,10 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
 }
 
 async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Response> {
+    if args.verdict.known_failures.is_some() {
+        bail!("--known-failures applies to files; a server reads runtime_config.known_failures_file");
+    }
+
     let mut range = args.times.range(session.now)?;
     let query = match &args.query {
         Some(query) => query.clone(),

@@ -4,6 +4,7 @@
 //! is therefore *paused* for a grace period when a retention override disappears or a file looks truncated at
 //! startup: the affected tenants temporarily get limits under which nothing expires.
 
+mod known_failures;
 mod retention_grace;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -20,6 +21,7 @@ use skald_runtime::reload::{FileSource, FileWatcher};
 use skald_runtime::{MetricFactory, Tasks};
 use tokio::time::Instant;
 
+use self::known_failures::KnownFailuresFile;
 use self::retention_grace::{GRACE_PERIOD, Paused, RetentionGrace, without_retention};
 use super::file::{ConfigFile, read_file};
 use super::limits::{RULER_SETTINGS, to_config_map};
@@ -32,7 +34,10 @@ const KNOWN_SECTIONS: [&str; 3] = ["overrides", "configs", "multi_kv_config"];
 const RETRYABLE_STATUS: u16 = 503;
 
 /// Provides the limits of each tenant. If a reload fails, the last valid overrides stay in effect.
-pub struct Overrides(Arc<FileWatcher<OverrideFiles>>);
+pub struct Overrides {
+    files: Arc<FileWatcher<OverrideFiles>>,
+    known_failures: Option<Arc<FileWatcher<KnownFailuresFile>>>,
+}
 
 /// The override files and the default limits that they apply to.
 struct OverrideFiles {
@@ -94,7 +99,20 @@ impl Overrides {
             grace: Mutex::default(),
             masks: Mutex::default(),
         })?;
-        Ok(Arc::new(Self(Arc::new(files))))
+
+        let last_reload_successful = metrics.gauge(
+            "skald_known_failures_last_reload_successful",
+            "Whether the last reload of runtime_config.known_failures_file succeeded.",
+        )?;
+        last_reload_successful.set(1);
+        let known_failures = match config.known_failures_file.as_str() {
+            "" => None,
+            path => Some(Arc::new(FileWatcher::load(KnownFailuresFile {
+                path: path.into(),
+                last_reload_successful,
+            })?)),
+        };
+        Ok(Arc::new(Self { files: Arc::new(files), known_failures }))
     }
 
     /// Validates the files as strictly as a reload, which rejects invalid overrides of any tenant.
@@ -102,22 +120,27 @@ impl Overrides {
     /// # Errors
     /// Fails if a file cannot be read, or with the first invalid limit.
     pub fn verify(&self) -> Result<()> {
-        let files = self.0.source();
+        let files = self.files.source();
         files.build(&files.read()?)?;
         Ok(())
     }
 
     /// Polls the files every `period` and reloads them when they change, until `tasks` shuts down.
     pub fn watch(&self, tasks: &Tasks, period: std::time::Duration) {
-        if !self.0.source().paths.is_empty() && !period.is_zero() {
-            self.0.clone().watch(tasks, period);
+        if let Some(file) = &self.known_failures
+            && !period.is_zero()
+        {
+            file.clone().watch(tasks, period);
+        }
+        if !self.files.source().paths.is_empty() && !period.is_zero() {
+            self.files.clone().watch(tasks, period);
         }
     }
 
     /// Returns `true` if any tenant's entries are to be masked, dropped or sampled.
     pub fn has_ingestion_rules(&self) -> bool {
-        let tenants = self.0.current();
-        let mut all = tenants.limits.values().chain([&self.0.source().base.limits]);
+        let tenants = self.files.current();
+        let mut all = tenants.limits.values().chain([&self.files.source().base.limits]);
         all.any(|limits| limits.mask_credentials || !limits.ingestion_rules.is_empty())
     }
 
@@ -129,7 +152,7 @@ impl Overrides {
     /// Returns the limits of all tenants with overrides as YAML.
     pub fn to_yaml(&self, view: LimitsView) -> String {
         let mut tenants = Map::new();
-        for (tenant, overrides) in &self.0.current().overrides {
+        for (tenant, overrides) in &self.files.current().overrides {
             let effective = to_config_map(&self.for_tenant(tenant));
             let shown = match view {
                 LimitsView::All => effective,
@@ -301,8 +324,12 @@ impl OverrideFiles {
 }
 
 impl TenantLimits for Overrides {
+    fn known_failures(&self) -> Option<Arc<String>> {
+        self.known_failures.as_ref().map(|file| file.current())
+    }
+
     fn for_tenant(&self, tenant: &TenantId) -> Arc<Limits> {
-        let tenants = self.0.current();
+        let tenants = self.files.current();
         if let Some(limits) = tenants.paused.get(tenant).and_then(Paused::limits) {
             return limits;
         }
@@ -311,7 +338,7 @@ impl TenantLimits for Overrides {
         }
         match tenants.paused_default.as_ref().and_then(Paused::limits) {
             Some(limits) if !tenant.is_audit() => limits,
-            _ => self.0.source().base_for(tenant).limits.clone(),
+            _ => self.files.source().base_for(tenant).limits.clone(),
         }
     }
 }
@@ -411,15 +438,15 @@ mod tests {
 
         std::fs::write(&file, "overrides:\n  a:\n    max_line_sise: 2KB\n").unwrap();
         // A change takes effect at the second poll that sees it.
-        assert!(limits.0.poll().unwrap().is_none());
-        let error = limits.0.poll().err().unwrap().to_string();
+        assert!(limits.files.poll().unwrap().is_none());
+        let error = limits.files.poll().err().unwrap().to_string();
         assert!(error.contains("overrides.a.max_line_sise") && error.contains("max_line_size"), "{error}");
-        let last_reload_successful = || limits.0.source().last_reload_successful.get();
+        let last_reload_successful = || limits.files.source().last_reload_successful.get();
         assert_eq!(last_reload_successful(), 0);
         assert_eq!(limits.for_tenant(&tenant("a")).max_line_size, 1024);
 
         std::fs::write(&file, "overrides:\n  a:\n    max_line_size: 2KB\n").unwrap();
-        assert!(limits.0.poll().unwrap().is_none() && limits.0.poll().unwrap().is_some());
+        assert!(limits.files.poll().unwrap().is_none() && limits.files.poll().unwrap().is_some());
         assert_eq!(limits.for_tenant(&tenant("a")).max_line_size, 2048);
         assert_eq!(last_reload_successful(), 1);
     }
@@ -438,7 +465,7 @@ mod tests {
 
         for (text, period) in [(LONG, 3 * DAY), ("", 0), (LONG, 3 * DAY), ("overrides: {a: {}}", 0)] {
             std::fs::write(&file, text).unwrap();
-            assert!(limits.0.poll().unwrap().is_none() && limits.0.poll().unwrap().is_some());
+            assert!(limits.files.poll().unwrap().is_none() && limits.files.poll().unwrap().is_some());
             assert_eq!(limits.for_tenant(&tenant("a")).retention_period, period, "{text}");
             assert_eq!(limits.for_tenant(&tenant("b")).retention_period, DAY, "{text}");
         }
@@ -510,7 +537,7 @@ mod tests {
             let limits = Overrides::load(base.clone(), &config, &Registry::new()).unwrap();
             assert_eq!(limits.for_tenant(&tenant("b")).max_line_size, 2048, "{invalid}");
             assert_eq!(limits.for_tenant(&tenant("c")).retention_period, base.limits.retention_period);
-            assert_eq!(limits.0.source().invalid_tenants.get(), 1, "{invalid}");
+            assert_eq!(limits.files.source().invalid_tenants.get(), 1, "{invalid}");
             assert!(limits.verify().is_err(), "{invalid}");
             let shares_channels = limits.for_tenant(&tenant("a")).ruler_channels.is_empty();
             assert_eq!(shares_channels, !invalid.contains("channels"), "{invalid}");
@@ -529,8 +556,8 @@ mod tests {
 
         for (text, is_refused) in [("", true), ("# none\noverrides:\n", true), ("overrides: {}", false)] {
             std::fs::write(&file, text).unwrap();
-            limits.0.poll().unwrap();
-            assert_eq!(limits.0.poll().is_err(), is_refused, "{text}");
+            limits.files.poll().unwrap();
+            assert_eq!(limits.files.poll().is_err(), is_refused, "{text}");
             assert_eq!(limits.for_tenant(&tenant("a")).mask_credentials, is_refused, "{text}");
         }
     }

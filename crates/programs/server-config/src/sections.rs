@@ -416,7 +416,9 @@ pub struct RuntimeConfig {
     /// Comma-separated files of [per-tenant overrides](limits.md#per-tenant-limits), as `overrides: {tenant: {limit:
     /// value}}`. Later files take precedence.
     pub file: String,
-    /// Reload interval. If a file is invalid, Skald logs an error and keeps the last valid overrides.
+    /// A file with the site's own [known failures](analyses.md#known-failures) of runs. Skald only.
+    pub known_failures_file: String,
+    /// Reload interval. If a file is invalid, Skald logs an error and keeps the last valid one.
     #[serde(with = "skald_config::units::duration")]
     pub period: Duration,
 }
@@ -429,7 +431,7 @@ impl RuntimeConfig {
 
 impl Default for RuntimeConfig {
     fn default() -> Self {
-        Self { file: String::new(), period: Duration::from_secs(10) }
+        Self { file: String::new(), known_failures_file: String::new(), period: Duration::from_secs(10) }
     }
 }
 

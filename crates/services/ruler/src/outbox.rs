@@ -68,6 +68,9 @@ pub(crate) struct Notification {
     pub(crate) cause: String,
     #[serde(skip)]
     pub(crate) is_good_news: bool,
+    /// A page that the operator has named for its cause, or empty.
+    #[serde(skip)]
+    pub(crate) help_link: String,
     /// The number of later alerts for which the outbox had no room.
     pub(crate) omitted: u64,
 

@@ -3,7 +3,8 @@
 use skald_records::pattern::Pattern;
 
 use crate::event::{Fault, Role, Severity};
-use crate::messages::{self, Meaning, Meanings};
+use crate::known;
+use crate::messages::{Meaning, Meanings};
 use crate::workers::Roster;
 use crate::{Category, Origin, WorkerId};
 
@@ -124,7 +125,10 @@ fn signal_from_text(text: &str) -> Option<i32> {
 
 fn describe(signal: i32, text: &str) -> String {
     match SIGNALS.iter().find(|(number, _)| *number == signal) {
-        Some((SIGKILL, _)) if messages::category(text) == Category::OutOfMemory => {
+        Some((SIGKILL, _))
+            if known::built_in(text)
+                .is_some_and(|known| known.category == Some(Category::OutOfMemory) && !known.guess) =>
+        {
             "killed because it ran out of memory (OOMKilled)".to_owned()
         }
         Some((SIGKILL, _)) => "killed by SIGKILL (signal 9), which often means out of memory".to_owned(),

@@ -22,8 +22,8 @@ use crate::{Category, Run, Status};
 
 /// A node is suspect if chance would make fewer than this fraction of clusters look as bad.
 const MAX_CHANCE: f64 = 0.01;
-/// Without any other trials, one in twenty is expected to fail.
-const PRIOR: Counts = Counts { trials: 5.0, failures: 0.25 };
+/// A rate from few trials is drawn towards a broader one, which weighs as much as this many.
+const PRIOR_TRIALS: f64 = 5.0;
 
 /// The hash of an owner or of a program.
 type Id = u64;
@@ -111,7 +111,9 @@ impl Trials {
 
     fn judge_node(&self, programs: &FxHashMap<Program, Counts>, baseline: &Baseline) -> Suspicion {
         let here = Baseline::new(programs.iter());
-        let overall_rate = baseline.all.without(here.all).rate(PRIOR.failures / PRIOR.trials);
+        // Half a failure keeps the rate from 0 and 1.
+        let cluster_rate = (baseline.all.failures + 0.5) / (baseline.all.trials + 1.0);
+        let overall_rate = baseline.all.without(here.all).rate(cluster_rate);
 
         let mut sources = FxHashMap::<_, Record>::default();
         for (program, counts) in programs {
@@ -125,11 +127,7 @@ impl Trials {
         records.sort_by(|a, b| b.excess().total_cmp(&a.excess()));
         let all = Record::sum(&records);
         let rest = Record::sum(records.get(1..).unwrap_or_default());
-        let chance = match self.nodes.len() {
-            // With no other node to compare with, this would only test whether more runs fail than `PRIOR` assumes.
-            1 => 1.0,
-            nodes => (rest.tail_probability() * nodes as f64).min(1.0),
-        };
+        let chance = (rest.tail_probability() * self.nodes.len() as f64).min(1.0);
 
         Suspicion {
             is_suspect: chance < MAX_CHANCE,
@@ -173,7 +171,7 @@ impl Counts {
 
     /// Returns the rate of failures, drawn towards `prior` if there are few trials. It is strictly between 0 and 1 if `prior` is.
     fn rate(self, prior: f64) -> f64 {
-        (self.failures + PRIOR.trials * prior) / (self.trials + PRIOR.trials)
+        (self.failures + PRIOR_TRIALS * prior) / (self.trials + PRIOR_TRIALS)
     }
 }
 

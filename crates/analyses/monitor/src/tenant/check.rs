@@ -28,11 +28,11 @@ impl Tenant {
     pub(super) async fn check(&mut self, tracker: &mut Tracker) -> Result<()> {
         let analyzer = self.analyzer()?;
         let interval = self.context.interval;
-        let limits = self.context.services.limits.for_tenant(&self.id);
+        let limits = self.context.services.limits.clone();
         let now = self.now();
         self.context.metrics.examinations.inc();
         let examinations =
-            watch::examine(&analyzer, &limits, &tracker.locator, tracker.since, tracker.own_time(now))
+            watch::examine(&analyzer, &*limits, &tracker.locator, tracker.since, tracker.own_time(now))
                 .await?;
 
         let mut held_until = None;

@@ -55,6 +55,12 @@ impl Tool for DiagnoseRun {
         if let Some(confidence) = run.confidence {
             response.note(format!("The confidence in the cause is {confidence}."));
         }
+        if let Some(verdict) = run.describe_verdict() {
+            response.row(format!("verdict: {verdict} {}", run.next.link).trim_end());
+        }
+        if let Some(seen) = run.next.seen {
+            response.note(format!("{seen}."));
+        }
         if !run.node.is_empty() {
             response.row(&format!("node of the cause: {}", run.node));
         }

@@ -8,6 +8,7 @@
 //! Nothing here can hold up the job, except that its exit waits briefly for the last lines.
 
 mod identity;
+mod judge;
 mod requeue;
 mod server;
 mod spools;
@@ -34,6 +35,7 @@ use crate::http::Client;
 use crate::reporter::Reporter;
 use crate::session::env_var;
 use identity::Identity;
+use judge::Judge;
 use server::{Problem, Server};
 use spools::Spools;
 pub(super) use spools::remove_spool_if_sent;
@@ -75,6 +77,7 @@ fn run_shipper(args: &Args, command: &[OsString], identity: Identity, feed: &Fee
 }
 
 async fn ship(args: &Args, command: &[OsString], identity: Identity, feed: &Feed) -> Result<()> {
+    let judge = args.verdict.exit_verdict.then(|| start_judge(args, feed));
     let client = connect(args).await;
     let spools = Spools::new(args, client.as_ref().ok());
     let spool = spools.create();
@@ -95,7 +98,7 @@ async fn ship(args: &Args, command: &[OsString], identity: Identity, feed: &Feed
     let send = async {
         let _stop = stop.drop_guard_ref();
         let exit_time = tokio::select! {
-            exit_time = follower.follow(receive(feed)) => exit_time?,
+            exit_time = follower.follow(receive(feed, judge)) => exit_time?,
             never = spools.resend_periodically() => match never {},
         };
 
@@ -131,11 +134,34 @@ async fn connect(args: &Args) -> Result<Client> {
     args.input.push_client(&client, &reporter).await
 }
 
-fn receive(feed: &Feed) -> mpsc::Receiver<Event> {
+fn start_judge(args: &Args, feed: &Feed) -> Judge {
+    feed.set_exit_code(None);
+    let site = args.verdict.load_known_failures();
+    Judge::new(
+        site.inspect_err(|error| write_stderr(&format!("using only the built-in known failures: {error:#}")))
+            .unwrap_or_default(),
+    )
+}
+
+fn receive(feed: &Feed, mut judge: Option<Judge>) -> mpsc::Receiver<Event> {
     let (sender, events) = mpsc::channel(CHANNEL_CAPACITY);
     let feed = feed.clone();
     // The loop ends with the job.
-    drop(blocking(move || while feed.next().is_some_and(|event| sender.blocking_send(event).is_ok()) {}));
+    drop(blocking(move || {
+        while let Some(mut event) = feed.next() {
+            if let Some(run) = judge.as_mut().and_then(|judge| judge.add(&event))
+                && let Some(verdict) = run.describe_verdict()
+            {
+                write_stderr(&format!("verdict: {verdict}"));
+                feed.set_exit_code(run.next.verdict.map(crate::runs::verdict::exit_code));
+                // The time for sending the last lines begins only now.
+                event.time = SystemClock.now();
+            }
+            if sender.blocking_send(event).is_err() {
+                return;
+            }
+        }
+    }));
     events
 }
 

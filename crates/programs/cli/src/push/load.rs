@@ -46,6 +46,7 @@ impl Files {
     pub async fn load(&self, address: SocketAddr, token: &Secret) -> Result<TimeRange> {
         let credentials = CredentialFlags { bearer_token: Some(token.clone()), ..CredentialFlags::default() };
         let args = Args {
+            verdict: Default::default(),
             input: InputFlags::for_files(self.paths.clone(), self.timezone, self.date_order),
             rate: None,
             batch_bytes: BATCH_BYTES,

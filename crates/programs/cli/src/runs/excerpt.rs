@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher as _};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use skald_diagnosis::{Activity, Evidence, Facts, Line, Rhythm, Window as Kind, has_progress};
 use skald_model::Timestamp;
@@ -37,7 +37,7 @@ const MAX_WORDING_WORDS: usize = 24;
 const LINE_OVERHEAD_BYTES: usize = 200;
 
 /// The lines of a file that a diagnosis needs, and the counts of all.
-pub(super) struct Excerpt {
+pub(crate) struct Excerpt {
     line_count: usize,
     head: Window,
     tail: Window,
@@ -55,7 +55,7 @@ pub(super) struct Excerpt {
 }
 
 /// What [`Excerpt::add_to`] has added.
-pub(super) struct Added {
+pub(crate) struct Added {
     pub(super) bytes: usize,
     /// The times of the tail, whose lines are consecutive.
     pub(super) rhythm: Rhythm,
@@ -64,7 +64,7 @@ pub(super) struct Added {
 #[derive(Clone)]
 struct NumberedLine {
     number: usize,
-    line: Rc<Line>,
+    line: Arc<Line>,
 }
 
 struct Window {
@@ -90,7 +90,7 @@ struct RankWindows {
 
 impl Excerpt {
     /// Creates an excerpt of at most `budget` bytes, for a file of one rank or of any number.
-    pub(super) fn new(budget: usize, has_one_rank: bool) -> Self {
+    pub(crate) fn new(budget: usize, has_one_rank: bool) -> Self {
         let rank_bytes = if has_one_rank { budget / 8 } else { budget * 5 / 8 };
         Self {
             line_count: 0,
@@ -113,17 +113,17 @@ impl Excerpt {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.line_count == 0
     }
 
-    pub(super) fn push(&mut self, mut line: Line) {
+    pub(crate) fn push(&mut self, mut line: Line) {
         for text in line.envelope.iter_mut().chain([&mut line.text]) {
             shorten(text, self.tail.max_bytes / MIN_TAIL_LINES);
         }
         line.origin.rank.take_if(|rank| *rank >= MAX_RANKS);
         self.activities.entry(line.origin.rank).or_insert_with(|| Activity::for_line(&line)).add(&line);
-        let numbered = NumberedLine { number: self.line_count, line: Rc::new(line) };
+        let numbered = NumberedLine { number: self.line_count, line: Arc::new(line) };
         self.line_count += 1;
 
         if numbered.number < self.head.max_lines
@@ -181,7 +181,7 @@ impl Excerpt {
     }
 
     /// Assigns times to the kept lines, and moves them and the statistics into `evidence`.
-    pub(super) fn add_to(
+    pub(crate) fn add_to(
         mut self,
         evidence: &mut Evidence,
         modified_at: Timestamp,
@@ -286,7 +286,7 @@ fn merge(windows: impl IntoIterator<Item = Window>) -> Vec<Line> {
     let mut lines: Vec<_> = windows.into_iter().flat_map(|window| window.lines).collect();
     lines.sort_unstable_by_key(|numbered| numbered.number);
     lines.dedup_by_key(|numbered| numbered.number);
-    lines.into_iter().map(|numbered| Rc::unwrap_or_clone(numbered.line)).collect()
+    lines.into_iter().map(|numbered| Arc::unwrap_or_clone(numbered.line)).collect()
 }
 
 /// Lets each of `activities` last from the first of `lines` to the last of its rank.

@@ -12,7 +12,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use skald_diagnosis::identify::{Content, RunFile, has_name, join_task_files, short_names};
-use skald_diagnosis::{Accounting, Evidence, Heartbeats, Job, Line, Origin, Rhythm, Run, RunReport};
+use skald_diagnosis::{
+    Accounting, Evidence, Heartbeats, Job, KnownFailures, Line, Origin, Rhythm, Run, RunReport,
+};
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
 use skald_model::time::TimestampExt as _;
 use skald_model::{LabelsRef, Timestamp};
@@ -52,7 +54,12 @@ struct Folder {
 ///
 /// # Errors
 /// Fails if one of `paths` does not exist. A file that cannot be read only causes a warning.
-pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) -> Result<Reports> {
+pub(super) fn diagnose(
+    paths: &[PathBuf],
+    wanted: Option<&str>,
+    site: &Arc<KnownFailures>,
+    now: Timestamp,
+) -> Result<Reports> {
     let Folder { runs, accounting, mut warnings } = Folder::list(paths)?;
     let names = short_names(&runs.keys().map(String::as_str).collect::<Vec<_>>());
 
@@ -75,6 +82,7 @@ pub(super) fn diagnose(paths: &[PathBuf], wanted: Option<&str>, now: Timestamp) 
     let mut reports = Vec::new();
     for ((_, files), name) in runs {
         let mut reader = RunReader::new(files, now);
+        reader.evidence.site = site.clone();
         // What the small files leave of the budget goes to the large ones.
         let mut by_size = Vec::from_iter(files);
         by_size.sort_by_cached_key(|(path, _)| path.metadata().map_or(u64::MAX, |metadata| metadata.len()));

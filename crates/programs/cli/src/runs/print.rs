@@ -160,7 +160,16 @@ pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) ->
     }
 
     if let Some(confidence) = run.confidence.filter(|confidence| *confidence != Confidence::High) {
-        writeln!(out, "\nNo line states the cause outright, so the confidence in it is {confidence}.")?;
+        writeln!(
+            out,
+            "\nNo line states both the cause and its category, so the confidence is {confidence}."
+        )?;
+    }
+    if let Some(verdict) = run.describe_verdict() {
+        writeln!(out, "\nVerdict: {}", printable(&format!("{verdict} {}", run.next.link)).trim_end())?;
+    }
+    if let Some(seen) = run.next.seen {
+        writeln!(out, "{seen}.")?;
     }
     if report.workers.len() > 1 {
         writeln!(out)?;

@@ -215,6 +215,52 @@ fn only_a_kind_of_error_without_a_precedent_is_sent() {
 }
 
 #[test]
+fn the_last_good_file_of_known_failures_stays_in_force() {
+    let site = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(
+        &site,
+        "- {name: bird, pattern: canary, verdict: retry, advice: Feed it., example: canary}",
+    )
+    .unwrap();
+    let flag = format!("--set=runtime_config.known_failures_file={}", site.path().display());
+    let (_dir, server) = Server::start_temp(&[FAST, &flag, "--set=runtime_config.period=50ms"]);
+    std::fs::write(&site, "- {name: broken, pattern: '(', example: a}").unwrap();
+    poll_until(|| server.log().contains("broken"), || server.log());
+
+    for job in ["7", "8"] {
+        server.push_job(job, now() - MINUTE, &CRASH);
+        server.wait_for_events(job, &["started running", "ended failed"]);
+    }
+    let run = server.get_json(&url("/api/v1/runs/diagnosis", &[("query", r#"{job_id="8"}"#), ("run", "8")]));
+    assert_eq!(json!([run["verdict"], run["advice"], run["seen"]["times"]]), json!(["retry", "Feed it.", 2]));
+}
+
+#[test]
+fn a_command_exits_with_its_verdict_on_request() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let address = format!("http://{}", server.address());
+    for (line, exit, expected) in [
+        ("OSError: Stale file handle", 1, 75),
+        ("NameError: x", 1, 77),
+        ("hello", 75, 78),
+        ("NameError: x", 0, 0),
+    ] {
+        let script = format!("echo {line}; exit {exit}");
+        let output = crate::support::run(&[
+            "push",
+            "--addr",
+            &address,
+            "--exit-verdict",
+            "--exec",
+            "sh",
+            "-c",
+            &script,
+        ]);
+        assert_eq!(output.status.code(), Some(expected), "{output:?}");
+    }
+}
+
+#[test]
 fn a_node_that_fails_the_jobs_of_many_is_reported() {
     let (_dir, server, webhook) = start_with_bundled_rule("NodeSuspect");
     let end = now() - 2 * MINUTE;

@@ -135,10 +135,16 @@ fn causes(message: &Message) -> Vec<Vec<&Notification>> {
 
 impl Item {
     fn new(message: &Message, alike: &[&Notification]) -> Self {
-        let first = alike[0];
+        // Only one of the runs with a cause says how often that was seen.
+        let is_counted =
+            |each: &&&Notification| nonblank_lines(each, "description").any(|line| line.starts_with("Seen "));
+        let first = alike.iter().find(is_counted).unwrap_or(&alike[0]);
         let mut summary = first.summary();
-        let others: Vec<_> =
-            alike[1..].iter().filter_map(|other| other.labels.get("run").map(String::as_str)).collect();
+        let others: Vec<_> = alike
+            .iter()
+            .filter(|other| other.id != first.id)
+            .filter_map(|other| other.labels.get("run").map(String::as_str))
+            .collect();
         if !others.is_empty() {
             summary += &format!(", like {} more: {}", others.len(), others.join(", "));
         }
@@ -149,6 +155,7 @@ impl Item {
             text: [defuse(&summary, MAX_SUMMARY_CHARS)]
                 .into_iter()
                 .chain(shown("description", MAX_DESCRIPTION_LINES))
+                .chain(Some(first.help_link.clone()).filter(|link| !link.is_empty()))
                 .collect(),
             lines: shown("lines", MAX_LINES).collect(),
             link: Some(message.link(first)),

@@ -1,6 +1,6 @@
 //! Gives a notification its text, from the entries as they are now. Deletes and label policies thus apply by themselves.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use skald_analysis::records::{self, StoredRecord};
@@ -37,11 +37,13 @@ pub(crate) struct Renderer<'r> {
     /// The entries that were read last, by their time and kind.
     page: HashMap<(Timestamp, u64), LogEntry>,
     rendered: usize,
+    /// The signatures whose incidents have been counted.
+    counted: HashSet<String>,
 }
 
 impl<'r> Renderer<'r> {
     pub(crate) fn new(analyzer: Analyzer, rule: &'r Rule, subscription: &'r Subscription) -> Self {
-        Self { analyzer, rule, subscription, page: HashMap::new(), rendered: 0 }
+        Self { analyzer, rule, subscription, page: HashMap::new(), rendered: 0, counted: HashSet::new() }
     }
 
     /// Returns `false` if the entry is gone.
@@ -67,8 +69,15 @@ impl<'r> Renderer<'r> {
         notification.set_labels(&[("alertname", &self.rule.alert)]);
 
         if reference.is_for_run()
-            && let Some(event) = RunEvent::parse(entry.timestamp, &entry.line)
+            && let Some(mut event) = RunEvent::parse(entry.timestamp, &entry.line)
         {
+            // A message shows the first run with each cause, and can do without this count.
+            if self.counted.len() < MAX_DETAILED && self.counted.insert(event.run.signature.clone()) {
+                event.run.next.seen =
+                    skald_runs::events::seen(&self.analyzer, &event.run, notification.fired_at)
+                        .await
+                        .unwrap_or_default();
+            }
             describe_run(notification, &event);
             if is_detailed
                 && event.run.status == Status::Succeeded
@@ -200,6 +209,8 @@ fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: 
         .map(|seconds| format_prometheus_duration((seconds as i64).saturating_mul(SECOND)));
     let facts = [
         ("Cause: ", run.status.is_incident().then(|| run.cause.clone())),
+        ("Verdict: ", run.describe_verdict()),
+        ("", run.next.seen.map(|seen| seen.to_string())),
         ("Category: ", Some(category.clone())),
         ("Duration: ", duration),
         ("Last loss: ", run.facts.loss.map(|loss| loss.to_string())),
@@ -219,10 +230,15 @@ fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: 
         ("run", &run.id),
         ("run_key", &locator.key.run),
         ("status", &status),
+        ("verdict", &run.next.verdict.map(|verdict| verdict.to_string()).unwrap_or_default()),
         ("owner", &run.usage.owner),
         ("category", &category),
     ]);
     notification.cause = format!("{status}\n{}", run.signature);
+    notification.help_link.clone_from(&run.next.link);
+    if !run.next.link.is_empty() {
+        notification.annotate("runbook_url", run.next.link.clone());
+    }
     notification.is_good_news = !run.status.is_incident();
     notification.view = encode(&[
         ("tab", "runs"),

@@ -31,10 +31,9 @@ pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerR
         other => return Err(invalid("format", format!("expected json or prometheus, got {other:?}"))),
     };
 
-    let limits = request.shared.limits.for_query(&request.analyzer.tenant);
     let question = runs::Request {
         analyzer: &request.analyzer,
-        limits: &limits,
+        limits: &*request.shared.limits,
         selection: &selection,
         by,
         now: request.now,
@@ -61,10 +60,9 @@ pub(crate) async fn summary(state: QueryState, request: RequestContext) -> Handl
         other => return Err(invalid("group_by", format!("expected node, owner or category, got {other:?}"))),
     };
 
-    let limits = request.shared.limits.for_query(&request.analyzer.tenant);
     let question = runs::Request {
         analyzer: &request.analyzer,
-        limits: &limits,
+        limits: &*request.shared.limits,
         selection: &selection,
         by,
         now: request.now,
@@ -83,10 +81,9 @@ pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> Han
         return Err(invalid("run", "it is required; expected the ID of a run"));
     }
 
-    let limits = request.shared.limits.for_query(&request.analyzer.tenant);
     let question = runs::Request {
         analyzer: &request.analyzer,
-        limits: &limits,
+        limits: &*request.shared.limits,
         selection: &selection,
         by,
         now: request.now,

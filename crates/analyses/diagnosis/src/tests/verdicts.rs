@@ -1,0 +1,72 @@
+//! What to do next, and a site's known failures.
+
+use skald_model::{LabelsRef, Timestamp};
+
+use crate::{Category, Confidence, Evidence, KnownFailures, Line, RetryVerdict, Run, Status};
+
+const SITE: &str = "
+- {name: mount, pattern: client evicted, category: data, verdict: retry, example: client evicted}
+- {name: guard, pattern: GuardError, role: consequence, example: 'GuardError: a step failed'}
+- {name: probe, pattern: ProbeError, role: harmless, example: 'ProbeError: no sensor'}";
+
+/// `!` stands for the frames of a traceback.
+fn diagnose(log: &str) -> Run {
+    let log = log.replace(
+        '!',
+        "Traceback (most recent call last):\n  File \"t.py\", line 3, in <module>\n    main()\n",
+    );
+    let mut evidence = Evidence::from_lines(
+        log.lines().map(|text| Line::default().with_entry(text.as_bytes(), LabelsRef::EMPTY)).collect(),
+    );
+    evidence.site = KnownFailures::parse(SITE).unwrap().into();
+    evidence.diagnose(Timestamp::MAX).to_run(&evidence)
+}
+
+#[test]
+fn a_default_is_not_given_as_knowledge() {
+    for (log, category, confidence, verdict) in [
+        ("!NameError: name 'x' is not defined", Category::Code, Confidence::High, RetryVerdict::FixFirst),
+        ("!OSError: [Errno 116] Stale file handle", Category::Data, Confidence::High, RetryVerdict::Retry),
+        ("!acme.FrobError: no frob", Category::Unknown, Confidence::Medium, RetryVerdict::Unknown),
+        ("Killed", Category::OutOfMemory, Confidence::Medium, RetryVerdict::Unknown),
+        ("client evicted\n!KeyError: 7", Category::Data, Confidence::High, RetryVerdict::Retry),
+        ("!GuardError: no\n!KeyError: 7", Category::Code, Confidence::High, RetryVerdict::FixFirst),
+    ] {
+        let run = diagnose(log);
+        assert_eq!(
+            (run.category, run.confidence, run.next.verdict),
+            (Some(category), Some(confidence), Some(verdict)),
+            "{log}"
+        );
+    }
+}
+
+#[test]
+fn the_same_crash_twice_without_progress_needs_a_fix() {
+    let attempt =
+        |step| format!("hello\nstep={step} loss=1\n!acme.FrobError: no frob\nCommand exited with code 1\n");
+    assert_eq!(diagnose(&(attempt(7) + &attempt(7))).next.verdict, Some(RetryVerdict::FixFirst));
+    assert_eq!(diagnose(&(attempt(7) + &attempt(9))).next.verdict, Some(RetryVerdict::Unknown));
+}
+
+#[test]
+fn an_error_of_an_orderly_end_is_no_failure() {
+    for (log, has_failed) in [
+        ("Shutting down\n!KeyError: 7\nApplication shutdown complete.", false),
+        ("!KeyError: 7\nShutting down\nApplication shutdown complete.", true),
+        ("step 8/8\n!RuntimeError: DataLoader worker (pid 9) is killed\nfinal accuracy: 0.7", false),
+        ("step 4/8\n!RuntimeError: DataLoader worker (pid 9) is killed\nfinal accuracy: 0.7", true),
+        ("!ProbeError: no sensor", false),
+    ] {
+        assert_eq!(diagnose(log).status == Status::Failed, has_failed, "{log}");
+    }
+}
+
+#[test]
+fn a_dump_of_stacks_is_no_recovery() {
+    let dump = "Thread 81 (idle): \"worker\"\n    wait (threading.py:355)\n".repeat(100);
+    assert_eq!(
+        diagnose(&format!("Watchdog timeout (300 s)\nPyspy dump for PID 81:\n{dump}")).status,
+        Status::Failed
+    );
+}

@@ -1,0 +1,73 @@
+//! Diagnoses the job from its output, for `--exit-verdict`. It needs no server.
+
+use std::sync::Arc;
+
+use skald_diagnosis::{Evidence, KnownFailures, Line, Run};
+use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
+use skald_model::{LabelsRef, Timestamp};
+use skald_supervisor::{Event, MAX_STREAMS, Message};
+
+use crate::runs::excerpt::Excerpt;
+
+const EXCERPT_BYTES: usize = 16 << 20;
+
+pub(super) struct Judge {
+    site: Arc<KnownFailures>,
+    /// The streams are read apart, as files are, because buffering decides their order.
+    streams: Vec<(LineAssembler, Excerpt)>,
+    is_terminated: bool,
+}
+
+impl Judge {
+    pub(super) fn new(site: Arc<KnownFailures>) -> Self {
+        let streams = (0..MAX_STREAMS)
+            .map(|_| (LineAssembler::new(MAX_LINE_BYTES), Excerpt::new(EXCERPT_BYTES, false)));
+        Self { site, streams: streams.collect(), is_terminated: false }
+    }
+
+    /// Returns the run when it has failed. A job that was told to stop has not.
+    pub(super) fn add(&mut self, Event { time, message }: &Event) -> Option<Run> {
+        match *message {
+            Message::Output { stream, ref bytes } => self.write(stream, bytes, *time),
+            Message::Terminated => self.is_terminated = true,
+            Message::Exit(code) if code != 0 && !self.is_terminated => {
+                return Some(self.diagnose(code, *time));
+            }
+            Message::Exit(_) | Message::Skipped(_) => {}
+        }
+        None
+    }
+
+    fn write(&mut self, stream: usize, bytes: &[u8], time: Timestamp) {
+        let (assembler, excerpt) = &mut self.streams[stream];
+        let source =
+            Arc::new(skald_diagnosis::Source { file: format!("stream {stream}"), ..Default::default() });
+        let mut lines = Vec::new();
+        assembler.push(bytes, time, &mut lines);
+        for line in lines {
+            excerpt.push(
+                Line { time, source: source.clone(), ..Line::default() }
+                    .with_entry(line.text.as_bytes(), LabelsRef::EMPTY),
+            );
+        }
+    }
+
+    fn diagnose(&mut self, code: u8, time: Timestamp) -> Run {
+        let last = self.streams.iter().rposition(|(_, excerpt)| !excerpt.is_empty()).unwrap_or(0);
+        for stream in 0..MAX_STREAMS {
+            self.write(stream, b"\n", time);
+        }
+        self.write(last, format!("Command exited with code {code}\n").as_bytes(), time);
+
+        let mut evidence = Evidence::default();
+        evidence.site = self.site.clone();
+        for (_, excerpt) in self.streams.drain(..) {
+            excerpt.add_to(&mut evidence, time, false);
+        }
+        evidence.lines.sort_by_key(|line| line.time);
+        evidence.drop_doubtful_ranks();
+
+        let run = evidence.diagnose(Timestamp::MAX).to_run(&evidence);
+        if run.node.is_empty() { Run { node: skald_runtime::host_name().to_string(), ..run } } else { run }
+    }
+}
