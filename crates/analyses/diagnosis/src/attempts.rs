@@ -135,7 +135,8 @@ impl Context<'_> {
         let restarts = [
             announced_starts(events),
             relaunches(events, self.evidence),
-            appended_runs(events),
+            if self.replacements.is_empty() { appended_runs(events) } else { Vec::new() },
+            resubmissions(events),
             self.new_containers(events),
         ];
 
@@ -226,7 +227,7 @@ fn announced_starts(events: &[Event<'_>]) -> Vec<usize> {
 fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
     let file = events.first().map_or("", |first| &first.line.source.file);
     let is_nohup = file.contains("nohup");
-    if file.is_empty() || !has_one_source(events) || (!is_nohup && RunFile::new(file).is_scheduled) {
+    if !has_one_source(events) || (!is_nohup && RunFile::new(file).is_scheduled) {
         return Vec::new();
     }
     let Some(first) = events.iter().find(|event| event.is_routine()) else {
@@ -241,10 +242,43 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
             crash = Some(event);
         }
         let may_start = crash.is_some_and(|crash| is_nohup || event.since(crash) > MAX_SHUTDOWN_TIME);
-        if may_start && event.index > first.index && signature(&event.text) == opening {
+        if may_start
+            && event.worker == first.worker
+            && event.index > first.index
+            && signature(&event.text) == opening
+        {
             starts.push(event.index);
             crash = None;
         }
+    }
+    starts
+}
+
+/// Returns where a new pod begins, after all earlier ones have ended and one of them has crashed.
+fn resubmissions(events: &[Event<'_>]) -> Vec<usize> {
+    let output = events.iter().filter(|event| {
+        !event.line.origin.host.is_empty() && (event.is_routine() || event.fault().is_some())
+    });
+    let last_lines: BTreeMap<_, _> =
+        output.clone().map(|event| (&event.line.origin.host, event.index)).collect();
+
+    let mut starts = Vec::new();
+    let mut busy_until = 0;
+    let mut crash = None;
+    for event in output {
+        if event.index > busy_until
+            && crash
+                .take_if(|crash: &mut &Event<'_>| {
+                    event.is_routine() && event.since(crash) > MAX_SHUTDOWN_TIME
+                })
+                .is_some()
+        {
+            starts.push(event.index);
+        }
+        if event.is_at_least(Severity::Fatal) {
+            crash = Some(event);
+        }
+        busy_until = busy_until.max(last_lines[&event.line.origin.host]);
     }
     starts
 }

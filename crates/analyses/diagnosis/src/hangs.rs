@@ -12,7 +12,7 @@ use skald_model::{TimeRange, Timestamp};
 use skald_records::line_time;
 use skald_records::pattern::Pattern;
 
-use crate::event::{Claim, Event};
+use crate::event::{Claim, Event, Kind, Severity};
 use crate::evidence::ACCOUNTING_FILE;
 use crate::extract::progress::Progress;
 use crate::facts::{full_time, written_time};
@@ -169,8 +169,18 @@ pub(crate) fn is_short_of_end(timeline: &Timeline<'_>) -> bool {
     !timeline.source(step).completes_after(step, Claim::Word)
 }
 
+/// Returns `true` if an error has followed the last step, and the next step may still come.
 pub(crate) fn awaits_step(timeline: &Timeline<'_>, now: Timestamp) -> bool {
-    timeline.last_progress().is_some_and(|step| now.since(step.time()) <= WITHIN_LOOP)
+    timeline.last_progress().is_some_and(|step| {
+        now.since(step.time()) <= WITHIN_LOOP && timeline.faults().any(|fault| fault.index > step.index)
+    })
+}
+
+/// Returns `true` if the next step is not even due.
+pub(crate) fn is_between_steps(timeline: &Timeline<'_>, now: Timestamp) -> bool {
+    let times: Vec<_> =
+        timeline.events.iter().filter(|event| event.progress.is_some()).map(Event::time).collect();
+    times.last().is_some_and(|last| now.since(*last) < (2 * median_gap(&times)).min(WITHIN_LOOP))
 }
 
 /// Returns the loss of a run that is [short of its end](is_short_of_end), and on which no scheduler reports.
@@ -343,7 +353,18 @@ fn allowed_silence(
     };
 
     let start = end_of_startup(timeline, evidence);
-    let pauses = pauses.iter().copied().filter(|pause| pause.start >= start && pause.end <= last.time());
+    // The wait between two programs or attempts is no pause.
+    let ending = timeline.events.iter().rfind(|event| {
+        matches!(event.kind, Kind::Completion(Claim::Sentence | Claim::Framework))
+            || event.is_at_least(Severity::Fatal)
+    });
+    let restart = ending
+        .map(|ending| ending.time().plus(MAX_YOUNG_AGE))
+        .max(evidence.job.as_ref().filter(|job| job.latest().requeues > 0).and_then(Job::start));
+    let pauses = pauses
+        .iter()
+        .copied()
+        .filter(|pause| pause.start >= start && Some(pause.start) >= restart && pause.end <= last.time());
     let longest = pauses
         .chain(longest_pauses(&written))
         .map(length)

@@ -27,11 +27,12 @@ pub const POD_KEYS: [&str; 2] = ["pod", "k8s_pod_name"];
 const WORKLOAD_KEYS: [&str; 2] = ["job_name", "k8s_job_name"];
 const JOB_ID: &str = "job_id";
 /// The labels that together tell other processes apart. The first that a stream has is its name.
-const PROCESS_KEYS: [&str; 10] = [
+const PROCESS_KEYS: [&str; 11] = [
     "dag_id",
     "experiment_id",
     "container",
     "container_name",
+    "unit",
     "job",
     "service_name",
     "app",
@@ -54,7 +55,7 @@ const CONTAINER_DIRECTORIES: [&str; 2] = ["/var/log/pods/", "/containers/"];
 pub static TRAINING: [Pattern; 2] = [
     Pattern::new(concat!(
         r#"(?:loss|Loss|LOSS)[\w/]*\\?["']?[ =:]+(?:tensor\(|\\?["'\[(])?-?(?:\d+(?:\.\d+)?(?:[^%\d.]|$)|nan|NaN)"#,
-        r#"|poch[ :\[]*\d+(?: ?/ ?\d|\] ?\[|: +\d+%)|\[rank\d+\]:|:::MLLOG|run_id.*\bstep\\?["']?[=:] ?\d"#,
+        r#"|poch[ :\[]*\d+(?: ?/ ?\d|\] ?\[| \(\d+/|: +\d+%)|\[rank\d+\]:|:::MLLOG|run_id.*\bstep\\?["']?[=:] ?\d"#,
     )),
     Pattern::new(r"(?i)step|epoch|iter|batch|train|\blr\b|%\||\[ *\d+/ *\d+\]|\[rank|MLLOG"),
 ];
@@ -66,14 +67,16 @@ static DEPLOYED_POD: Pattern = Pattern::new("-[4-9bcdf]{8,10}-[b-df-hj-np-tv-xz2
 pub struct Identity {
     /// The label that names it.
     pub by: &'static str,
-    /// Its name with its namespace, such as `ml/fit`, or [`RunFile::run`].
+    /// Its name with its namespace, such as `ml/fit`.
     pub run: String,
-    /// Its name alone.
+    /// Its name alone, or [`RunFile::run`].
     pub name: String,
-    /// What the labels of all its streams satisfy. Empty for files.
+    /// What the labels of all its streams satisfy. For files, their paths come in addition.
     pub matchers: Vec<Matcher>,
     /// Whether a scheduler, its labels or the operator's selector say that it is a run.
     pub is_declared: bool,
+    /// Whether it is no run, whatever its lines show.
+    pub is_service: bool,
 }
 
 /// Returns `true` if `line` has a loss with a step, the count of an epoch, or the prefix of a rank.
@@ -132,7 +135,9 @@ impl Identity {
         if let Some(by) = find(&WORKLOAD_KEYS) {
             return Some(Self::for_label(labels, by, &[]));
         }
-        if let Some(by) = find(&ID_KEYS).or(find(&[JOB_ID])).filter(|_| !is_deployed) {
+        if let Some(by) = find(&ID_KEYS).or(find(&[JOB_ID]))
+            && !is_deployed
+        {
             let is_number = labels.get(by)?.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
             return Some(match by {
                 JOB_ID if is_number => Self::for_label(labels, by, &[]),
@@ -149,23 +154,33 @@ impl Identity {
             !is_deployed && (is_selected || is_facts(labels) || find(&DECLARING_KEYS).is_some());
         if let Some(file) = file {
             let is_named = labels.get("job").is_some_and(|job| NAMED_FILES.contains(&job));
-            return Self::for_file(file, is_declared || is_named);
+            return Some(Self {
+                is_declared: is_declared || is_named || file.is_scheduled,
+                ..Self::for_file(labels, file)?
+            });
         }
 
         let identity = match find(&POD_KEYS) {
             Some(by) => Self::for_label(labels, by, &[]),
             None => Self::for_label(labels, find(&PROCESS_KEYS)?, &[&OWNER_KEYS[..], &PROCESS_KEYS].concat()),
         };
-        Some(Self { is_declared, ..identity })
+        Some(Self { is_declared, is_service: is_deployed && !is_selected, ..identity })
     }
 
-    fn for_file(file: &RunFile, is_declared: bool) -> Option<Self> {
+    fn for_file(labels: &Labels, file: &RunFile) -> Option<Self> {
+        // The files of a scheduler or of ranks may come from several hosts.
+        let is_local = !file.is_scheduled && file.rank.is_none() && labels.get("rank").is_none();
+        let scope =
+            NAMESPACE_KEYS.into_iter().chain(["team", "owner", "user"]).chain(is_local.then_some("host"));
+        let pairs: Vec<_> = scope.filter_map(|key| Some((key, labels.get(key)?))).collect();
+
         (Content::from_path(&file.source.file) == Content::Log).then(|| Self {
             by: FILENAME,
-            run: file.run.clone(),
+            run: Vec::from_iter(pairs.iter().map(|(_, value)| *value).chain([file.run.as_str()])).join("/"),
             name: file.run.clone(),
-            matchers: Vec::new(),
-            is_declared: is_declared || file.is_scheduled,
+            matchers: pairs.into_iter().map(|(key, value)| Matcher::equal(key, value)).collect(),
+            is_declared: file.is_scheduled,
+            is_service: false,
         })
     }
 
@@ -181,16 +196,17 @@ impl Identity {
         Self {
             by,
             run: if has_slash { format!("{path}/{value}") } else { value.to_owned() },
-            name: labels
-                .get("dag_id")
-                .filter(|_| ID_KEYS.contains(&by))
-                .map_or_else(|| value.to_owned(), |dag| format!("{dag}/{value}")),
+            name: match labels.get("dag_id") {
+                Some(dag) if ID_KEYS.contains(&by) => format!("{dag}/{value}"),
+                _ => value.to_owned(),
+            },
             matchers: [(by, value)]
                 .into_iter()
                 .chain(pairs)
                 .map(|(key, value)| Matcher::equal(key, value))
                 .collect(),
             is_declared: true,
+            is_service: false,
         }
     }
 }

@@ -55,13 +55,17 @@ struct Attempt<'a> {
 
 /// Applies the rules of `docs/analyses.md` in order.
 pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome {
-    let is_running = silence::is_running(circumstances);
-    // An error amid the steps is not the end before the next step is overdue.
-    let may_go_on = is_running || hangs::awaits_step(timeline, circumstances.now);
+    let is_running = silence::is_running(circumstances) || hangs::awaits_step(timeline, circumstances.now);
     let lines = timeline.events.iter().map(|event| event.line);
     let liveness =
-        if may_go_on && !facts::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
-    let faults = Faults::new(timeline, liveness);
+        if is_running && !facts::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
+    let mut faults = Faults::new(timeline, liveness);
+    if liveness == Liveness::Live
+        && !faults.decisive.iter().any(|fault| fault.is_at_least(Severity::Crash))
+        && hangs::is_between_steps(timeline, circumstances.now)
+    {
+        faults.decisive.clear();
+    }
     let attempt = Attempt { timeline, circumstances, faults, is_running, liveness };
 
     let mut outcome =

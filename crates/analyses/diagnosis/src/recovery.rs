@@ -13,6 +13,7 @@
 //! worker in that source.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use skald_model::time::SECOND;
 
@@ -68,7 +69,7 @@ fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
         own.progress.is_empty() && source.trains_after(fault) && source.outlasts(fault);
     if fault.is_at_least(Severity::Fatal) {
         // Only training counts here, because after a crash, a script may run other commands that show progress bars.
-        return own.trains_after(fault) || others_keep_training;
+        return (own.trains_after(fault) && !is_followed_by_flush(own, fault)) || others_keep_training;
     }
 
     // Another file counts only if its timestamps are real.
@@ -76,6 +77,21 @@ fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
         .other_sources(fault)
         .any(|other| other.has_real_times() && other.advances_after(fault) && other.outlasts(fault));
     own.advances_after(fault) || others_keep_training || (goes_on_elsewhere && own.progress.is_empty())
+}
+
+/// Returns `true` if the steps after `crash` were in the buffer of its process, which wrote them as it exited.
+fn is_followed_by_flush(own: &Trail<'_>, crash: &Event<'_>) -> bool {
+    const BUFFER_BYTES: usize = 8 << 10;
+    const FLUSH_TIME: Duration = Duration::from_secs(1);
+
+    let later = after(&own.routine, crash);
+    let last_step = own.progress.iter().rfind(|step| step.index < crash.index);
+    let goes_on = last_step.is_none_or(|last| later.first().is_some_and(|next| next.step() > last.step()));
+    goes_on
+        && !crash.is_exit()
+        && !own.completes_after(crash, Claim::Word)
+        && later.last().is_some_and(|last| last.progress.is_some() && last.since(crash) < FLUSH_TIME)
+        && later.iter().map(|line| line.text.len()).sum::<usize>() <= BUFFER_BYTES
 }
 
 /// The more severe `fault` is, the stronger the sign of survival that it takes to excuse it.
@@ -149,7 +165,9 @@ fn keeps_logging<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let later = after(&timeline.process(fault).routine, fault);
     let beyond_last_words = later.iter().rev().nth(MAX_LAST_WORDS);
     let is_late = beyond_last_words.is_some_and(|line| line.since(fault) >= MAX_SHUTDOWN_TIME);
-    later.len() > MAX_SHUTDOWN_LINES || (is_late && timeline.last_progress().is_none())
+    let has_outlived = !fault.is_at_least(Severity::Crash)
+        && later.last().is_some_and(|line| line.since(fault) >= 5 * MAX_SHUTDOWN_TIME);
+    has_outlived || later.len() > MAX_SHUTDOWN_LINES || (is_late && timeline.last_progress().is_none())
 }
 
 /// Returns `true` for a connection that broke because the run had completed.

@@ -153,7 +153,9 @@ impl Tenant {
             };
             let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
             let is_news = arrival.times.end > self.news_since;
-            if (identity.is_declared || arrival.has_step || self.watched.contains_key(&key))
+            if (identity.is_declared
+                || (arrival.has_step && !identity.is_service)
+                || self.watched.contains_key(&key))
                 && let Some(tracker) = self.admit(Tracker::new(Locator::new(&identity, arrival.times)))
             {
                 tracker.is_news |= is_news;
@@ -166,11 +168,8 @@ impl Tenant {
     fn admit(&mut self, new: Tracker) -> Option<&mut Tracker> {
         let key = new.locator.key.clone();
         if !self.watched.contains_key(&key) {
-            let memory = self
-                .context
-                .watch_memory
-                .try_reserve(WATCH_BYTES)
-                .filter(|_| self.watched.len() < MAX_WATCHED_RUNS);
+            let has_room = self.watched.len() < MAX_WATCHED_RUNS;
+            let memory = if has_room { self.context.watch_memory.try_reserve(WATCH_BYTES) } else { None };
             let Some(memory) = memory else {
                 self.backlog.add(new.locator.times());
                 return None;

@@ -210,7 +210,9 @@ impl Tracker {
             {
                 self.line_at
             }
-            Status::Failed if self.alarm_at >= self.step_at.max(1) => self.alarm_at.min(held_at),
+            Status::Failed if self.alarm_at > 0 && (has_peers || self.alarm_at >= self.step_at) => {
+                self.alarm_at.min(held_at)
+            }
             Status::Diverged => return 0,
             _ => self.line_at.min(held_at),
         };

@@ -271,11 +271,11 @@ impl Candidate {
 
     /// Returns the matchers for the value of the key.
     pub(super) fn condition(&self) -> String {
-        if !self.matchers.is_empty() {
+        if !self.matchers.is_empty() && self.key != FILENAME {
             return self.matchers.join(", ");
         }
         if self.key == FILENAME {
-            return self.file_matcher();
+            return [&[self.file_matcher()], &self.matchers[..]].concat().join(", ");
         }
         let key = &self.key;
         match qualifier(key).zip(self.value.split_once('/')) {

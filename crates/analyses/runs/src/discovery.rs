@@ -15,7 +15,7 @@ use skald_patterns::Extent;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 use skald_rpc::tasks::StreamStats;
 
-use crate::candidate::SERVICE;
+use crate::candidate::{SERVICE, add_matcher};
 use crate::resolve::MARGIN;
 
 /// Reading more than this takes a querier most of the default query timeout.
@@ -119,6 +119,9 @@ pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selectio
         let members = identify(&streams, &selectors);
         let mut chosen = training.runs(&members);
         chosen.extend(members.iter().filter(|member| member.identity.is_declared).map(Member::key));
+        for service in members.iter().filter(|member| member.identity.is_service) {
+            chosen.remove(&service.key());
+        }
         if let Some(filtered) = filtered {
             chosen = &chosen & &filtered.runs(&members);
         }
@@ -190,7 +193,7 @@ impl Matches {
     /// A summary does not tell stream labels from structured metadata. An entry is taken to be from the stream that has the most of its labels.
     fn runs<'m>(&self, members: &'m [Member<'_>]) -> BTreeSet<(&'m str, &'m str)> {
         let mut by_names = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for member in members.iter().filter(|_| !self.0.is_empty()) {
+        for member in members {
             let pairs =
                 identity::label_names().filter_map(|name| Some((name, member.stream.labels.get(name)?)));
             let (names, values): (Vec<_>, Vec<_>) = pairs.unzip();
@@ -211,7 +214,9 @@ impl Locator {
     /// Creates the locator of what has lines at `times`.
     pub fn new(identity: &Identity, times: TimeRange) -> Self {
         let query = if identity.by == FILENAME {
-            file_selector(&identity.run)
+            identity.matchers.iter().fold(file_selector(&identity.name), |query, matcher| {
+                add_matcher(&query, &matcher.to_string())
+            })
         } else {
             Selector::new(identity.matchers.clone()).to_string()
         };

@@ -142,7 +142,7 @@ impl Request<'_> {
         match events::seen(self.analyzer, &report.run, self.now).await {
             Ok(seen) => report.run.next.seen = seen,
             Err(error) => {
-                report.warnings.push(format!("failed to count earlier incidents: {}", error.message))
+                report.warnings.push(format!("failed to count earlier incidents: {}", error.message));
             }
         }
         report.warnings.sort();
@@ -402,7 +402,9 @@ impl Evaluator {
                 };
                 let Examined { collected, diagnosis, .. } = examined;
                 let mut warnings = collected.warnings;
-                warnings.extend(diagnosis.hints.into_iter().filter(|_| depth == Depth::Full));
+                if depth == Depth::Full {
+                    warnings.extend(diagnosis.hints);
+                }
                 Ok(RunReport { run, findings: diagnosis.findings, workers, warnings })
             })
             .await

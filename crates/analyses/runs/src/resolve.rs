@@ -87,7 +87,7 @@ pub(crate) async fn resolve(
 fn assemble(key: &RunKey, streams: &[StreamStats], range: TimeRange) -> Option<(RunKey, Candidate)> {
     let members = identify(streams, &[]);
     let is_task = |member: &&Member<'_>| {
-        key.by == FILENAME && run_file(&member.stream.labels).is_some_and(|file| file.run == key.run)
+        key.by == FILENAME && run_file(&member.stream.labels).is_some_and(|file| key.run.ends_with(&file.run))
     };
     let first = members
         .iter()
@@ -111,20 +111,21 @@ fn assemble(key: &RunKey, streams: &[StreamStats], range: TimeRange) -> Option<(
         }
     }
 
-    if identity.by == FILENAME {
-        short_names(&[&identity.run])[0].clone_into(&mut run.id);
-    } else {
-        let names = |members: &[&Member<'_>]| {
-            BTreeSet::from_iter(
-                identity::label_names()
-                    .filter(|name| members.iter().any(|member| member.stream.labels.get(name).is_some())),
-            )
-        };
-        let exclusions = (&names(&others) - &names(&own)).into_iter().map(|name| Matcher::equal(name, ""));
-        run.matchers =
-            identity.matchers.iter().cloned().chain(exclusions).map(|matcher| matcher.to_string()).collect();
-        run.id.clone_from(&identity.name);
-    }
+    let id = if identity.by == FILENAME { short_names(&[&identity.name])[0] } else { &identity.name };
+    id.clone_into(&mut run.id);
+
+    // Its namesakes may have further labels.
+    let names = |members: &[&Member<'_>]| {
+        let namesakes =
+            members.iter().filter(|member| identity.by != FILENAME || member.identity.name == identity.name);
+        BTreeSet::from_iter(
+            identity::label_names()
+                .filter(|name| namesakes.clone().any(|member| member.stream.labels.get(name).is_some())),
+        )
+    };
+    let exclusions = (&names(&others) - &names(&own)).into_iter().map(|name| Matcher::equal(name, ""));
+    run.matchers =
+        identity.matchers.iter().cloned().chain(exclusions).map(|matcher| matcher.to_string()).collect();
     Some((RunKey { by: identity.by.to_owned(), run: identity.run.clone() }, run))
 }
 

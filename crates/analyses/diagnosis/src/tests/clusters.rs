@@ -114,3 +114,11 @@ fn an_event_of_a_pod_is_no_sign_of_life() {
     );
     assert_eq!(log.status_while_running(3, 3), Status::Stalled);
 }
+
+#[test]
+fn a_resubmitted_job_has_its_own_cause() {
+    let mut log = Log::default();
+    log.line(0.0, "fit-a", "hello").line(1.0, "fit-a", "SyntaxError: old");
+    log.line(300.0, "fit-b", "starting").line(301.0, "fit-b", "SyntaxError: new");
+    assert_eq!(Evidence::from_lines(log.0).diagnose(400 * SECOND).findings[0].message, "SyntaxError: new");
+}

@@ -70,3 +70,8 @@ fn a_dump_of_stacks_is_no_recovery() {
         Status::Failed
     );
 }
+
+#[test]
+fn buffered_steps_do_not_undo_a_crash() {
+    assert_eq!(diagnose("!KeyError: 7\nstep=1 loss=3\nstep=2 loss=2\nstep=3 loss=1").status, Status::Failed);
+}

@@ -47,7 +47,10 @@ impl Tenant {
 
             let mut settled_at = tracker.settled_at(run, state.phase, examinations.len() > 1, interval, now);
             let is_silent = matches!(state.phase.status, Status::Stalled | Status::Lost);
-            if let Some(resumed_at) = self.resumed_at.filter(|_| is_silent && tracker.is_news) {
+            if let Some(resumed_at) = self.resumed_at
+                && is_silent
+                && tracker.is_news
+            {
                 settled_at = settled_at.max(resumed_at.plus(interval * RECONNECTION));
             }
             let is_held = settled_at > now && record.is_none_or(|record| record.phase != state.phase);
@@ -90,7 +93,7 @@ impl Tenant {
         examination: &Examination,
         state: State<'_>,
         record: Option<Record>,
-        news_time: Option<Timestamp>,
+        mut news_time: Option<Timestamp>,
     ) -> Result<Timestamp> {
         let locator = &examination.locator;
         let now = self.now();
@@ -109,6 +112,12 @@ impl Tenant {
             TimeRange::new(locator.first.max(end.minus(MAX_REACH)), end),
         )
         .await?;
+
+        let may_be_renamed =
+            stored.is_none() && state.phase.status.is_incident() && Some(locator.last) < self.resumed_at;
+        if may_be_renamed && RunEvent::has_predecessor(analyzer, state.run).await? {
+            news_time = None;
+        }
 
         // An event that a delete request has erased keeps its time, so that it is not told twice.
         let erased = record.filter(|record| {

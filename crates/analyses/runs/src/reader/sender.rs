@@ -21,20 +21,17 @@ pub(super) async fn explain_silence(reader: &Reader<'_>, diagnosis: &mut Diagnos
     if !matches!(diagnosis.status, Status::Stalled | Status::Lost) || reader.now.since(last) < MIN_SILENCE {
         return Ok(());
     }
-    let Some(((label, node), own)) = run.senders.first_key_value().filter(|_| run.senders.len() == 1) else {
+    let [((label, node), own)] = Vec::from_iter(&run.senders)[..] else {
         return Ok(());
     };
 
     let range = TimeRange::new(last.minus(MAX_SPREAD), last.plus(MIN_SILENCE));
     let request = analyzer.metadata_request(range, vec![format!("{{{}}}", Matcher::equal(label, node))]);
-    let mut others = analyzer.frontend.series(request).await?;
-    others.retain(|stream| {
-        !own.contains(&stream.labels)
-            && stream.labels.get("stream") != Some("events")
-            && !is_facts(&stream.labels)
-    });
+    let mut streams = analyzer.frontend.series(request).await?;
+    streams.retain(|stream| stream.labels.get("stream") != Some("events"));
 
-    if !others.is_empty() && others.iter().all(|stream| stream.max_ts.since(last) <= MAX_SPREAD) {
+    let has_witness = streams.iter().any(|stream| !own.contains(&stream.labels) && !is_facts(&stream.labels));
+    if has_witness && streams.iter().all(|stream| stream.max_ts.since(last) <= MAX_SPREAD) {
         diagnosis.blame_sender(node);
     }
     Ok(())

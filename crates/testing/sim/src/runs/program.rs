@@ -19,6 +19,8 @@ pub(super) enum Shape {
     /// The only one with a scheduler's facts.
     SlurmJob,
     File,
+    /// All such runs write to the same path, on different hosts.
+    LocalFile,
     /// All such runs have the same name, in different teams.
     Namesake,
     Deployment,
@@ -96,8 +98,16 @@ impl Program {
 
         let mut kinds = vec![(Deployment, Serves)];
         for _ in 0..2 + rng::below(3) {
-            let shape =
-                rng::pick(&[SelectedPod, PlainPod, KubernetesJob, SlurmJob, SlurmJob, File, Namesake]);
+            let shape = rng::pick(&[
+                SelectedPod,
+                PlainPod,
+                KubernetesJob,
+                SlurmJob,
+                SlurmJob,
+                File,
+                LocalFile,
+                Namesake,
+            ]);
             let fate = rng::pick(&[
                 Succeeds,
                 RetriesError,
@@ -111,7 +121,10 @@ impl Program {
                 Pauses,
                 Vanishes,
             ]);
-            kinds.push((shape, if shape == PlainPod && fate == CrashesAtStart { Crashes } else { fate }));
+            kinds.push((
+                shape,
+                if matches!(shape, PlainPod | LocalFile) && fate == CrashesAtStart { Crashes } else { fate },
+            ));
         }
         if !is_calm && rng::chance(0.05) {
             kinds.extend([(SlurmJob, CrashesAtStart); 40]);
@@ -297,7 +310,8 @@ impl Program {
             Shape::PlainPod => format!("namespace=ml app=notebook pod=ada-{name}"),
             Shape::KubernetesJob => format!("namespace=ml job_name=fit-{name} pod=fit-{name}-x7k2p"),
             Shape::SlurmJob => format!("job=slurm job_id={name}"),
-            Shape::File => format!("job=varlogs filename=/home/ada/slurm-{name}.out"),
+            Shape::File => format!("job=varlogs filename=/logs/slurm-{name}.out"),
+            Shape::LocalFile => format!("job=varlogs filename=/logs/nohup.out host=h{name}"),
             Shape::Namesake => format!("job=fit run_name=baseline team=t{name}"),
             Shape::Deployment => format!("namespace=ml app=ranker pod=ranker-{name}-5c8d7f6b9-q9zt4"),
         };
