@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skald_model::Timestamp;
 use skald_records::pattern::Pattern;
 
-use crate::event::{Claim, Event, Kind, Severity, Verdict};
+use crate::event::{Claim, Event, Kind, Role, Severity, Verdict};
 use crate::evidence::ACCOUNTING_FILE;
 use crate::identify::RunFile;
 use crate::outcome::{self, Circumstances, Outcome};
@@ -234,6 +234,8 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
         return Vec::new();
     };
     let opening = signature(&first.text);
+    let last_crash =
+        events.iter().rfind(|event| event.is_at_least(Severity::Fatal) && event.has_role(Role::Specific));
 
     let mut starts = Vec::new();
     let mut crash = None;
@@ -241,11 +243,16 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
         if event.is_at_least(Severity::Fatal) {
             crash = Some(event);
         }
+        // In a stream, a process that logs and crashes again is a new one, whatever its first words.
+        let crashes_again = file.is_empty()
+            && event.is_routine()
+            && [crash, last_crash].iter().flatten().all(|crash| crash.worker == event.worker)
+            && last_crash.is_some_and(|crash| crash.follows(event));
         let may_start = crash.is_some_and(|crash| is_nohup || event.since(crash) > MAX_SHUTDOWN_TIME);
         if may_start
             && event.worker == first.worker
             && event.index > first.index
-            && signature(&event.text) == opening
+            && (crashes_again || signature(&event.text) == opening)
         {
             starts.push(event.index);
             crash = None;

@@ -105,7 +105,7 @@
 
 - name: missing module or program
   pattern:
-  - '^(\w+\.)*(ModuleNotFound|Import|PackageNotFound)Error|can''t open file ''|\.(sh|py): No such file|shared libraries|cannot open shared object|undefined symbol|execve|failed to run \S+: No such'
+  - '^(\w+\.)*(ModuleNotFound|Import|PackageNotFound)Error|can''t open file ''|\.(sh|py): No such file|shared libraries|cannot open shared object|undefined symbol|execve|failed to run .*: No such'
   - '(?i)no module named|(command|:) not found$|bad interpreter|exec format error|Error while finding module'
   category: code
   verdict: fix_first
@@ -150,7 +150,7 @@
   example: 'NCCL WARN NET/IB : Got completion from peer 10.0.0.7 with error 12'
 
 - name: lost peer
-  pattern: '(?i)nccl|gloo|Rendezvous\w+Error|Dist(Network|Store)Error|timed out waiting|collective|broken pipe|by peer'
+  pattern: '(?i)nccl|gloo|Rendezvous\w+Error|Dist(Network|Store)Error|timed out waiting|collective|ActorUnavailable|broken pipe|by peer'
   category: network
   guess: true
   verdict: retry
@@ -167,7 +167,7 @@
   example: 'ConnectionRefusedError: [Errno 111] Connection refused'
 
 - name: timeout
-  pattern: '\bTimeoutError\b'
+  pattern: '\bTimeoutError\b|did not respond in time'
   category: network
   guess: true
   verdict: retry

@@ -109,6 +109,12 @@ fn look_up<'k>(cause: &Finding, site: &'k KnownFailures) -> Option<&'k KnownFail
     match own {
         Some((known, _)) => Some(known),
         None if cause.kind == FindingKind::Unexplained => None,
+        // What the others say after a silence is no bug of theirs.
+        None if cause.kind == FindingKind::Silent
+            && matches!(known::category(&cause.message), Category::Code | Category::Data) =>
+        {
+            None
+        }
         None => known::built_in(&cause.message),
     }
 }

@@ -84,7 +84,7 @@ fn owner_who_always_crashes_makes_no_node_suspect() {
 fn node_that_fails_four_programs_is_suspect() {
     let programs = ["fit", "tune", "score", "embed"];
     let failed = programs.map(|program| run("ada", program, &["n2"], Some(Category::Hardware)));
-    let succeeded = ["n1", "n3"].map(|node| run("ada", "fit", &[node], None));
+    let succeeded = ["n1", "n3"].repeat(8).into_iter().map(|node| run("ada", "fit", &[node], None));
     assert_eq!(suspects(&summarize(GroupBy::Node, failed.into_iter().chain(succeeded.clone()))), ["n2"]);
 
     let retried = ["fit-1", "fit-2", "fit-3", "fit-4"]

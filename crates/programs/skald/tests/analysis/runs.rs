@@ -380,9 +380,9 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
         runs.sort();
         let expected = [
             "42_1 failed time_limit 3000 2.0 Slurm: job 42_1 has the state TIMEOUT",
-            "fit-41 failed code 3004 2.0 RuntimeError: bad batch",
+            "fit-41 failed unknown 3004 2.0 RuntimeError: bad batch",
             "old cancelled null 3002 2.0 KeyboardInterrupt",
-            "r failed code 7 null b: RuntimeError: bad batch",
+            "r failed unknown 7 null b: RuntimeError: bad batch",
         ];
         assert_eq!(runs, expected, "{source}");
         assert_contains(
@@ -395,7 +395,7 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
     assert_contains(&stdout(&["runs", &format!("{folder}/fit-41.out")]), &["Cause: RuntimeError"]);
     assert_eq!(server.count_lines(&server.diagnosis("r")["workers"][0]["query"]), 4);
     let counts = server.get(&url("/api/v1/runs", &[("query", ALL), ("format", "prometheus")])).1;
-    assert_contains(&counts, &[r#"skald_runs{service="skald-push",status="failed",category="code"} 2"#]);
+    assert_contains(&counts, &[r#"skald_runs{service="skald-push",status="failed",category="unknown"} 2"#]);
 }
 
 #[test]
