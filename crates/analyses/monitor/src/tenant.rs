@@ -194,7 +194,9 @@ impl Tenant {
 
     pub(crate) fn has_work(&self) -> bool {
         let now = self.now();
-        let needs_upkeep = self.has_events && now.since(self.passed_at) > self.context.interval * UPKEEP;
+        // A message may be waiting for an event that a delete request has erased.
+        let period = self.context.interval * if self.watched.is_empty() { UPKEEP } else { SAVE_AFTER_EVENT };
+        let needs_upkeep = self.has_events && now.since(self.passed_at) > period;
         let is_behind = self.progress.is_none() || self.missed_since.is_some() || !self.backlog.is_empty();
         is_behind
             || needs_upkeep

@@ -113,7 +113,15 @@ impl Group {
             .map_err(|error| Error::invalid(error.to_string()))?;
         let rules: Vec<_> = rules.into_iter().map(Arc::new).collect();
 
-        let interval = definition.interval.unwrap_or(defaults.interval).min(MAX_INTERVAL);
+        let only_subscribes = !rules.is_empty() && rules.iter().all(|rule| rule.subscription.is_some());
+        let interval = definition
+            .interval
+            .unwrap_or(if only_subscribes {
+                defaults.interval.min(crate::subscription::INTERVAL)
+            } else {
+                defaults.interval
+            })
+            .min(MAX_INTERVAL);
         let query_offset = definition.query_offset.unwrap_or(defaults.query_offset);
         let group = Self {
             schedule: Schedule::new(interval, &id.key()),

@@ -95,6 +95,20 @@ impl GroupState {
         self.rules.iter().flat_map(|rule| &rule.series).any(|series| series.contains(labels))
     }
 
+    /// Has the kinds of line in the notifications `ids` told again when they recur.
+    pub(crate) fn forget_kinds(&mut self, ids: &BTreeSet<String>) {
+        for reference in self
+            .outbox
+            .pending()
+            .filter(|notification| ids.contains(&notification.id))
+            .filter_map(|notification| notification.reference)
+        {
+            for ledger in self.rules.iter_mut().flat_map(|rule| &mut rule.ledger) {
+                ledger.forget(reference.kind);
+            }
+        }
+    }
+
     pub(crate) fn has_alerts(&self) -> bool {
         self.rules.iter().any(|rule| !rule.alerts.is_empty())
     }

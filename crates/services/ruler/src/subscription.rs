@@ -22,13 +22,15 @@ use url::form_urlencoded;
 pub(crate) use self::ledger::{Ledger, Reference};
 pub(crate) use self::occurrence::{Occurrence, has_precedent};
 use crate::channels::DEFAULT_CHANNEL;
-use crate::routing::CHANNEL_LABEL;
+use crate::routing::{CHANNEL_LABEL, muted_until};
 use crate::rules::{Rule, RuleGroup, parse_expression};
 
 /// Makes a rule a subscription. Its value is a [`Mode`].
 pub(crate) const ANNOTATION: &str = "skald_subscription";
 /// The namespace of the [built-in group](built_in_group). No stored group can have it.
 pub(crate) const BUILT_IN_NAMESPACE: &str = "";
+/// The default for a group that has only subscriptions. An evaluation without arrivals makes no query.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(15);
 /// Holds the form of the web UI. Version 0.2 saved its condition "any" as a rule.
 const FORM_ANNOTATION: &str = "skald_form";
 
@@ -107,9 +109,12 @@ pub(crate) fn built_in_group<'g>(groups: impl Iterator<Item = &'g Arc<RuleGroup>
     for group in groups.filter(|group| !group.is_suspended) {
         for rule in &group.rules {
             let channel = rule.labels.get(CHANNEL_LABEL).or(group.labels.get(CHANNEL_LABEL));
-            // The bundled rules of version 0.2 have this label.
-            let is_per_run = Mode::for_rule(rule).is_some() || rule.labels.contains_key("run_key");
-            if is_per_run && channel.is_none_or(|channel| channel == DEFAULT_CHANNEL) {
+            // In version 0.2, such a rule counted the events by run.
+            let is_per_run = Mode::for_rule(rule).is_some()
+                || (rule.expr.contains(" by") && rule.expr.trim_end().ends_with("> 0"));
+            // A restricted account cannot silence the operator's channel.
+            let is_heard = muted_until(rule).is_none() || group.policy.is_unrestricted();
+            if is_per_run && is_heard && channel.is_none_or(|channel| channel == DEFAULT_CHANNEL) {
                 let subscription = Subscription::new(Mode::All, &rule.expr).filter(Subscription::is_for_runs);
                 covered.extend(subscription.map(|subscription| Coverage {
                     query: subscription.query,
@@ -127,7 +132,7 @@ pub(crate) fn built_in_group<'g>(groups: impl Iterator<Item = &'g Arc<RuleGroup>
     };
     RuleGroup {
         name: "runs".to_owned(),
-        interval: Some(Duration::from_secs(15)),
+
         // It is created after the tenant's first event.
         query_offset: Some(Duration::from_mins(10)),
         rules: vec![rule],

@@ -113,7 +113,8 @@ impl Trials {
         let here = Baseline::new(programs.iter());
         // Half a failure keeps the rate from 0 and 1.
         let cluster_rate = (baseline.all.failures + 0.5) / (baseline.all.trials + 1.0);
-        let overall_rate = baseline.all.without(here.all).rate(cluster_rate);
+        let others = baseline.all.without(here.all);
+        let overall_rate = (others.failures + cluster_rate) / (others.trials + 1.0);
 
         let mut sources = FxHashMap::<_, Record>::default();
         for (program, counts) in programs {

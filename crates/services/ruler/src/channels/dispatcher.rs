@@ -268,7 +268,11 @@ impl<'a> Dispatcher<'a> {
         let now = self.ruler.context.clock.now();
         let mut has_changed = false;
         for loaded in self.ruler.tenant_groups(tenant).values() {
-            has_changed |= loaded.group.state.lock().outbox.record(ids, outcome, now);
+            let mut state = loaded.group.state.lock();
+            if matches!(outcome, Outcome::Refused(_)) {
+                state.forget_kinds(ids);
+            }
+            has_changed |= state.outbox.record(ids, outcome, now);
         }
         if has_changed {
             self.ruler.state_store.mark_changed(tenant);

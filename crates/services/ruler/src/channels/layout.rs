@@ -11,9 +11,9 @@ const MAX_TITLE_CHARS: usize = 140;
 const MAX_SUMMARY_CHARS: usize = 200;
 const MAX_LINE_CHARS: usize = 300;
 const MAX_LINES: usize = 3;
-const MAX_DESCRIPTION_LINES: usize = 10;
+const MAX_DESCRIPTION_LINES: usize = 12;
 const MAX_ITEMS: usize = 20;
-/// A message with more causes shows only the summary and one more line of each.
+/// A message with more causes shows only the first lines of each.
 const MAX_DETAILED: usize = 3;
 /// Invisible, and allows no line break.
 const WORD_JOINER: char = '\u{2060}';
@@ -49,7 +49,7 @@ impl Layout {
             title: if is_good_news {
                 "News of runs".to_owned()
             } else {
-                defuse(&title(message), MAX_TITLE_CHARS)
+                defuse(&(message.tenant_prefix() + &title(message)), MAX_TITLE_CHARS)
             },
             is_good_news,
             others: message.count() - items.iter().map(|item| item.alerts).sum::<u64>(),
@@ -106,10 +106,18 @@ impl Layout {
     }
 }
 
-/// Groups the notifications by their cause. Problems come before repeats and good news.
+/// Groups the notifications by their cause. Problems come before repeats and good news, and each service or category gets a place before
+/// any gets a second.
 fn causes(message: &Message) -> Vec<Vec<&Notification>> {
     let mut by_cause = BTreeMap::<_, Vec<_>>::new();
-    for notification in &message.notifications {
+    let time = |notification: &Notification| notification.reference.map(|reference| reference.last);
+    let is_outdated = |good: &Notification| {
+        message.notifications.iter().any(|later| {
+            time(later) > time(good) && later.labels.get("run_key") == good.labels.get("run_key")
+        })
+    };
+    for notification in message.notifications.iter().filter(|each| !(each.is_good_news && is_outdated(each)))
+    {
         let stated =
             nonblank_lines(notification, "description").next().filter(|line| line.starts_with("Cause: "));
         let cause = if notification.cause.is_empty() {
@@ -130,7 +138,17 @@ fn causes(message: &Message) -> Vec<Vec<&Notification>> {
             alike[0].fired_at,
         )
     });
-    causes
+
+    let mut turns = BTreeMap::<_, usize>::new();
+    let mut ranked = Vec::new();
+    for alike in causes {
+        let turn =
+            turns.entry(["category", "service_name"].map(|name| alike[0].labels.get(name))).or_default();
+        *turn += 1;
+        ranked.push((*turn, alike));
+    }
+    ranked.sort_by_key(|(turn, alike)| (alike[0].is_good_news, *turn));
+    ranked.into_iter().map(|(_, alike)| alike).collect()
 }
 
 impl Item {
@@ -164,7 +182,11 @@ impl Item {
     }
 
     fn abridge(&mut self) {
-        self.text.truncate(2);
+        self.text.truncate(if self.text.get(2).is_some_and(|line| line.starts_with("Verdict: ")) {
+            3
+        } else {
+            2
+        });
         self.lines.truncate(1);
     }
 }

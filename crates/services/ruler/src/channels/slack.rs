@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn storm_is_summarized() {
         let text = text(&message(500, "RunFailed"));
-        assert!(text.starts_with("*Skald* `500 alerts: RunFailed`"), "{text}");
+        assert!(text.starts_with("*Skald* `t: 500 alerts: RunFailed`"), "{text}");
         assert!(text.contains("|and 480 more>"), "{text}");
     }
 

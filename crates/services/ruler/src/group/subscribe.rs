@@ -43,6 +43,13 @@ impl GroupRunner {
     pub(super) fn open_ledgers(&self) {
         let mut state = self.group.state.lock();
         let since = self.query_time(state.last_evaluation.unwrap_or(self.now().minus(START_MARGIN)));
+        if state.last_evaluation.is_none() && self.group.rules.iter().any(|rule| rule.subscription.is_some())
+        {
+            // A crash before the first evaluation must not move their start.
+            state.last_evaluation = Some(self.now());
+            self.context.state_store.mark_changed(self.tenant());
+        }
+
         for (rule, state) in self.group.rules.iter().zip(&mut state.rules) {
             if rule.subscription.is_some() {
                 state.alerts = Default::default();
@@ -134,7 +141,7 @@ impl Pass<'_> {
     /// Reads the beginning of `range`, and returns how far.
     async fn read_page(&self, analyzer: &Analyzer, mut range: TimeRange) -> Result<TimeRange> {
         let entries = read(analyzer, &self.subscription.query, &mut range).await?;
-        let occurrences = Occurrence::read(analyzer, &entries).await?;
+        let occurrences = Occurrence::read(analyzer, &entries, self.subscription.mode).await?;
         let mode = self.subscription.mode;
         let lines = occurrences.iter().zip(&entries).filter(|(occurrence, _)| occurrence.event.is_none());
 
@@ -147,7 +154,7 @@ impl Pass<'_> {
                     .await
                     .or_else(none_if_too_costly)?
             {
-                self.ledger(|ledger| ledger.add_lines(std::iter::once(line), mode, self.runner.now()));
+                self.ledger(|ledger| ledger.learn(line));
             }
         }
         self.tell(|ledger| ledger.add_lines(lines.map(|(line, _)| line), mode, self.runner.now()));
@@ -164,9 +171,12 @@ impl Pass<'_> {
         matches: &[Occurrence],
         range: &mut TimeRange,
     ) -> Result<()> {
-        let recoveries =
-            Occurrence::read(analyzer, &read(analyzer, &self.subscription.recovery_query(), range).await?)
-                .await?;
+        let recoveries = Occurrence::read(
+            analyzer,
+            &read(analyzer, &self.subscription.recovery_query(), range).await?,
+            Mode::All,
+        )
+        .await?;
         let mut covered = BTreeSet::<Timestamp>::new();
         if !matches.is_empty() {
             for coverage in &self.runner.group.definition.covered {

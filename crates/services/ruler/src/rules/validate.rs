@@ -62,6 +62,9 @@ fn validate_rule(rule: &Rule, group: &str) -> Result<(), ValidationError> {
         let expected = "expected `all` or `new`, in a rule with a log query and without `for`";
         return Err(ValidationError(format!("annotation \"{ANNOTATION}\": {expected}")));
     }
+    if rule.annotations.contains_key(ANNOTATION) && rule.labels.values().any(|value| value.contains("{{")) {
+        return Err(ValidationError("the labels of a subscription cannot be templates".to_owned()));
+    }
     validate_templates(rule)
 }
 

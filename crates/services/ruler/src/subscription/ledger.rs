@@ -23,6 +23,8 @@ const DIGEST_PERIOD: Duration = Duration::from_mins(15);
 const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(10);
 /// The kinds, runs and shifted streams that are remembered.
 pub(super) const CAPACITY: usize = 5000;
+/// Until the next digest, the further new kinds of one service count as one, so that they do not hold up those of others.
+const MAX_BURST_KINDS: usize = 200;
 const MAX_STREAMS_PER_KIND: usize = 8;
 /// The memory for each of them, with the copies that a save makes.
 const ITEM_BYTES: usize = 768;
@@ -38,6 +40,9 @@ pub(crate) struct Ledger {
     shifted: BTreeSet<u64>,
     kinds: BTreeMap<u64, Kind>,
     runs: BTreeMap<u64, Told>,
+    /// The number of new kinds of each service since the last digest.
+    #[serde(skip)]
+    bursts: BTreeMap<u64, usize>,
     digest_at: Option<Timestamp>,
     /// The last line of the kinds that were forgotten for lack of room.
     forgotten_until: Timestamp,
@@ -86,6 +91,8 @@ pub(crate) enum News {
         may_be_forgotten: bool,
     },
     Repeats,
+    /// Lines of too many kinds.
+    Burst,
     /// `identity` does not depend on when the event was written.
     Run {
         identity: u64,
@@ -120,8 +127,22 @@ impl Ledger {
 
     /// Returns until when the ledger cannot tell whether there were lines like `line`, unless it knows one.
     pub(crate) fn unknown_until(&self, line: &Occurrence) -> Option<Timestamp> {
-        (!self.kinds.contains_key(&line.kind) && self.is_recent(line))
+        (!self.kinds.contains_key(&line.kind) && self.is_recent(line) && !self.is_in_burst(line))
             .then(|| self.since.max(self.forgotten_until + 1))
+    }
+
+    /// Notes that `line` is of an old kind.
+    pub(crate) fn learn(&mut self, line: &Occurrence) {
+        self.kinds.entry(line.kind).or_default().advance(line);
+    }
+
+    /// Makes the next line of a kind news again.
+    pub(crate) fn forget(&mut self, kind: u64) {
+        self.kinds.remove(&kind);
+    }
+
+    fn is_in_burst(&self, line: &Occurrence) -> bool {
+        self.bursts.get(&line.service) >= Some(&MAX_BURST_KINDS) && !self.kinds.contains_key(&line.kind)
     }
 
     fn is_recent(&self, line: &Occurrence) -> bool {
@@ -140,19 +161,23 @@ impl Ledger {
             if !self.is_recent(line) {
                 continue;
             }
-            let kind = self.kinds.entry(line.kind).or_default();
+            let is_in_burst = self.is_in_burst(line);
+            let kind = self.kinds.entry(if is_in_burst { line.service } else { line.kind }).or_default();
             let is_new = kind.newest.is_empty() || line.time.since(kind.last()) > mode.memory();
             if !kind.advance(line) {
                 continue;
             }
 
-            if is_new || new_kinds.contains_key(&line.kind) {
+            self.digest_at.get_or_insert(now.plus(DIGEST_PERIOD));
+            if is_in_burst {
+                kind.repeats.get_or_insert_with(|| Reference::new(line, News::Burst)).add(line);
+            } else if is_new || new_kinds.contains_key(&line.kind) {
+                *self.bursts.entry(line.service).or_default() += usize::from(is_new);
                 let news =
                     News::NewKind { may_be_forgotten: line.time.since(self.forgotten_until) < mode.memory() };
                 new_kinds.entry(line.kind).or_insert_with(|| Reference::new(line, news)).add(line);
             } else if mode == Mode::All {
                 kind.repeats.get_or_insert_with(|| Reference::new(line, News::Repeats)).add(line);
-                self.digest_at.get_or_insert(now.plus(DIGEST_PERIOD));
             }
         }
         new_kinds.into_values().collect()
@@ -217,6 +242,7 @@ impl Ledger {
         if self.digest_at.take_if(|due| *due <= now).is_none() {
             return Vec::new();
         }
+        self.bursts.clear();
         self.kinds.values_mut().filter_map(|kind| kind.repeats.take()).collect()
     }
 
@@ -287,7 +313,10 @@ impl Reference {
 
     fn add(&mut self, line: &Occurrence) {
         self.first = self.first.min(line.time);
-        self.last = self.last.max(line.time);
+        if line.time >= self.last {
+            self.last = line.time;
+            self.kind = line.kind;
+        }
         self.count += 1;
     }
 
@@ -319,7 +348,7 @@ mod tests {
     const START: Timestamp = 1000 * DAY;
 
     fn line(offset: i64, kind: u64, stream: u64) -> Occurrence {
-        Occurrence { time: START + offset, kind, stream, event: None }
+        Occurrence { time: START + offset, kind, service: !kind, stream, event: None }
     }
 
     proptest! {
@@ -363,5 +392,16 @@ mod tests {
             ledger.add_lines([line(DAY, 0, 1)].iter(), Mode::New, START)[0].news,
             News::NewKind { may_be_forgotten: true }
         );
+    }
+
+    #[test]
+    fn a_service_with_countless_kinds_leaves_room_for_others() {
+        let mut lines: Vec<_> =
+            (1..=6000).map(|kind| Occurrence { service: 0, ..line(kind as i64, kind, 1) }).collect();
+        lines.push(line(7000, 7000, 2));
+
+        let mut ledger = Ledger::new(START);
+        assert_eq!(ledger.add_lines(lines.iter(), Mode::New, START).len(), MAX_BURST_KINDS + 1);
+        assert_eq!(ledger.take_digest(Timestamp::MAX)[0].count, 5800);
     }
 }

@@ -7,10 +7,11 @@ use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
 use skald_records::Record;
+use skald_records::signature::shape;
 use skald_runs::events::RunEvent;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::Subscription;
+use super::{Mode, Subscription};
 
 /// The first of these that a stream has names its service.
 const SERVICE_KEYS: [&str; 3] = ["service_name", "app", "job"];
@@ -24,6 +25,8 @@ pub(crate) struct Occurrence {
     pub(crate) time: Timestamp,
     /// A hash of its kind.
     pub(crate) kind: u64,
+    /// A hash of its service and namespace.
+    pub(crate) service: u64,
     /// A hash of its stream.
     pub(crate) stream: u64,
     pub(crate) event: Option<Box<RunEvent>>,
@@ -31,7 +34,7 @@ pub(crate) struct Occurrence {
 
 impl Occurrence {
     /// Returns one for each of `entries`.
-    pub(crate) async fn read(analyzer: &Analyzer, entries: &[LogEntry]) -> Result<Vec<Self>> {
+    pub(crate) async fn read(analyzer: &Analyzer, entries: &[LogEntry], mode: Mode) -> Result<Vec<Self>> {
         if entries.is_empty() {
             return Ok(Vec::new());
         }
@@ -39,26 +42,42 @@ impl Occurrence {
         let entries = entries.to_vec();
         let classify = move |_: &_| {
             let mut signatures = HashMap::new();
-            Ok(entries.iter().map(|entry| Self::new(entry, &mut signatures)).collect())
+            Ok(entries.iter().map(|entry| Self::new(entry, mode, &mut signatures)).collect())
         };
         analyzer.compute(classify).await
     }
 
     /// `signatures` has the hashes of those of earlier entries, by their [`outline`].
-    fn new(entry: &LogEntry, signatures: &mut HashMap<u64, u64>) -> Self {
+    fn new(entry: &LogEntry, mode: Mode, signatures: &mut HashMap<u64, u64>) -> Self {
         let labels = &entry.labels.stream;
         let event = labels.get(events::LABEL).and_then(|_| RunEvent::parse(entry.timestamp, &entry.line));
 
+        let service = xxh3_64(format!("{:?}", (labels.get("namespace"), service(labels))).as_bytes());
         let kind = if let Some(RunEvent { locator, .. }) = &event {
             xxh3_64(format!("{}={}", locator.key.by, locator.key.run).as_bytes())
         } else {
             let signature = signatures
                 .entry(outline(entry))
-                .or_insert_with(|| xxh3_64(record(entry).signature().as_bytes()));
-            xxh3_64_with_seed(service(labels).unwrap_or_default().1.as_bytes(), *signature)
+                .or_insert_with(|| xxh3_64(wording(&record(entry), mode).as_bytes()));
+            xxh3_64_with_seed(&service.to_le_bytes(), *signature)
         };
-        Self { time: entry.timestamp, kind, stream: hash_stream(labels), event: event.map(Box::new) }
+        Self { time: entry.timestamp, kind, service, stream: hash_stream(labels), event: event.map(Box::new) }
     }
+}
+
+/// Who asks for every line also hears of one that ends in another reason.
+fn wording(record: &Record, mode: Mode) -> String {
+    let message = record
+        .exceptions
+        .last()
+        .map_or(&record.message, |root| &root.message)
+        .lines()
+        .next()
+        .unwrap_or_default();
+    let reason = [": ", ". ", "; "]
+        .into_iter()
+        .fold(message, |rest, separator| rest.rsplit(separator).next().unwrap_or(rest));
+    record.signature() + &if mode == Mode::All { shape(reason) } else { String::new() }
 }
 
 /// Returns a hash in which entries agree that differ only in their digits.
@@ -96,12 +115,18 @@ pub(crate) async fn has_precedent(
         signature.split(|c: char| !c.is_alphabetic()).filter(|word| word.len() > 2 && line.contains(word));
 
     let mut query = subscription.query.clone();
-    if let Some((key, name)) = service(&entry.labels.stream) {
+    let labels = &entry.labels.stream;
+    for (key, name) in
+        service(labels).into_iter().chain(labels.get("namespace").map(|name| ("namespace", name)))
+    {
         query = query.replacen('{', &format!("{{{key}={}, ", quote(name)), 1);
     }
     query.extend(words.take(PRECEDENT_WORDS).map(|word| format!(" |= {}", quote(word))));
 
     let range = TimeRange::new(entry.timestamp.minus(subscription.mode.memory()), end.min(entry.timestamp));
     let entries = analyzer.entries(&Selection { query, range }, Direction::Backward, PRECEDENT_LINES).await?;
-    Ok(Occurrence::read(analyzer, &entries).await?.iter().any(|earlier| earlier.kind == kind))
+    Ok(Occurrence::read(analyzer, &entries, subscription.mode)
+        .await?
+        .iter()
+        .any(|earlier| earlier.kind == kind))
 }

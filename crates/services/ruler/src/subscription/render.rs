@@ -8,7 +8,7 @@ use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::{Run, Status};
 use skald_literals::units::format_prometheus_duration;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Direction, LogEntry, Result, TimeRange, Timestamp};
+use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
 use skald_records::Exception;
 use skald_records::signature::title;
 use skald_runs::events::RunEvent;
@@ -78,7 +78,7 @@ impl<'r> Renderer<'r> {
                         .await
                         .unwrap_or_default();
             }
-            describe_run(notification, &event);
+            describe_run(notification, &event, &entry.labels.stream);
             if is_detailed
                 && event.run.status == Status::Succeeded
                 && let Some(line) = self.last_metrics(&event.run).await
@@ -104,7 +104,7 @@ impl<'r> Renderer<'r> {
                 self.at(last)
             };
             let entries = self.analyzer.entries(&selection, Direction::Forward, PAGE_EVENTS).await?;
-            let occurrences = Occurrence::read(&self.analyzer, &entries).await?;
+            let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
             self.page = occurrences
                 .iter()
                 .map(|occurrence| (occurrence.time, occurrence.kind))
@@ -151,17 +151,25 @@ impl<'r> Renderer<'r> {
         let own = record(entry);
         let signature =
             whole.as_ref().and_then(|whole| whole.signature.clone()).unwrap_or_else(|| own.signature());
+        // The lines of one trace are shown once.
+        let cause = whole
+            .as_ref()
+            .and_then(|whole| whole.values.get(1))
+            .map_or_else(|| reference.kind.to_string(), |[time, _]| time.clone());
         let exceptions = whole.map_or(own.exceptions, |whole| whole.exceptions);
 
         let count = reference.count;
         let noun = if count == 1 { "line" } else { "lines" };
         let amount = match reference.news {
+            News::Burst => format!("{count} more {noun}, of too many kinds to list,"),
             News::Repeats => format!("{count} more {noun}"),
             _ if self.subscription.mode == Mode::New => format!("{count} {noun} of a new kind"),
             _ => format!("{count} {noun}"),
         };
-        notification
-            .annotate("summary", format!("{amount}{}{}", phrase(" from ", service), phrase(" in ", place)));
+        notification.annotate(
+            "summary",
+            format!("{amount}{}{}", phrase(" from ", service), phrase(" in ", &place_in_namespace(labels))),
+        );
         if reference.news == (News::NewKind { may_be_forgotten: true }) {
             notification.annotate("description", format!("It may not be new: this search has over {CAPACITY} kinds of line, more than are remembered."));
         }
@@ -169,8 +177,10 @@ impl<'r> Renderer<'r> {
         let line = String::from_utf8_lossy(&entry.line);
         let filters = self.subscription.query.split_once('}').unwrap_or_default().1;
         // The fields of a long line would displace its message.
-        let message =
-            (line.len() > EXCERPT_BYTES && !own.message.is_empty()).then(|| excerpt(&own.message, filters));
+        let message = (line.len() > EXCERPT_BYTES
+            && !excerpt(&line, filters)
+                .contains(&own.message[..own.message.floor_char_boundary(EXCERPT_BYTES / 4)]))
+        .then(|| excerpt(&own.message, filters));
         let mut shown: Vec<_> = exceptions
             .last()
             .map(describe_exception)
@@ -182,7 +192,7 @@ impl<'r> Renderer<'r> {
         notification.annotate("lines", shown.join("\n"));
 
         notification.set_labels(&[("service_name", service), (place_key, place), ("signature", &signature)]);
-        notification.cause = format!("{service}\n{signature}");
+        notification.cause = cause;
         notification.view = self.view(reference);
     }
 
@@ -193,7 +203,7 @@ impl<'r> Renderer<'r> {
     }
 }
 
-fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: &RunEvent) {
+fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: &RunEvent, labels: &Labels) {
     let outcome = match run.status {
         Status::Running => "is running again".to_owned(),
         Status::Lost => "is lost".to_owned(),
@@ -215,7 +225,8 @@ fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: 
         ("Duration: ", duration),
         ("Last loss: ", run.facts.loss.map(|loss| loss.to_string())),
         ("Owner: ", Some(run.usage.owner.clone())),
-        ("Service: ", Some(run.service.clone())),
+        ("Service: ", Some(run.service.clone()).filter(|name| name != "unknown_service")),
+        ("In: ", Some(place_in_namespace(labels))),
         ("Node: ", Some(run.node.clone())),
         ("GPU hours: ", (run.usage.gpus > 0).then(|| run.usage.gpu_hours.to_string())),
     ];
@@ -234,7 +245,11 @@ fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: 
         ("owner", &run.usage.owner),
         ("category", &category),
     ]);
-    notification.cause = format!("{status}\n{}", run.signature);
+    // Each success has its own results.
+    notification.cause = format!(
+        "{status}\n{}",
+        if run.status == Status::Succeeded { &locator.key.run } else { &run.signature }
+    );
     notification.help_link.clone_from(&run.next.link);
     if !run.next.link.is_empty() {
         notification.annotate("runbook_url", run.next.link.clone());
@@ -247,6 +262,11 @@ fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: 
         ("from", &locator.first.to_string()),
         ("to", "now"),
     ]);
+}
+
+fn place_in_namespace(labels: &Labels) -> String {
+    let parts = [labels.get("namespace"), PLACE_KEYS.into_iter().find_map(|key| labels.get(key))];
+    Vec::from_iter(parts.into_iter().flatten().filter(|part| *part != events::MIXED)).join("/")
 }
 
 fn describe_exception(exception: &Exception) -> String {
