@@ -120,6 +120,15 @@ spec:
       for: 15m
       labels:
         severity: warning
+    - alert: SkaldRunMonitorLagging
+      annotations:
+        runbook: docs/runbooks.md#skaldrunmonitorlagging
+        summary: '{{ $labels.job }}: failures and hangs of runs are reported over five
+          minutes late'
+      expr: max by (namespace, job) (skald_run_monitor_lag_seconds) > 300
+      for: 5m
+      labels:
+        severity: warning
     - alert: SkaldAlertDeliveryFailing
       annotations:
         runbook: docs/runbooks.md#skaldalertdeliveryfailing

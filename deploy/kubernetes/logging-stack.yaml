@@ -1485,7 +1485,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "topk(15, count by (node) (sum by (run, node) (count_over_time({__event__=\"run\"} | json run, owner, status, category, node | owner=~`$owner` | status=~\"failed|stalled\" | category=~\"hardware|network|unknown|\" | node!=\"\" [$__range]))))",
+              "expr": "topk(15, count by (node) (sum by (run, node) (count_over_time({__event__=\"run\"} | json run, owner, status, category, node | owner=~`$owner` | status=~\"failed|stalled|lost\" | category=~\"hardware|network|unknown|\" | node!=\"\" [$__range]))))",
               "queryType": "instant",
               "legendFormat": "{{node}}"
             }
@@ -1654,7 +1654,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "{__event__=\"run\"} | json id, owner, status, cause | owner=~`$owner` | status=~\"failed|stalled|diverged\" | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
+              "expr": "{__event__=\"run\"} | json id, owner, status, cause | owner=~`$owner` | status=~\"failed|stalled|lost|diverged\" | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
               "queryType": "range"
             }
           ],
@@ -2835,114 +2835,21 @@ data:
       rules:
       - alert: RunFailed
         annotations:
-          description: |-
-            {{ with $labels.e_cause }}Cause: {{ . }}
-            {{ end }}{{ with $labels.e_category }}Category: {{ . }}
-            {{ end }}{{ with $labels.e_owner }}Owner: {{ . }}
-            {{ end }}{{ with $labels.e_node }}Node: {{ . }}
-            {{ end }}{{ if ne $labels.e_gpus "0" }}GPU hours: {{ $labels.e_hours }}{{ end }}
-          skald_view: tab=runs&run={{ urlquery $labels.e_by }}%3D{{ urlquery $labels.e_id
-            }}&query={{ urlquery $labels.e_query }}&from={{ $labels.e_start }}000000000&to=now
-          summary: Run {{ $labels.e_id }}{{ with $labels.e_job }} ({{ . }}){{ end }} has
-            {{ $labels.e_status }}
-        expr: |-
-          topk by (e_run) (1, sum by (e_run, e_id, e_by, e_job, e_owner, e_status, e_category, e_cause, e_node, e_gpus, e_hours, e_start, e_query) (
-            count_over_time({__event__="run"} |= `"event":"ended"` |= `"status":"failed"`
-              | json e_run="run", e_id="id", e_by="by", e_job="job_name", e_owner="owner", e_status="status", e_category="category",
-                e_cause="cause", e_node="node", e_gpus="gpus", e_hours="gpu_hours", e_start="first_second", e_query="locator" [5m])
-          )) > 0
+          skald_subscription: all
+        expr: '{__event__="run"} |= `"status":"failed"`'
         labels:
-          category: '{{ $labels.e_category }}'
-          e_by: ""
-          e_category: ""
-          e_cause: ""
-          e_gpus: ""
-          e_hours: ""
-          e_id: ""
-          e_job: ""
-          e_node: ""
-          e_owner: ""
-          e_query: ""
-          e_run: ""
-          e_start: ""
-          e_status: ""
-          owner: '{{ $labels.e_owner }}'
-          run: '{{ $labels.e_id }}'
-          run_key: '{{ $labels.e_run }}'
           severity: warning
       - alert: RunStalled
         annotations:
-          description: |-
-            {{ with $labels.e_cause }}Cause: {{ . }}
-            {{ end }}{{ with $labels.e_category }}Category: {{ . }}
-            {{ end }}{{ with $labels.e_owner }}Owner: {{ . }}
-            {{ end }}{{ with $labels.e_node }}Node: {{ . }}
-            {{ end }}{{ if ne $labels.e_gpus "0" }}GPU hours: {{ $labels.e_hours }}{{ end }}
-          skald_view: tab=runs&run={{ urlquery $labels.e_by }}%3D{{ urlquery $labels.e_id
-            }}&query={{ urlquery $labels.e_query }}&from={{ $labels.e_start }}000000000&to=now
-          summary: Run {{ $labels.e_id }}{{ with $labels.e_job }} ({{ . }}){{ end }} has
-            {{ $labels.e_status }}
-        expr: |-
-          topk by (e_run) (1, sum by (e_run, e_id, e_by, e_job, e_owner, e_status, e_category, e_cause, e_node, e_gpus, e_hours, e_start, e_query) (
-            count_over_time({__event__="run"} |= `"event":"stalled"`
-              | json e_run="run", e_id="id", e_by="by", e_job="job_name", e_owner="owner", e_status="status", e_category="category",
-                e_cause="cause", e_node="node", e_gpus="gpus", e_hours="gpu_hours", e_start="first_second", e_query="locator" [5m])
-          )) > 0
+          skald_subscription: all
+        expr: '{__event__="run"} |~ `"status":"(stalled|lost)"`'
         labels:
-          category: '{{ $labels.e_category }}'
-          e_by: ""
-          e_category: ""
-          e_cause: ""
-          e_gpus: ""
-          e_hours: ""
-          e_id: ""
-          e_job: ""
-          e_node: ""
-          e_owner: ""
-          e_query: ""
-          e_run: ""
-          e_start: ""
-          e_status: ""
-          owner: '{{ $labels.e_owner }}'
-          run: '{{ $labels.e_id }}'
-          run_key: '{{ $labels.e_run }}'
           severity: warning
       - alert: RunDiverged
         annotations:
-          description: |-
-            {{ with $labels.e_cause }}Cause: {{ . }}
-            {{ end }}{{ with $labels.e_category }}Category: {{ . }}
-            {{ end }}{{ with $labels.e_owner }}Owner: {{ . }}
-            {{ end }}{{ with $labels.e_node }}Node: {{ . }}
-            {{ end }}{{ if ne $labels.e_gpus "0" }}GPU hours: {{ $labels.e_hours }}{{ end }}
-          skald_view: tab=runs&run={{ urlquery $labels.e_by }}%3D{{ urlquery $labels.e_id
-            }}&query={{ urlquery $labels.e_query }}&from={{ $labels.e_start }}000000000&to=now
-          summary: Run {{ $labels.e_id }}{{ with $labels.e_job }} ({{ . }}){{ end }} has
-            {{ $labels.e_status }}
-        expr: |-
-          topk by (e_run) (1, sum by (e_run, e_id, e_by, e_job, e_owner, e_status, e_category, e_cause, e_node, e_gpus, e_hours, e_start, e_query) (
-            count_over_time({__event__="run"} |~ `"event":"(diverged|ended)"` |= `"status":"diverged"`
-              | json e_run="run", e_id="id", e_by="by", e_job="job_name", e_owner="owner", e_status="status", e_category="category",
-                e_cause="cause", e_node="node", e_gpus="gpus", e_hours="gpu_hours", e_start="first_second", e_query="locator" [5m])
-          )) > 0
+          skald_subscription: all
+        expr: '{__event__="run"} |= `"status":"diverged"`'
         labels:
-          category: '{{ $labels.e_category }}'
-          e_by: ""
-          e_category: ""
-          e_cause: ""
-          e_gpus: ""
-          e_hours: ""
-          e_id: ""
-          e_job: ""
-          e_node: ""
-          e_owner: ""
-          e_query: ""
-          e_run: ""
-          e_start: ""
-          e_status: ""
-          owner: '{{ $labels.e_owner }}'
-          run: '{{ $labels.e_id }}'
-          run_key: '{{ $labels.e_run }}'
           severity: warning
       - alert: NodeSuspect
         annotations:

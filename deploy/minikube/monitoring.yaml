@@ -1127,7 +1127,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "topk(15, count by (node) (sum by (run, node) (count_over_time({__event__=\"run\"} | json run, owner, status, category, node | owner=~`$owner` | status=~\"failed|stalled\" | category=~\"hardware|network|unknown|\" | node!=\"\" [$__range]))))",
+              "expr": "topk(15, count by (node) (sum by (run, node) (count_over_time({__event__=\"run\"} | json run, owner, status, category, node | owner=~`$owner` | status=~\"failed|stalled|lost\" | category=~\"hardware|network|unknown|\" | node!=\"\" [$__range]))))",
               "queryType": "instant",
               "legendFormat": "{{node}}"
             }
@@ -1296,7 +1296,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "{__event__=\"run\"} | json id, owner, status, cause | owner=~`$owner` | status=~\"failed|stalled|diverged\" | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
+              "expr": "{__event__=\"run\"} | json id, owner, status, cause | owner=~`$owner` | status=~\"failed|stalled|lost|diverged\" | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
               "queryType": "range"
             }
           ],
@@ -2444,6 +2444,15 @@ data:
             and hangs are late'
         expr: sum by (namespace, job) (rate(skald_run_monitor_failures_total[5m])) > 0
         for: 15m
+        labels:
+          severity: warning
+      - alert: SkaldRunMonitorLagging
+        annotations:
+          runbook: docs/runbooks.md#skaldrunmonitorlagging
+          summary: '{{ $labels.job }}: failures and hangs of runs are reported over five
+            minutes late'
+        expr: max by (namespace, job) (skald_run_monitor_lag_seconds) > 300
+        for: 5m
         labels:
           severity: warning
       - alert: SkaldAlertDeliveryFailing

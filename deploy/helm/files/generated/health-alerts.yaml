@@ -84,6 +84,13 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: runs cannot be examined, so the events of failures and hangs are late"
       runbook: docs/runbooks.md#skaldrunmonitorfailing
+  - alert: SkaldRunMonitorLagging
+    expr: max by (namespace, job) (skald_run_monitor_lag_seconds) > 300
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.job }}: failures and hangs of runs are reported over five minutes late"
+      runbook: docs/runbooks.md#skaldrunmonitorlagging
   - alert: SkaldAlertDeliveryFailing
     expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m])) > 0
     for: 5m
