@@ -309,6 +309,14 @@ fn relaunches(events: &[Event<'_>], evidence: &Evidence) -> Vec<usize> {
     ends.extend(events.iter().filter(|event| {
         outcome::is_outlived(event, evidence) && timeline.source(event).advances_after(event)
     }));
+    // A script that requeues itself has nothing left to stop, so what follows is the next attempt.
+    let own_requeues = events.windows(3).filter(|three| {
+        three[0].has_role(Role::Exit)
+            && three[1].text.contains("JOB REQUEUE")
+            && !three[2].is_exit()
+            && !matches!(three[2].kind, Kind::Verdict(_))
+    });
+    ends.extend(own_requeues.map(|three| &three[1]));
     ends.sort_by_key(|end| end.index);
 
     // Ranks that exit together count once.

@@ -23,7 +23,7 @@
   example: 'Killed'
 
 - name: occupied GPU
-  pattern: 'Tried to allocate [\d.]+ MiB.* (MiB|KiB|bytes) (is allocated by PyTorch|already allocated)|Free memory on device .* is less than desired'
+  pattern: 'Tried to allocate [\d.]+ MiB.* (MiB|KiB|bytes) (is allocated by PyTorch|already allocated)|Process \d+ has [\d.]+ GiB.*this process has [\d.]+ MiB|Free memory on device .* is less than desired'
   category: out_of_memory
   verdict: retry_elsewhere
   advice: Check whether another process holds the memory of the GPU.
@@ -83,7 +83,7 @@
 - name: unusable GPU
   pattern:
   - '(?i)busy or unavailable|unspecified launch failure|Memory access fault by GPU|CUDA (error: )?unknown error|CUDA_ERROR_(UNKNOWN|LAUNCH_FAILED)|launch timed out|CUDA driver initialization failed'
-  - '(?i)system not yet initialized|SYSTEM_NOT_READY|Driver/library version mismatch|unsupported display driver'
+  - '(?i)system not yet initialized|SYSTEM_NOT_READY|Driver/library version mismatch|unsupported display driver|libcuda\.so|expected \d+ GPUs'
   category: hardware
   guess: true
   verdict: retry_elsewhere
@@ -91,7 +91,7 @@
   example: 'RuntimeError: CUDA error: unknown error'
 
 - name: file system fault
-  pattern: '(?i)Stale (NFS )?file handle|Input/output error|transport endpoint|Remote I/O error|Device or resource busy|No locks available|Communication error on send'
+  pattern: '(?i)Stale (NFS )?file handle|Input/output error|transport endpoint|failed to map segment|Remote I/O error|Device or resource busy|No locks available|Communication error on send'
   category: data
   verdict: retry
   advice: If it recurs, have the mount checked.
@@ -122,7 +122,7 @@
 - name: wrong arguments
   pattern:
   - '^\S+: error: (unrec|argu|the foll|ambig|one of|too few)|(?i:no such (option|command))|^Error: (Missing|Invalid value|Got unexpected)'
-  - 'Misconfiguration|Config\w*(Error|Exception)|omegaconf\.errors|ValidationError|UnrecognizedFlag|Could not override|Duplicate GPU detected|invalid device ordinal'
+  - 'Misconfiguration|Config\w*(Error|Exception)|omegaconf\.errors|ValidationError|UnrecognizedFlag|Could not override|Duplicate GPU detected'
   category: code
   verdict: fix_first
   advice: Correct the command line or the configuration.
@@ -175,7 +175,7 @@
   example: 'TimeoutError: no answer in 60 s'
 
 - name: hang
-  pattern: '^hung: |^went silent|^only heartbeats|(?i:watchdog timeout)'
+  pattern: '^hung: |^lost: |^went silent|^only heartbeats|(?i:watchdog timeout)'
   verdict: retry
   advice: If it recurs, take the stacks of all ranks with py-spy.
   example: 'hung: no output for 9 minutes after step 7'
@@ -230,7 +230,7 @@
   example: 'KeyError: ''label'''
 
 - name: crash
-  pattern: '^Error in |^\w+ Error\b|(?i:free\(\)|double free|not found|segmentation|SIGSEGV|assert|panic|syntax|compilation|illegal)'
+  pattern: '^Error in |^\w+ Error\b|(?i:free\(\)|double free|not found|invalid device ordinal|segmentation|SIGSEGV|assert|panic|syntax|compilation|illegal)'
   category: code
   guess: true
   advice: If it recurs on another node, debug it.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use skald_model::rfc3339;
+use skald_records::trace::Part;
 
 use crate::event::{Event, Role, Severity};
 use crate::known::{self, KnownFailure};
@@ -74,7 +75,13 @@ impl Diagnosis {
 
         let known = look_up(cause, site);
         let mut advice = known.map(|known| known.advice.clone()).unwrap_or_default();
-        let is_certain = cause.confidence == Confidence::High || site.find_cause(&cause.message).is_some();
+        // A bug in the handling of a passing fault shows only with that fault.
+        let mut chain =
+            cause.text.lines().filter(|row| Part::new(row) == Part::Exception).filter_map(known::built_in);
+        let has_passing_root =
+            chain.any(|known| matches!(known.verdict, RetryVerdict::Retry | RetryVerdict::RetryElsewhere));
+        let is_certain = (cause.confidence == Confidence::High && !has_passing_root)
+            || site.find_cause(&cause.message).is_some();
         let verdict = match known.map(|known| known.verdict).unwrap_or_default() {
             RetryVerdict::Unknown
                 if self.kernel_fault.is_some() && self.category == Some(Category::Hardware) =>
@@ -124,7 +131,7 @@ pub(crate) fn repeated_crash(events: &[Event<'_>], has_restarted: bool) -> Optio
     let mut crashes = events
         .iter()
         .rev()
-        .filter(|event| event.is_at_least(Severity::Fatal) && event.has_role(Role::Specific));
+        .filter(|event| event.is_at_least(Severity::Crash) && event.has_role(Role::Specific));
     let last = crashes.next()?;
     let wanted = signature(&last.message());
 
@@ -136,7 +143,10 @@ pub(crate) fn repeated_crash(events: &[Event<'_>], has_restarted: bool) -> Optio
     let starts_again = events[exit.index..last.index]
         .iter()
         .any(|event| event.is_routine() && signature(&event.text) == opening);
-    let earlier = crashes.find(|crash| crash.index <= exit.index)?;
+    let earlier = crashes.find(|crash| {
+        crash.index <= exit.index
+            && (crash.source == last.source || crash.line.source.attempt < last.line.source.attempt)
+    })?;
 
     let (before, after) = events.split_at(exit.index);
     let has_progressed = position(after) > position(before)

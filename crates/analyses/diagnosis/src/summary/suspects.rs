@@ -18,7 +18,7 @@ use skald_model::time::epoch_day;
 
 use super::Suspicion;
 use crate::job::round;
-use crate::{Category, Run, Status};
+use crate::{Category, RetryVerdict, Run, Status};
 
 /// A node is suspect if chance would make fewer than this fraction of clusters look as bad.
 const MAX_CHANCE: f64 = 0.01;
@@ -67,6 +67,9 @@ impl Trials {
     /// Adds the trials of `run`. If it failed, only `culprit` is blamed, or all its nodes if that is unknown.
     pub(super) fn add(&mut self, run: &Run, culprit: Option<&str>) {
         let is_schedulers_choice = matches!(run.category, Some(Category::TimeLimit | Category::Preempted));
+        if run.next.verdict == Some(RetryVerdict::FixFirst) && run.category == Some(Category::Code) {
+            return;
+        }
         let has_failed = run.has_hung() || (run.status.is_failure() && !is_schedulers_choice);
         if !has_failed && matches!(run.status, Status::Running | Status::Unknown) {
             return;

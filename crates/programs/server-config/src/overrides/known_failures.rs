@@ -28,7 +28,8 @@ impl FileSource for KnownFailuresFile {
     }
 
     fn build(&self, text: &String) -> Result<String> {
-        KnownFailures::parse(text).map_err(|error| anyhow!("{}: {error}", self.path.display()))?;
+        KnownFailures::parse(text)
+            .map_err(|error| anyhow!("known_failures_file {}: {error}", self.path.display()))?;
         Ok(text.clone())
     }
 

@@ -39,7 +39,14 @@ pub(crate) fn run(command: ConfigCommand) -> Result<()> {
 fn check(file: PathBuf, expand_env: bool) -> Result<()> {
     let environment = config::environment();
     let sources = Sources { files: vec![file], expand_env, environment, ..Sources::default() };
-    outln!("{}", validation_report(&Config::load(&sources)?));
+    let loaded = Config::load(&sources)?;
+
+    // The configuration may be that of another machine.
+    let runtime = config::RuntimeConfig { file: String::new(), ..loaded.config.runtime_config.clone() };
+    if std::path::Path::new(&runtime.known_failures_file).exists() {
+        config::Overrides::load(loaded.config.limits_config.clone(), &runtime, &prometheus::Registry::new())?;
+    }
+    outln!("{}", validation_report(&loaded));
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skald_analysis::records::{self, StoredRecord};
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::{Run, Status};
+use skald_diagnosis::{RetryVerdict, Run, Status};
 use skald_literals::units::format_prometheus_duration;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
@@ -250,6 +250,9 @@ fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: 
         "{status}\n{}",
         if run.status == Status::Succeeded { &locator.key.run } else { &run.signature }
     );
+    if run.next.verdict == Some(RetryVerdict::RetryElsewhere) {
+        notification.cause += &run.node;
+    }
     notification.help_link.clone_from(&run.next.link);
     if !run.next.link.is_empty() {
         notification.annotate("runbook_url", run.next.link.clone());

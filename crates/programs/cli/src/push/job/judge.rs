@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use skald_diagnosis::{Evidence, KnownFailures, Line, Run};
+use skald_diagnosis::{Category, Evidence, KnownFailures, Line, NextStep, RetryVerdict, Run};
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
 use skald_model::{LabelsRef, Timestamp};
 use skald_supervisor::{Event, MAX_STREAMS, Message};
 
 use crate::runs::excerpt::Excerpt;
 
+const KILLED: u8 = 128 + 9;
 const EXCERPT_BYTES: usize = 16 << 20;
 
 pub(super) struct Judge {
@@ -67,7 +68,11 @@ impl Judge {
         evidence.lines.sort_by_key(|line| line.time);
         evidence.drop_doubtful_ranks();
 
-        let run = evidence.diagnose(Timestamp::MAX).to_run(&evidence);
+        let mut run = evidence.diagnose(Timestamp::MAX).to_run(&evidence);
+        // The script has outlived whatever bug its output shows.
+        if code == KILLED && run.category == Some(Category::Code) {
+            run.next = NextStep { verdict: Some(RetryVerdict::Unknown), ..NextStep::default() };
+        }
         if run.node.is_empty() { Run { node: skald_runtime::host_name().to_string(), ..run } } else { run }
     }
 }
