@@ -53,12 +53,8 @@ impl<'a> Faults<'a> {
         let survived: BTreeSet<String> = overtaken.iter().map(|fault| signature(&fault.message())).collect();
         let mut decisive = standing.clone();
         decisive.retain(|fault| {
-            let is_last_crash = fault.is_at_least(Severity::Crash)
-                && fault.text.contains('\n')
-                && after(&timeline.process(fault).routine, fault).is_empty();
-            let is_habitual = !fault.is_at_least(Severity::Fatal)
-                && !is_last_crash
-                && survived.contains(&signature(&fault.message()));
+            let is_habitual =
+                !fault.is_at_least(Severity::Fatal) && survived.contains(&signature(&fault.message()));
             !is_habitual && !is_excused(timeline, fault, liveness)
         });
         Self { overtaken, standing, decisive }
