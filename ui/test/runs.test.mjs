@@ -24,7 +24,7 @@ function recording(name, job, start) {
     ([, time, nanos, line]) => [BigInt(Date.parse(`${time}Z`)) * 1_000_000n + BigInt(nanos), line],
   )
   const values = entries.map(([time, line]) => [String(time - entries[0][0] + start), line])
-  return { stream: { app: 'trainer', job, pod: `${job}-0` }, values }
+  return { stream: { app: 'trainer', job, pod: job }, values }
 }
 
 async function startWithJobs() {
@@ -85,7 +85,7 @@ export default {
     const server = await startWithJobs()
     for (const [link, baseline] of [
       ['Compare rank 3 with the others', /bert-4.*rank!~/],
-      ['Compare with bert-2', /job="bert-2"/],
+      ['Compare with bert-2', /pod="bert-2"/],
     ]) {
       await page.goto(`${server.url}/?tab=runs`)
       await runLink(page, 'bert-4').click()
@@ -169,7 +169,7 @@ export default {
       labeled('1', traceback),
       {
         stream: { app: 'sweep' },
-        values: makeEntries(20, () => '{"run_id": 4711, "msg": "step"}', SECOND, earlier),
+        values: makeEntries(20, () => '{"run_id": 4711, "step": 1}', SECOND, earlier),
       },
       { stream: { app: 'web' }, values: makeEntries(3000, () => 'page served', 1000n, START + 500n * SECOND) },
     ])

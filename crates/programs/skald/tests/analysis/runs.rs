@@ -389,7 +389,10 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
             &stdout(&["runs", source, "--run=41", "--output=json"]),
             &["t.py", r#""batch_size":"8""#],
         );
-        assert_contains(&stdout(&["runs", source, "--causes", "--category=code"]), &["2  failed  code"]);
+        assert_contains(
+            &stdout(&["runs", source, "--causes", "--category=unknown"]),
+            &["2  failed  unknown"],
+        );
     }
 
     assert_contains(&stdout(&["runs", &format!("{folder}/fit-41.out")]), &["Cause: RuntimeError"]);
