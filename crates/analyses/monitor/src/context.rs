@@ -73,7 +73,6 @@ impl Context {
             watch_memory: MemoryBudget::new(WATCH_BUDGET_BYTES),
             passes: Semaphore::new(MAX_PASSES),
             background: Mutex::default(),
-
             throttle: LogThrottle::default(),
         })
     }

@@ -116,24 +116,24 @@ impl Monitor {
 
         loop {
             tokio::select! {
-                            biased;
-                            Some(tenant) = passes.next() => self.put_back(tenant),
-                            _ = ticks.tick() => {
-                                let current = self.context.rulers();
-                                if current != rulers {
-                                    rulers = current;
-                                    self.poller = ArrivalPoller::default();
-                                    self.has_listed_tenants = false;
-                                }
-                                if rulers.is_empty() {
-                                    self.tenants.retain(|_, slot| slot.tenant.is_none());
-                                    continue;
-                                }
-                                self.find_work().await;
-                                self.start_passes(&passes);
-            self.report_lag();
-                            }
-                        }
+                biased;
+                Some(tenant) = passes.next() => self.put_back(tenant),
+                _ = ticks.tick() => {
+                    let current = self.context.rulers();
+                    if current != rulers {
+                        rulers = current;
+                        self.poller = ArrivalPoller::default();
+                        self.has_listed_tenants = false;
+                    }
+                    if rulers.is_empty() {
+                        self.tenants.retain(|_, slot| slot.tenant.is_none());
+                        continue;
+                    }
+                    self.find_work().await;
+                    self.start_passes(&passes);
+                    self.report_lag();
+                }
+            }
         }
     }
 

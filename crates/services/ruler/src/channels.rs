@@ -114,11 +114,10 @@ impl Channels {
 
         let message = Message::for_test(tenant, name, sender, &self.ui, now);
         let sending = async { Client::new(config).await?.send(&message).await };
-        sending
-            .await
-            .map_err(|failure| {
+        sending.await.map_err(|failure| {
             tracing::warn!(%tenant, channel = name, error = failure.message, reason = failure.reason, "failed to send a test message");
-Error::new(Kind::Blocked(502), format!("channel {name}: {}", failure.message))})
+            Error::new(Kind::Blocked(502), format!("channel {name}: {}", failure.message))
+        })
     }
 
     fn admit_test(&self, id: ChannelId) -> Result<()> {
