@@ -31,6 +31,13 @@ impl Webhook {
         Self { flag, messages }
     }
 
+    /// Waits for a message, in any format, that contains `text`.
+    pub(crate) fn wait_for_text(&self, text: &str) {
+        let find =
+            || self.messages.lock().iter().any(|message| message.to_string().contains(text)).then_some(());
+        poll_for(find, || format!("{text:?} among {:?}", self.messages.lock()));
+    }
+
     /// Returns the first alert of the rule `name`, once it has arrived.
     pub(crate) fn wait_for_alert(&self, name: &str) -> Value {
         let find = || {

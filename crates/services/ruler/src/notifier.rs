@@ -144,6 +144,20 @@ impl Notifier {
         }
     }
 
+    /// Posts alerts that no rule will repeat, past the queues.
+    ///
+    /// # Errors
+    /// Fails unless one of the tenant's Alertmanagers has accepted them. One is enough, because they form a cluster.
+    pub(crate) async fn deliver(&self, tenant: &TenantId, updates: Vec<AlertUpdate>) -> anyhow::Result<()> {
+        let notifier = self.tenant_notifier(tenant);
+        let alerts: Vec<_> =
+            updates.into_iter().filter_map(|update| self.to_postable(&notifier.relabeling, update)).collect();
+
+        let posts = notifier.alertmanagers.iter().map(|alertmanager| alertmanager.deliver(&alerts));
+        let results = futures::future::join_all(posts).await;
+        results.into_iter().reduce(Result::or).unwrap_or_else(|| Err(anyhow::anyhow!("none is configured")))
+    }
+
     /// Applies external labels and relabeling. Returns `None` if that drops the alert.
     fn to_postable(&self, relabeling: &Relabeling, update: AlertUpdate) -> Option<PostableAlert> {
         let mut labels = labels_to_pairs(&update.labels);

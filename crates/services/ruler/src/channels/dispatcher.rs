@@ -223,7 +223,11 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Sends each incident as an alert that soon resolves by itself.
-    fn send_to_alertmanager(&self, tenant: &TenantId, notifications: Vec<Notification>) {
+    async fn send_to_alertmanager(
+        &self,
+        tenant: &TenantId,
+        notifications: Vec<Notification>,
+    ) -> Result<(), Failure> {
         let context = &self.ruler.context;
         let to_alert = |mut notification: Notification| {
             if notification.is_good_news {
@@ -241,13 +245,17 @@ impl<'a> Dispatcher<'a> {
                 link: Some(context.channels.ui.link(tenant, &notification.view)),
             }
         };
-        context.notifier.send(tenant, notifications.into_iter().map(to_alert).collect());
+
+        let alerts = notifications.into_iter().map(to_alert).collect();
+        context.notifier.deliver(tenant, alerts).await.map_err(|error| Failure {
+            reason: error.to_string(),
+            ..Failure::transient("no Alertmanager has accepted it")
+        })
     }
 
     async fn send(&self, id: &ChannelId, notifications: Vec<Notification>) -> Result<(), Failure> {
         if id.name == ALERTMANAGER_CHANNEL {
-            self.send_to_alertmanager(&id.tenant, notifications);
-            return Ok(());
+            return self.send_to_alertmanager(&id.tenant, notifications).await;
         }
 
         let channels = &self.ruler.context.channels;

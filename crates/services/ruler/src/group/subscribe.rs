@@ -249,6 +249,7 @@ async fn read(analyzer: &Analyzer, query: &str, range: &mut TimeRange) -> Result
         .entries(&Selection { query: query.to_owned(), range: *range }, Direction::Forward, PAGE_ENTRIES)
         .await?;
     if let Some(last) = entries.get(PAGE_ENTRIES - 1) {
+        // The page also has all later entries of this timestamp.
         range.end = last.timestamp + 1;
     }
     Ok(entries)

@@ -196,6 +196,16 @@ impl Alertmanager {
         }
     }
 
+    /// Posts `alerts` once, and waits for the answer.
+    pub(super) async fn deliver(&self, alerts: &[PostableAlert]) -> anyhow::Result<()> {
+        let result = self.post_to_all(&mut DnsCache::default(), serde_json::to_vec(alerts)?.into()).await;
+        match &result {
+            Ok(()) => self.sent.inc_by(alerts.len() as u64),
+            Err(error) => self.report_failure(alerts.len() as u64, error),
+        }
+        result
+    }
+
     fn report_failure(&self, alerts: u64, error: &anyhow::Error) {
         self.errors.inc_by(alerts);
         if let Some(repeats) = self.error_throttle.record() {
