@@ -1456,7 +1456,7 @@ components:
     PlanStep:
       type: string
       description: Later versions may add steps.
-      examples: [ingester, delta_log, day_index, results_cache, deduplication, rollup, stream_index, id_filter, term_index, column_filter, templates, columns, lines]
+      examples: [ingester, delta_log, day_index, results_cache, deduplication, rollup, stream_index, id_filter, term_index, number_filter, column_filter, templates, columns, lines]
     Entry:
       type: object
       description: One line of the response. `metadata` is structured metadata; `parsed` holds the labels that the query extracted.

@@ -106,6 +106,7 @@ const STAGES: [string, string, string][] = [
   ['|= ""', 'line contains', '|= "'],
   ['!= ""', 'line does not contain', '!= "'],
   ['|~ ""', 'line matches a regular expression', '|~ "'],
+  ['|= token("")', 'has this whole number or ID', '|= token("'],
   ['|= anywhere("")', 'line, structured metadata or label contains', '|= anywhere("'],
   ['|= field("")', 'field, structured metadata or label, such as status=500', '|= field("'],
   ['| json', 'parse JSON fields', '| json '],

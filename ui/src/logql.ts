@@ -65,6 +65,7 @@ const LINE_FILTER_NAMES: Record<string, string> = {
 }
 /** The names of Skald's operands, after `|=` and after `!=`. */
 const OPERAND_NAMES: Record<string, [string, string]> = {
+  token: ['has the token', 'lacks the token'],
   anywhere: ['has anywhere', 'has nowhere'],
   field: ['has', 'does not have'],
   pattern: ['matches pattern', 'does not match pattern'],

@@ -49,7 +49,7 @@ export default {
     await waitForRows(page, 5)
     await waitVisible(page.locator('.row mark', { hasText: TRACE }))
     await page.getByRole('button', { name: 'LogQL' }).click()
-    await waitVisible(page.getByRole('region', { name: 'LogQL' }).getByText(`anywhere("${TRACE}")`))
+    await waitVisible(page.getByRole('region', { name: 'LogQL' }).getByText(`token("${TRACE}")`))
     await screenshot(page, 'search-trace')
     await checkAccessibility(page)
   },

@@ -12,8 +12,8 @@ FLUSHED = "Skald, flushed"
 COMPACTED = "Skald, compacted"
 VICTORIA_LOGS = "VictoriaLogs"
 CLICKHOUSE = "ClickHouse"
-# The monitor begins with old logs within three passes of their arrival.
-MONITOR_DELAY_SECONDS = 30
+# The monitor begins with old logs once they have settled, about a minute after their arrival.
+MONITOR_DELAY_SECONDS = 70
 
 
 @dataclasses.dataclass

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `timeout` | `\|= line("timeout") or field("__exception=timeout")` |
 //! | An ID such as `req-8f3a` | `\|= anywhere("req-8f3a")` |
+//! | A number, span ID or trace ID | `\|= token("4821377")` |
 //! | `code=5 -took>2s` | `\|= field("code=5") != field("took>2s")` |
 //! | `app:gate*`, if every stream has that label | `{app=~"(?i)gate.*"}` |
 
@@ -105,6 +106,8 @@ struct Search {
     /// The text of `base`, or empty if the search has none.
     base_text: String,
     conjuncts: Vec<Conjunct>,
+    /// The length of the text after `base`, from which the conjuncts were parsed.
+    own_bytes: usize,
 }
 
 impl Translator {
@@ -127,7 +130,10 @@ impl Translator {
     /// # Errors
     /// `InvalidArgument` if the text is LogQL with a syntax error, has an invalid regex, or is too long or too complex.
     pub async fn translate(&self, text: &str) -> Result<Translation> {
-        let text = text.to_owned();
+        let mut text = text.to_owned();
+        if !self.analyzer.frontend.knows_tokens() {
+            text = self.analyzer.compute(move |_| Ok(with_substrings(&text).unwrap_or(text))).await?;
+        }
         let selector = self.selector.clone();
         let search = match self.analyzer.compute(move |_| parse(&text, &selector)).await? {
             Parsed::Logql(translation) => return Ok(translation),
@@ -168,6 +174,30 @@ impl Translator {
     }
 }
 
+/// Rewrites a search so that its bare numbers and IDs also match within longer ones, as they did in version 0.2. Returns
+/// `None` if it has none.
+///
+/// ```
+/// # use skald_analysis::search::with_substrings;
+/// let search = r#"{a="1"} (4821 OR -404) b:(5 OR 6) "c 7 d" took > 8"#;
+/// assert_eq!(with_substrings(search).unwrap(), r#"{a="1"} (*4821* OR -*404*) b:(5 OR 6) "c 7 d" took > 8"#);
+/// ```
+pub fn with_substrings(text: &str) -> Option<String> {
+    let text = text.trim();
+    if !text.split(|c: char| !c.is_ascii_alphanumeric()).any(syntax::is_token) {
+        return None;
+    }
+    let Ok(Parsed::Search(search)) = parse(text, "{}") else { return None };
+
+    let start = text.len() - search.own_bytes;
+    let mut rewritten = text.to_owned();
+    for span in search.conjuncts.iter().flat_map(|conjunct| conjunct.expression.token_spans()).rev() {
+        rewritten.insert(start + span.end, '*');
+        rewritten.insert(start + span.start, '*');
+    }
+    (rewritten != text).then_some(rewritten)
+}
+
 /// Decides what `text` is. A search without a selector of its own gets `selector`.
 fn parse(text: &str, selector: &str) -> Result<Parsed> {
     let text = text.trim();
@@ -203,7 +233,12 @@ fn parse(text: &str, selector: &str) -> Result<Parsed> {
     }
 
     let base = parse_log_query(selector).ok_or_else(|| Error::internal("the widest selector is invalid"))?;
-    Ok(Parsed::Search(Search { base, base_text: String::new(), conjuncts: syntax::parse(text)? }))
+    Ok(Parsed::Search(Search {
+        base,
+        base_text: String::new(),
+        conjuncts: syntax::parse(text)?,
+        own_bytes: text.len(),
+    }))
 }
 
 /// Parses a log query that is followed by a search, as in `{app="api"} timeout`. Returns `None` for any other text.
@@ -222,8 +257,14 @@ fn parse_after_logql(text: &str) -> Option<Result<Search>> {
     splits.find_map(|(before, after)| {
         let base = parse_log_query(before)?;
         let after = after.trim();
-        let conjuncts = syntax::parse(after.strip_prefix("AND ").unwrap_or(after));
-        Some(conjuncts.map(|conjuncts| Search { base, base_text: before.trim().to_owned(), conjuncts }))
+        let after = after.strip_prefix("AND ").unwrap_or(after);
+        let conjuncts = syntax::parse(after);
+        Some(conjuncts.map(|conjuncts| Search {
+            base,
+            base_text: before.trim().to_owned(),
+            conjuncts,
+            own_bytes: after.len(),
+        }))
     })
 }
 

@@ -157,6 +157,8 @@ pub enum LineOperand {
 pub enum EntryOperand {
     /// `anywhere("…")`: text in the line, in structured metadata or in a stream label.
     Anywhere(String),
+    /// `token("…")`: the same, as whole [tokens](skald_model::token).
+    Token(String),
     /// `line("…")`: text in the line.
     Line(String),
     /// `field("status=500")`: a condition on a field, structured metadata or a stream label.

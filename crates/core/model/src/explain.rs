@@ -29,6 +29,8 @@ pub enum Step {
     /// Skips the pages of lines that cannot contain a word, IP address or short identifier that the query
     /// searches for.
     TermIndex,
+    /// Skips the pages of lines that cannot contain a number of five to seven digits that the query searches for.
+    NumberFilter,
     /// Evaluates label filters on columns.
     ColumnFilter,
     /// Evaluates line filters on line templates.
@@ -41,7 +43,7 @@ pub enum Step {
 
 impl Step {
     /// All steps, in order.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Ingester,
         Self::DeltaLog,
         Self::DayIndex,
@@ -51,6 +53,7 @@ impl Step {
         Self::StreamIndex,
         Self::IdFilter,
         Self::TermIndex,
+        Self::NumberFilter,
         Self::ColumnFilter,
         Self::Templates,
         Self::Columns,
@@ -69,6 +72,7 @@ impl Step {
             Self::StreamIndex => "stream_index",
             Self::IdFilter => "id_filter",
             Self::TermIndex => "term_index",
+            Self::NumberFilter => "number_filter",
             Self::ColumnFilter => "column_filter",
             Self::Templates => "templates",
             Self::Columns => "columns",

@@ -51,6 +51,7 @@ pub mod stamp;
 pub mod summary;
 pub mod tenant;
 pub mod time;
+pub mod token;
 pub mod varint;
 pub mod volume;
 

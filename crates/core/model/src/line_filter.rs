@@ -72,6 +72,8 @@ pub struct LineRegex {
     /// Clauses of lowercase literals, for case-insensitive expressions. After ASCII lowercasing, a matching
     /// line contains at least one literal from each clause, unless it has [another spelling](Hazard::UnicodeCase) of `k` or `s`.
     pub folded: Vec<Vec<Box<[u8]>>>,
+    /// Clauses of lowercase numbers and IDs that a matching line has as whole [tokens](crate::token), as for `\b4821\b`.
+    pub tokens: Vec<Vec<String>>,
 }
 
 impl LineRegex {

@@ -167,6 +167,8 @@ pub enum ValuePlace {
     InLabel(String),
     /// It is a substring of the line, of a structured metadata value or of a stream label value, after ASCII lowercasing.
     Anywhere,
+    /// Like [`Self::Anywhere`], as whole [tokens](crate::token).
+    Token,
 }
 
 impl RequiredValue {
@@ -192,7 +194,7 @@ impl ValueText {
     pub fn label(&self) -> Option<&str> {
         match &self.place {
             ValuePlace::Label(name) | ValuePlace::InLabel(name) => Some(name),
-            ValuePlace::Anywhere => None,
+            ValuePlace::Anywhere | ValuePlace::Token => None,
         }
     }
 

@@ -11,7 +11,7 @@ use skald_storage::layout::Content;
 use skald_storage::store::delete_if_exists;
 
 /// The levels of this release. `writes` must not exceed the `reads` of the previous release.
-pub(crate) const RELEASE: Levels = Levels { reads: 2, writes: 1 };
+pub(crate) const RELEASE: Levels = Levels { reads: 3, writes: 1 };
 
 /// A store is recorded to have this level while ingestion rules are configured, and only that long. That keeps
 /// version 0.1 from starting, which would store entries unmasked. The next lasting level is 3.

@@ -57,11 +57,11 @@ async fn log_queries_match_plain_scan() {
         }
     }
     report.assert_success(&[
-        // Each of these parts of query execution must have been used. The ID filter and the term index are
-        // the two indexes with which a block rules out pages that cannot contain a search string.
+        // Each of these parts of query execution must have been used.
         Step::ResultsCache,
         Step::IdFilter,
         Step::TermIndex,
+        Step::NumberFilter,
         Step::ColumnFilter,
         Step::Templates,
         Step::Lines,

@@ -21,6 +21,8 @@ const START: Timestamp = 60 * MINUTE;
 const NAMES: &[&str] =
     &["level", "status", "took", "size", "user", "addr", "trace", "msg", "app", "pod", "req_ms", "req_path"];
 const RARE_NAMES: &[&str] = &["level_extracted", "status_extracted", "app_extracted", "req", "a", "k300"];
+/// Each is a part of the next.
+const NUMBERS: &[&str] = &["48213", "482137", "4821377", "148213770"];
 const PROSE: &[&str] = &[
     "connection refused",
     "Connection Reset by peer",
@@ -343,6 +345,7 @@ impl Generator {
             "status" => self.pick(&["200", "200", "204", "404", "500", "502"]).to_owned(),
             "took" => format!("{}{}", self.rng.u32(..300), self.pick(&["ms", "ms", "s"])),
             "size" => format!("{}{}", self.rng.u32(..20), self.pick(&["B", "KB", "MiB"])),
+            "user" if self.chance(20) => [self.pick(&["", "", "u", "u_"]), self.pick(NUMBERS)].concat(),
             "user" => self.pick(&["eve", "bob", "steve", "u_1042", "Eve"]).to_owned(),
             "addr" => format!("10.{}.2.{}", self.rng.u32(..3), self.rng.u32(..40)),
             "msg" => self.pick(PROSE).to_owned(),
@@ -514,7 +517,10 @@ impl Generator {
         let name = self.name();
         let op = self.pick(&["|=", "|=", "|=", "!="]);
 
-        match self.rng.u32(..27) {
+        match self.rng.u32(..30) {
+            27 => format!(r#" {op} token("{}")"#, self.pick(NUMBERS)),
+            28 => format!(r#" |~ "\\b{}\\b""#, self.pick(NUMBERS)),
+            29 => format!(r#" {op} token("{text}") or token("{}")"#, self.known_trace()),
             23 => format!(r#" {op} line("{text}") or field("__exception={text}")"#),
             24 => format!(r#" {op} regex("(?i)disk \\w+") or regex("__exception", "(?is).*disk.*")"#),
             25 => format!(

@@ -20,7 +20,7 @@ use super::syntax::{Choice, Conjunct, Expression, Field, Value, without_escapes}
 
 /// The number of operands in all filters. The normal form of `(a b) OR (c d) OR …` grows exponentially.
 const MAX_OPERANDS: usize = 2000;
-const MIN_ID_BYTES: usize = 3;
+const MIN_ID_BYTES: usize = skald_model::token::MIN_LABEL_TOKEN_BYTES;
 /// From this length on, hexadecimal letters alone are an ID and not a word.
 const MIN_HEX_ID_BYTES: usize = 8;
 
@@ -56,6 +56,7 @@ enum Test {
     Line(String),
     Regex(String),
     Anywhere(String),
+    Token(String),
     Field(String),
     /// The stream has a label of this name.
     Label(String),
@@ -225,6 +226,7 @@ fn normal_form(expression: &Expression, is_negated: bool) -> Result<Vec<Clause>>
         }
         Expression::Text(text) if text.is_empty() && !is_negated => return Ok(Vec::new()),
         Expression::Text(text) => text_tests(text),
+        Expression::Token { text, .. } => vec![Test::Token(text.clone())],
         Expression::Wildcard(text) => vec![Test::Regex(wildcard_pattern(text.trim_matches('*'), r"\S*"))],
         Expression::Regex(pattern) => vec![Test::Regex(pattern.clone())],
         // Agents use `path` for the log file too.
@@ -372,6 +374,7 @@ fn line_filter(clause: &Clause, is_rewritten: bool) -> String {
 impl Test {
     fn for_exception(&self) -> Option<Self> {
         match self {
+            Self::Token(text) if !is_id(text) => Self::Regex(format!(r"\b{text}\b")).for_exception(),
             Self::Line(text) => Some(Self::Field(format!("{EXCEPTION_FIELD}={text}"))),
             Self::Regex(pattern) => Some(Self::FieldRegex {
                 name: EXCEPTION_FIELD.to_owned(),
@@ -386,7 +389,12 @@ impl Test {
         match self {
             Self::Line(text) => Some(quote(&format!("(?i){}", escape_regex(text)))),
             Self::Regex(pattern) => Some(quote(&format!("(?i){pattern}"))),
-            Self::Anywhere(_) | Self::Field(_) | Self::Label(_) | Self::FieldRegex { .. } => None,
+            Self::Token(text) if !is_id(text) => Some(quote(&format!(r"\b{text}\b"))),
+            Self::Anywhere(_)
+            | Self::Token(_)
+            | Self::Field(_)
+            | Self::Label(_)
+            | Self::FieldRegex { .. } => None,
         }
     }
 
@@ -395,6 +403,7 @@ impl Test {
             Self::Line(text) => format!("line({})", quote(text)),
             Self::Regex(pattern) => format!("regex({})", quote(&format!("(?i){pattern}"))),
             Self::Anywhere(text) => format!("anywhere({})", quote(text)),
+            Self::Token(text) => format!("token({})", quote(text)),
             Self::Label(name) => format!("label({})", quote(name)),
             Self::Field(condition) => format!("field({})", quote(condition)),
             Self::FieldRegex { name, pattern } => format!("regex({}, {})", quote(name), quote(pattern)),

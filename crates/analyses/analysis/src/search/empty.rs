@@ -165,8 +165,13 @@ impl Translator {
         }
 
         let terms = &translation.terms[..];
-        let mut respelled: Vec<_> =
-            translation.alternative.clone().into_iter().chain(respell(text)).collect();
+        let mut respelled: Vec<_> = translation
+            .alternative
+            .clone()
+            .into_iter()
+            .chain(super::with_substrings(text))
+            .chain(respell(text))
+            .collect();
         for (index, term) in terms.iter().enumerate().take(MAX_PARTS) {
             if terms.len() > 1 && self.finds(&term.text).await {
                 continue;

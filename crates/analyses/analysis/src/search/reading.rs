@@ -59,6 +59,7 @@ fn describe(expression: &Expression, is_negated: bool) -> String {
             format!("{} “{text}” anywhere", verb("has", "does not have"))
         }
         Expression::Text(text) => format!("{} “{text}”", verb("contains", "does not contain")),
+        Expression::Token { text, .. } => format!("{} “{text}” as a whole", verb("has", "does not have")),
         Expression::Wildcard(text) => format!("{} a word like {text}", verb("contains", "does not contain")),
         Expression::Regex(pattern) => format!("{} the regex {pattern}", verb("matches", "does not match")),
         Expression::Field(field) => describe_field(field, is_negated),

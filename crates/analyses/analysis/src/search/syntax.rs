@@ -41,6 +41,12 @@ pub(super) struct Conjunct {
 pub(super) enum Expression {
     /// A word or a phrase.
     Text(String),
+    /// A bare number, span ID or trace ID, which is no part of a longer one.
+    Token {
+        text: String,
+        /// Where it is in the search.
+        offset: usize,
+    },
     /// A word in which `*` stands for any characters of a word.
     Wildcard(String),
     Regex(String),
@@ -102,6 +108,8 @@ struct Subject<'t> {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Parser<'t> {
+    /// The whole search, of which all other texts are slices.
+    source: &'t str,
     /// Without any operator in the search, parentheses around words are text, as in `failed (exit code 1)`.
     has_operators: bool,
     depth: usize,
@@ -121,7 +129,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Conjunct>> {
         return Ok(Vec::new());
     }
 
-    let parser = Parser { has_operators: has_operator(text), ..Parser::default() };
+    let parser = Parser { source: text, has_operators: has_operator(text), ..Parser::default() };
     let mut alternatives = parser.alternatives(text)?;
     let conjuncts = match alternatives.len() {
         1 => alternatives.remove(0),
@@ -147,7 +155,8 @@ pub(super) fn other_reading(conjuncts: &[Conjunct]) -> Option<String> {
         _ => return None,
     };
 
-    let alternatives = Parser { has_operators: true, ..Parser::default() }.alternatives(&text).ok()?;
+    let alternatives =
+        Parser { source: &text, has_operators: true, ..Parser::default() }.alternatives(&text).ok()?;
     let (first, others) = alternatives.split_first()?;
     let (last, common) = first.split_last()?;
     let is_ambiguous =
@@ -187,6 +196,16 @@ impl Expression {
         match self {
             Self::Not(inner) => *inner,
             other => Self::Not(other.into()),
+        }
+    }
+
+    /// Returns where its [`Self::Token`]s are in the search, in order.
+    pub(super) fn token_spans(&self) -> Vec<Range<usize>> {
+        match self {
+            Self::Token { text, offset } => std::iter::once(*offset..offset + text.len()).collect(),
+            Self::Not(inner) => inner.token_spans(),
+            Self::All(parts) | Self::Any(parts) => parts.iter().flat_map(Self::token_spans).collect(),
+            _ => Vec::new(),
         }
     }
 
@@ -326,6 +345,13 @@ impl<'t> Parser<'t> {
         }
 
         let word = take_word(text);
+        if is_token(word) {
+            let offset = word.as_ptr().addr() - self.source.as_ptr().addr();
+            return Ok(Expression::Token { text: word.to_owned(), offset });
+        }
+        if !word.contains("**") && is_token(word.trim_matches('*')) {
+            return Ok(Expression::Text(word.trim_matches('*').to_owned()));
+        }
         if is_word_with_wildcard(word) {
             return Ok(Expression::Wildcard(word.to_owned()));
         }
@@ -552,6 +578,15 @@ fn check_regex(pattern: &str) -> Result<String> {
     match Regex::new(pattern, Mode::Search) {
         Ok(_) => Ok(pattern.to_owned()),
         Err(error) => Err(Error::invalid(format!("{error}. {QUOTE_HINT}"))),
+    }
+}
+
+/// Returns `true` for a number, and for a span or trace ID of W3C Trace Context.
+pub(super) fn is_token(word: &str) -> bool {
+    match word.len() {
+        0 => false,
+        16 | 32 => word.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        _ => word.bytes().all(|byte| byte.is_ascii_digit()),
     }
 }
 

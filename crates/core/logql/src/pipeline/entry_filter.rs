@@ -11,7 +11,7 @@ use memchr::memmem::Finder;
 use skald_literals::strings::to_bytes;
 use skald_model::line_fields::is_same_name;
 use skald_model::line_template::{Match, TemplateFilter};
-use skald_model::{LabelsRef, LinePredicate, ansi};
+use skald_model::{LabelsRef, LinePredicate, ValuePlace, ValueText, ansi, token};
 use skald_regex::Regex;
 
 use self::record::RecordTest;
@@ -51,6 +51,7 @@ pub(crate) struct Operand {
 #[derive(Clone, Debug)]
 enum Test {
     Anywhere(Finder<'static>),
+    Token(Finder<'static>),
     Line(Finder<'static>),
     LineRegex(Regex, Option<TemplateFilter>),
     Field(Box<Field>),
@@ -108,11 +109,11 @@ impl EntryFilter {
     }
 
     /// Returns lowercase texts of which every passing entry has one, in its line or in the value of a label.
-    pub(crate) fn required_texts(&self) -> Option<Vec<String>> {
+    pub(crate) fn required_texts(&self) -> Option<Vec<ValueText>> {
         if self.is_negated {
             return None;
         }
-        let texts: Option<Vec<_>> = self.alternatives.iter().map(Operand::required_texts).collect();
+        let texts: Option<Vec<_>> = self.alternatives.iter().map(Operand::required_values).collect();
         Some(texts?.concat())
     }
 
@@ -178,11 +179,22 @@ impl Operand {
         Ok(Self { test: Test::new(operand)?, is_negated: matches!(operand, EntryOperand::Not(_)) })
     }
 
+    fn required_values(&self) -> Option<Vec<ValueText>> {
+        let place = match &self.test {
+            Test::Token(_) => ValuePlace::Token,
+            Test::Field(field) if matches!(field.condition, Condition::Equals(_)) => ValuePlace::Token,
+            _ => ValuePlace::Anywhere,
+        };
+        Some(
+            self.required_texts()?.into_iter().map(|text| ValueText { place: place.clone(), text }).collect(),
+        )
+    }
+
     fn required_texts(&self) -> Option<Vec<String>> {
         let text = match &self.test {
             _ if self.is_negated => return None,
             Test::Label(_) => return None,
-            Test::Anywhere(text) | Test::Line(text) => text.needle(),
+            Test::Anywhere(text) | Test::Token(text) | Test::Line(text) => text.needle(),
             Test::LineRegex(regex, _) => return matched_substrings(regex),
             Test::Record(test) => match &test.field.condition {
                 Condition::Matches(regex) if test.is_verbatim() => return matched_substrings(regex),
@@ -217,6 +229,8 @@ impl Test {
         let invalid = |message: &str| StageError(message.to_owned());
         Ok(match operand {
             EntryOperand::Anywhere(text) => Self::Anywhere(lowercase_finder(text)),
+            EntryOperand::Token(text) if text.is_empty() => return Err(invalid("token() expects a text")),
+            EntryOperand::Token(text) => Self::Token(lowercase_finder(text)),
             EntryOperand::Line(text) => Self::Line(lowercase_finder(text)),
             EntryOperand::Label(name) => Self::Label(name.clone()),
             EntryOperand::LineRegex(regex) => {
@@ -258,6 +272,12 @@ impl Test {
             Self::Label(name) => entry.stream.get(name).is_some(),
             Self::LineRegex(regex, _) => regex.is_match(entry.line),
             Self::Record(test) => test.finds(entry),
+            Self::Token(text) if token::contains(entry.lowercase_line, text) => true,
+            Self::Token(text) => {
+                text.needle().len() >= token::MIN_LABEL_TOKEN_BYTES
+                    && text.find(entry.lowercase_labels).is_some()
+                    && labels.any(|(_, value)| token::contains(&value.to_ascii_lowercase(), text))
+            }
             Self::Anywhere(text) if text.find(entry.lowercase_line).is_some() => true,
             // One search of the packed labels rejects most entries without a visit to each value.
             Self::Anywhere(text) => {
@@ -524,6 +544,22 @@ mod tests {
         for text in ["parent", "357", "40", "req-8f3ab"] {
             assert!(!passes(&format!("|= anywhere(`{text}`)"), "id req-8f3a"), "{text}");
         }
+    }
+
+    #[test]
+    fn token_finds_no_part_of_a_longer_one() {
+        for line in
+            ["4821", "slurm-4821_3.out", "48210 4821.batch", r"job\t4821", r"\u001b[1;32m4821", "id%3D4821"]
+        {
+            assert!(passes("|= token(`4821`)", line), "{line}");
+        }
+        for line in ["48210", "14821", "a4821", "4821f", "[5m4821"] {
+            assert!(!passes("|= token(`4821`)", line), "{line}");
+        }
+        assert_eq!(
+            ["4BF92F3577B34DA6", "4bf92f3577", "17"].map(|text| passes(&format!("|= token(`{text}`)"), "")),
+            [true, false, false]
+        );
     }
 
     #[test]

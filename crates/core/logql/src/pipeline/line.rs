@@ -154,8 +154,53 @@ pub(super) fn lower_regex(regex: Regex, negated: bool) -> Vec<LineFilter> {
         required.iter().map(|clause| clause.iter().map(|literal| Needle::new(literal)).collect()).collect();
     let folded =
         folded.into_iter().map(|clause| clause.into_iter().map(Vec::into_boxed_slice).collect()).collect();
-    let regex = LineRegex { regex, required, folded };
+    let tokens = hir.as_ref().map(required_tokens).unwrap_or_default();
+    let regex = LineRegex { regex, required, folded, tokens };
     vec![if negated { LineFilter::NotMatches(regex) } else { LineFilter::Matches(regex) }]
+}
+
+/// See [`LineRegex::tokens`].
+fn required_tokens(hir: &Hir) -> Vec<Vec<String>> {
+    let hir = boundaries_to_spaces(hir);
+    let mut clauses = Clauses::new();
+    collect_clauses(&hir, &mut clauses);
+    if has_case_folding(&hir) {
+        collect_folded_clauses(&hir, &mut clauses);
+    }
+    clauses.iter().filter_map(|clause| clause.iter().map(|literal| inner_id(literal)).collect()).collect()
+}
+
+/// Replaces by a space whatever ends a token.
+fn boundaries_to_spaces(hir: &Hir) -> Hir {
+    match hir.kind() {
+        _ if is_boundary(hir) => Hir::literal(*b" "),
+        HirKind::Capture(group) => boundaries_to_spaces(&group.sub),
+        HirKind::Concat(parts) => Hir::concat(parts.iter().map(boundaries_to_spaces).collect()),
+        HirKind::Alternation(parts) => Hir::alternation(parts.iter().map(boundaries_to_spaces).collect()),
+        _ => hir.clone(),
+    }
+}
+
+fn is_boundary(hir: &Hir) -> bool {
+    match hir.kind() {
+        HirKind::Look(look) => matches!(look, Look::WordAscii | Look::Start | Look::End),
+        HirKind::Repetition(repeat) => repeat.min > 0 && is_boundary(&repeat.sub),
+        HirKind::Class(Class::Unicode(class)) => !class
+            .iter()
+            .flat_map(|range| range.start()..=range.end().min('z'))
+            .any(|c| c.is_ascii_alphanumeric()),
+        _ => false,
+    }
+}
+
+/// Returns the longest token of hexadecimal digits that has a delimiter on both sides.
+fn inner_id(literal: &[u8]) -> Option<String> {
+    let mut tokens = literal.split(|byte| !byte.is_ascii_alphanumeric());
+    tokens.next();
+    tokens.next_back();
+
+    let ids = tokens.filter(|token| !token.is_empty() && token.iter().all(u8::is_ascii_hexdigit));
+    String::from_utf8(ids.max_by_key(|id| id.len())?.to_ascii_lowercase()).ok()
 }
 
 fn parse_hir(regex: &Regex) -> Option<Hir> {

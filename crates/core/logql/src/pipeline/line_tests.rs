@@ -41,3 +41,22 @@ impl LineTest {
 fn is_plain(template: &[u8]) -> Match {
     if ansi::has_escape(template) { Match::Maybe } else { Match::Always }
 }
+
+#[test]
+fn boundaries_make_a_number_a_required_token() {
+    for (pattern, expected) in [
+        (r"\b48213\b", "48213"),
+        (r"job\s+(48213|77777)$", "48213 77777"),
+        (r"(?i)\b00F067aa\b", "00f067aa"),
+        (r"\b48213", ""),
+        (r"\s*48213\b", ""),
+        (r"\D48213\b", ""),
+        (r"\b48213\B", ""),
+        (r"\b48213\b|other", ""),
+    ] {
+        let regex = skald_regex::Regex::new(pattern, skald_regex::Mode::Search).unwrap();
+        let filters = super::line::lower_regex(regex, false);
+        let [skald_model::LineFilter::Matches(regex)] = &filters[..] else { panic!("{pattern}") };
+        assert_eq!(regex.tokens.concat().join(" "), expected, "{pattern}");
+    }
+}

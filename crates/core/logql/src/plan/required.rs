@@ -97,10 +97,7 @@ fn before_decolorize(alternatives: Vec<ValueText>) -> [RequiredValue; 2] {
 
 fn entry_text(stage: &Stage) -> Option<RequiredValue> {
     let Stage::LineFilter(filter) = stage else { return None };
-    let mut alternatives = Vec::new();
-    for text in EntryFilter::new(filter).ok()?.required_texts()? {
-        alternatives.push(ValueText { place: ValuePlace::Anywhere, text });
-    }
+    let mut alternatives = EntryFilter::new(filter).ok()?.required_texts()?;
     alternatives.dedup();
     Some(RequiredValue { alternatives, unless: Hazards::NONE })
 }

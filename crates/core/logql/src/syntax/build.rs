@@ -593,6 +593,7 @@ fn entry_operand(mut children: Children) -> Node {
     Node::EntryOperand(match name.to_ascii_lowercase().as_str() {
         "field" => EntryOperand::Field(text),
         "label" => EntryOperand::Label(text),
+        "token" => EntryOperand::Token(text),
         "line" => EntryOperand::Line(text),
         _ => EntryOperand::Anywhere(text),
     })

@@ -73,6 +73,7 @@ const FUNCTION_TOKENS: &[(&str, &str)] = &[
     ("vector", "VECTOR"),
     ("ip", "ip"),
     ("anywhere", "OPERAND"),
+    ("token", "OPERAND"),
     ("field", "OPERAND"),
     ("line", "OPERAND"),
     ("label", "OPERAND"),

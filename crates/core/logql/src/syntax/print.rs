@@ -393,6 +393,7 @@ fn print_line_operand(operand: &LineOperand) -> String {
 
 fn print_entry_operand(operand: &EntryOperand) -> String {
     match operand {
+        EntryOperand::Token(text) => format!("token({})", quote(text)),
         EntryOperand::Anywhere(text) => format!("anywhere({})", quote(text)),
         EntryOperand::Line(text) => format!("line({})", quote(text)),
         EntryOperand::Label(name) => format!("label({})", quote(name)),

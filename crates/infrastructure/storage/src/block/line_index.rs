@@ -4,8 +4,8 @@
 //! compactor and the querier use only that list. An index has a *header*, which readers load and cache, and
 //! optionally *data*, of which a lookup reads only parts. A *line page* is a data page of the `line` column.
 //!
-//! There are two indexes: the *ID filter* finds long IDs such as trace IDs, and the *term index* finds words,
-//! IP addresses and short IDs. The header and the data are each stored as a section.
+//! There are three indexes: the *ID filter* finds long IDs such as trace IDs, the *term index* finds words,
+//! IP addresses and short IDs, and the *number filter* finds numbers. The header and the data are each stored as a section.
 //!
 //! The indexes of a large block do not fit into the writer's memory. They are written in *parts*, each of which
 //! is a complete index of consecutive row groups.
@@ -39,7 +39,8 @@ use super::fetched::FetchedBytes;
 use super::sections::{Section, SectionDirectory, SectionKind};
 
 /// All line indexes, in the order in which a lookup tries them.
-pub static LINE_INDEXES: [&IndexKind; 2] = [&ids::ID_FILTER, &terms::TERM_INDEX];
+pub static LINE_INDEXES: [&IndexKind; 3] =
+    [&ids::ID_FILTER, &terms::TERM_INDEX, &ids::numbers::NUMBER_FILTER];
 
 /// The maximum number of parts of an index. Each has entries in the section directory, and so in the Delta log.
 pub(crate) const MAX_INDEX_PARTS: usize = 24;
@@ -299,6 +300,17 @@ impl LoadedIndex {
         }
         pages
     }
+}
+
+/// Returns `true` if the `indexes` of a block are complete enough to be copied. Version 0.2 wrote no number filter, so
+/// one that prunes nothing is added.
+pub(crate) fn complete_for_copy(indexes: &mut Vec<LoadedIndex>) -> bool {
+    if let [_, last] = &indexes[..]
+        && last.kind.step == Step::TermIndex
+    {
+        indexes.extend(ids::numbers::overflowing(last.pages()));
+    }
+    indexes.len() == LINE_INDEXES.len()
 }
 
 impl LoadedPart {

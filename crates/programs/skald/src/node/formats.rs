@@ -102,7 +102,7 @@ impl Watcher {
             let members = behind.join(",");
             tracing::warn!(
                 members,
-                "members run an older release; runs get no events until the upgrade is finished"
+                "members run an older release; some features wait until the upgrade is finished"
             );
         }
         if !unmasking.is_empty() {

@@ -24,14 +24,14 @@ impl Operand {
             Test::Line(_) | Test::LineRegex(..) => Some(Vec::new()),
             Test::Record(test) => Some(test.attributes().iter().map(|name| (*name).to_owned()).collect()),
             Test::Field(_) => Some(vec![self.field_name()?]),
-            Test::Anywhere(_) | Test::Label(_) => None,
+            Test::Anywhere(_) | Test::Token(_) | Test::Label(_) => None,
         }
     }
 
     /// Returns `true` if templates can rule out lines, which they cannot for a number, an ID or a regex without a word.
     pub(crate) fn uses_templates(&self) -> bool {
         let text = match &self.test {
-            Test::Anywhere(text) | Test::Line(text) => text,
+            Test::Anywhere(text) | Test::Token(text) | Test::Line(text) => text,
             Test::Field(field) => &field.last_word,
             Test::LineRegex(_, filter) => return filter.is_some(),
             Test::Label(_) | Test::Record(_) => return true,
@@ -51,6 +51,9 @@ impl Operand {
         match &self.test {
             Test::Field(field) => field.match_lines(templates, values, rows),
             Test::Anywhere(text) | Test::Line(text) => match_text(text, templates),
+            Test::Token(text) => {
+                match_text(text, templates).into_iter().map(|found| found.min(Match::Maybe)).collect()
+            }
             Test::Record(test) => templates.by_row(&test.match_templates(templates)).collect(),
             Test::LineRegex(_, Some(filter)) => templates.by_row(&filter.evaluate(templates)).collect(),
             Test::LineRegex(_, None) => vec![Match::Maybe; row_count],

@@ -46,7 +46,9 @@ fn templates(lines: &[impl AsRef<str>]) -> TemplateColumn {
 fn matches(pattern: &str) -> LinePredicate {
     let regex = Regex::new(pattern, Mode::Search).unwrap();
     let required = vec![vec![Needle::new(b"took")]];
-    LinePredicate { all: vec![LineFilter::Matches(LineRegex { regex, required, folded: vec![] })] }
+    LinePredicate {
+        all: vec![LineFilter::Matches(LineRegex { regex, required, folded: vec![], tokens: vec![] })],
+    }
 }
 
 #[test]

@@ -50,6 +50,7 @@
 
 pub(super) mod blocks;
 mod build;
+pub(super) mod numbers;
 mod sampling;
 
 use std::ops::{BitAnd, Range};
@@ -199,14 +200,14 @@ impl IdToken {
 /// Returns the ID-like tokens of a search string.
 fn id_tokens(literal: &Literal, sampling: Sampling) -> Vec<IdToken> {
     let text = &literal.text[..];
-    let is_whole = literal.kind == LiteralKind::Value;
     let mut masks = PageMasks::default();
     masks.fill(text, &[]);
 
     let mut tokens = Vec::new();
     masks.for_each_id(|start, end| {
-        let is_start = is_whole || start > 0;
-        let is_end = is_whole || end < text.len();
+        // A whole token may follow a color, whose last letter begins the token of the page.
+        let is_start = literal.kind == LiteralKind::Value || start > 0;
+        let is_end = literal.is_whole() || end < text.len();
         let mut sampled = Vec::new();
         sampling.add_anchors(&text[start..end], &mut sampled);
         // A token that is delimited on both sides is found by its first and last anchor alone.
@@ -307,6 +308,13 @@ impl IdFilter {
         found
     }
 
+    /// Returns the byte ranges that [`Self::pages_with_anchor`] reads.
+    fn anchor_ranges(&self, hash: u64) -> impl Iterator<Item = Range<u64>> {
+        self.windows.iter().filter_map(move |window| {
+            Some(self.locate_slice(window, window.locate_anchor(hash).slice)?.range)
+        })
+    }
+
     /// Returns a slice, or `None` if it was not fetched or is corrupt.
     fn slice<'d>(&self, window: &Window, index: usize, data: &'d FetchedBytes) -> Option<&'d [u8]> {
         let SliceLocation { range, crc } = self.locate_slice(window, index)?;
@@ -336,11 +344,7 @@ impl PageIndex for IdFilter {
         let mut ranges = Vec::new();
         for token in id_tokens(literal, Sampling::ByHash) {
             for anchor in [token.first, token.last].iter().chain(token.needed_samples(&self.page_flags)) {
-                for window in &self.windows {
-                    if let Some(slice) = self.locate_slice(window, window.locate_anchor(*anchor).slice) {
-                        ranges.push(slice.range);
-                    }
-                }
+                ranges.extend(self.anchor_ranges(*anchor));
             }
         }
         ranges

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::ops::BitAnd;
 
 use skald_model::required::RequiredLiteral;
-use skald_model::{Hazard, Hazards, LinePredicate, RequiredValue, ValuePlace, ValueText};
+use skald_model::{Hazard, Hazards, LineFilter, LinePredicate, RequiredValue, ValuePlace, ValueText};
 
 use super::{IndexKind, LINE_INDEXES, LoadedIndex, PageSet, ids};
 use crate::block::fetched::FetchedBytes;
@@ -40,6 +40,8 @@ pub(super) enum LiteralKind {
     InValue,
     /// Anywhere in the ASCII-lowercased line or structured metadata values.
     Anywhere,
+    /// The same, as whole [tokens](skald_model::token).
+    Token,
     /// Not a string, but a line with this hazard.
     Hazard(Hazard),
 }
@@ -48,6 +50,15 @@ impl Literal {
     /// Returns `true` if a line may spell the literal with JSON escapes.
     pub(super) fn is_parsed(&self) -> bool {
         matches!(self.kind, LiteralKind::Value | LiteralKind::InValue)
+    }
+
+    pub(super) fn is_anywhere(&self) -> bool {
+        matches!(self.kind, LiteralKind::Anywhere | LiteralKind::Token)
+    }
+
+    /// Returns `true` if no letter or digit continues it.
+    pub(super) fn is_whole(&self) -> bool {
+        matches!(self.kind, LiteralKind::Value | LiteralKind::Token)
     }
 
     pub(super) fn hazard(&self) -> Option<Hazard> {
@@ -73,6 +84,7 @@ impl From<&ValueText> for Literal {
             ValuePlace::Label(_) => LiteralKind::Value,
             ValuePlace::InLabel(_) => LiteralKind::InValue,
             ValuePlace::Anywhere => LiteralKind::Anywhere,
+            ValuePlace::Token => LiteralKind::Token,
         };
         Self { text: value.text.as_bytes().into(), kind }
     }
@@ -89,7 +101,16 @@ impl LineIndexKeys {
     /// Extracts the keys of `predicate`.
     pub fn new(predicate: &LinePredicate) -> Self {
         let clauses = predicate.clauses().into_iter();
-        Self::from_clauses(clauses.map(|clause| with_hazards(clause.literals, clause.unless)).collect())
+        let mut clauses: Vec<_> =
+            clauses.map(|clause| with_hazards(clause.literals, clause.unless)).collect();
+
+        let to_literal = |token: &String| Literal { text: token.as_bytes().into(), kind: LiteralKind::Token };
+        for filter in &predicate.all {
+            if let LineFilter::Matches(regex) = filter {
+                clauses.extend(regex.tokens.iter().map(|tokens| tokens.iter().map(to_literal).collect()));
+            }
+        }
+        Self::from_clauses(clauses)
     }
 
     /// Extracts the keys of a required value.

@@ -6,7 +6,7 @@
 //! | Dotted number | A maximal run of digits and dots with two dots that a digit follows | `10.0.3.17` |
 //! | Short ID | Up to eight letters and digits, from the byte before a number in a name | `_4242`, `x7k2p` |
 //!
-//! Other numbers are not indexed. Timestamps and measurements make them about as large as the lines.
+//! Other numbers are no terms. Timestamps and measurements make them about as large as the lines.
 //!
 //! # No false negatives
 //!
@@ -129,7 +129,9 @@ fn patterns(literal: &Literal) -> Vec<Pattern> {
 /// Lowercases `dictionary` if the search for `literal` ignores case.
 fn fold_dictionary<'d>(dictionary: &'d [u8], literal: &Literal) -> Cow<'d, [u8]> {
     match literal.kind {
-        LiteralKind::FoldedSubstring | LiteralKind::Anywhere => dictionary.to_ascii_lowercase().into(),
+        LiteralKind::FoldedSubstring | LiteralKind::Anywhere | LiteralKind::Token => {
+            dictionary.to_ascii_lowercase().into()
+        }
         LiteralKind::Substring | LiteralKind::Value | LiteralKind::InValue | LiteralKind::Hazard(_) => {
             dictionary.into()
         }
@@ -235,7 +237,7 @@ impl PageIndex for TermIndex {
         let dictionary = fold_dictionary(&self.dictionary, literal);
         let sets = patterns(literal).into_iter().map(|pattern| self.pattern_pages(&pattern, &dictionary));
         let found = sets.reduce(BitAnd::bitand).unwrap_or_else(|| (0..self.pages).collect());
-        if literal.kind == LiteralKind::Anywhere { found | self.overflow[METADATA].clone() } else { found }
+        if literal.is_anywhere() { found | self.overflow[METADATA].clone() } else { found }
     }
 
     fn memory_bytes(&self) -> usize {

@@ -327,11 +327,39 @@ fn lookup_reads_two_slices_and_distrusts_missing_or_corrupt_ones() {
     assert_eq!(probe(fetch(&corrupt, ranges)).len(), 300);
 }
 
+fn token_keys(text: &str) -> LineIndexKeys {
+    LineIndexKeys::for_value(&RequiredValue::new(skald_model::ValuePlace::Token, text))
+}
+
+#[test]
+fn a_whole_number_or_span_id_leaves_a_tenth_of_the_pages() {
+    let line = |n: u128| {
+        format!("job {} trace {:032x}", 100_000 + n * 97, n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c))
+    };
+    let pages: Vec<Page> = (0..200).map(|page| (0..50).map(|row| line(page * 50 + row)).collect()).collect();
+    let indexes = LINE_INDEXES.map(|kind| build(kind, &pages));
+    for text in ["100097", "4821377", "4821377000", "00f067aa0ba902b7"] {
+        assert!(candidates(&indexes.each_ref(), &token_keys(text)).len() <= 20, "{text}");
+    }
+}
+
+#[test]
+fn pages_copied_from_a_block_without_a_number_filter_are_not_pruned() {
+    let mut indexes = Vec::from([&ID_FILTER, &TERM_INDEX].map(|kind| build(kind, &[page(&["job 48213"])])));
+    assert!(complete_for_copy(&mut indexes));
+
+    let mut copy = indexes[2].kind.new_builder();
+    indexes[2].copy_pages(&(0..1), &mut *copy).unwrap();
+    add_page(&mut *copy, &page(&["other"]), "");
+    assert_eq!(candidates(&[&finish(indexes[2].kind, copy)], &token_keys("48213")), [0]);
+}
+
 /// Generates pages of terms and tokens that run into each other, also across lines.
 fn arb_pages() -> impl Strategy<Value = Vec<Page>> {
     let line = prop_oneof![
         "([a-zA-Z]{1,9}|[a-z]{60,70}|[0-9A-Fa-f]{6,70}|[ é\n=:\"K._-]|[a-f]{7}[0-9]|[0-9]{1,3}){0,10}",
         "([0-2]{1,2}[.]|exp_|pod-|[xXa1.-]){0,16}",
+        r"([0-9]{4,9}|[ ._a]|\\n|%3D|\x1b\[1m| {9,40}){0,12}",
     ];
     prop::collection::vec(prop::collection::vec(line, 1..5), 1..8)
 }
@@ -361,6 +389,19 @@ proptest! {
                 for window in lines.iter().flat_map(|line| line.as_bytes().windows(needle.len().max(1))) {
                     prop_assert!(window != needle || exact.contains(&page), "{}", needle.escape_ascii());
                     prop_assert!(!window.eq_ignore_ascii_case(needle) || folded.contains(&page), "{}", needle.escape_ascii());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn never_prunes_page_with_token(pages in arb_pages()) {
+        let indexes = LINE_INDEXES.map(|kind| build(kind, &pages));
+        for (page, line) in pages.iter().enumerate().flat_map(|(page, lines)| lines.iter().map(move |line| (page, line))) {
+            let line = line.to_ascii_lowercase();
+            for text in line.split(|c: char| !c.is_ascii_digit()).chain(line.split([' ', '_'])) {
+                if skald_model::token::contains(line.as_bytes(), &memchr::memmem::Finder::new(text)) {
+                    prop_assert!(candidates(&indexes.each_ref(), &token_keys(text)).contains(&page), "{text}");
                 }
             }
         }

@@ -20,6 +20,8 @@ use std::ops::Range;
 
 /// Minimum length of an ID-like token, in bytes.
 pub(super) const MIN_ID_LEN: usize = 8;
+/// Shorter numbers are in most pages.
+const MIN_NUMBER_LEN: usize = 5;
 /// Minimum length of a term, in bytes.
 const MIN_TERM_LEN: usize = 3;
 /// A short ID is cut off at this length.
@@ -85,6 +87,29 @@ impl PageMasks {
                 let end = self.token_end(start);
                 if self.has_digit(start, end) {
                     visit(start, end);
+                }
+            }
+        }
+    }
+
+    /// Calls `visit` with each number of `data` that is a whole [token](skald_model::token), and too short for an ID.
+    pub(super) fn for_each_number(&self, data: &[u8], mut visit: impl FnMut(Range<usize>)) {
+        let mut digit_carry = 0;
+        for i in 0..self.digits.len().saturating_sub(1) {
+            let digits = u128::from(self.digits[i]) | u128::from(self.digits[i + 1]) << 64;
+            let tokens = u128::from(self.continues_token[i]) | u128::from(self.continues_token[i + 1]) << 64;
+            let continues = digits & (digits << 1 | digit_carry) & tokens;
+            digit_carry = digits >> 63 & 1;
+
+            let starts = (1..MIN_NUMBER_LEN).fold(digits & !continues, |starts, n| starts & continues >> n);
+            for bit in set_bits(starts as u64) {
+                let start = i * 64 + bit;
+                let len = 1 + (continues >> (bit + 1)).trailing_ones() as usize;
+                if len < MIN_ID_LEN
+                    && !self.continues_token(start + len)
+                    && (!self.continues_token(start) || skald_model::token::starts_after(&data[..start]))
+                {
+                    visit(start..start + len);
                 }
             }
         }

@@ -31,7 +31,7 @@ use super::window::{Selection, Window};
 use super::{MergeOptions, MergeStats, MergeStep, Rewriter, StreamFilter, StreamIdBounds};
 use crate::block::error::{Result, corrupt};
 use crate::block::fetched::FetchedBytes;
-use crate::block::line_index::LINE_INDEXES;
+use crate::block::line_index::complete_for_copy;
 use crate::block::meta::BlockMeta;
 use crate::block::page;
 use crate::block::row_groups::RowGroupLayout;
@@ -144,7 +144,7 @@ impl Purge {
         // block unreachable.
         let options =
             MergeOptions { target_bytes: u64::MAX / 2, max_writer_bytes: usize::MAX, ..options.clone() };
-        if meta.line_indexes.len() != LINE_INDEXES.len() {
+        if !complete_for_copy(&mut meta.line_indexes) {
             return None;
         }
 

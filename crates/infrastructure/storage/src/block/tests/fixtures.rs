@@ -88,7 +88,7 @@ pub(crate) fn folded_keys(needle: impl AsRef<[u8]>) -> LineIndexKeys {
     // The keys are derived from the literals in `folded` alone, so an empty regex is enough.
     let regex = Regex::new("", Mode::Search).unwrap();
     let folded = vec![vec![needle.as_ref().to_ascii_lowercase().into()]];
-    let filter = LineFilter::Matches(LineRegex { regex, required: vec![], folded });
+    let filter = LineFilter::Matches(LineRegex { regex, required: vec![], folded, tokens: vec![] });
     LineIndexKeys::new(&LinePredicate { all: vec![filter] })
 }
 

@@ -17,20 +17,27 @@ use super::{
 };
 use crate::block::delta::load_u64_le;
 use crate::block::error::{Result, corrupt};
+use crate::block::fetched::FetchedBytes;
 use crate::block::line_index::{EncodedIndex, IndexBuilder, LoadedPart, PageMasks, PageText};
 
 /// Target mean gap between consecutive postings. It costs 7 bits per anchor and page, and gives a false positive rate
 /// per page of 3% for an absent anchor and 0.1% for an absent ID.
-const MEAN_GAP: f64 = 32.0;
+const ID_MEAN_GAP: u32 = 32;
 
 /// Builds the ID filter of a block.
 #[derive(Default)]
 pub(super) struct IdFilterBuilder {
+    anchors: PageAnchors,
+    postings: PostingsBuilder<ID_MEAN_GAP>,
+}
+
+/// Encodes which pages have which hashes. One page in `MEAN_GAP` seems to have a hash that it lacks.
+#[derive(Default)]
+pub(super) struct PostingsBuilder<const MEAN_GAP: u32> {
     /// The distinct keys of each page in the current window, concatenated.
     keys: Vec<u32>,
     /// The end offset in `keys` of each page in the current window.
     page_ends: Vec<u32>,
-    anchors: PageAnchors,
     /// Open-addressing hash set that deduplicates the keys of a page.
     seen: Vec<u32>,
     /// The current window, if its pages are copied from another block.
@@ -137,11 +144,29 @@ impl IndexBuilder for IdFilterBuilder {
     fn add_page(&mut self, page: &PageText<'_>) {
         let mut blob_budget = page.scale_budget(MAX_SAMPLED_BLOB_BYTES);
         let flags = self.anchors.extract(page, Sampling::ByHash, &mut blob_budget);
+        self.postings.add_page(&self.anchors.hashes, flags);
+    }
+
+    fn copy_pages(&mut self, source: &LoadedPart, pages: Range<usize>) -> Result<()> {
+        self.postings.copy_pages(source.downcast()?, &source.data, pages)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.postings.memory_bytes()
+    }
+
+    fn finish(self: Box<Self>) -> Result<EncodedIndex> {
+        Ok(self.postings.finish())
+    }
+}
+
+impl<const MEAN_GAP: u32> PostingsBuilder<MEAN_GAP> {
+    pub(super) fn add_page(&mut self, hashes: &[u64], flags: u8) {
         if self.copied.is_some() {
             self.flush_window();
         }
 
-        self.add_distinct_keys();
+        self.add_distinct_keys(hashes);
         self.page_ends.push(self.keys.len() as u32);
         self.page_flags.push(flags);
         if self.page_ends.len() == MAX_WINDOW_PAGES {
@@ -151,8 +176,12 @@ impl IndexBuilder for IdFilterBuilder {
 
     /// Copies the postings of `pages`. If successive calls copy from the same source window, their pages
     /// share one window in the output too.
-    fn copy_pages(&mut self, source: &LoadedPart, pages: Range<usize>) -> Result<()> {
-        let filter: &IdFilter = source.downcast()?;
+    pub(super) fn copy_pages(
+        &mut self,
+        filter: &IdFilter,
+        data: &FetchedBytes,
+        pages: Range<usize>,
+    ) -> Result<()> {
         for window in &filter.windows {
             let overlap = window.pages.start.max(pages.start)..window.pages.end.min(pages.end);
             if overlap.is_empty() {
@@ -164,9 +193,8 @@ impl IndexBuilder for IdFilterBuilder {
             }
             let copied = self.copied.get_or_insert_with(|| CopiedWindow::new(window));
             for slice in 0..window.slice_count() {
-                let bytes = filter
-                    .slice(window, slice, &source.data)
-                    .ok_or_else(|| corrupt("ids", "invalid slice"))?;
+                let bytes =
+                    filter.slice(window, slice, data).ok_or_else(|| corrupt("ids", "invalid slice"))?;
                 copied.copy_slice(window, slice, bytes, &overlap);
             }
 
@@ -176,13 +204,13 @@ impl IndexBuilder for IdFilterBuilder {
         Ok(())
     }
 
-    fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         let buffers = [&self.window_entries, &self.page_flags, &self.slice_entries, &self.slices];
         let copied = self.copied.as_ref().map_or(0, |c| c.postings.capacity() * size_of::<Posting>());
         buffers.iter().map(|part| part.capacity()).sum::<usize>() + size_of_val(&self.keys[..]) + copied
     }
 
-    fn finish(mut self: Box<Self>) -> Result<EncodedIndex> {
+    pub(super) fn finish(mut self) -> EncodedIndex {
         self.flush_window();
 
         let page_count = self.page_flags.len() as u32;
@@ -195,19 +223,17 @@ impl IndexBuilder for IdFilterBuilder {
             &self.slice_entries,
         ]
         .concat();
-        Ok(EncodedIndex { header, data: self.slices })
+        EncodedIndex { header, data: self.slices }
     }
-}
 
-impl IdFilterBuilder {
     /// Deduplicates the keys of `hashes` and appends them to the current window.
-    fn add_distinct_keys(&mut self) {
+    fn add_distinct_keys(&mut self, hashes: &[u64]) {
         // The hash set stays at most half full, which keeps linear probing short.
-        let capacity = (self.anchors.hashes.len() * 2).next_power_of_two();
+        let capacity = (hashes.len() * 2).next_power_of_two();
         self.seen.clear();
         self.seen.resize(capacity, 0);
 
-        for hash in &self.anchors.hashes {
+        for hash in hashes {
             // Zero marks an empty slot.
             let key = bucket_key(*hash).max(1);
             let mut slot = *hash as usize & (capacity - 1);
@@ -235,7 +261,8 @@ impl IdFilterBuilder {
             return;
         }
 
-        let buckets = (keys.len() as f64 * MEAN_GAP / page_ends.len() as f64).ceil().max(1.0) as u32;
+        let buckets =
+            (keys.len() as f64 * f64::from(MEAN_GAP) / page_ends.len() as f64).ceil().max(1.0) as u32;
         // The best Rice divisor is about ln 2 ≈ 0.7 times the mean gap. The unary quotient then averages 1.5 bits.
         let mean_gap = page_ends.len() as f64 * f64::from(buckets) / keys.len().max(1) as f64;
         let rice_bits = (mean_gap * 0.7).log2().clamp(0.0, f64::from(SLICE_CAPACITY.ilog2())) as u32;
@@ -348,7 +375,7 @@ impl PostingLists {
 }
 
 /// Returns `true` if `lines` has a JSON escape for a byte that is normally written verbatim.
-fn has_escapes(lines: &[u8]) -> bool {
+pub(super) fn has_escapes(lines: &[u8]) -> bool {
     memmem::find_iter(lines, br"\u00").any(|offset| {
         // The two hexadecimal digits after `\u00` are the escaped byte.
         let digits = lines.get(offset + 4..offset + 6).and_then(|digits| std::str::from_utf8(digits).ok());

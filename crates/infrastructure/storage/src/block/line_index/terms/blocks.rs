@@ -24,7 +24,7 @@ use super::{
 };
 use crate::block::codec::{compress_parts, take_decompressed};
 use crate::block::error::Result;
-use crate::block::line_index::keys::{Literal, LiteralKind};
+use crate::block::line_index::keys::Literal;
 use crate::block::line_index::tokenizer::TermClass;
 use crate::block::line_index::{LineIndexKeys, PageProbe, PageSet};
 use crate::block::{FetchedBytes, Section, SectionDirectory};
@@ -183,7 +183,7 @@ impl Dictionaries {
                 found = found & blocks;
             }
         }
-        if literal.kind == LiteralKind::Anywhere { found | self.overflowing(METADATA) } else { found }
+        if literal.is_anywhere() { found | self.overflowing(METADATA) } else { found }
     }
 
     fn overflowing(&self, class: usize) -> PageSet {
