@@ -27,6 +27,7 @@ use crate::identity::ClusterId;
 use crate::member::{MemberInfo, Role, State, format_announcement, format_roles};
 use crate::metrics::Metrics;
 use crate::quorum::Guarantee;
+use crate::transport::pace::{Pace, calm_interval};
 use crate::transport::{GossipTransport, Keys};
 use crate::watcher::{KnownMember, ObservedNode, Watcher};
 
@@ -83,6 +84,7 @@ pub struct Membership {
     member_count: Arc<AtomicUsize>,
     propagation_delay: Duration,
     failure_timeout: Duration,
+    pace: Arc<Mutex<Pace>>,
     first_contact: OnceLock<Instant>,
     refused_at: Arc<Mutex<Option<Instant>>>,
 }
@@ -127,6 +129,7 @@ impl Membership {
             .map_err(|error| anyhow!("memberlist.gossip_key_file: {error}"))?;
         let member_count = Arc::<AtomicUsize>::default();
         let transport = GossipTransport {
+            pace: Arc::new(Mutex::new(Pace::new(config, self_id.gossip_advertise_addr, Instant::now()))),
             keys: Arc::new(keys),
             refused_at: Arc::default(),
             cluster_id: identity.cluster_id,
@@ -158,6 +161,7 @@ impl Membership {
             member_count,
             propagation_delay: config.gossip_interval * PROPAGATION_INTERVALS,
             failure_timeout: config.failure_timeout,
+            pace: transport.pace.clone(),
             first_contact: OnceLock::new(),
             refused_at: transport.refused_at.clone(),
         });
@@ -243,7 +247,22 @@ impl Membership {
     }
 
     async fn set(&self, key: &str, value: String) {
-        self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(key, &value)).await;
+        let replace = |chitchat: &mut Chitchat| {
+            let state = chitchat.self_node_state();
+            let has_changed = state.get(key) != Some(&value);
+            state.set(key, &value);
+            has_changed
+        };
+        if !self.handle.with_chitchat(replace).await {
+            return;
+        }
+
+        let mut pace = self.pace.lock();
+        for peer in pace.calm_peers(Instant::now()) {
+            // Fails only if gossip has stopped.
+            let _ = self.handle.gossip(peer);
+        }
+        pace.excite(Instant::now());
     }
 
     /// Waits until every query frontend has acknowledged the local ingester since its last start. Until then,
@@ -338,7 +357,7 @@ impl Membership {
         token: CancellationToken,
     ) {
         let mut interval = tokio::time::interval(period);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let mut reported_conflicts = HashSet::new();
 
         loop {
@@ -357,7 +376,13 @@ impl Membership {
 
             let changed = self.watcher.lock().update(observed, Instant::now(), clock.now());
             metrics.update(&self.known_members());
+            if self.watcher.lock().has_silent_member() {
+                self.pace.lock().excite(Instant::now());
+            }
             if let Some(members) = changed {
+                self.pace
+                    .lock()
+                    .set_members(members.iter().map(|member| member.gossip_addr).collect(), Instant::now());
                 if members.iter().any(|member| member.name != self.name) {
                     self.first_contact.get_or_init(Instant::now);
                 }
@@ -484,15 +509,17 @@ fn chitchat_config(config: &MemberlistConfig, self_id: ChitchatId, bind: SocketA
 ///
 /// chitchat computes the mean from the measured intervals and from `initial_interval`, which it counts as
 /// five samples. These settings keep only one measured interval, so `initial_interval` dominates the mean,
-/// and the effective timeout is between 1 and 7/6 times `failure_timeout`.
+/// and the effective timeout is at most a sixth longer.
 fn failure_detector(config: &MemberlistConfig) -> FailureDetectorConfig {
+    // The last heartbeat of a member may have waited at the hub. The grace period is at least as long.
+    let timeout = config.failure_timeout - calm_interval(config);
     FailureDetectorConfig {
         phi_threshold: 1.0,
         sampling_window_size: 1,
         max_interval: config.failure_timeout,
-        // The mean is `(5 * initial_interval + sample) / 6`, which this value turns into `failure_timeout +
+        // The mean is `(5 * initial_interval + sample) / 6`, which this value turns into `timeout +
         // sample / 6`.
-        initial_interval: config.failure_timeout * 6 / 5,
+        initial_interval: timeout * 6 / 5,
         dead_node_grace_period: config.left_ingesters_timeout,
     }
 }

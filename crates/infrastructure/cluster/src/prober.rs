@@ -22,7 +22,7 @@ use crate::view_builder::Connector;
 use crate::watcher::KnownMember;
 
 /// How soon a member is probed once it is in doubt.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,8 +56,7 @@ impl Prober {
 
     /// Probes members until the future is dropped. Each has at most one probe at a time, and delays no other.
     pub async fn run(&self) {
-        let mut checks = tokio::time::interval(CHECK_INTERVAL);
-        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut checks = checks();
         let mut probes = FuturesUnordered::new();
         let mut in_progress = BTreeSet::new();
 
@@ -129,4 +128,11 @@ impl Prober {
             Err(_) => false,
         }
     }
+}
+
+/// Returns a timer for checks of health. Those that start together stay in step, and so share a wakeup.
+pub fn checks() -> tokio::time::Interval {
+    let mut checks = tokio::time::interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    checks
 }

@@ -12,6 +12,7 @@
 
 mod admission;
 mod key;
+pub(crate) mod pace;
 mod trailer;
 
 use std::io;
@@ -33,6 +34,7 @@ use tokio::time::Instant;
 use self::admission::{Admission, RejectReason};
 pub(crate) use self::key::Keys;
 pub use self::key::{PeerTokens, ShortKeyError};
+use self::pace::Pace;
 use crate::identity::ClusterId;
 
 /// The maximum UDP payload, in bytes.
@@ -49,6 +51,7 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Opens [`GossipSocket`]s for chitchat.
 pub(crate) struct GossipTransport {
+    pub(crate) pace: Arc<Mutex<Pace>>,
     /// Signs and verifies packets.
     pub(crate) keys: Arc<Keys>,
     /// Packets from other clusters are refused.
@@ -85,6 +88,7 @@ impl Transport for GossipTransport {
             cluster_id: self.cluster_id,
             refused_at: self.refused_at.clone(),
             admission: Admission::new(),
+            pace: self.pace.clone(),
             member_count: self.member_count.clone(),
             rejected_packets: self.rejected_packets.clone(),
             log_throttle: LogThrottle::default(),
@@ -107,6 +111,7 @@ struct GossipSocket {
     cluster_id: Option<ClusterId>,
     refused_at: Arc<Mutex<Option<Instant>>>,
     admission: Admission,
+    pace: Arc<Mutex<Pace>>,
     member_count: Arc<AtomicUsize>,
     rejected_packets: IntCounterVec,
     /// Rate-limits the warning about rejected packets.
@@ -136,10 +141,17 @@ impl Socket for GossipSocket {
         self.network.local_addr().context("failed to get gossip socket address")
     }
 
-    async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
+    async fn send(&mut self, mut to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
         let is_syn = matches!(envelope.message, ChitchatMessage::Syn { .. });
         if is_syn {
-            self.admission.record_syn(to, Instant::now());
+            let now = Instant::now();
+            // The hub sends none, but must know its peers.
+            self.admission.record_syn(to, now);
+            let Some(routed) = self.pace.lock().route(to, now) else {
+                return Ok(SendOutcome { num_bytes_sent: 0 });
+            };
+            to = routed;
+            self.admission.record_syn(to, now);
         }
 
         // Encode the message by having the codec send it to the relay socket.
@@ -227,6 +239,7 @@ impl GossipSocket {
         }
 
         self.admission.check(payload, from, member_count, Instant::now())?;
+        self.pace.lock().record_packet(from);
         Ok(payload_len)
     }
 
@@ -278,6 +291,11 @@ mod tests {
             MetricFactory(&prometheus::Registry::new()).counter_vec("refused", "x", &["reason"]).unwrap();
         let keys = Arc::new(Keys::parse(keys).unwrap());
         GossipTransport {
+            pace: Arc::new(Mutex::new(Pace::new(
+                &Default::default(),
+                (Ipv4Addr::LOCALHOST, 0).into(),
+                Instant::now(),
+            ))),
             keys,
             cluster_id: None,
             refused_at: Arc::default(),

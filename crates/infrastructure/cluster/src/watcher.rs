@@ -168,6 +168,10 @@ impl Watcher {
         self.missing_since.retain(|name, _| live.contains_key(name));
     }
 
+    pub(crate) fn has_silent_member(&self) -> bool {
+        self.known_members.iter().any(|member| member.alive && member.is_silent)
+    }
+
     /// Returns all members in the gossip state, sorted by name.
     pub(crate) fn known_members(&self) -> Vec<KnownMember> {
         self.known_members.clone()
