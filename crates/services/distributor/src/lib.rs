@@ -254,10 +254,14 @@ impl Distributor {
         shard_size: usize,
     ) -> Result<Rejections> {
         let batch = Arc::new(batch);
+        let mut view = view.clone();
         for _ in 0..MAX_STAMPS {
-            match self.replicator.replicate(view, tenant, stamp, batch.clone(), shard_size).await {
+            match self.replicator.replicate(&view, tenant, stamp, batch.clone(), shard_size).await {
                 Err(Error { kind: Kind::StaleStamp(fence), .. }) => {
-                    stamp = self.new_stamp(i64::from(fence) + 1, stamp.imported);
+                    // Waiting again for ingesters that have failed meanwhile would let the next request overtake it too.
+                    view = self.topology.view();
+                    let now = self.clock.now().div_euclid(SECOND);
+                    stamp = self.new_stamp(now.max(i64::from(fence) + 1), stamp.imported);
                 }
                 result => return result,
             }
