@@ -98,6 +98,9 @@ pub use crate::searches::SearchStore;
 use crate::table_cache::{TableCache, new_table_cache};
 use crate::usage::Usage;
 
+/// A faster query of a rule is logged only at the debug level.
+const MIN_LOGGED_RULE_SECONDS: f64 = 1.0;
+
 /// Maximum number of attempts of a query whose snapshot keeps going stale. Each retry reads the latest table
 /// version, so even a second attempt is rare.
 const MAX_SNAPSHOT_ATTEMPTS: usize = 8;
@@ -589,6 +592,11 @@ impl Frontend {
 
         // The enclosing request span records the tenant.
         tracing::debug!(query, tags, "query text");
+        // Rules repeat their queries all day.
+        if outcome.is_ok() && tags.starts_with("source=ruler,") && seconds < MIN_LOGGED_RULE_SECONDS {
+            return seconds;
+        }
+
         // Search terms must stay out of the info log, and the name of a rule often reveals them.
         let tags = tags.split(",rule_name=").next().unwrap_or_default();
         let query = query_log::without_search_terms(query);

@@ -30,7 +30,7 @@ const STATE_PREFIX: &str = Content::AlertState.path();
 
 /// Maximum delay before state is persisted: after an alert transition, and after any other evaluation.
 const CHANGE_SAVE_DELAY: Duration = Duration::from_secs(1);
-const ROUTINE_SAVE_DELAY: Duration = Duration::from_secs(60);
+pub(crate) const ROUTINE_SAVE_DELAY: Duration = Duration::from_secs(60);
 
 /// How long [`StateStore::evaluations_by_others`] waits for the store, and reuses a success and a failure.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

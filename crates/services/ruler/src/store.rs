@@ -42,6 +42,15 @@ impl NamespaceError {
     }
 }
 
+/// Which changes a read must include.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AsOf {
+    /// All.
+    Now,
+    /// Those before the last call of [`RuleStore::tenants`], which saves a listing for each tenant.
+    LastListing,
+}
+
 /// Stores rule groups by tenant, namespace and name.
 #[async_trait]
 pub trait RuleStore: Send + Sync + 'static {
@@ -55,7 +64,15 @@ pub trait RuleStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the store is unavailable. An invalid namespace is reported in its own map entry instead.
-    async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>>;
+    async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
+        self.groups_as_of(tenant, AsOf::Now).await
+    }
+
+    /// Like [`Self::groups`], but may answer for an earlier time.
+    ///
+    /// # Errors
+    /// Same as [`Self::groups`].
+    async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>>;
 
     /// Returns one group.
     ///

@@ -31,7 +31,7 @@ use crate::remote_write::RemoteWriter;
 use crate::routing::Receivers;
 use crate::schedule::{BackfillWindow, DueEvaluation};
 use crate::state::ChargeOutcome;
-use crate::state_store::{StateStore, alert_save_delay};
+use crate::state_store::{ROUTINE_SAVE_DELAY, StateStore, alert_save_delay};
 
 /// Backoff between retries of a failed rule query.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(10) };
@@ -47,6 +47,9 @@ const MAX_LOOKBACK_STEPS: u32 = 60;
 
 /// Keeps the state of quiet subscriptions from expiring.
 const IDLE_SAVE_DELAY: Duration = Duration::from_hours(6);
+/// Other rulers show the time of the last saved evaluation.
+const SHARED_SAVE_DELAY: Duration = Duration::from_mins(5);
+const MAX_REPEATED_WORK: Duration = Duration::from_secs(3);
 
 /// Services and settings shared by all rule groups.
 #[derive(Clone)]
@@ -275,9 +278,25 @@ impl GroupRunner {
             self.context.state_store.schedule_save(self.tenant(), alert_save_delay(self.resend_period()));
         } else if self.group.rules.iter().all(|rule| rule.subscription.is_some()) {
             self.context.state_store.schedule_save(self.tenant(), IDLE_SAVE_DELAY);
-        } else {
+        } else if iteration.samples > 0
+            || self.group.state.lock().rules.iter().any(|rule| !rule.error.is_empty())
+        {
             self.context.state_store.mark_evaluated(self.tenant());
+        } else {
+            self.context.state_store.schedule_save(self.tenant(), self.quiet_save_delay(elapsed));
         }
+    }
+
+    /// Returns when to save evaluations that find nothing and each take `elapsed`. A crash only has them repeated.
+    fn quiet_save_delay(&self, elapsed: Duration) -> Duration {
+        let evaluations = MAX_REPEATED_WORK.div_duration_f64(elapsed) as u32;
+        let longest = if self.context.ownership.peers() > 0 { SHARED_SAVE_DELAY } else { IDLE_SAVE_DELAY };
+        self.group
+            .interval
+            .saturating_mul(evaluations)
+            .min(longest)
+            .min(self.context.outage_tolerance / 2)
+            .max(ROUTINE_SAVE_DELAY)
     }
 
     /// Updates the rule at `index`, writes its samples, and sends the alerts that are due.

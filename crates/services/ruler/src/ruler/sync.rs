@@ -3,7 +3,7 @@
 //!
 //! A *sync* of a tenant reads its definitions, compiles those that changed, and starts or stops their evaluation.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use crate::memory::{Reservation, TenantMemory};
 use crate::query_client::Sample;
 use crate::rules::RuleGroup;
 use crate::state::{GroupState, STALE_NAN};
+use crate::store::AsOf;
 use crate::subscription::{BUILT_IN_NAMESPACE, built_in_group};
 
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -47,12 +48,15 @@ impl Ruler {
         let permits = Semaphore::new(MAX_CONCURRENT_SYNCS);
         let mut syncs = FuturesUnordered::new();
         let mut syncing = BTreeSet::new();
+        let mut due = BTreeMap::new();
         let mut next_poll = Instant::now();
 
         loop {
-            for tenant in self.take_changed_tenants(&syncing) {
-                syncing.insert(tenant.clone());
-                syncs.push(self.sync_and_report(tenant, &permits));
+            let changed = std::mem::take(&mut *self.changed_tenants.lock());
+            due.extend(changed.into_iter().map(|tenant| (tenant, AsOf::Now)));
+            // Those that are already syncing stay due.
+            for (tenant, as_of) in due.extract_if(.., |tenant, _| syncing.insert(tenant.clone())) {
+                syncs.push(self.sync_and_report(tenant, as_of, &permits));
             }
 
             // Polling `syncs` drives the running syncs; its branch is disabled while there are none. The other
@@ -64,11 +68,11 @@ impl Ruler {
                     error
                 }
                 () = tokio::time::sleep_until(next_poll) => {
-                    let result = self.schedule_all().await;
+                    let result = self.schedule_all(&mut due).await;
                     next_poll = Instant::now() + self.config.poll_interval;
                     result.err()
                 }
-                Ok(()) = members.changed() => self.schedule_all().await.err(),
+                Ok(()) = members.changed() => self.schedule_all(&mut due).await.err(),
                 () = self.wake.notified() => None,
             };
 
@@ -98,26 +102,23 @@ impl Ruler {
         erased.map_err(|error| Error::internal(format!("failed to delete the ruler's WAL: {error}")))
     }
 
-    /// Takes the tenants that are due for a sync. Those that are already `syncing` stay due, and are taken later.
-    fn take_changed_tenants(&self, syncing: &BTreeSet<TenantId>) -> Vec<TenantId> {
-        self.changed_tenants.lock().extract_if(.., |tenant| !syncing.contains(tenant)).collect()
-    }
-
     /// Schedules a sync of every tenant that has stored rules or loaded groups.
-    async fn schedule_all(&self) -> Result<()> {
+    async fn schedule_all(&self, due: &mut BTreeMap<TenantId, AsOf>) -> Result<()> {
         let mut tenants = self.rules.tenants().await?;
         tenants.extend(self.tenants.lock().keys().cloned());
         let has_channel =
             |tenant: &&TenantId| self.context.channels.for_tenant(tenant).contains_key(DEFAULT_CHANNEL);
         tenants.extend(self.tenants_with_runs.lock().iter().filter(has_channel).cloned());
-        self.changed_tenants.lock().extend(tenants);
+        for tenant in tenants {
+            due.entry(tenant).or_insert(AsOf::LastListing);
+        }
         Ok(())
     }
 
     /// Syncs one tenant once one of `permits` is free, and reports the groups that failed to load.
-    async fn sync_and_report(&self, tenant: TenantId, permits: &Semaphore) -> FinishedSync {
+    async fn sync_and_report(&self, tenant: TenantId, as_of: AsOf, permits: &Semaphore) -> FinishedSync {
         let _permit = permits.acquire().await;
-        let result = self.sync_tenant(&tenant).await;
+        let result = self.sync_tenant(&tenant, as_of).await;
 
         let is_success = result.as_ref().is_ok_and(|errors| errors.is_empty());
         let gauge = self.metrics.last_reload_successful.with_label_values(&[tenant.as_str()]);
@@ -130,7 +131,7 @@ impl Ruler {
     }
 
     /// Syncs one tenant. Returns the errors of namespaces and groups that failed to load.
-    async fn sync_tenant(&self, tenant: &TenantId) -> Result<Vec<anyhow::Error>> {
+    async fn sync_tenant(&self, tenant: &TenantId, as_of: AsOf) -> Result<Vec<anyhow::Error>> {
         // Its first save would drop the state of the built-in group, if the monitor has not named the tenant by then.
         if !self.tenants.lock().contains_key(tenant)
             && self.config.notify_runs
@@ -142,7 +143,7 @@ impl Ruler {
             }
         }
 
-        let definitions = self.read_definitions(tenant).await?;
+        let definitions = self.read_definitions(tenant, as_of).await?;
         let RuleSet { groups, errors } = self.compile(tenant, definitions).await?;
 
         let memory = self.state_store.reservation();
@@ -162,13 +163,13 @@ impl Ruler {
     }
 
     /// Reads the tenant's groups from the store. An invalid namespace keeps its loaded definitions.
-    async fn read_definitions(&self, tenant: &TenantId) -> Result<RuleSet<RuleGroup>> {
+    async fn read_definitions(&self, tenant: &TenantId, as_of: AsOf) -> Result<RuleSet<RuleGroup>> {
         let mut definitions = RuleSet::default();
         if !self.is_enabled(tenant) {
             return Ok(definitions);
         }
 
-        for (namespace, groups) in self.rules.groups(tenant).await? {
+        for (namespace, groups) in self.rules.groups_as_of(tenant, as_of).await? {
             let groups = groups.unwrap_or_else(|error| {
                 definitions.errors.push(error.into());
                 self.loaded_definitions(tenant, &namespace)

@@ -16,7 +16,8 @@ use skald_rpc::Precondition;
 use skald_storage::store::{delete_if_exists, put_if_unchanged, read_for_update, read_if_exists};
 
 use super::{
-    NamespaceError, NamespaceRules, RuleStore, check_version, group_not_found, namespace_not_found, proto,
+    AsOf, NamespaceError, NamespaceRules, RuleStore, check_version, group_not_found, namespace_not_found,
+    proto,
 };
 use crate::group::{GroupName, GroupsByName};
 use crate::rules::RuleGroup;
@@ -30,6 +31,7 @@ const MAX_CONCURRENT_READS: usize = 16;
 pub struct BucketRuleStore {
     store: Arc<dyn ObjectStore>,
     cache: Mutex<HashMap<Path, CachedGroup>>,
+    last_listing: Mutex<BTreeMap<TenantId, Vec<ObjectMeta>>>,
 }
 
 struct CachedGroup {
@@ -43,7 +45,7 @@ type DecodedGroup = std::result::Result<Arc<RuleGroup>, NamespaceError>;
 impl BucketRuleStore {
     /// Creates a rule store under the `rules/` prefix of `store`.
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, cache: Mutex::default() }
+        Self { store, cache: Mutex::default(), last_listing: Mutex::default() }
     }
 
     /// Evicts the tenant's cached groups that its full listing `objects` lacks.
@@ -100,14 +102,23 @@ impl BucketRuleStore {
 #[async_trait]
 impl RuleStore for BucketRuleStore {
     async fn tenants(&self) -> Result<Vec<TenantId>> {
-        let prefix = Path::from(RULES_PREFIX);
-        let listed = self.store.list_with_delimiter(Some(&prefix)).await;
-        let prefixes = listed.map_err(|e| store_error("list", &prefix, &e))?.common_prefixes;
-        Ok(prefixes.iter().filter_map(parse_tenant).collect())
+        let mut listing = BTreeMap::<_, Vec<_>>::new();
+        for object in self.list(Path::from(RULES_PREFIX)).await? {
+            if let Some(tenant) = parse_tenant(&object.location) {
+                listing.entry(tenant).or_default().push(object);
+            }
+        }
+
+        let tenants = listing.keys().cloned().collect();
+        *self.last_listing.lock() = listing;
+        Ok(tenants)
     }
 
-    async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
-        let objects = self.list(tenant_prefix(tenant)).await?;
+    async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
+        let objects = match as_of {
+            AsOf::Now => self.list(tenant_prefix(tenant)).await?,
+            AsOf::LastListing => self.last_listing.lock().get(tenant).cloned().unwrap_or_default(),
+        };
         self.evict_deleted(tenant, &objects);
 
         let mut namespaces = BTreeMap::<String, NamespaceRules>::new();
@@ -208,8 +219,8 @@ fn encode_name(kind: &str, name: &str) -> Result<String> {
     Ok(URL_SAFE.encode(name))
 }
 
-fn parse_tenant(prefix: &Path) -> Option<TenantId> {
-    TenantId::new(prefix.parts().next_back()?.as_ref()).ok()
+fn parse_tenant(location: &Path) -> Option<TenantId> {
+    TenantId::new(location.parts().nth(1)?.as_ref()).ok()
 }
 
 /// The inverse of [`group_path`]. Returns `None` if the object is not a rule group.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use skald_model::{Error, Result, TenantId};
 use skald_rpc::Precondition;
 
-use super::{NamespaceError, NamespaceRules, RuleStore};
+use super::{AsOf, NamespaceError, NamespaceRules, RuleStore};
 use crate::rules::{RuleGroup, parse_file};
 
 /// Larger rule files are rejected.
@@ -79,7 +79,7 @@ impl RuleStore for LocalRuleStore {
         self.read_blocking(list_tenants).await
     }
 
-    async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
+    async fn groups_as_of(&self, tenant: &TenantId, _: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
         let tenant = tenant.clone();
         self.read_blocking(move |directory| read_namespaces(&directory.join(tenant.as_str()))).await
     }

@@ -21,7 +21,7 @@ use skald_model::{Result, TenantId};
 use skald_rpc::Precondition;
 use skald_runtime::Clock;
 
-use super::{NamespaceError, NamespaceRules, RuleStore};
+use super::{AsOf, NamespaceError, NamespaceRules, RuleStore};
 use crate::rules::{RuleGroup, parse_object};
 
 /// A custom resource kind that contains rules.
@@ -272,8 +272,8 @@ impl RuleStore for MergedRuleStore {
         Ok(tenants)
     }
 
-    async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
-        let mut namespaces = self.store.groups(tenant).await?;
+    async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
+        let mut namespaces = self.store.groups_as_of(tenant, as_of).await?;
         let objects = self.kubernetes.objects.lock();
         for (key, object) in objects.iter().filter(|(_, object)| object.tenant == *tenant) {
             namespaces.insert(key.rule_namespace(), object.rules.clone());

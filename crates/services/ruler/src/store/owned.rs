@@ -8,7 +8,7 @@ use skald_model::{Result, TenantId};
 use skald_rpc::Precondition;
 use skald_rpc::rules::Accounts;
 
-use super::{NamespaceRules, RuleStore};
+use super::{AsOf, NamespaceRules, RuleStore};
 use crate::rules::RuleGroup;
 
 /// A [`RuleStore`] that returns the groups of another one after [`limit_to_owner`].
@@ -53,8 +53,8 @@ impl RuleStore for OwnedRuleStore {
         self.store.tenants().await
     }
 
-    async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
-        let mut namespaces = self.store.groups(tenant).await?;
+    async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
+        let mut namespaces = self.store.groups_as_of(tenant, as_of).await?;
         for group in namespaces.values_mut().flatten().flatten() {
             self.limit(tenant, group);
         }

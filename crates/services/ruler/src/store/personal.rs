@@ -8,7 +8,7 @@ use skald_model::{Kind, Result, TenantId};
 use skald_rpc::Precondition;
 use skald_rpc::rules::PERSONAL_NAMESPACE;
 
-use super::{BucketRuleStore, LocalRuleStore, NamespaceRules, RuleStore};
+use super::{AsOf, BucketRuleStore, LocalRuleStore, NamespaceRules, RuleStore};
 use crate::rules::RuleGroup;
 
 /// A [`RuleStore`] that keeps the [`PERSONAL_NAMESPACE`] in a bucket, and reads all others from files.
@@ -35,9 +35,9 @@ impl RuleStore for PersonalRuleStore {
         Ok(tenants)
     }
 
-    async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
+    async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
         let mut namespaces = self.files.groups(tenant).await?;
-        if let Some(personal) = self.bucket.groups(tenant).await?.remove(PERSONAL_NAMESPACE) {
+        if let Some(personal) = self.bucket.groups_as_of(tenant, as_of).await?.remove(PERSONAL_NAMESPACE) {
             let groups = namespaces.entry(PERSONAL_NAMESPACE.to_owned()).or_insert_with(|| Ok(Vec::new()));
             // A file may have the name of the namespace.
             *groups = groups.clone().and_then(|from_file| Ok([from_file, personal?].concat()));
