@@ -456,7 +456,8 @@ impl<'a> Rewrite<'a> {
                 Purpose::Merge => BlockMeta::parse_fetched(fetched, size),
                 Purpose::Copy => BlockMeta::parse_for_copy(fetched, size, max_index_bytes),
             });
-        let Footer { meta, bytes_read } = read.await?;
+        let Footer { mut meta, bytes_read } = read.await?;
+        meta.compression = compression_for_level(block.origin.level);
         self.output.bytes_read += bytes_read;
 
         if meta.streams().totals().digest != block.summary.digest {

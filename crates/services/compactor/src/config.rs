@@ -64,7 +64,7 @@ pub struct Config {
     /// the meantime.
     #[serde(with = "skald_config::units::duration")]
     pub retention_delete_delay: Duration,
-    /// How often a table's files are listed to find unreferenced ones. Capped at a quarter of `retention_delete_delay`,
+    /// How often a table's files are listed to find unreferenced ones, or an eighth as often while none is due. Capped at a quarter of `retention_delete_delay`,
     /// which is 30 minutes by default.
     #[serde(with = "skald_config::units::duration")]
     pub vacuum_interval: Duration,

@@ -104,7 +104,7 @@ pub struct Compactor {
     /// known to be committed to the archive table.
     pub(crate) published_manifests: Mutex<HashMap<TenantId, i64>>,
     /// The time of the last vacuum of each table.
-    pub(crate) last_vacuum: Mutex<HashMap<TenantId, Instant>>,
+    pub(crate) last_vacuum: Mutex<HashMap<TenantId, vacuum::LastVacuum>>,
     /// Set while the disk that stores the tables is nearly full.
     pub(crate) disk_pressure: AtomicBool,
     /// Shares the compactor fairly among tenants.

@@ -13,6 +13,7 @@ mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -372,6 +373,7 @@ impl Compactor {
         claimed: &ClaimedTask,
         result: Result<table::Result<()>>,
     ) -> Result<()> {
+        self.set_vacuum_idle_time(tenant, Duration::ZERO);
         for claim in &claimed.claims {
             pass.claims.remove(claim);
         }

@@ -58,6 +58,21 @@ pub struct VacuumState {
     quarantined: BTreeSet<String>,
 }
 
+/// When a table was last vacuumed.
+pub(crate) struct LastVacuum {
+    at: Instant,
+    /// How long after that a marked file can be deleted. Zero once a block has been replaced.
+    idle_time: Duration,
+}
+
+impl LastVacuum {
+    fn is_due(&self, period: Duration) -> bool {
+        // Crashes, other writers and faults of the store also make work, but rarely.
+        const MAX_IDLE_PERIODS: u32 = 8;
+        self.at.elapsed() >= self.idle_time.clamp(period, period.saturating_mul(MAX_IDLE_PERIODS))
+    }
+}
+
 /// How the files of a table differ from its blocks.
 struct Differences {
     unreferenced: Vec<DataFile>,
@@ -153,14 +168,16 @@ impl Compactor {
         // `commit_timeout` is a quarter of the deletion delay. Vacuum runs at least that often, because a
         // file's delay does not start until vacuum marks the file.
         let period = self.config.vacuum_interval.min(self.config.commit_timeout());
-        let is_due = self.last_vacuum.lock().get(tenant).is_none_or(|at| at.elapsed() >= period);
+        let catalog = &self.deps.catalog;
+        let is_due = self.last_vacuum.lock().get(tenant).is_none_or(|last| last.is_due(period));
         if !is_due && !self.has_disk_pressure() {
             return Ok(());
         }
 
-        let catalog = &self.deps.catalog;
         let state = Box::pin(self.vacuum(catalog, tenant, TableKind::Live)).await?;
-        self.last_vacuum.lock().insert(tenant.clone(), Instant::now());
+        self.last_vacuum
+            .lock()
+            .insert(tenant.clone(), LastVacuum { at: Instant::now(), idle_time: Duration::ZERO });
         self.status.update(tenant, |status| {
             let pending = state.files.iter().filter(|(path, _)| !state.quarantined.contains(*path));
             status.files_quarantined = state.quarantined.len() as u64;
@@ -190,7 +207,19 @@ impl Compactor {
             self.status.update(tenant, |status| status.files_quarantined += state.quarantined.len() as u64);
             Outbox::new(archive, tenant).sweep(&snapshot).await?;
         }
+
+        // Erasure and archiving have deadlines of their own.
+        if snapshot.delete_generation() == 0 && self.deps.archive.is_none() {
+            let seconds = state.files.values().map(|marked_at| (marked_at - cutoff).max(0) as u64).min();
+            self.set_vacuum_idle_time(tenant, seconds.map_or(Duration::MAX, Duration::from_secs));
+        }
         Ok(())
+    }
+
+    pub(crate) fn set_vacuum_idle_time(&self, tenant: &TenantId, idle_time: Duration) {
+        if let Some(last) = self.last_vacuum.lock().get_mut(tenant) {
+            last.idle_time = idle_time;
+        }
     }
 
     /// Vacuums one table and returns its new state. Cancellation safe.

@@ -52,6 +52,8 @@ pub struct BlockMeta {
     exposed_fields: Vec<String>,
     /// Empty unless parsed with [`BlockMeta::parse_for_copy`].
     pub(crate) line_indexes: Vec<LoadedIndex>,
+    /// How hard its lines are known to be compressed. The file does not say, but its level does.
+    pub(crate) compression: super::Compression,
     pub(crate) pages: ColumnPages,
     pub(crate) row_groups: Vec<RowGroup>,
     /// Empty unless parsed with [`BlockMeta::parse_for_copy`].
@@ -277,6 +279,7 @@ impl BlockMeta {
             columns: ColumnDirectory::open(columns, layout.line_offsets())?,
             exposed_fields: exposed_fields(&metadata),
             line_indexes: Vec::new(),
+            compression: super::Compression::Fast,
             pages: layout.pages,
             row_groups: layout.row_groups,
             row_group_layouts: Vec::new(),

@@ -414,6 +414,7 @@ impl Cursor {
                 let (_, compressed) = page::read(fetched.get(meta.pages.line.byte_range(page))?)?;
                 sink.expect_page(SourcePage {
                     rows: line_rows.len(),
+                    compression: meta.compression,
                     uncompressed: lines.body(),
                     compressed,
                 })?;

@@ -89,7 +89,7 @@ fn drive(rewriter: &mut dyn Rewriter, files: &[Bytes]) -> Rewritten {
                 let file = &files[input];
                 let size = files[input].len() as u64;
                 let mut fetched = FetchedBytes::new();
-                let meta = loop {
+                let mut meta = loop {
                     match BlockMeta::parse_fetched(&fetched, size) {
                         Ok(meta) => break meta,
                         Err(Error::NotFetched { start, end }) => {
@@ -98,6 +98,7 @@ fn drive(rewriter: &mut dyn Rewriter, files: &[Bytes]) -> Rewritten {
                         Err(e) => panic!("{e}"),
                     }
                 };
+                meta.compression = Compression::Strong;
                 rewriter.supply_meta(input, meta);
             }
             MergeStep::Fetch { input, ranges } => {
@@ -244,6 +245,11 @@ fn deduplicates_equal_timestamps_in_order() {
 
 #[test]
 fn reuses_only_pages_that_lose_no_row() {
+    assert_reuses_pages(Compression::Strong, Compression::Fast);
+    assert_reuses_pages(Compression::Fast, Compression::Strong);
+}
+
+fn assert_reuses_pages(input: Compression, output: Compression) {
     let line_pages = |file: &Bytes| {
         let pages = BlockMeta::parse(file, file.len() as u64).unwrap().pages.line;
         let ranges = (0..pages.len()).map(|page| pages.byte_range(page));
@@ -255,13 +261,13 @@ fn reuses_only_pages_that_lose_no_row() {
     };
 
     // The inputs are compressed in another way than the output, so equal bytes must have been copied.
-    let fast = BlockOptions { line_page_bytes: 4000, ..BlockOptions::default() };
-    let strong = BlockOptions { compression: Compression::Strong, ..fast };
+    let output = BlockOptions { compression: output, line_page_bytes: 4000, ..BlockOptions::default() };
+    let input = BlockOptions { compression: input, ..output };
     let older: Vec<Row> = (0..30).map(row).collect();
     let newer: Vec<Row> = (29..1029).map(row).collect();
-    let sorted_runs = [&older, &newer].map(|rows| vec![write_block(rows, &strong).0]);
+    let sorted_runs = [&older, &newer].map(|rows| vec![write_block(rows, &input).0]);
 
-    let options = MergeOptions { block: fast, fields: Some(field_options()), ..MergeOptions::default() };
+    let options = MergeOptions { block: output, fields: Some(field_options()), ..MergeOptions::default() };
     let (files, ..) = merge(&sorted_runs, |_| Verdict::Keep, options);
     assert_eq!(read_rows(&files[0]), model(&[older, newer]));
     assert_sections_match_rows(&files[0]);

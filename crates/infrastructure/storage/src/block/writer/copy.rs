@@ -17,7 +17,13 @@ impl<W: Write> BlockWriter<W> {
     pub(crate) fn expect_page(&mut self, source: SourcePage<'_>) -> Result<()> {
         // The body also has the lengths of the lines.
         let usual_bytes = self.page_bytes / 2..self.page_bytes * 9 / 8;
-        if self.compression == Compression::Fast && usual_bytes.contains(&source.uncompressed.len()) {
+        let is_reusable = match self.compression {
+            Compression::Fast => usual_bytes.contains(&source.uncompressed.len()),
+            Compression::Strong => {
+                source.compression == Compression::Strong && source.uncompressed.len() >= usual_bytes.start
+            }
+        };
+        if is_reusable {
             self.flush_line_page()?;
             self.lines.expect_page(source);
         }

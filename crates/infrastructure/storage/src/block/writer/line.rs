@@ -21,6 +21,7 @@ const MAX_PAGE_GROWTH: usize = 4;
 #[derive(Clone, Copy)]
 pub(crate) struct SourcePage<'a> {
     pub(crate) rows: usize,
+    pub(crate) compression: Compression,
     /// The page body: the packed lengths, then the lines.
     pub(crate) uncompressed: &'a [u8],
     pub(crate) compressed: &'a [u8],
@@ -112,7 +113,8 @@ impl LineColumn {
     /// Makes the current page end after as many rows as `source` has. If the two pages then have the same lines, the
     /// compressed bytes of `source` are reused.
     pub(super) fn expect_page(&mut self, source: SourcePage<'_>) {
-        let SourcePage { rows, uncompressed, compressed } = source;
+        let SourcePage { rows, uncompressed, compressed, .. } = source;
+        self.page_bytes = self.max_page_bytes;
         self.expected =
             Some(ExpectedPage { rows, hash: xxh3_128(uncompressed), compressed: compressed.to_vec() });
     }
