@@ -48,6 +48,8 @@ class Store(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), StoreHandler)
         self.latency, self.objects, self.keys, self.parts = latency, {}, [], {}
         self.lock, self.counts, self.running, self.peak = threading.RLock(), collections.Counter(), 0, 0
+        # By kind and object, with names and numbers masked.
+        self.requests = collections.Counter()
         self.file = tempfile.TemporaryFile()
         self.file_size = 0
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -157,6 +159,7 @@ class StoreHandler(socketserver.StreamRequestHandler):
                 is_read, found = method in ("GET", "HEAD") and "list-type" not in query, store.objects.get(key)
                 kind, status, text = ("GET", 404, "") if is_read else store.write(method, key, query, headers, body)
                 store.counts.update({kind: 1, "requests": 1, "written": len(body)})
+                store.requests[kind, re.sub(r"[^/.]*\d[^/.]*", "*", query.get("prefix", key))] += 1
             if is_read and found:
                 self.send_object(*found, headers.get("range"), method == "HEAD")
             else:
