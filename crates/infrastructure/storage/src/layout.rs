@@ -107,6 +107,8 @@ contents! {
     ArchiveManifests: "_skald/archive", Tenant, QuotesLogs, Omitted;
     /// For each table, the names of the files that are to be deleted.
     VacuumState: "_skald/vacuum", Store, NamesOnly, Omitted;
+    /// Tells servers that something else has changed.
+    Announcement: "_skald/announcement", Store, NamesOnly, Omitted;
     /// The latest change that a command has made to a tenant.
     Notice: "_skald/notices/latest.json", Store, NamesOnly, Omitted;
     /// What each server has done about it.

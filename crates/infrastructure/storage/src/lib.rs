@@ -39,6 +39,7 @@
 )]
 
 pub mod aggregates;
+pub mod announcements;
 pub mod block;
 pub mod cache;
 pub mod checksum;

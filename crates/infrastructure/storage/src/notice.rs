@@ -1,7 +1,7 @@
 //! How a command tells the servers on a store that it has changed a tenant, and learns that they have caught up.
 //!
 //! ```text
-//! _skald/notices/latest.json                  the notice, which every server polls
+//! _skald/notices/latest.json                  the notice, which is announced
 //! _skald/notices/replies/<process>.json       what each server has done about it
 //! _skald/notices/deleted/<tenant>.json        a deleted tenant, for the servers that missed the notice
 //! _skald/notices/unaudited/<time>.json        who has deleted a tenant, until a server has put that into the audit log
@@ -94,7 +94,8 @@ impl Notices {
     /// Replaces the notice, and deletes the replies to earlier ones.
     pub async fn post(&self, notice: &Notice) -> Result<()> {
         delete_all(&self.store, &Path::from(REPLIES)).await?;
-        self.write(&Path::from(LATEST), notice).await
+        self.write(&Path::from(LATEST), notice).await?;
+        crate::announcements::announce(&self.store).await
     }
 
     /// Returns the notice, or `None` if there never was one.

@@ -5,6 +5,8 @@
 //! is the name that must be unique. Only modification times set by the store are compared, so the clocks of the
 //! processes do not matter.
 //!
+//! In a bucket, a process that is alone *rests*: it refreshes its heartbeat only after an [announcement](crate::announcements).
+//!
 //! An ingester's heartbeat contains the Unix second from which its entries may be unflushed. If it stops with such
 //! entries, it leaves that second in `_skald/unflushed/<identity>/<incarnation>`. A successor with another WAL can thus
 //! tell what was lost.
@@ -19,6 +21,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::announcements::announce;
 use crate::layout::Content;
 use crate::store::{delete_if_exists, read_if_exists};
 
@@ -26,7 +29,7 @@ const DIRECTORY: &str = Content::Heartbeats.path();
 const UNFLUSHED_DIRECTORY: &str = Content::UnflushedMarkers.path();
 const SUFFIX: &str = ".alive";
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(30);
-/// A heartbeat this much older than the process's own belongs to a dead process.
+/// A process that is awake refreshes its heartbeat within this time.
 pub const EXPIRY: Duration = Duration::from_secs(75);
 
 /// The heartbeat of one process.
@@ -45,6 +48,7 @@ pub struct Presence {
     /// `None` until [`Self::claim_identity`].
     silent: Option<Vec<ObjectMeta>>,
     last_refresh: Option<Instant>,
+    max_rest: Duration,
 }
 
 /// One run of a server.
@@ -91,6 +95,23 @@ impl Presence {
             predecessors,
             silent: None,
             last_refresh: None,
+            max_rest: Duration::ZERO,
+        }
+    }
+
+    /// Sets for how long the processes on this store may rest.
+    #[must_use]
+    pub fn with_max_rest(self, max_rest: Duration) -> Self {
+        Self { max_rest, ..self }
+    }
+
+    /// Waits until the heartbeat is gone. A command or a duplicate of version 0.2 deletes it without an announcement.
+    pub async fn deleted(&self, poll_interval: Duration) {
+        loop {
+            tokio::time::sleep(poll_interval).await;
+            if self.store.head(&self.path).await.is_err() {
+                return;
+            }
         }
     }
 
@@ -156,7 +177,8 @@ impl Presence {
             lost.push(LostWal {
                 other_identity: None,
                 unflushed_since: self.read_second(heartbeat).await?,
-                stopped_by: (heartbeat.last_modified.timestamp() + EXPIRY.as_secs() as i64).min(now),
+                stopped_by: (heartbeat.last_modified.timestamp() + (EXPIRY + self.max_rest).as_secs() as i64)
+                    .min(now),
             });
         }
 
@@ -193,13 +215,18 @@ impl Presence {
         let is_challenged = self.silent.is_some() && objects.len() > 1;
         if !is_fresh || is_challenged || objects.iter().all(|object| object.location != self.path) {
             self.store.put(&self.path, self.content().into()).await?;
-            self.last_refresh = Some(Instant::now());
             objects = self.list().await?;
+            if self.last_refresh.is_none() && self.silent.is_some() {
+                announce(&self.store).await?;
+            }
+            self.last_refresh = Some(Instant::now());
         }
 
         let own = objects.iter().find(|object| object.location == self.path);
         let now = own.map_or(0, |own| own.last_modified.timestamp());
-        let expired_before = now - EXPIRY.as_secs() as i64;
+        // Processes that claim one identity keep each other awake.
+        let expiry = if self.silent.is_some() { EXPIRY } else { EXPIRY + self.max_rest };
+        let expired_before = now - expiry.as_secs() as i64;
 
         let mut others = Vec::new();
         let mut still_silent = Vec::new();
@@ -272,7 +299,7 @@ fn parse_process(heartbeat: &Path) -> Option<Process> {
     Some(Process { identity: identity.as_ref().to_owned(), incarnation: incarnation.to_owned() })
 }
 
-/// Returns the identities of the running processes, which call [`Presence::poll`] every `poll_interval`. Deletes all
+/// Returns the identities of the running processes, which look for announcements every `poll_interval`. Deletes all
 /// heartbeats, and waits for two intervals, in which each running process writes its heartbeat again.
 ///
 /// # Errors
@@ -281,8 +308,15 @@ pub async fn find_running(store: &dyn ObjectStore, poll_interval: Duration) -> R
     for object in list_all(store).await? {
         delete_if_exists(store, &object.location).await?;
     }
+    announce(store).await?;
     tokio::time::sleep(poll_interval * 2).await;
-    identities(store).await
+
+    let running = identities(store).await?;
+    if running.is_empty() {
+        // An unused store must not look used.
+        delete_if_exists(store, &Path::from(Content::Announcement.path())).await?;
+    }
+    Ok(running)
 }
 
 async fn list_all(store: &dyn ObjectStore) -> Result<Vec<ObjectMeta>> {

@@ -105,6 +105,14 @@ impl Registry {
         Ok(())
     }
 
+    /// Has all servers list the registry again.
+    ///
+    /// # Errors
+    /// Fails if the object store fails.
+    pub async fn announce(&self) -> Result<()> {
+        crate::announcements::announce(&self.store).await
+    }
+
     /// Deletes the registration of `name`. Idempotent.
     ///
     /// # Errors

@@ -21,6 +21,8 @@ mod roles;
 mod routes;
 mod safeguards;
 mod standalone;
+#[cfg(test)]
+mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +31,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use audit::Audit;
 use cluster::{Cluster, NetworkOptions};
-use context::NodeContext;
+use context::{Host, NodeContext};
 use lifecycle::ShutdownHandler;
 use listeners::{ServerTask, StartupGate};
 use process::{Phase, ProcessStatus};
@@ -56,7 +58,7 @@ use crate::build_info;
 use crate::last_start::LastStart;
 
 pub(crate) use peers::load_tokens;
-pub(crate) use safeguards::{STANDALONE_IDENTITY, presence_interval};
+pub(crate) use safeguards::{STANDALONE_IDENTITY, max_rest, presence_interval};
 
 /// Timeout for exporting the remaining traces at shutdown.
 const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,7 +88,11 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
     let terminate = Arc::new(Notify::new());
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process, None)).await?;
     let stop_reason = {
-        let startup = Box::pin(node.start_roles(loaded.config, registry, terminate.clone()));
+        let startup = Box::pin(node.start_roles(
+            loaded.config,
+            Host::new(registry, node.tasks.clone()),
+            terminate.clone(),
+        ));
         start_and_serve(startup, start_time, &mut signals, &terminate).await
     };
 
@@ -171,7 +177,13 @@ pub(crate) async fn run_guarded<T>(
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process, Some(guard))).await?;
 
     let address = node.address;
-    let result = match Box::pin(node.start_roles(loaded.config, registry, Arc::default())).await {
+    let result = match Box::pin(node.start_roles(
+        loaded.config,
+        Host::new(registry, node.tasks.clone()),
+        Arc::default(),
+    ))
+    .await
+    {
         Ok(()) => Ok(work(address).await),
         Err(error) => Err(error),
     };
@@ -312,26 +324,18 @@ impl Node {
     /// Starts the roles, which includes WAL replay, and then routes requests to them.
     ///
     /// The shutdown API notifies `terminate` to stop the process.
-    async fn start_roles(
-        &mut self,
-        config: Config,
-        registry: Registry,
-        terminate: Arc<Notify>,
-    ) -> Result<()> {
+    async fn start_roles(&mut self, config: Config, host: Host, terminate: Arc<Notify>) -> Result<()> {
         // Load the settings first, so that a mistake in them is reported before the store is opened.
-        let limits = self.load_limits(&config, &registry)?;
+        let limits = self.load_limits(&config, &host.registry)?;
         let auth = self.load_auth(&config)?;
         let network = self.load_network_options(&config)?;
         let tokens = network.tokens.clone();
 
         // Open the store, join the cluster, and start the roles on top of both.
-        let tasks = self.tasks.clone();
         let memory =
             QueryMemory::with_slow_clients(&config.querier.query_memory(), self.slow_readers.clone());
-        let context =
-            NodeContext::new(&config, &self.process, network, limits.clone(), memory, registry, tasks)
-                .await?;
-        formats::watch(&context, limits)?;
+        let context = NodeContext::new(&config, &self.process, network, limits.clone(), memory, host).await?;
+        formats::watch(&context, limits, &config.common.storage)?;
         let roles = Roles::start(&config, &context, auth.clone(), self.address).await?;
         // Let the roles of this process call each other.
         context.publish(roles.handles.services.clone());

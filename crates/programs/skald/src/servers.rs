@@ -6,12 +6,13 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use skald_model::TenantId;
 use skald_server_config::Config;
+use skald_storage::announcements::announce;
 use skald_storage::notice::{Notice, Notices, Reply};
 use skald_storage::presence::{self, Process};
 use skald_storage::table::Catalog;
 use tokio::time::{Instant, sleep};
 
-use crate::node::presence_interval;
+use crate::node::{max_rest, presence_interval};
 
 /// How often the replies are read in the time between two polls of a server.
 const READS_PER_POLL: u32 = 8;
@@ -72,7 +73,9 @@ pub(crate) async fn notify(
         // A server that stops withdraws its heartbeat, and that of a server that is killed expires.
         let heartbeats = presence::processes(catalog.store()).await?;
         let elapsed = started.elapsed();
-        let expired_before = posted_at + elapsed.as_secs() as i64 - presence::EXPIRY.as_secs() as i64;
+        let rest = if elapsed < presence::EXPIRY { max_rest(&config.common.storage) } else { Duration::ZERO };
+        let expired_before =
+            posted_at + elapsed.as_secs() as i64 - (presence::EXPIRY + rest).as_secs() as i64;
         let is_alive =
             |process| heartbeats.get(process).is_some_and(|refreshed| *refreshed >= expired_before);
 
@@ -105,6 +108,8 @@ pub(crate) async fn notify(
         }
         if elapsed > next_progress {
             outln!("waiting for {}", awaited.join(", "));
+            // This keeps their heartbeats fresh.
+            announce(catalog.store()).await?;
             next_progress += PROGRESS_INTERVAL;
         }
     }

@@ -21,6 +21,7 @@ use prometheus::Registry;
 use skald_cache::{Cache, Policy};
 use skald_model::TenantId;
 use skald_runtime::LogThrottle;
+use tokio::time::Instant;
 
 use super::commit::{
     AppendCommit, Commit, CommitReceipt, ConditionalCommit, DeletesAppliedCommit, DeletesCommit, FlushCommit,
@@ -68,6 +69,8 @@ pub struct Catalog {
     pub(super) standalone: Option<DeleteListCodec>,
     /// True while a standalone process detects another process on the same store.
     is_shared: AtomicBool,
+    /// See [`Self::note_announcement`].
+    announced_at: parking_lot::Mutex<Option<Instant>>,
     /// Tenants for which this process has already attempted an automatic repair.
     pub(super) repaired: tokio::sync::Mutex<BTreeSet<TenantId>>,
     tables: Cache<TenantId, Arc<TenantTable>>,
@@ -102,6 +105,7 @@ impl Catalog {
             upload_failures: LogThrottle::default(),
             standalone: None,
             is_shared: AtomicBool::new(false),
+            announced_at: Default::default(),
             repaired: Default::default(),
             tables,
             day_cache: new_day_cache(config.snapshot_cache_bytes / 2),
@@ -120,6 +124,11 @@ impl Catalog {
     /// the case, every query refreshes its snapshot instead of trusting the cached one.
     pub fn set_shared(&self, is_shared: bool) {
         self.is_shared.store(is_shared, Ordering::Relaxed);
+    }
+
+    /// Tells a standalone catalog that a command may have committed. It trusts what it reads from now on until the next call.
+    pub fn note_announcement(&self) {
+        *self.announced_at.lock() = Some(Instant::now());
     }
 
     /// Sets the reader that queries use for blocks.
@@ -182,7 +191,7 @@ impl Catalog {
     /// standalone, all commits of other processes.
     ///
     /// In standalone mode the snapshot usually comes from the cache, and external commits become visible
-    /// within 30 seconds.
+    /// within 30 seconds, if they are [announced](Self::note_announcement).
     ///
     /// # Errors
     /// Same as [`Self::view`].
@@ -191,7 +200,8 @@ impl Catalog {
             return self.view(tenant).await;
         }
         let table = self.table(tenant);
-        match table.validated_within(STANDALONE_MAX_STALENESS) {
+        let quiet_time = self.announced_at.lock().map(|at| at.elapsed()).unwrap_or_default();
+        match table.validated_within(STANDALONE_MAX_STALENESS.max(quiet_time)) {
             Some(state) => Ok(table.view(state)),
             None => self.view_with_max_staleness(tenant, STANDALONE_MAX_STALENESS).await,
         }

@@ -214,6 +214,7 @@ async fn roll_back(args: &TableArgs, version: i64) -> Result<()> {
     let delay = config.compactor.compaction.retention_delete_delay;
     let now = SystemClock.now().div_euclid(SECOND);
     let outcome = skald_compactor::roll_back(&catalog, &tenant, version, now, delay).await?;
+    skald_storage::announcements::announce(catalog.store()).await?;
 
     outln!(
         "table of tenant {tenant} is at version {}: {} blocks added back, {} removed",

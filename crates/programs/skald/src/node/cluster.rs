@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use futures::future::{FutureExt as _, join, join_all};
+use futures::future::{FutureExt as _, join, join_all, join3};
 use identity::StoredIdentity;
 use metrics::ViewMetrics;
 use parking_lot::Mutex;
@@ -50,6 +50,7 @@ use skald_runtime::tls::ClientTls;
 use skald_runtime::{Backoff, CancellationToken, Clock, Tasks};
 use skald_server_config::Config;
 use skald_server_config::target::Targets;
+use skald_storage::announcements::Listener;
 use skald_storage::registry::Registration;
 use skald_storage::store::MeteredStore;
 use store_monitor::StoreMonitor;
@@ -172,14 +173,11 @@ impl Cluster {
         let this = self.clone();
         tasks.spawn("cluster-view", move |token| this.run_view_updater(view_builder, token));
 
-        let registry_watcher = self.registry_watcher.clone();
-        tasks.spawn("registry-watcher", move |token| registry_watcher.run(token));
-
+        // One task wakes up once for all three.
         let this = self.clone();
-        tasks.spawn_cancellable("cluster-probes", async move { this.prober.run().await });
-        let this = self.clone();
-        tasks.spawn_cancellable("store-monitor", async move { this.store_monitor.run().await });
-        tasks.spawn_cancellable("cluster-health", self.clone().run_health_checks());
+        tasks.spawn_cancellable("cluster-health", async move {
+            join3(this.prober.run(), this.store_monitor.run(), this.run_health_checks()).await;
+        });
 
         if self.roles.contains(&Role::Ingester) {
             // A dead ingester is deregistered once its peers have flushed all pushes received up to `margin`
@@ -188,6 +186,11 @@ impl Cluster {
             let this = self.clone();
             tasks.spawn("cluster-forget", move |token| this.run_dead_ingester_cleanup(margin, token));
         }
+    }
+
+    pub(super) fn watch_registry(&self, listener: Listener, tasks: &Tasks) {
+        let registry_watcher = self.registry_watcher.clone();
+        tasks.spawn("registry-watcher", move |token| registry_watcher.run(listener, token));
     }
 
     /// Returns the service with which other members probe this one.

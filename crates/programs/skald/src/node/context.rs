@@ -19,6 +19,7 @@ use skald_rpc::memory::QueryMemory;
 use skald_runtime::{Clock, LogThrottle, SystemClock, Tasks};
 use skald_server_config::Config;
 use skald_server_config::target::Targets;
+use skald_storage::announcements::Announcements;
 use skald_storage::cache::CacheMetrics;
 use skald_storage::reader::BlockReader;
 use skald_storage::store::{self, MeteredStore, StoreConfig};
@@ -42,6 +43,7 @@ pub(super) struct NodeContext {
     pub(super) registry: Registry,
     pub(super) tasks: Tasks,
     pub(super) catalog: Arc<Catalog>,
+    pub(super) announcements: Arc<Announcements>,
     pub(super) caches: CacheMetrics,
     /// Each tenant's stored delete requests.
     pub(super) delete_lists: Arc<DeleteLists>,
@@ -63,6 +65,21 @@ pub(super) struct NodeContext {
     pub(super) audit: Option<Audit>,
 }
 
+/// What a process runs on. A simulation replaces the clock and the store.
+pub(super) struct Host {
+    pub(super) clock: Arc<dyn Clock>,
+    /// `None` for the configured one.
+    pub(super) store: Option<MeteredStore>,
+    pub(super) registry: Registry,
+    pub(super) tasks: Tasks,
+}
+
+impl Host {
+    pub(super) fn new(registry: Registry, tasks: Tasks) -> Self {
+        Self { clock: Arc::new(SystemClock), store: None, registry, tasks }
+    }
+}
+
 impl NodeContext {
     /// Opens the catalog, checks the storage, and joins the cluster if one is configured.
     pub(super) async fn new(
@@ -71,17 +88,19 @@ impl NodeContext {
         network: NetworkOptions,
         limits: Arc<dyn TenantLimits>,
         query_memory: QueryMemory,
-        registry: Registry,
-        tasks: Tasks,
+        host: Host,
     ) -> Result<Self> {
+        let Host { clock, store, registry, tasks } = host;
         let targets = Targets::parse(&config.target)?;
         if !config.is_clustered() {
             targets.check_standalone(&config.target)?;
         }
 
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let caches = CacheMetrics::new(&registry)?;
-        let store = open_store(config, process, &registry).await?;
+        let store = match store {
+            Some(store) => store,
+            None => open_store(config, process, &registry).await?,
+        };
         let catalog = open_catalog(config, store.store.clone(), &targets, &caches, &registry).await?;
         prepare_store(config, process, &targets, &catalog).await?;
         if targets.has(Role::QueryFrontend) && !config.common.storage.store_config().is_directory() {
@@ -100,11 +119,14 @@ impl NodeContext {
             ingester_name = Some(resolve_ingester_name(&config.ingester, &config.memberlist.node_name)?);
         }
 
+        let announcements = follow_announcements(config, catalog.clone(), &tasks);
         let mut cluster = None;
         if config.is_clustered() {
             let name = ingester_name.clone();
             let clock = clock.clone();
-            cluster = Some(Cluster::start(config, name, network, store, clock, &registry, &tasks).await?);
+            let started = Cluster::start(config, name, network, store, clock, &registry, &tasks).await?;
+            started.watch_registry(announcements.listen(), &tasks);
+            cluster = Some(started);
         }
         let topology = match &cluster {
             Some(cluster) => cluster.topology.clone(),
@@ -144,6 +166,7 @@ impl NodeContext {
             tasks,
             delete_lists,
             catalog,
+            announcements,
             caches,
             query_memory,
             targets,
@@ -168,6 +191,23 @@ impl NodeContext {
             }
         }
     }
+}
+
+fn follow_announcements(config: &Config, catalog: Arc<Catalog>, tasks: &Tasks) -> Arc<Announcements> {
+    let poll_interval = super::presence_interval(&config.common.storage);
+    let announcements = Arc::new(Announcements::new(catalog.store().clone(), poll_interval));
+
+    let mut listener = announcements.listen();
+    tasks.spawn_cancellable("external-commits", async move {
+        loop {
+            listener.changed().await;
+            catalog.note_announcement();
+        }
+    });
+
+    let poller = announcements.clone();
+    tasks.spawn_cancellable("announcements", async move { poller.run().await });
+    announcements
 }
 
 /// Returns the ingester's name, which is persisted in the WAL directory across restarts.

@@ -8,7 +8,8 @@ use object_store::ObjectStore;
 use prometheus::IntGauge;
 use skald_cluster::{MemberInfo, Role};
 use skald_runtime::MetricFactory;
-use skald_server_config::Overrides;
+use skald_server_config::{Overrides, Storage};
+use skald_storage::announcements::{Announcements, FALLBACK_INTERVAL};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
@@ -16,8 +17,6 @@ use super::context::NodeContext;
 use crate::format_level::{INGESTION_RULES, Levels, RELEASE, Recorded};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Another member may have seen something else, so the record is also compared when nothing has changed here.
-const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
 /// A member that has just started may not have found all others.
 const DISCOVERY_TIME: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -40,18 +39,22 @@ struct Watcher {
     cluster: Option<Arc<Cluster>>,
     /// Set if this process is a distributor.
     limits: Option<Arc<Overrides>>,
+    announcements: Arc<Announcements>,
+    are_requests_free: bool,
     started: Instant,
     behind: IntGauge,
     unmasking: IntGauge,
 }
 
 /// Starts the task that does so.
-pub(super) fn watch(context: &NodeContext, limits: Arc<Overrides>) -> Result<()> {
+pub(super) fn watch(context: &NodeContext, limits: Arc<Overrides>, storage: &Storage) -> Result<()> {
     let metrics = MetricFactory(&context.registry);
     let watcher = Watcher {
         store: context.catalog.store().clone(),
         cluster: context.cluster.clone(),
         limits: context.targets.has(Role::Distributor).then_some(limits),
+        announcements: context.announcements.clone(),
+        are_requests_free: storage.directory().is_some(),
         started: Instant::now(),
         behind: metrics.gauge(
             "skald_cluster_members_behind",
@@ -74,12 +77,15 @@ impl Watcher {
             let usage = self.observe();
             if previous.as_ref() != Some(&usage) || Instant::now() >= due {
                 self.report(&usage);
+                // Version 0.2 announces nothing, and expects frequent heartbeats.
+                self.announcements.set_eager(self.are_requests_free || !usage.behind.is_empty());
                 // This fails on a full disk, where queries must still be served.
                 let result = self.record(&usage).await;
                 if let Err(error) = &result {
                     tracing::warn!(%error, "failed to record the format level in the store, will retry");
                 }
-                due = Instant::now() + if result.is_ok() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+                // Another member may have seen something else, so the record is also compared when nothing has changed here.
+                due = Instant::now() + if result.is_ok() { FALLBACK_INTERVAL } else { RETRY_INTERVAL };
                 previous = Some(usage);
             }
             sleep(CHECK_INTERVAL).await;

@@ -9,6 +9,7 @@ use skald_auth::audit::{self, AuditLog};
 use skald_ingester::Ingester;
 use skald_model::TenantId;
 use skald_runtime::Backoff;
+use skald_storage::announcements::Listener;
 use skald_storage::notice::{DeletedTenant, Notice, Notices, Reply};
 use skald_storage::presence::Process;
 use skald_storage::table::Catalog;
@@ -20,7 +21,7 @@ use super::roles::{Roles, RunningRole};
 /// An attempt may flush all tenants, so it must not be repeated often.
 const BACKOFF: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(300) };
 
-/// Polls the store for notices every `period`, and replies as `process`.
+/// Reads each new notice, and replies as `process`. Failures are retried after `period`.
 pub(super) fn watch(context: &NodeContext, roles: &Roles, process: Process, period: Duration) -> Result<()> {
     let failures = IntCounter::new(
         "skald_tenant_notice_failures_total",
@@ -39,7 +40,7 @@ pub(super) fn watch(context: &NodeContext, roles: &Roles, process: Process, peri
         audit: context.audit.as_ref().map(|audit| audit.log.clone()),
         failures,
     };
-    context.tasks.spawn_cancellable("notices", watcher.run(period));
+    context.tasks.spawn_cancellable("notices", watcher.run(context.announcements.listen(), period));
     Ok(())
 }
 
@@ -68,10 +69,10 @@ struct Progress {
 }
 
 impl Watcher {
-    async fn run(mut self, period: Duration) {
+    async fn run(mut self, mut listener: Listener, period: Duration) {
         let mut current: Option<Progress> = None;
         loop {
-            match self.notices.latest().await {
+            let is_done = match self.notices.latest().await {
                 Ok(Some(notice)) => {
                     current.take_if(|progress| progress.notice != notice.id);
                     let progress = current.get_or_insert(Progress {
@@ -83,11 +84,15 @@ impl Watcher {
                     if progress.next_attempt.is_some_and(|due| due <= Instant::now()) {
                         self.attempt(&notice, progress).await;
                     }
+                    progress.next_attempt.is_none()
                 }
-                Ok(None) => {}
-                Err(error) => tracing::debug!(%error, "failed to check for notices"),
-            }
-            tokio::time::sleep(period).await;
+                Ok(None) => true,
+                Err(error) => {
+                    tracing::debug!(%error, "failed to check for notices");
+                    false
+                }
+            };
+            listener.changed_or_retry((!is_done).then_some(period)).await;
         }
     }
 

@@ -14,6 +14,7 @@ use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
 use skald_runtime::{Clock, LogThrottle, MetricFactory};
 use skald_server_config::{Config, Storage};
+use skald_storage::announcements::{FALLBACK_INTERVAL, Listener};
 use skald_storage::presence::{LostWal, Presence, Process};
 use skald_storage::store::is_nearly_full;
 use skald_storage::table::Catalog;
@@ -26,9 +27,9 @@ pub(crate) const STANDALONE_IDENTITY: &str = "standalone";
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CLOCK_CHECKS_PER_SAVE: u64 = 60;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often to check the store for the heartbeats of duplicate processes.
+/// How often to check the store for announcements.
 const DIRECTORY_PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
-/// Longer than for a directory because list requests are billed.
+/// Longer than for a directory because requests are billed.
 const BUCKET_PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
 /// A running process refreshes its heartbeat within one interval. This many without a change mean that it has stopped.
 const POLLS_UNTIL_STOPPED: u32 = 2;
@@ -137,11 +138,13 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
     // Each start on a WAL has its own ID. Heartbeats of earlier starts on this WAL are not duplicates.
     let predecessors = instance.lineage.predecessors().map(str::to_owned).collect();
     let store = context.catalog.store().clone();
-    let presence = Presence::new(store, &identity, instance.lineage.current(), predecessors);
+    let presence = Presence::new(store, &identity, instance.lineage.current(), predecessors)
+        .with_max_rest(max_rest(&config.common.storage));
     let process = presence.process();
 
     let mut watcher = DuplicateWatcher {
         presence,
+        listener: context.announcements.listen(),
         catalog: context.catalog.clone(),
         ingester,
         clock: context.clock.clone(),
@@ -160,6 +163,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
 /// The task of [`watch_duplicates`].
 struct DuplicateWatcher {
     presence: Presence,
+    listener: Listener,
     catalog: Arc<Catalog>,
     ingester: Arc<Ingester>,
     clock: Arc<dyn Clock>,
@@ -182,7 +186,8 @@ impl DuplicateWatcher {
         loop {
             self.presence
                 .set_unflushed_since(self.ingester.oldest_stamp().or(Some(self.clock.now() / SECOND)));
-            match self.presence.poll().await {
+            let polled = self.presence.poll().await;
+            match &polled {
                 Ok(others) => {
                     self.duplicates.set(others.len() as i64);
                     polls += 1;
@@ -215,7 +220,15 @@ impl DuplicateWatcher {
                 // The ingester logs a failed flush itself.
                 let _ = self.ingester.flush(None).await;
             }
-            sleep(period).await;
+
+            if others > 0 || polled.is_err() || !has_reported {
+                sleep(period).await;
+                continue;
+            }
+            tokio::select! {
+                () = self.listener.changed() => {}
+                () = self.presence.deleted(period) => {}
+            }
         }
     }
 
@@ -253,7 +266,9 @@ impl DuplicateWatcher {
 /// Keeps a heartbeat of a process without an ingester in the store, where commands look for it.
 fn announce_presence(config: &Config, context: &NodeContext) -> Process {
     let incarnation = format!("{:016x}", skald_runtime::random());
-    let mut presence = Presence::new(context.catalog.store().clone(), "member", &incarnation, Vec::new());
+    let mut presence = Presence::new(context.catalog.store().clone(), "member", &incarnation, Vec::new())
+        .with_max_rest(max_rest(&config.common.storage));
+    let mut listener = context.announcements.listen();
     let process = presence.process();
     let period = presence_interval(&config.common.storage);
 
@@ -261,10 +276,11 @@ fn announce_presence(config: &Config, context: &NodeContext) -> Process {
         let refresh = async {
             loop {
                 // Polling also writes the heartbeat. That fails on a querier with read-only credentials.
-                if let Err(error) = presence.poll().await {
+                let polled = presence.poll().await;
+                if let Err(error) = &polled {
                     tracing::debug!(%error, "failed to write the heartbeat");
                 }
-                sleep(period).await;
+                listener.changed_or_retry(polled.is_err().then_some(period)).await;
             }
         };
         token.run_until_cancelled(refresh).await;
@@ -278,7 +294,12 @@ async fn withdraw(presence: Presence) {
     let _ = timeout(WITHDRAW_TIMEOUT, presence.withdraw()).await;
 }
 
-/// Returns how often a process checks that its heartbeat is in `storage`.
+/// Returns for how long a process may leave its heartbeat in `storage` alone.
+pub(crate) fn max_rest(storage: &Storage) -> Duration {
+    if storage.directory().is_some() { Duration::ZERO } else { FALLBACK_INTERVAL }
+}
+
+/// Returns how soon a process notices an announcement in `storage`.
 pub(crate) fn presence_interval(storage: &Storage) -> Duration {
     if storage.directory().is_some() { DIRECTORY_PRESENCE_INTERVAL } else { BUCKET_PRESENCE_INTERVAL }
 }

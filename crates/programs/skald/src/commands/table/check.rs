@@ -75,6 +75,9 @@ pub(super) async fn run(args: &TableArgs, depth: &DepthArgs, mode: Mode) -> Resu
         }
         tables += 1;
     }
+    if mode == Mode::Repair && tables > 0 {
+        skald_storage::announcements::announce(catalog.store()).await?;
+    }
     let corrupt_rules = crate::backup::check_rules(&config, &catalog, args.tenant.as_slice()).await?;
 
     let for_tenant = args.tenant.as_ref().map(|tenant| format!(" for tenant {tenant}")).unwrap_or_default();

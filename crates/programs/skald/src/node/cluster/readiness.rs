@@ -1,7 +1,6 @@
 //! What `/ready` reports for a member of a cluster. [`skald_cluster::readiness`] has the rules for standing down.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use skald_cluster::readiness::{Dependencies, Handover, Impairment, StandDown, should_stand_down};
@@ -10,7 +9,6 @@ use tokio::time::{Instant, sleep};
 
 use super::Cluster;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The inputs of [`Cluster::not_ready_reason`] that change while the member is active.
@@ -105,10 +103,11 @@ impl Cluster {
     }
 
     /// Publishes which roles are impaired, and decides whether they stand down, until the future is dropped.
-    pub(super) async fn run_health_checks(self: Arc<Self>) {
+    pub(super) async fn run_health_checks(&self) {
+        let mut checks = skald_cluster::prober::checks();
         let mut impaired_peers = 0;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            checks.tick().await;
             if !self.readiness.lock().is_known {
                 continue;
             }

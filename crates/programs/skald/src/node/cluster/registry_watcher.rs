@@ -13,13 +13,13 @@ use std::time::Duration;
 use skald_cluster::quorum::Guarantee;
 use skald_cluster::{AbsentIngester, MemberInfo, Role, State};
 use skald_runtime::CancellationToken;
+use skald_storage::announcements::Listener;
 use skald_storage::registry::{self, Registration, Registry};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 /// The poll interval while an ingester is absent or after a membership change.
 pub(super) const FAST_POLL_INTERVAL: Duration = Duration::from_secs(2);
-const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long fast polling lasts after a membership change.
 const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 
@@ -123,6 +123,16 @@ impl RegistryWatcher {
     /// Registers this process.
     pub(super) async fn register(&self, registration: Registration) -> registry::Result<()> {
         self.store.register(&registration).await?;
+        // Nobody relies on a cached floor.
+        let previous = self
+            .registration
+            .lock()
+            .clone()
+            .map(|previous| Registration { floor: registration.floor, ..previous });
+        if previous.as_ref() != Some(&registration) {
+            self.store.announce().await?;
+        }
+
         self.registered.send_modify(|registered| {
             registered.by_name.insert(registration.name.clone(), registration.clone());
         });
@@ -159,25 +169,28 @@ impl RegistryWatcher {
         self.registered.send_modify(|registered| {
             registered.by_name.remove(name);
         });
-        Ok(())
+        self.store.announce().await
     }
 
-    /// Polls the registry periodically and after membership changes, until `token` is cancelled.
-    pub(super) async fn run(self: Arc<Self>, token: CancellationToken) {
+    /// Lists the registry after announcements and membership changes, until `token` is cancelled.
+    pub(super) async fn run(self: Arc<Self>, mut listener: Listener, token: CancellationToken) {
         let mut members = self.members.clone();
         let mut fast_until = Instant::now() + FAST_POLL_DURATION;
         loop {
-            self.poll().await;
+            let polled = self
+                .poll()
+                .await
+                .inspect_err(|error| tracing::warn!(%error, "failed to sync the ingester registry"));
 
-            let is_fast = Instant::now() < fast_until || self.has_absent_ingester();
-            let period = if is_fast { FAST_POLL_INTERVAL } else { SLOW_POLL_INTERVAL };
-            let next_poll = Instant::now() + period;
+            let is_fast = polled.is_err() || Instant::now() < fast_until || self.has_absent_ingester();
+            let next_poll = Instant::now() + FAST_POLL_INTERVAL;
 
             // Until the next poll is due, apply the membership changes that gossip reports.
             loop {
                 let changed = tokio::select! {
                     () = token.cancelled() => return,
-                    () = tokio::time::sleep_until(next_poll) => break,
+                    () = tokio::time::sleep_until(next_poll), if is_fast => break,
+                    () = listener.changed(), if !is_fast => break,
                     changed = members.changed() => changed,
                 };
                 if changed.is_err() {
@@ -187,22 +200,18 @@ impl RegistryWatcher {
                 let current = members.borrow_and_update().clone();
                 self.apply_members(&current);
                 fast_until = Instant::now() + FAST_POLL_DURATION;
-                // Poll at once, instead of waiting for the rest of a slow interval.
-                if next_poll > Instant::now() + FAST_POLL_INTERVAL {
+                if !is_fast {
                     break;
                 }
             }
         }
     }
 
-    async fn poll(&self) {
+    async fn poll(&self) -> registry::Result<()> {
         // Read this process's registration before listing. If the process registers during the listing, the
         // listing may lack it, and `apply_listing` would conclude that it had been removed.
         let registration = self.registration.lock().clone();
-        match self.store.list().await {
-            Ok(listing) => self.apply_listing(listing, registration).await,
-            Err(error) => tracing::warn!(%error, "failed to list the ingester registry"),
-        }
+        self.apply_listing(self.store.list().await?, registration).await
     }
 
     fn apply_members(&self, members: &[MemberInfo]) {
@@ -214,27 +223,32 @@ impl RegistryWatcher {
     }
 
     /// Publishes `listing`. If this process's own `registration` is missing from it, registers again.
-    async fn apply_listing(&self, listing: Vec<Registration>, registration: Option<Registration>) {
-        if let Some(registration) = registration
-            && !self.is_leaving.load(Ordering::Acquire)
-            && !listing.iter().any(|listed| listed.name == registration.name)
-        {
-            // Another process considered this one dead.
-            tracing::warn!(
-                name = registration.name,
-                "this ingester was deregistered by another process, registering again"
-            );
-            if let Err(error) = self.update(&|_| {}).await {
-                tracing::warn!(%error, "failed to register this ingester");
-            }
-        }
-
+    async fn apply_listing(
+        &self,
+        listing: Vec<Registration>,
+        registration: Option<Registration>,
+    ) -> registry::Result<()> {
+        let names: Vec<_> = listing.iter().map(|listed| listed.name.clone()).collect();
         let new = RegisteredIngesters::from_listing(listing, &self.members.borrow());
         self.registered.send_if_modified(|registered| {
             let changed = *registered != new;
             *registered = new;
             changed
         });
+
+        if let Some(registration) = registration
+            && !self.is_leaving.load(Ordering::Acquire)
+            && !names.contains(&registration.name)
+        {
+            // Another process considered this one dead.
+            tracing::warn!(
+                name = registration.name,
+                "this ingester was deregistered by another process, registering again"
+            );
+            self.update(&|_| {}).await?;
+            self.store.announce().await?;
+        }
+        Ok(())
     }
 
     fn has_absent_ingester(&self) -> bool {

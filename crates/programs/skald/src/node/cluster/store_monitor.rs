@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout};
 
 use super::identity::StoredIdentity;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The store is probed once it has answered no request for this long.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -41,8 +40,12 @@ impl StoreMonitor {
     /// Watches the store until the future is dropped.
     pub(super) async fn run(&self) {
         let mut last_probe = Instant::now();
+        let mut checks = skald_cluster::prober::checks();
         loop {
-            let is_requested = timeout(CHECK_INTERVAL, self.probe_requested.notified()).await.is_ok();
+            let is_requested = tokio::select! {
+                () = self.probe_requested.notified() => true,
+                _ = checks.tick() => false,
+            };
             if is_requested
                 || self.requests.unanswered_for() >= PROBE_AFTER
                 || last_probe.elapsed() >= VERIFY_INTERVAL

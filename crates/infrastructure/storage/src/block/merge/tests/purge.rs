@@ -254,7 +254,8 @@ fn requires_all_line_indexes() {
         let mut renamed = file.to_vec();
         let entry = format!("{}:{}:", kind.header.name, kind.header.version);
         renamed[memchr::memmem::rfind(&file, entry.as_bytes()).unwrap()] = b'x';
-        assert!(!can_purge(&renamed.into(), u64::MAX), "{entry}");
+        // The blocks of 0.2 have no number filter.
+        assert_eq!(can_purge(&renamed.into(), u64::MAX), kind.header.name == "numbers", "{entry}");
     }
 }
 

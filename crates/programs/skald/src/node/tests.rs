@@ -1,0 +1,136 @@
+//! Whole servers on a bucket in memory, and on simulated time.
+
+use axum::body::Body;
+use object_store::ObjectStore;
+use object_store::memory::InMemory;
+use skald_model::Timestamp;
+use skald_model::time::{DAY, TimestampExt as _};
+use skald_runtime::{Clock, Deterministic};
+use skald_storage::store::MeteredStore;
+use skald_storage::store::instrumented::{InstrumentedStore, StoreMetrics};
+use tokio::time::sleep;
+use tower::ServiceExt as _;
+
+use super::*;
+
+const START: Timestamp = 20_000 * DAY;
+const HOUR: Duration = Duration::from_hours(1);
+const CLUSTER: &str = "memberlist: {join_members: ['127.0.0.1:1'], bind_port: 0}";
+
+#[derive(Debug)]
+struct PausedClock(tokio::time::Instant);
+
+impl Clock for PausedClock {
+    fn now(&self) -> Timestamp {
+        START.plus(self.0.elapsed())
+    }
+}
+
+struct Simulated {
+    node: Node,
+    registry: Registry,
+    _directory: tempfile::TempDir,
+}
+
+impl Simulated {
+    async fn start(bucket: Arc<dyn ObjectStore>, settings: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("skald.yaml");
+        let yaml = [
+            &format!(
+                "common: {{path_prefix: {:?}, replication_factor: 1, storage: {{s3: {{bucketnames: b}}}}}}",
+                directory.path()
+            ),
+            "server: {http_listen_port: 0, grpc_listen_port: 0, otlp_grpc_listen_port: 'off',",
+            "  http_listen_address: 127.0.0.1, grpc_listen_address: 127.0.0.1}",
+            "ingester: {wal: {enabled: false}}",
+            "auth_enabled: true",
+            settings,
+        ];
+        std::fs::write(&file, yaml.join("\n")).unwrap();
+        let config =
+            Config::load(&config::Sources { files: vec![file], ..Default::default() }).unwrap().config;
+
+        let registry = Registry::new();
+        let metrics = StoreMetrics::new(&registry).unwrap();
+        let store =
+            MeteredStore { store: Arc::new(InstrumentedStore::new(bucket, metrics.clone())), metrics };
+        let process = Arc::new(ProcessStatus::new(&config, LogLevel::new("info").unwrap()));
+        let mut node = Box::pin(Node::listen(&config, &registry, process, None)).await.unwrap();
+        let clock = Arc::new(PausedClock(tokio::time::Instant::now()));
+        let host = Host { clock, store: Some(store), ..Host::new(registry.clone(), node.tasks.clone()) };
+        Box::pin(node.start_roles(config, host, Arc::default())).await.unwrap();
+        Self { node, registry, _directory: directory }
+    }
+
+    async fn post(&self, tenant: usize, path: &str, body: String) {
+        let request = axum::http::Request::post(path)
+            .header("X-Scope-OrgID", tenant)
+            .header("Content-Type", "application/json");
+        let response =
+            self.node.gate.router().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
+        assert!(response.status().is_success(), "{path}: {response:?}");
+    }
+
+    fn metric(&self, series: &str) -> u64 {
+        let text = prometheus::TextEncoder.encode_to_string(&self.registry.gather()).unwrap();
+        text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).unwrap()
+    }
+
+    /// Returns the price of all requests so far, in reads. A write or a listing costs as much as twelve.
+    fn bill(&self) -> u64 {
+        let count = |operation| {
+            self.metric(&format!("loki_objstore_bucket_operations_total{{operation=\"{operation}\"}}"))
+        };
+        count("get") + count("get_range") + count("attributes") + 12 * (count("upload") + count("iter"))
+    }
+}
+
+/// Returns the bill for an idle hour of tenants that each have a line and a rule.
+async fn idle_hour(settings: &str, tenants: usize) -> u64 {
+    let _deterministic = Deterministic::enter(1);
+    let server = Simulated::start(Arc::new(InMemory::new()), settings).await;
+    sleep(Duration::from_mins(1)).await;
+    for tenant in 0..tenants {
+        let push = serde_json::json!({ "streams": [{ "stream": { "app": "a" }, "values": [[START.to_string(), "hello"]] }] });
+        let group = serde_json::json!({ "name": "g", "rules": [{ "alert": "A", "expr": "rate({app=`b`}[5m]) > 0" }] });
+        server.post(tenant, "/loki/api/v1/push", push.to_string()).await;
+        server.post(tenant, "/loki/api/v1/rules/team", group.to_string()).await;
+    }
+    server.post(0, "/flush", String::new()).await;
+    sleep(HOUR).await;
+
+    let before = server.bill();
+    sleep(HOUR).await;
+    server.bill() - before
+}
+
+/// One more read each minute exceeds these bounds. 3,400 an hour cost a dollar a month.
+#[tokio::test(start_paused = true)]
+async fn an_idle_hour_costs_few_requests() {
+    let bills = [idle_hour("", 1).await, idle_hour("", 5).await, idle_hour(CLUSTER, 1).await];
+    assert!(std::iter::zip(bills, [2270, 2780, 2525]).all(|(bill, bound)| bill <= bound), "{bills:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resting_server_and_its_duplicate_find_each_other() {
+    let bucket = Arc::new(InMemory::new());
+    let first = Simulated::start(bucket.clone(), "").await;
+    sleep(Duration::from_mins(5)).await;
+
+    let second = Simulated::start(bucket, "").await;
+    sleep(Duration::from_secs(11)).await;
+    assert_eq!(first.metric("skald_duplicate_processes"), 1);
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(second.metric("skald_duplicate_processes"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_finds_a_resting_member() {
+    let bucket = Arc::new(InMemory::new());
+    let _querier = Simulated::start(bucket.clone(), &format!("{CLUSTER}\ntarget: querier")).await;
+    sleep(Duration::from_mins(5)).await;
+
+    let running = skald_storage::presence::find_running(&bucket, Duration::from_secs(10)).await;
+    assert_eq!(running.unwrap(), ["member"]);
+}
