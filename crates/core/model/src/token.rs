@@ -9,6 +9,9 @@ use crate::ansi::ESCAPE;
 /// Shorter text, such as `3`, is a token of too many labels to be searched for there.
 pub const MIN_LABEL_TOKEN_BYTES: usize = 3;
 
+/// An escape ends with at most this many digits, as `\u0022` does.
+pub const MAX_ESCAPE_DIGITS: usize = 4;
+
 /// Returns `true` if `text` has the needle of `finder` as whole tokens.
 ///
 /// ```
@@ -32,16 +35,20 @@ pub fn contains(text: &[u8], finder: &Finder<'_>) -> bool {
     false
 }
 
-/// Returns `true` if a token can start after `text`. The letter that ends a color or an escape, such as `\n` or `%3D`, is
-/// not a part of it.
+/// Returns `true` if a token can start after `text`. The end of a color or an escape, such as `\n` or `%20`, is not a part of it.
 #[inline]
 pub fn starts_after(text: &[u8]) -> bool {
     match text {
-        [.., b'0'..=b'9'] => false,
-        [.., b'\\', _] | [.., b'%', b'0'..=b'9', _] | [.., b'\\', b'u' | b'U', b'0', b'0', _, _] => true,
-        [before @ .., b'm' | b'M'] => ends_within_color(before),
-        [.., last] => !last.is_ascii_alphabetic(),
-        [] => true,
+        []
+        | [.., b'#', b'0', b'1', b'1' | b'2' | b'5']
+        | [.., ESCAPE, b'(', _]
+        | [.., b' ' | b'"' | b'=', b'0', b'x' | b'X'] => true,
+        [.., last] if !last.is_ascii_alphanumeric() => true,
+        [.., b'%', a, b] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit() => true,
+        [.., b'\\', b'u' | b'U', a, b, c, d] if [a, b, c, d].into_iter().all(u8::is_ascii_hexdigit) => true,
+        [before @ .., last] => {
+            last.is_ascii_alphabetic() && (before.ends_with(b"\\") || ends_within_color(before))
+        }
     }
 }
 

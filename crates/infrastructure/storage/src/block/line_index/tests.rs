@@ -379,6 +379,21 @@ fn needles<'a>(pages: &'a [Page], picks: &[(Index, Index, usize)]) -> Vec<&'a [u
     picks.iter().map(needle).collect()
 }
 
+#[test]
+fn finds_a_token_after_an_escape() {
+    for escape in [r"\u52a1", r"\u0022", "%20", "%A1", "#011", "\x1b[K", "\x1b(B", " 0x"] {
+        for text in ["48213", "4821377", "4821377000", "00f067aa0ba902b7"] {
+            let line = format!("job{escape}{text} failed");
+            assert!(
+                skald_model::token::contains(line.as_bytes(), &memchr::memmem::Finder::new(text)),
+                "{line}"
+            );
+            let indexes = LINE_INDEXES.map(|kind| build(kind, &[page(&[&line]), page(&["other"])]));
+            assert!(candidates(&indexes.each_ref(), &token_keys(text)).contains(&0), "{line}");
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn never_prunes_page_with_substring(pages in arb_pages(), picks in arb_picks()) {

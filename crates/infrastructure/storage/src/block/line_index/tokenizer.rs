@@ -18,6 +18,8 @@
 
 use std::ops::Range;
 
+use skald_model::token;
+
 /// Minimum length of an ID-like token, in bytes.
 pub(super) const MIN_ID_LEN: usize = 8;
 /// Shorter numbers are in most pages.
@@ -105,11 +107,18 @@ impl PageMasks {
             for bit in set_bits(starts as u64) {
                 let start = i * 64 + bit;
                 let len = 1 + (continues >> (bit + 1)).trailing_ones() as usize;
-                if len < MIN_ID_LEN
-                    && !self.continues_token(start + len)
-                    && (!self.continues_token(start) || skald_model::token::starts_after(&data[..start]))
-                {
-                    visit(start..start + len);
+                let end = start + len;
+                if self.continues_token(end) {
+                    continue;
+                }
+
+                // The first digits may be the end of an escape.
+                let skipped =
+                    len.saturating_sub(MIN_ID_LEN - 1)..=token::MAX_ESCAPE_DIGITS.min(len - MIN_NUMBER_LEN);
+                for start in skipped.map(|skipped| start + skipped) {
+                    if !self.continues_token(start) || token::starts_after(&data[..start]) {
+                        visit(start..end);
+                    }
                 }
             }
         }
