@@ -21,7 +21,7 @@ the cost in the peer, so Skald is cheaper below 1. For a month of logs on an obj
 
 {summary}
 
-By default, Skald's [monitor](analyses.md#events) searches all new logs for runs and diagnoses them, which the peers do not do.
+By default, Skald's [monitor](analyses.md#events) diagnoses runs, which the peers do not do.
 
 {everyday_summary}
 See [Everyday queries](#everyday-queries).
