@@ -11,7 +11,7 @@
 //! is still live. A [`Trail`] holds the routine lines and the progress of one worker or one source (log file).
 
 mod epilogue;
-mod plan;
+pub(crate) mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,7 +8,7 @@ use skald_model::{Timestamp, rfc3339};
 use skald_patterns::Extent;
 use skald_records::pattern::Pattern;
 
-use crate::{Evidence, Facts, NextStep, Usage, WorkerId, WorkerStats};
+use crate::{Evidence, Facts, Headway, NextStep, Usage, WorkerId, WorkerStats};
 
 /// The signatures of hangs.
 const RUN_HUNG: &str = "the run hung";
@@ -119,6 +119,9 @@ pub struct Run {
     /// Its duration, loss and settings.
     #[serde(flatten)]
     pub facts: Facts,
+    /// How far it has come, unless it has succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Headway>,
     /// Its owner and GPU hours.
     #[serde(flatten)]
     pub usage: Usage,
@@ -279,6 +282,10 @@ impl Diagnosis {
             restarts: self.restarts,
             ranks: self.workers.keys().filter(|worker| worker.is_known()).count(),
             facts: Facts::new(evidence, extent),
+            progress: match self.status {
+                Status::Succeeded => None,
+                status => Headway::new(evidence, status == Status::Running),
+            },
             usage: self.usage.clone(),
             next: self.next_step(&evidence.site),
             ..Run::default()

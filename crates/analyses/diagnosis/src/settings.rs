@@ -21,7 +21,7 @@ const MAX_BINARY_SIZE: f64 = 1e7;
 const NOT_SETTINGS: &str = "id pid tid uid uuid hash seed run job task attempt rank worker device gpu user pod node \
     host hostname ip addr address port dir path file line ts time timestamp date day took elapsed duration latency \
     eta ms s sec secs seconds minutes loss acc accuracy score ppl perplexity reward norm mean avg throughput speed \
-    mem memory free used usage util available allocated bytes count total";
+    mem memory free used usage util available allocated bytes count total error warning fatal";
 
 static OTHER_WORDS: LazyLock<FxHashSet<&str>> = LazyLock::new(|| NOT_SETTINGS.split(' ').collect());
 static VERSION: Pattern = Pattern::new(r"^v?\d{1,2}\.\d{1,2}\.\d{1,3}(\.?[a-z+-].*)?$");

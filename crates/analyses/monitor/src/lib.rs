@@ -102,6 +102,11 @@ impl Monitor {
         })
     }
 
+    /// Returns the gauge of how many seconds it is overdue.
+    pub fn lag(&self) -> prometheus::IntGauge {
+        self.context.metrics.lag.clone()
+    }
+
     /// Runs the monitor until `tasks` shut down.
     pub fn start(self, tasks: &Tasks) {
         tasks.spawn_cancellable("run-monitor", self.run());

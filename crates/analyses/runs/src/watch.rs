@@ -119,6 +119,7 @@ impl Examination {
 
 fn abridge(mut run: Run) -> Run {
     run.facts.settings.clear();
+    run.progress = None;
     run.files.truncate(MAX_FILES);
     run.usage.failed_nodes = run.usage.failed_nodes.into_iter().take(MAX_NODES).collect();
     if run.nodes.len() > MAX_NODES {

@@ -46,6 +46,7 @@ pub(crate) struct NotificationsResponse<'g> {
     has_alertmanager: bool,
     notifications: Vec<NotificationResponse<'g>>,
     total_notifications: usize,
+    monitor_lag_seconds: Option<i64>,
 }
 
 #[derive(Serialize)]
@@ -197,6 +198,7 @@ pub(crate) fn group_response<'g>(
 pub(crate) fn notifications_response<'g>(
     groups: &'g [GroupSnapshot],
     receivers: &'g Receivers,
+    monitor_lag_seconds: Option<i64>,
 ) -> NotificationsResponse<'g> {
     let mut all = Vec::new();
     for GroupSnapshot { group, state } in groups {
@@ -226,6 +228,7 @@ pub(crate) fn notifications_response<'g>(
         has_alertmanager: receivers.has_alertmanager,
         notifications: listed.collect(),
         total_notifications: all.len(),
+        monitor_lag_seconds,
     }
 }
 

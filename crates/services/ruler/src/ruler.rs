@@ -92,6 +92,8 @@ pub struct Ruler {
     changed_tenants: Mutex<BTreeSet<TenantId>>,
     /// The tenants that get the built-in subscription.
     tenants_with_runs: Mutex<BTreeSet<TenantId>>,
+    /// Set if a monitor of runs works beside this ruler.
+    pub(crate) monitor_lag: std::sync::OnceLock<prometheus::IntGauge>,
     wake: Notify,
     accounts: Option<Arc<dyn Accounts>>,
     /// Counts the changes through this ruler's API.
@@ -114,6 +116,11 @@ impl LoadedGroup {
 }
 
 impl Ruler {
+    /// Lets the API report by how many seconds the monitor of runs delays messages.
+    pub fn report_monitor_lag(&self, lag: prometheus::IntGauge) {
+        self.monitor_lag.get_or_init(|| lag);
+    }
+
     /// Creates a ruler, which is idle until [`Ruler::start`]. The notifier and remote write clients run on
     /// `tasks`.
     ///
@@ -146,6 +153,7 @@ impl Ruler {
             rules,
             state_store: context.state_store.clone(),
             tenants: Mutex::default(),
+            monitor_lag: Default::default(),
             memory,
             // A concurrency of 0 means one job per core.
             pool: Arc::new(WorkPool::new(0)),

@@ -223,7 +223,8 @@ impl Rules for Ruler {
         let request = self.begin_request(tenant, Access::Read).await?;
         let groups = self.groups_with_state(tenant, policy, &request, UnknownState::Fail).await?;
         let receivers = self.context.receivers(tenant);
-        request.run(move |_| to_json(&notifications_response(&groups, &receivers))).await
+        let lag = self.monitor_lag.get().map(prometheus::IntGauge::get);
+        request.run(move |_| to_json(&notifications_response(&groups, &receivers, lag))).await
     }
 
     async fn test_channel(&self, tenant: &TenantId, channel: &str, sender: &str) -> Result<()> {

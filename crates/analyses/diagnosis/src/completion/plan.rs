@@ -16,7 +16,7 @@ static STEPS: Pattern = Pattern::new(concat!(
 ));
 
 /// Returns the number of epochs or steps that the first lines of a run state, as in `max_epochs=20`.
-pub(super) fn planned_total(evidence: &Evidence, unit: Unit) -> Option<u64> {
+pub(crate) fn planned_total(evidence: &Evidence, unit: Unit) -> Option<u64> {
     let setting = match unit {
         Unit::Epoch => &EPOCHS,
         Unit::Step => &STEPS,

@@ -68,7 +68,7 @@ fn explains_jobs_whatever_the_order_of_their_files() {
 #[test]
 fn reports_duration_loss_and_settings() {
     let run = diagnose(&[
-        "7.out\n2024-03-01 10:00:00 fit.py --batch_size 8 --seed 1\nlr ..... 0.1\nSTEPS\nval_loss=9\n2024-03-01 10:02:00 bye",
+        "7.out\n2024-03-01 10:00:00 fit.py --batch_size 8 --seed 1\nlr ..... 0.1\nslurmstepd: error: couldn't chdir\nSTEPS\nval_loss=9\n2024-03-01 10:02:00 bye",
     ]);
     assert_eq!(
         serde_json::json!(run.facts),

@@ -107,7 +107,14 @@ impl Generator {
             let file = format!("/var/log/pods/training_{pod}_{run_id}/trainer/{restarts}.log");
             let rank = rank.to_string();
             let metadata = [("run_id", run_id.as_str()), ("rank", rank.as_str())];
-            self.log_with_labels(&[("filename", &file)], "training", "llama-ft", &pod, line, &metadata);
+            self.log_with_labels(
+                &[("filename", &file), ("job_name", run_id.as_str())],
+                "training",
+                "llama-ft",
+                &pod,
+                line,
+                &metadata,
+            );
         }
 
         if let Some(line) = attempt.kernel_line() {

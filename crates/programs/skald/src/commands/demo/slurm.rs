@@ -147,9 +147,10 @@ impl Job {
         if elapsed == 0 {
             let batch_size = if self.fate() == Fate::RunsOutOfMemory { 512 } else { 64 };
             return vec![format!(
-                "INFO starting on {} lr={} batch_size={batch_size}",
+                "INFO starting on {} lr={} batch_size={batch_size} max_steps={}",
                 self.node(),
-                self.learning_rate()
+                self.learning_rate(),
+                STEPS * STEPS_PER_LINE
             )];
         }
         if elapsed == self.duration_seconds() {

@@ -93,7 +93,7 @@ pub(super) async fn create(
             .spawn_cancellable("ruler-gossip", cluster.gossip_rule_edits(ruler.subscribe_to_edits()));
     }
     if !config.run_monitor_interval.is_zero() {
-        start_monitor(config.run_monitor_interval, distributor, feed, ruler.clone(), context)?;
+        start_monitor(config.run_monitor_interval, distributor, feed, &ruler, context)?;
     }
     Ok(ruler)
 }
@@ -102,12 +102,13 @@ fn start_monitor(
     interval: Duration,
     section: &DistributorSection,
     feed: Arc<Feed>,
-    ruler: Arc<Ruler>,
+    ruler: &Arc<Ruler>,
     context: &NodeContext,
 ) -> Result<()> {
     let distributor =
         internal_distributor::create(section, &context.clock, &context.limits, &context.topology)?
             .for_events();
+    let listener = ruler.clone();
     let dependencies = skald_monitor::Dependencies {
         clock: context.clock.clone(),
         limits: context.limits.clone(),
@@ -117,9 +118,11 @@ fn start_monitor(
         deletes: context.deletes.clone(),
         distributor: Arc::new(distributor),
         feed,
-        on_runs: Box::new(move |tenant| ruler.notice_runs(tenant)),
+        on_runs: Box::new(move |tenant| listener.notice_runs(tenant)),
     };
-    Monitor::new(interval, dependencies, &context.registry)?.start(&context.tasks);
+    let monitor = Monitor::new(interval, dependencies, &context.registry)?;
+    ruler.report_monitor_lag(monitor.lag());
+    monitor.start(&context.tasks);
     Ok(())
 }
 
