@@ -218,7 +218,7 @@ paths:
   /api/v1/search:
     parameters: [{$ref: "#/components/parameters/Tenant"},
       {$ref: "#/components/parameters/Start"}, {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
-      {name: for, in: query, description: Makes the selector of a search valid in a rule., schema: {type: string, enum: [rule]}},
+      {name: for, in: query, description: Makes the selector of a search valid in a rule or takes names for stream labels., schema: {type: string, enum: [rule, streams, delete]}},
       {name: text, in: query, description: A search or a LogQL query. Empty matches all entries., schema: {type: string}}]
     get: {operationId: translateSearch, summary: Translate a search to LogQL, tags: [Analysis], x-access: read,
       responses: {"200": {$ref: "#/components/responses/Translation"}, default: {$ref: "#/components/responses/Error"}}}
@@ -291,6 +291,17 @@ paths:
     post: {operationId: getPatternsPost, summary: Group the lines of a log query into patterns (form), tags: [Analysis], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
       responses: {"200": {$ref: "#/components/responses/PatternReport"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/errors:
+    parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
+      {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Step"},
+      {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
+      {name: history_days, in: query, description: The days before `start` that tell what is new., schema: {type: integer, minimum: 0, maximum: 7, default: 7}},
+      {name: limit, in: query, description: Maximum kinds., schema: {type: integer, minimum: 1, maximum: 5000, default: 200}}]
+    get: {operationId: getErrors, summary: Group the errors of a log query by kind, tags: [Analysis], x-access: read,
+      responses: {"200": {$ref: "#/components/responses/ErrorReport"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: getErrorsPost, summary: Group the errors of a log query by kind (form), tags: [Analysis], x-access: read,
+      requestBody: {$ref: "#/components/requestBodies/Form"},
+      responses: {"200": {$ref: "#/components/responses/ErrorReport"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/compare:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/Query"}, {$ref: "#/components/parameters/Start"},
       {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"}, {$ref: "#/components/parameters/Baseline"},
@@ -598,7 +609,7 @@ paths:
   /api/v1/notifications:
     parameters: [{$ref: "#/components/parameters/Tenant"}]
     get: {operationId: listNotifications, summary: List the channels and the recent notifications, tags: [Rules], x-access: read,
-      responses: {"200": {description: "`channels`, `has_alertmanager`, `notifications` and `total_notifications`.",
+      responses: {"200": {description: "`channels`, `has_alertmanager`, `notifications`, `total_notifications` and `monitor_lag_seconds`.",
         content: {application/json: {schema: {type: object}}}}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/channels/{channel}/test:
     parameters: [{$ref: "#/components/parameters/Tenant"}, {name: channel, in: path, required: true, schema: {type: string}}]
@@ -1144,6 +1155,13 @@ components:
                         step: {type: [integer, "null"]}, last: {type: [string, "null"], format: date-time}, lines: {type: integer},
                         errors: {type: integer}, query: {type: string}, others_query: {type: string}}
                   warnings: {type: array, items: {type: string}}
+    ErrorReport:
+      description: The kinds of error, most frequent first.
+      content: {application/json: {schema: {type: object, properties: {errors: {type: integer}, total_kinds: {type: integer}, is_sampled: {type: boolean},
+        warnings: {$ref: "#/components/schemas/Strings"}, kinds: {type: array, items: {type: object, properties: {signature: {type: string},
+          service: {type: string}, message: {type: string}, exceptions: {$ref: "#/components/schemas/Strings"}, example: {type: string},
+          count: {type: integer}, is_sampled: {type: boolean}, first: {type: string}, last: {type: string}, histogram: {type: array},
+          is_new: {type: [boolean, "null"]}, search: {type: string}, exact_term: {type: string}}}}}}}}
     PatternReport:
       description: The patterns, most frequent first.
       content:
@@ -1333,6 +1351,7 @@ components:
         confidence: {enum: [high, medium, low, null]}, node: {type: string}, nodes: {$ref: "#/components/schemas/Strings"},
         verdict: {enum: [retry, retry_elsewhere, fix_first, unknown, null]}, advice: {type: string}, link: {type: string},
         seen: {type: object, properties: {times: {type: integer}, first: {type: string, format: date-time}}},
+        progress: {type: object, properties: {position: {type: string}, fraction: {type: [number, "null"]}, seconds_left: {type: [number, "null"]}}},
         duration_seconds: {type: [number, "null"]}, loss: {type: [number, "null"]}, settings: {$ref: "#/components/schemas/Labels"},
         files: {$ref: "#/components/schemas/Strings"},
         first: {type: string, format: date-time}, last: {type: string, format: date-time}, lines: {type: integer},

@@ -1,4 +1,4 @@
-//! Log analysis on top of queries: patterns, comparisons, records, searches and cost.
+//! Log analysis on top of queries: patterns, errors, comparisons, records, searches and cost.
 //!
 //! Each analysis is one module. It reads through an [`Analyzer`], computes its result in pure functions, and
 //! returns a type that serializes to the response of the HTTP API. The web UI and the command line only
@@ -25,6 +25,7 @@ mod analyzer;
 pub mod compare;
 pub mod cost;
 pub mod distinctive;
+pub mod errors;
 pub mod memory;
 pub mod patterns;
 pub mod records;

@@ -17,7 +17,7 @@ use crate::{Analyzer, Rfc3339, Selection, Summaries};
 
 /// The structured metadata in which the distributor records the level of a line.
 pub const LEVEL: &str = "detected_level";
-const SERVICE: &str = "service_name";
+pub(crate) const SERVICE: &str = "service_name";
 /// The number of services that a pattern names.
 const MAX_SERVICES: usize = 3;
 /// The maximum number of series in a response of Loki's patterns API.
@@ -164,7 +164,7 @@ fn mine_series(groups: &[(Labels, Summary)], cancellation: &Cancellation) -> Res
 }
 
 /// Counts the shapes of `selection` by the `labels`.
-async fn summarize(
+pub(crate) async fn summarize(
     analyzer: &Analyzer,
     selection: &Selection,
     labels: &[&str],
@@ -209,7 +209,7 @@ pub(crate) fn warnings(summaries: &Summaries) -> Vec<String> {
     warnings
 }
 
-fn line_count(mined: &MinedPattern) -> u64 {
+pub(crate) fn line_count(mined: &MinedPattern) -> u64 {
     mined.stats.iter().map(|(_, stats)| stats.extent.lines).sum()
 }
 
@@ -234,7 +234,7 @@ fn rank_values<'a>(
     values
 }
 
-fn service(labels: &Labels) -> &str {
+pub(crate) fn service(labels: &Labels) -> &str {
     labels.get(SERVICE).unwrap_or_default()
 }
 
@@ -280,7 +280,7 @@ impl Stats {
 }
 
 /// Returns Unix seconds with millisecond precision.
-fn seconds(timestamp: Timestamp) -> f64 {
+pub(crate) fn seconds(timestamp: Timestamp) -> f64 {
     let millis = timestamp / (SECOND / 1000);
     millis as f64 / 1000.0
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use skald_logql::syntax::quote;
 use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Direction, Error, Labels, LogEntry, Result, TimeRange};
+use skald_model::{Direction, Error, Labels, LogEntry, Result, TimeRange, Timestamp};
 use skald_records::envelope::Contents;
 use skald_records::{Exception, Joiner, MAX_PAUSE, Record, Scope};
 
@@ -60,7 +60,17 @@ pub struct StoredRecord {
     pub signature: Option<String>,
 }
 
-struct Window {
+/// How much of a stream is read around an entry.
+pub(crate) struct Reach {
+    pub(crate) lines_before: usize,
+    pub(crate) lines_after: usize,
+    /// The time of the last entry whose record is wanted.
+    pub(crate) until: Timestamp,
+    /// LogQL stages that select the lines to join.
+    pub(crate) stages: &'static str,
+}
+
+pub(crate) struct Window {
     /// Oldest first.
     entries: Vec<LogEntry>,
     range: TimeRange,
@@ -69,9 +79,9 @@ struct Window {
 }
 
 /// The entries of one record.
-struct Group {
-    entries: Vec<LogEntry>,
-    may_be_cut: bool,
+pub(crate) struct Group {
+    pub(crate) entries: Vec<LogEntry>,
+    pub(crate) may_be_cut: bool,
 }
 
 /// Returns the records of the newest `limit` entries of `selection`, each once.
@@ -136,7 +146,8 @@ fn entry_bytes(entries: &[LogEntry]) -> usize {
 async fn groups_around(analyzer: &Analyzer, anchor: &LogEntry) -> Result<Vec<Group>> {
     let mut groups = Vec::new();
     for lines in WINDOW_LINES {
-        let window = Window::read(analyzer, anchor, lines).await?;
+        let reach = Reach { lines_before: lines, lines_after: lines, until: anchor.timestamp, stages: "" };
+        let window = Window::read(analyzer, &anchor.labels.stream, anchor.timestamp, reach).await?;
         groups = analyzer.compute(move |_| Ok(window.join())).await?;
         if groups.iter().any(|group| group.has(anchor) && !group.may_be_cut) {
             break;
@@ -162,25 +173,28 @@ fn serialize_stream<S: serde::Serializer>(
 }
 
 impl Window {
-    async fn read(analyzer: &Analyzer, anchor: &LogEntry, lines: usize) -> Result<Self> {
-        let matchers: Vec<_> = unsharded(&anchor.labels.stream)
-            .map(|(name, value)| format!("{name}={}", quote(value)))
-            .collect();
-        let query = format!("{{{}}}", matchers.join(", "));
-        let time = anchor.timestamp;
-        let reach = 6 * MAX_PAUSE;
+    pub(crate) async fn read(
+        analyzer: &Analyzer,
+        stream: &Labels,
+        time: Timestamp,
+        reach: Reach,
+    ) -> Result<Self> {
+        let matchers: Vec<_> =
+            unsharded(stream).map(|(name, value)| format!("{name}={}", quote(value))).collect();
+        let query = format!("{{{}}}{}", matchers.join(", "), reach.stages);
+        let margin = 6 * MAX_PAUSE;
 
-        let before = Selection { query: query.clone(), range: TimeRange::new(time.minus(reach), time) };
-        let after = Selection { query, range: TimeRange::new(time, time.plus(reach)) };
-        let mut entries = analyzer.entries(&before, Direction::Backward, lines).await?;
-        let later = analyzer.entries(&after, Direction::Forward, lines).await?;
-        let is_start_cut = entries.len() >= lines;
-        let is_end_cut = later.len() >= lines;
+        let before = Selection { query: query.clone(), range: TimeRange::new(time.minus(margin), time) };
+        let after = Selection { query, range: TimeRange::new(time, reach.until.plus(margin)) };
+        let mut entries = analyzer.entries(&before, Direction::Backward, reach.lines_before).await?;
+        let later = analyzer.entries(&after, Direction::Forward, reach.lines_after).await?;
+        let is_start_cut = entries.len() >= reach.lines_before;
+        let is_end_cut = later.len() >= reach.lines_after;
 
         entries.reverse();
         entries.extend(later);
         // The selector also matches the streams that have further labels.
-        entries.retain(|entry| unsharded(&entry.labels.stream).eq(unsharded(&anchor.labels.stream)));
+        entries.retain(|entry| unsharded(&entry.labels.stream).eq(unsharded(stream)));
         Ok(Self {
             entries,
             is_start_cut,
@@ -189,7 +203,7 @@ impl Window {
         })
     }
 
-    fn join(&self) -> Vec<Group> {
+    pub(crate) fn join(&self) -> Vec<Group> {
         let mut joiner = Joiner::<usize>::new(Scope::Record, MAX_RECORD_BYTES);
         let mut groups = Vec::new();
         for (index, entry) in self.entries.iter().enumerate() {

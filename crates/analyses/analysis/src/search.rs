@@ -16,6 +16,7 @@ mod correction;
 pub mod empty;
 mod levels;
 mod reading;
+mod slots;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use std::sync::LazyLock;
 
 use serde::Serialize;
 use skald_logql::{Expr, LogExpr, MetricExpr};
+use skald_model::label_text::escape_regex;
 use skald_model::limits::Dialect;
 use skald_model::{Error, Limits, Matcher, Result, TimeRange};
 use skald_regex::{Mode, Regex};
@@ -32,6 +34,7 @@ use self::compile::{Schema, StreamLabel};
 pub use self::reading::Reading;
 use self::syntax::{Conjunct, QUOTE_HINT};
 use crate::Analyzer;
+use crate::patterns::SERVICE;
 
 /// The maximum length of a search that is not LogQL.
 const MAX_TEXT_BYTES: usize = 4096;
@@ -73,6 +76,18 @@ pub struct Translator {
     /// The widest selector that the tenant allows.
     selector: String,
     detects_levels: bool,
+    names: Names,
+}
+
+/// What the name in `app:api` means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Names {
+    /// A label, and in the streams that lack it, a field or text.
+    Any,
+    /// Only the label, if a stream has it with that value.
+    LabelsFirst,
+    /// Only a label.
+    Labels,
 }
 
 /// The response of `/api/v1/search`.
@@ -122,7 +137,13 @@ impl Translator {
         }
 
         let selector = widest_selector(limits, &label_names);
-        Ok(Self { analyzer, range, selector, detects_levels: limits.discover_log_levels })
+        Ok(Self { analyzer, range, selector, detects_levels: limits.discover_log_levels, names: Names::Any })
+    }
+
+    /// Sets what the names in a search may mean.
+    #[must_use]
+    pub fn with_names(self, names: Names) -> Self {
+        Self { names, ..self }
     }
 
     /// Translates `text`. LogQL is only trimmed.
@@ -140,7 +161,12 @@ impl Translator {
             Parsed::Search(search) => search,
         };
 
-        let mut schema = Schema { detects_levels: self.detects_levels, ..Schema::default() };
+        let of_service = self.name_service(&search).await;
+        let mut schema = Schema {
+            selects_streams: self.names == Names::Labels,
+            detects_levels: self.detects_levels,
+            ..Schema::default()
+        };
         let candidates = search.conjuncts.iter().enumerate().flat_map(|(index, conjunct)| {
             compile::label_candidates(&conjunct.expression)
                 .into_iter()
@@ -153,7 +179,20 @@ impl Translator {
                 schema.labels.extend(label.map(|label| (index, label)));
             }
         }
-        self.analyzer.compute(move |_| search.translate(&schema)).await
+        let mut translation = self.analyzer.compute(move |_| search.translate(&schema)).await?;
+        translation.alternative = translation.alternative.or(of_service);
+        Ok(translation)
+    }
+
+    /// Returns `service:gateway level:error` for `gateway error`, if there is such a service.
+    async fn name_service(&self, search: &Search) -> Option<String> {
+        let [first, second] = &search.conjuncts[..] else { return None };
+        let mut orders = [(first, second), (second, first)].into_iter();
+        let (service, level) = orders
+            .find_map(|(service, level)| Some((service, levels::spellings("level", &level.text)?[0])))?;
+
+        self.find_label(SERVICE, &format!("(?i){}", escape_regex(&service.text))).await.ok()??;
+        Some(format!("{} service:{} level:{level}", search.base_text, service.text).trim().to_owned())
     }
 
     /// Returns the stream label `name`, if it has values that match `pattern`.
@@ -169,7 +208,7 @@ impl Translator {
         }
 
         let without_label = frontend.label_names(request(Matcher::equal(name, "").to_string())).await;
-        let is_universal = without_label.is_ok_and(|names| names.is_empty());
+        let is_universal = self.names != Names::Any || without_label.is_ok_and(|names| names.is_empty());
         Ok(Some(StreamLabel { name: name.to_owned(), values, is_universal }))
     }
 }
@@ -223,7 +262,7 @@ fn parse(text: &str, selector: &str) -> Result<Parsed> {
         return search.map(Parsed::Search);
     }
     if let Some(error) = error
-        && LOGQL.is_match(text.as_bytes())
+        && LOGQL.is_match(slots::TERM.replace_all(text, "").as_bytes())
     {
         let mut message = format!("{error}. {QUOTE_HINT}");
         if let Some(query) = correction::suggest(text, selector) {

@@ -44,7 +44,7 @@ pub(crate) use columnar::{ColumnPlan, NeedsLine, RowClasses, SampleColumn, unsup
 pub(crate) use compile::{RequiredLabels, may_change_label, unwrap_labels};
 pub(crate) use entry_filter::EntryFilter;
 pub use entry_filter::is_field_condition;
-pub use entry_filter::record::{ACCESS_PREFIX, EXCEPTION_FIELD, MESSAGE_FIELD};
+pub use entry_filter::record::{ACCESS_PREFIX, EXCEPTION_FIELD, MESSAGE_FIELD, signature_condition};
 pub(crate) use error::StageError;
 pub use field_reader::field_readers;
 pub(crate) use filter::Filter;

@@ -156,6 +156,11 @@ impl Pattern {
     /// Returns an RE2 expression that matches the pattern's lines and few others, for the collector's stages.
     /// It contains its own anchors, so it is meant for a search. Like any expression, it does not match invalid UTF-8.
     pub fn to_regex(&self) -> String {
+        self.to_capturing_regex(&[])
+    }
+
+    /// Like [`Self::to_regex`], with a group for each placeholder whose name in `names` is not empty.
+    pub fn to_capturing_regex(&self, names: &[String]) -> String {
         // Unicode classes are expensive to compile, and needed only to tell words of other scripts apart.
         let letters = if self.0.is_ascii() { "" } else { r"\pL" };
         // A value consists of words with a digit, characters outside printable ASCII, and the ends of ANSI escape
@@ -163,23 +168,26 @@ impl Pattern {
         let value = format!(r"(?:{NUMBER_REGEX}[\w./+µ-]*|[^ -~{letters}]|\[[AKm])+");
         // A word has no blanks, except within a masked value.
         let word = format!(r"(?:[^ \t\n]|{NUMBER_REGEX})+");
-        format!("(?s){}", self.regex_with(&value, &word))
+        format!("(?s){}", self.regex_with(&value, &word, names))
     }
 
     /// Like [`Self::to_regex`], but short enough to read, with the expression `value` for each masked value. It may miss
     /// lines of the pattern.
     pub fn to_short_regex(&self, value: &str) -> String {
-        self.regex_with(value, r"\S+")
+        self.regex_with(value, r"\S+", &[])
     }
 
     /// Builds an anchored expression, substituting `value` for each `<#>` and `word` for each `<_>`.
-    fn regex_with(&self, value: &str, word: &str) -> String {
+    fn regex_with(&self, value: &str, word: &str, names: &[String]) -> String {
+        let mut names = names.iter();
         let mut regex = String::from("^");
         for character in self.0.chars() {
             if regex.len() >= MAX_REGEX_BYTES {
                 return regex;
             }
 
+            let name = is_marker(character).then(|| names.next()).flatten().filter(|name| !name.is_empty());
+            regex.extend(name.map(|name| format!("(?P<{name}>")));
             match u8::try_from(character) {
                 Ok(MASK) => regex.push_str(value),
                 Ok(WORD) => regex.push_str(word),
@@ -188,6 +196,7 @@ impl Pattern {
                 _ if r"\.+*?()|[]{}^$".contains(character) => regex.extend(['\\', character]),
                 _ => regex.push(character),
             }
+            regex.extend(name.map(|_| ')'));
         }
         regex + "$"
     }

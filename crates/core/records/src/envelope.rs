@@ -45,7 +45,7 @@ const TEXT_KEYS: [&str; 10] = [
     "short_message",
     "fields.message",
 ];
-const ERROR_KEYS: [&str; 2] = ["error", "err"];
+pub(crate) const ERROR_KEYS: [&str; 2] = ["error", "err"];
 const STACK_KEYS: [&str; 16] = [
     "exception.stacktrace",
     "attributes.exception.stacktrace",

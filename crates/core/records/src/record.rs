@@ -3,7 +3,7 @@
 use skald_model::LabelsRef;
 
 use crate::access::Request;
-use crate::envelope::{Contents, Fields};
+use crate::envelope::{Contents, ERROR_KEYS, Fields};
 use crate::exception::Chain;
 use crate::level::{DETECTED_LEVEL, Level};
 use crate::line_time::{self, LineTime};
@@ -59,6 +59,14 @@ impl Record {
 
     /// Returns its [signature](crate::signature).
     pub fn signature(&self) -> String {
+        // The shape of JSON without a message would be its braces alone.
+        if self.exceptions.is_empty() && self.message.starts_with('{') && self.fields.iter().next().is_some()
+        {
+            let error = self.fields.iter().find(|(name, _)| ERROR_KEYS.contains(name));
+            let names =
+                || self.fields.iter().map(|(name, _)| format!("{name}=…")).collect::<Vec<_>>().join(" ");
+            return signature::shape(&error.map_or_else(names, |(_, error)| error.to_owned()));
+        }
         signature::for_record(&self.message, &self.exceptions)
     }
 }

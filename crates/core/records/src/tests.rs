@@ -248,3 +248,11 @@ proptest! {
         prop_assert_eq!(records, expected);
     }
 }
+
+#[test]
+fn json_without_a_message_is_told_by_its_keys() {
+    assert_eq!(
+        Record::read(r#"{"path":"/a","status":503}"#, LabelsRef::EMPTY).signature(),
+        "path=… status=…"
+    );
+}

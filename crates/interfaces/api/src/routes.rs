@@ -109,6 +109,7 @@ pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {
         route(Read, GET.or(POST), "/api/v1/search/explanation", analysis::search::explanation),
         route(Read, GET.or(POST), "/api/v1/entries", entries::entries),
         route(Read, GET.or(POST), "/api/v1/patterns", analysis::patterns::patterns),
+        route(Read, GET.or(POST), "/api/v1/errors", analysis::errors::errors),
         route(Read, GET.or(POST), "/api/v1/compare", analysis::compare::compare),
         route(Read, GET.or(POST), "/api/v1/cost", analysis::cost::cost),
         route(Read, GET.or(POST), "/api/v1/runs", analysis::runs::list),

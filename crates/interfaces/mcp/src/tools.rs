@@ -8,6 +8,7 @@ mod context;
 mod count;
 mod curve;
 mod diagnose;
+mod errors;
 mod overview;
 mod patterns;
 mod runs;
@@ -35,6 +36,7 @@ pub(crate) static TOOLS: LazyLock<Vec<RegisteredTool>> = LazyLock::new(|| {
         RegisteredTool::new::<search::Search>("search"),
         RegisteredTool::new::<context::Context>("context"),
         RegisteredTool::new::<count::Count>("count"),
+        RegisteredTool::new::<errors::Errors>("errors"),
         RegisteredTool::new::<patterns::Patterns>("patterns"),
         RegisteredTool::new::<compare::Compare>("compare"),
         RegisteredTool::new::<runs::Runs>("runs"),

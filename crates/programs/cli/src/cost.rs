@@ -12,13 +12,14 @@ use crate::connection::Connection;
 use crate::flags::TimeFlags;
 use crate::patterns::{ReportFlags, cell, continuation, format_share};
 use crate::reporter::format_count;
+use crate::search;
 use crate::session::Session;
 use crate::table::{Align, write_table};
 
 /// Arguments of `skald cost`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Stream selector, for example '{namespace="prod"}'
+    /// A search for labels such as app:checkout, or a stream selector such as '{namespace="prod"}'
     #[arg(default_value = "{}")]
     selector: String,
     /// Stream label to group by
@@ -83,7 +84,7 @@ struct Saving {
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.extend([
-        ("query", args.selector.clone()),
+        ("query", search::to_selector(&session, &args.selector).await?),
         ("by", args.by.clone()),
         ("group", args.group.clone().unwrap_or_default()),
         ("patterns", args.patterns.to_string()),

@@ -18,6 +18,7 @@ use crate::pagination::{Pager, fetch_next_page};
 use crate::patterns::{ReportFormat, cell};
 use crate::reporter::format_quantity;
 use crate::response::{self, QueryResult};
+use crate::search;
 use crate::session::Session;
 use crate::table::{Align, write_table};
 use crate::time::format_exact;
@@ -37,7 +38,7 @@ pub enum Command {
     Create {
         #[command(flatten)]
         selection: Selection,
-        /// Do not preview and do not ask; needs no read permission
+        /// Do not preview and do not ask; takes only LogQL, and needs no read permission
         #[arg(short, long)]
         yes: bool,
     },
@@ -50,7 +51,7 @@ pub enum Command {
 /// The entries of a request.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Selection {
-    /// A LogQL log query, such as '{app="checkout"} |= "card="'. Needs --since or --from: their defaults do not apply
+    /// A search, or a LogQL log query such as '{app="checkout"} |= "card="'. Needs --since or --from: their defaults do not apply
     query: String,
     #[command(flatten)]
     times: TimeFlags,
@@ -104,9 +105,20 @@ impl Command {
 
 pub(crate) async fn run(command: &Command, mut session: Session) -> Result<()> {
     match command {
-        Command::Preview(selection) => preview(&mut session, selection).await?,
-        Command::Create { selection, yes: true } => create(&mut session, selection).await?,
+        Command::Preview(selection) => {
+            let selection = selection.translated(&session).await?;
+            preview(&mut session, &selection).await?;
+        }
+        Command::Create { selection, yes: true } => {
+            let query = selection.translated(&session).await?.query;
+            ensure!(
+                query == selection.query,
+                "nothing was deleted, because a search can find more than is meant; omit --yes for a preview, or pass its LogQL: {query}"
+            );
+            create(&mut session, selection).await?;
+        }
         Command::Create { selection, yes: false } => {
+            let selection = &selection.translated(&session).await?;
             preview(&mut session, selection).await?;
             ensure!(
                 std::io::stdin().is_terminal(),
@@ -127,6 +139,16 @@ pub(crate) async fn run(command: &Command, mut session: Session) -> Result<()> {
 }
 
 impl Selection {
+    /// Translates a search once, so that what is deleted is what the preview has shown.
+    async fn translated(&self, session: &Session) -> Result<Self> {
+        // An unset shell variable must not delete everything.
+        ensure!(self.query.contains(|c: char| c.is_alphanumeric() || c == '{'), "say what to delete");
+        let mut parameters = self.times.to_parameters(session.now)?.to_vec();
+        parameters.push(("for", "delete".to_owned()));
+        let query = search::translate(session, &self.query, parameters, RetryMode::FailFast).await?;
+        Ok(Self { query, ..self.clone() })
+    }
+
     /// Validates the query and returns the time range. Neither is guessed, because a deletion soon becomes final.
     fn range(&self, session: &Session) -> Result<TimeRange> {
         let Expr::Log(_) = skald_logql::parse(&self.query).context("expected a LogQL log query")? else {

@@ -8,6 +8,7 @@ use url::form_urlencoded::byte_serialize;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
+use crate::search;
 use crate::session::Session;
 
 /// Arguments of `skald labels`.
@@ -15,7 +16,7 @@ use crate::session::Session;
 pub struct Args {
     /// Label whose values to list; lists all label names if omitted
     name: Option<String>,
-    /// Consider only streams that match this selector
+    /// Consider only streams that match this search or selector
     #[arg(long, value_name = "SELECTOR")]
     selector: Option<String>,
     #[command(flatten)]
@@ -43,7 +44,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     };
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     if let Some(selector) = &args.selector {
-        parameters.push(("query", selector.clone()));
+        parameters.push(("query", search::to_selector(&session, selector).await?));
     }
 
     let body = session.client.get(&path, &parameters).await?;

@@ -35,6 +35,7 @@ mod context;
 mod cost;
 mod delete;
 mod environment;
+mod errors;
 mod explain;
 mod files;
 mod flags;
@@ -84,6 +85,7 @@ const EXIT_INTERRUPTED: u8 = 130;
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a search or a LogQL query and print the results.
+    #[command(alias = "search")]
     Query(query::Args),
     /// Stream new log entries as they arrive.
     Tail(tail::Args),
@@ -95,6 +97,8 @@ pub enum Command {
     Series(series::Args),
     /// Count the streams, entries and bytes that match a selector.
     Stats(stats::Args),
+    /// Group errors and stack traces by kind.
+    Errors(errors::Args),
     /// Group the lines of a query into patterns.
     Patterns(patterns::Args),
     /// Show how the lines of a query differ from an earlier period or another query.
@@ -190,6 +194,7 @@ impl Command {
             Command::Labels(args) => &args.connection,
             Command::Series(args) => &args.connection,
             Command::Stats(args) => &args.connection,
+            Command::Errors(args) => &args.connection,
             Command::Patterns(args) => &args.connection,
             Command::Compare(args) => &args.connection,
             Command::Cost(args) => &args.connection,
@@ -209,6 +214,7 @@ impl Command {
             Command::Labels(args) => labels::run(args, session).await?,
             Command::Series(args) => series::run(args, session).await?,
             Command::Stats(args) => stats::run(args, session).await?,
+            Command::Errors(args) => errors::run(args, session).await?,
             Command::Patterns(args) => patterns::run(args, session).await?,
             Command::Compare(args) => compare::run(args, session).await?,
             Command::Cost(args) => cost::run(args, session).await?,

@@ -62,7 +62,7 @@ pub struct Args {
     #[arg(long)]
     utc: bool,
     /// The logs of the server in which to look for runs [default: all]
-    #[arg(long, value_name = "LOGQL")]
+    #[arg(long, value_name = "QUERY")]
     query: Option<String>,
     /// Add up failures and GPU hours by node, owner or category. Any other name is the label or field that identifies a run
     /// on the server [default: detected]
@@ -234,7 +234,7 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
 
     let mut range = args.times.range(session.now)?;
     let query = match &args.query {
-        Some(query) => query.clone(),
+        Some(query) => crate::search::to_logql(session, query, crate::http::RetryMode::FailFast).await?,
         None => crate::search::widest_selector(&session.client).await?,
     };
 

@@ -1,6 +1,6 @@
 //! Lets the server translate a query argument that is not LogQL, and explain an empty result.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -41,11 +41,21 @@ struct Rejection {
 
 /// Returns the LogQL for `text`, and reports it if it differs. LogQL needs no request.
 pub(crate) async fn to_logql(session: &Session, text: &str, mode: RetryMode) -> Result<String> {
+    translate(session, text, Vec::new(), mode).await
+}
+
+/// Like [`to_logql`], with more `parameters` for `/api/v1/search`.
+pub(crate) async fn translate(
+    session: &Session,
+    text: &str,
+    mut parameters: Vec<(&str, String)>,
+    mode: RetryMode,
+) -> Result<String> {
     if is_logql(text) {
         return Ok(text.to_owned());
     }
 
-    let parameters = [("text", text.to_owned())];
+    parameters.push(("text", text.to_owned()));
     let response =
         session.client.get_with_headers("/api/v1/search", &parameters, HeaderMap::new(), mode).await;
     let body = match response {
@@ -60,6 +70,26 @@ pub(crate) async fn to_logql(session: &Session, text: &str, mode: RetryMode) -> 
         session.reporter.info(&format!("did you mean: {alternative}"));
     }
     Ok(query)
+}
+
+/// Returns the stream selector for `text`, which is one already or a search that names only labels.
+pub(crate) async fn to_selector(session: &Session, text: &str) -> Result<String> {
+    if text.is_empty() || text.trim_start().starts_with('{') {
+        return Ok(text.to_owned());
+    }
+
+    let parameters = [("text", text.to_owned()), ("for", "streams".to_owned())];
+    let query = parse_translation(&session.client.get("/api/v1/search", &parameters).await?)?.query;
+    match skald_logql::parse(&query) {
+        Ok(Expr::Log(log)) if log.stages.is_empty() => {
+            session.reporter.info(&format!("LogQL: {query}"));
+            Ok(query)
+        }
+        _ => bail!(
+            "this command selects whole streams, so its search can only name labels, as in app:checkout; \
+             `skald patterns` counts the lines and bytes of any search"
+        ),
+    }
 }
 
 /// Returns the widest selector that the server allows.

@@ -11,13 +11,14 @@ use crate::flags::{OutputFormat, TimeFlags};
 use crate::output::format_label_map;
 use crate::reporter::format_count;
 use crate::response::{LabelMap, SeriesResponse};
+use crate::search;
 use crate::session::Session;
 use crate::table::{Align, write_table};
 
 /// Arguments of `skald series`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Stream selectors, for example '{app="checkout"}'; lists streams that match any of them
+    /// Searches for labels, or stream selectors, for example '{app="checkout"}'; lists streams that match any of them
     #[arg(default_value = "{}")]
     selectors: Vec<String>,
     /// Print the number of distinct values and streams per label instead of the streams
@@ -35,7 +36,9 @@ pub struct Args {
 /// Prints one stream per line, or the cardinality table for `--analyze-labels`.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.extend(args.selectors.iter().map(|selector| ("match[]", selector.clone())));
+    for selector in &args.selectors {
+        parameters.push(("match[]", search::to_selector(&session, selector).await?));
+    }
     let body = session.client.get("/loki/api/v1/series", &parameters).await?;
     let response: SeriesResponse =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki series response")?;

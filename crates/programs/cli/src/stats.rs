@@ -11,13 +11,14 @@ use crate::flags::TimeFlags;
 use crate::output::format_label_map;
 use crate::reporter::format_count;
 use crate::response::{QueryResponse, QueryResult};
+use crate::search;
 use crate::session::Session;
 use crate::table::{Align, write_table};
 
 /// Arguments of `skald stats`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Stream selector, for example '{app="checkout"}'
+    /// A search for labels such as app:checkout, or a stream selector such as '{app="checkout"}'
     selector: String,
     /// Also print the volume in bytes per label value, largest first
     #[arg(long)]
@@ -46,7 +47,7 @@ struct IndexStats {
 /// Prints the number of streams, chunks, entries and bytes.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", args.selector.clone()));
+    parameters.push(("query", search::to_selector(&session, &args.selector).await?));
     let body = session.client.get("/loki/api/v1/index/stats", &parameters).await?;
     let stats: IndexStats =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki index stats response")?;

@@ -4,6 +4,7 @@ mod compare;
 mod cost;
 mod curves;
 mod distinctive;
+mod errors;
 mod events;
 mod patterns;
 mod runs;

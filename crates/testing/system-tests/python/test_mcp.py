@@ -122,7 +122,7 @@ def assistant(request, address):
 def test_lists_few_read_only_tools(assistant, mode):
     tools = assistant.session(lambda client: client.list_tools(), mode=mode).tools
     assert {tool.name for tool in tools} == {"saved_searches", *(tool for tool, _ in PROBES)}
-    assert len(tools) <= 10
+    assert len(tools) <= 11
     assert all(tool.description and tool.annotations.read_only_hint for tool in tools)
 
 
@@ -204,6 +204,7 @@ PROBES = [
     ("count", {"query": "sum by (zone) (count_over_time({}[1d]))"}),
     ("patterns", {"query": "level=error"}),
     ("compare", {"query": "app=db", "baseline": "app=payroll"}),
+    ("errors", {}),
     ("runs", {}),
     ("diagnose_run", {"run": "sweep-18"}),
     ("curve", {"run": "sweep"}),

@@ -16,6 +16,7 @@ use skald_records::access;
 use skald_records::level::DETECTED_LEVEL;
 
 use super::levels;
+use super::slots::PatternTerm;
 use super::syntax::{Choice, Conjunct, Expression, Field, Value, without_escapes};
 
 /// The number of operands in all filters. The normal form of `(a b) OR (c d) OR …` grows exponentially.
@@ -29,6 +30,8 @@ const MIN_HEX_ID_BYTES: usize = 8;
 pub(super) struct Schema {
     /// Whether every entry has a detected level.
     pub(super) detects_levels: bool,
+    /// Whether every name is that of a stream label.
+    pub(super) selects_streams: bool,
     /// The stream labels that conjuncts name, by the index of the conjunct.
     pub(super) labels: BTreeMap<usize, StreamLabel>,
 }
@@ -36,7 +39,7 @@ pub(super) struct Schema {
 #[derive(Debug)]
 pub(super) struct StreamLabel {
     pub(super) name: String,
-    /// The values that the conjunct matches. There is at least one.
+    /// The values that the conjunct matches, if they were looked up.
     pub(super) values: Vec<String>,
     /// Whether every stream has the label.
     pub(super) is_universal: bool,
@@ -82,9 +85,38 @@ pub(super) fn to_logql(base: &LogExpr, conjuncts: &[Conjunct], schema: &Schema) 
     let mut base = base.clone();
     let mut clauses = Vec::new();
     let mut level_filters = Vec::new();
+    let patterns: Vec<_> = conjuncts.iter().filter_map(|conjunct| as_pattern(&conjunct.expression)).collect();
+    let mut pattern_filters: Vec<_> = patterns.iter().map(|term| format!("|= {}", term.operand())).collect();
+    let mut slot_stages: Vec<_> = patterns.iter().filter_map(|term| term.parser()).collect();
 
     for (index, Conjunct { expression, .. }) in conjuncts.iter().enumerate() {
+        if as_pattern(expression).is_some() {
+            continue;
+        }
+        if let Expression::Not(inner) = expression
+            && let Some(term) = as_pattern(inner)
+        {
+            pattern_filters.push(format!("!= {}", term.operand()));
+            continue;
+        }
+        if let Some(filter) = slot_filter(expression, &patterns) {
+            slot_stages.push(filter);
+            continue;
+        }
+
         let choice = expression.as_choice();
+        if let Some(choice) =
+            choice.as_ref().filter(|choice| schema.selects_streams && !levels::is_level_name(choice.name))
+        {
+            let name = schema
+                .labels
+                .get(&index)
+                .map_or(choice.name, |label| &label.name)
+                .replace(['.', '-', '@'], "_");
+            let label = StreamLabel { name, values: Vec::new(), is_universal: true };
+            base.selector.matchers.push(label_matcher(choice, &label)?);
+            continue;
+        }
         if let Some(choice) = &choice
             && let Some(label) = schema.labels.get(&index)
         {
@@ -109,12 +141,29 @@ pub(super) fn to_logql(base: &LogExpr, conjuncts: &[Conjunct], schema: &Schema) 
 
     let mut parts = vec![skald_logql::canonical(&Expr::Log(base))];
     // After `drop a`, the line filter `!= "b"` would be read as the matcher `a != "b"`.
-    if parts[0].ends_with(|c: char| c.is_alphanumeric() || c == '_') && !clauses.is_empty() {
+    if parts[0].ends_with(|c: char| c.is_alphanumeric() || c == '_')
+        && clauses.len() + pattern_filters.len() > 0
+    {
         parts.push(r#"|= """#.to_owned());
     }
     parts.extend(clauses.iter().map(|clause| line_filter(clause, is_rewritten)));
-    parts.extend(level_filters);
-    Ok(parts.join(" "))
+    Ok([parts, pattern_filters, level_filters, slot_stages].concat().join(" "))
+}
+
+fn as_pattern(expression: &Expression) -> Option<&PatternTerm> {
+    if let Expression::Pattern(term) = expression { Some(term) } else { None }
+}
+
+/// Returns the label filter for a condition on a slot of `patterns`.
+fn slot_filter(expression: &Expression, patterns: &[&PatternTerm]) -> Option<String> {
+    let is_slot = |name: &str| patterns.iter().flat_map(|term| &term.names).any(|slot| slot == name);
+    if let Expression::Field(Field { name, value: Value::Comparison(comparison), .. }) = expression {
+        return is_slot(name).then(|| format!(r#"| {name}{comparison} | __error__="""#));
+    }
+
+    let choice = expression.as_choice().filter(|choice| is_slot(choice.name))?;
+    let operator = if choice.is_negated { "!~" } else { "=~" };
+    Some(format!("| {}{operator}{}", choice.name, quote(&pattern(&choice))))
 }
 
 /// Returns the stream labels that `expression` may name, the most likely first.
@@ -229,6 +278,9 @@ fn normal_form(expression: &Expression, is_negated: bool) -> Result<Vec<Clause>>
         Expression::Token { text, .. } => vec![Test::Token(text.clone())],
         Expression::Wildcard(text) => vec![Test::Regex(wildcard_pattern(text.trim_matches('*'), r"\S*"))],
         Expression::Regex(pattern) => vec![Test::Regex(pattern.clone())],
+        Expression::Pattern(_) => {
+            return Err(Error::invalid("a pattern cannot be in parentheses, or beside OR"));
+        }
         // Agents use `path` for the log file too.
         Expression::Field(field) if access::FIELDS.contains(&field.name.as_str()) && field.name != "path" => {
             return Ok(request_clauses(field, is_negated));

@@ -13,6 +13,7 @@ use skald_model::{Direction, Kind, Result, TimeRange, Timestamp};
 use skald_rpc::frontend::{QueryData, RangeQuery};
 
 use super::{Reading, Translation, Translator, parse_log_query};
+use crate::patterns::SERVICE;
 use crate::{Rfc3339, Selection};
 
 /// The number of terms or stages that are probed one by one.
@@ -23,7 +24,7 @@ const MAX_CORRECTED_BYTES: usize = 64;
 const LOOKAROUND: i64 = 30 * DAY;
 
 /// Habits from other tools that are text in a search, and their spellings here.
-const HABITS: [(&str, &str); 14] = [
+const HABITS: [(&str, &str); 15] = [
     (r" and ", " AND "),
     (r"(^| )(?:not |!)(\S)", "$1-$2"),
     (r"(^|[ =:])'([^']+)'", r#"$1"$2""#),
@@ -33,10 +34,12 @@ const HABITS: [(&str, &str); 14] = [
     (r"(^| )\+(\w)", "$1$2"),
     (r"^(\w+)\\\|(\w+)$", "$1 OR $2"),
     (r"\b_exists_:(\S+)", "$1:*"),
-    (r"([=:]\d)(?:xx|\?\?)( |$)", "$1*$2"),
+    (r"([=:]\d)\?\?( |$)", "$1*$2"),
     (r"\bstatus:(error|warn|info)\b", "level:$1"),
     // A pasted command, whose flags are not negations.
     (r#"^([^"]+ -[^"]+)$"#, r#""$1""#),
+    // A part of a line.
+    (r#"^pattern\("(.*)"\)$"#, r#"pattern("<*>$1<*>")"#),
     // A part of a value.
     (r#"^([\w.]+[=:])([^ "*()]+)$"#, "$1*$2*"),
     // A word is searched for in lines only.
@@ -45,6 +48,14 @@ const HABITS: [(&str, &str); 14] = [
 
 static HABIT_REGEXES: LazyLock<[Regex; HABITS.len()]> =
     LazyLock::new(|| HABITS.map(|(habit, _)| Regex::new(habit).expect("the expressions are valid")));
+
+/// The end of a query of Splunk or Kusto.
+static AGGREGATION: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r" *\| *(?:stats|timechart|top|count|summarize)\b").expect("the expression is valid")
+});
+/// A list as in SQL.
+static LIST: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"(?i)([\w.]+) (not )?in ?\(([^()]+)\)").expect("the expression is valid"));
 
 /// Why a search finds nothing, or what would find something.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -164,28 +175,44 @@ impl Translator {
             return Ok(());
         }
 
+        if let Some(command) = AGGREGATION.find(text) {
+            let message = "A search only selects lines. To count them by a field, use the Chart tab of the web UI, or LogQL.";
+            let search = self.if_it_finds(text[..command.start()].to_owned()).await;
+            reasons.push(Reason { search, ..Reason::new(ReasonKind::Term, message) });
+            return Ok(());
+        }
+
         let terms = &translation.terms[..];
         let mut respelled: Vec<_> = translation
             .alternative
             .clone()
             .into_iter()
             .chain(super::with_substrings(text))
+            .chain(respell_lists(text))
             .chain(respell(text))
             .collect();
         for (index, term) in terms.iter().enumerate().take(MAX_PARTS) {
             if terms.len() > 1 && self.finds(&term.text).await {
+                // Some line may mention a service by chance.
+                respelled.extend(
+                    respell(&term.text)
+                        .filter(|text| text.starts_with(SERVICE))
+                        .map(|text| replace_term(terms, index, &text)),
+                );
                 continue;
             }
             let search = self.if_it_finds(replace_term(terms, index, "")).await;
             reasons.push(Reason { search, ..self.explain_term(term).await });
-            let spellings = respell(&term.text).chain(self.correct_value(term).await);
+            let spellings = respell(&term.text)
+                .chain(super::with_substrings(&term.text))
+                .chain(self.correct_value(term).await);
             respelled.extend(spellings.map(|spelling| replace_term(terms, index, &spelling)));
         }
 
         if reasons.is_empty() {
             reasons.extend(self.explain_combination(terms).await);
         }
-        for spelling in respelled.into_iter().take(MAX_PARTS) {
+        for spelling in respelled.into_iter().take(2 * MAX_PARTS) {
             if self.finds(&spelling).await {
                 let reason = Reason::new(ReasonKind::Spelling, "A similar search finds lines.");
                 reasons.insert(0, Reason { search: Some(spelling), ..reason });
@@ -314,6 +341,14 @@ fn closest_value(typed: &str, mut values: Vec<String>) -> Option<String> {
 pub(super) fn respell(text: &str) -> impl Iterator<Item = String> {
     let habits = HABIT_REGEXES.iter().zip(HABITS).filter(|(habit, _)| habit.is_match(text));
     habits.map(|(habit, (_, spelling))| habit.replace_all(text, spelling).into_owned())
+}
+
+fn respell_lists(text: &str) -> Option<String> {
+    let respelled = LIST.replace_all(text, |list: &regex::Captures<'_>| {
+        let values: Vec<_> = list[3].split(',').map(|value| value.trim().replace('\'', "\"")).collect();
+        format!("{}{}:({})", list.get(2).map_or("", |_| "-"), &list[1], values.join(" OR "))
+    });
+    (respelled != text).then(|| respelled.into_owned())
 }
 
 fn replace_term(terms: &[Reading], index: usize, replacement: &str) -> String {

@@ -62,6 +62,7 @@ fn describe(expression: &Expression, is_negated: bool) -> String {
         Expression::Token { text, .. } => format!("{} “{text}” as a whole", verb("has", "does not have")),
         Expression::Wildcard(text) => format!("{} a word like {text}", verb("contains", "does not contain")),
         Expression::Regex(pattern) => format!("{} the regex {pattern}", verb("matches", "does not match")),
+        Expression::Pattern(term) => format!("{} {}", verb("is like", "is not like"), term.text),
         Expression::Field(field) => describe_field(field, is_negated),
         Expression::All(parts) | Expression::Any(parts) => {
             if let Some(choice) = expression.as_choice()
@@ -89,6 +90,7 @@ fn describe_field(field: &Field, is_negated: bool) -> String {
     let Field { name, value, .. } = field;
     let is = if is_negated { "is not" } else { "is" };
     match value {
+        Value::Exact(_) if name == "__signature" => format!("{is} this kind of error"),
         Value::Exact(value) if field.is_in_message() => format!("“{value}” {is} in the message"),
         Value::Exact(value) => format!("{name} {is} {value}"),
         Value::Wildcard(pattern) if pattern == "*" => format!("{name} {is} set"),

@@ -4,7 +4,7 @@
 //! search = all ("OR" all)*
 //! all    = unary ("AND"? unary)*
 //! unary  = "NOT"* "-"? (term | "(" search ")" | name ":(" search ")")
-//! term   = word | phrase | "/" regex "/" | name operator value
+//! term   = word | phrase | "/" regex "/" | name operator value | "pattern(" string ")"
 //! ```
 //!
 //! People also paste text from logs. Whatever does not fit the grammar is therefore text and not an error, such as an
@@ -16,6 +16,7 @@ use skald_logql::pipeline::is_field_condition;
 use skald_model::{Error, Result};
 use skald_regex::{Mode, Regex};
 
+use super::slots::PatternTerm;
 use super::{MAX_TEXT_BYTES, levels};
 
 pub(super) const MAX_TERMS: usize = 100;
@@ -50,6 +51,7 @@ pub(super) enum Expression {
     /// A word in which `*` stands for any characters of a word.
     Wildcard(String),
     Regex(String),
+    Pattern(PatternTerm),
     Field(Field),
     Not(Box<Expression>),
     All(Vec<Expression>),
@@ -333,6 +335,9 @@ impl<'t> Parser<'t> {
         if let Some(subject) = self.subject {
             return subject.take_grouped_value(text);
         }
+        if let Some(pattern) = PatternTerm::take(text)? {
+            return Ok(Expression::Pattern(pattern));
+        }
         if let Some(condition) = self.take_condition(text)? {
             return Ok(condition);
         }
@@ -540,6 +545,8 @@ fn take_value(text: &mut &str) -> Result<Value> {
 fn word_value(word: &str) -> Value {
     if word.replace(r"\*", "").contains('*') {
         Value::Wildcard(word.to_owned())
+    } else if let [class @ b'1'..=b'5', b'x', b'x'] = word.as_bytes() {
+        Value::Regex(format!(r"{}\d\d|{word}", char::from(*class)))
     } else {
         Value::Exact(word.to_owned())
     }

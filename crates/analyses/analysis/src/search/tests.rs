@@ -114,7 +114,7 @@ fn stream_label_goes_into_the_selector() {
     ] {
         let Ok(Parsed::Search(search)) = parse(text, "{}") else { panic!("{text}") };
         let label = StreamLabel { name: "app".to_owned(), values: vec!["api".to_owned()], is_universal };
-        let schema = Schema { labels: [(0, label)].into(), detects_levels: true };
+        let schema = Schema { labels: [(0, label)].into(), detects_levels: true, selects_streams: false };
         assert_eq!(search.translate(&schema).unwrap().query, expected);
     }
 }
@@ -244,7 +244,7 @@ fn respells_habits_of_other_tools() {
         ("status: 503", "status:503"),
         ("/timeout/", "timeout"),
         ("x error|warn", "x /error|warn/"),
-        ("status:5xx", "status:5*"),
+        ("status:5??", "status:5*"),
         ("ls -la", r#""ls -la""#),
         ("app=gate", "app=*gate*"),
     ] {

@@ -4,6 +4,7 @@ mod baseline;
 pub(crate) mod compare;
 pub(crate) mod cost;
 pub(crate) mod curves;
+pub(crate) mod errors;
 pub(crate) mod patterns;
 pub(crate) mod records;
 pub(crate) mod runs;

@@ -19,7 +19,7 @@ const MAX_PATTERNS: usize = 5000;
 const DEFAULT_LIMIT: usize = 20;
 const MAX_LIMIT: usize = 1000;
 
-/// Groups the matching lines into message templates with counts and first and last times. Finds the most common errors,
+/// Groups the matching lines into message templates with counts and first and last times. Finds common or
 /// rare messages, or those that appeared first or last.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Patterns {

@@ -15,7 +15,7 @@ const GROUPS: [Group; 7] = [
         heading: "Explore logs",
         commands: &["view", "query", "tail", "searches", "labels", "series", "stats", "mcp"],
     },
-    Group { heading: "Analyze logs", commands: &["runs", "patterns", "compare", "cost"] },
+    Group { heading: "Analyze logs", commands: &["runs", "errors", "patterns", "compare", "cost"] },
     Group { heading: "Alert", commands: &["rules"] },
     Group {
         heading: "Manage stored data",

@@ -14,6 +14,8 @@ use super::{Condition, Entry, Field, Quantity};
 pub const EXCEPTION_FIELD: &str = "__exception";
 /// The name of the message, and of the types and messages of its exceptions. `=` tests whether it contains a text.
 pub const MESSAGE_FIELD: &str = "__message";
+/// The name of the [`fingerprint`] of the signature.
+const SIGNATURE_FIELD: &str = "__signature";
 /// What precedes the name of a field of an access log.
 pub const ACCESS_PREFIX: &str = "__access.";
 
@@ -29,7 +31,18 @@ pub(super) struct RecordTest {
 enum Part {
     Exception,
     Message,
+    Signature,
     Access(&'static str),
+}
+
+/// Returns the condition of `field()` that holds for the entries with this `signature`.
+pub fn signature_condition(signature: &str) -> String {
+    format!("{SIGNATURE_FIELD}={}", fingerprint(signature))
+}
+
+/// Returns a short form of a signature that needs no quotes.
+fn fingerprint(signature: &str) -> String {
+    format!("{:08x}", xxhash_rust::xxh3::xxh3_64(signature.as_bytes()) as u32)
 }
 
 impl RecordTest {
@@ -38,9 +51,11 @@ impl RecordTest {
         let part = match str::from_utf8(&field.name).ok()? {
             EXCEPTION_FIELD => Part::Exception,
             MESSAGE_FIELD => Part::Message,
+            SIGNATURE_FIELD => Part::Signature,
             name => Part::Access(access::field_name(name.strip_prefix(ACCESS_PREFIX)?)?),
         };
         let required = match &field.condition {
+            _ if part == Part::Signature => &[][..],
             // An envelope may escape anything but letters and digits.
             Condition::Equals(text) if part == Part::Message => {
                 text.split(|byte| !byte.is_ascii_alphanumeric()).max_by_key(|word| word.len())?
@@ -61,18 +76,18 @@ impl RecordTest {
 
     /// Returns `true` if the part is a substring of the line or of structured metadata.
     pub(super) fn is_verbatim(&self) -> bool {
-        self.part != Part::Message
+        !matches!(self.part, Part::Message | Part::Signature)
     }
 
     /// Returns the structured metadata that it reads.
     pub(super) fn attributes(&self) -> &'static [&'static str] {
-        if self.part == Part::Exception { &EXCEPTION_ATTRIBUTES } else { &[] }
+        if matches!(self.part, Part::Exception | Part::Signature) { &EXCEPTION_ATTRIBUTES } else { &[] }
     }
 
     #[inline]
     pub(super) fn finds(&self, entry: &Entry<'_>) -> bool {
         let text = if self.part == Part::Exception { entry.lowercase_labels } else { entry.lowercase_line };
-        if text.is_empty() || self.required.find(text).is_none() {
+        if self.part != Part::Signature && (text.is_empty() || self.required.find(text).is_none()) {
             return false;
         }
 
@@ -88,6 +103,10 @@ impl RecordTest {
                 self.is_in(&record.message)
                     || exceptions
                         .any(|exception| self.is_in(&exception.kind) || self.is_in(&exception.message))
+            }
+            Part::Signature => {
+                let record = Record::read(&String::from_utf8_lossy(entry.line), entry.metadata);
+                self.field.accepts(fingerprint(&record.signature()).as_bytes())
             }
             Part::Access(name) => Request::parse(entry.line)
                 .and_then(|request| request.get(name))
@@ -109,6 +128,7 @@ impl RecordTest {
         let candidates = WordSearch::for_lowercase(self.required.needle());
         match self.part {
             Part::Exception => vec![Match::Never; templates.code_count()],
+            Part::Signature => vec![Match::Maybe; templates.code_count()],
             Part::Message => templates.map(&candidates, Match::Never, |_| Match::Maybe),
             Part::Access(_) => templates.map(&candidates, Match::Never, |template| {
                 if access::may_be_request(template) { Match::Maybe } else { Match::Never }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use skald_analysis::search::Translator;
 use skald_analysis::search::empty::{self, Reason, Reasons};
+use skald_analysis::search::{Names, Translator};
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_model::limits::Dialect;
 use skald_model::time::{TimeRange, TimestampExt};
@@ -62,7 +62,12 @@ async fn translator(request: &AnalysisRequest<'_>, range: TimeRange) -> Result<T
     if request.params.first("for") == "rule" {
         std::sync::Arc::make_mut(&mut limits).behavior.dialect = Dialect::Loki;
     }
-    Ok(Translator::new(request.analyzer.clone(), &limits, range).await?)
+    let translator = Translator::new(request.analyzer.clone(), &limits, range).await?;
+    Ok(translator.with_names(match request.params.first("for") {
+        "streams" => Names::Labels,
+        "delete" => Names::LabelsFirst,
+        _ => Names::Any,
+    }))
 }
 
 fn blame_text(error: Error) -> ApiError {

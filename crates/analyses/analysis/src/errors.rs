@@ -1,0 +1,154 @@
+//! Groups the errors of a log query into *kinds*: the records of one service that have one [signature](skald_records::signature).
+//!
+//! 1. `strata` counts the error lines by pattern. If they are too many to read, it samples the most frequent patterns, so that a
+//!    flood hides no rare error.
+//! 2. `survey` reads the lines, and joins the stack traces that are stored line by line. A record counts once, by its *lead* line.
+//! 3. `catalog` tells the kind of each record, and describes the kinds.
+
+mod catalog;
+mod strata;
+mod survey;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Serialize;
+use skald_logql::syntax::quote;
+use skald_model::time::nanos;
+use skald_model::{Direction, Result, TimeRange};
+
+use self::strata::Stratum;
+use self::survey::Survey;
+use crate::memory::Reservation;
+use crate::patterns::{LEVEL, SERVICE};
+use crate::{Analyzer, Rfc3339, Selection};
+
+const ERROR_LEVELS: &str = "(?i)error|err|critical|crit|fatal|panic";
+/// The lines around errors that are read to find their stack traces.
+const CONTEXT_LINES: usize = 150_000;
+/// The similar lines of the past among which a kind is looked for, and the lines around them.
+const PRECEDENT_LINES: usize = 100;
+const PRECEDENT_CONTEXT_LINES: usize = 3000;
+
+/// The response of `/api/v1/errors`.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// The number of errors. A stack trace is one.
+    pub errors: u64,
+    /// The number of kinds, including those beyond the limit.
+    pub total_kinds: usize,
+    /// Whether counts are estimates, and kinds may be missing.
+    pub is_sampled: bool,
+    /// The kinds, most frequent first.
+    pub kinds: Vec<ErrorKind>,
+    /// Reasons why the result is incomplete or approximate.
+    pub warnings: Vec<String>,
+    #[serde(skip)]
+    _memory: Reservation,
+}
+
+/// A kind of error.
+#[derive(Debug, Default, Serialize)]
+pub struct ErrorKind {
+    /// Its signature.
+    pub signature: String,
+    /// The `service_name` of its streams, or empty.
+    pub service: String,
+    /// The first row of the example's message.
+    pub message: String,
+    /// The type and message of the example's outermost exception, and then of its causes.
+    pub exceptions: Vec<String>,
+    /// One of its records, as it is stored.
+    pub example: String,
+    /// The number of its records.
+    pub count: u64,
+    /// Whether the count and the times are estimates.
+    pub is_sampled: bool,
+    /// The time of the oldest record.
+    pub first: Rfc3339,
+    /// The time of the newest record.
+    pub last: Rfc3339,
+    /// The start of each non-empty step in Unix seconds, with its number of records. Oldest first.
+    pub histogram: Vec<(f64, u64)>,
+    /// See [`mark_new`]. `None` if that is not known.
+    pub is_new: Option<bool>,
+    /// A [search](crate::search) that finds a line of each record, and possibly of kinds that are worded alike.
+    pub search: String,
+    /// A further term that excludes those kinds, in this release. Empty if a record of this one has several entries.
+    pub exact_term: String,
+    /// The parts of the signature that all those lines contain.
+    #[serde(skip)]
+    phrases: Vec<String>,
+}
+
+/// Returns the `limit` most frequent kinds among the error lines of `selection`. `step` is the resolution of their histograms.
+///
+/// # Errors
+/// See [`Analyzer::summarize`].
+pub async fn report(
+    analyzer: &Analyzer,
+    selection: &Selection,
+    step: Duration,
+    limit: usize,
+) -> Result<Report> {
+    let step_nanos = nanos(step).max(1);
+    let [errors, traces] = error_lines(selection).map(|lines| strata::plan(analyzer, lines, step_nanos));
+    let (mut plan, traces) = futures::future::try_join(errors, traces).await?;
+    plan.strata.extend(traces.strata);
+
+    // The tenant's limits have admitted a scan of these lines.
+    let survey = Survey::read(&analyzer.for_skald(), plan.strata, CONTEXT_LINES).await?;
+    let mut report = analyzer.compute(move |_| Ok(survey.into_report(step_nanos))).await?;
+    report.kinds.truncate(limit);
+    report.warnings.extend(plan.warnings);
+    Ok(report)
+}
+
+/// Returns the lines with the level of an error, and the other entries that have a whole stack trace. Stored line by line, such
+/// a trace would have an error line too.
+fn error_lines(selection: &Selection) -> [Selection; 2] {
+    let traces = r#"|= "Exception" or "Error" or "Traceback" |= "\n\tat " or "\n    at " or "\n  File ""#;
+    [format!("| {LEVEL}=~`{ERROR_LEVELS}`"), format!("{traces} | {LEVEL}!~`{ERROR_LEVELS}`")]
+        .map(|stages| selection.with_stages(&stages))
+}
+
+/// Tells of each kind whether it is new: its service has logged in the `past`, but not this kind.
+///
+/// This can take as long as a search of the past, so the caller should set a deadline. The likeliest kinds are marked first.
+///
+/// # Errors
+/// Fails if a query fails.
+pub async fn mark_new(analyzer: &Analyzer, kinds: &mut [ErrorKind], past: TimeRange) -> Result<()> {
+    let analyzer = analyzer.for_skald();
+    let mut kinds: Vec<_> = kinds.iter_mut().filter(|kind| !kind.service.is_empty()).collect();
+    kinds.sort_by_key(|kind| Reverse(kind.first));
+
+    let mut has_past = BTreeMap::new();
+    for kind in kinds {
+        let service = Selection { query: format!("{{{SERVICE}={}}}", quote(&kind.service)), range: past };
+        if !has_past.contains_key(&kind.service) {
+            let newest = analyzer.entries(&service, Direction::Backward, 1).await?;
+            has_past.insert(kind.service.clone(), !newest.is_empty());
+        }
+        if has_past[&kind.service] {
+            kind.is_new = is_absent(&analyzer, kind, service).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `lines` lack `kind`, or `None` if too many of them resemble it.
+async fn is_absent(analyzer: &Analyzer, kind: &ErrorKind, mut lines: Selection) -> Result<Option<bool>> {
+    for phrase in &kind.phrases {
+        lines = lines.with_stages(&format!("|= anywhere({})", quote(phrase)));
+    }
+
+    let similar = error_lines(&lines).map(|lines| Stratum::newest(lines, PRECEDENT_LINES));
+    let survey = Survey::read(analyzer, similar.into(), PRECEDENT_CONTEXT_LINES).await?;
+    let found = survey.into_report(i64::MAX);
+    if found.kinds.iter().any(|earlier| earlier.signature == kind.signature) {
+        return Ok(Some(false));
+    }
+    Ok((!found.is_sampled).then_some(true))
+}

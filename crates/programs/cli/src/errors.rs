@@ -1,0 +1,106 @@
+//! `skald errors`: groups the errors of a query by kind.
+
+use std::io::{self, Write};
+
+use anyhow::{Context as _, Result};
+use serde::Deserialize;
+use skald_diagnosis::Rfc3339;
+use skald_model::rfc3339::format_seconds;
+
+use crate::connection::Connection;
+use crate::flags::TimeFlags;
+use crate::http::RetryMode;
+use crate::patterns::{ReportFlags, cell};
+use crate::reporter::{format_count, format_quantity};
+use crate::search;
+use crate::session::Session;
+
+/// Arguments of `skald errors`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Args {
+    /// A search, or a LogQL log query [default: all logs]
+    query: Option<String>,
+    #[command(flatten)]
+    output: ReportFlags,
+    /// Print one whole stack trace of each kind
+    #[arg(long)]
+    traces: bool,
+    #[command(flatten)]
+    times: TimeFlags,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+}
+
+#[derive(Deserialize)]
+struct Report {
+    errors: u64,
+    total_kinds: u64,
+    kinds: Vec<Kind>,
+}
+
+#[derive(Deserialize)]
+struct Kind {
+    signature: String,
+    service: String,
+    message: String,
+    exceptions: Vec<String>,
+    example: String,
+    count: u64,
+    is_sampled: bool,
+    first: Rfc3339,
+    last: Rfc3339,
+    is_new: Option<bool>,
+    search: String,
+    exact_term: String,
+}
+
+/// Prints the most frequent kinds.
+pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
+    let query = match &args.query {
+        Some(text) => search::to_logql(&session, text, RetryMode::FailFast).await?,
+        None => search::widest_selector(&session.client).await?,
+    };
+    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
+    parameters.push(("query", query));
+
+    if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/errors", parameters).await? {
+        session.reporter.info(&summarize(&report));
+        for kind in &report.kinds {
+            write_kind(&mut session.out, kind, args).context("failed to write")?;
+        }
+    }
+    session.out.flush().context("failed to write")
+}
+
+fn summarize(report: &Report) -> String {
+    let errors = format_quantity(report.errors, "error", "errors");
+    let kinds = format_quantity(report.total_kinds, "kind", "kinds");
+    match report.kinds.len() as u64 {
+        0 => "no errors in this time range; change it with --since or --from".to_owned(),
+        shown if shown < report.total_kinds => format!("{errors} of {kinds}; showing {shown} (--limit)"),
+        _ => format!("{errors} of {kinds}"),
+    }
+}
+
+fn write_kind(out: &mut impl Write, kind: &Kind, args: &Args) -> io::Result<()> {
+    let count = format!("{}{}", if kind.is_sampled { "~" } else { "" }, format_count(kind.count));
+    let novelty = if kind.is_new == Some(true) { "NEW " } else { "" };
+    writeln!(out, "{count:>9}  {novelty}{}", cell(&kind.signature))?;
+
+    let cause = kind.exceptions.last().unwrap_or(&kind.message);
+    let mut details = Vec::from_iter((*cause != kind.signature).then(|| cell(cause)));
+    details.push(format!(
+        "{}, {} to {}",
+        cell(&kind.service),
+        format_seconds(kind.first.0),
+        format_seconds(kind.last.0)
+    ));
+    if args.output.queries {
+        details.push(format!("{} {}", kind.search, kind.exact_term).replace(char::is_control, " "));
+    }
+    if args.traces {
+        let plain = skald_records::rows::without_colors(&kind.example);
+        details.extend(plain.lines().map(|row| format!("| {}", row.replace(char::is_control, "  "))));
+    }
+    details.iter().try_for_each(|detail| writeln!(out, "{:11}{detail}", ""))
+}

@@ -1,0 +1,91 @@
+//! `/api/v1/errors`.
+
+use serde_json::{Value, json};
+use skald_model::time::{DAY, SECOND};
+
+use super::url;
+use crate::support::{Server, now};
+
+fn python(function: &str, exception: &str) -> String {
+    format!(
+        "ERROR request failed\nTraceback (most recent call last):\n  File \"shop.py\", line 7, in {function}\n    go()\n{exception}"
+    )
+}
+
+/// Returns the signature, count and novelty of each kind.
+fn kinds(report: &Value) -> Value {
+    report["kinds"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|kind| json!([kind["signature"], kind["count"], kind["is_new"]]))
+        .collect()
+}
+
+#[test]
+fn a_trace_counts_once_however_it_is_stored() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let java = "WARN request failed\nshop.SaveException: no\n\tat shop.Cart.buy(Cart.java:1)\n\
+                Caused by: java.io.IOException: full\n\tat shop.Cart.save(Cart.java:7)";
+    let records = (0..1000).map(|i| match i % 10 {
+        0..4 => python("pay", &format!("KeyError: {i}")),
+        4..7 => java.to_owned(),
+        7..9 => format!("ERROR request {i} timed out"),
+        _ => python("refund", &format!("KeyError: {i}")),
+    });
+    let records: Vec<_> = records.flat_map(|record| [record, "INFO served".to_owned()]).collect();
+
+    for (app, separator) in [("whole", '\0'), ("loose", '\n')] {
+        for (age, records) in [(DAY, &records[..2]), (600 * SECOND, &records)] {
+            let lines = records.iter().flat_map(|record| record.split(separator)).map(str::to_owned);
+            server.push_lines(&json!({"app": app}), now() - age, SECOND / 100, lines);
+        }
+
+        for stages in ["", r#"|= "request" or "Save""#] {
+            let report =
+                server.get_json(&url("/api/v1/errors", &[("query", &format!("{{app={app:?}}} {stages}"))]));
+            let expected = json!([
+                ["KeyError in pay (shop.py)", 400, false],
+                ["IOException in shop.Cart.save (Cart.java)", 300, true],
+                ["request … timed out", 200, true],
+                ["KeyError in refund (shop.py)", 100, true],
+            ]);
+            assert_eq!(kinds(&report), expected, "{app} {stages}");
+            assert_eq!(report["is_sampled"], false);
+            assert_eq!(report["kinds"][1]["example"], java);
+
+            for kind in report["kinds"].as_array().unwrap() {
+                let search = ["search", "exact_term"].map(|name| kind[name].as_str().unwrap()).join(" ");
+                let translation = server.get_json(&url("/api/v1/search", &[("text", &search)]));
+                let found =
+                    server.export_lines(&[("query", translation["query"].as_str().unwrap())]).len() as u64;
+                let count = kind["count"].as_u64().unwrap();
+                assert!(found == count || (app == "loose" && found > count), "{found}: {kind}");
+            }
+            assert_eq!(server.post("/flush", "text/plain", "").0, 204);
+        }
+    }
+}
+
+#[test]
+fn a_flood_hides_no_rare_error() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let mut text = python("pay", "MemoryError: ledger");
+    text.extend((0..15_000).map(|i| format!("\n{}", python("pay", &format!("KeyError: {i}")))));
+    server.push_lines(&json!({"app": "a"}), now() - 600 * SECOND, 1000, text.lines().map(str::to_owned));
+    server.push_lines(
+        &json!({"app": "a"}),
+        now() - 300 * SECOND,
+        1000,
+        (0..50_000).map(|i| format!("ERROR busy {i}")),
+    );
+
+    let report = server.get_json(&url("/api/v1/errors", &[("query", r#"{app="a"}"#)]));
+    let expected = json!([
+        ["busy …", 50_000, null],
+        ["KeyError in pay (shop.py)", 15_000, null],
+        ["MemoryError in pay (shop.py)", 1, null]
+    ]);
+    assert_eq!(kinds(&report), expected);
+    assert_eq!(report["is_sampled"], true);
+}
