@@ -1,35 +1,46 @@
-/** Alerts page: the firing and pending alerts with links to their logs, the subscriptions, what was sent, and all rules. */
+/** Alerts page: one list of the rules and subscriptions, firing first, each with its alerts and messages. */
 
+import { useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
 import { type Labels, tenant } from './api'
 import { ViewLink } from './link'
 import { useLoad, useTicks } from './load'
 import { extractLogQuery, filterBy } from './logql'
 import { LogText } from './logtext'
+import { NotifyButton } from './notify'
 import { Warnings } from './report'
-import { type Alert, type Rule, fetchNotifications, loadRules, rules, rulesError } from './ruler'
+import { type Alert, type Notification, type Rule, fetchNotifications, loadRules, rules, rulesError } from './ruler'
 import { logSources } from './sources'
 import { nextPaint, refreshCount, utc } from './state'
-import { Section, Table } from './status'
-import { NAMESPACE } from './subscription'
-import { Sent, Subscriptions, deliveryWarnings, muting } from './subscriptions'
+import { NAMESPACE, describe, fromAnnotations } from './subscription'
+import { Controls, Messages, deliveryWarnings, muting } from './subscriptions'
 import { SECOND, formatAgo, formatDuration, formatShort, parseTime, secondsToNanos } from './time'
 import { parseView } from './view'
 
 const REFRESH_INTERVAL_MS = 15_000
 /** The same while the page is open. */
 const PAGE_REFRESH_INTERVAL_MS = 5000
-/** The number of rows in each table. */
-const MAX_ROWS = 200
+const PAGE_SIZE = 200
+const FIRST_ALERTS = 3
+/** In the order of the list. */
+const STATES = ['firing', 'broken', 'pending', 'quiet', 'recording']
 
-/** The number of firing alerts. It is always mounted, and keeps the rules up to date. */
+function stateOf({ state = 'recording', health }: Rule) {
+  if (health === 'err' && state !== 'firing') return 'broken'
+  return STATES.includes(state) ? state : 'quiet'
+}
+
+const isFrom = (message: Notification, { name, group }: Rule) =>
+  message.rule === name && message.group === group.name && message.namespace === group.file
+
+/** The number of firing rules. It is always mounted, and keeps the rules up to date. */
 export function AlertsBadge() {
   useEffect(() => {
     void nextPaint().then(loadRules)
     const timer = setInterval(() => !document.hidden && void loadRules(), REFRESH_INTERVAL_MS)
     return () => clearInterval(timer)
   }, [tenant.value])
-  const count = rules.value?.flatMap(({ alerts }) => alerts ?? []).filter(isFiring).length
+  const count = rules.value?.filter(({ state }) => state === 'firing').length
   return count ? (
     <span class="badge">
       {count}
@@ -44,6 +55,7 @@ const parseTimestamp = (text: string) => parseTime(text, 0n) ?? 0n
 export function Alerts() {
   const ticks = useTicks(PAGE_REFRESH_INTERVAL_MS)
   useEffect(() => void loadRules(), [refreshCount.value, ticks])
+  const maxRules = useSignal(PAGE_SIZE)
   const sent = useLoad(fetchNotifications, [ticks])
   const failure = rulesError.value && (
     <p class="note" role="alert">
@@ -52,80 +64,95 @@ export function Alerts() {
   )
   if (failure && !rules.value?.length) return failure
   if (!rules.value) return <p class="empty muted">Loading…</p>
-  const alerts = rules.value
-    .flatMap((rule) => (rule.alerts ?? []).map((alert) => ({ rule, alert, since: parseTimestamp(alert.activeAt) })))
-    .sort((a, b) => Number(isFiring(b.alert)) - Number(isFiring(a.alert)) || Number(b.since - a.since))
-  const firing = alerts.filter(({ alert }) => isFiring(alert)).length
-  const failing = rules.value.filter(({ health }) => health === 'err')
-  const sortedRules = [...failing, ...rules.value.filter(({ health }) => health !== 'err')]
-  const limitNote = ({ length }: unknown[]) => (length > MAX_ROWS ? ` The first ${MAX_ROWS} are listed.` : '')
+
+  const messages = sent.value?.notifications ?? []
+  const sorted = rules.value.toSorted((a, b) => STATES.indexOf(stateOf(a)) - STATES.indexOf(stateOf(b)))
+  // The server sends these without a rule, such as for failed runs.
+  const builtIn = messages.filter((message) => !sorted.some((rule) => isFrom(message, rule)))
+  const counts = STATES.flatMap((state) => {
+    const { length } = sorted.filter((rule) => stateOf(rule) === state)
+    return length ? `${length} ${state}` : []
+  })
   const warnings = [
     ...new Set(rules.value.flatMap(({ group }) => group.warning ?? [])),
     ...(sent.value ? deliveryWarnings(sent.value) : []),
     ...(sent.error ? [`Failed to load the notifications: ${sent.error}`] : []),
   ]
   return (
-    <div class="status alerts">
+    <div class="alerts">
+      <div class="toolbar">
+        <h2>{counts.join(', ') || 'No alerting rules'}</h2>
+        <span class="muted">To add one, choose “Notify me” on a search, or run “skald rules sync FILE”.</span>
+        <NotifyButton label="Notify me of runs" class="primary" />
+      </div>
       {failure}
       <Warnings warnings={warnings} />
-      <Subscriptions rules={rules.value.filter(({ group }) => group.file === NAMESPACE)} />
-      <Section
-        title="Alerts"
-        description={
-          alerts.length
-            ? `${firing} firing, ${alerts.length - firing} pending.${limitNote(alerts)}`
-            : 'No alerts are firing.'
-        }
-      >
-        <ul class="active">
-          {alerts.slice(0, MAX_ROWS).map(({ rule, alert }, i) => (
-            <AlertItem key={i} rule={rule} alert={alert} />
-          ))}
-        </ul>
-      </Section>
-      {sent.value && sent.value.channels.length + sent.value.total_notifications > 0 && <Sent {...sent.value} />}
-      <Section
-        title="Rules"
-        description={
-          sortedRules.length
-            ? `${failing.length} of ${sortedRules.length} failed in their last evaluation.${limitNote(sortedRules)}`
-            : 'No alerting rules. Add rule files with “skald rules sync FILE”, or set ruler_storage.local.directory.'
-        }
-      >
-        {sortedRules.length > 0 && (
-          <Table headers={['Rule', 'State', 'Health', '#Last evaluation']}>
-            {sortedRules.slice(0, MAX_ROWS).map((rule, i) => (
-              <tr key={i}>
-                <td>
-                  <ViewLink change={{ query: rule.query, tab: 'lines' }} title="Chart the rule's query">
-                    {rule.name}
-                  </ViewLink>{' '}
-                  <span class="muted">{rule.group.name}</span>
-                  <code title={rule.query}>{rule.query}</code>
-                </td>
-                <td class={rule.state === 'firing' ? 'errors' : ''}>
-                  {rule.state ?? 'recording'}
-                  {muting(rule) && `, ${muting(rule)}`}
-                  {rule.state && rule.group.warning && <div class="errors">misses its receiver</div>}
-                </td>
-                <td>
-                  {rule.health === 'err' ? (
-                    <>
-                      <span class="errors">error:</span> {rule.lastError}
-                    </>
-                  ) : (
-                    rule.health
-                  )}
-                </td>
-                <td class="number">
-                  {rule.health === 'unknown' ? 'never' : formatAgo(parseTimestamp(rule.lastEvaluation))}
-                </td>
-              </tr>
-            ))}
-          </Table>
+      <ul aria-label="Alerts">
+        {sorted.slice(0, maxRules.value).map((rule) => (
+          <RuleItem
+            key={[rule.group.file, rule.group.name, rule.name, rule.query].join()}
+            rule={rule}
+            messages={messages.filter((message) => isFrom(message, rule))}
+          />
+        ))}
+        {builtIn.length > 0 && (
+          <li>
+            <h3>{builtIn[0].rule}</h3>
+            <Messages messages={builtIn} />
+          </li>
         )}
-      </Section>
+      </ul>
+      {sorted.length > maxRules.value && (
+        <p class="toolbar">
+          <button class="link" onClick={() => (maxRules.value = Infinity)}>
+            Show all rules
+          </button>
+        </p>
+      )}
     </div>
+  )
+}
+
+function RuleItem({ rule, messages }: { rule: Rule; messages: Notification[] }) {
+  const { file, name, owner, warning } = rule.group
+  const maxAlerts = useSignal(FIRST_ALERTS)
+  const state = stateOf(rule)
+  const subscription = fromAnnotations(rule.annotations)
+  const alerts = (rule.alerts ?? []).toSorted((a, b) => Number(isFiring(b)) - Number(isFiring(a)))
+  const facts = [
+    file !== NAMESPACE && `${file}/${name}`,
+    rule.state &&
+      (warning ? 'not delivered to a channel' : `to ${rule.labels?.skald_channel ?? 'the default receiver'}`),
+    owner && `with the access of ${owner}`,
+    rule.health !== 'unknown' && `checked ${formatAgo(parseTimestamp(rule.lastEvaluation))}`,
+  ]
+  return (
+    <li class={state} aria-label={rule.name}>
+      <div class="heading">
+        <h3>{rule.name}</h3>
+        <span class={state === 'firing' || state === 'broken' ? 'errors' : ''}>{state}</span>
+        {muting(rule) && <b>{muting(rule)}</b>}
+        <span class="muted">{facts.filter(Boolean).join(' · ')}</span>
+        {file === NAMESPACE && <Controls rule={rule} />}
+      </div>
+      {subscription ? (
+        <div>{describe(subscription)}</div>
+      ) : (
+        <ViewLink class="query" change={{ query: rule.query, tab: 'lines' }} title="Chart the rule's query">
+          <code>{rule.query}</code>
+        </ViewLink>
+      )}
+      {rule.health === 'err' && <div class="errors">{rule.lastError}</div>}
+      {alerts.slice(0, maxAlerts.value).map((alert, i) => (
+        <AlertItem key={i} rule={rule} alert={alert} />
+      ))}
+      {alerts.length > maxAlerts.value && (
+        <button class="link" onClick={() => (maxAlerts.value += PAGE_SIZE)}>
+          {alerts.length - maxAlerts.value} more
+        </button>
+      )}
+      {messages.length > 0 && <Messages messages={messages} />}
+    </li>
   )
 }
 
@@ -142,12 +169,11 @@ function AlertItem({ rule, alert }: { rule: Rule; alert: Alert }) {
   const namedView =
     skald_view && parseView(/(^|&)from=/.test(skald_view) ? skald_view : `${skald_view}&from=${from}`)
   return (
-    <li class={alert.state}>
+    <div class="alert">
       <div class="heading">
-        <h3>{rule.name}</h3>
-        <span class={isFiring(alert) ? 'errors' : ''}>{alert.state}</span>
+        {summary && <LogText text={summary} />}
         <span class="muted">
-          since {formatShort(since, utc.value)} ({formatAgo(since)}), value{' '}
+          {alert.state} since {formatShort(since, utc.value)} ({formatAgo(since)}), value{' '}
           {Number(Number(alert.value).toPrecision(4))}
           {!isFiring(alert) && `, fires after ${formatDuration(rule.duration ?? 0)}`}
         </span>
@@ -167,13 +193,10 @@ function AlertItem({ rule, alert }: { rule: Rule; alert: Alert }) {
           )}
         </span>
       </div>
-      {[summary, description].map(
-        (text) =>
-          text && (
-            <div class="text">
-              <LogText text={text} />
-            </div>
-          ),
+      {description && (
+        <div class="text">
+          <LogText text={description} />
+        </div>
       )}
       <code class="muted">
         {Object.entries(labels)
@@ -185,7 +208,7 @@ function AlertItem({ rule, alert }: { rule: Rule; alert: Alert }) {
           <LogText text={lines} compact />
         </pre>
       )}
-    </li>
+    </div>
   )
 }
 

@@ -7,7 +7,7 @@ import { Chart, type HorizontalAxis, type Point, type Series } from './chart'
 import { Warnings } from './report'
 import { formatValue, linearAxis, widen } from './scale'
 import { following, navigate, refreshCount, smoothing, view } from './state'
-import { isLive, resolveRange } from './time'
+import { type TimeRange, isLive, resolveRange } from './time'
 
 /** The server's limit on the number of `query` parameters. */
 const MAX_RUNS = 20
@@ -32,7 +32,7 @@ export interface Run {
   query: string
 }
 
-interface Report {
+export interface Report {
   field: string
   x: string
   fields: string[]
@@ -100,11 +100,11 @@ function horizontalAxis(x: string, series: Series[]): HorizontalAxis {
   }
 }
 
-export function Curves({ runs }: { runs: Run[] }) {
+export function Curves({ runs, range }: { runs: Run[]; range: TimeRange }) {
   const result = useSignal<{ report: Report; runs: Run[]; series: Series[] } | undefined>(undefined)
   const error = useSignal('')
   const isLoading = useSignal(true)
-  const { range, field, x } = view.value
+  const { field, x } = view.value
   const charted = runs.slice(0, MAX_RUNS)
 
   useEffect(() => {
@@ -142,13 +142,27 @@ export function Curves({ runs }: { runs: Run[] }) {
   return (
     <section class="chart curves" aria-label="Curves" aria-busy={isLoading.value}>
       {error.value && <p role="alert">{error.value}</p>}
-      {result.value ? <CurveChart {...result.value} /> : !error.value && <p class="muted">Loading…</p>}
+      {result.value ? (
+        <CurveChart {...result.value} range={range} />
+      ) : (
+        !error.value && <p class="muted">Loading…</p>
+      )}
       {runs.length > MAX_RUNS && <p class="muted">Only the first {MAX_RUNS} runs are charted.</p>}
     </section>
   )
 }
 
-function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; series: Series[] }) {
+function CurveChart({
+  report,
+  runs,
+  series,
+  range,
+}: {
+  report: Report
+  runs: Run[]
+  series: Series[]
+  range: TimeRange
+}) {
   const weight = Number(smoothing.value)
   const smoothed = useMemo(
     () => (weight ? series.map((one) => ({ ...one, points: smooth(one.points, weight) })) : series),
@@ -172,7 +186,7 @@ function CurveChart({ report, runs, series }: { report: Report; runs: Run[]; ser
       </option>
     ))
   const showLine = (index: number, { at }: Point) =>
-    navigate({ query: runs[index].query, tab: 'lines', at, order: 'oldest' })
+    navigate({ query: runs[index].query, tab: 'lines', range, at, order: 'oldest' })
   const hasBand = series.some(({ points }) => points.some(({ min, max }) => min !== max))
   return (
     <Chart

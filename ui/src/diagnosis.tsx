@@ -3,7 +3,7 @@
 import { rfc3339ToNanos } from './api'
 import { formatCount } from './histogram'
 import { navigate, utc } from './state'
-import { type TimeSpan, formatTimeInput, needsDate } from './time'
+import { type TimeSpan, formatDuration, formatTimeInput, needsDate } from './time'
 
 export interface Run {
   id: string
@@ -29,6 +29,7 @@ export interface Run {
   files: string[]
   duration_seconds: number | null
   loss: number | null
+  progress?: { position: string; fraction: number | null; seconds_left: number | null }
   settings: Record<string, string>
   first: string
   last: string
@@ -90,7 +91,19 @@ export const formatMoment = (time: string, span: TimeSpan) =>
 
 export const formatHours = (hours: number) => (hours < 100 ? hours.toFixed(2) : formatCount(Math.round(hours)))
 
-const runRange = (run: Run) => ({ from: String(toNanos(run.first)), to: String(toNanos(run.last) + 1n) })
+export const runRange = (run: Run) => ({ from: String(toNanos(run.first)), to: String(toNanos(run.last) + 1n) })
+
+/** Returns the range of all lines of `runs`, including those to come. */
+export function rangeOfRuns(runs: Run[]) {
+  const ranges = runs.map(runRange)
+  const to = runs.some(({ status }) => status === 'running')
+    ? 'now'
+    : ranges
+        .map(({ to }) => to)
+        .sort()
+        .at(-1)!
+  return { from: ranges.map(({ from }) => from).sort()[0], to }
+}
 
 export const runKey = ({ by, id }: Run) => `${by}=${id}`
 
@@ -111,6 +124,19 @@ export function ErrorCount({ run, query, errors }: { run: Run; query: string; er
     </button>
   ) : (
     <>–</>
+  )
+}
+
+export function Progress({ run: { progress, last } }: { run: Run }) {
+  if (!progress) return null
+  const { position, fraction, seconds_left } = progress
+  const isOverdue = (Date.now() - Date.parse(last)) / 1000 > Math.max(60, seconds_left ?? 0)
+  return (
+    <span class="run-progress" title={position}>
+      {fraction !== null && <progress aria-label="Progress" value={fraction} />}
+      {fraction === null ? position : `${Math.floor(100 * fraction)}%`}
+      {!!seconds_left && (isOverdue ? ', overdue' : `, ${formatDuration(seconds_left)} left`)}
+    </span>
   )
 }
 
@@ -155,6 +181,7 @@ const hasOthers = ({ workers }: Report) => workers.filter(({ lines }) => lines).
 
 export function Findings({ report, span }: { report: Report; span: TimeSpan }) {
   const { findings, workers } = report
+  const causes = findings.filter(({ kind, recovered }) => kind !== 'follow_up' && !recovered)
   const followUps = findings.filter(({ kind }) => kind === 'follow_up')
   const describe = ({ worker, message, time }: Finding) => (
     <>
@@ -171,6 +198,7 @@ export function Findings({ report, span }: { report: Report; span: TimeSpan }) {
           {finding.kind === 'unexplained' && !finding.recovered && 'Cause unknown: '}
           {describe(finding)}
         </h3>
+        {finding === causes[0] && <Circumstances run={report} />}
         {!finding.message.endsWith(finding.text) && (
           // The end of a traceback has the exception and the failing call.
           <div class="excerpt" tabIndex={0}>
@@ -193,8 +221,8 @@ export function Findings({ report, span }: { report: Report; span: TimeSpan }) {
   return (
     <section class="findings" aria-label={`Diagnosis of ${report.id}`}>
       {findings.every(({ recovered }) => recovered) && <p>{EXPLANATIONS[report.status]}</p>}
-      {findings.filter(({ kind, recovered }) => kind !== 'follow_up' && !recovered).map(explain)}
-      <Circumstances run={report} />
+      {causes.map(explain)}
+      {!causes.length && <Circumstances run={report} />}
       {followUps.length > 0 && (
         <div class="follow-ups">
           <h3>Follow-up errors</h3>

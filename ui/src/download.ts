@@ -42,6 +42,15 @@ const fileName = (format: Format) => `logs.${FORMATS.find(([name]) => name === f
 
 export const saveText = (text: string, name: string) => saveBlob(new Blob([text]), name)
 
+export function saveCsv(rows: (string | number)[][], name: string) {
+  // A spreadsheet would run a logged value that looks like a formula.
+  const cell = (value: string | number) => {
+    const text = /^[=+\-@\t\r]./s.test(`${value}`) && isNaN(Number(value)) ? `'${value}` : `${value}`
+    return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text
+  }
+  saveText(rows.map((row) => `${row.map(cell)}\r\n`).join(''), name)
+}
+
 function saveBlob(blob: Blob, name: string) {
   const url = URL.createObjectURL(blob)
   saveUrl(url, name)

@@ -4,6 +4,7 @@ import * as api from './api'
 import { useLoad } from './load'
 import { extractSelector } from './logql'
 import type { Unit } from './numbers'
+import { slotNames } from './slots'
 import { query, refreshCount, view } from './state'
 import { resolveRange } from './time'
 
@@ -13,6 +14,7 @@ export interface FieldInfo {
   isLabel: boolean
   /** True for a label that other streams have as metadata or as a parsed field, which a selector cannot match. */
   isAlsoField?: boolean
+  /** Several are joined by `+`. */
   parser?: string
   /** Set for a numeric field. */
   unit?: Unit
@@ -44,6 +46,7 @@ async function loadFields(): Promise<FieldInfo[]> {
   }))
   merged.sort((a, b) => rank(a.name) - rank(b.name) || (a.name < b.name ? -1 : 1))
 
+  const slots = slotNames(view.value.query)
   const names = new Set(merged.map(({ name }) => name))
   // The logfmt parser also takes a URL before a `=` for a key.
   const isOdd = ({ label }: api.DetectedField) => Number(label.length > 40 || label.includes('___'))
@@ -51,7 +54,14 @@ async function loadFields(): Promise<FieldInfo[]> {
     const isRenamed = jsonPath?.some((key) => /[^\w.-]/.test(key))
     // Skip `level`: `detected_level` has the same information in normalized form.
     if (!names.has(label) && label !== 'level')
-      merged.push({ name: label, cardinality, isLabel: false, parser: parsers?.[0], unit: UNITS[type], isRenamed })
+      merged.push({
+        name: label,
+        cardinality,
+        isLabel: false,
+        parser: slots.includes(label) ? undefined : parsers?.toSorted().join('+') || undefined,
+        unit: UNITS[type],
+        isRenamed,
+      })
   }
   return merged
 }

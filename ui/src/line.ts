@@ -272,9 +272,9 @@ export function sourceLabel(entries: Entry[]): string {
       if (stream[name]) values.add(stream[name])
       if (values.size > 1) return name
     }
-    if (!fallback && ![...values].every(isUnnamed)) fallback = name
+    if (!fallback && name !== 'filename' && ![...values].every(isUnnamed)) fallback = name
   }
-  return fallback || 'service_name'
+  return fallback
 }
 
 /** Matches keys that correlate lines across services, such as trace IDs and run IDs. */

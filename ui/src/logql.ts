@@ -178,8 +178,10 @@ export function exposeField(query: string, name: string, parser?: string): { que
   const lastChange = stages
     .map((stage) => !/^(json|logfmt|regexp|pattern|label_format)\b/.test(stage))
     .lastIndexOf(true)
-  const parse = parser === 'regexp' ? accessStage(name) : parser
-  if (parse && stages.lastIndexOf(parse.toLowerCase()) <= lastChange) query = appendStage(query, `| ${parse}`)
+  for (const kind of parser ? parser.split('+') : []) {
+    const parse = kind === 'regexp' ? accessStage(name) : kind
+    if (stages.lastIndexOf(parse.toLowerCase()) <= lastChange) query = appendStage(query, `| ${parse}`)
+  }
   if (!KEYWORD.test(name)) return { query, label: name }
   // Only a template can refer to a label that is named like a keyword.
   const label = `_${name}`

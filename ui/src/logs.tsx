@@ -7,6 +7,7 @@ import { Compare } from './compare'
 import { ContextPanel } from './context'
 import { Cost } from './cost'
 import { Welcome, useEmptiness } from './empty'
+import { Errors } from './errors'
 import { Fields } from './fields'
 import { Header, isHelpOpen } from './header'
 import { Histogram } from './histogram'
@@ -34,9 +35,10 @@ interface TabSpec {
   hidesFields?: boolean
 }
 
-/** The tabs, in display order. */
+/** The tabs, in display order. The View menu and the Status page lead to Cost. */
 const TABS: Record<LogTab, TabSpec> = {
   lines: { label: 'Lines', Content: RankedLines },
+  errors: { label: 'Errors', Content: Errors },
   chart: { label: 'Chart', Content: Statistics },
   patterns: { label: 'Patterns', Content: Patterns },
   compare: { label: 'Compare', Content: Compare, hidesFields: true },
@@ -106,6 +108,7 @@ export function LogsPage() {
         <main class="single">
           <div class="toolbar end">
             <SavedMenu />
+            <ViewMenu />
             <ShareMenu />
           </div>
           <MetricChart queryForStep={() => query.value} onError={(message) => (chartError.value = message)} />
@@ -130,16 +133,18 @@ export function LogsPage() {
                 <span>Fields</span>
               </button>
               <div class="tabs" role="tablist">
-                {Object.entries(TABS).map(([name, { label }]) => (
-                  <button
-                    key={name}
-                    role="tab"
-                    aria-selected={tab === name}
-                    onClick={() => navigate({ tab: name as LogTab })}
-                  >
-                    {label}
-                  </button>
-                ))}
+                {Object.entries(TABS)
+                  .filter(([name]) => name !== 'cost' || name === tab)
+                  .map(([name, { label }]) => (
+                    <button
+                      key={name}
+                      role="tab"
+                      aria-selected={tab === name}
+                      onClick={() => navigate({ tab: name as LogTab })}
+                    >
+                      {label}
+                    </button>
+                  ))}
               </div>
               <SavedMenu />
               <NotifyButton />

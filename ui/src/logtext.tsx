@@ -26,7 +26,7 @@ export function LogText({ text, highlight, compact }: LogTextProps) {
   )
   if (compact) foldFrames(lines, highlight)
   const omitted = lines.length - HEAD_LINES - TAIL_LINES
-  if (compact && omitted > 1) lines.splice(HEAD_LINES, omitted, omission(omitted))
+  if (compact && omitted > 1) fold(lines, HEAD_LINES, omitted, highlight)
   return <span class="log-text">{lines.map(({ spans }, i) => [i > 0 && '\n', renderLine(spans, highlight)])}</span>
 }
 
@@ -34,6 +34,14 @@ type Line = ReturnType<typeof interpret>[number]
 
 function omission(count: number): Line {
   return { spans: [{ text: `… ${count} more lines`, style: { dim: true, italic: true } }], isOverwritten: false }
+}
+
+/** Omits `count` lines, apart from the first that `highlight` matches. */
+function fold(lines: Line[], from: number, count: number, highlight: RegExp | undefined) {
+  const folded = lines.slice(from, from + count)
+  const found = folded.findIndex(({ spans }) => highlight && joinSpans(spans).search(highlight) >= 0)
+  const parts = found < 0 ? [folded] : [folded.slice(0, found), [folded[found]], folded.slice(found + 1)]
+  lines.splice(from, count, ...parts.flatMap((part) => (part.length > 1 ? [omission(part.length)] : part)))
 }
 
 /** Keeps the innermost frames of each stack, and the first that `highlight` matches. Python prints the innermost last. */
@@ -46,14 +54,7 @@ function foldFrames(lines: Line[], highlight: RegExp | undefined) {
     const isPython = stack.some((text) => text.includes('File "'))
     if (stack.length > KEPT_FRAME_LINES + 2 && (isPython || stack.some((text) => /\sat /.test(text)))) {
       const from = isPython ? start : start + KEPT_FRAME_LINES
-      const folded = lines.slice(from, from + stack.length - KEPT_FRAME_LINES)
-      const found = folded.findIndex((_, i) => highlight && texts[from + i].search(highlight) >= 0)
-      const parts = found < 0 ? [folded] : [folded.slice(0, found), [folded[found]], folded.slice(found + 1)]
-      lines.splice(
-        from,
-        folded.length,
-        ...parts.flatMap((part) => (part.length > 1 ? [omission(part.length)] : part)),
-      )
+      fold(lines, from, stack.length - KEPT_FRAME_LINES, highlight)
     }
     end = start
   }

@@ -21,6 +21,7 @@ import {
   view,
   viewToUrl,
   wrap,
+  showsPlan,
 } from './state'
 import { PRESET_RANGES, formatRange, formatTimeInput, parseTimeInput, resolveRange } from './time'
 
@@ -180,13 +181,22 @@ export function ViewMenu() {
   const { columns } = view.value
   return (
     <Menu icon="more" label="View" title="View">
-      {() => (
+      {(close) => (
         <div class="options">
           <Checkbox label="Wrap long lines" state={wrap} />
           <Checkbox label="Oldest first" state={isOldestFirst} />
           <Checkbox label="Show raw lines" state={raw} />
           <Checkbox label="Use UTC" state={utc} />
           <Checkbox label="Relative timestamps" state={relative} />
+          <Checkbox label="Query plan" state={showsPlan} />
+          <button
+            onClick={() => {
+              close()
+              navigate({ tab: 'cost' })
+            }}
+          >
+            Cost of these logs
+          </button>
           {columns.length > 0 && (
             <button onClick={() => navigate({ columns: [], sort: '' })}>
               Remove columns: {columns.join(', ')}

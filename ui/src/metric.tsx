@@ -35,6 +35,15 @@ function toSeries(result: api.Series[]): Series[] {
   return series.sort((a, b) => b.sum - a.sum)
 }
 
+function withZeros(result: api.Series[], { start, end }: TimeSpan, step: number): api.Series[] {
+  const length = Math.floor(Number((end - start) / SECOND) / step) + 1
+  const times = Array.from({ length }, (_, i) => Number(start / SECOND) + i * step)
+  return result.map(({ metric, values }) => {
+    const known = new Map(values)
+    return { metric, values: times.map((time) => [time, known.get(time) ?? 0]) }
+  })
+}
+
 /** Returns an axis in Unix seconds that covers `span` and all points. */
 function timeAxis(span: TimeSpan, step: number, series: Series[], utc: boolean): HorizontalAxis {
   const start = series.reduce((min, { points }) => Math.min(min, points[0].x), Number(span.start / MS) / 1000)
@@ -65,10 +74,12 @@ interface Props {
   points?: number
   /** Omits the links to the lines, where those are a tab away. */
   hidesSources?: boolean
+  /** Set if a step without a value has the value 0. */
+  isAdditive?: boolean
   onError: (message: string) => void
 }
 
-export function MetricChart({ queryForStep, points = 240, hidesSources, onError }: Props) {
+export function MetricChart({ queryForStep, points = 240, hidesSources, isAdditive, onError }: Props) {
   const result = useSignal<{ series: Series[]; span: TimeSpan } | undefined>(undefined)
   /** The plan of the first load. Refreshes mostly read the results cache. */
   const plan = useSignal<api.Plan | undefined>(undefined)
@@ -84,9 +95,17 @@ export function MetricChart({ queryForStep, points = 240, hidesSources, onError 
       const span = resolveRange({ from, to })
       // Points at multiples of the step stay in place, so a refresh can use cached results.
       const start = span.start - (span.start % (BigInt(step) * SECOND))
+      // A point stands for the step before it, so the newest lines of a range that has ended need one more.
+      const end = hidesSources && !isLive({ from, to }) ? span.end + BigInt(step) * SECOND - 1n : span.end
       api
-        .queryRange(text, start, span.end, step, abort.signal, (executed) => (plan.value ??= executed))
-        .then((series) => (result.value = { series: toSeries(series), span }))
+        .queryRange(text, start, end, step, abort.signal, (executed) => (plan.value ??= executed))
+        .then(
+          (series) =>
+            (result.value = {
+              series: toSeries(isAdditive ? withZeros(series, { start, end }, step) : series),
+              span,
+            }),
+        )
         .catch((error) => {
           // If a refresh fails, keep the previous result.
           if (api.isAbort(error) || result.value) return

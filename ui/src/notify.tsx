@@ -8,7 +8,8 @@ import { Icon } from './icons'
 import { useAction, useLoad, useSettled } from './load'
 import { extractSelector, parseQuery } from './logql'
 import { type Notifications, type StoredGroup, fetchNotifications, storeGroup, testChannel } from './ruler'
-import { query, showToast, view } from './state'
+import { slotNames } from './slots'
+import { query, search, showToast, view } from './state'
 import {
   DEFAULTS,
   MUTED_ANNOTATION,
@@ -18,10 +19,12 @@ import {
   countFirings,
   countQuery,
   groupName,
+  grouping,
   isPerOccurrence,
   runEventsQuery,
   toRuleGroup,
 } from './subscription'
+import { extend, mergeWords } from './terms'
 import { SECOND, now } from './time'
 import { translate } from './translation'
 import { EMPTY_VIEW, viewParameters } from './view'
@@ -33,11 +36,20 @@ const MAX_NAME_LENGTH = 100
 
 /** Returns the subscription to what the current page shows. */
 function fromView(): Subscription {
-  const { tab, run, runSearch, runStatus, runCategory, columns } = view.value
-  const text = view.value.query.trim()
+  const { tab, run, runSearch, runStatus, runCategory, columns, group } = view.value
+  // A release can change signatures, which would silence a rule.
+  const text = view.value.query.replace(/ __signature=\w+/, '').trim()
   if (tab !== 'runs' && tab !== 'alerts') {
     const linked = String(new URLSearchParams(viewParameters({ ...EMPTY_VIEW, columns })))
-    return { ...DEFAULTS, name: text.slice(0, MAX_NAME_LENGTH) || 'All lines', search: text, view: linked }
+    const lines = { ...DEFAULTS, name: text || 'All lines', search: text, view: linked }
+    if (tab === 'errors')
+      return {
+        ...lines,
+        name: `New errors${text && `: ${text}`}`,
+        search: text && extend(search.value, 'level>=error'),
+        condition: 'new',
+      }
+    return tab === 'chart' && group ? { ...lines, condition: 'more', by: group } : lines
   }
 
   const runs = { ...DEFAULTS, subject: 'runs' as const }
@@ -45,18 +57,22 @@ function fromView(): Subscription {
   if (id)
     return { ...runs, name: `Run ${id}`, search: /\s/.test(id) ? id : `id=${id}`, statuses: RUN_STATUSES.join() }
 
-  const search = `${runSearch} ${runCategory && `category=${runCategory}`}`.trim()
+  const filter = `${runSearch} ${runCategory && `category=${runCategory}`}`.trim()
   const hasStatus = RUN_STATUSES.includes(runStatus)
   return {
     ...runs,
-    name: `${hasStatus ? `Runs that ${runStatus}` : 'Problems of runs'}${search && `: ${search}`}`,
-    search,
+    name: `${hasStatus ? `Runs that ${runStatus}` : 'Problems of runs'}${filter && `: ${filter}`}`,
+    search: filter,
     selector: text && extractSelector(query.value),
     statuses: hasStatus ? runStatus : DEFAULTS.statuses,
   }
 }
 
-export function NotifyButton({ label = 'Notify me', class: className = 'menu-button' }) {
+export function NotifyButton({
+  label = 'Notify me',
+  class: className = 'menu-button',
+  preset = {} as Partial<Subscription>,
+}) {
   const initial = useSignal<Subscription | undefined>(undefined)
   if (!may('rules')) return null
   return (
@@ -65,7 +81,7 @@ export function NotifyButton({ label = 'Notify me', class: className = 'menu-but
         class={`${className} notify-button`}
         aria-label={label}
         title={label}
-        onClick={() => (initial.value = fromView())}
+        onClick={() => (initial.value = { ...fromView(), ...preset })}
       >
         <Icon name="bell" />
         <span>{label}</span>
@@ -81,7 +97,7 @@ async function toLogQuery(subscription: Subscription): Promise<string> {
 
   // The stream labels of this time decide how the search is read.
   const end = now()
-  const span = { start: end - 7n * 24n * 60n * MINUTE, end }
+  const span = { start: end - 7n * 24n * 60n * MINUTE, end, for: 'rule' as const }
   const { query, error } = await translate(
     subscription.search.trim() || (subscription.condition === 'new' ? 'level:error' : ''),
     span,
@@ -90,7 +106,7 @@ async function toLogQuery(subscription: Subscription): Promise<string> {
   if (parseQuery(query).isMetric)
     throw new Error('Enter a search for lines. For a metric query, write a rule file.')
   // A rule must name a label that its streams have.
-  const widest = await translate('', { ...span, for: 'rule' })
+  const widest = await translate('', span)
   if (widest.error) throw new Error(widest.error)
   return query.replace(/^\{\s*\}/, widest.query)
 }
@@ -109,15 +125,18 @@ async function preview(subscription: Subscription, signal: AbortSignal): Promise
   }
 
   const start = end - BigInt(MINUTES_PER_DAY) * MINUTE
-  const params = { query: countQuery(logQuery, subscription.window), start, end, step: 60 }
+  const params = { query: countQuery(logQuery, subscription.window, grouping(subscription)), start, end, step: 60 }
   const { data } = await (await request('loki/api/v1/query_range', params, { signal })).json()
-  // The last minute is not over, so a silence in it means nothing.
-  const counts = Array<number>(MINUTES_PER_DAY + Number(subscription.condition !== 'none')).fill(0)
-  for (const [seconds, count] of data.result[0]?.values ?? []) {
-    const minute = Math.round((seconds - Number(start / SECOND)) / 60)
-    if (minute < counts.length) counts[minute] = Number(count)
+  const firings = ({ values }: { values: [number, string][] }) => {
+    // The last minute is not over, so a silence in it means nothing.
+    const counts = Array<number>(MINUTES_PER_DAY + Number(subscription.condition !== 'none')).fill(0)
+    for (const [seconds, count] of values) {
+      const minute = Math.round((seconds - Number(start / SECOND)) / 60)
+      if (minute < counts.length) counts[minute] = Number(count)
+    }
+    return countFirings(subscription, counts)
   }
-  return countFirings(subscription, counts)
+  return (data.result.length ? data.result : [{ values: [] }]).map(firings).reduce((a: number, b: number) => a + b)
 }
 
 interface Props {
@@ -130,7 +149,7 @@ interface Props {
 export function NotifyForm({ initial, stored, close }: Props) {
   const dialog = useRef<HTMLDialogElement>(null)
   useEffect(() => dialog.current?.showModal(), [])
-  const draft = useSignal(initial)
+  const draft = useSignal({ ...initial, name: initial.name.slice(0, MAX_NAME_LENGTH) })
   const receivers = useLoad(fetchNotifications, [])
   const saving = useAction()
 
@@ -183,6 +202,7 @@ export function NotifyForm({ initial, stored, close }: Props) {
             onInput={onInput('search')}
           />
         </label>
+        {subject === 'lines' && <Interpretation text={search} onChange={(search) => change({ search })} />}
         {selector && (
           <p class="muted">
             Only runs whose streams all match <code>{selector}</code>.
@@ -211,6 +231,13 @@ export function NotifyForm({ initial, stored, close }: Props) {
               onInput={onInput('threshold')}
             />
           )}
+          {condition === 'more' && subject === 'lines' && (
+            <select aria-label="Counted" value={subscription.by} onChange={onInput('by')}>
+              {[...new Set(['', 'service_name', initial.by, ...slotNames(search)])].map((by) => (
+                <option value={by}>{by ? `with the same “${by.split('.')[0]}”` : 'in all'}</option>
+              ))}
+            </select>
+          )}
           {!isPerOccurrence(subscription) && (
             <label>
               in the last
@@ -238,6 +265,31 @@ export function NotifyForm({ initial, stored, close }: Props) {
         </div>
       </form>
     </dialog>
+  )
+}
+
+/** Says how the server reads the search `text`, and offers what it may be meant as. */
+function Interpretation({ text, onChange }: { text: string; onChange: (text: string) => void }) {
+  const settled = useSettled(text.trim(), TYPING_DELAY_MS)
+  const { terms = [], alternative } = useLoad(() => translate(settled), [settled]).value ?? {}
+  if (!terms.length) return null
+  return (
+    <p class={alternative ? 'warning' : 'muted'} role="status">
+      Read as:{' '}
+      {mergeWords(terms)
+        .map(({ text, meaning }) => meaning || text)
+        .join(', and ')}
+      .{' '}
+      {alternative && (
+        <>
+          Did you mean{' '}
+          <button type="button" class="link" onClick={() => onChange(alternative)}>
+            {alternative}
+          </button>
+          ?
+        </>
+      )}
+    </p>
   )
 }
 
@@ -298,8 +350,8 @@ function Channel({
   if (!channel)
     return (
       <p class="warning">
-        This will reach nobody until the server has a channel. Start it with <code>--notify-url URL</code>, where
-        URL is a Slack or other webhook.
+        This will reach nobody until the server has a channel. Start it with{' '}
+        <code>skald serve --notify-url URL</code>, where URL is a Slack or other webhook.
       </p>
     )
 

@@ -1,6 +1,6 @@
 /** Numeric fields: their values, and the queries for their statistics. */
 
-import { appendStage, exposeField, extractLogQuery, quote } from './logql'
+import { appendStage, escapeRegExp, exposeField, extractLogQuery, quote } from './logql'
 import { formatValue } from './scale'
 
 export type Unit = 'number' | 'duration' | 'bytes'
@@ -22,6 +22,9 @@ export function decodeMeasure(text: string): Measure {
 
 /** The start of the call that computes each statistic. */
 export const STATISTICS = {
+  count: 'count_over_time(',
+  'distinct count': 'count_over_time(',
+  sum: 'sum_over_time(',
   min: 'min_over_time(',
   average: 'avg_over_time(',
   p50: 'quantile_over_time(0.5, ',
@@ -83,26 +86,40 @@ function withLabels(logQuery: string, fields: { name: string; parser?: string }[
   return { query: `${query} | drop __error__, __error_details__`, labels }
 }
 
-/** Returns a query for a statistic in each `window`. `by` is a field as `name.parser`, or empty. `label` has its values. */
+/**
+ * Returns a query for a statistic in each `window`. Without a `measure`, it counts all lines. `by` is a field as `name.parser`, or
+ * empty. `label` has its values, which are only `groups` if those are given.
+ */
 export function statisticQuery(
   logQuery: string,
-  measure: Measure,
-  statistic: Statistic | 'count',
+  measure: Measure | undefined,
+  statistic: Statistic,
   by: string,
   window: string,
+  groups?: string[],
 ) {
   const [name, parser] = by.split('.')
-  const { query, labels } = withLabels(logQuery, by ? [measure, { name, parser }] : [measure])
-  const [field, label = ''] = labels
-  if (statistic === 'count')
-    return { query: `sum by (${label}) (count_over_time(${query} | ${field}!="" [${window}]))`, label }
+  const { query, labels } = withLabels(logQuery, [...(by ? [{ name, parser }] : []), ...(measure ? [measure] : [])])
+  const label = by && labels[0]
+  const field = labels.at(-1)
 
-  const sample = measure.unit === 'number' ? field : `${measure.unit}(${field})`
+  let lines = query
+  if (by && groups) lines += ` | ${label}=~${quote(groups.map(escapeRegExp).join('|'))}`
+  if (measure && isCount(statistic)) lines += ` | ${field}!=""`
+  else if (measure)
+    lines += ` | unwrap ${measure.unit === 'number' ? field : `${measure.unit}(${field})`} | __error__=""`
+
+  const values = `${STATISTICS[statistic]}${lines} [${window}])`
+  if (statistic === 'distinct count')
+    return { query: `count by (${label}) (sum by (${[...new Set(labels)]}) (${values}))`, label }
   return {
-    query: `${STATISTICS[statistic]}${query} | unwrap ${sample} | __error__="" [${window}]) by (${label})`,
+    query:
+      statistic === 'count' || statistic === 'sum' ? `sum by (${label}) (${values})` : `${values} by (${label})`,
     label,
   }
 }
+
+export const isCount = (statistic: Statistic) => statistic.endsWith('count')
 
 /** `count` buckets of equal width from `low`. The last one also has all higher values. */
 export interface Buckets {

@@ -1,14 +1,17 @@
 /** Patterns tab: the patterns of the current search, from `/api/v1/patterns`. */
 
 import { useSignal } from '@preact/signals'
+import { currentFields } from './fieldlist'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { isUnnamed } from './line'
-import { appendStage, parseLevel, parseQuery } from './logql'
+import { parseLevel, parseQuery, quote } from './logql'
 import { type Example, Examples, Pending, PatternText, Warnings, formatShare, showLines, useReport } from './report'
-import { navigate } from './state'
+import { nameSlot } from './slots'
+import { navigate, search } from './state'
 import { formatBytes } from './status'
 import { plainText } from './terminal'
+import { extend } from './terms'
 import { SECOND, type TimeSpan, niceStep } from './time'
 
 interface Pattern {
@@ -33,6 +36,7 @@ interface Report {
 /** More than are rendered at first, because rare errors sort to the top. */
 const MAX_PATTERNS = 2000
 const PAGE_SIZE = 200
+const MAX_SEARCH_LENGTH = 4000
 const SPARKLINE_BUCKETS = 24
 
 const isError = ({ level }: Pattern) => Number(['error', 'critical'].includes(parseLevel(level)))
@@ -62,7 +66,8 @@ export function Patterns() {
             {formatCount(total)} pattern{total === 1 ? '' : 's'}
           </b>{' '}
           in {formatCount(report.lines)} line{report.lines === 1 ? '' : 's'}, {formatBytes(report.bytes)}
-          {total > patterns.length && `. Only the ${formatCount(patterns.length)} most frequent are listed.`}
+          {total > patterns.length && `. Only the ${formatCount(patterns.length)} most frequent are listed`}
+          <span class="muted">. Click a placeholder to count its values.</span>
         </p>
         <div class="choices" role="group" aria-label="Order">
           {Object.keys(ORDERS).map((name) => (
@@ -93,27 +98,40 @@ export function Patterns() {
 function PatternRow({ row, total, span }: { row: Pattern; total: number; span: TimeSpan }) {
   const isOpen = useSignal(false)
   const level = parseLevel(row.level)
-  const exclude = () => {
-    // The server appends the filter that selects the pattern, and then one for each overlapping pattern.
-    const { filters } = parseQuery(row.query)
-    const own = filters.findLast(({ text }) => text.startsWith('|= pattern('))!
-    navigate({ query: appendStage(row.query.slice(0, own.from).trimEnd(), `!${own.text.slice(1)}`) })
+  // The server appends the filter that selects the pattern, and then one for each overlapping pattern.
+  const filters = parseQuery(row.query).filters.map(({ text }) => text)
+  const exclusions = filters
+    .slice(filters.findLastIndex((text) => text.startsWith('|= pattern(')) + 1)
+    .map((text) => text.replace('!= ', '-'))
+  const lines = extend(search.value, [`pattern(${quote(row.pattern)})`, ...exclusions].join(' '))
+  const show = () => showLines(lines.length > MAX_SEARCH_LENGTH ? row.query : lines, span.start, span.end)
+  const exclude = () => navigate({ query: extend(search.value, `-pattern(${quote(row.pattern)})`) })
+  const count = async (slot: number) => {
+    const taken = (await currentFields()).filter(({ parser }) => !parser).map(({ name }) => name)
+    const { name, pattern } = nameSlot(row.pattern, slot, taken)
+    navigate({
+      query: extend(search.value, `pattern(${quote(pattern)})`),
+      tab: 'chart',
+      group: name,
+      statistic: '',
+      measure: '',
+    })
   }
   // LogQL cannot negate a sequence of filters, so the lines of the overlapping patterns would disappear too.
-  const overlaps = row.query.lastIndexOf(' != pattern("') > row.query.lastIndexOf(' |= pattern("')
+  const overlaps = exclusions.length > 0
   return (
     <li class={`is-${level}`}>
-      <span class="number">
+      <button class="number" title="Show these lines" onClick={show}>
         <b>{formatCount(row.lines)}</b>
         <span class="visually-hidden"> lines</span>
-      </span>
+      </button>
       <span class="number muted share">{formatShare(row.lines, total)}</span>
       <span class="number muted bytes">{formatBytes(row.bytes)}</span>
       <Sparkline samples={row.histogram} range={span} />
       <div>
-        <button class="pattern" title="Show these lines" onClick={() => showLines(row.query, span.start, span.end)}>
-          <PatternText pattern={row.pattern} level={level} />
-        </button>
+        <div class="pattern" title="Show these lines" onClick={show}>
+          <PatternText pattern={row.pattern} level={level} onSlot={count} />
+        </div>
         {!row.services.every(isUnnamed) && <p class="services">{plainText(row.services.join(', '))}</p>}
         {isOpen.value && <Examples examples={row.examples} />}
       </div>

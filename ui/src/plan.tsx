@@ -5,31 +5,20 @@ import type { ComponentChildren } from 'preact'
 import { useEffect } from 'preact/hooks'
 import { type Plan, explainLogs, isAbort } from './api'
 import { formatCount } from './histogram'
-import { Icon } from './icons'
-import { query, refreshCount, view } from './state'
+import { query, refreshCount, showsPlan, view } from './state'
 import { formatBytes } from './status'
 import { resolveRange } from './time'
 
 /** The default limit of `skald query`, so that both show the same plan. */
 const LINE_LIMIT = 100
 
-/** A button that shows `children` below the enclosing `.legend`. They are mounted only while it is open. */
-export function PlanDisclosure({ children }: { children: ComponentChildren }) {
-  const isOpen = useSignal(false)
-  return (
-    <>
-      <button class="plan-toggle" aria-expanded={isOpen.value} onClick={() => (isOpen.value = !isOpen.value)}>
-        Query plan
-        <Icon name="down" />
-      </button>
-      {isOpen.value && (
-        <section class="plan" aria-label="Query plan" tabIndex={0}>
-          {children}
-        </section>
-      )}
-    </>
-  )
-}
+/** Shows `children` below the enclosing `.legend`, if the View menu asks for the plan. */
+export const PlanDisclosure = ({ children }: { children: ComponentChildren }) =>
+  showsPlan.value ? (
+    <section class="plan" aria-label="Query plan" tabIndex={0}>
+      {children}
+    </section>
+  ) : null
 
 /** Runs the current log query again, because the endpoint that the log list uses returns no plan. */
 export function LogPlan() {

@@ -1,12 +1,13 @@
 /** What the analysis tabs share: loading a report, and displaying patterns. */
 
-import { type QueryParams, get } from './api'
-import { condenseHeader, condenseJson } from './line'
+import { useSignal } from '@preact/signals'
+import { useEffect, useRef } from 'preact/hooks'
+import { type QueryParams, get, tenant } from './api'
 import { useLoad } from './load'
 import type { Level } from './logql'
 import { LogText } from './logtext'
-import { navigate, query, utc, view } from './state'
-import { plainText } from './terminal'
+import { splitPattern } from './slots'
+import { navigate, query, refreshCount, utc, view } from './state'
 import { type TimeSpan, formatTimeInput, parseTime, resolveRange } from './time'
 
 export interface Example {
@@ -15,7 +16,7 @@ export interface Example {
 }
 
 interface Loaded<T> {
-  /** Unset while loading, and after an error. */
+  /** Unset until it has loaded once. */
   report?: T
   error?: string
   /** The absolute time range and the parameters of the request. */
@@ -23,22 +24,42 @@ interface Loaded<T> {
   params: QueryParams
 }
 
-/** Requests `path` for the current search, with `extraParams`. Reloads if the search or one of `inputs` changes. */
+/**
+ * Requests `path` for the current search, with `extraParams`. Reloads if the search or one of `inputs` changes, and in the
+ * background after `refreshMs`, unless that is 0.
+ */
 export function useReport<T>(
   path: string,
   extraParams: (span: TimeSpan) => QueryParams,
   inputs: string[],
+  refreshMs = (_: T) => 0,
 ): Loaded<T> {
   const { range } = view.value
+  const subject = JSON.stringify([query.value, range, inputs, refreshCount.value, tenant.value])
+  const refreshes = useSignal(0)
+  const latest = useRef<Loaded<T> & { subject: string }>(null)
   const { value, error, isLoading } = useLoad(
     async (abort) => {
       const span = resolveRange(range)
       const params = extraParams(span)
-      return { report: await get<T>(path, abort, { query: query.value, ...span, ...params }), span, params }
+      return {
+        report: await get<T>(path, abort, { query: query.value, ...span, ...params }),
+        span,
+        params,
+        subject,
+      }
     },
-    [query.value, range, inputs],
+    [subject, refreshes.value],
   )
-  return value && !isLoading ? value : { error, span: resolveRange(range), params: {} }
+
+  latest.current = value ?? latest.current
+  const shown = latest.current?.subject === subject ? latest.current : undefined
+  const delayMs = shown?.report && !isLoading ? refreshMs(shown.report) : 0
+  useEffect(() => {
+    const timer = delayMs && window.setInterval(() => document.hidden || refreshes.value++, delayMs)
+    return () => clearInterval(timer)
+  }, [delayMs])
+  return { span: resolveRange(range), params: {}, ...shown, error }
 }
 
 /** Opens the Lines tab. The range is absolute, so that it has the counted lines and no newer ones. */
@@ -71,13 +92,31 @@ export function formatShare(part: number, total: number): string {
 }
 
 /** A pattern with its placeholders set off. Warnings and errors are also marked in words, not only by color. */
-export function PatternText({ pattern, level }: { pattern: string; level: Level }) {
+export function PatternText({
+  pattern,
+  level,
+  onSlot,
+}: {
+  pattern: string
+  level: Level
+  onSlot?: (slot: number) => void
+}) {
   return (
     <>
       {['critical', 'error', 'warn'].includes(level) && <b class="level">{level}</b>}
-      {plainText(condenseJson(condenseHeader(pattern)))
-        .split(/(<(?:[_#*]|\.\.\.)>)/)
-        .map((part, i) => (i % 2 ? <i>{part}</i> : part))}
+      {splitPattern(pattern).map(({ text, slot }) => {
+        if (slot === undefined) return text
+        if (!onSlot) return <i>{text}</i>
+        const onClick = (event: Event) => {
+          event.stopPropagation()
+          onSlot(slot)
+        }
+        return (
+          <button class="slot" title="Count its values" onClick={onClick}>
+            {text}
+          </button>
+        )
+      })}
       {!pattern.trim() && <i>empty line</i>}
     </>
   )

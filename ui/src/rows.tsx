@@ -6,6 +6,7 @@ import { useEffect, useLayoutEffect, useMemo, useRef } from 'preact/hooks'
 import type { Entry } from './api'
 import { showContext } from './context'
 import { Details } from './details'
+import { revealMatch } from './excerpt'
 import type { Feed } from './feed'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
@@ -28,6 +29,9 @@ const POINTER_PAUSE_MS = 2500
 /** In characters. */
 const MAX_COLUMN_WIDTH = 36
 
+/** The width of a character in the widest monospace fonts. */
+const CHARACTER_EM = 0.62
+
 interface Column extends Shortening {
   name: string
   isSource: boolean
@@ -40,6 +44,8 @@ interface RowOptions {
   columns: Column[]
   showDate: boolean
   highlight?: RegExp
+  /** The characters of a line that are in view. */
+  width: number
   utc: boolean
   raw: boolean
   /** Set if timestamps are relative. Incremented periodically to re-render them. */
@@ -96,11 +102,25 @@ export function Rows({ feed, order = 'newest', target: at = '', isContext = fals
   const layout = useMemo(() => {
     if (isContext) return []
     const source = sourceLabel(entries)
-    const names = columns.includes(source) ? columns : [source, ...columns]
+    const names = !source || columns.includes(source) ? columns : [source, ...columns]
     return names.map((name) => planColumn(entries, name, !columns.includes(name)))
   }, [entries, columns, !contextAt])
   const showDate = !relative.value && !isContext && needsDate(resolveRange(range), utc.value)
   const highlight = useMemo(() => highlightPattern(query.value), [query.value])
+  const width = useSignal(Infinity)
+  useLayoutEffect(() => {
+    const measure = () => {
+      const text = scroller.current?.querySelector('.text')
+      if (!highlight || !text) return
+      const { whiteSpace, webkitLineClamp, fontSize } = getComputedStyle(text)
+      // A phone shows a few rows of each line, which break between words.
+      const rows = whiteSpace === 'pre' ? 1 : (Number(webkitLineClamp) || Infinity) * 0.6
+      width.value = Math.floor((rows * text.clientWidth) / (CHARACTER_EM * parseFloat(fontSize)))
+    }
+    const observer = new ResizeObserver(measure)
+    observer.observe(scroller.current!)
+    return () => observer.disconnect()
+  }, [highlight, wrap.value, JSON.stringify(layout)])
   const tick = useSignal(0)
   useEffect(() => {
     const timer = setInterval(() => relative.value && tick.value++, 10_000)
@@ -111,12 +131,13 @@ export function Rows({ feed, order = 'newest', target: at = '', isContext = fals
       columns: layout,
       showDate,
       highlight,
+      width: width.value,
       utc: utc.value,
       raw: raw.value,
       tick: relative.value ? tick.value : undefined,
     }),
     // New options re-render every row, so compare the layout by value.
-    [JSON.stringify(layout), showDate, highlight, utc.value, raw.value, relative.value, tick.value],
+    [JSON.stringify(layout), showDate, highlight, width.value, utc.value, raw.value, relative.value, tick.value],
   )
   const ordered = isReversed ? [...entries].reverse() : entries
 
@@ -357,6 +378,18 @@ interface RowProps {
   toggle: (entry: Entry) => void
 }
 
+/** Returns the `parts` of a row as plain text that shows the match, or nothing if that is in view anyway. */
+function excerptOf(parts: string[], { highlight, width }: RowOptions): string | undefined {
+  if (!highlight) return undefined
+  const lines = parts
+    .filter(Boolean)
+    .join(' ')
+    .split('\n')
+    .map((line) => plainText(line))
+  const shortened = lines.map((line) => revealMatch(line, highlight, width))
+  return shortened.some((line, i) => line !== lines[i]) ? shortened.join('\n') : undefined
+}
+
 class Row extends Component<RowProps> {
   override shouldComponentUpdate(next: RowProps) {
     const { entry, options, isOpen, isCurrent, isTabStop, isTarget } = this.props
@@ -384,7 +417,8 @@ class Row extends Component<RowProps> {
       !options.raw && (exception_stacktrace ?? [exception_type, exception_message].filter(Boolean).join(': '))
     const condensed = condenseHeader(parsed.message)
     const hidesMatch = options.highlight && condensed.search(options.highlight) < 0
-    const message = hidesMatch ? parsed.message : condensed
+    const message = options.raw ? entry.line : hidesMatch ? parsed.message : condensed
+    const excerpt = excerptOf([message, ...pairs.map(({ key, value }) => `${key}=${value}`)], options)
     return (
       <div
         class={`row is-${severity}${isOpen ? ' open' : ''}${isCurrent ? ' current' : ''}${isTarget ? ' target' : ''}`}
@@ -417,14 +451,15 @@ class Row extends Component<RowProps> {
             )
           })}
           <span class="text">
-            <LogText text={options.raw ? entry.line : message} highlight={options.highlight} compact />
-            {pairs.map(({ key, value }, i) => (
-              <span key={i} class="pair">
-                {(i > 0 || parsed.message) && ' '}
-                <i>{plainText(key)}=</i>
-                <LogText text={value || '""'} highlight={options.highlight} compact />
-              </span>
-            ))}
+            <LogText text={excerpt ?? message} highlight={options.highlight} compact />
+            {!excerpt &&
+              pairs.map(({ key, value }, i) => (
+                <span key={i} class="pair">
+                  {(i > 0 || parsed.message) && ' '}
+                  <i>{plainText(key)}=</i>
+                  <LogText text={value || '""'} highlight={options.highlight} compact />
+                </span>
+              ))}
             {exception && <LogText text={`\n${exception}`} highlight={options.highlight} compact />}
           </span>
         </div>

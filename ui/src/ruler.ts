@@ -43,6 +43,8 @@ interface Group {
 
 export interface Notification {
   id: string
+  namespace: string
+  group: string
   rule: string
   channel: string
   fired_at: string
@@ -59,6 +61,8 @@ export interface Notifications {
   has_alertmanager: boolean
   notifications: Notification[]
   total_notifications: number
+  /** Null if the monitor of runs is off. */
+  monitor_lag_seconds: number | null
 }
 
 /** The ruler loads a change in the background, and another ruler a little later. */

@@ -1,33 +1,54 @@
 /** The page of one run: its diagnosis, timeline, curves, ranks and nodes. */
 
+import { queryLogs } from './api'
 import { Curves } from './curves'
-import { Findings, Ranks, type Report, compare, showRunLines } from './diagnosis'
+import { Findings, Progress, Ranks, type Report, compare, rangeOfRuns, showRunLines, toNanos } from './diagnosis'
 import { pageView } from './header'
 import { formatCount } from './histogram'
 import { ViewLink } from './link'
+import { useLoad } from './load'
+import { LogText } from './logtext'
 import { Pending, Warnings, useReport } from './report'
 import { Outcome, type RunList } from './runs'
 import { findBaseline } from './runtable'
 import { view } from './state'
-import { formatDuration } from './time'
+import { formatAgo, formatDuration } from './time'
 import { Timeline } from './timeline'
+
+/** A run that has failed may be retried. */
+const REFRESH_INTERVALS_MS: Record<string, number> = {
+  running: 5000,
+  diverged: 15_000,
+  stalled: 15_000,
+  lost: 60_000,
+  stopped: 60_000,
+  failed: 60_000,
+}
+const LAST_LINES = 10
 
 export function RunPage() {
   const [, by = '', id = view.value.run] = view.value.run.match(/^([^=]*)=(.*)$/s) ?? []
-  const { report, error, span } = useReport<Report>('api/v1/runs/diagnosis', () => ({ run: id, by }), [id, by])
+  const { report, error, span } = useReport<Report>(
+    'api/v1/runs/diagnosis',
+    () => ({ run: id, by }),
+    [id, by],
+    ({ status }) => REFRESH_INTERVALS_MS[status] ?? 0,
+  )
   return (
     <div class="run-page">
       <ViewLink change={pageView('runs')}>← All runs</ViewLink>
       <h2 class="run-title">
-        {id} {report && <Outcome run={report} text="" />}
+        {id} {report && !id.includes(report.job_name) && `${report.job_name} `}
+        {report && <Outcome run={report} text="" />}
       </h2>
       {!report ? (
         <Pending error={error} />
       ) : (
         <>
           <Actions report={report} />
-          <Warnings warnings={report.warnings} />
+          <Warnings warnings={error ? [`not up to date: ${error}`] : report.warnings} />
           <Findings report={report} span={span} />
+          {report.findings.every(({ recovered }) => recovered) && <LastLines report={report} />}
           <Timeline report={report} span={span} />
           <Nodes report={report} />
           {report.workers.length > 0 && (
@@ -40,11 +61,37 @@ export function RunPage() {
           )}
           {/* Without a loss, the numbers in a log are more often line numbers than metrics. */}
           {(report.loss !== null || report.status === 'diverged') && (
-            <Curves runs={[{ name: id, query: report.query }]} />
+            <Curves runs={[{ name: id, query: report.query }]} range={rangeOfRuns([report])} />
           )}
         </>
       )}
     </div>
+  )
+}
+
+function LastLines({ report: { context_query: query, first, last } }: { report: Report }) {
+  const { value: entries, error } = useLoad(
+    (abort) =>
+      queryLogs(
+        { query, start: toNanos(first), end: toNanos(last) + 1n, limit: LAST_LINES, direction: 'backward' },
+        abort,
+      ),
+    [query, last],
+  )
+  return (
+    <section aria-label="Last lines">
+      <h2>
+        Last lines <span class="muted">{formatAgo(toNanos(last))}</span>
+      </h2>
+      <pre class="last-lines">
+        {error ??
+          entries?.toReversed().map(({ line }) => (
+            <div>
+              <LogText text={line.trimEnd()} compact />
+            </div>
+          ))}
+      </pre>
+    </section>
   )
 }
 
@@ -54,12 +101,14 @@ function Actions({ report }: { report: Report }) {
   const baseline = list && findBaseline(report, list.runs)
   const settings = Object.entries(report.settings).map((pair) => pair.join('='))
   const facts = [
+    report.progress?.position,
     report.service,
     report.duration_seconds && formatDuration(report.duration_seconds),
     ...settings.slice(0, 6),
   ]
   return (
     <p class="run-actions">
+      {report.progress?.fraction != null && <Progress run={report} />}
       <span class="muted">{facts.filter(Boolean).join(' · ')}</span>
       <button class="link" onClick={() => showRunLines(report, report.context_query)}>
         Show all {formatCount(report.lines)} lines

@@ -5,11 +5,22 @@ import type { ComponentChildren } from 'preact'
 import { useEffect, useMemo } from 'preact/hooks'
 import { request } from './api'
 import { Curves } from './curves'
-import { ErrorCount, type Run, formatHours, formatMoment, runKey, showRunLines, toNanos } from './diagnosis'
+import {
+  ErrorCount,
+  Progress,
+  type Run,
+  formatHours,
+  formatMoment,
+  rangeOfRuns,
+  runKey,
+  showRunLines,
+  toNanos,
+} from './diagnosis'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { ViewLink } from './link'
 import { Pending, Warnings, useReport } from './report'
+import { MetricChoice, type Metrics, isLowerBetter, useMetrics } from './runmetrics'
 import { RunSums } from './runsums'
 import {
   PROBLEMS,
@@ -23,10 +34,9 @@ import {
 } from './runtable'
 import { formatValue } from './scale'
 import { amend, navigate, view } from './state'
-import { type TimeSpan, formatDuration, resolveRange } from './time'
+import { type TimeSpan, formatDuration, isLive, resolveRange } from './time'
 
 export interface RunList {
-  keys: string[]
   runs: Run[]
   warnings: string[]
 }
@@ -39,6 +49,7 @@ interface Column {
   class: string
 }
 
+const REFRESH_INTERVAL_MS = 30_000
 const PAGE_ROWS = 200
 const GROUPINGS = ['node', 'owner', 'category']
 const ALL_TIME = { from: 'now-1000w', to: 'now' }
@@ -46,7 +57,7 @@ const ALL_TIME = { from: 'now-1000w', to: 'now' }
 const causeKey = ({ status, category, signature }: Run) => `${status} ${category} ${signature}`
 
 /** Returns the columns after the run and its outcome, without those that are empty for all `runs`. */
-function detailColumns(runs: Run[], span: TimeSpan): Column[] {
+function detailColumns(runs: Run[], span: TimeSpan, metrics: Metrics): Column[] {
   const numeric = (name: string, value: Column['value'], cell?: Column['cell']) => ({
     name,
     value,
@@ -54,7 +65,24 @@ function detailColumns(runs: Run[], span: TimeSpan): Column[] {
     class: 'number optional',
   })
   const settings = differingSettings(runs)
+  const metricColumns = view.value.metrics.flatMap((field) =>
+    (['best', 'last'] as const).map((which): Column => {
+      const value = (run: Run) => metrics(run, field)?.[which]
+      const name = `${which === 'last' ? which : isLowerBetter(field) ? 'min' : 'max'} ${field}`
+      return {
+        name,
+        value,
+        cell: (run) => formatValue(value(run)!),
+        class: which === 'best' ? 'number' : 'number optional',
+      }
+    }),
+  )
   const columns: Column[] = [
+    numeric(
+      'Progress',
+      ({ progress }) => progress && (progress.fraction ?? 0),
+      (run) => <Progress run={run} />,
+    ),
     numeric(
       'Last line',
       (run) => Date.parse(run.last),
@@ -66,7 +94,7 @@ function detailColumns(runs: Run[], span: TimeSpan): Column[] {
       (run) => formatDuration(run.duration_seconds!),
     ),
     numeric(
-      'Final loss',
+      'Train loss',
       (run) => run.loss,
       (run) => formatValue(run.loss!),
     ),
@@ -100,7 +128,7 @@ function detailColumns(runs: Run[], span: TimeSpan): Column[] {
   ]
   if (runs.some(({ service }) => service !== runs[0].service))
     columns.unshift({ name: 'Service', value: (run) => run.service, class: 'optional minor' })
-  return columns.filter(({ value }) => runs.some((run) => value(run) != null))
+  return [...metricColumns, ...columns.filter(({ value }) => runs.some((run) => value(run) != null))]
 }
 
 /** Returns `listed`, in which the runs that the server left without a status get one as time goes on. */
@@ -149,7 +177,10 @@ export function Runs() {
 
 function ListedRuns() {
   const by = view.value.runKey
-  const { report, error, span } = useReport<RunList>('api/v1/runs', () => ({ by }), [by])
+  // A list that is diagnosed run by run would start over.
+  const refreshMs = ({ runs }: RunList) =>
+    isLive(view.value.range) && runs.every(({ status }) => status !== 'unknown') ? REFRESH_INTERVAL_MS : 0
+  const { report, error, span } = useReport('api/v1/runs', () => ({ by }), [by], refreshMs)
   return report ? <LoadedRuns report={report} span={span} /> : <Pending error={error} />
 }
 
@@ -181,16 +212,7 @@ function LoadedRuns({ report, span }: { report: RunList; span: TimeSpan }) {
           />
           Group by cause
         </label>
-        {report.keys.length > 1 && (
-          <label>
-            Identify by
-            <select value={view.value.runKey} onChange={(event) => navigate({ runKey: event.currentTarget.value })}>
-              {['', ...report.keys].map((name) => (
-                <option value={name}>{name || 'automatic'}</option>
-              ))}
-            </select>
-          </label>
-        )}
+        {runs.length > 0 && <MetricChoice runs={shown} />}
         <span role="status">
           {shown.length < runs.length && `${formatCount(shown.length)} of `}
           {formatCount(runs.length)} {runs.length === 1 ? 'run' : 'runs'}
@@ -203,8 +225,9 @@ function LoadedRuns({ report, span }: { report: RunList; span: TimeSpan }) {
       {!shown.length && runs.length > 0 && <p class="empty">No run matches these filters.</p>}
       {!runs.length && (
         <p class="empty">
-          No runs in this time range. A run is a scheduler’s job, or a pod or file that logs training steps. To add
-          other pods, set <code>limits_config.run_selectors</code>.{' '}
+          No runs in this time range. A run is a scheduler’s job, or a pod or file that logs training steps. To send
+          one, run <code>skald push --exec python train.py</code>. To add other pods, set{' '}
+          <code>limits_config.run_selectors</code>.{' '}
           <button class="link" onClick={() => navigate({ range: ALL_TIME })}>
             Search all time
           </button>
@@ -212,7 +235,7 @@ function LoadedRuns({ report, span }: { report: RunList; span: TimeSpan }) {
       )}
       {charted.length > 0 && (
         <div class="run-curves">
-          <Curves runs={charted.map(({ id, query }) => ({ name: id, query }))} />
+          <Curves runs={charted.map(({ id, query }) => ({ name: id, query }))} range={rangeOfRuns(charted)} />
         </div>
       )}
     </div>
@@ -258,7 +281,8 @@ function RunTable({ runs, span }: { runs: Run[]; span: TimeSpan }) {
   const openCause = useSignal('')
   const maxRows = useSignal(PAGE_ROWS)
 
-  const details = detailColumns(runs, span)
+  const { metrics, note } = useMetrics(runs)
+  const details = detailColumns(runs, span, metrics)
   const outcome: Column = { name: 'Outcome', value: (run) => STATUSES.indexOf(run.status), class: '' }
   const columns: Column[] = [{ name: 'Run', value: (run) => run.id, class: '' }, outcome, ...details]
   const sortedBy = columns.find(({ name }) => name === runSort.replace(/^-/, '')) ?? outcome
@@ -289,6 +313,7 @@ function RunTable({ runs, span }: { runs: Run[]; span: TimeSpan }) {
 
   return (
     <div class="run-list">
+      {note && <p class="note">{note}</p>}
       <table aria-label="Runs">
         <thead>
           <tr>
@@ -346,8 +371,10 @@ function RunRow({ run, details }: { run: Run; details: Column[] }) {
             checked={isTicked}
             onChange={() => navigate({ charted: isTicked ? charted.filter((k) => k !== key) : [...charted, key] })}
           />
-          <ViewLink change={runPage}>{run.id}</ViewLink>
-          {!run.id.includes(run.job_name) && <div class="muted">{run.job_name}</div>}
+          <div>
+            <ViewLink change={runPage}>{run.id}</ViewLink>
+            {!run.id.includes(run.job_name) && <div class="muted">{run.job_name}</div>}
+          </div>
         </div>
       </td>
       <td class="outcome" onClick={() => getSelection()?.isCollapsed !== false && navigate(runPage)}>

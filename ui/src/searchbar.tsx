@@ -13,7 +13,7 @@ import { Menu } from './menus'
 import { SearchField } from './search'
 import { copyToClipboard, isMetric, navigate, query, translation, view } from './state'
 import { plainText } from './terminal'
-import { type Term, joinTerms, keepChoices } from './terms'
+import { type Term, joinTerms, keepChoices, mergeWords } from './terms'
 import { resolveRange } from './time'
 
 /** The search field is a singleton that outlives the component that mounts it. */
@@ -99,7 +99,8 @@ function HistoryMenu({ onSelect }: { onSelect: (text: string) => void }) {
 
 /** Shows each part of the search as a removable chip, and the LogQL that it has become. */
 export function Reading() {
-  const { text, query, isLogQL, terms, alternative, error } = translation.value
+  const { text, query, isLogQL, alternative, error } = translation.value
+  const terms = mergeWords(translation.value.terms)
   if (!text || error || isMetric.value) return null
 
   const chips = isLogQL

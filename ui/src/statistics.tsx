@@ -1,7 +1,8 @@
-/** The Chart tab: a statistic of a numeric field, grouped by another field, over the whole range and over time. */
+/** The Chart tab: the count of lines or a statistic of a field, by group, over the whole range and over time. */
 
 import { useSignal } from '@preact/signals'
 import { queryInstant } from './api'
+import { saveCsv } from './download'
 import { type FieldInfo, groupKey, isMeasurement, useFields } from './fieldlist'
 import { formatCount } from './histogram'
 import { ViewLink } from './link'
@@ -14,6 +15,7 @@ import {
   decodeMeasure,
   encodeMeasure,
   formatQuantity,
+  isCount,
   statisticQuery,
 } from './numbers'
 import { Pending } from './report'
@@ -21,79 +23,132 @@ import { navigate, query, search, view } from './state'
 import { Table } from './status'
 import { plainText } from './terminal'
 import { narrow } from './terms'
-import { type TimeSpan, asWindow, niceStep, resolveRange } from './time'
+import { type TimeSpan, asWindow, formatDuration, niceStep, resolveRange } from './time'
 
-const MAX_GROUPS = 100
+const MAX_GROUPS = 10_000
+const MAX_ROWS = 100
+const MAX_CURVES = 10
 /** A percentile of fewer lines is mostly noise, so this chart has fewer points than others. */
 const POINTS = 60
 
 const toMeasure = ({ name, parser, unit = 'number' }: FieldInfo) => encodeMeasure({ name, parser, unit })
 
+interface Choice {
+  statistic: Statistic
+  /** Unset for the count of lines. */
+  measure?: Measure
+  by: string
+}
+
+interface Group {
+  name: string
+  /** One for each of the `columns`. */
+  values: number[]
+}
+
+const columns = ({ statistic }: Choice): Statistic[] => [
+  ...new Set<Statistic>(
+    isCount(statistic) || statistic === 'sum'
+      ? [statistic, 'count']
+      : [statistic, 'p50', 'p95', 'p99', 'max', 'count'],
+  ),
+]
+
+const describe = ({ statistic, measure }: Choice) => (measure ? `${statistic} of ${measure.name}` : 'Lines')
+
 export function Statistics() {
   const fields = useFields()
-  const error = useSignal('')
   const { group: by, range } = view.value
+  const named = Object.hasOwn(STATISTICS, view.value.statistic) && (view.value.statistic as Statistic)
+  const statistic = named || (view.value.measure ? 'p95' : 'count')
 
-  const numeric = fields?.filter(({ unit }) => unit) ?? []
-  const likeliest =
-    numeric.find((field) => isMeasurement(field) && /duration|latency|took|elapsed|time/i.test(field.name)) ??
-    numeric.find(isMeasurement) ??
-    numeric.at(0)
-  const chosen = view.value.measure || (likeliest && toMeasure(likeliest))
-  if (!chosen && !fields) return <Pending />
-  if (!chosen) {
-    return (
-      <div class="empty">
-        <h2>No numeric fields</h2>
-        <p>The newest lines of this search have no field such as duration=35. Narrow it to lines that do.</p>
-      </div>
-    )
-  }
+  const candidates = fields?.filter(({ unit }) => unit || isCount(statistic)) ?? []
+  const likeliest = isCount(statistic)
+    ? candidates.find(({ name }) => /user|addr|^ip|pod/.test(name))
+    : (candidates.find((field) => isMeasurement(field) && /duration|latency|took|elapsed|time/i.test(field.name)) ??
+      candidates.find(isMeasurement))
+  const chosen =
+    statistic === 'count'
+      ? ''
+      : view.value.measure || (candidates.length ? toMeasure(likeliest ?? candidates[0]) : '')
+  const choice = { statistic, measure: chosen ? decodeMeasure(chosen) : undefined, by }
+  const step = `${niceStep(resolveRange(range), POINTS)}s`
 
-  const measure = decodeMeasure(chosen)
-  const statistic = (Object.hasOwn(STATISTICS, view.value.statistic) ? view.value.statistic : 'p95') as Statistic
-  const queryForStep = (step: number) => statisticQuery(query.value, measure, statistic, by, `${step}s`).query
-  const groupings = fields?.filter((field) => !isMeasurement(field)).map(groupKey) ?? []
+  const choose = (next: string) =>
+    navigate({ statistic: next, measure: isCount(statistic) || next === 'count' ? '' : chosen })
   return (
     <div class="statistics">
       <div class="toolbar">
-        <Select
-          label="Show"
-          value={statistic}
-          options={Object.keys(STATISTICS)}
-          onChange={(statistic) => navigate({ statistic, measure: chosen })}
-        />
-        <Select
-          label="of"
-          name="Field"
-          value={chosen}
-          options={numeric.map(toMeasure)}
-          onChange={(measure) => navigate({ measure })}
-        />
+        <Select label="Show" value={statistic} options={Object.keys(STATISTICS)} onChange={choose} />
+        {statistic === 'count' ? (
+          'of lines'
+        ) : (
+          <Select
+            label="of"
+            name="Field"
+            value={chosen}
+            options={candidates.map(toMeasure)}
+            onChange={(measure) => navigate({ measure })}
+          />
+        )}
         <Select
           label="grouped by"
           value={by}
-          options={['', ...groupings]}
+          options={['', ...(fields?.map(groupKey) ?? [])]}
           onChange={(group) => navigate({ group, measure: chosen })}
         />
-        <ViewLink change={{ query: queryForStep(niceStep(resolveRange(range), POINTS)) }}>Edit as LogQL</ViewLink>
+        <ViewLink change={{ query: statisticQuery(query.value, choice.measure, statistic, by, step).query }}>
+          Edit as LogQL
+        </ViewLink>
       </div>
-      <Summary measure={measure} statistic={statistic} />
-      {error.value && (
+      {chosen || statistic === 'count' ? (
+        <Result choice={choice} />
+      ) : !fields ? (
+        <Pending />
+      ) : (
+        <p class="empty">
+          The newest lines of this search have no numeric field, such as duration=35. To make one from plain text,
+          click a placeholder in Patterns.
+        </p>
+      )}
+    </div>
+  )
+}
+
+function Result({ choice }: { choice: Choice }) {
+  const { statistic, measure, by } = choice
+  const { range } = view.value
+  const chartError = useSignal('')
+  const {
+    value: groups,
+    error,
+    isLoading,
+  } = useLoad((abort) => loadGroups(choice, resolveRange(range), abort), [query.value, choice, range])
+  if (!groups || isLoading) return <Pending error={error} />
+  if (!groups.length) return <p class="empty">No lines match in this time range.</p>
+
+  const charted = groups.length > MAX_CURVES ? groups.slice(0, MAX_CURVES).map(({ name }) => name) : undefined
+  return (
+    <>
+      <Summary choice={choice} groups={groups} />
+      {chartError.value && (
         <p class="note" role="alert">
-          {error.value}
+          {chartError.value}
         </p>
       )}
       <h2>
-        {statistic} of {measure.name} over time{measure.unit === 'duration' && ', in seconds'}
+        {describe(choice)} per {formatDuration(niceStep(resolveRange(range), POINTS))}
+        {measure?.unit === 'duration' && !isCount(statistic) && ', in seconds'}
+        {charted && `, for the first ${MAX_CURVES} groups`}
       </h2>
       <MetricChart
-        queryForStep={queryForStep}
+        queryForStep={(step) => statisticQuery(query.value, measure, statistic, by, `${step}s`, charted).query}
         points={POINTS}
         hidesSources
-        onError={(message) => (error.value = message)}
+        isAdditive={isCount(statistic) || statistic === 'sum'}
+        onError={(message) => (chartError.value = message)}
       />
-    </div>
+    </>
   )
 }
 
@@ -123,47 +178,40 @@ function Select(props: {
   )
 }
 
-/** Returns the values of `statistics` and the number of lines for each group, in descending order of the first statistic. */
-async function loadGroups(
-  measure: Measure,
-  statistics: Statistic[],
-  by: string,
-  span: TimeSpan,
-  abort: AbortSignal,
-) {
+/** Returns the groups in descending order of the chosen statistic. */
+async function loadGroups(choice: Choice, span: TimeSpan, abort: AbortSignal): Promise<Group[]> {
   const { time, window } = asWindow(span)
-  const columns = await Promise.all(
-    [...statistics, 'count' as const].map(async (statistic) => {
-      const { query: text, label } = statisticQuery(query.value, measure, statistic, by, window)
-      const samples = await queryInstant(text, time, abort)
+  const results = await Promise.all(
+    columns(choice).map(async (statistic) => {
+      const { query: text, label } = statisticQuery(query.value, choice.measure, statistic, choice.by, window)
+      const samples = await queryInstant(`topk(${MAX_GROUPS}, ${text})`, time, abort)
       return new Map(samples.map(([labels, value]) => [labels[label] ?? '', value]))
     }),
   )
-  return [...columns[0].keys()].map((name) => ({ name, values: columns.map((column) => column.get(name) ?? NaN) }))
+  return [...results[0].keys()].map((name) => ({ name, values: results.map((column) => column.get(name) ?? NaN) }))
 }
 
-function Summary({ measure, statistic }: { measure: Measure; statistic: Statistic }) {
-  const { group: by, range } = view.value
-  const statistics = [...new Set<Statistic>([statistic, 'p50', 'p95', 'p99', 'max'])]
-  const {
-    value: groups,
-    error,
-    isLoading,
-  } = useLoad(
-    (abort) => loadGroups(measure, statistics, by, resolveRange(range), abort),
-    [query.value, measure, statistic, by, range],
-  )
-  if (!groups || isLoading) return <Pending error={error} />
-
+function Summary({ choice, groups }: { choice: Choice; groups: Group[] }) {
+  const { measure, by } = choice
   const [name, parser] = by.split('.')
+  const statistics = columns(choice)
+  const headers = [name || 'Group', ...statistics.map((statistic) => (statistic === 'count' ? 'Lines' : statistic))]
+  const download = () =>
+    saveCsv([headers, ...groups.map(({ name, values }) => [name, ...values])], `${name || 'lines'}.csv`)
   return (
     <section aria-label="Whole time range">
-      <h2>
-        {measure.name} in the whole time range
-        {groups.length > MAX_GROUPS && `, the ${MAX_GROUPS} highest of ${formatCount(groups.length)} groups`}
-      </h2>
-      <Table headers={[name || 'Group', ...statistics.map((statistic) => `#${statistic}`), '#Lines']}>
-        {groups.slice(0, MAX_GROUPS).map(({ name: value, values }) => (
+      <div class="toolbar">
+        <h2>
+          {describe(choice)} in the whole time range
+          {groups.length > MAX_ROWS &&
+            `, the ${MAX_ROWS} highest of ${groups.length === MAX_GROUPS ? 'at least ' : ''}${formatCount(groups.length)} groups`}
+        </h2>
+        <button class="link" onClick={download}>
+          Download CSV
+        </button>
+      </div>
+      <Table headers={headers.map((header, i) => (i ? `#${header}` : header))}>
+        {groups.slice(0, MAX_ROWS).map(({ name: value, values }) => (
           <tr key={value}>
             <td>
               {value ? (
@@ -179,7 +227,7 @@ function Summary({ measure, statistic }: { measure: Measure; statistic: Statisti
             </td>
             {values.map((number, i) => (
               <td class="number">
-                {i === statistics.length ? formatCount(number) : formatQuantity(number, measure.unit)}
+                {!measure || isCount(statistics[i]) ? formatCount(number) : formatQuantity(number, measure.unit)}
               </td>
             ))}
           </tr>

@@ -5,10 +5,13 @@ import type { ComponentChildren } from 'preact'
 import { useEffect } from 'preact/hooks'
 import * as api from './api'
 import { formatCount } from './histogram'
+import { ViewLink } from './link'
 import { useLoad, useTicks } from './load'
 import { matchAllSelector } from './logql'
+import { MetricChart } from './metric'
 import { type Rejection, Rejections, loadRejections } from './rejections'
-import { navigate, showToast, utc, view } from './state'
+import { fetchNotifications } from './ruler'
+import { showToast, utc, view } from './state'
 import { SECOND, formatAgo, formatDuration, formatShort, parseTime, resolveRange } from './time'
 
 interface TableStatus {
@@ -37,6 +40,10 @@ interface DeleteRequest {
 }
 
 interface StatusData {
+  version: string
+  /** The bytes of the caller's streams, at all times. */
+  stored?: number
+  lag?: number | null
   ingested: { streams: number; bytes: number }
   rejections: Rejection[]
   tables: TableStatus[]
@@ -78,7 +85,15 @@ async function loadStatus(from: string, to: string, abort: AbortSignal): Promise
     api.may(permission) ? send().catch(() => fallback) : fallback
   const get = <T,>(path: string) => api.get<T>(path, abort)
   const { start, end } = resolveRange({ from, to })
-  const [ingested, rejections, tables, retention, members, deleteRequests] = await Promise.all([
+  const [version, lag, ingested, rejections, tables, retention, members, deleteRequests] = await Promise.all([
+    get<{ skaldVersion: string }>('loki/api/v1/status/buildinfo').then(
+      (build) => build.skaldVersion,
+      () => 'unknown',
+    ),
+    fetchNotifications(abort).then(
+      (sent) => sent.monitor_lag_seconds,
+      () => undefined,
+    ),
     api.indexStats(matchAllSelector.value, start, end, abort).catch(() => ({ streams: 0, bytes: 0 })),
     loadRejections(abort),
     load('operate', async () => (await get<{ tables: TableStatus[] }>('compactor/status')).tables, []),
@@ -86,24 +101,29 @@ async function loadStatus(from: string, to: string, abort: AbortSignal): Promise
     load('operate', async () => (await get<{ members: Member[] }>('memberlist')).members, []),
     load('delete', () => get<DeleteRequest[]>('loki/api/v1/delete'), []),
   ])
-  return { ingested, rejections, tables, retention, members, deleteRequests }
+  return { version, lag, ingested, rejections, tables, retention, members, deleteRequests }
 }
 
 export function Status() {
   const { from, to } = view.value.range
   const { value } = useLoad((abort) => loadStatus(from, to, abort), [from, to, useTicks(REFRESH_INTERVAL_MS)])
+  const stored = useLoad(
+    (abort) => api.get<{ stored_bytes: number }>('api/v1/cost', abort, { start: 1, patterns: 0, limit: 1 }),
+    [],
+  ).value?.stored_bytes
   if (!value) return <p class="empty muted">Loading…</p>
 
-  const { ingested, rejections, tables, retention, members, deleteRequests } = value
+  const { rejections, tables, retention, members, deleteRequests } = value
   return (
     <div class="status">
-      <ActiveQueries />
-      <Ingestion {...ingested} />
+      <Figures {...value} stored={stored} />
       {rejections.length > 0 && (
         <Section title="Rejected pushes" description="In the last hour, in whole or in part.">
           <Rejections rejections={rejections} />
         </Section>
       )}
+      <Ingestion />
+      <ActiveQueries />
       {(tables.length > 0 || retention) && (
         <Section title="Storage" description={retention}>
           {tables.length > 0 && <StorageTable tables={tables} />}
@@ -231,20 +251,44 @@ function ActiveQueries() {
   )
 }
 
-function Ingestion({ streams, bytes }: StatusData['ingested']) {
-  const span = resolveRange(view.value.range)
-  const seconds = Number((span.end - span.start) / SECOND) || 1
+function Ingestion() {
+  const error = useSignal('')
   return (
-    <Section
-      title="Ingestion"
-      description={`${formatBytes(bytes)} in ${formatDuration(seconds)} (${formatBytes(bytes / seconds)}/s) from ${formatCount(streams)} streams`}
-    >
-      <p>
-        <button class="link" onClick={() => navigate({ tab: 'cost' })}>
-          Show stored bytes by service
-        </button>
-      </p>
+    <Section title="Ingestion" description={error.value || 'Bytes per second, by the time of the lines.'}>
+      <MetricChart
+        queryForStep={(step) => `sum(bytes_rate(${matchAllSelector.value} [${step}s]))`}
+        points={60}
+        hidesSources
+        isAdditive
+        onError={(message) => (error.value = message)}
+      />
     </Section>
+  )
+}
+
+function Figures({ version, ingested, stored, lag, rejections }: StatusData) {
+  const span = resolveRange(view.value.range)
+  const figures = {
+    Version: version,
+    [`Logs in ${formatDuration(Number((span.end - span.start) / SECOND))}`]: formatBytes(ingested.bytes),
+    Streams: formatCount(ingested.streams),
+    'Stored size': (
+      <ViewLink title="Show stored bytes by service" change={{ tab: 'cost' }}>
+        {stored === undefined ? 'by service' : formatBytes(stored)}
+      </ViewLink>
+    ),
+    'Lag of the run monitor': lag === undefined ? 'unknown' : lag === null ? 'off' : `${formatCount(lag)} s`,
+    'Rejected pushes in 1h': formatCount(rejections.reduce((sum, { pushes }) => sum + pushes, 0)),
+  }
+  return (
+    <dl class="figures">
+      {Object.entries(figures).map(([name, value]) => (
+        <div>
+          <dt>{name}</dt>
+          <dd>{value}</dd>
+        </div>
+      ))}
+    </dl>
   )
 }
 

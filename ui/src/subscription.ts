@@ -1,6 +1,6 @@
 /** A subscription is what the form "Notify me" asks for. This module turns it into a rule group. */
 
-import { escapeRegExp, quote } from './logql'
+import { countBy, escapeRegExp, exposeField, quote } from './logql'
 
 /** The rule namespace of subscriptions. */
 export const NAMESPACE = 'notifications'
@@ -38,6 +38,8 @@ export interface Subscription {
   view: string
   condition: 'any' | 'new' | 'more' | 'none'
   threshold: string
+  /** For `more`, the field whose values are counted apart, as `name.parser`, or empty. */
+  by: string
   window: keyof typeof WINDOWS
   /** Empty for Alertmanager alone. */
   channel: string
@@ -52,6 +54,7 @@ export const DEFAULTS: Subscription = {
   view: '',
   condition: 'any',
   threshold: '10',
+  by: '',
   window: '5m',
   channel: '',
 }
@@ -117,12 +120,17 @@ export function runEventsQuery({ search, selector, statuses }: Subscription): st
 export const isPerOccurrence = ({ condition }: Subscription) => condition === 'any' || condition === 'new'
 
 /** Returns the query for the number of lines of `logQuery` in `window`. Lines that a parser fails on count, as in the list. */
-export function countQuery(logQuery: string, window: string): string {
+export function countQuery(logQuery: string, window: string, by = ''): string {
+  const [name, parser] = by.split('.')
+  if (by) return countBy(logQuery, name, parser, window).query
+
   const mayFail = /\|\s*[a-zA-Z_(]/.test(logQuery)
   // A comment ends with its line.
   const separator = logQuery.includes('#') ? '\n' : ' '
   return `sum(count_over_time(${logQuery}${mayFail ? `${separator}| drop __error__, __error_details__` : ''}${separator}[${window}]))`
 }
+
+export const grouping = ({ condition, by }: Subscription) => (condition === 'more' ? by : '')
 
 /** Returns `text` as a template that expands to it. */
 const literal = (text: string) => text.replaceAll('{{', '{{ "{{" }}')
@@ -144,7 +152,9 @@ function countingRule(subscription: Subscription, logQuery: string): RuleDefinit
   const { subject, search, condition, threshold, statuses, window } = subscription
   const isRuns = subject === 'runs'
   const lines = isRuns ? `${logQuery} | line_format "{{.e_id}} {{.e_status}} {{.e_cause}}"` : logQuery
-  const count = countQuery(lines, window)
+  const by = grouping(subscription)
+  const [name] = by.split('.')
+  const count = countQuery(lines, window, by)
 
   const outcome = isRuns ? ` ${statuses.replaceAll(',', ' or ')}` : ''
   const rest = literal(`${outcome} in the last ${WINDOWS[window]}${search.trim() && `: ${search.trim()}`}`)
@@ -153,7 +163,8 @@ function countingRule(subscription: Subscription, logQuery: string): RuleDefinit
   if (condition === 'none')
     return { expr: `vector(0) unless ${count}`, annotations: { summary: `No ${noun}${rest}`, ...annotations } }
 
-  const summary = `{{ printf "%.0f" $value }} ${noun}{{ if ne $value 1.0 }}s{{ end }}${rest}`
+  const which = by && ` with ${name}={{ $labels.${exposeField(lines, name).label} }}`
+  const summary = `{{ printf "%.0f" $value }} ${noun}{{ if ne $value 1.0 }}s{{ end }}${which}${rest}`
   return {
     expr: `${count} > ${Number(threshold)}`,
     annotations: { summary, lines: '{{ samples 3 }}', ...annotations },
@@ -208,7 +219,7 @@ export function describe(subscription: Subscription): string {
   const amount = {
     any: `Any ${noun}`,
     new: 'New kinds of error',
-    more: `More than ${threshold} ${noun}s`,
+    more: `More than ${threshold} ${noun}s${subscription.by && ` with the same “${subscription.by.split('.')[0]}”`}`,
     none: `No ${noun}`,
   }[condition]
   const outcome = subject === 'runs' ? ` ${statuses.replaceAll(',', ' or ')}` : ''

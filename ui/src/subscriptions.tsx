@@ -1,4 +1,4 @@
-/** The sections of the Alerts page that list the subscriptions, and what was sent. */
+/** Parts of an item of the Alerts page: the controls of a subscription, and what was sent. */
 
 import { useSignal } from '@preact/signals'
 import { may } from './api'
@@ -7,7 +7,7 @@ import { formatCount } from './histogram'
 import { ViewLink } from './link'
 import { useAction } from './load'
 import { LogText } from './logtext'
-import { NotifyButton, NotifyForm } from './notify'
+import { NotifyForm } from './notify'
 import {
   type Notification,
   type Notifications,
@@ -19,15 +19,13 @@ import {
   muteGroup,
 } from './ruler'
 import { utc } from './state'
-import { Section, Table } from './status'
-import { MUTED_ANNOTATION, describe, fromAnnotations } from './subscription'
+import { MUTED_ANNOTATION, fromAnnotations } from './subscription'
 import { MS, formatAgo, formatShort, parseTime } from './time'
 import { parseView } from './view'
 
 const HOUR_MS = 3_600_000
 const FOREVER = new Date('2200-01-01T00:00:00Z')
 const MUTE_HOURS = { 'for an hour': 1, 'for a day': 24, 'for a week': 168, 'until unmuted': Infinity }
-const MAX_SENT_ROWS = 100
 
 /** Returns `muted` and until when, or nothing if the rule is not muted. */
 export function muting(rule: Rule): string {
@@ -36,27 +34,8 @@ export function muting(rule: Rule): string {
   return until >= +FOREVER ? 'muted' : `muted until ${formatShort(BigInt(until) * MS, utc.value)}`
 }
 
-export function Subscriptions({ rules }: { rules: Rule[] }) {
-  return (
-    <Section title="Notify me" description="Choose “Notify me” on a search or on the Runs page to add one.">
-      {rules.length > 0 && (
-        <ul class="subscriptions">
-          {rules.map((rule) => (
-            <SubscriptionItem key={`${rule.group.name} ${rule.name}`} rule={rule} />
-          ))}
-        </ul>
-      )}
-      {!rules.length && (
-        <p>
-          <NotifyButton label="Notify me of failed runs" class="primary" />
-        </p>
-      )}
-    </Section>
-  )
-}
-
-function SubscriptionItem({ rule }: { rule: Rule }) {
-  const { name, owner, warning } = rule.group
+export function Controls({ rule }: { rule: Rule }) {
+  const { name } = rule.group
   const subscription = fromAnnotations(rule.annotations)
   const edited = useSignal<StoredGroup | undefined>(undefined)
   const { run, error } = useAction()
@@ -71,43 +50,30 @@ function SubscriptionItem({ rule }: { rule: Rule }) {
   const editedSubscription = edited.value && fromAnnotations(edited.value.group.rules[0]?.annotations)
 
   return (
-    <li aria-label={rule.name}>
-      <div class="heading">
-        <h3>{rule.name}</h3>
-        <span class={rule.state === 'firing' ? 'errors' : 'muted'}>
-          {rule.state === 'firing' ? 'firing' : 'waiting'}
-        </span>
-        <b>{muting(rule)}</b>
-        <span class="links">
-          {may('rules') && (
-            <>
-              {subscription && (
-                <button onClick={() => run(async () => (edited.value = await fetchGroup(name)))}>Edit</button>
-              )}
-              {muting(rule) ? (
-                <button onClick={() => run(() => muteGroup(name))}>Unmute</button>
-              ) : (
-                <select aria-label="Mute" onChange={mute}>
-                  <option value="">Mute…</option>
-                  {Object.entries(MUTE_HOURS).map(([label, hours]) => (
-                    <option value={hours}>{label}</option>
-                  ))}
-                </select>
-              )}
-              <button onClick={remove}>Delete</button>
-            </>
-          )}
-          <button onClick={() => run(async () => saveText(await exportGroup(name), `${name}.yaml`))}>
-            Export YAML
-          </button>
-        </span>
-      </div>
-      <div>{subscription ? describe(subscription) : <code>{rule.query}</code>}</div>
-      <div class="muted">
-        {warning ? 'Does not reach its channel' : `To ${rule.labels?.skald_channel ?? 'the default receiver'}`}
-        {owner && `, with the access of ${owner}`}
-      </div>
-      {rule.health === 'err' && <div class="errors">{rule.lastError}</div>}
+    <>
+      <span class="links">
+        {may('rules') && (
+          <>
+            {subscription && (
+              <button onClick={() => run(async () => (edited.value = await fetchGroup(name)))}>Edit</button>
+            )}
+            {muting(rule) ? (
+              <button onClick={() => run(() => muteGroup(name))}>Unmute</button>
+            ) : (
+              <select aria-label="Mute" onChange={mute}>
+                <option value="">Mute…</option>
+                {Object.entries(MUTE_HOURS).map(([label, hours]) => (
+                  <option value={hours}>{label}</option>
+                ))}
+              </select>
+            )}
+            <button onClick={remove}>Delete</button>
+          </>
+        )}
+        <button onClick={() => run(async () => saveText(await exportGroup(name), `${name}.yaml`))}>
+          Export YAML
+        </button>
+      </span>
       {error && (
         <div class="errors" role="alert">
           {error}
@@ -116,7 +82,7 @@ function SubscriptionItem({ rule }: { rule: Rule }) {
       {editedSubscription && (
         <NotifyForm initial={editedSubscription} stored={edited.value} close={() => (edited.value = undefined)} />
       )}
-    </li>
+    </>
   )
 }
 
@@ -128,49 +94,36 @@ export function deliveryWarnings({ notifications }: Notifications): string[] {
   ]
 }
 
-const STATUS_NAMES = { pending: 'waiting', retrying: 'retrying', sent: 'sent', failed: 'not delivered' }
+const STATUS_NAMES = { pending: 'waiting for', retrying: 'retrying', sent: 'sent to', failed: 'not delivered to' }
 
-export function Sent({ notifications, total_notifications }: Notifications) {
-  const shown = notifications.slice(0, MAX_SENT_ROWS)
-  const more =
-    total_notifications > shown.length
-      ? ` ${formatCount(total_notifications - shown.length)} more are not listed.`
-      : ''
-  const description = shown.length
-    ? `The latest of each rule group, for up to a week.${more}`
-    : 'Nothing has been sent lately.'
+/** The messages of one rule, of which there is at least one. All but the first are folded. */
+export function Messages({ messages: [first, ...others] }: { messages: Notification[] }) {
   return (
-    <Section title="Notifications" description={description}>
-      {shown.length > 0 && (
-        <Table headers={['Notification', 'Channel', 'Status', '#Fired']}>
-          {shown.map((notification) => (
-            <SentRow key={notification.id} {...notification} />
+    <>
+      <Message {...first} />
+      {others.length > 0 && (
+        <details>
+          <summary>{formatCount(others.length)} more</summary>
+          {others.map((message) => (
+            <Message key={message.id} {...message} />
           ))}
-        </Table>
+        </details>
       )}
-    </Section>
+    </>
   )
 }
 
-function SentRow({ rule, summary, count, view, channel, status, error, fired_at }: Notification) {
+function Message({ summary, count, view, channel, status, error, fired_at }: Notification) {
   const firedAt = parseTime(fired_at, 0n) ?? 0n
+  const text = <LogText text={summary || 'Message'} />
   return (
-    <tr>
-      <td>
-        {view ? <ViewLink change={parseView(view)}>{rule}</ViewLink> : rule}
-        <div>
-          <LogText text={summary} />
-          {count > 1 && ` and ${formatCount(count - 1)} more`}
-        </div>
-      </td>
-      <td>{channel}</td>
-      <td>
-        <span class={error || status === 'failed' ? 'errors' : ''}>{STATUS_NAMES[status]}</span>
+    <div class="message">
+      {view ? <ViewLink change={parseView(view)}>{text}</ViewLink> : text}
+      {count > 1 && ` and ${formatCount(count - 1)} more`}{' '}
+      <span class={error || status === 'failed' ? 'errors' : 'muted'} title={formatShort(firedAt, utc.value)}>
+        {formatAgo(firedAt)}, {STATUS_NAMES[status]} {channel}
         {error && `: ${error}`}
-      </td>
-      <td class="number" title={formatShort(firedAt, utc.value)}>
-        {formatAgo(firedAt)}
-      </td>
-    </tr>
+      </span>
+    </div>
   )
 }

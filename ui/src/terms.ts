@@ -1,6 +1,6 @@
 /** Edits a search term by term. Where a term cannot say what a click means, the search becomes LogQL. */
 
-import { type Condition, filterBy, parseQuery, toggleLevel, transformingStages } from './logql'
+import { type Condition, extractLogQuery, filterBy, parseQuery, toggleLevel, transformingStages } from './logql'
 
 /** A part of a search that every result satisfies, as the server has read it. */
 export interface Term {
@@ -35,6 +35,7 @@ export type Subject = Pick<Condition, 'name' | 'isLabel' | 'parser'>
 const LEVEL = /^(trace|debug|info|warn|warning|error|critical|fatal)$/i
 
 export function toSearch({ text, isLogQL, terms }: Translation, query: string): Search {
+  if (!isLogQL && terms.every(({ meaning }) => meaning)) return { query, terms }
   // A term tests the stored entry, so it cannot see what a stage has extracted.
   if (transformingStages(query).length) return { query }
   if (!isLogQL) return { query, terms }
@@ -68,6 +69,15 @@ const isAbout = (subject: Subject) => (term: Term) =>
   term.name === subject.name || (term.name === 'level' && subject.name === 'detected_level')
 
 export const joinTerms = (terms: Term[], ...more: string[]) => [...terms.map(({ text }) => text), ...more].join(' ')
+
+/** Returns the text of the search, followed by `more` terms. They may follow LogQL too. */
+export const extend = ({ query, terms }: Search, more: string) =>
+  terms
+    ? joinTerms(
+        terms.filter(({ text, name }) => !name || !` ${more} `.includes(` ${text} `)),
+        more,
+      )
+    : `${extractLogQuery(query)} ${more}`
 
 /** Returns the values of `subject` to which the search is restricted. */
 export const chosenValues = ({ terms }: Search, subject: Subject) => terms?.findLast(isAbout(subject))?.values ?? []
@@ -127,4 +137,16 @@ export function keepChoices(text: string, previous: Term[]): string {
   const isChosenName = (word: string) => choices.some(({ name }) => name === word.split(/[:=]/)[0])
   const words = rest.replace(/"[^"]*"|\([^()]*\)/g, '…').split(/\s+/)
   return words.indexOf('OR') > 0 && !words.some(isChosenName) ? `${start}(${rest})` : text
+}
+
+const MIN_MESSAGE_WORDS = 4
+
+/** Makes one term of the words of a pasted message. */
+export function mergeWords(terms: Term[]): Term[] {
+  const words = terms.filter(
+    ({ text, meaning }) => /^(contains|has) /.test(meaning) && meaning.includes(`“${text}”`),
+  )
+  if (words.length < MIN_MESSAGE_WORDS) return terms
+  const message = { text: joinTerms(words), meaning: `has each word of “${joinTerms(words)}”` }
+  return terms.flatMap((term) => (term === words[0] ? message : words.includes(term) ? [] : term))
 }

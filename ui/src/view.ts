@@ -2,7 +2,7 @@
 
 import type { TimeRange } from './time'
 
-const LOG_TABS = ['lines', 'chart', 'patterns', 'compare', 'cost'] as const
+const LOG_TABS = ['lines', 'errors', 'chart', 'patterns', 'compare', 'cost'] as const
 const OTHER_PAGES = ['runs', 'alerts', 'status'] as const
 export type LogTab = (typeof LOG_TABS)[number]
 export type Page = 'logs' | (typeof OTHER_PAGES)[number]
@@ -60,7 +60,7 @@ const PARAMETERS = {
   contextAt: text('context_at'),
   /** Field that groups the histogram, as `name` or `name.parser`. */
   by: text('by'),
-  /** The numeric field of the Chart tab, as `name.parser.unit`, its statistic, and its grouping in the form of `by`. */
+  /** The field of the Chart tab, as `name.parser.unit`, its statistic, and its grouping in the form of `by`. */
   measure: text('measure'),
   statistic: text('statistic'),
   group: text('group'),
@@ -82,6 +82,8 @@ const PARAMETERS = {
   runGroup: text('run_group'),
   /** The column that sorts the runs, after a `-` if it descends. */
   runSort: text('run_sort'),
+  /** The numeric fields that are columns of the runs. */
+  metrics: list('metric'),
   /** What the Runs page adds up by, such as `node`. Empty lists the runs. */
   sums: text('sums'),
   /** The runs whose curves are charted, each as `key=ID`. */

@@ -48,10 +48,15 @@ export default {
 
     await page.reload()
     await pageLink(page, /^Alerts ?1 firing/).click()
-    const alerts = page.locator('.alerts .active li')
+    const alerts = page.locator('.alerts li')
     await waitVisible(alerts.getByText('worker-1 ran out of memory'))
-    deepStrictEqual(await alerts.getByRole('heading').allInnerTexts(), ['OutOfMemory', 'Slow', 'Slow'])
-    await waitVisible(page.locator('.alerts tbody tr').first().getByText('JSONParserErr'))
+    deepStrictEqual(await alerts.getByRole('heading').allInnerTexts(), [
+      'OutOfMemory',
+      'Broken',
+      'Slow',
+      'trainer:oom',
+    ])
+    await waitVisible(alerts.nth(1).getByText('JSONParserErr'))
     await waitVisible(page.getByText('Alerts reach nobody'))
     await screenshot(page, 'alerts')
     await checkAccessibility(page)

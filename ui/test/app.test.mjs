@@ -125,7 +125,9 @@ export default {
       const plan = page.getByRole('region', { name: 'Query plan' })
       const openPlan = async (query) => {
         await page.goto(`${server.url}/?query=${encodeURIComponent(query)}`)
-        await page.getByRole('button', { name: 'Query plan', expanded: false }).press('Enter')
+        await page.getByRole('button', { name: /^View/ }).click()
+        await page.getByRole('checkbox', { name: 'Query plan' }).check()
+        await page.keyboard.press('Escape')
       }
       await openPlan('{app="api"}')
       await waitVisible(plan.getByRole('row', { name: /^stream_index 1 – 60 / }))

@@ -44,7 +44,8 @@ export default {
     for (const isFlushed of [false, true]) {
       if (isFlushed) expect((await fetch(`${server.url}/flush`, { method: 'POST' })).ok, 'the flush succeeds')
       const act = await startTask(page, server)
-      await act(() => page.getByRole('tab', { name: 'Cost' }).click())
+      await act(() => page.getByRole('button', { name: /^View/ }).click())
+      await act(() => page.getByRole('button', { name: 'Cost of these logs' }).click())
       await waitVisible(page.getByRole('heading', { name: 'media-store stores the most' }))
       await expectRanking(page, ['media-store', 'tracer', 'edge-proxy'])
       expect((await page.getByText('not flushed').count()) === Number(!isFlushed), 'only an estimate is marked')
@@ -67,7 +68,7 @@ export default {
     const server = await startServer()
     await page.setViewportSize({ width: 420, height: 900 })
     await page.goto(`${server.url}/?tab=status`)
-    await page.getByRole('button', { name: 'Show stored bytes by service' }).click()
+    await page.getByTitle('Show stored bytes by service').click()
     await table(page, 'Patterns and savings').getByRole('button', { name: 'unreachable' }).click()
     const savings = page.getByRole('region', { name: 'Save on this pattern' })
     await waitVisible(savings.getByText('discards error lines'))

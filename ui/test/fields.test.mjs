@@ -94,6 +94,7 @@ export default {
   async 'task: p95 by route'({ page }) {
     const act = await startTask(page, await startWithRequests())
     await act(() => page.getByRole('tab', { name: 'Chart' }).click())
+    await act(() => page.getByRole('combobox', { name: 'Show' }).selectOption('p95'))
     await act(() => page.getByRole('combobox', { name: 'grouped by' }).selectOption({ label: 'path' }))
     const table = page.getByRole('region', { name: 'Whole time range' })
     await waitVisible(table.getByRole('row', { name: /^\/slow 49\d\d .* 1 000$/ }))

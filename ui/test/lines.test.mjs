@@ -149,7 +149,7 @@ export default {
   async 'menus, dialogs and messages are accessible'({ page, server }) {
     await open(page, server, { query: '{app="mail"} |= "bounce"' })
     await waitVisible(page.locator('.cm-editor'))
-    for (const name of [/^Time range/, /^View/, /^Share/, 'Help', 'Query plan']) {
+    for (const name of [/^Time range/, /^View/, /^Share/, 'Help']) {
       await page.getByRole('button', { name }).click()
       await checkAccessibility(page)
       await page.keyboard.press('Escape')

@@ -88,7 +88,7 @@ export default {
     await page.waitForFunction(() => document.querySelectorAll('.row').length === 4)
 
     await pageLink(page, /^Alerts/).click()
-    await waitVisible(page.getByRole('row', { name: /4 lines from shop.* default sent/ }))
+    await waitVisible(page.locator('.alerts .message', { hasText: /4 lines from shop.* sent to default/ }))
     await screenshot(page, 'notifications')
     await checkAccessibility(page)
   },

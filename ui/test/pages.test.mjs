@@ -69,6 +69,8 @@ export default {
     const views = {
       alerts: ['tab=alerts', page.locator('.alerts li.firing')],
       logs: ['', page.locator('.fields .value')],
+      errors: ['tab=errors', page.locator('.error-kinds li:first-child', { hasText: /new.*failed to decode/ })],
+      status: ['tab=status', page.locator('.status .chart-plot')],
       patterns: [
         'tab=patterns',
         page.locator('.patterns li', { hasText: /failed to decode the embedding.*gateway/ }),
@@ -76,7 +78,7 @@ export default {
       compare: ['tab=compare', page.locator('.changed-patterns li', { hasText: /new.*\/min.*failed to decode/ })],
       chart: ['tab=chart&query=app:gateway&group=path.json', page.locator('.chart').getByText('path=/v1/rank')],
       nodes: ['tab=runs&sums=node', page.locator('tr', { hasText: /node07\s+suspect/ })],
-      runs: ['tab=runs', page.locator('.run-status.is-stalled')],
+      runs: ['tab=runs', page.locator('tbody:has(.is-failed):has(.is-stalled)')],
     }
     for (const [name, [search, content]] of Object.entries(views)) {
       await reloadUntil(page, `${url}/?${search}`, content)

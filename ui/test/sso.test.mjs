@@ -82,7 +82,7 @@ export default {
     await checkAccessibility(page)
     await screenshot(page, 'sso-restricted')
     await page.keyboard.press('Escape')
-    for (const name of ['Chart', 'Patterns', 'Compare', 'Cost', 'Runs', 'Alerts', 'Status']) {
+    for (const name of ['Chart', 'Patterns', 'Compare', 'Errors', 'Runs', 'Alerts', 'Status']) {
       const control = page.getByRole('tab', { name }).or(pageLink(page, name))
       await control.click()
       await waitVisible(control.and(page.locator('[aria-selected=true], [aria-current]')))

@@ -1,0 +1,183 @@
+/** The Errors tab: the kinds of error of the current search, from `/api/v1/errors`. */
+
+import { useSignal } from '@preact/signals'
+import { get } from './api'
+import { formatMoment } from './diagnosis'
+import { formatCount } from './histogram'
+import { isUnnamed } from './line'
+import { useLoad } from './load'
+import { LogText } from './logtext'
+import { NotifyButton } from './notify'
+import { Sparkline } from './patterns'
+import { Pending, Warnings, showLines, useReport } from './report'
+import { query, search } from './state'
+import { plainText } from './terminal'
+import { extend } from './terms'
+import { type TimeSpan, niceStep } from './time'
+
+interface Kind {
+  signature: string
+  service: string
+  message: string
+  exceptions: string[]
+  example: string
+  count: number
+  is_sampled: boolean
+  first: string
+  last: string
+  histogram: [number, number][]
+  is_new: boolean | null
+  search: string
+  exact_term: string
+}
+
+interface Report {
+  errors: number
+  total_kinds: number
+  is_sampled: boolean
+  kinds: Kind[]
+  warnings: string[]
+}
+
+const MAX_KINDS = 1000
+const PAGE_SIZE = 100
+const HISTOGRAM_STEPS = 96
+
+const JAVA_PACKAGE = /(?<= in )([a-z][\w…]*\.)+(?=[A-Z]\S* \()/
+
+const ORDERS: Record<string, (a: Kind, b: Kind) => number> = {
+  'New first': (a, b) => Number(b.is_new) - Number(a.is_new),
+  'Most frequent': (a, b) => b.count - a.count,
+  'Exceptions first': (a, b) => Number(!a.exceptions.length) - Number(!b.exceptions.length),
+  Latest: (a, b) => Date.parse(b.last) - Date.parse(a.last),
+}
+
+export function Errors() {
+  const order = useSignal('New first')
+  const shown = useSignal(PAGE_SIZE)
+  const {
+    report: quick,
+    span,
+    params,
+    error,
+  } = useReport<Report>(
+    'api/v1/errors',
+    (span) => ({ step: niceStep(span, HISTOGRAM_STEPS), limit: MAX_KINDS, history_days: 0 }),
+    [],
+  )
+  // Telling what is new searches a week, which must not delay the list.
+  const compared = useLoad(
+    async (abort) =>
+      quick?.errors
+        ? get<Report>('api/v1/errors', abort, { query: query.value, ...span, ...params, history_days: '' })
+        : undefined,
+    [!quick],
+  )
+  if (!quick) return <Pending error={error} />
+
+  const {
+    errors,
+    total_kinds: total,
+    is_sampled,
+    kinds,
+    warnings,
+  } = (!compared.isLoading && compared.value) || quick
+  return (
+    <div class="report error-kinds" aria-busy={compared.isLoading}>
+      <div class="toolbar">
+        <p>
+          <b>
+            {formatCount(total)} kind{total === 1 ? '' : 's'}
+          </b>{' '}
+          in {is_sampled && 'about '}
+          {formatCount(errors)} error{errors === 1 ? '' : 's'}
+          {total > kinds.length && `. Only the ${formatCount(kinds.length)} most frequent are listed.`}
+        </p>
+        <div class="choices" role="group" aria-label="Order">
+          {Object.keys(ORDERS).map((name) => (
+            <button key={name} aria-pressed={order.value === name} onClick={() => (order.value = name)}>
+              {name}
+            </button>
+          ))}
+        </div>
+      </div>
+      <Warnings
+        warnings={compared.error ? [...warnings, `failed to tell what is new: ${compared.error}`] : warnings}
+      />
+      {!errors && (
+        <p class="empty">
+          No line of this search and time range has a stack trace, or the level error. For logs without levels, see
+          Patterns, or search for status:5xx.
+        </p>
+      )}
+      <ul aria-label="Errors">
+        {kinds
+          .toSorted(ORDERS[order.value])
+          .slice(0, shown.value)
+          .map((kind) => (
+            <KindRow key={`${kind.service} ${kind.signature}`} kind={kind} span={span} />
+          ))}
+      </ul>
+      {kinds.length > shown.value && (
+        <button class="link omitted" onClick={() => (shown.value += PAGE_SIZE)}>
+          Show more kinds
+        </button>
+      )}
+    </div>
+  )
+}
+
+function KindRow({ kind, span }: { kind: Kind; span: TimeSpan }) {
+  const { signature, service, message, exceptions, count } = kind
+  const isOpen = useSignal(false)
+  const lines = extend(search.value, kind.search)
+  const [first, last] = [kind.first, kind.last].map((time) => formatMoment(time, span))
+  const details = [
+    exceptions[0] ?? message,
+    ...exceptions
+      .slice(1)
+      .slice(-1)
+      .map((cause) => `Root cause: ${cause}`),
+  ]
+  return (
+    <li>
+      <b class="number" title={kind.is_sampled ? 'Estimated from a sample' : undefined}>
+        {kind.is_sampled && '~'}
+        {formatCount(count)}
+      </b>
+      <Sparkline samples={kind.histogram} range={span} />
+      <div>
+        <button
+          class="pattern"
+          title="Show these lines"
+          onClick={() => showLines(`${lines} ${kind.exact_term}`.trim(), span.start, span.end)}
+        >
+          {kind.is_new && (
+            <b class="new" title="Its service did not log it in the week before this time range">
+              new
+            </b>
+          )}
+          <b>{plainText(signature).replace(JAVA_PACKAGE, '') || 'No message'}</b>
+        </button>
+        {details
+          .filter((text) => text !== signature)
+          .map((text) => (
+            <p class="detail">{plainText(text)}</p>
+          ))}
+        <div class="services">
+          {!isUnnamed(service) && <b>{plainText(service)}</b>}
+          <span>{first === last ? last : `${first} to ${last}`}</span>
+          <button class="link" aria-expanded={isOpen.value} onClick={() => (isOpen.value = !isOpen.value)}>
+            {exceptions.length ? 'Stack trace' : 'Example'}
+          </button>
+          <NotifyButton class="link" preset={{ name: plainText(signature), search: lines, condition: 'any' }} />
+        </div>
+      </div>
+      {isOpen.value && (
+        <pre tabIndex={0}>
+          <LogText text={kind.example} />
+        </pre>
+      )}
+    </li>
+  )
+}

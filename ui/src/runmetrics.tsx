@@ -1,0 +1,86 @@
+/** Any numeric field of runs as columns of their list, from `/api/v1/curves`. */
+
+import { useSignal } from '@preact/signals'
+import { get } from './api'
+import type { Report } from './curves'
+import { type Run, runKey, runRange } from './diagnosis'
+import { useLoad } from './load'
+import { navigate, view } from './state'
+
+/** The number of runs whose fields are offered. */
+const SURVEYED_RUNS = 6
+const CONCURRENT_RUNS = 4
+
+export const isLowerBetter = (field: string) =>
+  /loss|err|perplexity|ppl|(^|_)(wer|cer|mae|r?mse|fid|nll|bp[bc])($|_)/.test(field)
+
+export type Metrics = (run: Run, field: string) => { last: number | null; best: number | null } | undefined
+
+function loadCurve(run: Run, field: string, abort: AbortSignal) {
+  const { from, to } = runRange(run)
+  return get<Report>('api/v1/curves', abort, { query: run.query, start: from, end: to, field, x: 'index' })
+}
+
+/** Reads the chosen fields of a few runs at a time, each once unless the run has logged more. */
+export function useMetrics(runs: Run[]) {
+  const fields = view.value.metrics
+  const known = useSignal(new Map<string, ReturnType<Metrics> & { asOf: string }>())
+  const metrics: Metrics = (run, field) => known.value.get(`${field} ${runKey(run)}`)
+
+  const read = async (run: Run, field: string, abort: AbortSignal) => {
+    const key = `${field} ${runKey(run)}`
+    if (known.value.get(key)?.asOf === run.last) return
+    const [{ last, points }] = (await loadCurve(run, field, abort)).series
+    const values = points.flatMap(({ y, min, max }) => [y, min, max]).filter((y) => typeof y === 'number')
+    const best = values.length ? (isLowerBetter(field) ? Math.min : Math.max)(...values) : null
+    known.value = new Map(known.value).set(key, {
+      last: typeof last === 'number' ? last : null,
+      best,
+      asOf: run.last,
+    })
+  }
+  const { error } = useLoad(
+    async (abort) => {
+      for (let i = 0; i < runs.length; i += CONCURRENT_RUNS)
+        for (const field of fields)
+          await Promise.all(runs.slice(i, i + CONCURRENT_RUNS).map((run) => read(run, field, abort)))
+    },
+    [fields, runs.map((run) => [runKey(run), run.last])],
+  )
+
+  const unread = runs.filter((run) => fields.some((field) => !metrics(run, field))).length
+  return { metrics, note: error ?? (unread ? `Reading the metrics of ${unread} more runs…` : '') }
+}
+
+/** Adds or removes a field. It offers those of runs with different names. */
+export function MetricChoice({ runs }: { runs: Run[] }) {
+  const { metrics } = view.value
+  const trained = runs.toSorted((a, b) => Number(a.loss === null) - Number(b.loss === null))
+  const names = trained.map(({ service, job_name }) => service + job_name)
+  const surveyed = [...new Set([...trained.filter((_, i) => names.indexOf(names[i]) === i), ...trained])].slice(
+    0,
+    SURVEYED_RUNS,
+  )
+  const { value: fields = [] } = useLoad(
+    async (abort) => {
+      const reports = await Promise.all(surveyed.map((run) => loadCurve(run, '', abort)))
+      return reports.flatMap(({ fields }) => fields)
+    },
+    [view.value.runSearch, view.value.runStatus, !runs.length],
+  )
+
+  const toggle = (field: string) =>
+    metrics.includes(field)
+      ? navigate({ metrics: metrics.filter((other) => other !== field) })
+      : navigate({ metrics: [...metrics, field], runSort: isLowerBetter(field) ? `min ${field}` : `-max ${field}` })
+  return (
+    <select aria-label="Add a metric" value="" onChange={(event) => toggle(event.currentTarget.value)}>
+      <option value="">Add a metric…</option>
+      {[...new Set([...metrics, ...fields])].map((field) => (
+        <option key={field} value={field}>
+          {metrics.includes(field) ? `Remove ${field}` : field}
+        </option>
+      ))}
+    </select>
+  )
+}
