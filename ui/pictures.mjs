@@ -36,7 +36,7 @@ try {
 
   await page.goto(`${server.url}/?query=level:error+app:gateway`)
   await page.getByRole('button', { name: 'Notify me' }).click()
-  await save('notify', 'text=would have fired')
+  await save('notify', 'text=would have matched')
 } finally {
   await browser.close()
   await server.close()

@@ -60,7 +60,7 @@ export default {
     await rows(page, 'order 4712').locator('[aria-expanded]').click()
     await page.getByRole('button', { name: 'Same trace_id' }).click()
     await waitForRows(page, 5)
-    await waitVisible(page.locator('.filters li', { hasText: `has “${TRACE}” anywhere` }))
+    await waitVisible(page.locator('.filters li', { hasText: `has “${TRACE}” as a whole` }))
   },
 
   async 'works for a strict tenant with required labels'({ page }) {

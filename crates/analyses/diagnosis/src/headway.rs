@@ -53,7 +53,7 @@ impl Headway {
         Some(Self {
             position: describe(newest.counter),
             fraction: newest.fraction,
-            seconds_left: newest.seconds_left(oldest).filter(|_| is_running),
+            seconds_left: if is_running { newest.seconds_left(oldest) } else { None },
         })
     }
 }

@@ -194,7 +194,7 @@ impl Survey {
         let kind = self.catalog.classify(outline(entries), entries, lead);
         for entry in entries {
             if let Some(hit) = self.hits.get_mut(&key(entry)) {
-                hit.kind = kind.filter(|_| key(entry) == key(lead));
+                hit.kind = if key(entry) == key(lead) { kind } else { None };
                 hit.is_joined = true;
                 self.outcomes.entry(hit.outline).or_default().push(hit.kind);
             }
@@ -240,7 +240,8 @@ impl Survey {
             self.outcomes.iter().map(|(outline, kinds)| (outline, kinds.iter().cycle())).collect();
         for ((time, stream, _), hit) in &self.hits {
             let is_imputed = !hit.is_joined && self.streams[stream].is_loose;
-            let imputed = outcomes.get_mut(&hit.outline).filter(|_| is_imputed).and_then(Iterator::next);
+            let imputed =
+                if is_imputed { outcomes.get_mut(&hit.outline).and_then(Iterator::next) } else { None };
             let Some(kind) = imputed.copied().unwrap_or(hit.kind) else { continue };
 
             let tally = tallies.entry(kind).or_default();
