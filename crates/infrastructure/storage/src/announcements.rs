@@ -83,7 +83,7 @@ impl Listener {
     /// Waits until the store may have changed since the last call returned. Cancellation safe.
     pub async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
     }
 

@@ -132,7 +132,7 @@ impl Survey {
             self.context_lines += WINDOW_COST_LINES;
             match Window::read(analyzer, &stream.labels, time, reach).await {
                 Ok(window) => {
-                    self = self.update(analyzer, move |survey| survey.add_window(&window, anchor)).await?
+                    self = self.update(analyzer, move |survey| survey.add_window(&window, anchor)).await?;
                 }
                 // No selector can name the stream, or its lines are too long. They count as sampled.
                 Err(error) if error.kind == Kind::InvalidArgument => {}
