@@ -172,7 +172,7 @@ export async function reloadUntil(page, url, locator) {
     if (
       await locator
         .first()
-        .waitFor({ timeout: 3000 })
+        .waitFor({ timeout: 3000 + 500 * attempt })
         .then(
           () => true,
           () => false,
