@@ -9,7 +9,7 @@ import { useLoad } from './load'
 import { LogText } from './logtext'
 import { NotifyButton } from './notify'
 import { Sparkline } from './patterns'
-import { Pending, Warnings, showLines, useReport } from './report'
+import { OrderChoice, Pending, Warnings, showLines, useReport } from './report'
 import { query, search } from './state'
 import { plainText } from './terminal'
 import { extend } from './terms'
@@ -93,13 +93,7 @@ export function Errors() {
           {formatCount(errors)} error{errors === 1 ? '' : 's'}
           {total > kinds.length && `. Only the ${formatCount(kinds.length)} most frequent are listed.`}
         </p>
-        <div class="choices" role="group" aria-label="Order">
-          {Object.keys(ORDERS).map((name) => (
-            <button key={name} aria-pressed={order.value === name} onClick={() => (order.value = name)}>
-              {name}
-            </button>
-          ))}
-        </div>
+        <OrderChoice names={Object.keys(ORDERS)} order={order} />
       </div>
       <Warnings
         warnings={compared.error ? [...warnings, `failed to tell what is new: ${compared.error}`] : warnings}

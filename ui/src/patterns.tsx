@@ -6,7 +6,17 @@ import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { isUnnamed } from './line'
 import { parseLevel, parseQuery, quote } from './logql'
-import { type Example, Examples, Pending, PatternText, Warnings, formatShare, showLines, useReport } from './report'
+import {
+  type Example,
+  Examples,
+  OrderChoice,
+  Pending,
+  PatternText,
+  Warnings,
+  formatShare,
+  showLines,
+  useReport,
+} from './report'
 import { nameSlot } from './slots'
 import { navigate, search } from './state'
 import { formatBytes } from './status'
@@ -69,13 +79,7 @@ export function Patterns() {
           {total > patterns.length && `. Only the ${formatCount(patterns.length)} most frequent are listed`}
           <span class="muted">. Click a placeholder to count its values.</span>
         </p>
-        <div class="choices" role="group" aria-label="Order">
-          {Object.keys(ORDERS).map((name) => (
-            <button key={name} aria-pressed={order.value === name} onClick={() => (order.value = name)}>
-              {name}
-            </button>
-          ))}
-        </div>
+        <OrderChoice names={Object.keys(ORDERS)} order={order} />
       </div>
       <Warnings warnings={report.warnings} />
       <ul aria-label="Patterns">

@@ -1,6 +1,6 @@
 /** What the analysis tabs share: loading a report, and displaying patterns. */
 
-import { useSignal } from '@preact/signals'
+import { type Signal, useSignal } from '@preact/signals'
 import { useEffect, useRef } from 'preact/hooks'
 import { type QueryParams, get, tenant } from './api'
 import { useLoad } from './load'
@@ -84,6 +84,16 @@ export const Warnings = ({ warnings }: { warnings: string[] }) => (
       </p>
     ))}
   </>
+)
+
+export const OrderChoice = ({ names, order }: { names: string[]; order: Signal<string> }) => (
+  <div class="choices" role="group" aria-label="Order">
+    {names.map((name) => (
+      <button key={name} aria-pressed={order.value === name} onClick={() => (order.value = name)}>
+        {name}
+      </button>
+    ))}
+  </div>
 )
 
 export function formatShare(part: number, total: number): string {
