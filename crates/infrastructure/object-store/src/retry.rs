@@ -4,17 +4,19 @@
 //! response bodies, local I/O errors and injected faults. It does not retry:
 //! - conditional puts, because the first attempt may have succeeded and only the caller can recognize its own
 //!   object;
+//! - listings that have returned an object;
 //! - deletes, because their callers run periodically;
 //! - parts of a multipart upload, because the caller restarts the upload.
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
@@ -28,6 +30,8 @@ use super::hedge::{Hedging, HedgingConfig};
 
 /// Bodies up to this size are buffered, so interrupted transfers can be retried. Larger ones are streamed.
 const MAX_BUFFERED_BODY_BYTES: u64 = 16 << 20;
+
+type Listing = BoxStream<'static, Result<ObjectMeta>>;
 
 /// Deadline and backoff for retries.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,6 +50,22 @@ impl Default for RetryPolicy {
             max_elapsed: Duration::from_secs(15),
             min_backoff: Duration::from_millis(20),
             max_backoff: Duration::from_secs(1),
+        }
+    }
+}
+
+impl RetryPolicy {
+    async fn retry<T, F: Future<Output = Result<T>>>(self, attempt: impl Fn() -> F) -> Result<T> {
+        let mut retries = RetryState::new(self);
+        loop {
+            let error = match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            if !is_retryable(&error) || !retries.backoff().await {
+                return Err(error);
+            }
+            tracing::debug!(%error, "retrying object store request");
         }
     }
 }
@@ -79,7 +99,7 @@ impl RetryState {
 /// An `ObjectStore` wrapper that retries transient errors.
 #[derive(Debug)]
 pub struct RetryStore<S> {
-    inner: S,
+    inner: Arc<S>,
     policy: RetryPolicy,
     hedging: Hedging,
 }
@@ -87,7 +107,7 @@ pub struct RetryStore<S> {
 impl<S: ObjectStore> RetryStore<S> {
     /// Wraps `inner`.
     pub fn new(inner: S, policy: RetryPolicy) -> Self {
-        Self { inner, policy, hedging: Hedging::new(HedgingConfig::OFF) }
+        Self { inner: Arc::new(inner), policy, hedging: Hedging::new(HedgingConfig::OFF) }
     }
 
     /// Enables hedging of slow reads.
@@ -96,18 +116,11 @@ impl<S: ObjectStore> RetryStore<S> {
         Self { hedging: Hedging::new(config), ..self }
     }
 
-    async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
-        let mut retries = RetryState::new(self.policy);
-        loop {
-            let error = match attempt().await {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
-            };
-            if !is_retryable(&error) || !retries.backoff().await {
-                return Err(error);
-            }
-            tracing::debug!(%error, "retrying object store request");
-        }
+    /// Retries a listing until it has its first object. Listings have no order, so a later failure cannot be resumed.
+    fn retry_listing(&self, start: impl Fn(&S) -> Listing + Send + Sync + 'static) -> Listing {
+        let inner = self.inner.clone();
+        let attempt = move || read_first_object(start(&inner));
+        futures::stream::once(self.policy.retry(attempt)).try_flatten().boxed()
     }
 
     /// Makes one attempt at a read, with hedging.
@@ -122,6 +135,13 @@ fn is_retryable(error: &Error) -> bool {
     matches!(error, Error::Generic { .. } | Error::JoinError { .. })
         && !is_full(error)
         && !is_out_of_range(error)
+}
+
+/// Returns the whole listing, once its first request has succeeded.
+async fn read_first_object(listing: Listing) -> Result<Listing> {
+    let mut rest = listing.fuse();
+    let first = rest.try_next().await?;
+    Ok(futures::stream::iter(first.map(Ok)).chain(rest).boxed())
 }
 
 /// Buffers a small streamed body, so that it cannot fail outside the retry loop. File payloads pass through.
@@ -152,7 +172,7 @@ impl<S: ObjectStore> ObjectStore for RetryStore<S> {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
         match opts.mode {
             PutMode::Overwrite => {
-                self.retry(|| self.inner.put_opts(location, payload.clone(), opts.clone())).await
+                self.policy.retry(|| self.inner.put_opts(location, payload.clone(), opts.clone())).await
             }
             _ => self.inner.put_opts(location, payload, opts).await,
         }
@@ -163,36 +183,34 @@ impl<S: ObjectStore> ObjectStore for RetryStore<S> {
         location: &Path,
         opts: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.retry(|| self.inner.put_multipart_opts(location, opts.clone())).await
+        self.policy.retry(|| self.inner.put_multipart_opts(location, opts.clone())).await
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        self.retry(|| self.try_get(location, &options)).await
+        self.policy.retry(|| self.try_get(location, &options)).await
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        self.retry(|| self.inner.get_ranges(location, ranges)).await
+        self.policy.retry(|| self.inner.get_ranges(location, ranges)).await
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
         self.inner.delete_stream(locations)
     }
 
-    /// Not retried, because the caller may already have consumed part of the listing.
-    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.inner.list(prefix)
+    fn list(&self, prefix: Option<&Path>) -> Listing {
+        let prefix = prefix.cloned();
+        self.retry_listing(move |store| store.list(prefix.as_ref()))
     }
 
-    fn list_with_offset(
-        &self,
-        prefix: Option<&Path>,
-        offset: &Path,
-    ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.inner.list_with_offset(prefix, offset)
+    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> Listing {
+        let prefix = prefix.cloned();
+        let offset = offset.clone();
+        self.retry_listing(move |store| store.list_with_offset(prefix.as_ref(), &offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.retry(|| self.inner.list_with_delimiter(prefix)).await
+        self.policy.retry(|| self.inner.list_with_delimiter(prefix)).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {

@@ -332,6 +332,23 @@ async fn retries_transient_errors_except_conditional_put() {
     assert!(metrics.requests(Operation::Get) < 100);
 }
 
+#[tokio::test(start_paused = true)]
+async fn retries_listings() {
+    let faults = FaultStore::new(InMemory::new(), FaultConfig::default());
+    let handle = faults.handle();
+    let store = RetryStore::new(faults, RetryPolicy::default());
+    for path in ["a", "b"] {
+        store.put(&Path::from(path), "x".into()).await.unwrap();
+    }
+
+    handle.arm(Request::List, "", Fault::Lost);
+    assert_eq!(paths(&store).await, ["a", "b"]);
+
+    handle.arm(Request::List, "", Fault::Error);
+    let later: Vec<_> = store.list_with_offset(None, &Path::from("a")).try_collect().await.unwrap();
+    assert_eq!(later.len(), 1);
+}
+
 #[tokio::test]
 async fn listings_pass_through_all_layers() {
     let backend = Overwriting(InMemory::new());
