@@ -11,6 +11,8 @@ use skald_model::{Labels, LabelsRef};
 use crate::budget::{BudgetExceeded, DecodeBudget};
 use crate::utf8;
 
+const MAX_REPORTED_NAME_BYTES: usize = 100;
+
 /// Packs the structured metadata of consecutive entries into one buffer.
 #[derive(Debug, Default)]
 pub(crate) struct MetadataPacker {
@@ -20,6 +22,8 @@ pub(crate) struct MetadataPacker {
     packed: Vec<u8>,
     /// Buffer capacity already deducted from the decode budget, in bytes.
     reserved_bytes: usize,
+    /// The first name that had two values in one entry.
+    conflict: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -106,8 +110,11 @@ impl MetadataPacker {
         // Merge the two sorted lists. The sort is stable, so the last pair of a name is the one added last.
         let mut inherited = inherited.iter_bytes().peekable();
         for (index, pair) in self.pairs.iter().enumerate() {
-            let is_overridden = self.pairs.get(index + 1).is_some_and(|next| name(next) == name(pair));
-            if is_overridden {
+            if let Some(next) = self.pairs.get(index + 1).filter(|next| name(next) == name(pair)) {
+                if self.conflict.is_none() && scratch[pair.value.clone()] != scratch[next.value.clone()] {
+                    let start = name(pair).iter().take(MAX_REPORTED_NAME_BYTES);
+                    self.conflict = Some(start.copied().map(char::from).collect());
+                }
                 continue;
             }
 
@@ -151,6 +158,11 @@ impl MetadataPacker {
     /// Returns `true` if the current entry has no pairs.
     pub(crate) fn is_entry_empty(&self) -> bool {
         self.pairs.is_empty()
+    }
+
+    /// Returns the first name of which a value was dropped for a later one.
+    pub(crate) fn conflict(&self) -> Option<&str> {
+        self.conflict.as_deref()
     }
 
     /// Returns all packed pairs.

@@ -431,6 +431,10 @@ impl Decoder<'_> {
             return Err(Error::new(Kind::TooLarge, "request has too many records for its size").into());
         }
 
+        if let Some(name) = self.labels.conflict().or(metadata.conflict()) {
+            partial.warn(format_args!("kept only the last of the attributes whose name becomes {name}"));
+        }
+
         let body = freeze(lines);
         let metadata = freeze(metadata.into_packed());
         let mut push = Push { entries: Entries { body, metadata, ..Entries::default() }, ..Push::default() };

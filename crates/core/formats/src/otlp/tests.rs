@@ -189,6 +189,18 @@ fn resource_attributes_count_against_budget_per_record() {
 }
 
 #[test]
+fn reports_attributes_that_get_one_name() {
+    let record = |second: &str| {
+        let attribute = |key, value| json!({"key": key, "value": {"stringValue": value}});
+        json!({"attributes": [attribute("a.b", "1"), attribute("a_b", second)]}).to_string()
+    };
+    check(&record("1"), r#"{} now  {a_b="1"}"#);
+
+    let warning = "kept only the last of the attributes whose name becomes a_b";
+    check_partial(decode_json(json_request(&record("2"))), r#"{} now  {a_b="2"}"#, 0, warning);
+}
+
+#[test]
 fn inner_attributes_override_outer_ones_in_any_field_order() {
     let attributes = |pairs: &[(&str, &str)]| -> Vec<_> {
         pairs.iter().map(|(key, value)| json!({"key": key, "value": {"stringValue": value}})).collect()
