@@ -96,10 +96,12 @@ pub async fn report(
     let [errors, traces] = error_lines(selection).map(|lines| strata::plan(analyzer, lines, step_nanos));
     let (mut plan, traces) = futures::future::try_join(errors, traces).await?;
     plan.strata.extend(traces.strata);
+    plan.warnings.extend(traces.warnings);
+    plan.warnings.dedup();
 
     // The tenant's limits have admitted a scan of these lines.
     let survey = Survey::read(&analyzer.for_skald(), plan.strata, CONTEXT_LINES).await?;
-    let mut report = analyzer.compute(move |_| Ok(survey.into_report(step_nanos))).await?;
+    let mut report = analyzer.compute(move |_| survey.into_report(step_nanos)).await?;
     report.kinds.truncate(limit);
     report.warnings.extend(plan.warnings);
     Ok(report)
@@ -146,7 +148,7 @@ async fn is_absent(analyzer: &Analyzer, kind: &ErrorKind, mut lines: Selection) 
 
     let similar = error_lines(&lines).map(|lines| Stratum::newest(lines, PRECEDENT_LINES));
     let survey = Survey::read(analyzer, similar.into(), PRECEDENT_CONTEXT_LINES).await?;
-    let found = survey.into_report(i64::MAX);
+    let found = survey.into_report(i64::MAX)?;
     if found.kinds.iter().any(|earlier| earlier.signature == kind.signature) {
         return Ok(Some(false));
     }

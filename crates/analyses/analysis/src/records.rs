@@ -9,7 +9,7 @@ use serde::Serialize;
 use skald_logql::syntax::quote;
 use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Direction, Error, Labels, LogEntry, Result, TimeRange, Timestamp};
+use skald_model::{Direction, EntryHash, Error, Labels, LogEntry, Result, StreamId, TimeRange, Timestamp};
 use skald_records::envelope::Contents;
 use skald_records::{Exception, Joiner, MAX_PAUSE, Record, Scope};
 
@@ -127,7 +127,10 @@ pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> R
     Ok(list)
 }
 
-fn key(entry: &LogEntry) -> impl Ord + use<> {
+/// Identifies an entry, and sorts by time.
+pub(crate) type Key = (Timestamp, StreamId, EntryHash);
+
+pub(crate) fn key(entry: &LogEntry) -> Key {
     (entry.timestamp, entry.stream, entry.identity)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use skald_model::{Direction, EntryHash, Kind, Labels, LogEntry, Result, StreamId, Timestamp};
+use skald_model::{Direction, Kind, Labels, LogEntry, Result, StreamId, Timestamp};
 use skald_patterns::{Extent, LineStats};
 
 use super::catalog::{Catalog, outline};
@@ -13,7 +13,7 @@ use super::strata::Stratum;
 use super::{ErrorKind, Report};
 use crate::memory::Reservation;
 use crate::patterns::seconds;
-use crate::records::{Group, Reach, Window};
+use crate::records::{Group, Key, Reach, Window, key};
 use crate::{Analyzer, Rfc3339};
 
 /// No line of an error has these levels. Without them, one window covers many errors.
@@ -26,8 +26,8 @@ const WINDOW_COST_LINES: usize = 500;
 const MAX_PROBES: usize = 8;
 /// The memory of a [`Hit`], with its entries in maps.
 const HIT_BYTES: usize = 160;
-
-type Key = (Timestamp, StreamId, EntryHash);
+/// The memory of one step of a histogram, in a [`Tally`] and in the report.
+const STEP_BYTES: usize = 48;
 
 /// An error line.
 struct Hit {
@@ -67,10 +67,6 @@ struct Tally {
     /// The number of its hits in each stratum that is sampled.
     sampled: BTreeMap<usize, usize>,
     is_imputed: bool,
-}
-
-fn key(entry: &LogEntry) -> Key {
-    (entry.timestamp, entry.stream, entry.identity)
 }
 
 impl Survey {
@@ -213,8 +209,16 @@ impl Survey {
         entries.iter().rfind(is_rare).or_else(|| entries.iter().rfind(is_frequent))
     }
 
-    pub(super) fn into_report(self, step_nanos: i64) -> Report {
+    pub(super) fn into_report(mut self, step_nanos: i64) -> Result<Report> {
         let mut tallies = self.tally(step_nanos);
+        for tally in tallies.values_mut() {
+            for (stratum, hits) in tally.sampled.clone() {
+                tally
+                    .add_share(&self.strata[stratum].stats, hits as f64 / self.sample_sizes[&stratum] as f64);
+            }
+            self.memory.grow_by(STEP_BYTES * tally.histogram.len())?;
+        }
+
         let is_full = self.catalog.is_full();
         let described = self.catalog.into_kinds().enumerate();
         let mut kinds: Vec<_> =
@@ -223,14 +227,14 @@ impl Survey {
 
         let is_sampled = is_full || !self.sample_sizes.is_empty() || kinds.iter().any(|kind| kind.is_sampled);
         let warning = "the errors were sampled, so some counts are estimates and a kind can be missing; narrow the search or the time range";
-        Report {
+        Ok(Report {
             errors: kinds.iter().map(|kind| kind.count).sum(),
             total_kinds: kinds.len(),
             is_sampled,
             kinds,
             warnings: Vec::from_iter(is_sampled.then(|| warning.to_owned())),
             _memory: self.memory,
-        }
+        })
     }
 
     /// Returns the tallies by the number of their kind. A hit whose window was not read counts as those that it resembles.
@@ -251,13 +255,6 @@ impl Survey {
                 *tally.sampled.entry(hit.stratum).or_default() += 1;
             } else {
                 *tally.histogram.entry(time - time.rem_euclid(step_nanos)).or_default() += 1.0;
-            }
-        }
-
-        for tally in tallies.values_mut() {
-            for (stratum, hits) in tally.sampled.clone() {
-                tally
-                    .add_share(&self.strata[stratum].stats, hits as f64 / self.sample_sizes[&stratum] as f64);
             }
         }
         tallies
