@@ -46,8 +46,8 @@ const NAMESPACE_KEYS: [&str; 4] = ["__tenant_id__", "cluster", "namespace", "k8s
 const OWNER_KEYS: [&str; 4] = ["team", "owner", "user", "dag_id"];
 /// Only the processes of jobs have these labels.
 const DECLARING_KEYS: [&str; 4] = ["experiment_id", "rank", "dag_id", "task_id"];
-/// The label `job` of the files that a person has named to `skald push` or `skald view`.
-const NAMED_FILES: [&str; 2] = ["skald-push", "files"];
+/// The label `job` of the files that a person has named to `skald push`.
+const NAMED_FILES: &str = "skald-push";
 /// The path of a container's log has one of these.
 const CONTAINER_DIRECTORIES: [&str; 2] = ["/var/log/pods/", "/containers/"];
 
@@ -153,7 +153,7 @@ impl Identity {
         let is_declared =
             !is_deployed && (is_selected || is_facts(labels) || find(&DECLARING_KEYS).is_some());
         if let Some(file) = file {
-            let is_named = labels.get("job").is_some_and(|job| NAMED_FILES.contains(&job));
+            let is_named = labels.get("job") == Some(NAMED_FILES);
             return Some(Self {
                 is_declared: is_declared || is_named || file.is_scheduled,
                 ..Self::for_file(labels, file)?
@@ -225,6 +225,7 @@ mod tests {
             ("namespace=a pod=ranker-5c8d7f6b9-q9zt4 run_id=9f2c", "a/ranker-5c8d7f6b9-q9zt4 false"),
             ("filename=/a/481516_2_log.err", "/a/481516 true"),
             ("filename=/var/log/web.log", "/var/log/web false"),
+            ("filename=/var/log/web.log job=files", "/var/log/web false"),
         ] {
             let labels = Labels::from_pairs(labels.split(' ').map(|pair| pair.split_once('=').unwrap()));
             let identity = Identity::new(&labels, run_file(&labels).as_ref(), &[]).unwrap();

@@ -22,8 +22,8 @@ use crate::{fd_limit, node};
 
 const DIRECTORY_PREFIX: &str = "skald-view-";
 
-/// The server accepts lines of any time and from any number of files, as fast as they are read.
-const SETTINGS: [(&str, &str); 11] = [
+/// The server accepts lines of any time and from any number of files, as fast as they are read. Each file counts as a run.
+const SETTINGS: [(&str, &str); 12] = [
     ("server.otlp_grpc_listen_port", "off"),
     ("target", "distributor,ingester,querier,query-frontend,ruler"),
     ("ruler.run_monitor_interval", "0s"),
@@ -35,6 +35,7 @@ const SETTINGS: [(&str, &str); 11] = [
     ("limits_config.max_global_streams_per_user", "0"),
     ("limits_config.max_label_value_length", "8192"),
     ("limits_config.max_query_length", "0s"),
+    ("limits_config.run_selectors", r#"{job="files"}"#),
 ];
 
 #[derive(Debug, Args)]
