@@ -6,10 +6,11 @@ use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 use serde::{Deserialize, Serialize};
-use skald_model::{Error, Result, TenantId, Timestamp};
+use skald_model::{Error, Result, TenantId};
 use skald_runs::events::Progress;
 use skald_storage::layout::Content;
 
+use crate::news::NewsWindow;
 use crate::tracker::Tracker;
 
 /// What the monitor needs in order to resume. It has labels, but no text of any line.
@@ -18,8 +19,8 @@ use crate::tracker::Tracker;
 pub(crate) struct Checkpoint {
     /// Its `seen_until` is the cursor.
     pub(crate) progress: Progress,
-    /// The runs in the backlog that have lines from this time on are news.
-    pub(crate) news_since: Timestamp,
+    #[serde(flatten)]
+    pub(crate) news: NewsWindow,
     pub(crate) has_events: bool,
     pub(crate) runs: Vec<Tracker>,
 }

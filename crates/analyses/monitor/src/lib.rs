@@ -40,6 +40,7 @@ mod context;
 mod feed;
 mod lifecycle;
 mod metrics;
+mod news;
 mod tenant;
 mod tracker;
 mod writer;
@@ -61,6 +62,7 @@ pub use crate::backlog::Backlog;
 use crate::context::Context;
 pub use crate::context::{Dependencies, Listener};
 pub use crate::feed::{Changes, Cursor, Feed};
+pub use crate::news::MAX_LATENESS;
 use crate::tenant::{Inbox, Tenant};
 
 /// See the [crate documentation](crate).

@@ -22,7 +22,8 @@ use self::nodes::NodeReview;
 use crate::backlog::Backlog;
 use crate::checkpoint::{Checkpoint, Checkpoints};
 use crate::context::Context;
-use crate::tracker::{MAX_NEWS_AGE, Tracker};
+use crate::news::NewsWindow;
+use crate::tracker::Tracker;
 use crate::writer::{self, Entry};
 
 /// The memory of a typical tracker.
@@ -60,8 +61,10 @@ pub(crate) struct Tenant {
     watched: BTreeMap<RunKey, Watch>,
     /// The times of the lines that are yet to be searched for runs.
     backlog: Backlog,
-    /// See [`Checkpoint::news_since`].
-    news_since: Timestamp,
+    /// The cursor when the backlog was last empty.
+    searched_until: Timestamp,
+    news: NewsWindow,
+    has_possible_import: bool,
     /// The cursor from which arrivals must be looked up in the table.
     missed_since: Option<Timestamp>,
     has_events: bool,
@@ -103,7 +106,9 @@ impl Tenant {
             progress: None,
             watched: BTreeMap::new(),
             backlog: Backlog::default(),
-            news_since: 0,
+            searched_until: 0,
+            news: NewsWindow::default(),
+            has_possible_import: false,
             missed_since: None,
             has_events: false,
             written: None,
@@ -129,11 +134,13 @@ impl Tenant {
             self.missed_since.get_or_insert(progress.seen_until);
         }
         if self.missed_since.is_none() && self.backlog.is_empty() {
-            self.news_since = progress.seen_until.minus(MAX_NEWS_AGE);
+            self.searched_until = progress.seen_until;
+            self.news.advance(progress.seen_until);
         }
         progress.seen_until = inbox.cursor;
 
         while let Some(range) = inbox.ranges.pop_day() {
+            self.news.add_arrival(range);
             self.backlog.add(range);
         }
         if inbox.streams.is_empty() {
@@ -152,7 +159,8 @@ impl Tenant {
                 continue;
             };
             let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
-            let is_news = arrival.times.end > self.news_since;
+            self.news.add_arrival(arrival.times);
+            let is_news = self.news.contains(arrival.times.end);
             if (identity.is_declared
                 || (arrival.has_step && !identity.is_service)
                 || self.watched.contains_key(&key))
@@ -183,12 +191,10 @@ impl Tenant {
     pub(crate) fn due_since(&self) -> Timestamp {
         let news = self.watched.values().filter(|watch| watch.tracker.is_news);
         let runs = news.map(|watch| watch.tracker.due_at(self.context.interval));
-        let has_unsearched_news = self.backlog.bounds().any(|[_, end]| end > self.news_since);
+        let has_unsearched_news = self.backlog.bounds().any(|[_, end]| self.news.contains(end));
         let is_behind = self.progress.is_none() || self.missed_since.is_some();
-        let tenant = [
-            is_behind.then_some(self.passed_at),
-            has_unsearched_news.then_some(self.news_since.plus(MAX_NEWS_AGE)),
-        ];
+        let tenant =
+            [is_behind.then_some(self.passed_at), has_unsearched_news.then_some(self.searched_until)];
         runs.chain(tenant.into_iter().flatten()).min().unwrap_or(Timestamp::MAX)
     }
 
@@ -314,7 +320,7 @@ impl Tenant {
         let Some(progress) = self.progress.clone() else { return Ok(()) };
         let checkpoint = Checkpoint {
             progress: Progress { backlog: self.backlog.bounds().collect(), ..progress },
-            news_since: self.news_since,
+            news: self.news,
             has_events: self.has_events,
             runs: self.watched.values().map(|watch| watch.tracker.clone()).collect(),
         };

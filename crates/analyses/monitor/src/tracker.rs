@@ -30,8 +30,6 @@ const SILENT_PERIOD: u32 = 6;
 const ROUTINE_PERIOD: u32 = 30;
 /// From this silence on, the status of a run can change without a line.
 const LONG_SILENCE: Duration = Duration::from_mins(5);
-/// Lines that arrive later than this are an import, unless they arrive at the pace at which they were written.
-pub(crate) const MAX_NEWS_AGE: Duration = Duration::from_hours(1);
 /// A run that has ended is remembered for this long. Only while it is known to have trained does the crash of a pod count.
 const MEMORY: Duration = Duration::from_hours(2);
 const PROCESS_MEMORY: Duration = Duration::from_hours(24);
@@ -82,7 +80,6 @@ impl Tracker {
     }
 
     pub(crate) fn add_arrival(&mut self, arrival: &StreamArrival, interval: Duration, now: Timestamp) {
-        self.is_news |= now.since(arrival.times.end) < MAX_NEWS_AGE;
         if is_facts(&arrival.labels) {
             self.locator.extend(arrival.times);
             if arrival.has_alarm || self.records.values().all(|record| record.phase.status == Status::Lost) {

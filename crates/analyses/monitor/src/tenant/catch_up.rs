@@ -13,14 +13,13 @@ use skald_runs::events::{EventReader, Kinds, Progress};
 
 use super::{Tenant, Written};
 use crate::checkpoint::Checkpoint;
-use crate::tracker::{MAX_NEWS_AGE, Tracker};
+use crate::news::{MAX_LATENESS, MAX_NEWS_AGE, NewsWindow};
+use crate::tracker::Tracker;
 
 /// How far back runs get their events when a tenant is first monitored.
 const HISTORY: Duration = Duration::from_hours(31 * 24);
 /// Older lines never get events.
 const MAX_HISTORY: Duration = Duration::from_hours(400 * 24);
-/// A tenant without a checkpoint may have begun this long ago, while no monitor ran.
-const MAX_FIRST_OUTAGE: Duration = Duration::from_hours(26);
 /// A delete request takes effect within this time of its creation.
 const MAX_DELETE_DELAY: Duration = Duration::from_secs(5);
 /// Rules are taken to have seen an event that has existed for this many intervals.
@@ -34,7 +33,7 @@ impl Tenant {
             Some(checkpoint) => checkpoint,
             None => self.first_checkpoint(now).await?,
         };
-        let Checkpoint { mut progress, news_since, has_events, runs } = checkpoint;
+        let Checkpoint { mut progress, news, has_events, runs } = checkpoint;
 
         for [start, end] in std::mem::take(&mut progress.backlog) {
             self.backlog.add(TimeRange::new(start, end));
@@ -48,7 +47,8 @@ impl Tenant {
             (self.context.services.on_runs)(&self.id);
         }
         self.missed_since = Some(progress.seen_until);
-        self.news_since = news_since;
+        self.searched_until = now;
+        self.news = news;
         self.has_events = has_events;
         self.progress = Some(progress);
         Ok(())
@@ -59,18 +59,19 @@ impl Tenant {
         let days = view.day_summaries().await?;
         let stored = if days.is_empty() { None } else { Progress::load(&self.analyzer()?, now).await? };
 
-        let earliest = now.minus(MAX_FIRST_OUTAGE);
-        let mut first_arrival = now;
+        // The tenant may have begun while no monitor ran.
+        let earliest = now.minus(MAX_LATENESS);
+        let mut start = self.context.started_at.max(earliest);
         for (date, _) in days.into_iter().filter(|(date, _)| TimeRange::for_day(*date).end > earliest) {
             for block in view.load([date]).await?.blocks_for_date(date) {
-                first_arrival = first_arrival.min((block.origin.min_received * SECOND).max(earliest));
+                start = start.min((block.origin.min_received * SECOND).max(earliest));
             }
         }
 
         let history_start = now.minus(HISTORY);
         let seen_until = stored.as_ref().map(|stored| stored.seen_until.minus(MAX_NEWS_AGE));
         Ok(Checkpoint {
-            news_since: seen_until.unwrap_or(first_arrival.minus(MAX_NEWS_AGE)),
+            news: NewsWindow::new(stored.as_ref().map_or(start, |stored| stored.seen_until)),
             has_events: stored.is_some(),
             progress: Progress {
                 seen_until: seen_until.unwrap_or(history_start),
@@ -85,6 +86,7 @@ impl Tenant {
         for range in
             self.context.services.feed.flushed_since(&self.id, cursor, self.now().minus(MAX_HISTORY)).await?
         {
+            self.news.add_arrival(range);
             self.backlog.add(range);
         }
         Ok(())
@@ -122,7 +124,7 @@ impl Tenant {
             }
 
             let times = locator.times();
-            let is_news = locator.last >= self.news_since;
+            let is_news = self.news.contains(locator.last);
             let interval = self.context.interval;
             if let Some(tracker) = self.admit(Tracker::new(locator)) {
                 tracker.is_news |= is_news;

@@ -13,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Tenant, Written};
 use crate::lifecycle::{self, Phase, State};
-use crate::tracker::{MAX_NEWS_AGE, Record, Tracker};
+use crate::news::{MAX_LATENESS, MAX_NEWS_AGE};
+use crate::tracker::{Record, Tracker};
 use crate::writer::Entry;
 
 /// A failure on a known node is examined again after this many intervals, because the kernel log comes from another collector.
@@ -65,9 +66,16 @@ impl Tenant {
             // A process that has new lines may also have old trials.
             let is_old_trial = record.is_none()
                 && tracker.locator.last.since(locator.last) > MAX_NEWS_AGE
-                && locator.last < self.news_since;
+                && self.news.is_history(locator.last);
             let is_news = (tracker.is_news && !is_old_trial) || !state.phase.has_ended;
             let time = self.record(&analyzer, examination, state, record, is_news.then_some(now)).await?;
+            if !is_news
+                && record.is_none()
+                && state.phase.status.is_incident()
+                && now.since(locator.last) < MAX_LATENESS
+            {
+                self.report_possible_import();
+            }
             tracker.records.insert(
                 trial(examination),
                 Record { phase: state.phase, time, digest: Some(state.digest()) },
@@ -84,6 +92,17 @@ impl Tenant {
             tracker.request(now.plus(interval * SECOND_LOOK));
         }
         Ok(())
+    }
+
+    /// Nothing tells an import of today's logs from a job in another time zone that fails with its first lines.
+    fn report_possible_import(&mut self) {
+        if !std::mem::replace(&mut self.has_possible_import, true) {
+            tracing::info!(
+                tenant = %self.id,
+                "failed runs are dated before monitoring began, so they are listed but nobody is told; \
+                 unless this is an import, check their time zone"
+            );
+        }
     }
 
     /// Writes what the stored events of the run lack, and returns the time of its latest event.

@@ -8,7 +8,7 @@ use skald_model::{Labels, Result, Timestamp, events};
 use skald_runs::events::{NodeEvent, RunEvent};
 
 use super::Tenant;
-use crate::tracker::MAX_NEWS_AGE;
+use crate::news::MAX_NEWS_AGE;
 use crate::writer::Entry;
 
 /// A review reads the events of a week, so it serves the failures of this many passes.

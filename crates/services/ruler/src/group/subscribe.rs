@@ -108,6 +108,16 @@ impl Pass<'_> {
 
         let (cursor, horizon) = self.ledger(|ledger| (ledger.cursor, ledger.horizon()));
         let changes = feed.changes(tenant, &self.subscription.selector, cursor, horizon).await?;
+        if !self.subscription.selector.names_events()
+            && self.ledger(|ledger| ledger.note_possible_import(&changes))
+        {
+            tracing::warn!(
+                %tenant,
+                rule = %group.rules[self.index].rule.alert,
+                "new lines are dated before the subscription, and count only once their stream is seen to be live; \
+                 unless this is an import, check their time zone"
+            );
+        }
         self.ledger(|ledger| ledger.add_changes(changes));
         if self.channels.is_empty() {
             self.ledger(|ledger| ledger.backlog = Backlog::default());

@@ -9,18 +9,17 @@ use serde::{Deserialize, Serialize};
 use skald_diagnosis::Status;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
-use skald_monitor::{Backlog, Changes, Cursor};
+use skald_monitor::{Backlog, Changes, Cursor, MAX_LATENESS};
 use skald_runs::events::{EventKind, RunEvent};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::occurrence::hash_stream;
 use super::{Mode, Occurrence};
 
-/// Lines that arrive later than this are an import.
-const MAX_LATENESS: Duration = Duration::from_hours(26);
 const DIGEST_PERIOD: Duration = Duration::from_mins(15);
 /// Another cause in lines this much later is another crash, and not a better diagnosis.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(10);
+const MIN_ZONE_OFFSET: Duration = Duration::from_mins(30);
 /// The kinds, runs and shifted streams that are remembered.
 pub(super) const CAPACITY: usize = 5000;
 /// Until the next digest, the further new kinds of one service count as one, so that they do not hold up those of others.
@@ -38,6 +37,8 @@ pub(crate) struct Ledger {
     /// Where the entries are that arrived before the cursor, and are yet to be read.
     pub(crate) backlog: Backlog,
     shifted: BTreeSet<u64>,
+    #[serde(skip)]
+    has_possible_import: bool,
     kinds: BTreeMap<u64, Kind>,
     runs: BTreeMap<u64, Told>,
     /// The number of new kinds of each service since the last digest.
@@ -108,6 +109,13 @@ impl Ledger {
     /// Returns the oldest timestamp that an arrival can have and still be news.
     pub(crate) fn horizon(&self) -> Timestamp {
         self.cursor.time.minus(MAX_LATENESS)
+    }
+
+    /// Returns `true` the first time that `changes` have lines which predate the subscription, but may be new ones in local time.
+    pub(crate) fn note_possible_import(&mut self, changes: &Changes) -> bool {
+        let doubtful = self.horizon()..self.since.min(self.cursor.time.minus(MIN_ZONE_OFFSET));
+        changes.ranges.iter().any(|range| doubtful.contains(&range.end))
+            && !std::mem::replace(&mut self.has_possible_import, true)
     }
 
     pub(crate) fn add_changes(&mut self, changes: Changes) {
@@ -375,6 +383,16 @@ mod tests {
             .map(|day| ledger.add_lines([line(day * DAY, 1, 1)].iter(), Mode::New, START).len());
         assert_eq!(told, [1, 0, 0, 1]);
         assert_eq!(ledger.take_digest(Timestamp::MAX), []);
+    }
+
+    #[test]
+    fn says_once_that_lines_of_another_time_zone_may_pass_for_an_import() {
+        let mut ledger = Ledger::new(START);
+        let noted = [0, 3 * DAY, DAY / 3, DAY / 3].map(|age| {
+            let ranges = vec![TimeRange::inclusive(START - age, START - age)];
+            ledger.note_possible_import(&Changes { ranges, ..Changes::default() })
+        });
+        assert_eq!(noted, [false, false, true, false]);
     }
 
     #[test]

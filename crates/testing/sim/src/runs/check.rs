@@ -103,7 +103,7 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
 
     let fault = if ids.len() > 1 || first.incident.is_none() {
         "its incident does not have one ID"
-    } else if program.was_seen_live() && told.iter().all(|event| event.written_at - event.time > 2 * MINUTE) {
+    } else if program.must_be_news() && told.iter().all(|event| event.written_at - event.time > 2 * MINUTE) {
         "its incident is recorded as history"
     } else if is_calm && first.written_at > incident.deadline {
         "its incident was told late"

@@ -180,7 +180,7 @@ fn check_run(program: &Program, deliveries: &[&Delivery], is_calm: bool) -> Opti
     let ids: BTreeSet<_> = told.iter().map(|delivery| delivery.alert["id"].as_str()).collect();
 
     if told.is_empty() {
-        program.was_seen_live().then_some("no message has its incident")
+        program.must_be_news().then_some("no message has its incident")
     } else if ids.len() > 1 && told.len() == own.len() {
         Some("a repeated message has another ID")
     } else if is_calm && (own.len() > 1 || told[0].time > incident.deadline + MINUTE) {

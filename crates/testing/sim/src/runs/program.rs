@@ -320,11 +320,9 @@ impl Program {
         )
     }
 
-    /// Lines that are old when the first of them arrives are an import.
-    pub(super) fn was_seen_live(&self) -> bool {
+    /// Lines that are dated before the cluster's start may be an import.
+    pub(super) fn must_be_news(&self) -> bool {
         self.skew > -5 * MINUTE
-            && (self.agent_outage.end - self.start < 50 * MINUTE
-                || self.agent_outage.start > self.start + MINUTE)
     }
 
     /// Returns the incident that is not over in the end.
