@@ -33,7 +33,7 @@ const MAX_DEPTH: usize = 6;
 /// The fields in which loggers put the message. Some use several.
 const MESSAGE_KEYS: [&str; 3] = ["msg", "message", "event"];
 /// The fields that hold it otherwise, among them those of shippers.
-const TEXT_KEYS: [&str; 10] = [
+const TEXT_KEYS: [&str; 12] = [
     "log",
     "_entry",
     "_msg",
@@ -41,6 +41,8 @@ const TEXT_KEYS: [&str; 10] = [
     "@message",
     "@m",
     "@mt",
+    "RenderedMessage",
+    "MessageTemplate",
     "textPayload",
     "short_message",
     "fields.message",

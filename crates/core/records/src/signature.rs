@@ -20,10 +20,11 @@ static VARIABLE: Pattern = Pattern::new(concat!(
     r#"[^\s'"(]*[/@][^\s'")]*|\b[A-Z]:\\[^\s'"]*|\b[a-z0-9-]+(?:\.[a-z0-9-]+)*\.(?:com|org|net|io|edu|gov|local|internal|svc)(?::\d+)?(?<after>[^\w.]|$)"#,
     r"|\b(?<keep>[A-Za-z_][\w.]*(?:Error|Exception))\b|\b[\w.-]*\d(?:[\w.:-]*\w)?|\b[a-f]{8,}\b",
 ));
-/// The value of a key, and a quoted name, unless it is a name in the program.
-static VALUE: Pattern = Pattern::new(
-    r#"(?<keep>(?:Error:|named?|attribute|argument) '[^' ]*')|(?<before>\w=)[^\s"',)\]]+|\B'[^' ]+'\B|\B"[^" ]+"\B"#,
-);
+/// The value of a key, and a quoted name, unless it names a part of the program, a command or a kind of error.
+static VALUE: Pattern = Pattern::new(concat!(
+    r#"(?<keep>(?:Error:|named?|attribute|argument) '[^' ]*'|Command '\['[^' ]*'|['"]\w+(?i:error|exception)['"])"#,
+    r#"|(?<before>\w=)[^\s"',)\]]+|\B'[^' ]+'\B|\B"[^" ]+"\B"#,
+));
 /// What follows the first sentence of a message.
 static ELABORATION: Pattern = Pattern::new(r"\. [A-Z]|; |\n| \((?:after|at) ");
 /// A list has the same shape at any length.

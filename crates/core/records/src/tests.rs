@@ -256,3 +256,18 @@ fn json_without_a_message_is_told_by_its_keys() {
         "path=… status=…"
     );
 }
+
+#[test]
+fn signature_keeps_what_names_the_error() {
+    for pair in [
+        ["Command '['git', 'pull']' failed", "Command '['tar', 'x']' failed"],
+        ["refused (400, 'mapping_exception')", "refused (400, 'parse_exception')"],
+        [
+            r#"{"Level":"Error","MessageTemplate":"Disk full"}"#,
+            r#"{"Level":"Error","MessageTemplate":"Card declined"}"#,
+        ],
+    ] {
+        let [one, other] = pair.map(|line| read(line).signature());
+        assert_ne!(one, other);
+    }
+}
