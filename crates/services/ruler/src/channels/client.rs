@@ -14,7 +14,8 @@ use super::formats::{self, Payload};
 use super::message::Message;
 use super::slack;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// Some receivers do their work before they respond, so each attempt that times out may be a duplicate.
+const TIMEOUT: Duration = Duration::from_secs(45);
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const MAX_REASON_BYTES: usize = 300;
 const MIN_SECRET_BYTES: usize = 4;
@@ -78,7 +79,8 @@ impl Client {
             HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         headers.extend(parse_headers(&config.headers)?);
         Ok(Self {
-            http: HttpClient::from_settings(headers, &config.tls_config, &config.proxy_url, TIMEOUT)?,
+            // The deadline of `send` comes first, because it has the better message.
+            http: HttpClient::from_settings(headers, &config.tls_config, &config.proxy_url, 2 * TIMEOUT)?,
             format: config.format.unwrap_or_else(|| ChannelFormat::for_url(&url)),
             template: (!config.template.is_empty())
                 .then(|| formats::parse_template(config.template.expose()))

@@ -107,8 +107,14 @@ fn validate_channel(config: &ChannelConfig) -> anyhow::Result<()> {
 }
 
 pub(super) fn parse_webhook_url(text: &str) -> anyhow::Result<Url> {
-    let url = Url::parse(text.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-    url.ok_or_else(|| anyhow!("invalid URL: expected one that begins with https:// or http://"))
+    let text = text.trim();
+    let scheme = text.split_once("://").unwrap_or_default().0.to_ascii_lowercase();
+    ensure!(
+        scheme == "http" || scheme == "https",
+        "invalid URL: expected one that begins with https:// or http://"
+    );
+    Url::parse(text)
+        .map_err(|cause| anyhow!("invalid URL: {cause}; percent-encode any `#`, `?` or `/` in a password"))
 }
 
 #[expect(clippy::ptr_arg, reason = "serde passes a reference to the field")]
@@ -132,6 +138,12 @@ mod tests {
             let error = validate_channels(&serde_json::from_str(settings).unwrap()).unwrap_err();
             assert!(!error.to_string().contains("hush"), "{error}");
         }
+    }
+
+    #[test]
+    fn explains_a_password_that_ends_the_host() {
+        let error = parse_webhook_url("https://ada:hush#7@h/").unwrap_err().to_string();
+        assert!(error.contains("percent-encode") && !error.contains("hush"), "{error}");
     }
 
     #[test]

@@ -297,7 +297,7 @@ impl<'a> Dispatcher<'a> {
         if !will_retry {
             metrics.dropped.with_label_values(&labels).inc_by(notifications as u64);
         }
-        if let Some(repeats) = self.throttle.record(&id.tenant) {
+        if let Some(repeats) = self.throttle.record(id) {
             let Failure { message: error, reason, .. } = failure;
             tracing::warn!(tenant = %id.tenant, channel = id.name, error, reason, will_retry, repeats, "failed to notify a channel");
         }
