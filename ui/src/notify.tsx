@@ -99,7 +99,7 @@ async function toLogQuery(subscription: Subscription): Promise<string> {
   const end = now()
   const span = { start: end - 7n * 24n * 60n * MINUTE, end, for: 'rule' as const }
   const { query, error } = await translate(
-    subscription.search.trim() || (subscription.condition === 'new' ? 'level:error' : ''),
+    subscription.search.trim() || (subscription.condition === 'new' ? 'level>=error' : ''),
     span,
   )
   if (error) throw new Error(error)

@@ -181,10 +181,10 @@ function ListedRuns() {
   const refreshMs = ({ runs }: RunList) =>
     isLive(view.value.range) && runs.every(({ status }) => status !== 'unknown') ? REFRESH_INTERVAL_MS : 0
   const { report, error, span } = useReport('api/v1/runs', () => ({ by }), [by], refreshMs)
-  return report ? <LoadedRuns report={report} span={span} /> : <Pending error={error} />
+  return report ? <LoadedRuns report={report} span={span} error={error} /> : <Pending error={error} />
 }
 
-function LoadedRuns({ report, span }: { report: RunList; span: TimeSpan }) {
+function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; error?: string }) {
   const { runSearch, runStatus, runCategory, runGroup } = view.value
   const runs = useDiagnosed(report.runs, span)
   const found = runs.filter((run) => matchesSearch(run, runSearch))
@@ -219,7 +219,7 @@ function LoadedRuns({ report, span }: { report: RunList; span: TimeSpan }) {
         </span>
       </div>
       <div>
-        <Warnings warnings={report.warnings} />
+        <Warnings warnings={error ? [`not up to date: ${error}`] : report.warnings} />
       </div>
       {shown.length > 0 && <RunTable runs={shown} span={span} />}
       {!shown.length && runs.length > 0 && <p class="empty">No run matches these filters.</p>}

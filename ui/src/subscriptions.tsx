@@ -98,12 +98,16 @@ const STATUS_NAMES = { pending: 'waiting for', retrying: 'retrying', sent: 'sent
 
 /** The messages of one rule, of which there is at least one. All but the first are folded. */
 export function Messages({ messages: [first, ...others] }: { messages: Notification[] }) {
+  const undelivered = others.filter(({ status }) => status !== 'sent').length
   return (
     <>
       <Message {...first} />
       {others.length > 0 && (
         <details>
-          <summary>{formatCount(others.length)} more</summary>
+          <summary>
+            {formatCount(others.length)} more
+            {undelivered > 0 && <span class="errors">, {formatCount(undelivered)} not delivered</span>}
+          </summary>
           {others.map((message) => (
             <Message key={message.id} {...message} />
           ))}

@@ -126,6 +126,14 @@ export default {
     }
   },
 
+  async 'new kinds of error include fatal ones'({ page }) {
+    const { server } = await startWithWebhook()
+    await server.push([{ stream: { app: 'ledger' }, values: makeEntries(1, () => 'level=fatal msg="no disk"') }])
+    await page.goto(`${server.url}/?tab=errors`)
+    await button(page, 'Notify me').first().click()
+    await waitVisible(page.getByText('It would have matched once'))
+  },
+
   async 'a silence fires, and a failing channel is shown'({ page }) {
     const { server, webhook } = await startWithWebhook()
     webhook.status = 503
