@@ -254,7 +254,8 @@ def bucket_read_only(site):
     site.expect("SkaldFlushesFail", 15)
     site.expect_log("skald", "403")
     site.bucket.refusal = None
-    site.expect_recovery({"SkaldFlushesFail"})
+    # The monitor cannot write its checkpoint either.
+    site.expect_recovery({"SkaldFlushesFail", "SkaldRunMonitorFailing"})
 
 
 def no_querier(site):

@@ -30,6 +30,7 @@ mod script_tests;
 mod table_test;
 mod tail_test;
 mod ui_test;
+mod webhook;
 
 use std::process::ExitCode;
 

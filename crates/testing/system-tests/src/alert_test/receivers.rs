@@ -1,11 +1,8 @@
 //! Alertmanager and Prometheus child processes, and a webhook that records Alertmanager's notifications.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -13,6 +10,7 @@ use skald_harness::process::KillOnDrop;
 use skald_harness::server::free_port;
 
 use super::path_string;
+use crate::webhook::Webhook;
 
 const ALERTMANAGER_BINARIES: [&str; 2] = ["prometheus-alertmanager", "alertmanager"];
 
@@ -23,7 +21,7 @@ pub(super) struct Receivers {
     /// The address of Prometheus.
     pub(super) prometheus: String,
     processes: Vec<KillOnDrop>,
-    notifications: Arc<Mutex<Vec<Value>>>,
+    webhook: Webhook,
 }
 
 /// Returns the name of a required binary that is not installed, if any.
@@ -41,13 +39,13 @@ fn is_installed(program: &str) -> bool {
 impl Receivers {
     /// Starts the receivers with their data in `directory`.
     pub(super) fn start(directory: &Path) -> Result<Self> {
-        let notifications = Arc::new(Mutex::new(vec![]));
-        let webhook = start_webhook(notifications.clone())?;
+        let webhook = Webhook::start()?;
+        let url = &webhook.url;
 
         // Notify quickly, and do not repeat a notification while the alert is unchanged.
         let routes = format!(
             "route: {{receiver: test, group_by: [alertname], group_wait: 1s, group_interval: 1s, repeat_interval: 1h}}\n\
-             receivers: [{{name: test, webhook_configs: [{{url: 'http://{webhook}/'}}]}}]\n"
+             receivers: [{{name: test, webhook_configs: [{{url: '{url}'}}]}}]\n"
         );
         std::fs::write(directory.join("alertmanager.yaml"), routes)?;
         std::fs::write(directory.join("prometheus.yaml"), "global: {}\n")?;
@@ -56,7 +54,7 @@ impl Receivers {
             alertmanager: format!("127.0.0.1:{}", free_port()?),
             prometheus: format!("127.0.0.1:{}", free_port()?),
             processes: vec![],
-            notifications,
+            webhook,
         };
         let alertmanager = [
             format!("--config.file={}", path_string(directory, "alertmanager.yaml")),
@@ -78,7 +76,7 @@ impl Receivers {
 
     /// Returns the notifications received so far.
     pub(super) fn notifications(&self) -> Vec<Value> {
-        self.notifications.lock().expect("lock poisoned").clone()
+        self.webhook.state().accepted.clone()
     }
 
     /// Starts the first of `programs` that is installed.
@@ -95,48 +93,4 @@ fn try_spawn(program: &str, arguments: &[String], log: &File) -> std::io::Result
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
     command.spawn().map(KillOnDrop)
-}
-
-/// Starts a webhook that appends notifications to `received`, and returns its address.
-fn start_webhook(received: Arc<Mutex<Vec<Value>>>) -> Result<SocketAddr> {
-    let listener = TcpListener::bind("127.0.0.1:0").context("failed to bind the webhook port")?;
-    let address = listener.local_addr().context("failed to get the webhook address")?;
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            let received = received.clone();
-            std::thread::spawn(move || serve_webhook(stream, &received));
-        }
-    });
-    Ok(address)
-}
-
-/// Records the notifications posted on one webhook connection.
-fn serve_webhook(stream: TcpStream, received: &Mutex<Vec<Value>>) {
-    let Ok(mut writer) = stream.try_clone() else { return };
-    let mut reader = BufReader::new(stream);
-    loop {
-        let mut line = String::new();
-        let mut length = 0;
-        // The headers end with an empty line, which is just CRLF.
-        while reader.read_line(&mut line).is_ok_and(|read| read > 2) {
-            if let Some((name, value)) = line.split_once(':')
-                && name.eq_ignore_ascii_case("content-length")
-            {
-                length = value.trim().parse().unwrap_or(0);
-            }
-            line.clear();
-        }
-
-        let mut body = vec![0; length];
-        if length == 0 || reader.read_exact(&mut body).is_err() {
-            return;
-        }
-        if let Ok(notification) = serde_json::from_slice(&body) {
-            received.lock().expect("lock poisoned").push(notification);
-        }
-
-        if writer.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").is_err() {
-            return;
-        }
-    }
 }

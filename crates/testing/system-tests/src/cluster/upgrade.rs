@@ -5,6 +5,7 @@
 //! may fail.
 
 mod alerts;
+mod incidents;
 mod objects;
 mod standalone;
 
@@ -19,15 +20,18 @@ use skald_harness::server::Setup;
 use skald_harness::workspace;
 
 use self::alerts::Alerts;
+use self::incidents::{Incidents, Runs};
 use super::pusher::PusherProgress;
 use super::{Faults, Options, Pace, Shared, checker, expirer};
 
 /// How long the cluster may take to reach a state.
-const TIMEOUT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(150);
+/// Values of `ruler.run_monitor_interval`.
+const MONITOR_ON: &str = "1s";
+const MONITOR_OFF: &str = "0s";
 const PACE: Pace = Pace {
     // About the duration of both rollouts.
     expiry: Duration::from_secs(90),
-    // The ingesters of 0.1.0 compile all requests for each query, and are overloaded by a few hundred.
     max_delete_pause: Duration::from_secs(20),
 };
 
@@ -56,30 +60,46 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     standalone::run(&previous, &next).context("one process")?;
 
     super::run_scenario(&previous, &args.options, &Faults::default(), PACE, |members, shared| {
+        let client = &shared.gateways[0];
+        let mut incidents = Incidents::new()?;
+        restart_rulers(members, &incidents, MONITOR_ON)?;
+        Incidents::subscribe(client)?;
         let alerts = Alerts::create(shared.gateways.clone())?;
-        objects::push_logs(&shared.gateways[0])?;
+        objects::push_logs(client)?;
         await_compaction(members, shared)?;
-        roll_out(&next, "upgrade", members, shared, &alerts)?;
+
+        let runs = incidents.start_runs(client)?;
+        crash_runs(shared, &mut incidents, runs)?;
+        roll_out(&next, "upgrade", members, shared, &alerts, &mut incidents)?;
 
         let tables = members.tables_dir();
-        // The monitor erases what it has written within seconds of a delete request.
-        let write_all = || objects::write_all(&shared.gateways[0], (!args.options.s3).then_some(&tables));
+        let write_all = || objects::write_all(client, (!args.options.s3).then_some(&tables));
         shared.delete_rounds.exclusively(write_all)?;
-        prepare_rollback(members, shared)?;
-        roll_out(&previous, "rollback", members, shared, &alerts)
+
+        // This follows `docs/upgrade.md`.
+        restart_rulers(members, &incidents, MONITOR_OFF)?;
+        Incidents::outwait_rule();
+        roll_out(&previous, "rollback", members, shared, &alerts, &mut incidents)?;
+        incidents.finish()
     })
 }
 
-/// Follows `docs/upgrade.md`.
-fn prepare_rollback(members: &mut Members, shared: &Shared) -> Result<()> {
-    let (name, value) = objects::NO_MONITOR;
+fn restart_rulers(members: &mut Members, incidents: &Incidents, monitor_interval: &str) -> Result<()> {
     for member in &mut members.endpoints {
         member.stop()?;
-        member.setup.environment.push((name.to_owned(), value.to_owned()));
+        incidents.configure(&mut member.setup, monitor_interval);
         member.spawn()?;
         member.wait_ready()?;
     }
-    objects::delete_events(&shared.gateways[0])
+    Ok(())
+}
+
+/// Delete requests pause meanwhile, because each one blanks the waiting messages of 0.2.
+fn crash_runs(shared: &Shared, incidents: &mut Incidents, runs: Runs) -> Result<()> {
+    shared.delete_rounds.exclusively(|| {
+        incidents.crash(&shared.gateways[0], runs)?;
+        incidents.check()
+    })
 }
 
 fn roll_out(
@@ -88,20 +108,27 @@ fn roll_out(
     members: &mut Members,
     shared: &Shared,
     alerts: &Alerts,
+    incidents: &mut Incidents,
 ) -> Result<()> {
+    let mut runs = incidents.start_runs(&shared.gateways[0])?;
     for member in members.permanent_members() {
         let phase = format!("after the {name} of {}", member.name);
         // A killed ingester leaves its WAL to the other build.
         if member.name == "ingester-2" { member.kill() } else { member.stop() }?;
         binary.clone_into(&mut member.setup.binary);
-        // Turning the monitor off is a setting that the previous release may not have.
-        member.setup.environment.retain(|(name, _)| name != objects::NO_MONITOR.0);
+        incidents.configure(&mut member.setup, MONITOR_ON);
         member.spawn()?;
         member.wait_ready().context(phase.clone())?;
 
-        check_service(shared, alerts, &phase).context(phase)?;
+        check_service(shared, alerts, &phase).context(phase.clone())?;
+        // The rulers are now of one build, and the ingesters of both.
+        if member.name == "ingester-1" {
+            crash_runs(shared, incidents, runs).context(phase)?;
+            runs = incidents.start_runs(&shared.gateways[0])?;
+        }
     }
 
+    crash_runs(shared, incidents, runs).with_context(|| format!("after the {name}"))?;
     await_compaction(members, shared).with_context(|| format!("after the {name}"))?;
     members.permanent_members().try_for_each(|member| check_log(&member.setup))
 }

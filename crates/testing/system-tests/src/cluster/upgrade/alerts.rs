@@ -86,7 +86,7 @@ fn read_firing(rulers: &[Client]) -> Result<BTreeMap<String, Firing>> {
 fn read_rules(rulers: &[Client]) -> Result<BTreeMap<String, Value>> {
     let mut rules = BTreeMap::<String, Value>::new();
     for ruler in rulers {
-        let response = ruler.get_json("/prometheus/api/v1/rules")?;
+        let response = ruler.get_json("/prometheus/api/v1/rules?file=upgrade")?;
         for group in response["data"]["groups"].as_array().context("the response has no groups")? {
             let rule = &group["rules"][0];
             let newest = rules.entry(group["name"].to_string()).or_default();

@@ -23,9 +23,6 @@ const CRASH: [&str; 5] = [
     "RuntimeError: canary",
 ];
 
-/// The environment variable with which `docs/upgrade.md` turns the monitor of runs off.
-pub(super) const NO_MONITOR: (&str, &str) = ("SKALD_RULER__RUN_MONITOR_INTERVAL", "0s");
-
 /// Pushes four days of logs, and a job that has failed.
 pub(super) fn push_logs(client: &Client) -> Result<()> {
     let now = clock::now();
@@ -79,15 +76,7 @@ pub(super) fn write_all(client: &Client, tables: Option<&Path>) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the events, as `docs/upgrade.md` says to do before a rollback.
-pub(super) fn delete_events(client: &Client) -> Result<()> {
-    let parameters = [("query", r#"{__event__=~".+"}"#), ("start", "2020-01-01T00:00:00Z")];
-    let response = client.post_params("/loki/api/v1/delete", &parameters)?;
-    ensure!(response.status == 204, "failed to delete the events: {}", response.text());
-    Ok(())
-}
-
-/// Checks that a second upgrade finds the saved search, and writes the events again.
+/// Checks that a second upgrade finds the saved search and the events.
 pub(super) fn check_recovered(client: &Client) -> Result<()> {
     ensure!(
         client.get_json("/api/v1/searches")?["searches"][0]["query"] == "canary",

@@ -1,60 +1,82 @@
 //! Hands one data directory from build to build. No replica can make up for a file that is not understood.
 
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use skald_harness::process::Process;
 use skald_harness::push::{Entry, Stream, encode_protobuf};
 use skald_harness::server::{Client, Setup};
-use skald_harness::{clock, response, workspace};
+use skald_harness::{clock, response};
 
 use super::alerts::Alerts;
-use super::{check_log, objects};
+use super::incidents::{Incidents, Runs};
+use super::{MONITOR_OFF, MONITOR_ON, check_log, objects};
 
 const ENTRIES_PER_PUSH: usize = 100;
-
-/// A setting that a release before 0.2 would ignore in a runtime override.
-const MASKS: (&str, &str) = ("SKALD_LIMITS_CONFIG__MASK_CREDENTIALS", "true");
 
 /// The data directory, and what it must hold.
 struct Store {
     setup: Setup,
     pushed: Vec<String>,
     alerts: Option<Alerts>,
+    incidents: Incidents,
 }
 
-/// Upgrades, rolls back and upgrades again. Each build is killed with entries in blocks and in the WAL, and with firing
-/// alerts.
+/// Upgrades, rolls back and upgrades again. Each build leaves entries in blocks and in the WAL, firing alerts, runs in progress
+/// and a waiting message.
 pub(super) fn run(previous: &Path, next: &Path) -> Result<()> {
     let directory = crate::temp_dir("skald-upgrade-")?;
-    let config = "auth_enabled: false\nlimits_config: {reject_old_samples: false}\n";
-    let mut store =
-        Store { setup: Setup::new(previous, directory.path(), config)?, pushed: Vec::new(), alerts: None };
-    let tables = store.setup.data_dir().join("tables");
+    let config = "auth_enabled: false\n\
+        ingester: {wal: {flush_on_shutdown: false}}\n\
+        limits_config: {reject_old_samples: false, mask_credentials: true}\n";
+    let setup = Setup::new(previous, directory.path(), config)?;
+    let mut store = Store { setup, pushed: Vec::new(), alerts: None, incidents: Incidents::new()? };
 
-    store.run(previous, &[], &objects::push_logs)?;
-    store.run(next, &[MASKS], &|client| objects::write_all(client, Some(&tables)))?;
-    store.check_masks_hold(previous)?;
-    store.run(next, &[objects::NO_MONITOR], &objects::delete_events)?;
-    store.run(previous, &[], &|_| Ok(()))?;
-    store.run(next, &[], &objects::check_recovered)?;
-
-    store.setup.check_table()?;
-    check_log(&store.setup)?;
+    store.change_builds(previous, next).with_context(|| format!("see {}", directory.keep().display()))?;
     println!("upgrade-test: one process kept its entries, alerts and saved searches");
     Ok(())
 }
 
 impl Store {
-    fn run(
-        &mut self,
-        binary: &Path,
-        environment: &[(&str, &str)],
-        work: &dyn Fn(&Client) -> Result<()>,
-    ) -> Result<()> {
+    fn change_builds(&mut self, previous: &Path, next: &Path) -> Result<()> {
+        let client = self.setup.client();
+        let server = self.start(previous, MONITOR_ON)?;
+        objects::push_logs(&client)?;
+        Incidents::subscribe(&client)?;
+        let runs = self.incidents.start_runs(&client)?;
+        let runs = self.renew_runs(runs).context("before the upgrade")?;
+        self.leave(server, Process::kill)?;
+
+        let server = self.start(next, MONITOR_ON)?;
+        objects::write_all(&client, Some(&self.setup.data_dir().join("tables")))?;
+        let runs = self.renew_runs(runs).context("after the upgrade")?;
+        self.leave(server, Process::kill)?;
+
+        let server = self.start(next, MONITOR_OFF)?;
+        let unnoticed = self.incidents.start_runs(&client)?;
+        self.incidents.crash(&client, unnoticed)?;
+        Incidents::outwait_rule();
+        self.leave(server, Process::stop)?;
+
+        let server = self.start(previous, MONITOR_ON)?;
+        let runs = self.renew_runs(runs).context("after the rollback")?;
+        self.leave(server, Process::kill)?;
+
+        let server = self.start(next, MONITOR_ON)?;
+        objects::check_recovered(&client)?;
+        self.incidents.crash(&client, runs)?;
+        self.incidents.check().context("after the second upgrade")?;
+        self.incidents.finish()?;
+        self.leave(server, Process::kill)?;
+
+        self.setup.check_table()?;
+        check_log(&self.setup)
+    }
+
+    /// Starts a build, and checks the entries and alerts that it has taken over.
+    fn start(&mut self, binary: &Path, monitor_interval: &str) -> Result<Process> {
         self.setup.binary = binary.to_path_buf();
-        self.setup.environment =
-            environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        self.incidents.configure(&mut self.setup, monitor_interval);
         let server = self.setup.start()?;
         let client = self.setup.client();
         check_lines(&client, &self.pushed)?;
@@ -64,27 +86,27 @@ impl Store {
         check_lines(&client, &self.pushed)?;
         match &self.alerts {
             Some(alerts) => alerts.check()?,
-            None => self.alerts = Some(Alerts::create(vec![client.clone()])?),
+            None => self.alerts = Some(Alerts::create(vec![client])?),
         }
-
-        work(&client)?;
-        objects::check_counts(&client)?;
-        push(&client, &mut self.pushed)?;
-        server.kill()
+        Ok(server)
     }
 
-    /// Checks that a build which does not know masks refuses the store while they are in use.
-    fn check_masks_hold(&self, binary: &Path) -> Result<()> {
-        let version = workspace::output(Command::new(binary).arg("version"))?;
-        if !version.contains("version 0.1.") {
-            return Ok(());
-        }
+    /// Crashes `runs`, and checks all messages so far. Returns new runs, and leaves a message waiting.
+    fn renew_runs(&mut self, runs: Runs) -> Result<Runs> {
+        let client = self.setup.client();
+        self.incidents.crash(&client, runs)?;
+        self.incidents.check()?;
 
-        // A command checks the format levels as a server does, and would not keep running if it were let in.
-        let setup = Setup { binary: binary.to_path_buf(), environment: Vec::new(), ..self.setup.clone() };
-        let refusal = setup.check_table().err().map(|error| format!("{error:#}")).unwrap_or_default();
-        ensure!(refusal.contains("format level 2"), "{} uses a store with masks: {refusal}", version.trim());
-        Ok(())
+        let runs = self.incidents.start_runs(&client)?;
+        self.incidents.leave_waiting(&client)?;
+        Ok(runs)
+    }
+
+    fn leave(&mut self, server: Process, end: fn(Process) -> Result<()>) -> Result<()> {
+        let client = self.setup.client();
+        objects::check_counts(&client)?;
+        push(&client, &mut self.pushed)?;
+        end(server)
     }
 }
 
