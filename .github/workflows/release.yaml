@@ -1,4 +1,4 @@
-# Pushing a vX.Y.Z tag publishes binaries, a multi-arch image, the Helm chart and the book under the repository that
+# Pushing a vX.Y.Z tag publishes wheels, binaries, a multi-arch image, the Helm chart and the book under the repository that
 # runs this workflow. The sources do not name that repository, so its address is filled in here.
 name: Release
 
@@ -26,7 +26,6 @@ jobs:
         include:
           - {arch: amd64, runner: ubuntu-22.04}
           - {arch: arm64, runner: ubuntu-22.04-arm}
-    # The runners' glibc must not be newer than the base image's.
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     steps:
@@ -48,7 +47,10 @@ jobs:
           mkdir target/previous
           gh release download "$previous" --pattern 'skald-*-linux-${{ matrix.arch }}.tar.gz' --output - |
             tar -xz -C target/previous --strip-components 1
-          cargo system-test upgrade --zones --previous target/previous/skald --binary target/dist/skald
+          cargo system-test upgrade --zones --previous target/previous/skald --binary "target/$(uname -m)-unknown-linux-gnu/dist/skald"
+      # One of the two builds of the pure wheel is enough.
+      - if: matrix.arch != 'amd64'
+        run: rm release/*-any.whl
       - uses: actions/upload-artifact@v4
         with:
           name: linux-${{ matrix.arch }}
@@ -117,8 +119,6 @@ jobs:
             -e "s|^  runbookUrl: .*|  runbookUrl: $home/blob/$GITHUB_REF_NAME/docs/runbooks.md|" \
             deploy/helm/values.yaml deploy/helm/files/generated/values.yaml
           printf 'home: %s\nsources: ["%s"]\n' "$home" "$home" >>deploy/helm/Chart.yaml
-          sed -i "s|^  runbookUrl: .*|  runbookUrl: $SKALD_SOURCE/blob/$GITHUB_REF_NAME/docs/runbooks.md|" deploy/helm/values.yaml
-          echo "home: $SKALD_SOURCE" >>deploy/helm/Chart.yaml
           helm package deploy/helm --destination release
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           helm push release/skald-*.tgz "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"
@@ -127,3 +127,19 @@ jobs:
         run: |
           sha256sum skald* >SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file ../notes.md ./*
+
+  # PyPI must list this workflow and environment as a trusted publisher of skald-logs.
+  pypi:
+    needs: publish
+    runs-on: ubuntu-24.04
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: linux-*
+          path: release
+          merge-multiple: true
+      - run: mkdir dist && mv release/*.whl dist
+      - uses: pypa/gh-action-pypi-publish@release/v1

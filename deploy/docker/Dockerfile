@@ -49,7 +49,7 @@ USER 10001:10001
 ENTRYPOINT ["/bin/sh", "/usr/bin/generate"]
 
 FROM ${BASE}
-ARG SKALD_VERSION=0.2.0
+ARG SKALD_VERSION=0.3.0
 ARG SKALD_REVISION
 ARG SKALD_SOURCE
 LABEL org.opencontainers.image.title="Skald" \

@@ -1,4 +1,4 @@
-//! Builds the release artifacts: a tarball, a Debian package, checksums, a release index and the image.
+//! Builds the release artifacts: wheels, a tarball, a Debian package, checksums, a release index and the image.
 //!
 //! All artifacts are written to one directory. The tarball and the package are reproducible from the same
 //! binaries. Each artifact is smoke-tested by unpacking it and running its binaries.
@@ -9,6 +9,8 @@ mod documents;
 mod files;
 mod index;
 mod smoke_test;
+mod tools;
+mod wheel;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,14 +21,17 @@ use skald_harness::workspace::{self, output, run as run_command};
 use build::Build;
 use files::{File, archive};
 use index::Release;
+use tools::Tools;
 
 const BINARIES: [&str; 2] = ["skald", "skald-collector"];
+/// RHEL 8 and its rebuilds have glibc 2.28.
+const OLDEST_GLIBC_MINOR: u32 = 28;
 
 /// Options of `dist`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Directory with prebuilt binaries. By default they are built with the `dist` profile, which is slow.
-    /// A prebuilt collector is packaged even if it is dynamically linked.
+    /// Prebuilt ones are packaged whichever glibc they need, and however the collector is linked.
     #[arg(long)]
     binaries: Option<PathBuf>,
     /// Output directory. Defaults to target/dist/release.
@@ -48,9 +53,10 @@ pub(crate) struct Args {
 
 /// Builds and smoke-tests all artifacts. Never returns `false`, because any failure is an error.
 pub(crate) fn run(args: &Args) -> Result<bool> {
+    let tools = Tools::install()?;
     let binaries = match &args.binaries {
         Some(dir) => workspace::absolute(dir)?,
-        None => build_binaries()?,
+        None => build_binaries(&tools)?,
     };
     let out = args.out.clone().unwrap_or_else(|| workspace::target_dir().join("dist/release"));
     let out = workspace::absolute(&out)?;
@@ -64,8 +70,14 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let build = Build::from_binary(&skald)?;
     build.verify(&mut Command::new(work.path().join("skald-collector")))?;
     let generated = GeneratedFiles::generate(&skald)?;
+    let glibc_minor = required_glibc_minor(&skald)?;
 
-    let mut artifacts = vec![];
+    let pure_wheel = wheel::build_pure(&tools, &build.version, &out)?;
+    let platform = format!("manylinux_2_{glibc_minor}_{}", std::env::consts::ARCH);
+    let full_wheel = wheel::add_binary(&tools, &pure_wheel, &skald, &platform, &out)?;
+    smoke_test::wheel(&tools, &full_wheel, &build)?;
+    let mut artifacts = vec![full_wheel, pure_wheel];
+
     let name = format!("skald-{}-linux-{}", build.version, architecture());
     let path = out.join(format!("{name}.tar.gz"));
     std::fs::write(&path, archive(&archive_files(&name, work.path(), &generated)?)?)?;
@@ -77,7 +89,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         version: &build.version,
         maintainer: &args.maintainer,
         homepage: args.source.as_deref(),
-        glibc_version: deb::required_glibc(&skald)?,
+        glibc_version: format!("2.{glibc_minor}"),
     };
     std::fs::write(&path, deb::package(&control, &package_files(&skald, &generated)?)?)?;
     smoke_test::package(&path, &build)?;
@@ -97,16 +109,31 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 }
 
 /// Builds the server and the collector, and returns their directory.
-fn build_binaries() -> Result<PathBuf> {
+fn build_binaries(tools: &Tools) -> Result<PathBuf> {
+    let target = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let mut cargo = workspace::cargo();
+    cargo.env("PATH", tools.search_path()?);
     cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace::root().join("xtask/static-collector.sh"));
-    cargo.args(["build", "--locked", "--profile=dist", "--package=skald", "--package=skald-collector"]);
+    // Zig has the headers and symbol versions of each glibc, so that of this machine does not matter.
+    cargo.args(["zigbuild", &format!("--target={target}.2.{OLDEST_GLIBC_MINOR}")]);
+    cargo.args(["--locked", "--profile=dist", "--package=skald", "--package=skald-collector"]);
     run_command(&mut cargo)?;
 
-    let dir = workspace::target_dir().join("dist");
+    let dir = workspace::target_dir().join(target).join("dist");
+    let minor = required_glibc_minor(&dir.join("skald"))?;
+    ensure!(minor <= OLDEST_GLIBC_MINOR, "skald needs glibc 2.{minor}");
     let headers = elf_headers(&dir.join("skald-collector"))?;
     ensure!(!headers.contains("NEEDED"), "the collector is not statically linked");
     Ok(dir)
+}
+
+/// Returns `N` for the newest glibc `2.N` whose symbols `binary` uses.
+fn required_glibc_minor(binary: &Path) -> Result<u32> {
+    elf_headers(binary)?
+        .split_whitespace()
+        .filter_map(|word| word.strip_prefix("GLIBC_2.")?.parse().ok())
+        .max()
+        .context("the binary is not linked with glibc")
 }
 
 /// Returns a binary's headers as text, including the shared libraries and symbol versions that it needs.

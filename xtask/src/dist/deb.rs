@@ -1,12 +1,10 @@
 //! Builds the Debian package: an `ar` archive of the format version, control and data files (`deb(5)`).
 
-use std::path::Path;
-
-use anyhow::{Context, Result};
+use anyhow::Result;
 use skald_harness::workspace;
 
+use super::architecture;
 use super::files::{File, archive};
-use super::{architecture, elf_headers};
 
 /// The configuration file. It is a conffile, so upgrades preserve local changes.
 pub(super) const CONFIG_PATH: &str = "etc/skald/skald.yaml";
@@ -47,17 +45,6 @@ pub(super) fn package(fields: &Control<'_>, files: &[File]) -> Result<Vec<u8>> {
         package.resize(package.len().next_multiple_of(2), b'\n');
     }
     Ok(package)
-}
-
-/// Returns the newest version of glibc whose symbols `binary` uses.
-pub(super) fn required_glibc(binary: &Path) -> Result<String> {
-    let headers = elf_headers(binary)?;
-    let minor = headers
-        .split_whitespace()
-        .filter_map(|word| word.strip_prefix("GLIBC_2.")?.parse::<u32>().ok())
-        .max()
-        .context("the binary is not linked with glibc")?;
-    Ok(format!("2.{minor}"))
 }
 
 fn control_file(fields: &Control<'_>, files: &[File]) -> String {

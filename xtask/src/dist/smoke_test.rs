@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use skald_harness::workspace::{output, run};
 
 use super::index::CHECKSUMS;
-use super::{BINARIES, Build};
+use super::{BINARIES, Build, Tools};
 
 /// Returns `true` if `tool` is installed. Otherwise reports that its check is skipped.
 fn is_installed(tool: &str) -> bool {
@@ -18,6 +18,24 @@ fn is_installed(tool: &str) -> bool {
         println!("dist: skipped, missing {tool}");
     }
     found
+}
+
+/// Installs the wheel in each way that `docs/install.md` describes, runs its binary, and imports its package.
+pub(super) fn wheel(tools: &Tools, path: &Path, build: &Build) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let venv = dir.path().join("venv");
+    run(tools.command("python").args(["-m", "venv"]).arg(&venv))?;
+    run(Command::new(venv.join("bin/pip")).args(["install", "--quiet"]).arg(path))?;
+    build.verify(&mut Command::new(venv.join("bin/skald")))?;
+    run(Command::new(venv.join("bin/python")).args(["-c", "from skald import Client"]))?;
+
+    let uv_dirs = [("UV_CACHE_DIR", "cache"), ("UV_TOOL_DIR", "tools"), ("UV_TOOL_BIN_DIR", "bin")]
+        .map(|(variable, name)| (variable, dir.path().join(name)));
+    build.verify(
+        tools.command("uvx").envs(uv_dirs.clone()).args(["--quiet", "--from"]).arg(path).arg("skald"),
+    )?;
+    run(tools.command("uv").envs(uv_dirs).args(["tool", "install", "--quiet"]).arg(path))?;
+    build.verify(&mut Command::new(dir.path().join("bin/skald")))
 }
 
 /// Unpacks the tarball and runs each binary.

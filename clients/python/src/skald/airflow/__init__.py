@@ -19,7 +19,7 @@ def provider_info() -> dict:
         }
 
     return {
-        "package-name": "skald",
+        "package-name": "skald-logs",
         "name": "Skald",
         "description": "Stores task logs in Skald or Grafana Loki.",
         "versions": [__version__],
