@@ -3406,7 +3406,7 @@ spec:
       - operator: Exists
       containers:
         - name: promtail
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6
@@ -3659,7 +3659,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -3811,7 +3811,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -3961,7 +3961,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -4112,7 +4112,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -4263,7 +4263,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -4674,7 +4674,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -4799,7 +4799,7 @@ spec:
       terminationGracePeriodSeconds: 1
       containers:
         - name: sync
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           resources:
             limits:

@@ -2856,7 +2856,7 @@ spec:
       - operator: Exists
       containers:
         - name: promtail
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6
@@ -3019,7 +3019,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -3129,7 +3129,7 @@ spec:
       terminationGracePeriodSeconds: 1
       containers:
         - name: sync
-          image: skald:0.2.0
+          image: skald:0.3.0
           imagePullPolicy: IfNotPresent
           resources:
             limits:

@@ -56,10 +56,11 @@ impl NewsWindow {
 
 #[cfg(test)]
 mod tests {
-    use skald_model::time::{DAY, HOUR};
+    use skald_model::time::{DAY, MINUTE};
 
     use super::*;
 
+    const HOUR: i64 = 60 * MINUTE;
     const NOW: Timestamp = 1000 * DAY;
 
     fn window(monitored_hours: i64) -> NewsWindow {

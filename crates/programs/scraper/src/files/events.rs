@@ -188,6 +188,7 @@ mod sys {
     use std::ffi::OsStr;
     use std::path::Path;
 
+    #[expect(dead_code, reason = "without inotify, there are no events")]
     pub(super) enum Event<'e> {
         Changed(i32, Option<&'e OsStr>),
         WatchRemoved(i32),
