@@ -7,6 +7,7 @@ mod collector;
 mod gossip;
 mod grpc;
 mod lists;
+mod monitor;
 mod newer;
 mod proxy;
 mod ruler;
@@ -19,7 +20,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::support::{assert_contains, poll_until, run, skald};
 
-const RELEASES: &[&str] = &["0.1.0", "0.2.0"];
+const RELEASES: &[&str] = &["0.1.0", "0.2.0", "0.3.0"];
 const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// If this variable is set, the tests first write the fixtures that this release lacks.
 const WRITE_VARIABLE: &str = "SKALD_WRITE_GOLDEN";
@@ -33,13 +34,14 @@ const SETTINGS: [&str; 2] =
 /// Nothing listens here.
 const UNREACHABLE: &str = "127.0.0.1:1";
 
-const FIXTURES: [Fixture; 12] = [
+const FIXTURES: [Fixture; 13] = [
     collector::CLIENT_SPOOL,
     collector::POSITIONS,
     collector::RECEIVER_SPOOL,
     gossip::GOSSIP,
     grpc::GRPC,
     lists::LISTS,
+    monitor::MONITOR,
     ruler::RULER,
     runs::RUNS,
     tables::BACKUP,

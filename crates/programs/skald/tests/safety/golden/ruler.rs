@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::*;
 
-/// A firing alert, and unsent samples of a recording rule that no longer exists.
+/// A firing alert, and unsent samples of a recording rule that no longer exists. From 0.3 on, the state of the alert's group also has
+/// the ledger of a subscription, and waiting messages.
 pub(super) const RULER: Fixture = Fixture { name: "ruler", since: "0.1.0", write };
 
 const SAMPLE_VALUE: f64 = 1234.5;
@@ -21,7 +22,7 @@ pub(super) fn start_ruler(data: &Path, remote_write_address: &str) -> Server {
     let client = json!({"url": format!("http://{remote_write_address}/write")});
     let remote_write = json!({"enabled": true, "clients": {"main": client}});
     // The short tolerance avoids backfilling the time since the release.
-    let ruler = json!({"for_outage_tolerance": "1s", "remote_write": remote_write});
+    let ruler = json!({"for_outage_tolerance": "1s", "remote_write": remote_write, "notify_url": format!("http://{UNREACHABLE}")});
     fs::write(&config, json!({"ruler": ruler}).to_string()).unwrap();
     start(data, &["--config.file", path_str(config.path())])
 }
@@ -39,8 +40,14 @@ fn write(data: &Path) {
         "for": "1s",
         "labels": {"team": "north"},
         "annotations": {"summary": "value {{ $value }}"},
+    }, {
+        "alert": "Subscribed",
+        "expr": r#"{app="shop"}"#,
+        "annotations": {"skald_subscription": "all"},
     }]));
     server.wait_for_body("/prometheus/api/v1/alerts", "firing");
+    server.push_lines(&json!({"app": "shop"}), crate::support::now(), 1, ["card declined"]);
+    server.wait_for_body("/api/v1/notifications", "Subscribed");
     write_file(
         &data.join(ACTIVE_AT_FILE),
         rule(&server)["alerts"][0]["activeAt"].as_str().unwrap().as_bytes(),

@@ -39,7 +39,11 @@ fn reads_events() {
 
         assert_eq!([started.kind, ended.kind], [EventKind::Started, EventKind::Ended]);
         assert_eq!(ended.locator.key.run, "/7");
-        assert_contains(&ended.to_line(), &[r#""status":"failed""#, r#""category":"code""#, LINES[3]]);
+        assert_contains(&ended.to_line(), &[r#""status":"failed""#, LINES[3]]);
+
+        // Releases differ in the category of this exception.
+        assert!(ended.run.category.is_some());
+        assert_contains(&text, &[&format!(r#""category":{}"#, json!(ended.run.category))]);
     }
 }
 

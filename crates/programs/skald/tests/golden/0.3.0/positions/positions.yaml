@@ -1,0 +1,2 @@
+positions:
+  /tmp/.tmpJMUXC5/app.txt: "16"
