@@ -59,6 +59,8 @@ pub(crate) struct Added {
     pub(super) bytes: usize,
     /// The times of the tail, whose lines are consecutive.
     pub(super) rhythm: Rhythm,
+    /// The latest timestamp in the lines.
+    pub(super) stated_end: Option<Timestamp>,
 }
 
 #[derive(Clone)]
@@ -197,10 +199,11 @@ impl Excerpt {
         let kind_windows = self.kinds.into_iter().flat_map(|kind| [kind.own, kind.context]);
         let mut lines =
             merge(rank_windows.chain(kind_windows).chain([self.errors, self.new_errors, self.tail]));
-        assign_times(head.iter_mut().chain(&mut lines).collect(), modified_at);
+        let stated_end = assign_times(head.iter_mut().chain(&mut lines).collect(), modified_at);
         let added = Added {
             bytes: head.iter().chain(&lines).map(line_bytes).sum(),
             rhythm: Rhythm::new(&lines[lines.len() - tail_lines..]),
+            stated_end,
         };
 
         if has_grown && let Some(last) = lines.last() {
@@ -307,8 +310,8 @@ fn set_extents<'a>(
     }
 }
 
-/// Gives each line the latest timestamp so far, so that the lines keep their order.
-fn assign_times(lines: Vec<&mut Line>, modified_at: Timestamp) {
+/// Gives each line the latest timestamp so far, so that the lines keep their order. Returns the last.
+fn assign_times(lines: Vec<&mut Line>, modified_at: Timestamp) -> Option<Timestamp> {
     let written: Vec<_> = lines.iter().map(|line| line_time::find(line.stored().as_bytes())).collect();
     let order = DateOrder::infer(written.iter().flatten().copied(), modified_at).order;
     let written: Vec<_> = written.into_iter().map(|time| time?.in_order(order)).collect();
@@ -320,11 +323,12 @@ fn assign_times(lines: Vec<&mut Line>, modified_at: Timestamp) {
 
     let times: Vec<_> =
         written.into_iter().map(|time| year.resolve(time?, InputZone::Local, modified_at)).collect();
-    let Some(mut latest) = times.iter().flatten().next().copied() else { return };
+    let mut latest = *times.iter().flatten().next()?;
     for (line, time) in lines.into_iter().zip(times) {
         latest = latest.max(time.unwrap_or(latest));
         line.time = latest;
     }
+    Some(latest)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result};
 use skald_diagnosis::identify::{Content, RunFile, has_name, join_task_files, short_names};
 use skald_diagnosis::{
-    Accounting, Evidence, Heartbeats, Job, KnownFailures, Line, Origin, Rhythm, Run, RunReport,
+    Accounting, Evidence, Heartbeats, Job, KnownFailures, Line, Origin, Rhythm, Run, RunReport, Status,
 };
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
 use skald_model::time::TimestampExt as _;
@@ -230,6 +230,7 @@ struct RunReader {
     rhythm: Rhythm,
     /// Whether a file has grown since its creation, so that it may still be growing.
     has_grown: bool,
+    stated_end: Option<Timestamp>,
     now: Timestamp,
 }
 
@@ -243,6 +244,7 @@ impl RunReader {
             unread_files: files.len(),
             rhythm: Rhythm::default(),
             has_grown: false,
+            stated_end: None,
             now,
         }
     }
@@ -276,6 +278,7 @@ impl RunReader {
         let added = excerpt.add_to(&mut self.evidence, modified_at, self.has_grown);
         self.spare_bytes -= added.bytes;
         self.unread_files -= 1;
+        self.stated_end = self.stated_end.max(added.stated_end);
         self.rhythm.lines.extend(added.rhythm.lines);
         self.rhythm.steps.extend(added.rhythm.steps);
         result
@@ -294,7 +297,12 @@ impl RunReader {
         }
 
         // Copied files will never grow, so they are judged as if unlimited time had passed since their last line.
-        let diagnosis = evidence.diagnose(if self.has_grown { self.now } else { Timestamp::MAX });
+        let mut diagnosis = evidence.diagnose(if self.has_grown { self.now } else { Timestamp::MAX });
+        // The copy of a live job's log also stops short. Its timestamps tell whether the next line is overdue.
+        if diagnosis.status == Status::Lost && self.stated_end.is_some_and(|end| end <= self.now) {
+            diagnosis = evidence.diagnose(self.now);
+        }
+
         let mut run = diagnosis.to_run(evidence);
         if run.lines == 0 {
             run.first.0 = time;
@@ -307,4 +315,31 @@ impl RunReader {
 
 fn to_timestamp(time: io::Result<SystemTime>) -> Option<Timestamp> {
     time.ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use skald_model::time::{DAY, SECOND};
+
+    use super::*;
+
+    #[test]
+    fn copy_of_a_live_log_is_lost_only_once_its_next_line_is_overdue() {
+        // 2025-01-15T00:00:20Z
+        const END: Timestamp = 1_736_899_220 * SECOND;
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("slurm-7.out");
+        let lines: Vec<_> =
+            (1..=20).map(|step| format!("2025-01-15T00:00:{step:02}Z step={step}/100 loss=0.5\n")).collect();
+        fs::write(&path, lines.concat()).unwrap();
+        File::open(&path).unwrap().set_modified(UNIX_EPOCH + END.since(0)).unwrap();
+
+        let files = BTreeMap::from([(path.clone(), identify(&path))]);
+        let statuses = [SECOND, DAY].map(|age| {
+            let mut reader = RunReader::new(&files, END + age);
+            reader.read(&path, &files[&path]).unwrap();
+            reader.finish(None).unwrap().run.status
+        });
+        assert_eq!(statuses, [Status::Running, Status::Lost]);
+    }
 }
