@@ -64,7 +64,6 @@ pub(crate) struct Tenant {
     /// The cursor when the backlog was last empty.
     searched_until: Timestamp,
     news: NewsWindow,
-    has_possible_import: bool,
     /// The cursor from which arrivals must be looked up in the table.
     missed_since: Option<Timestamp>,
     has_events: bool,
@@ -108,7 +107,6 @@ impl Tenant {
             backlog: Backlog::default(),
             searched_until: 0,
             news: NewsWindow::default(),
-            has_possible_import: false,
             missed_since: None,
             has_events: false,
             written: None,

@@ -69,12 +69,8 @@ impl Tenant {
                 && self.news.is_history(locator.last);
             let is_news = (tracker.is_news && !is_old_trial) || !state.phase.has_ended;
             let time = self.record(&analyzer, examination, state, record, is_news.then_some(now)).await?;
-            if !is_news
-                && record.is_none()
-                && state.phase.status.is_incident()
-                && now.since(locator.last) < MAX_LATENESS
-            {
-                self.report_possible_import();
+            if !is_news && record.is_none() && state.phase.status.is_incident() {
+                self.report_possible_import(tracker);
             }
             tracker.records.insert(
                 trial(examination),
@@ -95,12 +91,13 @@ impl Tenant {
     }
 
     /// Nothing tells an import of today's logs from a job in another time zone that fails with its first lines.
-    fn report_possible_import(&mut self) {
-        if !std::mem::replace(&mut self.has_possible_import, true) {
+    fn report_possible_import(&self, tracker: &Tracker) {
+        if self.now().since(tracker.locator.last) < MAX_LATENESS {
             tracing::info!(
                 tenant = %self.id,
-                "failed runs are dated before monitoring began, so they are listed but nobody is told; \
-                 unless this is an import, check their time zone"
+                run = %tracker.locator.key.run,
+                "nobody is told of a failed run that is dated before monitoring began; \
+                 unless this is an import, check its time zone"
             );
         }
     }
