@@ -437,6 +437,7 @@ fn vacuum_deletes_index_along_with_its_block() {
 
 /// Checks that, without faults, compaction converges and leaves no duplicates, orphans or corruption.
 async fn assert_converges(sim: &mut Simulation, seed: u64) {
+    let mut quarantined = 0;
     for _ in 0..4 {
         sim.advance_clock(2 * DELAY);
         let compactor = sim.compactor(sim.catalog());
@@ -444,8 +445,13 @@ async fn assert_converges(sim: &mut Simulation, seed: u64) {
         let status = compactor.tables().remove(0);
         assert_eq!(status.last_error, None, "seed {seed}");
         assert_eq!(status.vacuum_pending_since.is_some(), status.files_pending_vacuum > 0, "seed {seed}");
+        quarantined = status.files_quarantined;
         sim.check_invariants().await;
     }
+
+    // A crash can leave a torn upload. Vacuum cannot prove an unreadable file redundant, so it must report it.
+    assert_eq!(remove_unreadable_files(sim).await, quarantined, "seed {seed}");
+
     let snapshot = sim.snapshot().await;
     let rows = sim.rows(&snapshot).await;
     let duplicates: Vec<_> = rows.iter().filter(|(_, n)| **n > 1).collect();
@@ -457,6 +463,19 @@ async fn assert_converges(sim: &mut Simulation, seed: u64) {
     assert_eq!(check(&sim.catalog(), &sim.tenant).await.problem_count(), 0, "seed {seed}");
     let row_count: usize = snapshot.blocks.iter().map(|b| b.summary.rows as usize).sum();
     assert_eq!(row_count, sim.flushed.len(), "seed {seed}");
+}
+
+/// Returns how many there were.
+async fn remove_unreadable_files(sim: &Simulation) -> u64 {
+    let catalog = sim.catalog();
+    let mut count = 0;
+    for file in catalog.data_files(&sim.tenant).await.unwrap() {
+        if catalog.describe_file(&sim.tenant, &file).await.is_err() {
+            catalog.remove_file(&sim.tenant, &file.path).await.unwrap();
+            count += 1;
+        }
+    }
+    count
 }
 
 async fn check(catalog: &Catalog, tenant: &TenantId) -> CheckReport {
