@@ -33,6 +33,7 @@ impl Tools {
 
     /// Returns a value of `PATH` that begins with the tools.
     pub(super) fn search_path(&self) -> Result<OsString> {
+        #[expect(clippy::disallowed_methods, reason = "the search path is no setting of Skald")]
         let inherited = std::env::var_os("PATH").unwrap_or_default();
         Ok(std::env::join_paths([self.bin_dir.clone()].into_iter().chain(std::env::split_paths(&inherited)))?)
     }
