@@ -436,7 +436,8 @@ fn vacuum_deletes_index_along_with_its_block() {
 }
 
 /// Checks that, without faults, compaction converges and leaves no duplicates, orphans or corruption.
-async fn assert_converges(sim: &mut Simulation, seed: u64) {
+/// Returns the number of torn uploads, which are the exception.
+async fn assert_converges(sim: &mut Simulation, seed: u64) -> u64 {
     let mut quarantined = 0;
     for _ in 0..4 {
         sim.advance_clock(2 * DELAY);
@@ -463,6 +464,7 @@ async fn assert_converges(sim: &mut Simulation, seed: u64) {
     assert_eq!(check(&sim.catalog(), &sim.tenant).await.problem_count(), 0, "seed {seed}");
     let row_count: usize = snapshot.blocks.iter().map(|b| b.summary.rows as usize).sum();
     assert_eq!(row_count, sim.flushed.len(), "seed {seed}");
+    quarantined
 }
 
 /// Returns how many there were.
@@ -733,7 +735,7 @@ fn quarantines_block_of_lost_commit_until_repair() {
         // Vacuum quarantines exactly one file, the orphan.
         assert_eq!(sim.run_past_delays().await, 1);
         repair(&sim.catalog(), &sim.tenant).await;
-        assert_converges(&mut sim, 4).await;
+        assert_eq!(assert_converges(&mut sim, 4).await, 0);
     });
 }
 
@@ -777,7 +779,7 @@ fn recovers_lost_output_from_inputs() {
         sim.store.delete(&sim.catalog().location(&sim.tenant, &output.path)).await.unwrap();
         assert!(sim.run_past_delays().await > 0);
         repair(&sim.catalog(), &sim.tenant).await;
-        assert_converges(&mut sim, 5).await;
+        assert_eq!(assert_converges(&mut sim, 5).await, 0);
     });
 }
 

@@ -32,6 +32,7 @@ fn write(data: &Path) {
 
 #[test]
 fn reads_events() {
+    let mut categories = Vec::new();
     for data in RUNS.copies() {
         let text = read_text(&data.path().join(EVENTS_FILE));
         let events: Vec<_> = text.lines().map(|line| RunEvent::parse(0, line.as_bytes()).unwrap()).collect();
@@ -40,11 +41,9 @@ fn reads_events() {
         assert_eq!([started.kind, ended.kind], [EventKind::Started, EventKind::Ended]);
         assert_eq!(ended.locator.key.run, "/7");
         assert_contains(&ended.to_line(), &[r#""status":"failed""#, LINES[3]]);
-
-        // Releases differ in the category of this exception.
-        assert!(ended.run.category.is_some());
-        assert_contains(&text, &[&format!(r#""category":{}"#, json!(ended.run.category))]);
+        categories.push(json!(ended.run.category));
     }
+    assert_eq!(categories, ["code", "unknown"], "one for each release");
 }
 
 #[test]
