@@ -5,12 +5,15 @@
 
 use std::sync::LazyLock;
 
-use regex::bytes::{RegexSet, RegexSetBuilder};
+use regex_automata::meta::Config;
+use regex_automata::nfa::thompson::WhichCaptures;
+use regex_automata::{Input, MatchKind, PatternSet};
 use serde::Deserialize;
+use skald_records::automaton::Automaton;
 use skald_records::trace::Part;
 
 const MESSAGES: &str = include_str!("messages.txt");
-/// The memory that each thread may use for the states of a table's automaton.
+/// The memory that each concurrent search may use for the states of a table's automaton.
 const MAX_AUTOMATON_BYTES: usize = 16 << 20;
 
 static MEANINGS: LazyLock<Table> = LazyLock::new(|| Table::new("row"));
@@ -122,9 +125,9 @@ struct Table {
     sections: Vec<Meaning>,
     /// Finds the matches at the start of a text. A single automaton for all matches would need a state for each
     /// combination of the states of the two, and take a second to warm up.
-    at_start: RegexSet,
+    at_start: Automaton,
     /// Finds the matches from the second byte on.
-    within: RegexSet,
+    within: Automaton,
 }
 
 impl Table {
@@ -155,15 +158,24 @@ impl Table {
 
 /// Returns a bit for each pattern of `set` that matches `text` at or after `start`.
 #[inline]
-fn matching_bits(set: &RegexSet, text: &str, start: usize) -> u64 {
-    // Most texts have no match, and this test does not allocate.
-    if !set.is_match_at(text.as_bytes(), start) {
-        return 0;
-    }
-    set.matches_at(text.as_bytes(), start).iter().fold(0, |bits, index| bits | 1 << index)
+fn matching_bits(set: &Automaton, text: &str, start: usize) -> u64 {
+    let input = Input::new(text).range(start..);
+    set.with_cache(|regex, cache| {
+        // Most texts have no match, and this test does not allocate.
+        if regex.search_half_with(cache, &input.clone().earliest(true)).is_none() {
+            return 0;
+        }
+
+        let mut matching = PatternSet::new(regex.pattern_len());
+        regex.which_overlapping_matches_with(cache, &input, &mut matching);
+        matching.iter().fold(0, |bits, pattern| bits | 1 << pattern.as_usize())
+    })
 }
 
-fn compile(patterns: &[String]) -> RegexSet {
-    let set = RegexSetBuilder::new(patterns).unicode(false).dfa_size_limit(MAX_AUTOMATON_BYTES).build();
-    set.expect("the patterns are valid")
+fn compile(patterns: &[String]) -> Automaton {
+    let config = Config::new()
+        .match_kind(MatchKind::All)
+        .which_captures(WhichCaptures::None)
+        .hybrid_cache_capacity(MAX_AUTOMATON_BYTES);
+    Automaton::new(patterns, config)
 }

@@ -97,7 +97,7 @@ impl<T> Joiner<T> {
 
     /// Returns `false` if an empty joiner would not hold `line`.
     pub fn may_hold(line: &[u8]) -> bool {
-        OPENER.regex().is_match(line)
+        OPENER.is_match_in_bytes(line)
     }
 
     /// Reads the next line, and appends the groups that it ends to `out`. Returns `true` if it holds the line, as the result of

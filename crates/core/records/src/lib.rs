@@ -29,6 +29,7 @@
 //! ```
 
 pub mod access;
+pub mod automaton;
 pub mod envelope;
 mod exception;
 mod header;

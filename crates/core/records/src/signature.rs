@@ -65,13 +65,9 @@ pub fn shape(message: &str) -> String {
 
 /// Replaces the matches of `pattern` with `…`, apart from the groups `before` and `after`. A match of the group `keep` stays.
 fn mask(pattern: &Pattern, text: &str) -> String {
-    let masked = pattern.regex().replace_all(text.as_bytes(), |found: &regex::bytes::Captures<'_>| {
-        let template = if found.name("keep").is_some() { "$keep" } else { "${before}…$after" };
-        let mut replacement = Vec::new();
-        found.expand(template.as_bytes(), &mut replacement);
-        replacement
-    });
-    String::from_utf8_lossy(&masked).into_owned()
+    pattern.replace_each(text, |found| {
+        if found.get_group_by_name("keep").is_some() { "$keep" } else { "${before}…$after" }
+    })
 }
 
 /// Returns the signature of a record with this `message` and `chain` of exceptions.

@@ -3,15 +3,16 @@
 //! `== KIND` starts a section. Each row of it is a regular expression with ASCII classes, and is followed by examples that start
 //! with `> `. A row matches at the start of a text, and the first one that does wins.
 
-use regex_automata::meta::Regex;
+use regex_automata::meta::Config;
 use regex_automata::util::captures::Captures;
-use regex_automata::util::syntax;
-use regex_automata::{Anchored, Input};
+use regex_automata::{Anchored, HalfMatch, Input};
+
+use crate::automaton::Automaton;
 
 /// The rows of a table, whose sections are named by a `K`.
 pub(crate) struct Table<K> {
     kinds: Vec<K>,
-    regex: Regex,
+    automaton: Automaton,
 }
 
 /// A row that has matched.
@@ -40,15 +41,16 @@ impl<K: Copy> Table<K> {
             }
         }
 
-        let regex = Regex::builder()
-            .syntax(syntax::Config::new().unicode(false).utf8(false))
-            .configure(Regex::config().utf8_empty(false).onepass(false))
-            .build_many(&patterns);
-        Self { kinds, regex: regex.expect("the rows are valid") }
+        Self { kinds, automaton: Automaton::new(&patterns, Config::new().onepass(false)) }
+    }
+
+    fn first_row(&self, text: &str) -> Option<HalfMatch> {
+        let input = Input::new(text).anchored(Anchored::Yes);
+        self.automaton.with_cache(|regex, cache| regex.search_half_with(cache, &input))
     }
 
     pub(crate) fn find(&self, text: &str) -> Option<Found<K>> {
-        let found = self.regex.search_half(&Input::new(text).anchored(Anchored::Yes))?;
+        let found = self.first_row(text)?;
         Some(Found {
             kind: self.kinds[found.pattern().as_usize()],
             len: text.ceil_char_boundary(found.offset()),
@@ -56,14 +58,15 @@ impl<K: Copy> Table<K> {
     }
 
     pub(crate) fn groups<'t>(&self, text: &'t str) -> Groups<'t> {
-        let mut captures = self.regex.create_captures();
-        if let Some(found) = self.regex.search_half(&Input::new(text).anchored(Anchored::Yes)) {
-            self.regex.search_captures(
-                &Input::new(text).anchored(Anchored::Pattern(found.pattern())),
-                &mut captures,
-            );
-        }
-        Groups { text, captures }
+        let input =
+            self.first_row(text).map(|found| Input::new(text).anchored(Anchored::Pattern(found.pattern())));
+        self.automaton.with_cache(|regex, cache| {
+            let mut captures = regex.create_captures();
+            if let Some(input) = input {
+                regex.search_captures_with(cache, &input, &mut captures);
+            }
+            Groups { text, captures }
+        })
     }
 
     /// Returns the examples that their own row does not match first, and the rows without an example.
@@ -76,7 +79,7 @@ impl<K: Copy> Table<K> {
             rows += usize::from(is_row(line));
             let is_right = match line.strip_prefix("> ") {
                 Some(example) => {
-                    self.regex.find(example).is_some_and(|found| found.pattern().one_more() == rows)
+                    self.first_row(example).is_some_and(|found| found.pattern().one_more() == rows)
                 }
                 None => !is_row(line) || lines[index + 1].starts_with("> "),
             };

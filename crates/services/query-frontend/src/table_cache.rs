@@ -1,11 +1,12 @@
 //! Cache of stream and volume results from the table.
 //!
-//! Entries are never invalidated, only evicted by size: blocks are immutable, and each key covers the
+//! Entries are never invalidated, only evicted: blocks are immutable, and each key covers the
 //! blocks and removal rules (delete requests and retention) that its result was computed from.
 
 use std::any::Any;
 use std::hash::Hash;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skald_cache::{Cache, Policy};
 use skald_model::{GroupVolume, Selector, TenantId, TimeRange, VolumeSpec};
@@ -19,6 +20,8 @@ use crate::removals::RemainingBlocks;
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 /// The approximate size of a [`GroupVolume`] without its labels and steps.
 const GROUP_OVERHEAD_BYTES: usize = 64;
+/// Nobody asks again for a result whose blocks have been merged, or whose time range has moved on.
+const MAX_IDLE: Duration = Duration::from_hours(6);
 
 /// A cache with a capacity in bytes. Clones share the same entries.
 pub(crate) type TableCache = Cache<TableKey, TableResult>;
@@ -114,5 +117,5 @@ pub(crate) fn volumes_memory_bytes(groups: &[GroupVolume]) -> usize {
 
 pub(crate) fn new_table_cache(capacity_bytes: u64) -> TableCache {
     let weigh = |result: &TableResult| result.memory_bytes() + ENTRY_OVERHEAD_BYTES;
-    Cache::weighted(Policy::new(capacity_bytes), weigh)
+    Cache::weighted(Policy::new(capacity_bytes).time_to_idle(MAX_IDLE), weigh)
 }

@@ -24,6 +24,8 @@ use crate::table::{Catalog, Error, ObjectKind, Result};
 const DIRECTORY: &str = Content::DayIndexes.path();
 /// The bytes that all reads of a process may have in flight.
 const MAX_FETCH_BYTES: usize = 64 << 20;
+/// Frees the headers of indexes that have been replaced, or have expired.
+const HEADER_MAX_IDLE: Duration = Duration::from_hours(6);
 /// Estimated memory of a cached listing, and of each object in it.
 const LISTING_OVERHEAD_BYTES: usize = 256;
 const LISTED_OBJECT_BYTES: usize = 64;
@@ -65,7 +67,7 @@ impl DayIndexCache {
     /// Creates a cache that uses a quarter of `capacity_bytes` for listings, and the rest for headers.
     pub(crate) fn new(capacity_bytes: u64) -> Self {
         let listings = Policy::new(capacity_bytes / 4);
-        let headers = Policy::new(capacity_bytes / 4 * 3).lru();
+        let headers = Policy::new(capacity_bytes / 4 * 3).lru().time_to_idle(HEADER_MAX_IDLE);
         Self {
             listings: Cache::weighted(listings, |listing: &Arc<Listing>| listing.memory_bytes()),
             headers: Cache::weighted(headers, |index: &Arc<DayIndex>| index.memory_bytes()),
