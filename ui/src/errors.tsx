@@ -1,19 +1,17 @@
 /** The Errors tab: the kinds of error of the current search, from `/api/v1/errors`. */
 
 import { useSignal } from '@preact/signals'
-import { get } from './api'
 import { formatMoment } from './diagnosis'
 import { formatCount } from './histogram'
 import { isUnnamed } from './line'
-import { useLoad } from './load'
 import { LogText } from './logtext'
 import { NotifyButton } from './notify'
 import { Sparkline } from './patterns'
 import { OrderChoice, Pending, Warnings, showLines, useReport } from './report'
-import { query, search } from './state'
+import { following, search, view } from './state'
 import { plainText } from './terminal'
 import { extend } from './terms'
-import { type TimeSpan, niceStep } from './time'
+import { type TimeSpan, isLive, niceStep } from './time'
 
 interface Kind {
   signature: string
@@ -42,6 +40,8 @@ interface Report {
 const MAX_KINDS = 1000
 const PAGE_SIZE = 100
 const HISTOGRAM_STEPS = 96
+const FIRST_REFRESH_MS = 200
+const LIVE_REFRESH_MS = 15_000
 
 const JAVA_PACKAGE = /(?<= in )([a-z][\w…]*\.)+(?=[A-Z]\S* \()/
 
@@ -55,35 +55,23 @@ const ORDERS: Record<string, (a: Kind, b: Kind) => number> = {
 export function Errors() {
   const order = useSignal('New first')
   const shown = useSignal(PAGE_SIZE)
-  const {
-    report: quick,
-    span,
-    params,
-    error,
-  } = useReport<Report>(
+  const liveRefreshMs = following.value && isLive(view.value.range) ? LIVE_REFRESH_MS : 0
+  // Telling what is new searches a week, which must not delay the list. It is left to the first refresh.
+  const { report, span, error, isRefreshed } = useReport<Report>(
     'api/v1/errors',
-    (span) => ({ step: niceStep(span, HISTOGRAM_STEPS), limit: MAX_KINDS, history_days: 0 }),
+    (span, isRefresh) => ({
+      step: niceStep(span, HISTOGRAM_STEPS),
+      limit: MAX_KINDS,
+      history_days: isRefresh ? '' : 0,
+    }),
     [],
+    ({ errors }, isRefreshed) => (errors && !isRefreshed ? FIRST_REFRESH_MS : liveRefreshMs),
   )
-  // Telling what is new searches a week, which must not delay the list.
-  const compared = useLoad(
-    async (abort) =>
-      quick?.errors
-        ? get<Report>('api/v1/errors', abort, { query: query.value, ...span, ...params, history_days: '' })
-        : undefined,
-    [!quick],
-  )
-  if (!quick) return <Pending error={error} />
+  if (!report) return <Pending error={error} />
 
-  const {
-    errors,
-    total_kinds: total,
-    is_sampled,
-    kinds,
-    warnings,
-  } = (!compared.isLoading && compared.value) || quick
+  const { errors, total_kinds: total, is_sampled, kinds, warnings } = report
   return (
-    <div class="report error-kinds" aria-busy={compared.isLoading}>
+    <div class="report error-kinds" aria-busy={errors > 0 && !isRefreshed}>
       <div class="toolbar">
         <p>
           <b>
@@ -95,9 +83,7 @@ export function Errors() {
         </p>
         <OrderChoice names={Object.keys(ORDERS)} order={order} />
       </div>
-      <Warnings
-        warnings={compared.error ? [...warnings, `failed to tell what is new: ${compared.error}`] : warnings}
-      />
+      <Warnings warnings={error ? [...warnings, `failed to tell what is new: ${error}`] : warnings} />
       {!errors && (
         <p class="empty">
           No line of this search and time range has a stack trace, or the level error. For logs without levels, see

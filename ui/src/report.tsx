@@ -22,6 +22,8 @@ interface Loaded<T> {
   /** The absolute time range and the parameters of the request. */
   span: TimeSpan
   params: QueryParams
+  /** Whether it has been loaded again in the background, or that has failed. */
+  isRefreshed: boolean
 }
 
 /**
@@ -30,9 +32,9 @@ interface Loaded<T> {
  */
 export function useReport<T>(
   path: string,
-  extraParams: (span: TimeSpan) => QueryParams,
+  extraParams: (span: TimeSpan, isRefresh: boolean) => QueryParams,
   inputs: string[],
-  refreshMs = (_: T) => 0,
+  refreshMs = (_report: T, _isRefreshed: boolean) => 0,
 ): Loaded<T> {
   const { range } = view.value
   const subject = JSON.stringify([query.value, range, inputs, refreshCount.value, tenant.value])
@@ -41,12 +43,14 @@ export function useReport<T>(
   const { value, error, isLoading } = useLoad(
     async (abort) => {
       const span = resolveRange(range)
-      const params = extraParams(span)
+      const isRefreshed = latest.current?.subject === subject
+      const params = extraParams(span, isRefreshed)
       return {
         report: await get<T>(path, abort, { query: query.value, ...span, ...params }),
         span,
         params,
         subject,
+        isRefreshed,
       }
     },
     [subject, refreshes.value],
@@ -54,12 +58,13 @@ export function useReport<T>(
 
   latest.current = value ?? latest.current
   const shown = latest.current?.subject === subject ? latest.current : undefined
-  const delayMs = shown?.report && !isLoading ? refreshMs(shown.report) : 0
+  const isRefreshed = !!(shown?.isRefreshed || error)
+  const delayMs = shown?.report && !isLoading ? refreshMs(shown.report, isRefreshed) : 0
   useEffect(() => {
     const timer = delayMs && window.setInterval(() => document.hidden || refreshes.value++, delayMs)
     return () => clearInterval(timer)
   }, [delayMs])
-  return { span: resolveRange(range), params: {}, ...shown, error }
+  return { span: resolveRange(range), params: {}, ...shown, error, isRefreshed }
 }
 
 /** Opens the Lines tab. The range is absolute, so that it has the counted lines and no newer ones. */

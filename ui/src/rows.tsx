@@ -16,7 +16,19 @@ import { LogText } from './logtext'
 import { parseQuantity } from './numbers'
 import { replacedEntries, useRecords } from './records'
 import { type Shortening, planShortening, shorten } from './shorten'
-import { navigate, nextPaint, query, raw, relative, showToast, toggleColumn, utc, view, wrap } from './state'
+import {
+  isMobile,
+  navigate,
+  nextPaint,
+  query,
+  raw,
+  relative,
+  showToast,
+  toggleColumn,
+  utc,
+  view,
+  wrap,
+} from './state'
 import { plainText } from './terminal'
 import { isPlainName } from './terms'
 import { dateTimeParts, formatAgo, needsDate, resolveRange } from './time'
@@ -386,6 +398,10 @@ function excerptOf(parts: string[], { highlight, width }: RowOptions): string | 
     .join(' ')
     .split('\n')
     .map((line) => plainText(line))
+  // A phone shows only the first rows of a record.
+  if (isMobile() && lines.findIndex((line) => line.search(highlight) >= 0) > 0)
+    return revealMatch(lines.join(' ↵ ').replace(/\s+/g, ' '), highlight, width)
+
   const shortened = lines.map((line) => revealMatch(line, highlight, width))
   return shortened.some((line, i) => line !== lines[i]) ? shortened.join('\n') : undefined
 }

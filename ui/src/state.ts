@@ -101,7 +101,7 @@ export const oldestFirst = persistedSignal<boolean>('oldestFirst', false)
 export const raw = persistedSignal<boolean>('raw', false)
 export const relative = persistedSignal<boolean>('relative', false)
 export const showsPlan = signal(false)
-const isMobile = () => innerWidth <= 700
+export const isMobile = () => innerWidth <= 700
 /** On mobile the sidebar covers the log lines, so it starts closed and its state is not persisted. */
 export const showFields = isMobile() ? signal(false) : persistedSignal<boolean>('showFields', true)
 export const theme = persistedSignal<string>('theme', 'auto')

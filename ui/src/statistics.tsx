@@ -30,6 +30,8 @@ const MAX_ROWS = 100
 const MAX_CURVES = 10
 /** A percentile of fewer lines is mostly noise, so this chart has fewer points than others. */
 const POINTS = 60
+/** The fields on offer are those of the newest lines. */
+const OTHER_FIELDS = 'Missing? Search for its name'
 
 const toMeasure = ({ name, parser, unit = 'number' }: FieldInfo) => encodeMeasure({ name, parser, unit })
 
@@ -64,7 +66,8 @@ export function Statistics() {
 
   const candidates = fields?.filter(({ unit }) => unit || isCount(statistic)) ?? []
   const likeliest = isCount(statistic)
-    ? candidates.find(({ name }) => /user|addr|^ip|pod/.test(name))
+    ? (candidates.find(({ name }) => /user|addr|^ip|pod/.test(name)) ??
+      candidates.find(({ cardinality }) => cardinality > 1))
     : (candidates.find((field) => isMeasurement(field) && /duration|latency|took|elapsed|time/i.test(field.name)) ??
       candidates.find(isMeasurement))
   const chosen =
@@ -87,6 +90,7 @@ export function Statistics() {
             label="of"
             name="Field"
             value={chosen}
+            hint={OTHER_FIELDS}
             options={candidates.map(toMeasure)}
             onChange={(measure) => navigate({ measure })}
           />
@@ -94,6 +98,7 @@ export function Statistics() {
         <Select
           label="grouped by"
           value={by}
+          hint={OTHER_FIELDS}
           options={['', ...(fields?.map(groupKey) ?? [])]}
           onChange={(group) => navigate({ group, measure: chosen })}
         />
@@ -158,6 +163,7 @@ function Select(props: {
   name?: string
   value: string
   options: string[]
+  hint?: string
   onChange: (value: string) => void
 }) {
   return (
@@ -173,6 +179,7 @@ function Select(props: {
             {option.split('.')[0] || 'nothing'}
           </option>
         ))}
+        {props.hint && <option disabled>{props.hint}</option>}
       </select>
     </label>
   )
@@ -196,6 +203,7 @@ function Summary({ choice, groups }: { choice: Choice; groups: Group[] }) {
   const [name, parser] = by.split('.')
   const statistics = columns(choice)
   const headers = [name || 'Group', ...statistics.map((statistic) => (statistic === 'count' ? 'Lines' : statistic))]
+  const cut = groups.length > MAX_ROWS ? `the ${MAX_ROWS} highest of ` : ''
   const download = () =>
     saveCsv([headers, ...groups.map(({ name, values }) => [name, ...values])], `${name || 'lines'}.csv`)
   return (
@@ -203,8 +211,8 @@ function Summary({ choice, groups }: { choice: Choice; groups: Group[] }) {
       <div class="toolbar">
         <h2>
           {describe(choice)} in the whole time range
-          {groups.length > MAX_ROWS &&
-            `, the ${MAX_ROWS} highest of ${groups.length === MAX_GROUPS ? 'at least ' : ''}${formatCount(groups.length)} groups`}
+          {groups.length > 1 &&
+            `, ${cut}${groups.length === MAX_GROUPS ? 'at least ' : ''}${formatCount(groups.length)} groups`}
         </h2>
         <button class="link" onClick={download}>
           Download CSV

@@ -35,6 +35,23 @@ export default {
     strictEqual(await rows(page).count(), 2)
   },
 
+  async 'the errors follow new lines'({ page, server }) {
+    await push(server, { app: 'calm' }, ['fine'])
+    await page.clock.install()
+    await open(page, server, { tab: 'errors', query: 'app:calm' })
+    await waitVisible(page.getByText('0 kinds'))
+    await push(server, { app: 'calm' }, ['ERROR just now'])
+    await page.clock.runFor(16_000)
+    await waitVisible(page.getByRole('button', { name: 'just now' }))
+  },
+
+  async 'a phone shows a match in a late row of a record'({ page, server }) {
+    await push(server, { app: 'tall' }, [`${'some row\n'.repeat(12)}needle`])
+    await page.setViewportSize({ width: 390, height: 800 })
+    await open(page, server, { query: 'app:tall needle' })
+    await waitVisible(rows(page, /some row.* … .*↵ needle/))
+  },
+
   async 'the paths of 404s are counted, summed and downloaded'({ page, server }) {
     const request = (path, i) =>
       `10.0.0.${i % 2} - - [17/May/2015:10:05:03 +0000] "GET ${path} HTTP/1.1" ${path === '/ok' ? 200 : 404} 50`
