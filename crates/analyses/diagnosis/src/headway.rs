@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_records::pattern::Pattern;
 
 use crate::completion::plan::planned_total;
 use crate::extract::progress::{Counter, Progress, Unit};
@@ -11,6 +12,9 @@ use crate::{Evidence, has_progress};
 
 /// The pace is that of this many of the last lines that show progress.
 const PACE_LINES: usize = 100;
+
+/// A trainer that logs `'epoch': 0.55` has one loop, over all steps.
+static FRACTIONAL_EPOCH: Pattern = Pattern::new(r#"(?i)epoch["' =:]+\d+\.\d"#);
 
 /// The position of a run's outermost loop.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -26,6 +30,8 @@ pub struct Headway {
 struct Sample {
     time: Timestamp,
     counter: Counter,
+    /// `false` for an epoch that is only computed from the step.
+    is_loop: bool,
     fraction: Option<f64>,
 }
 
@@ -76,14 +82,15 @@ impl Sample {
                 }
                 _ => share(counter),
             };
-            Self { time, counter, fraction }
+            let is_loop = counter.unit != Unit::Epoch || !FRACTIONAL_EPOCH.is_match(row);
+            Self { time, counter, is_loop, fraction }
         });
         samples.max_by_key(Self::rank)
     }
 
     /// A bar tells how far the run is only if nothing shows that it is one of many.
-    fn rank(&self) -> (bool, Unit) {
-        (self.fraction.is_some() && self.counter.unit >= Unit::Step, self.counter.unit)
+    fn rank(&self) -> (bool, bool, Unit) {
+        (self.is_loop, self.fraction.is_some() && self.counter.unit >= Unit::Step, self.counter.unit)
     }
 
     fn seconds_left(&self, earlier: &Self) -> Option<f64> {
@@ -124,6 +131,7 @@ mod tests {
             (" 25%|#   | 1/4 [01:00<03:00];\r 50%|##  | 2/4 [02:00<02:00]", "2/4", Some(0.5), Some(120.0)),
             ("Epoch 2/2:  50%|##  | 2/4 [02:00<02:00]", "epoch 2/2", Some(0.75), None),
             (" 25%|#| 1/4 [; 50%|#| 2/4 [; 90%|#| 9/10 [", "2/4", Some(0.5), Some(120.0)),
+            (" 25%|#| 1/4 [; 50%|#| 2/4 [;{'loss': 2.1, 'epoch': 1.5}", "2/4", Some(0.5), Some(120.0)),
             ("Epoch 7:  50%|##  | 2/4 [02:00<02:00]", "epoch 7", None, None),
         ] {
             let lines = log.split(';').zip(0..).map(|(text, minute)| Line {
