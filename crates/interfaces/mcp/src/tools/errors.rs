@@ -3,13 +3,14 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use skald_diagnosis::Rfc3339;
+use skald_model::Direction;
 
 use super::{Tool, bounded};
 use crate::api::{Api, Form};
 use crate::error::Result;
-use crate::lines;
 use crate::response::{Response, Share};
-use crate::selection::{Lookback, SelectionArgs};
+use crate::selection::{Lookback, SelectionArgs, Start};
+use crate::{lines, no_match};
 
 const MAX_KINDS: usize = 1000;
 const PAGE_KINDS: usize = 20;
@@ -52,6 +53,11 @@ impl Tool for Errors {
         let selection = self.selection.resolve_logs(api, Lookback::Hour).await?;
         let form = Form::new(&selection.query, selection.range).with("limit", MAX_KINDS);
         let mut report: Report = api.json("/api/v1/errors", form).await?;
+        if report.errors == 0
+            && api.first_entry(&selection.query, selection.range, Direction::Backward).await?.is_none()
+        {
+            return Ok(no_match::explain(api, &selection).await);
+        }
         report.kinds.sort_by_key(|kind| kind.is_new != Some(true));
 
         let mut response = selection.respond(api, "errors");
@@ -60,6 +66,9 @@ impl Tool for Errors {
             "{} errors of {} kinds, new ones first. For a kind's trace, repeat with its query.",
             report.errors, report.total_kinds
         ));
+        if selection.start == Start::OldestLine {
+            response.note("No kind can be new, since no logs precede this range. To see the new ones, set start=now-1h.");
+        }
 
         let rows: Vec<_> = report.kinds.iter().skip(offset).take(PAGE_KINDS).map(Kind::row).collect();
         let next = offset + response.rows(&rows, Share::All);
