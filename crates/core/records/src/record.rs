@@ -65,7 +65,7 @@ impl Record {
             let error = self.fields.iter().find(|(name, _)| ERROR_KEYS.contains(name));
             let names =
                 || self.fields.iter().map(|(name, _)| format!("{name}=…")).collect::<Vec<_>>().join(" ");
-            return signature::shape(&error.map_or_else(names, |(_, error)| error.to_owned()));
+            return signature::for_message(&error.map_or_else(names, |(_, error)| error.to_owned()));
         }
         signature::for_record(&self.message, &self.exceptions)
     }

@@ -14,11 +14,13 @@ use crate::{Exception, Frame};
 
 const MAX_SHAPE_CHARS: usize = 100;
 const MAX_MESSAGE_WORDS: usize = 4;
+const MAX_REASON_WORDS: usize = 6;
 
-/// Paths, addresses, host names, and words with digits other than the name of an exception.
+/// Paths, addresses, host names, and words with digits other than names such as `S3UploadFailed`.
 static VARIABLE: Pattern = Pattern::new(concat!(
     r#"[^\s'"(]*[/@][^\s'")]*|\b[A-Z]:\\[^\s'"]*|\b[a-z0-9-]+(?:\.[a-z0-9-]+)*\.(?:com|org|net|io|edu|gov|local|internal|svc)(?::\d+)?(?<after>[^\w.]|$)"#,
-    r"|\b(?<keep>[A-Za-z_][\w.]*(?:Error|Exception))\b|\b[\w.-]*\d(?:[\w.:-]*\w)?|\b[a-f]{8,}\b",
+    r"|\b(?<keep>[A-Za-z_][\w.]*(?:Error|Exception)|[A-Z][A-Za-z]*\d\d?(?:[A-Z][a-z]{2,}){2,})\b",
+    r"|\b[\w.-]*\d(?:[\w.:-]*\w)?|\b[a-f]{8,}\b",
 ));
 /// The value of a key, and a quoted name, unless it names a part of the program, a command or a kind of error.
 static VALUE: Pattern = Pattern::new(concat!(
@@ -27,6 +29,10 @@ static VALUE: Pattern = Pattern::new(concat!(
 ));
 /// What follows the first sentence of a message.
 static ELABORATION: Pattern = Pattern::new(r"\. [A-Z]|; |\n| \((?:after|at) ");
+static CLAUSE_END: Pattern = Pattern::new("[:.;] | = ");
+/// An exception's type, or several words. Anything else at the end of a message is data.
+static PROSE: Pattern =
+    Pattern::new(r"^[\w.]+(?:Error|Exception)\b|^(?:[A-Za-z']+|…)(?: (?:[A-Za-z']+|…))* [A-Za-z]+\b");
 /// A list has the same shape at any length.
 static REPETITION: Pattern = Pattern::new("…(?:[ ,:]*…)+");
 
@@ -60,7 +66,37 @@ pub fn shape(message: &str) -> String {
     let message = beginning(message.trim());
     let sentence = &message[..ELABORATION.find(message).map_or(message.len(), |rest| rest.start)];
     let masked = mask(&VALUE, &mask(&VARIABLE, sentence));
-    REPETITION.replace_all(&masked, "…").chars().take(MAX_SHAPE_CHARS).collect()
+
+    let mut shape = REPETITION.replace_all(&masked, "…");
+    if let Some((end, _)) = shape.char_indices().nth(MAX_SHAPE_CHARS) {
+        shape.replace_range(shape[..end].trim_end_matches('…').len().., "…");
+    }
+    shape
+}
+
+/// Returns the shape of the last clause in the first row of `message`, where a wrapped error has its cause.
+///
+/// ```
+/// let reason = skald_records::signature::reason("failed to save: rpc error: desc = disk 7 is full");
+/// assert_eq!(reason, "disk … is full");
+/// ```
+pub fn reason(message: &str) -> String {
+    let row = message.trim().lines().next().unwrap_or_default();
+    shape(&row[CLAUSE_END.find_all(row).last().map_or(0, |separator| separator.end)..])
+}
+
+/// Returns the shape of `message`, followed by its reason if that lies beyond it.
+pub(crate) fn for_message(message: &str) -> String {
+    let shape = shape(message);
+    let reason = reason(message);
+    let prose = &reason[PROSE.find(&reason).unwrap_or_default()];
+    let words =
+        prose.trim_start_matches(['…', ' ']).split(' ').take(MAX_REASON_WORDS).collect::<Vec<_>>().join(" ");
+    if shape.contains(&words) {
+        shape
+    } else {
+        format!("{} … {words}", shape.trim_end_matches(['…', ' ']))
+    }
 }
 
 /// Replaces the matches of `pattern` with `…`, apart from the groups `before` and `after`. A match of the group `keep` stays.
@@ -77,7 +113,7 @@ pub(crate) fn for_record(message: &str, chain: &[Exception]) -> String {
         .skip(1)
         .position(|exception| exception.is_context)
         .map_or(chain.len(), |last| last + 1)];
-    let Some(root) = causes.last() else { return shape(message) };
+    let Some(root) = causes.last() else { return for_message(message) };
     // Libraries differ in whether they name the module.
     let kind = root.kind.rsplit('.').next().unwrap_or_default();
     let message = shape(if kind.is_empty() { message } else { &root.message });

@@ -259,7 +259,14 @@ fn json_without_a_message_is_told_by_its_keys() {
 
 #[test]
 fn signature_keeps_what_names_the_error() {
+    let wrappers = "failed to update the account: ".repeat(5);
     for pair in [
+        [
+            &*format!("{wrappers}desc = context canceled"),
+            &format!("{wrappers}desc = certificate has expired"),
+        ],
+        ["Request failed; client went away", "Request failed; disk 7 is on fire"],
+        ["ERROR S3UploadFailed", "ERROR OAuth2TokenExpired"],
         ["Command '['git', 'pull']' failed", "Command '['tar', 'x']' failed"],
         ["refused (400, 'mapping_exception')", "refused (400, 'parse_exception')"],
         [

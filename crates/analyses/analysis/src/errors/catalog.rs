@@ -44,12 +44,28 @@ pub(super) fn outline(entries: &[LogEntry]) -> u64 {
     hasher.write(service(&entries[0].labels.stream).as_bytes());
 
     let texts = entries.iter().map(|entry| &entry.line[..]).chain(attributes(&entries[0]).map(str::as_bytes));
-    for word in texts.flat_map(|text| text.split(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric())) {
-        if !word.iter().any(u8::is_ascii_digit) || word.ends_with(b"Error") || word.ends_with(b"Exception") {
+    let is_separator = |byte: &u8| !byte.is_ascii_alphanumeric();
+    for piece in texts.flat_map(|text| text.split_inclusive(is_separator)) {
+        let (word, separator) =
+            piece.split_at(piece.len() - usize::from(piece.last().is_some_and(is_separator)));
+        if !is_value(word) {
             hasher.write(word);
+        } else if separator == b":" {
+            // `node7:` is a launcher's prefix, and `7node:` a part of the message.
+            hasher.write_u8(word.last().is_some_and(u8::is_ascii_digit).into());
+        }
+        if !separator.is_ascii() {
+            hasher.write(separator);
         }
     }
     hasher.finish()
+}
+
+/// Returns `true` if no signature can have `word`: it has a digit, and does not end like `S3Error` or `OAuth2TokenExpired`.
+fn is_value(word: &[u8]) -> bool {
+    let lowercase = word.iter().rev().take_while(|byte| byte.is_ascii_lowercase()).count();
+    let is_name = lowercase >= 2 && word[..word.len() - lowercase].last().is_some_and(u8::is_ascii_uppercase);
+    !is_name && word.iter().any(u8::is_ascii_digit)
 }
 
 impl Catalog {

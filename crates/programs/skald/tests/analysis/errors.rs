@@ -22,6 +22,13 @@ fn kinds(report: &Value) -> Value {
         .collect()
 }
 
+/// Returns the number of lines that the search of a `kind` finds.
+fn count_lines(server: &Server, kind: &Value) -> u64 {
+    let search = ["search", "exact_term"].map(|name| kind[name].as_str().unwrap()).join(" ");
+    let translation = server.get_json(&url("/api/v1/search", &[("text", &search)]));
+    server.export_lines(&[("query", translation["query"].as_str().unwrap())]).len() as u64
+}
+
 #[test]
 fn a_trace_counts_once_however_it_is_stored() {
     let (_dir, server) = Server::start_temp(&[]);
@@ -55,15 +62,39 @@ fn a_trace_counts_once_however_it_is_stored() {
             assert_eq!(report["kinds"][1]["example"], java);
 
             for kind in report["kinds"].as_array().unwrap() {
-                let search = ["search", "exact_term"].map(|name| kind[name].as_str().unwrap()).join(" ");
-                let translation = server.get_json(&url("/api/v1/search", &[("text", &search)]));
-                let found =
-                    server.export_lines(&[("query", translation["query"].as_str().unwrap())]).len() as u64;
+                let found = count_lines(&server, kind);
                 let count = kind["count"].as_u64().unwrap();
                 assert!(found == count || (app == "loose" && found > count), "{found}: {kind}");
             }
             assert_eq!(server.post("/flush", "text/plain", "").0, 204);
         }
+    }
+}
+
+#[test]
+fn each_kind_leads_to_as_many_lines_as_it_counts() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let messages = [
+        "用户42余额不足",
+        "磁盘2已满",
+        "S3UploadFailed",
+        "Http2StreamReset",
+        "csr-462tb: gone",
+        "csr-bwgh8: gone",
+        "Failed; disk full",
+        "Failed; no route",
+    ];
+    server.push_lines(
+        &json!({"app": "a"}),
+        now() - 60 * SECOND,
+        SECOND,
+        messages.into_iter().map(|text| format!("ERROR {text}")),
+    );
+
+    let report = server.get_json(&url("/api/v1/errors", &[("query", r#"{app="a"}"#)]));
+    assert_eq!(report["errors"], messages.len());
+    for kind in report["kinds"].as_array().unwrap() {
+        assert_eq!(kind["count"], count_lines(&server, kind), "{kind}");
     }
 }
 

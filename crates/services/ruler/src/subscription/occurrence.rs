@@ -7,7 +7,7 @@ use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
 use skald_records::Record;
-use skald_records::signature::shape;
+use skald_records::signature::reason;
 use skald_runs::events::RunEvent;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -65,19 +65,10 @@ impl Occurrence {
     }
 }
 
-/// Who asks for every line also hears of one that ends in another reason.
+/// Who asks for every line also hears of one that ends in another reason, even if that is one word or has a stack trace.
 fn wording(record: &Record, mode: Mode) -> String {
-    let message = record
-        .exceptions
-        .last()
-        .map_or(&record.message, |root| &root.message)
-        .lines()
-        .next()
-        .unwrap_or_default();
-    let reason = [": ", ". ", "; "]
-        .into_iter()
-        .fold(message, |rest, separator| rest.rsplit(separator).next().unwrap_or(rest));
-    record.signature() + &if mode == Mode::All { shape(reason) } else { String::new() }
+    let message = record.exceptions.last().map_or(&record.message, |root| &root.message);
+    record.signature() + &if mode == Mode::All { reason(message) } else { String::new() }
 }
 
 /// Returns a hash in which entries agree that differ only in their digits.
@@ -121,7 +112,8 @@ pub(crate) async fn has_precedent(
     {
         query = query.replacen('{', &format!("{{{key}={}, ", quote(name)), 1);
     }
-    query.extend(words.take(PRECEDENT_WORDS).map(|word| format!(" |= {}", quote(word))));
+    // Wrapped errors differ at their ends.
+    query.extend(words.rev().take(PRECEDENT_WORDS).map(|word| format!(" |= {}", quote(word))));
 
     let range = TimeRange::new(entry.timestamp.minus(subscription.mode.memory()), end.min(entry.timestamp));
     let entries = analyzer.entries(&Selection { query, range }, Direction::Backward, PRECEDENT_LINES).await?;
