@@ -39,12 +39,10 @@ pub fn contains(text: &[u8], finder: &Finder<'_>) -> bool {
 #[inline]
 pub fn starts_after(text: &[u8]) -> bool {
     match text {
-        []
-        | [.., b'#', b'0', b'1', b'1' | b'2' | b'5']
-        | [.., ESCAPE, b'(', _]
-        | [.., b' ' | b'"' | b'=', b'0', b'x' | b'X'] => true,
+        [] | [.., b'#', b'0', b'1', b'1' | b'2' | b'5'] | [.., ESCAPE, b'(', _] => true,
+        [before @ .., b'0', b'x' | b'X'] if !before.last().is_some_and(u8::is_ascii_alphanumeric) => true,
         [.., last] if !last.is_ascii_alphanumeric() => true,
-        [.., b'%', a, b] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit() => true,
+        [.., b'%', a, b] | [.., b'\\', b'x' | b'X', a, b] if is_escaped_byte([*a, *b]) => true,
         [.., b'\\', b'u' | b'U', a, b, c, d] if [a, b, c, d].into_iter().all(u8::is_ascii_hexdigit) => true,
         [before @ .., last] => {
             last.is_ascii_alphabetic() && (before.ends_with(b"\\") || ends_within_color(before))
@@ -52,11 +50,28 @@ pub fn starts_after(text: &[u8]) -> bool {
     }
 }
 
+/// Like [`starts_after`], for `text` within which a line may begin anywhere.
+#[inline]
+pub fn may_start_after(text: &[u8]) -> bool {
+    starts_after(text) || matches!(text, [.., b'0', b'x' | b'X'])
+}
+
+/// Letters and digits need no escape, so `100%4821` has none.
+fn is_escaped_byte(digits: [u8; 2]) -> bool {
+    let [Some(high), Some(low)] = digits.map(|digit| char::from(digit).to_digit(16)) else { return false };
+    !((high * 16 + low) as u8).is_ascii_alphanumeric()
+}
+
 fn ends_within_color(text: &[u8]) -> bool {
-    let parameters = text.iter().rev().take_while(|byte| matches!(byte, b'0'..=b'9' | b':' | b';')).count();
-    // JSON writes the escape character as `\u001b`, and rsyslog as `#033`.
+    let parameters =
+        text.iter().rev().take_while(|byte| matches!(byte, b'0'..=b'9' | b':' | b';' | b'?')).count();
+    // JSON writes the escape character as `\u001b`, rsyslog as `#033`, and shells as `^[` or `\e`.
     matches!(
         text[..text.len() - parameters],
-        [.., ESCAPE, b'['] | [.., b'1', b'b' | b'B', b'['] | [.., b'0', b'3', b'3', b'[']
+        [.., ESCAPE, b'[']
+            | [.., b'^', b'[', b'[']
+            | [.., b'\\', b'e' | b'E', b'[']
+            | [.., b'1', b'b' | b'B', b'[']
+            | [.., b'0', b'3', b'3', b'[']
     )
 }

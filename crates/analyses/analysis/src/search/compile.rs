@@ -276,6 +276,7 @@ fn normal_form(expression: &Expression, is_negated: bool) -> Result<Vec<Clause>>
         Expression::Text(text) if text.is_empty() && !is_negated => return Ok(Vec::new()),
         Expression::Text(text) => text_tests(text),
         Expression::Token { text, .. } => vec![Test::Token(text.clone())],
+        Expression::Wildcard(text) if is_hex_id(text.trim_matches('*')) => text_tests(text.trim_matches('*')),
         Expression::Wildcard(text) => vec![Test::Regex(wildcard_pattern(text.trim_matches('*'), r"\S*"))],
         Expression::Regex(pattern) => vec![Test::Regex(pattern.clone())],
         Expression::Pattern(_) => {
@@ -477,8 +478,11 @@ pub(super) fn is_id(text: &str) -> bool {
     let has_digit_or_joiner = bytes.iter().any(|byte| byte.is_ascii_digit() || b"-_@".contains(byte));
     let is_mixed_case =
         bytes.iter().any(u8::is_ascii_lowercase) && bytes[1..].iter().any(u8::is_ascii_uppercase);
-    let is_hex = bytes.len() >= MIN_HEX_ID_BYTES && bytes.iter().all(u8::is_ascii_hexdigit);
-    has_digit_or_joiner || is_mixed_case || is_hex
+    has_digit_or_joiner || is_mixed_case || is_hex_id(text)
+}
+
+fn is_hex_id(text: &str) -> bool {
+    text.len() >= MIN_HEX_ID_BYTES && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns the ways in which a line may spell `text`, apart from ASCII case. JSON escapes quotes and

@@ -34,6 +34,7 @@ fn translates_each_kind_of_term() {
         ("", ""),
         ("cuda  Memory", r#" |~ "(?i)cuda" |~ "(?i)Memory""#),
         (r#""out of" -"a b" -cd"#, r#" |~ "(?i)out of" !~ "(?i)a b" !~ "(?i)cd""#),
+        ("4bf92f35*", r#" |= anywhere("4bf92f35")"#),
         ("req-8f3a -404 -9", r#" |= anywhere("req-8f3a") != token("404") |~ "(?i)-9""#),
         ("code!=200 took > 2s", r#" != field("code=200") |= field("took>2s")"#),
         ("level=error", r#" |= field("level=error") or field("detected_level=error")"#),

@@ -553,7 +553,7 @@ mod tests {
         {
             assert!(passes("|= token(`4821`)", line), "{line}");
         }
-        for line in ["48210", "14821", "a4821", "4821f", "[5m4821"] {
+        for line in ["48210", "14821", "a4821", "4821f", "[5m4821", "10x4821", "100%484821"] {
             assert!(!passes("|= token(`4821`)", line), "{line}");
         }
         assert_eq!(

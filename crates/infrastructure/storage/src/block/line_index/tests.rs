@@ -381,14 +381,28 @@ fn needles<'a>(pages: &'a [Page], picks: &[(Index, Index, usize)]) -> Vec<&'a [u
 
 #[test]
 fn finds_a_token_after_an_escape() {
-    for escape in [r"\u52a1", r"\u0022", "%20", "%A1", "#011", "\x1b[K", "\x1b(B", " 0x"] {
+    for escape in [
+        r"\u52a1",
+        r"\u0022",
+        "%20",
+        "%A1",
+        "#011",
+        "\x1b[K",
+        "\x1b(B",
+        "0x",
+        "(0x",
+        r"\x22",
+        "\x1b[?25h",
+        "^[[31m",
+        r"\e[1m",
+    ] {
         for text in ["48213", "4821377", "4821377000", "00f067aa0ba902b7"] {
-            let line = format!("job{escape}{text} failed");
+            let line = format!("{}{escape}{text} failed", if escape == "0x" { "" } else { "job" });
             assert!(
                 skald_model::token::contains(line.as_bytes(), &memchr::memmem::Finder::new(text)),
                 "{line}"
             );
-            let indexes = LINE_INDEXES.map(|kind| build(kind, &[page(&[&line]), page(&["other"])]));
+            let indexes = LINE_INDEXES.map(|kind| build(kind, &[page(&["before", &line]), page(&["other"])]));
             assert!(candidates(&indexes.each_ref(), &token_keys(text)).contains(&0), "{line}");
         }
     }

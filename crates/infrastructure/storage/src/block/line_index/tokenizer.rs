@@ -116,7 +116,7 @@ impl PageMasks {
                 let skipped =
                     len.saturating_sub(MIN_ID_LEN - 1)..=token::MAX_ESCAPE_DIGITS.min(len - MIN_NUMBER_LEN);
                 for start in skipped.map(|skipped| start + skipped) {
-                    if !self.continues_token(start) || token::starts_after(&data[..start]) {
+                    if !self.continues_token(start) || token::may_start_after(&data[..start]) {
                         visit(start..end);
                     }
                 }
