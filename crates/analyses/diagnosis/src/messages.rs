@@ -162,7 +162,7 @@ fn matching_bits(set: &Automaton, text: &str, start: usize) -> u64 {
     let input = Input::new(text).range(start..);
     set.with_cache(|regex, cache| {
         // Most texts have no match, and this test does not allocate.
-        if regex.search_half_with(cache, &input.clone().earliest(true)).is_none() {
+        if !regex.is_match_with(cache, &input) {
             return 0;
         }
 
