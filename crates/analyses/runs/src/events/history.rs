@@ -49,15 +49,17 @@ impl<'a> History<'a> {
         }
         let Some(progress) = Progress::load(analyzer, now).await? else { return Ok(None) };
 
+        // The client has not written these queries, and must not be refused for them.
+        let own = analyzer.for_skald();
         let range = selection.range;
         let matchers: Vec<_> = log.selector.matchers.iter().map(Matcher::to_string).collect();
         let starts = Selection { query: selector(Kinds::Changes, &matchers), range };
-        let started = analyzer.count(&starts.with_stages(&format!("|= {STARTED}"))).await?;
+        let started = own.count(&starts.with_stages(&format!("|= {STARTED}"))).await?;
 
-        let is_worthwhile = started > MAX_DIAGNOSED_RUNS
-            || (started > 0 && discovery::is_too_large(analyzer, selection).await);
+        let is_worthwhile =
+            started > MAX_DIAGNOSED_RUNS || (started > 0 && discovery::is_too_large(&own, selection).await);
         if !is_worthwhile
-            || has_unseen_logs(analyzer, selection, &progress).await?
+            || has_unseen_logs(&own, selection, &progress).await?
             || has_mixed_labels(analyzer, &log.selector, range).await?
         {
             return Ok(None);
@@ -70,7 +72,7 @@ impl<'a> History<'a> {
             .with_stages(&format!("!= {STARTED}"));
         let readers = [
             EventReader::new(analyzer, Kinds::All, &matchers, recent),
-            EventReader { analyzer: analyzer.for_skald(), selection: earlier },
+            EventReader { analyzer: own, selection: earlier },
         ];
         let warnings = gaps(&progress, range);
         Ok(Some(Self { analyzer, range, readers, started, seen: FxHashSet::default(), warnings }))

@@ -577,18 +577,20 @@ fn limits_for_clients_stop_no_event() {
         "minimum_labels_number=5",
     ]
     .map(|limit| format!("--set=limits_config.{limit}"));
-    let (dir, server) =
+    let (_dir, server) =
         Server::start_temp(&[&[FAST, length][..], &others.each_ref().map(String::as_str)].concat());
     let lines =
         ["step=1 loss=0.5", "Traceback (most recent call last):", "KeyError: 'lr'"].map(str::to_owned);
     server.push_lines(&json!({ "run_id": "r1" }), now() - 10 * MINUTE, SECOND, lines);
 
-    let has_event = || server.get("/loki/api/v1/series?match[]={__event__=%22run%22}").1.contains("r1");
-    crate::support::poll_until(has_event, || server.log());
-    assert_eq!(server.get("/api/v1/runs?query={}&since=30m").0, 400);
-    server.terminate();
+    // A list looks for events only once the monitor has written its progress.
+    let has_events = || {
+        let (_, series) = server.get("/loki/api/v1/series?match[]={__event__=~%22run.*%22}");
+        series.contains("r1") && series.contains("run_monitor")
+    };
+    crate::support::poll_until(has_events, || server.log());
 
-    let server = Server::start(dir.path(), &[length]);
+    assert_eq!(server.get("/loki/api/v1/query_range?query={run_id=%22r1%22}&since=30m").0, 400);
     assert_eq!(server.get_json("/api/v1/runs?query={}&since=30m")["runs"][0]["status"], "failed");
     assert_eq!(server.get("/api/v1/runs?query={}&since=31m").0, 400);
 }
