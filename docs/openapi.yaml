@@ -1156,7 +1156,7 @@ components:
                         errors: {type: integer}, query: {type: string}, others_query: {type: string}}
                   warnings: {type: array, items: {type: string}}
     ErrorReport:
-      description: The kinds of error, most frequent first.
+      description: The kinds of error, first the new and then the most frequent.
       content: {application/json: {schema: {type: object, properties: {errors: {type: integer}, total_kinds: {type: integer}, is_sampled: {type: boolean},
         warnings: {$ref: "#/components/schemas/Strings"}, kinds: {type: array, items: {type: object, properties: {signature: {type: string},
           service: {type: string}, message: {type: string}, exceptions: {$ref: "#/components/schemas/Strings"}, example: {type: string},

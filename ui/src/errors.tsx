@@ -79,7 +79,7 @@ export function Errors() {
           </b>{' '}
           in {is_sampled && 'about '}
           {formatCount(errors)} error{errors === 1 ? '' : 's'}
-          {total > kinds.length && `. Only the ${formatCount(kinds.length)} most frequent are listed.`}
+          {total > kinds.length && `. Only ${formatCount(kinds.length)} are listed: the new and the most frequent.`}
         </p>
         <OrderChoice names={Object.keys(ORDERS)} order={order} />
       </div>

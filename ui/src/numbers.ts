@@ -59,6 +59,7 @@ export function formatQuantity(value: number, unit: Unit): string {
   const scales: Record<Unit, [number, string][]> = {
     number: [],
     duration: [
+      [3600, 'h'],
       [1, 's'],
       [1e-3, 'ms'],
       [1e-6, 'µs'],

@@ -125,7 +125,7 @@ export function Status() {
       <Ingestion />
       <ActiveQueries />
       {(tables.length > 0 || retention) && (
-        <Section title="Storage" description={retention}>
+        <Section title="Storage at the compactor’s last pass" description={retention}>
           {tables.length > 0 && <StorageTable tables={tables} />}
         </Section>
       )}

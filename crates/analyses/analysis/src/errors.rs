@@ -10,12 +10,12 @@ mod strata;
 mod survey;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
 use skald_logql::syntax::quote;
-use skald_model::time::nanos;
+use skald_model::time::{TimestampExt as _, nanos};
 use skald_model::{Direction, Result, TimeRange};
 
 use self::strata::Stratum;
@@ -30,6 +30,9 @@ const CONTEXT_LINES: usize = 150_000;
 /// The similar lines of the past among which a kind is looked for, and the lines around them.
 const PRECEDENT_LINES: usize = 100;
 const PRECEDENT_CONTEXT_LINES: usize = 3000;
+/// The newest errors of a service's past are read once. They spare most of its kinds a search of their own.
+const RECENT_LINES: usize = 2000;
+const RECENT_PAST: Duration = Duration::from_hours(24);
 
 /// The response of `/api/v1/errors`.
 #[derive(Debug, Serialize)]
@@ -40,7 +43,7 @@ pub struct Report {
     pub total_kinds: usize,
     /// Whether counts are estimates, and kinds may be missing.
     pub is_sampled: bool,
-    /// The kinds, most frequent first.
+    /// The kinds: those that are known to be new, and then the most frequent.
     pub kinds: Vec<ErrorKind>,
     /// Reasons why the result is incomplete or approximate.
     pub warnings: Vec<String>,
@@ -82,16 +85,19 @@ pub struct ErrorKind {
     phrases: Vec<String>,
 }
 
-/// Returns the `limit` most frequent kinds among the error lines of `selection`. `step` is the resolution of their histograms.
+impl Report {
+    /// Keeps `limit` kinds. New ones are mostly rare, so they come first.
+    pub fn truncate(&mut self, limit: usize) {
+        self.kinds.sort_by_key(|kind| kind.is_new != Some(true));
+        self.kinds.truncate(limit);
+    }
+}
+
+/// Returns the kinds among the error lines of `selection`. `step` is the resolution of their histograms.
 ///
 /// # Errors
 /// See [`Analyzer::summarize`].
-pub async fn report(
-    analyzer: &Analyzer,
-    selection: &Selection,
-    step: Duration,
-    limit: usize,
-) -> Result<Report> {
+pub async fn report(analyzer: &Analyzer, selection: &Selection, step: Duration) -> Result<Report> {
     let step_nanos = nanos(step).max(1);
     let [errors, traces] = error_lines(selection).map(|lines| strata::plan(analyzer, lines, step_nanos));
     let (mut plan, traces) = futures::future::try_join(errors, traces).await?;
@@ -102,7 +108,6 @@ pub async fn report(
     // The tenant's limits have admitted a scan of these lines.
     let survey = Survey::read(&analyzer.for_skald(), plan.strata, CONTEXT_LINES).await?;
     let mut report = analyzer.compute(move |_| survey.into_report(step_nanos)).await?;
-    report.kinds.truncate(limit);
     report.warnings.extend(plan.warnings);
     Ok(report)
 }
@@ -126,18 +131,29 @@ pub async fn mark_new(analyzer: &Analyzer, kinds: &mut [ErrorKind], past: TimeRa
     let mut kinds: Vec<_> = kinds.iter_mut().filter(|kind| !kind.service.is_empty()).collect();
     kinds.sort_by_key(|kind| Reverse(kind.first));
 
-    let mut has_past = BTreeMap::new();
+    let mut recent = BTreeMap::new();
     for kind in kinds {
         let service = Selection { query: format!("{{{SERVICE}={}}}", quote(&kind.service)), range: past };
-        if !has_past.contains_key(&kind.service) {
-            let newest = analyzer.entries(&service, Direction::Backward, 1).await?;
-            has_past.insert(kind.service.clone(), !newest.is_empty());
+        if !recent.contains_key(&kind.service) {
+            recent.insert(kind.service.clone(), recent_signatures(&analyzer, &service).await?);
         }
-        if has_past[&kind.service] {
-            kind.is_new = is_absent(&analyzer, kind, service).await?;
-        }
+
+        kind.is_new = match &recent[&kind.service] {
+            None => None,
+            Some(signatures) if signatures.contains(&kind.signature) => Some(false),
+            Some(_) => is_absent(&analyzer, kind, service).await?,
+        };
     }
     Ok(())
+}
+
+/// Returns the signatures of the newest errors among `lines`, or `None` if there are no lines at all.
+async fn recent_signatures(analyzer: &Analyzer, lines: &Selection) -> Result<Option<BTreeSet<String>>> {
+    let Some(newest) = analyzer.entries(lines, Direction::Backward, 1).await?.pop() else { return Ok(None) };
+    let range = TimeRange::new(newest.timestamp.minus(RECENT_PAST).max(lines.range.start), lines.range.end);
+
+    let found = newest_errors(analyzer, &Selection { range, ..lines.clone() }, RECENT_LINES).await?;
+    Ok(Some(found.kinds.into_iter().map(|kind| kind.signature).collect()))
 }
 
 /// Returns whether `lines` lack `kind`, or `None` if too many of them resemble it.
@@ -146,11 +162,14 @@ async fn is_absent(analyzer: &Analyzer, kind: &ErrorKind, mut lines: Selection) 
         lines = lines.with_stages(&format!("|= anywhere({})", quote(phrase)));
     }
 
-    let similar = error_lines(&lines).map(|lines| Stratum::newest(lines, PRECEDENT_LINES));
-    let survey = Survey::read(analyzer, similar.into(), PRECEDENT_CONTEXT_LINES).await?;
-    let found = survey.into_report(i64::MAX)?;
+    let found = newest_errors(analyzer, &lines, PRECEDENT_LINES).await?;
     if found.kinds.iter().any(|earlier| earlier.signature == kind.signature) {
         return Ok(Some(false));
     }
     Ok((!found.is_sampled).then_some(true))
+}
+
+async fn newest_errors(analyzer: &Analyzer, lines: &Selection, max_lines: usize) -> Result<Report> {
+    let strata = error_lines(lines).map(|lines| Stratum::newest(lines, max_lines));
+    Survey::read(analyzer, strata.into(), PRECEDENT_CONTEXT_LINES).await?.into_report(i64::MAX)
 }

@@ -54,7 +54,7 @@ struct Kind {
     exact_term: String,
 }
 
-/// Prints the most frequent kinds.
+/// Prints the new kinds, and then the most frequent.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let query = match &args.query {
         Some(text) => search::to_logql(&session, text, RetryMode::FailFast).await?,

@@ -15,6 +15,8 @@ const WHOLE: Size = Size { lines: 40_000, bytes: 32 << 20 };
 const SAMPLE: Size = Size { lines: 300, bytes: 1 << 20 };
 const PAGE: Size = Size { lines: 10_000, bytes: 2 << 20 };
 const MAX_SAMPLES: usize = 64;
+/// The length that is assumed for lines that have not been counted.
+const UNCOUNTED_LINE_BYTES: u64 = 4 << 10;
 
 struct Size {
     lines: u64,
@@ -39,7 +41,8 @@ pub(super) struct Plan {
 impl Size {
     /// Returns the number of lines of their average length that fit.
     fn capacity(&self, lines: u64, bytes: u64) -> usize {
-        (self.bytes / (1 + bytes / lines.max(1))).clamp(1, self.lines) as usize
+        let line_bytes = bytes.checked_div(lines).unwrap_or(UNCOUNTED_LINE_BYTES);
+        (self.bytes / (1 + line_bytes)).clamp(1, self.lines) as usize
     }
 }
 

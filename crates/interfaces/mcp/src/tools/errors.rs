@@ -52,13 +52,12 @@ impl Tool for Errors {
         let offset = bounded("offset", self.offset, 0..=MAX_KINDS - 1)?;
         let selection = self.selection.resolve_logs(api, Lookback::Hour).await?;
         let form = Form::new(&selection.query, selection.range).with("limit", MAX_KINDS);
-        let mut report: Report = api.json("/api/v1/errors", form).await?;
+        let report: Report = api.json("/api/v1/errors", form).await?;
         if report.errors == 0
             && api.first_entry(&selection.query, selection.range, Direction::Backward).await?.is_none()
         {
             return Ok(no_match::explain(api, &selection).await);
         }
-        report.kinds.sort_by_key(|kind| kind.is_new != Some(true));
 
         let mut response = selection.respond(api, "errors");
         response.warnings(&report.warnings);

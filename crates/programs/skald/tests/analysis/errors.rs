@@ -52,14 +52,14 @@ fn a_trace_counts_once_however_it_is_stored() {
             let report =
                 server.get_json(&url("/api/v1/errors", &[("query", &format!("{{app={app:?}}} {stages}"))]));
             let expected = json!([
-                ["KeyError in pay (shop.py)", 400, false],
                 ["IOException in shop.Cart.save (Cart.java)", 300, true],
                 ["request … timed out", 200, true],
                 ["KeyError in refund (shop.py)", 100, true],
+                ["KeyError in pay (shop.py)", 400, false],
             ]);
             assert_eq!(kinds(&report), expected, "{app} {stages}");
             assert_eq!(report["is_sampled"], false);
-            assert_eq!(report["kinds"][1]["example"], java);
+            assert_eq!(report["kinds"][0]["example"], java);
 
             for kind in report["kinds"].as_array().unwrap() {
                 let found = count_lines(&server, kind);
@@ -96,6 +96,22 @@ fn each_kind_leads_to_as_many_lines_as_it_counts() {
     for kind in report["kinds"].as_array().unwrap() {
         assert_eq!(kind["count"], count_lines(&server, kind), "{kind}");
     }
+}
+
+#[test]
+fn a_rare_new_kind_survives_the_limit() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let push = |age: i64, messages: &[&str]| {
+        let lines = messages.iter().map(|text| format!("ERROR {text}"));
+        server.push_lines(&json!({"app": "a"}), now() - age, SECOND, lines);
+    };
+    push(3 * DAY, &["no route"]);
+    push(DAY / 2, &["busy"]);
+    push(60 * SECOND, &["corrupt", "busy", "busy", "busy", "no route", "no route"]);
+
+    let list = |limit| kinds(&server.get_json(&url("/api/v1/errors", &[("query", "{}"), ("limit", limit)])));
+    assert_eq!(list("1"), json!([["corrupt", 1, true]]));
+    assert_eq!(list("3"), json!([["corrupt", 1, true], ["busy", 3, false], ["no route", 2, false]]));
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub(crate) async fn errors(state: QueryState, request: RequestContext) -> Handle
     let limit = request.count("limit", DEFAULT_LIMIT, 1..=MAX_LIMIT)?;
     let days = request.count("history_days", HISTORY_DAYS, 0..=HISTORY_DAYS)?;
 
-    let mut report = Box::pin(errors::report(&request.analyzer, &selection, step, limit)).await?;
+    let mut report = Box::pin(errors::report(&request.analyzer, &selection, step)).await?;
     if !request.shared.limits.for_query(&request.analyzer.tenant).discover_log_levels {
         report
             .warnings
@@ -41,5 +41,7 @@ pub(crate) async fn errors(state: QueryState, request: RequestContext) -> Handle
     if tokio::time::timeout(HISTORY_TIMEOUT, marking).await != Ok(Some(())) && days > 0 {
         report.warnings.push("not all of the past could be searched, so more kinds may be new".to_owned());
     }
+
+    report.truncate(limit);
     request.responder().json(report).await
 }
