@@ -132,6 +132,7 @@ mod tests {
             ("Epoch 2/2:  50%|##  | 2/4 [02:00<02:00]", "epoch 2/2", Some(0.75), None),
             (" 25%|#| 1/4 [; 50%|#| 2/4 [; 90%|#| 9/10 [", "2/4", Some(0.5), Some(120.0)),
             (" 25%|#| 1/4 [; 50%|#| 2/4 [;{'loss': 2.1, 'epoch': 1.5}", "2/4", Some(0.5), Some(120.0)),
+            ("{'epochs': 2};Epoch 2;{'epoch': [1, 2]}", "epoch 2/2", Some(1.0), None),
             ("Epoch 7:  50%|##  | 2/4 [02:00<02:00]", "epoch 7", None, None),
         ] {
             let lines = log.split(';').zip(0..).map(|(text, minute)| Line {

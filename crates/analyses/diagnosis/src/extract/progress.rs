@@ -64,7 +64,7 @@ impl Progress {
             return None;
         }
 
-        let mut marks = MARK.find_all(text).peekable();
+        let mut marks = MARK.find_all(text).filter(|mark| !is_history(&text[mark.clone()])).peekable();
         let lead = &text[..marks.peek()?.end];
         let mut progress =
             Self { label: label(lead), is_evaluation: EVALUATION.is_match(lead), ..Self::default() };
@@ -153,6 +153,11 @@ impl Counter {
             digits.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
         Some(Self { unit, position: numbers.next()?, total: numbers.next() })
     }
+}
+
+/// Returns `true` for the start of a list in a dictionary, as in `{'epoch': [1, 2, 3]}`, which is the history of a loop.
+fn is_history(mark: &str) -> bool {
+    mark.split_once('[').is_some_and(|(key, _)| key.contains(['"', '\'']))
 }
 
 fn label(text: &str) -> u64 {

@@ -28,22 +28,36 @@ pub struct FieldStats {
     pub count: u64,
     /// Whether an entry has the field only as a label, so that a line filter would miss it.
     pub is_label: bool,
+    /// The number of values that were the only number of their record.
+    lone_count: u64,
     first_value: f64,
+    /// The last value, apart from a summary such as `Lowest loss: 0.1`, which lacks the step and the other fields of the series.
     pub(crate) last_value: f64,
     /// Whether the values differ.
     pub varies: bool,
 }
 
 impl FieldStats {
-    fn new(field: &Field) -> Self {
-        let value = field.number.value;
-        Self { count: 1, is_label: field.is_label, first_value: value, last_value: value, varies: false }
+    fn new(value: f64) -> Self {
+        Self {
+            count: 0,
+            is_label: false,
+            lone_count: 0,
+            first_value: value,
+            last_value: value,
+            varies: false,
+        }
     }
 
-    fn add(&mut self, field: &Field) {
+    fn add(&mut self, field: &Field, is_alone: bool) {
         let value = field.number.value;
         self.count += 1;
-        self.last_value = value;
+        self.lone_count += u64::from(is_alone);
+
+        let is_summary = is_alone && value.is_finite() && 2 * self.lone_count < self.count;
+        if !is_summary {
+            self.last_value = value;
+        }
         self.is_label |= field.is_label;
         self.varies |= value.to_bits() != self.first_value.to_bits();
     }
@@ -54,10 +68,13 @@ impl Survey {
     pub fn add(&mut self, line: &[u8], labels: &EntryLabels) {
         self.extractor.extract(line, labels, |fields| {
             for field in fields {
+                let is_alone = fields.len() == 1;
                 if let Some(stats) = self.fields.get_mut(&field.name) {
-                    stats.add(field);
+                    stats.add(field, is_alone);
                 } else if self.fields.len() < MAX_NAMES {
-                    self.fields.insert(field.name.clone(), FieldStats::new(field));
+                    let mut stats = FieldStats::new(field.number.value);
+                    stats.add(field, is_alone);
+                    self.fields.insert(field.name.clone(), stats);
                 }
             }
         });
@@ -124,6 +141,14 @@ mod tests {
         assert_eq!(survey(&["loss_scale=1 eval_loss=1"]).loss(), Some("eval_loss"));
         assert_eq!(survey(&[&["lm_loss=1"; 5][..], &["loss=1"]].concat()).loss(), Some("lm_loss"));
         assert_eq!(survey(&["loss_scale=1"]).loss(), None);
+    }
+
+    #[test]
+    fn a_summary_is_not_the_last_value() {
+        let last_loss = |lines: &[&str]| survey(lines).fields["loss"].last_value.to_string();
+        assert_eq!(last_loss(&["epoch=1 loss=3", "epoch=2 loss=2", "Lowest loss: 1"]), "2");
+        assert_eq!(last_loss(&["epoch=1 loss=3", "epoch=2 loss=2", "loss: nan"]), "NaN");
+        assert_eq!(last_loss(&["lr=1 loss=3", "loss=2", "loss=1"]), "1");
     }
 
     #[test]
