@@ -18,6 +18,7 @@ mod message;
 mod pace;
 mod refresh;
 mod slack;
+mod suspects;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use skald_model::{Error, Kind, Result, TenantId, TenantLimits, Timestamp};
 use tokio::time::Instant;
 
 use crate::config::Config;
+use crate::group::{Group, GroupId};
 use crate::metrics::ChannelMetrics;
 use client::Client;
 pub(crate) use config::validate_channels;
@@ -92,6 +94,23 @@ impl Channels {
         }
         // Limits are validated when they are loaded.
         Arc::new(crate::overrides::channels(own).unwrap_or_default())
+    }
+
+    /// Reports the notifications that were still waiting when their `group` was deleted or renamed.
+    pub(crate) fn report_discarded(&self, group: &Group) {
+        let GroupId { tenant, name, .. } = &group.id;
+        let mut notifications = 0;
+        for waiting in group.state.lock().outbox.pending() {
+            self.metrics
+                .dropped
+                .with_label_values(&[&waiting.channel, tenant.as_str()])
+                .inc_by(waiting.count());
+            notifications += waiting.count();
+        }
+
+        if notifications > 0 {
+            tracing::warn!(%tenant, group = name, notifications, "discarding the notifications of a deleted or renamed group");
+        }
     }
 
     /// Sends a test message now. `sender` is the account that asks for it, or empty.

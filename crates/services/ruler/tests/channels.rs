@@ -51,6 +51,9 @@ enum Receiver {
     /// It processes each message, but its responses are lost.
     Unconfirmed,
     Refusing,
+    /// It answers with this status if the message is about job 0, and accepts the others.
+    Objecting(StatusCode),
+    Revoked,
     /// It accepts bodies of up to so many bytes.
     Limited(usize),
 }
@@ -124,6 +127,7 @@ impl World {
     fn receive(&self, body: &str) -> StatusCode {
         let receiver = match *self.receiver.lock() {
             Receiver::Limited(bytes) if body.len() <= bytes => Receiver::Up,
+            Receiver::Objecting(_) if !body.contains(r#""job":"0""#) => Receiver::Up,
             receiver => receiver,
         };
         if matches!(receiver, Receiver::Up | Receiver::Unconfirmed) {
@@ -133,6 +137,8 @@ impl World {
             Receiver::Up => StatusCode::OK,
             Receiver::Down | Receiver::Unconfirmed => StatusCode::BAD_GATEWAY,
             Receiver::Refusing => StatusCode::BAD_REQUEST,
+            Receiver::Objecting(status) => status,
+            Receiver::Revoked => StatusCode::NOT_FOUND,
             Receiver::Limited(_) => StatusCode::PAYLOAD_TOO_LARGE,
         }
     }
@@ -401,6 +407,33 @@ async fn refused_message_does_not_hold_up_later_ones() {
     cluster.world.fail_jobs(1, MINUTE).await;
     sleep(MINUTE).await;
     assert_eq!(ruler.statuses().await, ["sent", "failed"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn objection_to_one_notification_holds_up_no_other() {
+    for (status, last_status) in [(400, "failed"), (403, "retrying"), (500, "retrying")] {
+        let (cluster, ruler) = Cluster::start().await;
+        cluster.set_receiver(Receiver::Objecting(StatusCode::from_u16(status).unwrap()));
+        cluster.world.failures.lock().extend([cluster.world.now(); 8]);
+        cluster.world.fail_jobs(10, 10 * MINUTE).await;
+        sleep(10 * MINUTE).await;
+
+        let mut statuses = ruler.statuses().await;
+        statuses.sort();
+        assert_eq!(statuses, [&[last_status][..], &["sent"; 17]].concat(), "{status}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn channel_that_is_mended_gets_its_backlog_in_few_messages() {
+    let (cluster, _ruler) = Cluster::start().await;
+    cluster.set_receiver(Receiver::Revoked);
+    cluster.world.fail_jobs(60, 60 * MINUTE).await;
+
+    cluster.set_receiver(Receiver::Up);
+    sleep(5 * MINUTE).await;
+    cluster.world.check_deliveries();
+    assert!(cluster.message_count() <= 4, "{} messages", cluster.message_count());
 }
 
 #[tokio::test(start_paused = true)]

@@ -214,9 +214,9 @@ fn only_a_kind_of_error_without_a_precedent_is_sent() {
     assert_eq!(server.get_json("/api/v1/notifications")["total_notifications"], 1);
 }
 
-fn subscribe_to_shop(server: &Server) {
+fn subscribe_to_shop(server: &Server, name: &str) {
     let rule =
-        json!({ "alert": "Any", "expr": r#"{app="shop"}"#, "annotations": { "skald_subscription": "all" } });
+        json!({ "alert": name, "expr": r#"{app="shop"}"#, "annotations": { "skald_subscription": "all" } });
     let group = json!({ "name": "any", "interval": "200ms", "rules": [rule] });
     assert_eq!(server.post("/loki/api/v1/rules/team", "application/yaml", &group.to_string()).0, 202);
 }
@@ -225,7 +225,7 @@ fn subscribe_to_shop(server: &Server) {
 fn a_line_is_sent_among_pages_of_others_with_its_timestamp() {
     let webhook = Webhook::start();
     let (_dir, server) = Server::start_temp(&[&webhook.flag]);
-    subscribe_to_shop(&server);
+    subscribe_to_shop(&server, "Any");
 
     let mut lines: Vec<_> = (0..3000).map(|order| format!("ERROR order {order} has no address")).collect();
     lines[1500] = "ERROR order 2500 is a canary".to_owned();
@@ -234,12 +234,13 @@ fn a_line_is_sent_among_pages_of_others_with_its_timestamp() {
 }
 
 #[test]
-fn a_message_waits_for_alertmanager_across_a_restart() {
+fn a_message_waits_for_alertmanager_across_a_rename_and_a_restart() {
     let (dir, server) = Server::start_temp(&["--set=ruler.alertmanager_url=http://127.0.0.1:1"]);
-    subscribe_to_shop(&server);
+    subscribe_to_shop(&server, "Any");
     server.push_lines(&json!({ "app": "shop" }), now(), 1, ["ERROR canary"]);
     let notifications = || server.get_json("/api/v1/notifications").to_string();
     poll_until(|| notifications().contains("no Alertmanager has accepted it"), notifications);
+    subscribe_to_shop(&server, "Renamed");
     server.terminate();
 
     let webhook = Webhook::start();

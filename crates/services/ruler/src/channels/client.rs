@@ -46,8 +46,27 @@ pub(super) enum Remedy {
     Retry(Option<Duration>),
     /// Sending them in smaller messages.
     Split,
-    /// The receiver objects to their content, so a retry would only hold up later ones.
+    /// Sending them as [suspects](super::suspects), because the content of one may be the reason.
+    Isolate,
+    /// The receiver objects to the content of this one notification.
     None,
+}
+
+impl Remedy {
+    fn for_response(status: StatusCode, retry_after: Option<Duration>, notifications: usize) -> Self {
+        let may_be_about_content = status.is_client_error() || status == StatusCode::INTERNAL_SERVER_ERROR;
+        match status {
+            StatusCode::PAYLOAD_TOO_LARGE if notifications > 1 => Self::Split,
+            StatusCode::PAYLOAD_TOO_LARGE | StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY
+                if notifications == 1 =>
+            {
+                Self::None
+            }
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Self::Retry(retry_after),
+            _ if may_be_about_content && retry_after.is_none() => Self::Isolate,
+            _ => Self::Retry(retry_after),
+        }
+    }
 }
 
 impl Failure {
@@ -107,8 +126,9 @@ impl Client {
     fn payload(&self, message: &Message) -> Result<Payload, Failure> {
         if let Some(template) = &self.template {
             return formats::templated(message, template).map_err(|error| Failure {
+                message: "its template has failed".to_owned(),
                 reason: error.to_string(),
-                ..Failure::transient("its template has failed")
+                remedy: Remedy::Isolate,
             });
         }
         Ok(match self.format {
@@ -136,13 +156,7 @@ impl Client {
             && reason.contains('_')
             && reason.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         let code = if is_code { format!(" ({reason})") } else { String::new() };
-        let remedy = match status {
-            StatusCode::PAYLOAD_TOO_LARGE if notifications > 1 => Remedy::Split,
-            StatusCode::PAYLOAD_TOO_LARGE | StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => {
-                Remedy::None
-            }
-            _ => Remedy::Retry(retry_after),
-        };
+        let remedy = Remedy::for_response(status, retry_after, notifications);
         Err(Failure { message: format!("the receiver returned {status}{code}"), reason, remedy })
     }
 

@@ -15,6 +15,7 @@ use super::client::{Client, Failure, Remedy};
 use super::message::Message;
 use super::pace::{Destinations, Pace};
 use super::refresh::refresh;
+use super::suspects::{Ids, Suspects};
 use super::{ALERTMANAGER_CHANNEL, ChannelId};
 use crate::group::Group;
 use crate::notifier::AlertUpdate;
@@ -47,7 +48,7 @@ struct Batch {
 /// The result of one attempt to send a message.
 struct Attempt {
     channel: ChannelId,
-    notifications: usize,
+    ids: Ids,
     result: Result<(), Failure>,
 }
 
@@ -59,6 +60,7 @@ impl<'a> Dispatcher<'a> {
     /// Delivers notifications until the future is dropped. An interrupted message is sent again later.
     pub(crate) async fn run(&self) {
         let mut paces = HashMap::<ChannelId, Pace>::new();
+        let mut suspects = HashMap::<ChannelId, Suspects>::new();
         let mut destinations = Destinations::default();
         let mut busy = BTreeSet::new();
         let mut attempts = FuturesUnordered::new();
@@ -68,24 +70,34 @@ impl<'a> Dispatcher<'a> {
         loop {
             tokio::select! {
                 biased;
-                Some(Attempt { channel, notifications, result }) = attempts.next() => {
+                Some(Attempt { channel, ids, result }) = attempts.next() => {
                     let now = Instant::now();
                     busy.remove(&channel);
                     let destination = self.destination(&channel);
+                    let suspects = suspects.entry(channel.clone()).or_default();
                     let pace = paces.entry(channel).or_insert_with(|| Pace::new(now));
                     match result.map_err(|failure| failure.remedy) {
                         Err(Remedy::Retry(retry_after)) => {
                             pace.record_failure(now, retry_after);
                             destinations.pause(destination, now, retry_after);
                         }
-                        Ok(()) if notifications == 0 => {}
-                        Err(Remedy::Split) => pace.record_oversize(now, notifications),
-                        Ok(()) | Err(Remedy::None) => pace.record_message(now),
+                        Err(Remedy::Split) => pace.record_oversize(now, ids.len()),
+                        Err(Remedy::Isolate) => {
+                            pace.record_failure(now, None);
+                            suspects.record_objection(ids);
+                        }
+                        Err(Remedy::None) => pace.record_message(now),
+                        Ok(()) if ids.is_empty() => {}
+                        Ok(()) => {
+                            pace.record_message(now);
+                            suspects.record_delivery(&ids);
+                        }
                     }
                 }
                 _ = checks.tick() => {
                     let now = Instant::now();
                     paces.retain(|_, pace| !pace.is_rested(now));
+                    suspects.retain(|channel, _| paces.contains_key(channel));
 
                     // Channels without recent messages or failures go first.
                     let mut waiting = self.waiting_channels();
@@ -95,7 +107,8 @@ impl<'a> Dispatcher<'a> {
                     for channel in admitted.take(MAX_CONCURRENT_MESSAGES - busy.len()) {
                         busy.insert(channel.clone());
                         let limit = paces.get(&channel).map_or(usize::MAX, Pace::max_notifications);
-                        attempts.push(self.attempt(channel, limit));
+                        let eligible = suspects.entry(channel.clone()).or_default().choose(self.waiting_ids(&channel));
+                        attempts.push(self.attempt(channel, eligible, limit));
                     }
                 }
             }
@@ -130,10 +143,20 @@ impl<'a> Dispatcher<'a> {
         pending.into_keys().collect()
     }
 
+    fn waiting_ids(&self, channel: &ChannelId) -> Ids {
+        let mut ids = Ids::new();
+        for group in self.ruler.groups_with_notifications(Some(&channel.tenant)) {
+            let state = group.state.lock();
+            let own = state.outbox.pending().filter(|notification| notification.channel == channel.name);
+            ids.extend(own.map(|notification| notification.id.clone()));
+        }
+        ids
+    }
+
     #[tracing::instrument(name = "ruler::notify", level = "debug", parent = None, skip_all, fields(tenant = %channel.tenant))]
-    async fn attempt(&self, channel: ChannelId, limit: usize) -> Attempt {
-        let batches = self.next_notifications(&channel, limit);
-        let ids: BTreeSet<_> = batches
+    async fn attempt(&self, channel: ChannelId, eligible: Ids, limit: usize) -> Attempt {
+        let batches = self.next_notifications(&channel, &eligible, limit);
+        let ids: Ids = batches
             .iter()
             .flat_map(|batch| &batch.notifications)
             .map(|notification| notification.id.clone())
@@ -142,7 +165,7 @@ impl<'a> Dispatcher<'a> {
 
         let result = match Box::pin(self.refresh(&channel.tenant, batches)).await {
             Ok(notifications) if notifications.is_empty() => {
-                return Attempt { channel, notifications: 0, result: Ok(()) };
+                return Attempt { channel, ids: Ids::new(), result: Ok(()) };
             }
             Ok(notifications) => self.send(&channel, notifications).await,
             Err(failure) => Err(failure),
@@ -154,12 +177,12 @@ impl<'a> Dispatcher<'a> {
             Err(failure) => Outcome::Postponed(&failure.message),
         };
         self.record(&channel.tenant, &ids, &outcome);
-        Attempt { channel, notifications: ids.len(), result }
+        Attempt { channel, ids, result }
     }
 
     /// Returns the notifications of the channel's next message. A message that may have arrived already is repeated
     /// as it was, so that it keeps its ID.
-    fn next_notifications(&self, channel: &ChannelId, limit: usize) -> Vec<Batch> {
+    fn next_notifications(&self, channel: &ChannelId, eligible: &Ids, limit: usize) -> Vec<Batch> {
         // The storm of one group must not hold up the others.
         let mut groups = self.ruler.groups_with_notifications(Some(&channel.tenant));
         groups.sort_by_cached_key(|group| group.state.lock().outbox.pending().count());
@@ -172,6 +195,7 @@ impl<'a> Dispatcher<'a> {
                 let mut notifications = Vec::new();
                 for notification in group.state.lock().outbox.pending() {
                     if notification.channel == channel.name
+                        && eligible.contains(&notification.id)
                         && notification.status == status
                         && bytes < MAX_MESSAGE_BYTES
                         && count < limit
@@ -272,7 +296,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Updates the groups as they are now. They may have been edited during the request.
-    fn record(&self, tenant: &TenantId, ids: &BTreeSet<String>, outcome: &Outcome<'_>) {
+    fn record(&self, tenant: &TenantId, ids: &Ids, outcome: &Outcome<'_>) {
         let now = self.ruler.context.clock.now();
         let mut has_changed = false;
         for loaded in self.ruler.tenant_groups(tenant).values() {

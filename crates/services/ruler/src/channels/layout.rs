@@ -1,6 +1,6 @@
 //! Chooses what a message shows, in any format: one item for each cause, the rarest first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skald_model::ansi;
 
@@ -158,9 +158,12 @@ impl Item {
             |each: &&&Notification| nonblank_lines(each, "description").any(|line| line.starts_with("Seen "));
         let first = alike.iter().find(is_counted).unwrap_or(&alike[0]);
         let mut summary = first.summary();
+        // Two subscriptions may tell of one run.
+        let run = |each: &Notification| ["run_key", "run"].map(|name| each.labels.get(name).cloned());
+        let mut named = BTreeSet::from([run(first)]);
         let others: Vec<_> = alike
             .iter()
-            .filter(|other| other.id != first.id)
+            .filter(|other| named.insert(run(other)))
             .filter_map(|other| other.labels.get("run").map(String::as_str))
             .collect();
         if !others.is_empty() {

@@ -31,13 +31,17 @@ pub(super) async fn refresh(
 
     let now = ruler.context.clock.now();
     references.sort_by_key(|notification| notification.reference.map(|reference| reference.last));
+    // Its rule may only have been renamed, so any subscription that finds its lines can render it.
+    let is_orphan =
+        |notification: &Notification| group.rules.iter().all(|rule| rule.rule.alert != notification.rule);
     for rule in group.rules.iter().filter(|rule| !rule.is_suspended) {
         let Some(subscription) = &rule.subscription else { continue };
         let analyzer = ruler.context.feed()?.analyzer(&group.id.tenant, group.definition.policy.clone())?;
         let mut renderer = Renderer::new(analyzer, &rule.rule, subscription);
 
-        let own: Vec<_> =
-            references.extract_if(.., |notification| notification.rule == rule.rule.alert).collect();
+        let is_own =
+            |notification: &mut Notification| notification.rule == rule.rule.alert || is_orphan(notification);
+        let own: Vec<_> = references.extract_if(.., is_own).collect();
         for notification in own {
             let Some(reference) = notification.reference else { continue };
             let mut notification = Notification {

@@ -159,7 +159,7 @@ impl Pass<'_> {
         for (line, entry) in lines.clone() {
             if mode == Mode::New
                 && asked.insert(line.kind)
-                && let Some(end) = self.ledger(|ledger| ledger.unknown_until(line))
+                && let Some(end) = self.ledger(|ledger| ledger.unknown_until(line, self.runner.now()))
                 && has_precedent(analyzer, self.subscription, entry, line.kind, end)
                     .await
                     .or_else(none_if_too_costly)?

@@ -279,6 +279,7 @@ impl Ruler {
         // The remaining groups were deleted, so all of their series end.
         for deleted in previous.values().filter(|loaded| loaded.is_running()) {
             self.retire_group(deleted);
+            self.context.channels.report_discarded(&deleted.group);
             stale_series.extend(deleted.group.state.lock().stale_series(None));
         }
 

@@ -22,8 +22,9 @@ const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(10);
 const MIN_ZONE_OFFSET: Duration = Duration::from_mins(30);
 /// The kinds, runs and shifted streams that are remembered.
 pub(super) const CAPACITY: usize = 5000;
-/// Until the next digest, the further new kinds of one service count as one, so that they do not hold up those of others.
-const MAX_BURST_KINDS: usize = 200;
+/// A service may have this many new kinds at once, and as many in each [`DIGEST_PERIOD`]. Further ones count as one, so that they
+/// do not hold up those of others.
+const MAX_BURST_KINDS: u32 = 200;
 const MAX_STREAMS_PER_KIND: usize = 8;
 /// The memory for each of them, with the copies that a save makes.
 const ITEM_BYTES: usize = 768;
@@ -41,9 +42,9 @@ pub(crate) struct Ledger {
     has_possible_import: bool,
     kinds: BTreeMap<u64, Kind>,
     runs: BTreeMap<u64, Told>,
-    /// The number of new kinds of each service since the last digest.
+    /// When each service will have its whole allowance of new kinds again.
     #[serde(skip)]
-    bursts: BTreeMap<u64, usize>,
+    bursts: BTreeMap<u64, Timestamp>,
     digest_at: Option<Timestamp>,
     /// The last line of the kinds that were forgotten for lack of room.
     forgotten_until: Timestamp,
@@ -134,8 +135,8 @@ impl Ledger {
     }
 
     /// Returns until when the ledger cannot tell whether there were lines like `line`, unless it knows one.
-    pub(crate) fn unknown_until(&self, line: &Occurrence) -> Option<Timestamp> {
-        (!self.kinds.contains_key(&line.kind) && self.is_recent(line) && !self.is_in_burst(line))
+    pub(crate) fn unknown_until(&self, line: &Occurrence, now: Timestamp) -> Option<Timestamp> {
+        (!self.kinds.contains_key(&line.kind) && self.is_recent(line) && !self.is_in_burst(line, now))
             .then(|| self.since.max(self.forgotten_until + 1))
     }
 
@@ -149,8 +150,9 @@ impl Ledger {
         self.kinds.remove(&kind);
     }
 
-    fn is_in_burst(&self, line: &Occurrence) -> bool {
-        self.bursts.get(&line.service) >= Some(&MAX_BURST_KINDS) && !self.kinds.contains_key(&line.kind)
+    fn is_in_burst(&self, line: &Occurrence, now: Timestamp) -> bool {
+        self.bursts.get(&line.service) >= Some(&now.plus(DIGEST_PERIOD))
+            && !self.kinds.contains_key(&line.kind)
     }
 
     fn is_recent(&self, line: &Occurrence) -> bool {
@@ -169,7 +171,7 @@ impl Ledger {
             if !self.is_recent(line) {
                 continue;
             }
-            let is_in_burst = self.is_in_burst(line);
+            let is_in_burst = self.is_in_burst(line, now);
             let kind = self.kinds.entry(if is_in_burst { line.service } else { line.kind }).or_default();
             let is_new = kind.newest.is_empty() || line.time.since(kind.last()) > mode.memory();
             if !kind.advance(line) {
@@ -180,7 +182,10 @@ impl Ledger {
             if is_in_burst {
                 kind.repeats.get_or_insert_with(|| Reference::new(line, News::Burst)).add(line);
             } else if is_new || new_kinds.contains_key(&line.kind) {
-                *self.bursts.entry(line.service).or_default() += usize::from(is_new);
+                if is_new {
+                    let rested_at = self.bursts.entry(line.service).or_default();
+                    *rested_at = now.max(*rested_at).plus(DIGEST_PERIOD / MAX_BURST_KINDS);
+                }
                 let news =
                     News::NewKind { may_be_forgotten: line.time.since(self.forgotten_until) < mode.memory() };
                 new_kinds.entry(line.kind).or_insert_with(|| Reference::new(line, news)).add(line);
@@ -250,7 +255,7 @@ impl Ledger {
         if self.digest_at.take_if(|due| *due <= now).is_none() {
             return Vec::new();
         }
-        self.bursts.clear();
+        self.bursts.retain(|_, rested_at| *rested_at > now);
         self.kinds.values_mut().filter_map(|kind| kind.repeats.take()).collect()
     }
 
@@ -349,7 +354,7 @@ impl Reference {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use skald_model::time::DAY;
+    use skald_model::time::{DAY, SECOND};
 
     use super::*;
 
@@ -419,7 +424,10 @@ mod tests {
         lines.push(line(7000, 7000, 2));
 
         let mut ledger = Ledger::new(START);
-        assert_eq!(ledger.add_lines(lines.iter(), Mode::New, START).len(), MAX_BURST_KINDS + 1);
+        assert_eq!(ledger.add_lines(lines.iter(), Mode::New, START).len(), MAX_BURST_KINDS as usize + 1);
+
+        let after_the_flood = Occurrence { service: 0, ..line(8000, 8000, 1) };
+        assert_eq!(ledger.add_lines([after_the_flood].iter(), Mode::New, START + 5 * SECOND).len(), 1);
         assert_eq!(ledger.take_digest(Timestamp::MAX)[0].count, 5800);
     }
 }
