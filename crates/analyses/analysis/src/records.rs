@@ -127,6 +127,16 @@ pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> R
     Ok(list)
 }
 
+/// Returns the record of which `entry` is a line.
+///
+/// # Errors
+/// See [`list`].
+pub async fn containing(analyzer: &Analyzer, entry: &LogEntry) -> Result<StoredRecord> {
+    let groups = groups_around(analyzer, entry).await?;
+    let own = groups.into_iter().find(|group| group.has(entry)).expect("a group has the anchor");
+    analyzer.compute(move |_| Ok(own.read())).await
+}
+
 /// Identifies an entry, and sorts by time.
 pub(crate) type Key = (Timestamp, StreamId, EntryHash);
 

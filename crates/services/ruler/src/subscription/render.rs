@@ -86,7 +86,9 @@ impl<'r> Renderer<'r> {
                 notification.annotate("lines", line);
             }
         } else {
-            let whole = if is_detailed { self.whole_record(&entry).await } else { None };
+            // If its trace cannot be read, the entry alone must do.
+            let whole =
+                if is_detailed { records::containing(&self.analyzer, &entry).await.ok() } else { None };
             self.describe_lines(notification, reference, &entry, whole);
         }
         Ok(true)
@@ -101,7 +103,7 @@ impl<'r> Renderer<'r> {
                     range: TimeRange::new(last, last.plus(LINK_MARGIN)),
                 }
             } else {
-                self.at(last)
+                Selection { query: self.subscription.query.clone(), range: TimeRange::inclusive(last, last) }
             };
             let entries = self.analyzer.entries(&selection, Direction::Forward, PAGE_EVENTS).await?;
             let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
@@ -112,19 +114,6 @@ impl<'r> Renderer<'r> {
                 .collect();
         }
         Ok(self.page.get(&(last, kind)).cloned())
-    }
-
-    fn at(&self, time: Timestamp) -> Selection {
-        Selection { query: self.subscription.query.clone(), range: TimeRange::inclusive(time, time) }
-    }
-
-    /// Returns the trace of which `entry` is a line. If that fails, the entry alone must do.
-    async fn whole_record(&self, entry: &LogEntry) -> Option<StoredRecord> {
-        let list = records::list(&self.analyzer, &self.at(entry.timestamp), 1).await.ok()?;
-        list.records.into_iter().find(|record| {
-            record.stream == entry.labels.stream
-                && record.values.iter().any(|[_, line]| line.as_bytes() == &entry.line[..])
-        })
     }
 
     async fn last_metrics(&self, run: &Run) -> Option<String> {
