@@ -244,7 +244,9 @@ def bucket_down(site):
     site.expect_stalled_alerting("503")
     site.expect("SkaldFlushesFail", 15)
     site.bucket.refusal = None
-    site.expect_recovery({"SkaldAlertingStalled", "SkaldFlushesFail", "SkaldRulesFail", "SkaldRulesNotLoaded"})
+    # The monitor cannot read the table either. Whether its alerts have waited long enough depends on the length of the outage.
+    site.expect_recovery({"SkaldAlertingStalled", "SkaldFlushesFail", "SkaldRulesFail", "SkaldRulesNotLoaded",
+                          "SkaldRunMonitorFailing", "SkaldRunMonitorLagging"})
 
 
 def bucket_read_only(site):

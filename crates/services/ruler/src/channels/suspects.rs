@@ -63,11 +63,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn delivers_all_others_even_in_a_storm(are_refused in prop::collection::vec(prop::bool::weighted(0.2), 1..40)) {
+        fn delivers_all_others_even_in_a_storm(are_refused in prop::collection::vec(prop::bool::weighted(0.2), 1..16)) {
             let ids = are_refused.iter().enumerate().map(|(index, is_refused)| format!("{index} {is_refused}"));
             let mut waiting = Ids::from_iter(ids);
             let mut suspects = Suspects::default();
 
+            // Each of n deliveries takes at most 2n attempts, and as many go to the later notifications.
             for attempt in 0..1000 {
                 waiting.insert(format!("later {attempt}"));
                 let message = suspects.choose(waiting.clone());
