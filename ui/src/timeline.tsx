@@ -12,7 +12,7 @@ const MAX_MOMENTS = 30
 const EVENTS: Record<string, string> = {
   stalled: 'Skald reported it as stalled or lost',
   diverged: 'Skald reported it as diverged',
-  interrupted: 'Requeued after a node failed',
+  interrupted: 'Restarted after a failure',
   resumed: 'Resumed',
 }
 

@@ -65,6 +65,11 @@ impl Checkpoints {
             .ok())
     }
 
+    /// Returns `true` if none was read or written.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.generation == 0
+    }
+
     /// Returns `false` if another ruler has written a checkpoint, or the tenant was deleted.
     pub(crate) async fn is_current(&self, store: &dyn ObjectStore) -> Result<bool> {
         match store.head(&self.path(self.generation)).await {

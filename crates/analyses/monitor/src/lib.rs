@@ -62,7 +62,7 @@ pub use crate::backlog::Backlog;
 use crate::context::Context;
 pub use crate::context::{Dependencies, Listener};
 pub use crate::feed::{Changes, Cursor, Feed};
-pub use crate::news::MAX_LATENESS;
+pub use crate::news::Outages;
 use crate::tenant::{Inbox, Tenant};
 
 /// See the [crate documentation](crate).

@@ -64,10 +64,9 @@ impl<'a> State<'a> {
 
     /// Returns a hash of all that [`Self::change_from`] compares.
     pub(crate) fn digest(self) -> u64 {
-        let end = self.phase.has_ended.then(|| (verdict(self.run), self.run.restarts));
-        xxhash_rust::xxh3::xxh3_64(
-            format!("{:?} {end:?} {}", self.phase, self.run.usage.failed_nodes.len()).as_bytes(),
-        )
+        let end = self.phase.has_ended.then(|| verdict(self.run));
+        let interruptions = (self.run.restarts, self.run.usage.failed_nodes.len());
+        xxhash_rust::xxh3::xxh3_64(format!("{:?} {end:?} {interruptions:?}", self.phase).as_bytes())
     }
 
     /// Returns the event that leads to this state from the `previous` one, or from the start of the run.
@@ -84,8 +83,11 @@ impl<'a> State<'a> {
         }
 
         if !self.phase.has_ended {
-            let known = previous.map_or(0, |previous| previous.run.usage.failed_nodes.len());
-            return (self.run.usage.failed_nodes.len() > known).then_some(EventKind::Interrupted);
+            let known_nodes = previous.map_or(0, |previous| previous.run.usage.failed_nodes.len());
+            let known_restarts = previous.map_or(0, |previous| previous.run.restarts);
+            let has_lost_node = self.run.usage.failed_nodes.len() > known_nodes;
+            let was_retried = self.run.restarts > known_restarts && !self.run.cause.is_empty();
+            return (has_lost_node || was_retried).then_some(EventKind::Interrupted);
         }
 
         let previous = previous?.run;
@@ -128,9 +130,9 @@ pub(crate) fn new_events(
     }
 
     let has_resumed = state.phase.status == Status::Running && reported.is_some_and(Status::is_incident);
-    if let Some(kind) =
-        state.change_from(stored.map(State::from_event)).or(has_resumed.then_some(EventKind::Resumed))
-    {
+    let change =
+        if has_resumed { Some(EventKind::Resumed) } else { state.change_from(stored.map(State::from_event)) };
+    if let Some(kind) = change {
         // A delete request finds an event only if it is not older than the lines that it quotes.
         let time = news_time.map_or(locator.last, |time| time.max(locator.last));
         let after_previous = stored.map_or(locator.first, |stored| stored.time).saturating_add(1);
@@ -254,6 +256,23 @@ mod tests {
             (9, 9, Status::Succeeded, Some(JobState::Completed)),
         ];
         assert_eq!(events(&findings), ["Started running 0", "Ended succeeded 9"]);
+    }
+
+    #[test]
+    fn each_crash_that_was_retried_at_once_has_one_event() {
+        let mut stored = Vec::new();
+        let crash = "recovered from OSError";
+        for (restarts, cause) in [(0, ""), (1, ""), (2, crash), (2, crash), (3, crash)] {
+            let run = Run { status: Status::Running, restarts, cause: cause.to_owned(), ..Run::default() };
+            let state = State { run: &run, phase: Phase { status: run.status, has_ended: false } };
+            stored.extend(new_events(stored.last(), state, &Locator::default(), None, Some(START)));
+        }
+
+        let events = Vec::from_iter(stored.iter().map(|event| (event.kind, event.run.restarts)));
+        assert_eq!(
+            events,
+            [(EventKind::Started, 0), (EventKind::Interrupted, 2), (EventKind::Interrupted, 3)]
+        );
     }
 
     #[test]

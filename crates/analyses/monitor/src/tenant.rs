@@ -135,6 +135,7 @@ impl Tenant {
             self.searched_until = progress.seen_until;
             self.news.advance(progress.seen_until);
         }
+        self.news.outages.note_step(progress.seen_until, inbox.cursor);
         progress.seen_until = inbox.cursor;
 
         while let Some(range) = inbox.ranges.pop_day() {
@@ -144,7 +145,9 @@ impl Tenant {
         if inbox.streams.is_empty() {
             return;
         }
-        self.request_save(interval * SAVE_AFTER_ARRIVAL);
+        // Only a checkpoint tells a later monitor since when the tenant's lines are news.
+        let save_after = if self.checkpoints.is_empty() { 0 } else { SAVE_AFTER_ARRIVAL };
+        self.request_save(interval * save_after);
 
         // The steps in one stream of a pod make its others a part of a run.
         inbox.streams.sort_by_key(|arrival| !arrival.has_step);
@@ -318,7 +321,7 @@ impl Tenant {
         let Some(progress) = self.progress.clone() else { return Ok(()) };
         let checkpoint = Checkpoint {
             progress: Progress { backlog: self.backlog.bounds().collect(), ..progress },
-            news: self.news,
+            news: self.news.clone(),
             has_events: self.has_events,
             runs: self.watched.values().map(|watch| watch.tracker.clone()).collect(),
         };

@@ -43,7 +43,7 @@ pub enum EventKind {
     Stalled,
     /// It runs again, after a hang or after its end.
     Resumed,
-    /// One of its nodes has failed, and it was requeued.
+    /// It was restarted before its crash counted as a failure, or requeued because one of its nodes has failed.
     Interrupted,
     /// Its loss is no longer finite.
     Diverged,

@@ -1,7 +1,7 @@
 //! Simulates jobs and services whose fate is known, and checks the [guarantees of the monitor](skald_monitor#guarantees) and of subscriptions.
 //!
 //! A *calm* seed has no faults, so each incident must also be told in time, and only once. The others have late agents, skewed clocks,
-//! restarts and handovers of rulers, outages of hours, crashes of ingesters, faults of the network and the store, deletes, tight limits
+//! restarts and handovers of rulers, outages of hours or days, crashes of ingesters, faults of the network and the store, deletes, tight limits
 //! and bursts of failures.
 
 mod agent;
@@ -46,7 +46,7 @@ pub fn run(seed: u64, print_events: bool) -> Outcome {
             let agents = join_all(programs.iter().map(|program| agent::send_output(&cluster, program)));
             tokio::join!(
                 agents,
-                inject_faults(&cluster, &rulers, if is_calm { 0 } else { 1 + rng::below(6) })
+                inject_faults(&cluster, &rulers, &programs, if is_calm { 0 } else { 1 + rng::below(6) })
             );
             sleep(SETTLING).await;
             check::all(&cluster, &rulers, &programs, is_calm).await
@@ -102,7 +102,7 @@ fn cluster_config(print_events: bool) -> ClusterConfig {
 }
 
 /// Injects `count` faults, one after the other.
-async fn inject_faults(cluster: &Cluster, rulers: &Rulers, count: u64) {
+async fn inject_faults(cluster: &Cluster, rulers: &Rulers, programs: &[Program], count: u64) {
     let pause = || sleep(rng::millis_between(0, 90_000));
 
     let outage = || match rng::below(100) {
@@ -115,6 +115,7 @@ async fn inject_faults(cluster: &Cluster, rulers: &Rulers, count: u64) {
     for _ in 0..count {
         pause().await;
         match rng::below(8) {
+            0 if rng::chance(0.15) => black_out(cluster, rulers, programs).await,
             0 | 1 => {
                 rulers.stop_all().await;
                 outage().await;
@@ -154,6 +155,24 @@ async fn inject_faults(cluster: &Cluster, rulers: &Rulers, count: u64) {
             _ => delete(cluster, rulers).await,
         }
     }
+}
+
+/// Stops all of Skald for so long that what the agents hold back is as old as an import.
+async fn black_out(cluster: &Cluster, rulers: &Rulers, programs: &[Program]) {
+    // The past of a tenant that no monitor has seen is an import.
+    while programs.iter().all(|program| program.delivered_at.lock().is_empty()) {
+        sleep(Duration::from_secs(5)).await;
+    }
+    sleep(Duration::from_secs(40)).await;
+
+    rulers.stop_all().await;
+    for name in &cluster.0.config.ingesters {
+        cluster.crash(name).await;
+    }
+    sleep(Duration::from_hours(30)).await;
+
+    join_all(cluster.0.config.ingesters.iter().map(|name| cluster.restart(name))).await;
+    rulers.start();
 }
 
 /// Erases some lines of the service, and with them the events of all runs.

@@ -90,14 +90,15 @@ impl Tenant {
         Ok(())
     }
 
-    /// Nothing tells an import of today's logs from a job in another time zone that fails with its first lines.
+    /// Nothing tells an import from the backlog of an agent that was down for days, or from a job in another time zone that fails
+    /// with its first lines.
     fn report_possible_import(&self, tracker: &Tracker) {
-        if self.now().since(tracker.locator.last) < MAX_LATENESS {
+        if tracker.has_arrivals() || self.now().since(tracker.locator.last) < MAX_LATENESS {
             tracing::info!(
                 tenant = %self.id,
                 run = %tracker.locator.key.run,
-                "nobody is told of a failed run that is dated before monitoring began; \
-                 unless this is an import, check its time zone"
+                "nobody is told of a failed run that is dated before monitoring began, or arrived over 26 hours late; \
+                 unless this is an import, check its agent and its time zone"
             );
         }
     }

@@ -114,8 +114,8 @@ impl Pass<'_> {
             tracing::warn!(
                 %tenant,
                 rule = %group.rules[self.index].rule.alert,
-                "new lines are dated before the subscription, and count only once their stream is seen to be live; \
-                 unless this is an import, check their time zone"
+                "new lines are dated before the subscription or over 26 hours ago, and may not be told; \
+                 unless this is an import, check their agent and their time zone"
             );
         }
         self.ledger(|ledger| ledger.add_changes(changes));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use skald_diagnosis::Status;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
-use skald_monitor::{Backlog, Changes, Cursor, MAX_LATENESS};
+use skald_monitor::{Backlog, Changes, Cursor, Outages};
 use skald_runs::events::{EventKind, RunEvent};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,6 +20,8 @@ const DIGEST_PERIOD: Duration = Duration::from_mins(15);
 /// Another cause in lines this much later is another crash, and not a better diagnosis.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(10);
 const MIN_ZONE_OFFSET: Duration = Duration::from_mins(30);
+/// The time between two warnings of an import.
+const WARNING_PERIOD: Duration = Duration::from_hours(24);
 /// The kinds, runs and shifted streams that are remembered.
 pub(super) const CAPACITY: usize = 5000;
 /// A service may have this many new kinds at once, and as many in each [`DIGEST_PERIOD`]. Further ones count as one, so that they
@@ -35,11 +37,12 @@ pub(crate) struct Ledger {
     /// When the subscription began. Older lines are news only in `shifted` streams.
     since: Timestamp,
     pub(crate) cursor: Cursor,
+    outages: Outages,
     /// Where the entries are that arrived before the cursor, and are yet to be read.
     pub(crate) backlog: Backlog,
     shifted: BTreeSet<u64>,
     #[serde(skip)]
-    has_possible_import: bool,
+    import_noted_at: Timestamp,
     kinds: BTreeMap<u64, Kind>,
     runs: BTreeMap<u64, Told>,
     /// When each service will have its whole allowance of new kinds again.
@@ -109,14 +112,20 @@ impl Ledger {
 
     /// Returns the oldest timestamp that an arrival can have and still be news.
     pub(crate) fn horizon(&self) -> Timestamp {
-        self.cursor.time.minus(MAX_LATENESS)
+        self.outages.horizon(self.cursor.time)
     }
 
-    /// Returns `true` the first time that `changes` have lines which predate the subscription, but may be new ones in local time.
+    /// Returns `true`, at most once a day, if `changes` have lines that are too old for news. They may be new ones in local time, or
+    /// the backlog of an agent.
     pub(crate) fn note_possible_import(&mut self, changes: &Changes) -> bool {
-        let doubtful = self.horizon()..self.since.min(self.cursor.time.minus(MIN_ZONE_OFFSET));
-        changes.ranges.iter().any(|range| doubtful.contains(&range.end))
-            && !std::mem::replace(&mut self.has_possible_import, true)
+        let now = self.cursor.time;
+        let oldest = self.since.min(now.minus(MIN_ZONE_OFFSET)).max(self.horizon());
+        let is_due = now.since(self.import_noted_at) > WARNING_PERIOD
+            && changes.ranges.iter().any(|range| !range.is_empty() && range.end < oldest);
+        if is_due {
+            self.import_noted_at = now;
+        }
+        is_due
     }
 
     pub(crate) fn add_changes(&mut self, changes: Changes) {
@@ -131,6 +140,7 @@ impl Ledger {
         }
         let room = CAPACITY - self.shifted.len().min(CAPACITY);
         self.shifted.extend(changes.shifted.iter().map(|stream| hash_stream(&stream.labels)).take(room));
+        self.outages.note_step(self.cursor.time, changes.cursor.time);
         self.cursor = changes.cursor;
     }
 
@@ -239,6 +249,7 @@ impl Ledger {
 
         let progress = told.last_line.since(before.last_line);
         match told.status {
+            Status::Running if event.kind == EventKind::Interrupted => progress > DIGEST_PERIOD,
             Status::Running => {
                 event.kind == EventKind::Resumed && (before.status.is_incident() || before.is_owed)
             }
@@ -354,6 +365,7 @@ impl Reference {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use skald_diagnosis::{Rfc3339, Run};
     use skald_model::time::{DAY, SECOND};
 
     use super::*;
@@ -391,13 +403,46 @@ mod tests {
     }
 
     #[test]
-    fn says_once_that_lines_of_another_time_zone_may_pass_for_an_import() {
+    fn says_once_a_day_that_lines_pass_for_an_import() {
         let mut ledger = Ledger::new(START);
-        let noted = [0, 3 * DAY, DAY / 3, DAY / 3].map(|age| {
-            let ranges = vec![TimeRange::inclusive(START - age, START - age)];
+        let noted = [(0, 0), (0, DAY / 3), (0, DAY / 3), (9, DAY), (9, 3 * DAY)].map(|(day, age)| {
+            let now = START + day * DAY;
+            let ranges = vec![TimeRange::inclusive(now - age, now - age)];
+            ledger.cursor = Cursor::new(now);
             ledger.note_possible_import(&Changes { ranges, ..Changes::default() })
         });
-        assert_eq!(noted, [false, false, true, false]);
+        assert_eq!(noted, [false, true, false, false, true]);
+    }
+
+    #[test]
+    fn reads_what_agents_have_held_back_during_an_outage() {
+        let mut ledger = Ledger::new(START);
+        let cursor = Cursor::new(START + 5 * DAY);
+        ledger.add_changes(Changes { cursor, ..Changes::default() });
+        ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
+
+        let held_back = TimeRange::new(START + SECOND, START + DAY / 2);
+        ledger.add_changes(Changes { ranges: vec![held_back], cursor, ..Changes::default() });
+        assert_eq!(ledger.backlog.first(), Some(held_back));
+    }
+
+    #[test]
+    fn tells_of_retries_as_often_as_of_a_crash_loop() {
+        let mut ledger = Ledger::new(START);
+        let told = [1, 2, 20].map(|minute| {
+            let time = START + minute * 60 * SECOND;
+            let event = RunEvent {
+                time,
+                kind: EventKind::Interrupted,
+                locator: Default::default(),
+                corrects: None,
+                is_history: false,
+                run: Run { status: Status::Running, last: Rfc3339(time), ..Run::default() },
+            };
+            let occurrence = Occurrence { time, event: Some(Box::new(event)), ..Occurrence::default() };
+            ledger.add_event(&occurrence, false).is_some()
+        });
+        assert_eq!(told, [true, false, true]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
 use skald_records::Exception;
 use skald_records::signature::title;
-use skald_runs::events::RunEvent;
+use skald_runs::events::{EventKind, RunEvent};
 use url::form_urlencoded;
 
 use super::ledger::{CAPACITY, News};
@@ -192,8 +192,11 @@ impl<'r> Renderer<'r> {
     }
 }
 
-fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: &RunEvent, labels: &Labels) {
+fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labels) {
+    let RunEvent { run, locator, .. } = event;
+    let is_restart = event.kind == EventKind::Interrupted;
     let outcome = match run.status {
+        Status::Running if is_restart => "was restarted after a failure".to_owned(),
         Status::Running => "is running again".to_owned(),
         Status::Lost => "is lost".to_owned(),
         Status::Cancelled => "was cancelled".to_owned(),
@@ -207,7 +210,7 @@ fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: 
         .duration_seconds
         .map(|seconds| format_prometheus_duration((seconds as i64).saturating_mul(SECOND)));
     let facts = [
-        ("Cause: ", run.status.is_incident().then(|| run.cause.clone())),
+        ("Cause: ", (run.status.is_incident() || is_restart).then(|| run.cause.clone())),
         ("Verdict: ", run.describe_verdict()),
         ("", run.next.seen.map(|seen| seen.to_string())),
         ("Category: ", Some(category.clone())),
@@ -234,10 +237,10 @@ fn describe_run(notification: &mut Notification, RunEvent { run, locator, .. }: 
         ("owner", &run.usage.owner),
         ("category", &category),
     ]);
-    // Each success has its own results.
+    // Each success has its own results, and a run that has recovered has no signature.
     notification.cause = format!(
         "{status}\n{}",
-        if run.status == Status::Succeeded { &locator.key.run } else { &run.signature }
+        if run.status == Status::Succeeded || is_restart { &locator.key.run } else { &run.signature }
     );
     if run.next.verdict == Some(RetryVerdict::RetryElsewhere) {
         notification.cause += &run.node;

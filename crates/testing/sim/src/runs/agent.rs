@@ -6,12 +6,14 @@ use skald_formats::job_facts::{Occasion, REPEAT_INTERVAL, State};
 use skald_model::batch::Entries;
 use skald_model::time::TimestampExt as _;
 use skald_model::{EntryRef, Push, PushLabels, PushStream, Timestamp};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::program::{Fate, Line, Program, Shape};
 use crate::Cluster;
 
 const BATCH_WAIT: Duration = Duration::from_secs(4);
+/// After a day of failures, an agent tries about once a minute.
+const BACKOFF_DIVISOR: u32 = 1500;
 
 pub(super) async fn send_output(cluster: &Cluster, program: &Program) {
     let mut unsent = &program.lines[..];
@@ -41,9 +43,10 @@ async fn wait_until(cluster: &Cluster, program: &Program, time: Timestamp) {
 }
 
 async fn send(cluster: &Cluster, program: &Program, lines: &[Line]) {
+    let started = Instant::now();
     // The trace has each failed call.
     while cluster.distributor().push(&cluster.0.tenant, to_push(program, lines)).await.is_err() {
-        sleep(BATCH_WAIT).await;
+        sleep(BATCH_WAIT.max(started.elapsed() / BACKOFF_DIVISOR)).await;
     }
 }
 
