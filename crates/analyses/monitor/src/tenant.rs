@@ -30,6 +30,8 @@ use crate::writer::{self, Entry};
 pub(crate) const WATCH_BYTES: usize = 1 << 10;
 /// Further runs wait in the backlog.
 const MAX_WATCHED_RUNS: usize = 20_000;
+/// While more old runs await their examination, no further past is searched. That leaves room for those that begin.
+const MAX_WAITING_OLD_RUNS: usize = MAX_WATCHED_RUNS / 4;
 /// Further streams are left to a search of their time ranges.
 const MAX_INBOX_STREAMS: usize = 50_000;
 /// The intervals after an event, and after any arrival, by which a checkpoint is saved. A later one only means more to catch up with.
@@ -270,6 +272,11 @@ impl Tenant {
     /// Searches a day at a time, newest first, while there is room for its runs.
     async fn search_backlog(&mut self, deadline: Instant) -> Result<()> {
         while let Some(range) = self.backlog.pop_day() {
+            if !self.news.contains(range.end) && self.waiting_old_runs().count() > MAX_WAITING_OLD_RUNS {
+                self.backlog.add(range);
+                break;
+            }
+
             let result = self.search(range).await;
             self.unless_permanent(result, "find runs").inspect_err(|_| self.backlog.add(range))?;
             self.request_save(self.context.interval * SAVE_AFTER_EVENT);
@@ -278,6 +285,13 @@ impl Tenant {
             }
         }
         Ok(())
+    }
+
+    /// Returns the runs that are no news, and await their first examination.
+    fn waiting_old_runs(&self) -> impl Iterator<Item = &Tracker> {
+        self.watched.values().map(|watch| &watch.tracker).filter(|run| {
+            !run.is_news && run.records.is_empty() && run.due_at(self.context.interval) < Timestamp::MAX
+        })
     }
 
     fn is_crowded(&self) -> bool {
@@ -332,14 +346,8 @@ impl Tenant {
         // Lists read this to tell whether the events are complete.
         if self.has_events {
             let mut progress = checkpoint.progress;
-            let waiting = checkpoint
-                .runs
-                .iter()
-                .filter(|run| !run.is_news && run.due_at(self.context.interval) < Timestamp::MAX);
-            let times = waiting
-                .filter(|run| run.records.is_empty())
-                .map(|run| run.locator.times())
-                .reduce(|all, times| all.hull(&times));
+            let times =
+                self.waiting_old_runs().map(|run| run.locator.times()).reduce(|all, times| all.hull(&times));
             progress.backlog.extend(times.map(|times| [times.start, times.end]));
 
             let labels = Labels::from_pairs([(events::LABEL, events::RUN_MONITOR)]);
