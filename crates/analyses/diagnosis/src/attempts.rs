@@ -16,7 +16,7 @@ use crate::recovery::Faults;
 use crate::report::signature;
 use crate::timeline::{Liveness, MAX_SHUTDOWN_TIME, Timeline};
 use crate::workers::Roster;
-use crate::{Diagnosis, Evidence, Finding, Status, Usage, WorkerId, WorkerStats};
+use crate::{Category, Diagnosis, Evidence, Finding, Status, Usage, WorkerId, WorkerStats};
 
 const MAX_FINDINGS: usize = 64;
 
@@ -273,14 +273,10 @@ fn resubmissions(events: &[Event<'_>]) -> Vec<usize> {
     let mut busy_until = 0;
     let mut crash = None;
     for event in output {
-        if event.index > busy_until
-            && crash
-                .take_if(|crash: &mut &Event<'_>| {
-                    event.is_routine() && event.since(crash) > MAX_SHUTDOWN_TIME
-                })
-                .is_some()
-        {
+        let is_over = crash.is_some_and(|crash| event.since(crash) > MAX_SHUTDOWN_TIME);
+        if is_over && event.index > busy_until && may_open_job(event) {
             starts.push(event.index);
+            crash = None;
         }
         if event.is_at_least(Severity::Fatal) {
             crash = Some(event);
@@ -288,6 +284,11 @@ fn resubmissions(events: &[Event<'_>]) -> Vec<usize> {
         busy_until = busy_until.max(last_lines[&event.line.origin.host]);
     }
     starts
+}
+
+/// Returns `false` for what a silent rank of the old job writes when it gives up on the others, or is ended.
+fn may_open_job(event: &Event<'_>) -> bool {
+    event.is_routine() || (event.has_role(Role::Specific) && event.category() != Category::Network)
 }
 
 /// The order of lines across files is unknown, so a restart in one file cannot be located in another.

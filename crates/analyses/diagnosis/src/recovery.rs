@@ -19,6 +19,7 @@ use skald_model::time::SECOND;
 
 use crate::Category;
 use crate::event::{Claim, Event, Role, Severity};
+use crate::extract::progress::Progress;
 use crate::messages::{Meaning, Meanings};
 use crate::report::signature;
 use crate::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after};
@@ -50,7 +51,13 @@ impl<'a> Faults<'a> {
         }
 
         // An error that the run has survived before is not decisive when it occurs again.
-        let survived: BTreeSet<String> = overtaken.iter().map(|fault| signature(&fault.message())).collect();
+        let mut survived: BTreeSet<_> = overtaken.iter().map(|fault| signature(&fault.message())).collect();
+        if liveness == Liveness::Final
+            && let Some(last) = standing.last().filter(|last| ends_out_of_turn(timeline, last))
+        {
+            survived.remove(&signature(&last.message()));
+        }
+
         let mut decisive = standing.clone();
         decisive.retain(|fault| {
             let is_habitual =
@@ -59,6 +66,42 @@ impl<'a> Faults<'a> {
         });
         Self { overtaken, standing, decisive }
     }
+}
+
+/// Returns `true` if its process ends with the traceback `last`, where its earlier occurrences give no reason to expect one.
+///
+/// An exception of each step or epoch also follows the last one. It is *in turn* if the process has survived as many of them in a row,
+/// after as many steps, or before the first.
+fn ends_out_of_turn<'a>(timeline: &Timeline<'a>, last: &'a Event<'a>) -> bool {
+    let own = timeline.process(last);
+    let Some(step) = own.progress.last().and_then(|step| step.progress.as_ref()) else { return false };
+    let is_traceback = last.is_at_least(Severity::Caught) && last.text.contains('\n');
+    if !is_traceback || !after(&own.routine, last).is_empty() || has_reached_total(step) {
+        return false;
+    }
+
+    let kind = signature(&last.message());
+    let steps_before: Vec<_> = timeline
+        .faults()
+        .filter(|fault| fault.source == last.source && fault.worker == last.worker)
+        .filter(|fault| signature(&fault.message()) == kind)
+        .map(|fault| own.progress.len() - after(&own.progress, fault).len())
+        .collect();
+
+    let mut previous = 0;
+    let turns: Vec<_> = steps_before
+        .chunk_by(|earlier, later| earlier == later)
+        .map(|row| (row[0] - std::mem::replace(&mut previous, row[0]), row.len()))
+        .collect();
+    turns.split_last().is_some_and(|(&(steps, repeats), earlier)| {
+        !earlier
+            .iter()
+            .any(|&(other_steps, survived)| [0, steps].contains(&other_steps) && survived >= repeats)
+    })
+}
+
+fn has_reached_total(step: &Progress) -> bool {
+    !step.is_short_of_total() && step.counters.iter().any(|counter| counter.total.is_some())
 }
 
 fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
@@ -130,9 +173,7 @@ fn is_part_of_orderly_end(timeline: &Timeline<'_>, fault: &Event<'_>) -> bool {
     let mut later = later.iter().take(MAX_SHUTDOWN_LINES);
 
     let last_step = earlier.iter().rev().take(MAX_SHUTDOWN_LINES).find_map(|event| event.progress.as_ref());
-    if last_step.is_some_and(|step| {
-        !step.is_short_of_total() && step.counters.iter().any(|counter| counter.total.is_some())
-    }) {
+    if last_step.is_some_and(has_reached_total) {
         return says(fault, Meaning::LostHelper)
             && later.any(|event| event.fault().is_none() && says(event, Meaning::Result));
     }

@@ -122,3 +122,25 @@ fn a_resubmitted_job_has_its_own_cause() {
     log.line(300.0, "fit-b", "starting").line(301.0, "fit-b", "SyntaxError: new");
     assert_eq!(Evidence::from_lines(log.0).diagnose(400 * SECOND).findings[0].message, "SyntaxError: new");
 }
+
+#[test]
+fn the_first_line_of_a_pod_begins_a_job_unless_it_waited_for_the_old_one() {
+    for (first_line, is_new) in [
+        ("SyntaxError: new", true),
+        ("ModuleNotFoundError: No module named 'timm'", true),
+        ("RuntimeError: Connection closed by peer [10.0.0.7]:4711", false),
+        ("torch.distributed.DistNetworkError: The client socket has timed out after 600000ms", false),
+        (
+            "torch.distributed.DistStoreError: Timed out after 601 seconds waiting for clients. 1/2 clients joined.",
+            false,
+        ),
+    ] {
+        let mut log = Log::default();
+        log.line(0.0, "fit-a", "hello").line(1.0, "fit-a", "SyntaxError: old");
+        log.line(600.0, "fit-b", first_line);
+
+        let diagnosis = Evidence::from_lines(log.0).diagnose(900 * SECOND);
+        let cause = if is_new { first_line } else { "SyntaxError: old" };
+        assert_eq!(diagnosis.findings[0].message, cause);
+    }
+}

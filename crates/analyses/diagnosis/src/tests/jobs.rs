@@ -66,6 +66,26 @@ fn explains_jobs_whatever_the_order_of_their_files() {
 }
 
 #[test]
+fn an_exception_that_was_survived_fails_a_run_only_out_of_turn() {
+    // A dot is a step, and `!` is the exception.
+    for (course, has_failed) in [
+        (".!.!.!.!", false),
+        ("....!....!", false),
+        ("...!!...!!...!", false),
+        ("..!.......!", true),
+        ("...!...!...!!!", true),
+    ] {
+        let row = |(step, sign)| match sign {
+            '.' => format!("step={step} loss=1\n"),
+            _ => "RAISED OSError: [Errno 5] Input/output error\n".to_owned(),
+        };
+        let text: String = course.char_indices().map(row).collect();
+        let run = diagnose(&[&format!("7.out\n{text}")]);
+        assert_eq!(run.status == crate::Status::Failed, has_failed, "{course}");
+    }
+}
+
+#[test]
 fn reports_duration_loss_and_settings() {
     let run = diagnose(&[
         "7.out\n2024-03-01 10:00:00 fit.py --batch_size 8 --seed 1\nlr ..... 0.1\nslurmstepd: error: couldn't chdir\nSTEPS\nval_loss=9\n2024-03-01 10:02:00 bye",
