@@ -143,11 +143,6 @@ impl Tracker {
         self.newest_at = now;
     }
 
-    /// Returns `true` if an ingester has reported its lines, which a search of the table may also find long afterward.
-    pub(crate) fn has_arrivals(&self) -> bool {
-        self.newest_at > 0
-    }
-
     /// Returns the present by the clock of its lines.
     pub(crate) fn own_time(&self, now: Timestamp) -> Timestamp {
         now - self.skew

@@ -6,14 +6,14 @@ use skald_analysis::Analyzer;
 use skald_diagnosis::{Run, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, TimeRange, Timestamp, events};
-use skald_runs::MAX_REACH;
 use skald_runs::events::{EventKind, RunEvent, STATUS_INTERVAL};
 use skald_runs::watch::{self, Examination};
+use skald_runs::{Locator, MAX_REACH};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Tenant, Written};
 use crate::lifecycle::{self, Phase, State};
-use crate::news::{MAX_LATENESS, MAX_NEWS_AGE};
+use crate::news::MAX_NEWS_AGE;
 use crate::tracker::{Record, Tracker};
 use crate::writer::Entry;
 
@@ -70,7 +70,7 @@ impl Tenant {
             let is_news = (tracker.is_news && !is_old_trial) || !state.phase.has_ended;
             let time = self.record(&analyzer, examination, state, record, is_news.then_some(now)).await?;
             if !is_news && record.is_none() && state.phase.status.is_incident() {
-                self.report_possible_import(tracker);
+                self.report_possible_import(locator);
             }
             tracker.records.insert(
                 trial(examination),
@@ -92,15 +92,13 @@ impl Tenant {
 
     /// Nothing tells an import from the backlog of an agent that was down for days, or from a job in another time zone that fails
     /// with its first lines.
-    fn report_possible_import(&self, tracker: &Tracker) {
-        if tracker.has_arrivals() || self.now().since(tracker.locator.last) < MAX_LATENESS {
-            tracing::info!(
-                tenant = %self.id,
-                run = %tracker.locator.key.run,
-                "nobody is told of a failed run that is dated before monitoring began, or arrived over 26 hours late; \
-                 unless this is an import, check its agent and its time zone"
-            );
-        }
+    fn report_possible_import(&self, locator: &Locator) {
+        tracing::info!(
+            tenant = %self.id,
+            run = %locator.key.run,
+            "nobody is told of a failed run that is dated before monitoring began, or arrived over 26 hours late; \
+             unless this is an import, check its agent and its time zone"
+        );
     }
 
     /// Writes what the stored events of the run lack, and returns the time of its latest event.
