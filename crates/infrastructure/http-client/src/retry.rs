@@ -82,8 +82,9 @@ pub fn is_retryable_status(status: StatusCode) -> bool {
 /// header, so clock skew has no effect.
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let after = header_text(headers, RETRY_AFTER)?;
-    if let Ok(seconds) = after.parse() {
-        return Some(Duration::from_secs(seconds));
+    // The standard has no fractions, but some rate limiters send them.
+    if let Ok(seconds) = after.parse::<f64>() {
+        return Duration::try_from_secs_f64(seconds.ceil()).ok();
     }
 
     let until = DateTime::parse_from_rfc2822(after).ok()?;
@@ -136,6 +137,8 @@ mod tests {
         };
         let now = "Sun, 06 Nov 1994 08:48:20 GMT";
         assert_eq!(parse("7", now), Some(Duration::from_secs(7)));
+        assert_eq!(parse("6.25", now), Some(Duration::from_secs(7)));
+        assert_eq!(parse("-1", now), None);
         assert_eq!(parse("Sun, 06 Nov 1994 08:49:37 GMT", now), Some(Duration::from_secs(77)));
         assert_eq!(parse("Sat, 06 Nov 1993 08:49:37 GMT", now), Some(Duration::ZERO));
         assert_eq!(parse("soon", now), None);
