@@ -161,6 +161,8 @@ impl<'a> Dispatcher<'a> {
             .flat_map(|batch| &batch.notifications)
             .map(|notification| notification.id.clone())
             .collect();
+        let rules: BTreeSet<_> =
+            batches.iter().flat_map(|batch| &batch.notifications).map(|own| own.rule.clone()).collect();
         self.record(&channel.tenant, &ids, &Outcome::Attempting);
 
         let result = match Box::pin(self.refresh(&channel.tenant, batches)).await {
@@ -173,7 +175,11 @@ impl<'a> Dispatcher<'a> {
         self.report(&channel, ids.len(), &result);
         let outcome = match &result {
             Ok(()) => Outcome::Sent,
-            Err(failure) if failure.remedy == Remedy::None => Outcome::Refused(&failure.message),
+            Err(failure) if failure.remedy == Remedy::None => {
+                let ChannelId { tenant, name } = &channel;
+                tracing::error!(%tenant, channel = name, ?rules, ?ids, error = failure.message, "giving up on a notification");
+                Outcome::Refused(&failure.message)
+            }
             Err(failure) => Outcome::Postponed(&failure.message),
         };
         self.record(&channel.tenant, &ids, &outcome);

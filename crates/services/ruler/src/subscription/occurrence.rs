@@ -1,4 +1,4 @@
-//! Tells of which *kind* an entry is: a line by its service and signature, and an event by its run.
+//! Tells of which *kind* an entry is: a line by its service, signature and HTTP status, and an event by its run.
 
 use std::collections::HashMap;
 
@@ -7,6 +7,7 @@ use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
 use skald_records::Record;
+use skald_records::pattern::Pattern;
 use skald_records::signature::reason;
 use skald_runs::events::RunEvent;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -18,6 +19,17 @@ const SERVICE_KEYS: [&str; 3] = ["service_name", "app", "job"];
 /// The lines among which a precedent is looked for, and the words that select them.
 const PRECEDENT_LINES: usize = 500;
 const PRECEDENT_WORDS: usize = 12;
+
+/// Three digits where a program reports the status of a response.
+static STATUS: Pattern = Pattern::new(concat!(
+    r"(?:[Ss]tatus|[Cc]ode|HTTP(?:/[\d.]+| ?Error)?|returned|responded(?: with)?|got)\W{1,4}[45]\d\d\b",
+    r"|[ (][45]\d\d\)?:? (?:Client|Server|Bad|Unauthorized|Forbidden|Not|Too|Internal|Service|Gateway)\b",
+));
+/// Only these count, so that a number that is mistaken for a status makes few kinds.
+const ERROR_STATUSES: [&str; 16] = [
+    "400", "401", "403", "404", "405", "408", "409", "410", "413", "422", "429", "499", "500", "502", "503",
+    "504",
+];
 
 /// A matching entry.
 #[derive(Clone, Debug, Default)]
@@ -59,7 +71,9 @@ impl Occurrence {
             let signature = signatures
                 .entry(outline(entry))
                 .or_insert_with(|| xxh3_64(wording(&record(entry), mode).as_bytes()));
-            xxh3_64_with_seed(&service.to_le_bytes(), *signature)
+            let kind = xxh3_64_with_seed(&service.to_le_bytes(), *signature);
+            let status = http_status(&String::from_utf8_lossy(&entry.line));
+            status.map_or(kind, |status| xxh3_64_with_seed(status.as_bytes(), kind))
         };
         Self { time: entry.timestamp, kind, service, stream: hash_stream(labels), event: event.map(Box::new) }
     }
@@ -69,6 +83,12 @@ impl Occurrence {
 fn wording(record: &Record, mode: Mode) -> String {
     let message = record.exceptions.last().map_or(&record.message, |root| &root.message);
     record.signature() + &if mode == Mode::All { reason(message) } else { String::new() }
+}
+
+/// A signature has no numbers, but whoever knows of a 404 has not been told of a 503.
+fn http_status(line: &str) -> Option<&'static str> {
+    let phrase = &line[STATUS.find(line)?];
+    ERROR_STATUSES.into_iter().find(|status| phrase.contains(status))
 }
 
 /// Returns a hash in which entries agree that differ only in their digits.
@@ -113,7 +133,8 @@ pub(crate) async fn has_precedent(
         query = query.replacen('{', &format!("{{{key}={}, ", quote(name)), 1);
     }
     // Wrapped errors differ at their ends.
-    query.extend(words.rev().take(PRECEDENT_WORDS).map(|word| format!(" |= {}", quote(word))));
+    let words = words.rev().take(PRECEDENT_WORDS).chain(http_status(&line));
+    query.extend(words.map(|word| format!(" |= {}", quote(word))));
 
     let range = TimeRange::new(entry.timestamp.minus(subscription.mode.memory()), end.min(entry.timestamp));
     let entries = analyzer.entries(&Selection { query, range }, Direction::Backward, PRECEDENT_LINES).await?;
@@ -121,4 +142,24 @@ pub(crate) async fn has_precedent(
         .await?
         .iter()
         .any(|earlier| earlier.kind == kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_a_status_but_no_other_number() {
+        for (line, status) in [
+            ("ERROR upstream answered with status 503 after 404 ms", Some("503")),
+            (r#"{"msg":"request failed","bytes":500,"statusCode":404}"#, Some("404")),
+            (r#"192.0.2.7 - - [02/Jan/2027:03:04:05 +0000] "GET /a HTTP/1.1" 502 404"#, Some("502")),
+            ("requests.exceptions.HTTPError: 401 Client Error: Unauthorized for url: /a", Some("401")),
+            ("ERROR the registry returned 429", Some("429")),
+            ("ERROR order 404 timed out after 500 ms", None),
+            ("ERROR the query returned 512 rows, code 5030", None),
+        ] {
+            assert_eq!(http_status(line), status, "{line}");
+        }
+    }
 }
