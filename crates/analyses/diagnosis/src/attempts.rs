@@ -4,6 +4,7 @@
 //! a new *attempt*. A task has the outcome of its last attempt, and a run has the outcome of its worst task.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use skald_model::Timestamp;
 use skald_records::pattern::Pattern;
@@ -19,6 +20,8 @@ use crate::workers::Roster;
 use crate::{Category, Diagnosis, Evidence, Finding, Status, Usage, WorkerId, WorkerStats};
 
 const MAX_FINDINGS: usize = 64;
+/// Twice the longest time for which the kubelet waits before it restarts a container.
+const MAX_BACKOFF: Duration = Duration::from_mins(10);
 
 static TASK_ID: Pattern = Pattern::new(r"task_id=([\w.-]*\w)");
 
@@ -150,13 +153,18 @@ impl Context<'_> {
         starts
     }
 
-    /// Returns where a new container took over. It counts as a new attempt only if some work follows.
+    /// Returns where a new container took over. It counts as a new attempt if some work follows, or if it is no part of a crash loop.
     fn new_containers(&self, events: &[Event<'_>]) -> Vec<usize> {
-        let Some(last_work) = events.iter().rfind(|event| shows_work(event)) else { return Vec::new() };
+        let last_work = events.iter().rposition(shows_work).unwrap_or_default();
+        let is_fresh = |start: usize| {
+            events[start].since(&events[start - 1]) > MAX_BACKOFF && may_open_job(&events[start])
+        };
+        let is_attempt =
+            |start: &usize| (1..events.len()).contains(start) && (*start <= last_work || is_fresh(*start));
 
         let starts =
             self.replacements.iter().map(|time| events.partition_point(|event| event.time() < *time));
-        let mut starts: Vec<_> = starts.filter(|start| (1..=last_work.index).contains(start)).collect();
+        let mut starts: Vec<_> = starts.filter(is_attempt).collect();
         starts.dedup();
         starts
     }
@@ -240,14 +248,11 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
     let mut starts = Vec::new();
     let mut crash = None;
     for event in events {
-        if event.is_at_least(Severity::Fatal) {
-            crash = Some(event);
-        }
-        // In a stream, a process that logs and crashes again is a new one, whatever its first words.
+        // In a stream, a process that crashes again is a new one, whatever its first words.
         let crashes_again = file.is_empty()
-            && event.is_routine()
+            && may_open_job(event)
             && [crash, last_crash].iter().flatten().all(|crash| crash.worker == event.worker)
-            && last_crash.is_some_and(|crash| crash.follows(event));
+            && last_crash.is_some_and(|crash| crash.index >= event.index);
         let may_start = crash.is_some_and(|crash| is_nohup || event.since(crash) > MAX_SHUTDOWN_TIME);
         if may_start
             && event.worker == first.worker
@@ -256,6 +261,9 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
         {
             starts.push(event.index);
             crash = None;
+        }
+        if event.is_at_least(Severity::Fatal) {
+            crash = Some(event);
         }
     }
     starts
@@ -271,16 +279,21 @@ fn resubmissions(events: &[Event<'_>]) -> Vec<usize> {
 
     let mut starts = Vec::new();
     let mut busy_until = 0;
+    let mut ranks = BTreeSet::from([0]);
     let mut crash = None;
     for event in output {
         let is_over = crash.is_some_and(|crash| event.since(crash) > MAX_SHUTDOWN_TIME);
-        if is_over && event.index > busy_until && may_open_job(event) {
+        // The error of a rank that has not logged before may be a late one of the old job.
+        let is_late_rank =
+            event.fault().is_some() && event.worker.rank.is_some_and(|rank| !ranks.contains(&rank));
+        if is_over && event.index > busy_until && may_open_job(event) && !is_late_rank {
             starts.push(event.index);
             crash = None;
         }
         if event.is_at_least(Severity::Fatal) {
             crash = Some(event);
         }
+        ranks.extend(event.worker.rank);
         busy_until = busy_until.max(last_lines[&event.line.origin.host]);
     }
     starts
@@ -288,7 +301,8 @@ fn resubmissions(events: &[Event<'_>]) -> Vec<usize> {
 
 /// Returns `false` for what a silent rank of the old job writes when it gives up on the others, or is ended.
 fn may_open_job(event: &Event<'_>) -> bool {
-    event.is_routine() || (event.has_role(Role::Specific) && event.category() != Category::Network)
+    let is_about_peers = || event.category() == Category::Network && event.text.contains("distributed");
+    event.is_routine() || (event.has_role(Role::Specific) && !is_about_peers())
 }
 
 /// The order of lines across files is unknown, so a restart in one file cannot be located in another.

@@ -18,7 +18,7 @@ use std::time::Duration;
 use skald_model::time::SECOND;
 
 use crate::Category;
-use crate::event::{Claim, Event, Role, Severity};
+use crate::event::{Claim, Event, Kind, Role, Severity};
 use crate::extract::progress::Progress;
 use crate::messages::{Meaning, Meanings};
 use crate::report::signature;
@@ -50,6 +50,13 @@ impl<'a> Faults<'a> {
             overtaken.sort_by_key(|fault| fault.index);
         }
 
+        // A handler in top-level code logs a traceback that looks uncaught. Unlike a restart, it repeats no step.
+        let handled: BTreeSet<_> = overtaken
+            .iter()
+            .filter(|fault| is_logged_at_top_level(timeline, fault) && repeats_no_step(timeline, fault))
+            .map(|fault| signature(&fault.message()))
+            .collect();
+
         // An error that the run has survived before is not decisive when it occurs again.
         let mut survived: BTreeSet<_> = overtaken.iter().map(|fault| signature(&fault.message())).collect();
         if liveness == Liveness::Final
@@ -60,12 +67,33 @@ impl<'a> Faults<'a> {
 
         let mut decisive = standing.clone();
         decisive.retain(|fault| {
-            let is_habitual =
-                !fault.is_at_least(Severity::Fatal) && survived.contains(&signature(&fault.message()));
+            let kind = signature(&fault.message());
+            let may_be_caught = !fault.is_at_least(Severity::Fatal)
+                || (handled.contains(&kind) && is_logged_at_top_level(timeline, fault));
+            let is_habitual = may_be_caught && survived.contains(&kind);
             !is_habitual && !is_excused(timeline, fault, liveness)
         });
         Self { overtaken, standing, decisive }
     }
+}
+
+/// Returns `true` for a traceback that looks uncaught, but that an error line has announced.
+fn is_logged_at_top_level(timeline: &Timeline<'_>, fault: &Event<'_>) -> bool {
+    let earlier = &timeline.events[..timeline.events.partition_point(|event| event.index < fault.index)];
+    let mut neighbors = earlier.iter().rev().take(MAX_SHUTDOWN_LINES);
+    let previous = neighbors.find(|event| event.source == fault.source && event.worker == fault.worker);
+    let is_announcement = |line: &Event<'_>| {
+        line.kind == Kind::Complaint || line.fault().is_some_and(|error| error.severity == Severity::Error)
+    };
+    fault.is_at_least(Severity::Fatal) && !fault.is_exit() && previous.is_some_and(is_announcement)
+}
+
+/// Returns `true` if the first step of its process after `fault` advances on the last one before it.
+fn repeats_no_step<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let steps = &timeline.process(fault).progress;
+    let (earlier, later) = steps.split_at(steps.len() - after(steps, fault).len());
+    let [last, next] = [earlier.last(), later.first()].map(|step| step?.progress.as_ref());
+    next.zip(last).is_some_and(|(next, last)| next.advances(last))
 }
 
 /// Returns `true` if its process ends with the traceback `last`, where its earlier occurrences give no reason to expect one.

@@ -128,6 +128,9 @@ fn the_first_line_of_a_pod_begins_a_job_unless_it_waited_for_the_old_one() {
     for (first_line, is_new) in [
         ("SyntaxError: new", true),
         ("ModuleNotFoundError: No module named 'timm'", true),
+        ("ConnectionRefusedError: [Errno 111] Connection refused", true),
+        ("[rank1]: EOFError: Ran out of input", false),
+        ("RuntimeError: Rank 1 successfully reached monitoredBarrier, but received errors", false),
         ("RuntimeError: Connection closed by peer [10.0.0.7]:4711", false),
         ("torch.distributed.DistNetworkError: The client socket has timed out after 600000ms", false),
         (
@@ -136,11 +139,22 @@ fn the_first_line_of_a_pod_begins_a_job_unless_it_waited_for_the_old_one() {
         ),
     ] {
         let mut log = Log::default();
-        log.line(0.0, "fit-a", "hello").line(1.0, "fit-a", "SyntaxError: old");
+        log.line(0.0, "fit-a", "[rank0]: hello").line(1.0, "fit-a", "[rank0]: SyntaxError: old");
         log.line(600.0, "fit-b", first_line);
 
         let diagnosis = Evidence::from_lines(log.0).diagnose(900 * SECOND);
         let cause = if is_new { first_line } else { "SyntaxError: old" };
         assert_eq!(diagnosis.findings[0].message, cause);
     }
+}
+
+#[test]
+fn a_second_crash_in_one_stream_has_its_own_cause() {
+    let mut log = Log::default();
+    log.line(0.0, "fit", "hello").line(1.0, "fit", "SyntaxError: old").line(
+        3000.0,
+        "fit",
+        "SyntaxError: new",
+    );
+    assert_eq!(Evidence::from_lines(log.0).diagnose(3100 * SECOND).findings[0].message, "SyntaxError: new");
 }
