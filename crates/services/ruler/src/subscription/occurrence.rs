@@ -1,4 +1,4 @@
-//! Tells of which *kind* an entry is: a line by its service, signature and HTTP status, and an event by its run.
+//! Tells of which *kind* an entry is: a line by its service, signature and error code, and an event by its run.
 
 use std::collections::HashMap;
 
@@ -20,16 +20,17 @@ const SERVICE_KEYS: [&str; 3] = ["service_name", "app", "job"];
 const PRECEDENT_LINES: usize = 500;
 const PRECEDENT_WORDS: usize = 12;
 
-/// Three digits where a program reports the status of a response.
-static STATUS: Pattern = Pattern::new(concat!(
-    r"(?:[Ss]tatus|[Cc]ode|HTTP(?:/[\d.]+| ?Error)?|returned|responded(?: with)?|got)\W{1,4}[45]\d\d\b",
-    r"|[ (][45]\d\d\)?:? (?:Client|Server|Bad|Unauthorized|Forbidden|Not|Too|Internal|Service|Gateway)\b",
+/// An exit code, or an HTTP status. Only common statuses count, so a number that is mistaken for one makes few kinds.
+static ERROR_CODE: Pattern = Pattern::new(concat!(
+    r"exit(?:ed with)? (?:code|status):? (\d{1,3})\b",
+    r#"|(?:(?:[Ss]tatus|(?:[Ss]tatus|[Ee]rror|[Rr]esponse|HTTP|http)[ _]?[Cc]ode|"code|HTTP(?:/[\d.]+)?"#,
+    r"|\b[Ee]rror|(?:HTTP|Http|Api|Response|Client|Server)\w*(?:Error|Exception)",
+    r"|occurred|failed|returned|responded(?: with)?)\W{1,4}",
+    r"|(?:GET|HEAD|POST|PUT|PATCH|DELETE) \S+ |\bcode[=:] ?)",
+    r"(40[0134589]|41[03]|42[29]|499|50[0234])",
+    // A plural, as in `500 rows`, shows a count.
+    r"(?:$|[^\w ]| [^a-z]| [a-z]*[a-rt-z]\b)",
 ));
-/// Only these count, so that a number that is mistaken for a status makes few kinds.
-const ERROR_STATUSES: [&str; 16] = [
-    "400", "401", "403", "404", "405", "408", "409", "410", "413", "422", "429", "499", "500", "502", "503",
-    "504",
-];
 
 /// A matching entry.
 #[derive(Clone, Debug, Default)]
@@ -72,8 +73,9 @@ impl Occurrence {
                 .entry(outline(entry))
                 .or_insert_with(|| xxh3_64(wording(&record(entry), mode).as_bytes()));
             let kind = xxh3_64_with_seed(&service.to_le_bytes(), *signature);
-            let status = http_status(&String::from_utf8_lossy(&entry.line));
-            status.map_or(kind, |status| xxh3_64_with_seed(status.as_bytes(), kind))
+            // A signature has no numbers, but whoever knows of a 404 has not been told of a 503.
+            let line = String::from_utf8_lossy(&entry.line);
+            ERROR_CODE.capture(&line).map_or(kind, |code| xxh3_64_with_seed(code.as_bytes(), kind))
         };
         Self { time: entry.timestamp, kind, service, stream: hash_stream(labels), event: event.map(Box::new) }
     }
@@ -83,12 +85,6 @@ impl Occurrence {
 fn wording(record: &Record, mode: Mode) -> String {
     let message = record.exceptions.last().map_or(&record.message, |root| &root.message);
     record.signature() + &if mode == Mode::All { reason(message) } else { String::new() }
-}
-
-/// A signature has no numbers, but whoever knows of a 404 has not been told of a 503.
-fn http_status(line: &str) -> Option<&'static str> {
-    let phrase = &line[STATUS.find(line)?];
-    ERROR_STATUSES.into_iter().find(|status| phrase.contains(status))
 }
 
 /// Returns a hash in which entries agree that differ only in their digits.
@@ -133,7 +129,7 @@ pub(crate) async fn has_precedent(
         query = query.replacen('{', &format!("{{{key}={}, ", quote(name)), 1);
     }
     // Wrapped errors differ at their ends.
-    let words = words.rev().take(PRECEDENT_WORDS).chain(http_status(&line));
+    let words = words.rev().take(PRECEDENT_WORDS).chain(ERROR_CODE.capture(&line));
     query.extend(words.map(|word| format!(" |= {}", quote(word))));
 
     let range = TimeRange::new(entry.timestamp.minus(subscription.mode.memory()), end.min(entry.timestamp));
@@ -149,17 +145,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_a_status_but_no_other_number() {
-        for (line, status) in [
+    fn finds_an_error_code_but_no_other_number() {
+        for (line, code) in [
             ("ERROR upstream answered with status 503 after 404 ms", Some("503")),
             (r#"{"msg":"request failed","bytes":500,"statusCode":404}"#, Some("404")),
             (r#"192.0.2.7 - - [02/Jan/2027:03:04:05 +0000] "GET /a HTTP/1.1" 502 404"#, Some("502")),
             ("requests.exceptions.HTTPError: 401 Client Error: Unauthorized for url: /a", Some("401")),
             ("ERROR the registry returned 429", Some("429")),
             ("ERROR order 404 timed out after 500 ms", None),
-            ("ERROR the query returned 512 rows, code 5030", None),
+            ("ERROR the query returned 500 rows for area code 404, status 5030", None),
+            ("KeyError: 404", None),
+            ("ERROR GET /items/404 timed out", None),
+            ("ClientError: An error occurred (503) when calling the HeadObject operation", Some("503")),
+            ("fastapi.exceptions.HTTPException: 503: upstream problem", Some("503")),
+            ("curl: (22) The requested URL returned error: 503", Some("503")),
+            ("ERROR GET /api/items 503 12ms", Some("503")),
+            ("level=error msg=unavailable code=503", Some("503")),
+            ("ERROR the worker exited with code 137", Some("137")),
         ] {
-            assert_eq!(http_status(line), status, "{line}");
+            assert_eq!(ERROR_CODE.capture(line), code, "{line}");
         }
     }
 }
