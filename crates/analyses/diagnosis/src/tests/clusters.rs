@@ -3,7 +3,7 @@
 use super::*;
 use crate::identify::RunFile;
 use crate::kernel::KernelLine;
-use crate::{Accounting, Category};
+use crate::{Accounting, Activity, Category};
 
 const XID_79: &str = "NVRM: Xid (PCI:0000:17:00): 79, pid=9, GPU has fallen off the bus.";
 const KERNEL_KILL: &str = "Memory cgroup out of memory: Killed process 9 (python)";
@@ -157,4 +157,23 @@ fn a_second_crash_in_one_stream_has_its_own_cause() {
         "SyntaxError: new",
     );
     assert_eq!(Evidence::from_lines(log.0).diagnose(3100 * SECOND).findings[0].message, "SyntaxError: new");
+}
+
+#[test]
+fn a_container_that_crashes_at_once_has_its_own_cause_unless_it_is_in_a_crash_loop() {
+    for (restart, cause) in [(300.0, "SyntaxError: old"), (3000.0, "SyntaxError: new")] {
+        let mut log = Log::default();
+        log.line(0.0, "fit", "step=1 loss=1").line(1.0, "fit", "SyntaxError: old");
+        log.line(restart, "fit", "SyntaxError: new");
+
+        let container = |line: &Line| {
+            let instance = Some((line.time > SECOND).to_string());
+            let mut activity = Activity { instance, ..Activity::for_line(line) };
+            activity.add(line);
+            activity
+        };
+        let activities = log.0.iter().map(container).collect();
+        let evidence = Evidence { activities, ..Evidence::from_lines(log.0) };
+        assert_eq!(evidence.diagnose(3100 * SECOND).findings[0].message, cause);
+    }
 }
