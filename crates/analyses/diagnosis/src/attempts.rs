@@ -17,7 +17,7 @@ use crate::recovery::Faults;
 use crate::report::signature;
 use crate::timeline::{Liveness, MAX_SHUTDOWN_TIME, Timeline};
 use crate::workers::Roster;
-use crate::{Category, Diagnosis, Evidence, Finding, Status, Usage, WorkerId, WorkerStats};
+use crate::{Category, Diagnosis, Evidence, Finding, Status, Usage, WorkerId, WorkerStats, handlers};
 
 const MAX_FINDINGS: usize = 64;
 /// Twice the longest time for which the kubelet waits before it restarts a container.
@@ -48,7 +48,11 @@ pub(crate) fn diagnose(
 
     let last_progress =
         events.iter().rfind(|event| event.progress.is_some()).map_or(Timestamp::MIN, Event::time);
-    let tasks = split_tasks(events);
+    let mut tasks = split_tasks(events);
+    for events in &mut tasks {
+        handlers::mark_caught(events);
+    }
+
     let replacements = roster.restarts(&evidence.activities);
     let context = Context {
         evidence,

@@ -36,6 +36,7 @@ mod event;
 mod evidence;
 mod extract;
 mod facts;
+mod handlers;
 mod hangs;
 mod headway;
 mod heartbeats;

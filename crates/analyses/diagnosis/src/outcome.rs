@@ -22,7 +22,7 @@ use crate::report::signature;
 use crate::timeline::{Liveness, MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
 use crate::{
     Category, Evidence, Finding, FindingKind, Status, WorkerId, WorkerStats, completion, divergence, facts,
-    hangs, known, silence,
+    handlers, hangs, known, silence,
 };
 
 /// An announced retry that has not begun after this time is not coming.
@@ -80,7 +80,7 @@ impl<'a> Attempt<'a> {
     /// Returns `None` if there is no verdict, or if it is too weak to decide.
     fn by_verdict(&self) -> Option<Outcome> {
         let (verdict, event) = self.verdict()?;
-        let has_crashed = self.has_crashed();
+        let has_crashed = self.has_crashed(verdict);
         match verdict {
             Verdict::ContainerCompleted if self.have_pods_completed() => {
                 Some(Outcome::new(Status::Succeeded))
@@ -106,13 +106,18 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    fn has_crashed(&self) -> bool {
+    /// Returns `true` if there is a crash that outweighs `verdict`.
+    fn has_crashed(&self, verdict: Verdict) -> bool {
+        // While facts keep coming, they will tell whether an exception has ended the job.
+        let job = self.circumstances.evidence.job.as_ref();
+        let awaits_exit = verdict == Verdict::Running && job.is_some_and(|job| job.is_repeated);
         // The signals of a requeue ended only an earlier attempt.
         let was_requeued =
             self.timeline.events.iter().any(|event| is_outlived(event, self.circumstances.evidence));
         self.faults.decisive.iter().any(|fault| {
             let is_signal = fault.is_stop_signal() || fault.has_role(Role::Killed);
-            fault.is_at_least(Severity::Fatal) && !(was_requeued && is_signal)
+            let may_be_caught = awaits_exit && handlers::announcement(self.timeline.events, fault).is_some();
+            fault.is_at_least(Severity::Fatal) && !(was_requeued && is_signal) && !may_be_caught
         })
     }
 

@@ -18,14 +18,14 @@ use std::time::Duration;
 use skald_model::time::SECOND;
 
 use crate::Category;
-use crate::event::{Claim, Event, Kind, Role, Severity};
+use crate::event::{Claim, Event, Role, Severity};
 use crate::extract::progress::Progress;
 use crate::messages::{Meaning, Meanings};
 use crate::report::signature;
 use crate::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after};
 
 /// The number of lines that a program or its wrapper script may add after its last error.
-const MAX_LAST_WORDS: usize = 2;
+pub(crate) const MAX_LAST_WORDS: usize = 2;
 
 /// The faults of an attempt, each list in order.
 pub(crate) struct Faults<'a> {
@@ -50,13 +50,6 @@ impl<'a> Faults<'a> {
             overtaken.sort_by_key(|fault| fault.index);
         }
 
-        // A handler in top-level code logs a traceback that looks uncaught. Unlike a restart, it repeats no step.
-        let handled: BTreeSet<_> = overtaken
-            .iter()
-            .filter(|fault| is_logged_at_top_level(timeline, fault) && repeats_no_step(timeline, fault))
-            .map(|fault| signature(&fault.message()))
-            .collect();
-
         // An error that the run has survived before is not decisive when it occurs again.
         let mut survived: BTreeSet<_> = overtaken.iter().map(|fault| signature(&fault.message())).collect();
         if liveness == Liveness::Final
@@ -67,33 +60,12 @@ impl<'a> Faults<'a> {
 
         let mut decisive = standing.clone();
         decisive.retain(|fault| {
-            let kind = signature(&fault.message());
-            let may_be_caught = !fault.is_at_least(Severity::Fatal)
-                || (handled.contains(&kind) && is_logged_at_top_level(timeline, fault));
-            let is_habitual = may_be_caught && survived.contains(&kind);
+            let is_habitual =
+                !fault.is_at_least(Severity::Fatal) && survived.contains(&signature(&fault.message()));
             !is_habitual && !is_excused(timeline, fault, liveness)
         });
         Self { overtaken, standing, decisive }
     }
-}
-
-/// Returns `true` for a traceback that looks uncaught, but that an error line has announced.
-fn is_logged_at_top_level(timeline: &Timeline<'_>, fault: &Event<'_>) -> bool {
-    let earlier = &timeline.events[..timeline.events.partition_point(|event| event.index < fault.index)];
-    let mut neighbors = earlier.iter().rev().take(MAX_SHUTDOWN_LINES);
-    let previous = neighbors.find(|event| event.source == fault.source && event.worker == fault.worker);
-    let is_announcement = |line: &Event<'_>| {
-        line.kind == Kind::Complaint || line.fault().is_some_and(|error| error.severity == Severity::Error)
-    };
-    fault.is_at_least(Severity::Fatal) && !fault.is_exit() && previous.is_some_and(is_announcement)
-}
-
-/// Returns `true` if the first step of its process after `fault` advances on the last one before it.
-fn repeats_no_step<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
-    let steps = &timeline.process(fault).progress;
-    let (earlier, later) = steps.split_at(steps.len() - after(steps, fault).len());
-    let [last, next] = [earlier.last(), later.first()].map(|step| step?.progress.as_ref());
-    next.zip(last).is_some_and(|(next, last)| next.advances(last))
 }
 
 /// Returns `true` if its process ends with the traceback `last`, where its earlier occurrences give no reason to expect one.
@@ -132,7 +104,7 @@ fn has_reached_total(step: &Progress) -> bool {
     !step.is_short_of_total() && step.counters.iter().any(|counter| counter.total.is_some())
 }
 
-fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+pub(crate) fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let own = timeline.process(fault);
     let source = timeline.source(fault);
     // A worker that logs no progress has survived if the others in its log keep training for long.

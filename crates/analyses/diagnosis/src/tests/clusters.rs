@@ -177,3 +177,56 @@ fn a_container_that_crashes_at_once_has_its_own_cause_unless_it_is_in_a_crash_lo
         assert_eq!(evidence.diagnose(3100 * SECOND).findings[0].message, cause);
     }
 }
+
+impl Log {
+    /// Adds what a handler in top-level code logs.
+    fn handle(&mut self, seconds: f64) -> &mut Self {
+        let rows = [
+            "ERROR upload failed",
+            "Traceback (most recent call last):",
+            "  File \"t.py\", line 3, in <module>",
+            "OSError: busy",
+        ];
+        for row in rows {
+            self.rank(seconds, 0, row);
+        }
+        self
+    }
+}
+
+#[test]
+fn a_pause_after_a_handler_in_top_level_code_is_no_restart() {
+    let mut log = Log::default();
+    log.steps(&[0], 0..9).handle(9.0).steps(&[0], 90..99).handle(99.0);
+    let diagnosis = log.diagnose_after(60);
+    assert_eq!((diagnosis.status, diagnosis.restarts), (Status::Running, 0));
+}
+
+#[test]
+fn a_restart_from_a_late_checkpoint_is_no_handler() {
+    let mut log = Log::default();
+    log.steps(&[0], 0..9)
+        .handle(9.0)
+        .rank(80.0, 0, "loading the checkpoint")
+        .steps(&[0], 90..99)
+        .handle(99.0);
+    assert_eq!(log.diagnose_after(60).status, Status::Failed);
+}
+
+#[test]
+fn facts_that_keep_coming_decide_whether_a_logged_exception_was_caught() {
+    let mut log = Log::default();
+    log.steps(&[0], 0..9).handle(9.0);
+    let mut accounting = Accounting::default();
+    accounting.add("sacct", "7|RUNNING", 9 * SECOND);
+    let job = accounting.job(&RunFile::new("slurm-7.out")).unwrap();
+
+    let status = |job, seconds| {
+        let mut evidence = Evidence::from_lines(log.0.clone());
+        evidence.add_job(job, 9 * SECOND);
+        evidence.diagnose(seconds * SECOND).status
+    };
+    assert_eq!(status(job.clone(), 90), Status::Failed);
+    assert_eq!(status(job.clone().repeated(), 90), Status::Running);
+    assert_eq!(status(job.repeated(), 900), Status::Failed);
+}
