@@ -22,10 +22,12 @@ const PRECEDENT_WORDS: usize = 12;
 
 /// An exit code, or an HTTP status. Only common statuses count, so a number that is mistaken for one makes few kinds.
 static ERROR_CODE: Pattern = Pattern::new(concat!(
-    r"exit(?:ed with)? (?:code|status):? (\d{1,3})\b",
+    r#"(?:(?i:(?:exit(?:ed with)?|return)[ _]?code|exit(?:ed with)?[ _]?status)"?[:=]? ?"#,
+    r"|\b(?:rc|exit)=|Exited \(|code=exited, status=|\] Error )(-?\d{1,3})\b",
+    r"|exited with (-?\d{1,3})(?:$|[^\w ])",
     r#"|(?:(?:[Ss]tatus|(?:[Ss]tatus|[Ee]rror|[Rr]esponse|HTTP|http)[ _]?[Cc]ode|"code|HTTP(?:/[\d.]+)?"#,
     r"|\b[Ee]rror|(?:HTTP|Http|Api|Response|Client|Server)\w*(?:Error|Exception)",
-    r"|occurred|failed|returned|responded(?: with)?)\W{1,4}",
+    r"|occurred|failed|returned|responded(?: with)?|<Response| ->)\W{1,4}",
     r"|(?:GET|HEAD|POST|PUT|PATCH|DELETE) \S+ |\bcode[=:] ?)",
     r"(40[0134589]|41[03]|42[29]|499|50[0234])",
     // A plural, as in `500 rows`, shows a count.
@@ -161,7 +163,13 @@ mod tests {
             ("curl: (22) The requested URL returned error: 503", Some("503")),
             ("ERROR GET /api/items 503 12ms", Some("503")),
             ("level=error msg=unavailable code=503", Some("503")),
+            ("ERROR bad response: <Response [404]>", Some("404")),
             ("ERROR the worker exited with code 137", Some("137")),
+            ("ERROR Task exited with return code -9", Some("-9")),
+            (r#"{"msg":"task failed","exitCode":2}"#, Some("2")),
+            ("level=error msg=failed exit_code=139", Some("139")),
+            ("a.service: Main process exited, code=exited, status=1/FAILURE", Some("1")),
+            ("ERROR the worker exited with 3 pending tasks", None),
         ] {
             assert_eq!(ERROR_CODE.capture(line), code, "{line}");
         }
