@@ -27,11 +27,13 @@ static ERROR_CODE: Pattern = Pattern::new(concat!(
     r"|exited with (-?\d{1,3})(?:$|[^\w ])",
     r#"|(?:(?:[Ss]tatus|(?:[Ss]tatus|[Ee]rror|[Rr]esponse|HTTP|http)[ _]?[Cc]ode|"code|HTTP(?:/[\d.]+)?"#,
     r"|\b[Ee]rror|(?:HTTP|Http|Api|Response|Client|Server)\w*(?:Error|Exception)",
-    r"|occurred|failed|returned|responded(?: with)?|<Response| ->)\W{1,4}",
+    r"|occurred|failed|got|returned|responded(?: with)?|<Response| ->)\W{1,4}",
     r"|(?:GET|HEAD|POST|PUT|PATCH|DELETE) \S+ |\bcode[=:] ?)",
     r"(40[0134589]|41[03]|42[29]|499|50[0234])",
     // A plural, as in `500 rows`, shows a count.
     r"(?:$|[^\w ]| [^a-z]| [a-z]*[a-rt-z]\b)",
+    r"|[ (](40[0134589]|41[03]|42[29]|499|50[0234])\)?:? ",
+    r"(?:Client|Server|Bad|Unauthorized|Forbidden|Not|Too|Internal|Service|Gateway)\b",
 ));
 
 /// A matching entry.
@@ -156,6 +158,9 @@ mod tests {
             ("ERROR the registry returned 429", Some("429")),
             ("ERROR order 404 timed out after 500 ms", None),
             ("ERROR the query returned 500 rows for area code 404, status 5030", None),
+            ("ERROR got 404 from upstream", Some("404")),
+            ("ERROR got 404 records from upstream", None),
+            ("ERROR cannot fetch the model: 503 Service Unavailable", Some("503")),
             ("KeyError: 404", None),
             ("ERROR GET /items/404 timed out", None),
             ("ClientError: An error occurred (503) when calling the HeadObject operation", Some("503")),
