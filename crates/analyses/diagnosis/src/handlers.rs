@@ -17,6 +17,7 @@ use std::time::Duration;
 use skald_records::pattern::Pattern;
 
 use crate::event::{Claim, Event, Kind, Severity};
+use crate::extract::progress::Progress;
 use crate::recovery::{MAX_LAST_WORDS, is_overtaken};
 use crate::report::signature;
 use crate::timeline::{MAX_SHUTDOWN_LINES, Timeline, after};
@@ -43,14 +44,29 @@ fn find_caught(events: &[Event<'_>]) -> Vec<usize> {
     }
 
     let timeline = Timeline::new(events);
-    let caught: BTreeSet<_> = announced
-        .iter()
-        .filter(|(error, fault)| steps_on(&timeline, fault) || logs_completion(&timeline, error, fault))
-        .map(|(_, fault)| signature(&fault.message()))
-        .collect();
+    let mut seen = BTreeSet::new();
+    let mut caught = BTreeSet::new();
+    for (error, fault) in &announced {
+        let kind = signature(&fault.message());
+        // After a single exception, the completion may be that of a `finally` block or of the next program.
+        let has_recurred = !seen.insert((fault.source, &fault.worker, kind.clone()));
+        if steps_on(&timeline, fault) || (has_recurred && logs_completion(&timeline, error, fault)) {
+            caught.insert(kind);
+        }
+    }
 
     let faults = announced.iter().map(|(_, fault)| fault);
-    faults.filter(|fault| caught.contains(&signature(&fault.message()))).map(|fault| fault.index).collect()
+    faults
+        .filter(|fault| caught.contains(&signature(&fault.message())) && !ends_early(&timeline, fault))
+        .map(|fault| fault.index)
+        .collect()
+}
+
+/// Returns `true` if completion is claimed after `fault`, although the steps broke off there, short of their total.
+fn ends_early<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let last_step = timeline.process(fault).progress.last().filter(|step| fault.follows(step));
+    let is_short = last_step.and_then(|step| step.progress.as_ref()).is_some_and(Progress::is_short_of_total);
+    is_short && timeline.source(fault).completes_after(fault, Claim::Word)
 }
 
 /// Returns the error line that precedes `fault`, if that is a traceback that looks uncaught.
