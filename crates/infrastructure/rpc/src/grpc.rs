@@ -85,9 +85,6 @@ pub struct ClientConfig {
     /// Timeout for one query task. The tenant's `query_timeout` can end the query earlier.
     #[serde(with = "skald_config::units::duration")]
     pub query_timeout: Duration,
-    /// Timeout for a flush request.
-    #[serde(with = "skald_config::units::duration")]
-    pub flush_timeout: Duration,
 }
 
 impl Default for ClientConfig {
@@ -96,7 +93,6 @@ impl Default for ClientConfig {
             connect_timeout: Duration::from_secs(5),
             remote_timeout: Duration::from_secs(10),
             query_timeout: Duration::from_secs(300),
-            flush_timeout: Duration::from_secs(600),
         }
     }
 }

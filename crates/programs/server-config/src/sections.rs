@@ -865,9 +865,6 @@ pub struct FrontendSection {
     pub ingester_timeout: Duration,
     /// Maximum queued tasks per tenant. Beyond it, queries fail with 429.
     pub max_outstanding_per_tenant: usize,
-    /// Maximum concurrent tasks that this query frontend sends to one querier. Further tasks go to the next querier.
-    /// When all queriers are at the limit, tasks wait in a per-tenant fair queue.
-    pub max_tasks_per_querier: usize,
 }
 
 impl Default for FrontendSection {
@@ -878,7 +875,6 @@ impl Default for FrontendSection {
             metadata_cache_bytes: frontend.metadata_cache_bytes,
             ingester_timeout: frontend.ingester_timeout,
             max_outstanding_per_tenant: frontend.max_outstanding_per_tenant,
-            max_tasks_per_querier: frontend.max_tasks_per_querier,
         }
     }
 }

@@ -73,10 +73,6 @@ pub struct Config {
     /// Maximum concurrent large flushes; eight small flushes count as one. A large flush uses one core and the memory
     /// for the blocks that it writes.
     pub concurrent_flushes: usize,
-    /// How long `POST /flush` waits before it responds with the data that is still unflushed. The flushes continue in
-    /// the background.
-    #[serde(with = "skald_config::units::duration")]
-    pub flush_wait: Duration,
     /// Maximum backoff between retries of a failed flush.
     #[serde(with = "skald_config::units::duration")]
     pub flush_op_backoff_max: Duration,
@@ -110,8 +106,6 @@ pub struct Config {
     pub chunk_idle_period: Duration,
     /// Maximum rejected entries per stream that are listed in an error response.
     pub max_returned_stream_errors: usize,
-    /// Maximum concurrent queries over in-memory entries. Each can use one core.
-    pub concurrent_queries: usize,
     /// Buffer size per live tail. If the client is too slow, entries that do not fit are dropped and reported to it.
     #[serde(with = "skald_config::units::bytes")]
     pub tail_buffer_bytes: u64,
@@ -132,7 +126,6 @@ impl Default for Config {
             memory_budget: 160 << 20,
             memory_wait: Duration::from_secs(5),
             concurrent_flushes: 2,
-            flush_wait: MINUTE,
             flush_op_backoff_max: Duration::from_secs(30),
             field_columns: true,
             flush_abandon_after: 30 * MINUTE,
@@ -142,7 +135,6 @@ impl Default for Config {
             max_chunk_age: Duration::ZERO,
             chunk_idle_period: 30 * MINUTE,
             max_returned_stream_errors: 10,
-            concurrent_queries: 4,
             tail_buffer_bytes: 4 << 20,
         }
     }

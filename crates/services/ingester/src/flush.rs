@@ -35,6 +35,8 @@ const URGENT_POLL_INTERVAL_BOUNDS: RangeInclusive<Duration> =
 /// Within its bounds, the poll interval is the age of the newest sealed memtable divided by this number.
 const POLL_AGE_DIVISOR: u32 = 4;
 
+/// How long `POST /flush` waits before it responds with the data that is still unflushed.
+const FLUSH_WAIT: Duration = Duration::from_secs(60);
 /// Maximum number of per-tenant failures listed in one error.
 const MAX_REPORTED_FAILURES: usize = 5;
 
@@ -208,10 +210,10 @@ pub(crate) fn backoff(config: &Config) -> Backoff {
 /// Seals the active memtables of `tenants` and waits until they are flushed.
 ///
 /// # Errors
-/// Fails if a flush attempt fails or `ingester.flush_wait` elapses. The error names the affected tenants.
+/// Fails if a flush attempt fails or [`FLUSH_WAIT`] elapses. The error names the affected tenants.
 /// Their flushes continue in the background.
 pub(crate) async fn flush_now(core: &Arc<Core>, tenants: Vec<Arc<Tenant>>) -> Result<()> {
-    let deadline = Instant::now() + core.config.flush_wait;
+    let deadline = Instant::now() + FLUSH_WAIT;
     let tenant_count = tenants.len();
     let flushes: Vec<_> = tenants.into_iter().filter_map(|tenant| force_flush(core, tenant)).collect();
 
@@ -224,7 +226,7 @@ pub(crate) async fn flush_now(core: &Arc<Core>, tenants: Vec<Arc<Tenant>>) -> Re
             Ok(Err(_channel_closed)) => return Err(Error::unavailable("ingester is shutting down")),
             Err(_timed_out) => None,
         };
-        let error = error.unwrap_or_else(|| timeout_error(core.config.flush_wait));
+        let error = error.unwrap_or_else(timeout_error);
         failed.push((tenant.id.clone(), error));
     }
 
@@ -257,9 +259,8 @@ fn force_flush(core: &Core, tenant: Arc<Tenant>) -> Option<ForcedFlush> {
     last_lsn.map(|last_lsn| ForcedFlush { tenant, progress, last_lsn, earlier_failures })
 }
 
-fn timeout_error(wait: Duration) -> Error {
-    let message =
-        format!("timed out after {wait:?} (ingester.flush_wait); the flush continues in the background");
+fn timeout_error() -> Error {
+    let message = format!("timed out after {FLUSH_WAIT:?}; the flush continues in the background");
     Error::new(Kind::Timeout, message)
 }
 

@@ -53,6 +53,8 @@ use crate::{erase, fence, flush, housekeeping, query, replay, tail, write_throug
 
 /// How long shutdown waits for background tasks to finish.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum concurrent queries over in-memory entries. Each can use one core.
+const CONCURRENT_QUERIES: usize = 4;
 /// Timeout of one object store health probe.
 const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between object store health probes.
@@ -120,7 +122,7 @@ impl Ingester {
         let tasks = Tasks::new();
         spawn_flush_tasks(&tasks, &core, flush_rx);
 
-        let pool = Arc::new(WorkPool::new(core.config.concurrent_queries.max(1)));
+        let pool = Arc::new(WorkPool::new(CONCURRENT_QUERIES));
         let ingester = Arc::new(Self {
             core,
             tasks,

@@ -24,10 +24,6 @@ pub struct Config {
     pub ingester_timeout: Duration,
     /// Maximum number of queued tasks per tenant. Further tasks are rejected with HTTP 429.
     pub max_outstanding_per_tenant: usize,
-    /// Maximum number of concurrent tasks that this frontend sends to one querier. Further tasks go to the
-    /// next querier. When all queriers are at the limit, tasks wait in the per-tenant fair queue. A higher
-    /// value keeps queriers busy while the object store is slow. A lower value is fairer.
-    pub max_tasks_per_querier: usize,
     /// Whether queries hide entries that have expired under age-based or size-based retention.
     pub retention_enabled: bool,
     /// Capacity in bytes of the cache of partial aggregates. 0 disables it, and also the stored aggregates.
@@ -45,7 +41,6 @@ impl Default for Config {
             tail_buffer_bytes: 4 << 20,
             ingester_timeout: Duration::from_secs(10),
             max_outstanding_per_tenant: 2048,
-            max_tasks_per_querier: 32,
             retention_enabled: false,
             results_cache_bytes: 32 << 20,
             refresh_interval: Duration::from_secs(5 * 60),

@@ -108,6 +108,11 @@ const MAX_SNAPSHOT_ATTEMPTS: usize = 8;
 /// Maximum number of corrupt blocks that a query skips under `query_partial_data`. Each one restarts the query.
 const MAX_SKIPPED_BLOCKS: usize = 64;
 
+/// Maximum number of concurrent tasks that this frontend sends to one querier. Further tasks go to the
+/// next querier. When all queriers are at the limit, tasks wait in the per-tenant fair queue. A higher
+/// value keeps queriers busy while the object store is slow. A lower value is fairer.
+const MAX_TASKS_PER_QUERIER: usize = 32;
+
 /// The query frontend. See the [crate documentation](crate) for its guarantees. Clones share all state.
 #[derive(Clone)]
 pub struct Frontend {
@@ -172,7 +177,7 @@ impl Frontend {
             queriers: QuerierPool::new(
                 topology.clone(),
                 config.max_outstanding_per_tenant,
-                config.max_tasks_per_querier,
+                MAX_TASKS_PER_QUERIER,
                 Some(metrics.queue_length.clone()),
             ),
             topology,

@@ -30,6 +30,9 @@ use crate::tasks::{
 };
 use crate::{Ingester, Rejections};
 
+/// The deadline of a flush request.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// A gRPC client for a remote ingester.
 #[derive(Clone, Debug)]
 pub struct IngesterClient {
@@ -144,11 +147,10 @@ impl Ingester for IngesterClient {
     }
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
-        let deadline = self.connection.config.flush_timeout;
         let tenant = tenant.map(|t| t.as_str().to_owned()).unwrap_or_default();
         let mut client = self.client.clone();
-        let message = request_with_deadline(proto::FlushRequest { tenant }, deadline);
-        self.connection.call("flush", deadline, client.flush(message)).await?;
+        let message = request_with_deadline(proto::FlushRequest { tenant }, FLUSH_TIMEOUT);
+        self.connection.call("flush", FLUSH_TIMEOUT, client.flush(message)).await?;
         Ok(())
     }
 }

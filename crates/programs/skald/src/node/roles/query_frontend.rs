@@ -25,7 +25,6 @@ pub(super) async fn create(
         metadata_cache_bytes,
         ingester_timeout,
         max_outstanding_per_tenant,
-        max_tasks_per_querier,
     } = *section;
     let config = Config {
         metadata_cache_bytes,
@@ -33,7 +32,6 @@ pub(super) async fn create(
         tail_buffer_bytes: querier.tail_buffer_bytes,
         ingester_timeout,
         max_outstanding_per_tenant,
-        max_tasks_per_querier,
         retention_enabled: compactor.removal.retention_enabled,
         results_cache_bytes: query_range.results_cache_bytes(),
         refresh_interval: compactor.compaction.compaction_interval,
