@@ -169,6 +169,10 @@ mod tests {
             ///
             /// Default: the host's.
             name: String,
+            /// A timer.
+            ///
+            /// Only for tests.
+            timer: u64,
         }"#;
 
     #[test]
@@ -189,8 +193,8 @@ mod tests {
     fn replaces_tables_and_rejects_undocumented_keys() {
         let mut structs = Structs::default();
         structs.add_source(SOURCE).unwrap();
-        let settings =
-            structs.settings(json!({"server": {"port": 80, "name": ""}}).as_object().unwrap()).unwrap();
+        let mut defaults = json!({"server": {"port": 80, "name": "", "timer": 1}});
+        let settings = structs.settings(defaults.as_object().unwrap()).unwrap();
 
         let page = render("<!-- keys: server -->\n| stale |\n\nText\n", &settings).unwrap();
         assert!(
@@ -200,10 +204,8 @@ mod tests {
             "{page}"
         );
         assert_eq!(render(&page, &settings).unwrap(), page);
-        assert!(
-            structs
-                .settings(json!({"server": {"port": 80, "name": "", "other": 1}}).as_object().unwrap())
-                .is_err()
-        );
+
+        defaults["server"]["other"] = 1.into();
+        assert!(structs.settings(defaults.as_object().unwrap()).is_err());
     }
 }

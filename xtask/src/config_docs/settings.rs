@@ -1,7 +1,8 @@
 //! Reads the settings from the source of the configuration structs.
 //!
 //! The first paragraph of a field's doc comment is its description. A paragraph that starts with `Default: ` replaces the
-//! default value, and makes one row of a whole section. Other paragraphs are for developers.
+//! default value, and makes one row of a whole section. The paragraph `Only for tests.` leaves a setting out of the
+//! reference. Other paragraphs are for developers.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -10,6 +11,9 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Map, Value};
 use skald_harness::workspace;
 use syn::{Attribute, Expr, ExprLit, Item, Lit, Meta, Type};
+
+/// The paragraph that marks a setting as undocumented, without its period.
+const TESTS_ONLY: &str = "Only for tests";
 
 /// A row of the reference. All fields but the dotted key are Markdown.
 pub(super) struct Setting {
@@ -63,7 +67,8 @@ impl Structs {
         Ok(())
     }
 
-    /// Returns a setting for every key of `defaults`, in the order of declaration. Fails if one has no description.
+    /// Returns a setting for every key of `defaults` that is not only for tests, in the order of declaration. Fails if
+    /// one has no description.
     pub(super) fn settings(&self, defaults: &Map<String, Value>) -> Result<Vec<Setting>> {
         let mut settings = Vec::new();
         self.add_section("Config", "", defaults.clone(), &mut settings)?;
@@ -105,6 +110,9 @@ impl Structs {
                 None => (prefix.trim_end_matches('.').to_owned(), Value::Object(std::mem::take(defaults))),
                 Some(key) => (format!("{prefix}{key}"), defaults.remove(key).unwrap_or_default()),
             };
+            if field.paragraphs.iter().any(|paragraph| paragraph == TESTS_ONLY) {
+                continue;
+            }
 
             let key = match value.as_object().filter(|section| !section.is_empty()) {
                 Some(section) if default.is_none() => {

@@ -458,6 +458,8 @@ pub struct DistributorSection {
     pub stream_cache_bytes: usize,
     /// Delay before a hedged push. If a stream's quorum still depends on a slow replica after this time, its entries
     /// are also sent to the next ingester on the ring.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::duration")]
     pub hedge_after: Duration,
     /// Enable [write-through](failures.md#write-through): without a write quorum, an ingester commits the push to the
@@ -861,6 +863,8 @@ pub struct FrontendSection {
     pub metadata_cache_bytes: u64,
     /// Maximum wait for an ingester whose response a query does not require. Once enough ingesters have responded, the
     /// query waits for the rest as long again as those took, and at least 500 ms.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::duration")]
     pub ingester_timeout: Duration,
     /// Maximum queued tasks per tenant. Beyond it, queries fail with 429.

@@ -36,6 +36,8 @@ pub struct Config {
     /// Minimum target size of the blocks of a completed day. Adjacent slices are merged until their blocks reach it, so
     /// a low-volume day becomes one block. A larger value means fewer blocks, but a query over part of such a day reads
     /// more. 0 never merges slices.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::bytes")]
     pub min_block_bytes: u64,
     /// Storage budget for the columns of JSON and logfmt fields, as a percentage of the compressed data. Columns of
@@ -51,12 +53,18 @@ pub struct Config {
     /// most lines have several IDs or a hash.
     pub id_filter_percent: f64,
     /// Number of flushed blocks that triggers a merge.
+    ///
+    /// Only for tests.
     pub min_blocks: usize,
     /// Delay before the final compaction of a slice, measured from its end and from the arrival of its last entries. A
     /// longer delay includes more late entries without another rewrite.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::duration")]
     pub close_after: Duration,
     /// How long a small number of late entries can remain unmerged with the final blocks of their slice.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::duration")]
     pub late_after: Duration,
     /// Delay before files that were removed from a table are deleted. It bounds how far back `skald table rollback` can

@@ -51,12 +51,16 @@ pub struct Config {
     #[serde(with = "skald_config::units::duration")]
     pub flush_interval: Duration,
     /// How long to wait for late pushes after an epoch ends.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::duration")]
     pub flush_grace: Duration,
     /// A tenant with less buffered data is not flushed until a later epoch, for at most `max_flush_delay`.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::bytes")]
     pub min_flush_bytes: u64,
-    /// Maximum delay of a flush for a tenant below `min_flush_bytes`. A longer delay retains more of the WAL on disk.
+    /// Maximum delay of a flush for a tenant with less than 1 MB buffered. A longer delay retains more of the WAL on disk.
     #[serde(with = "skald_config::units::duration")]
     pub max_flush_delay: Duration,
     /// Buffered size at which a tenant is flushed before the epoch ends. At most a third of `memory_budget`.
@@ -74,6 +78,8 @@ pub struct Config {
     /// for the blocks that it writes.
     pub concurrent_flushes: usize,
     /// Maximum backoff between retries of a failed flush.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::duration")]
     pub flush_op_backoff_max: Duration,
     /// Write [field columns](internals/block.md#fields) when flushing, not only during compaction. Without them,
@@ -86,6 +92,8 @@ pub struct Config {
     /// How long a stream's second replica waits for the first to flush before taking over. The third waits twice as
     /// long. A shorter time recovers from failures sooner, but writes more duplicates when ingesters are slow. No
     /// effect with replication factor 1.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::duration")]
     pub takeover_after: Duration,
     /// Minimum interval between `distributor.write_through` flushes. Each writes a block and a commit for one tenant,

@@ -79,6 +79,8 @@ pub struct WalConfig {
     /// not a power failure.
     pub fsync: bool,
     /// Size of a WAL segment file. Smaller files can be deleted sooner.
+    ///
+    /// Only for tests.
     #[serde(with = "skald_config::units::bytes")]
     pub segment_bytes: u64,
     /// Memory budget for pushes queued for the WAL writer.

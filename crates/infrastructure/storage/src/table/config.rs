@@ -15,6 +15,8 @@ pub struct CatalogConfig {
     #[serde(with = "skald_config::units::duration")]
     pub commit_timeout: Duration,
     /// Number of commits between checkpoints. A smaller value makes tables open faster.
+    ///
+    /// Only for tests.
     pub checkpoint_interval: u64,
     /// How long old Delta log versions are retained after a checkpoint. At least one hour.
     #[serde(with = "skald_config::units::duration")]
