@@ -232,10 +232,6 @@ paths:
       - {$ref: "#/components/parameters/Start"}
       - {$ref: "#/components/parameters/End"}
       - {$ref: "#/components/parameters/Since"}
-      - {$ref: "#/components/parameters/Baseline"}
-      - {$ref: "#/components/parameters/BaselineStart"}
-      - {$ref: "#/components/parameters/BaselineEnd"}
-      - {$ref: "#/components/parameters/BaselineOffset"}
       - {$ref: "#/components/parameters/Direction"}
       - {$ref: "#/components/parameters/QueryTags"}
       - {$ref: "#/components/parameters/QueryLimits"}
@@ -252,8 +248,7 @@ paths:
       tags: [Query]
       x-access: read
       description: >-
-        Streams all matching entries, or one page if `limit` is set. `max_entries_limit_per_query` does not apply. With `baseline`
-        or a `baseline_*` parameter, returns only the entries that set the selection apart from the baseline.
+        Streams all matching entries, or one page if `limit` is set. `max_entries_limit_per_query` does not apply.
       responses: {"200": {$ref: "#/components/responses/Entries"}, default: {$ref: "#/components/responses/Error"}}
     post: {operationId: exportEntriesPost, summary: Export the entries of a log query (form), tags: [Query], x-access: read,
       requestBody: {$ref: "#/components/requestBodies/Form"},
@@ -1003,7 +998,6 @@ components:
       description: The entries. An error after the headers aborts the connection, so a response that ends normally is complete.
       headers:
         X-Next-Cursor: {description: The `cursor` of the next page. Sent if more entries may follow., schema: {type: string}}
-        X-Warning: {description: A reason why the comparison with a baseline is approximate. May be repeated., schema: {type: string}}
       content:
         application/x-ndjson: {schema: {$ref: "#/components/schemas/Entry"}}
         text/plain: {schema: {type: string, description: The log lines only.}}

@@ -215,7 +215,7 @@ export interface EntriesQuery extends LogQuery {
 export async function fetchEntries(
   query: EntriesQuery,
   abort?: AbortSignal,
-): Promise<{ entries: Entry[]; next: string; warning: string }> {
+): Promise<{ entries: Entry[]; next: string }> {
   const response = await request('api/v1/entries', { ...query }, { signal: abort })
   const next = response.headers.get('x-next-cursor') ?? ''
   const text = await response.text()
@@ -231,7 +231,7 @@ export async function fetchEntries(
         fields: toLabels(metadata, parsed),
       }
     })
-  return { entries, next, warning: response.headers.get('x-warning') ?? '' }
+  return { entries, next }
 }
 
 /** Converts a UTC timestamp such as `2026-01-31T03:15:00.123456789Z` to Unix nanoseconds. */

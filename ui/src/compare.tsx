@@ -1,15 +1,12 @@
 /** Compare tab: how the current search differs from a baseline, from `/api/v1/compare`. */
 
 import { useSignal } from '@preact/signals'
-import { useEffect, useMemo } from 'preact/hooks'
 import { type QueryParams, rfc3339ToNanos } from './api'
-import { Feed } from './feed'
 import { formatCount } from './histogram'
 import { extractSelector, parseLevel, parseQuery } from './logql'
 import { Patterns } from './patterns'
 import { type Example, Examples, Pending, PatternText, Warnings, formatShare, showLines, useReport } from './report'
-import { Rows } from './rows'
-import { navigate, query, refreshCount, utc, view } from './state'
+import { navigate, query, utc, view } from './state'
 import { plainText } from './terminal'
 import { SECOND, type TimeSpan, formatDuration, formatRange, now, parseTime, resolveRange } from './time'
 import { NO_BASELINE } from './view'
@@ -63,37 +60,23 @@ interface Report {
 const DAY = 86400n * SECOND
 
 export function Compare() {
-  const showsLines = useSignal(false)
   const { baseline, baselineFrom, baselineTo } = view.value
   // A time that does not parse is sent as it is, so that the server reports it.
   const resolve = (time: string) => parseTime(time, now()) ?? time
   const { report, error, span, params } = useReport<Report>(
     'api/v1/compare',
-    ({ start }) => ({
-      baseline,
-      baseline_start: resolve(baselineFrom),
-      // An explicit bound also makes `/api/v1/entries` compare.
-      baseline_end: baseline || baselineFrom || baselineTo ? resolve(baselineTo) : start,
-    }),
+    () => ({ baseline, baseline_start: resolve(baselineFrom), baseline_end: resolve(baselineTo) }),
     [baseline, baselineFrom, baselineTo],
   )
-  const isCompared = report?.status === 'compared'
   return (
     <div class="report compare">
       <div class="toolbar">
         <BaselinePicker />
-        {isCompared && (
-          <button class="link" onClick={() => (showsLines.value = !showsLines.value)}>
-            {showsLines.value ? 'Show the summary' : 'Show distinctive lines'}
-          </button>
-        )}
       </div>
       {report && <Sides report={report} />}
       {!report ? (
         <Pending error={error} />
-      ) : isCompared && showsLines.value ? (
-        <DistinctiveLines span={span} params={params} />
-      ) : isCompared ? (
+      ) : report.status === 'compared' ? (
         <Differences report={report} />
       ) : report.status === 'empty_baseline' ? (
         <>
@@ -386,27 +369,5 @@ function FieldRow({ row, report }: { row: FieldChange; report: Report }) {
       {bar('selection', row.lines)}
       {bar('baseline', row.baseline_lines)}
     </li>
-  )
-}
-
-/** The lines that `/api/v1/entries` returns for the selection and its baseline. */
-function DistinctiveLines({ span, params }: { span: TimeSpan; params: QueryParams }) {
-  const feed = useMemo(() => new Feed(query.value, span, false, () => new Set(), params), [span, params])
-  useEffect(() => {
-    void feed.start()
-    return () => feed.close()
-  }, [feed])
-  const { entries, loading, interruption } = feed.state.value
-  const error = interruption?.message ?? feed.state.value.error
-  if (error || loading === 'first') return <Pending error={error} />
-  return (
-    <>
-      <Warnings warnings={feed.warning ? [feed.warning] : []} />
-      {entries.length ? (
-        <Rows feed={feed} onJumpToNewest={() => refreshCount.value++} />
-      ) : (
-        <p class="empty">No line sets the selection apart from the baseline.</p>
-      )}
-    </>
   )
 }

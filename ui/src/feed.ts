@@ -5,8 +5,8 @@
  */
 
 import { signal } from '@preact/signals'
-import { type Entry, type QueryParams, isAbort, isTimeout, queryLogs, tail, toLabels } from './api'
-import { type Direction, type FetchedPage, type Page, Pager, cursorAfter } from './pager'
+import { type Entry, isAbort, isTimeout, queryLogs, tail, toLabels } from './api'
+import { type Direction, type Page, Pager, cursorAfter } from './pager'
 import { SECOND, type TimeSpan, now } from './time'
 
 const PAGE_SIZE = 300
@@ -92,8 +92,6 @@ export class Feed {
   atNewest = true
   /** Tailed entries are buffered until this Unix time in milliseconds, so that rows stay under the pointer. */
   pausedUntil = 0
-  /** The server's warning about the latest page, or empty. */
-  warning = ''
   /** Newest first. */
   private pages: Page[] = []
   private readonly pager: Pager
@@ -118,10 +116,8 @@ export class Feed {
     readonly span: TimeSpan,
     live: boolean,
     private readonly labels: () => Set<string>,
-    /** Further parameters of `/api/v1/entries`, such as a baseline. */
-    params: QueryParams = {},
   ) {
-    this.pager = new Pager(query, span, live, params)
+    this.pager = new Pager(query, span, live)
   }
 
   /**
@@ -235,7 +231,7 @@ export class Feed {
   }
 
   private async loadNewest(abort: AbortSignal) {
-    const { page, searched } = await this.fetchPage('backward', '', FIRST_PAGE_SIZE, abort)
+    const { page, searched } = await this.pager.fetch('backward', '', FIRST_PAGE_SIZE, abort)
     this.pages = [page]
     this.publish({ ...INITIAL_STATE, loading: '', searched, hasOldest: !page.olderCursor, hasNewest: true })
   }
@@ -243,8 +239,8 @@ export class Feed {
   private async loadAround(at: bigint, abort: AbortSignal) {
     const cursor = String(at + 1n)
     const [older, newer] = await Promise.all([
-      this.fetchPage('backward', cursor, PAGE_SIZE, abort),
-      this.fetchPage('forward', cursor, PAGE_SIZE, abort),
+      this.pager.fetch('backward', cursor, PAGE_SIZE, abort),
+      this.pager.fetch('forward', cursor, PAGE_SIZE, abort),
     ])
 
     const hasOldest = !older.page.olderCursor
@@ -271,7 +267,7 @@ export class Feed {
     let found = 0
     while (found < PAGE_SIZE) {
       const cursor = this.edgeCursor(direction)
-      const { page, isFull, searched } = await this.fetchPage(direction, cursor, PAGE_SIZE, abort)
+      const { page, isFull, searched } = await this.pager.fetch(direction, cursor, PAGE_SIZE, abort)
       // The live tail has evicted the adjacent page meanwhile, so this one would leave a gap.
       if (cursor !== this.edgeCursor(direction)) return
 
@@ -397,17 +393,6 @@ export class Feed {
     } catch (error) {
       if (!isAbort(error)) this.update({ error: errorMessage(error) })
     }
-  }
-
-  private async fetchPage(
-    direction: Direction,
-    cursor: string,
-    limit: number,
-    abort: AbortSignal,
-  ): Promise<FetchedPage> {
-    const fetched = await this.pager.fetch(direction, cursor, limit, abort)
-    this.warning = fetched.warning
-    return fetched
   }
 
   /** Applies `change` and publishes the entries of all pages. */

@@ -1,6 +1,6 @@
 /** Fetches the pages of a log query. Each request covers one time window, so that a slow search shows progress. */
 
-import { ApiError, type Entry, type QueryParams, fetchEntries, isTimeout } from './api'
+import { ApiError, type Entry, fetchEntries, isTimeout } from './api'
 import { MS, SECOND, type TimeSpan, now } from './time'
 import { WindowSizer } from './window'
 
@@ -23,8 +23,6 @@ export interface FetchedPage {
   isFull: boolean
   /** The time that the page covers. */
   searched: TimeSpan
-  /** The server's warning, or empty. */
-  warning: string
 }
 
 /** Returns the cursor just after all entries with timestamp `ts`. */
@@ -44,8 +42,6 @@ export class Pager {
     public query: string,
     private readonly span: TimeSpan,
     private readonly live: boolean,
-    /** Further parameters of `/api/v1/entries`, such as a baseline. */
-    private readonly params: QueryParams,
   ) {}
 
   /** Fetches the page after `cursor`, or the first page if `cursor` is empty. It may be empty even if more follow. */
@@ -75,10 +71,10 @@ export class Pager {
   ): Promise<FetchedPage> {
     // The cursor bounds the near side of the window, because it can lie within a timestamp.
     const bounds = direction === 'forward' ? { ...range, end: window.end } : { ...range, start: window.start }
-    const request = { ...this.params, query: this.query, ...bounds, limit, direction, cursor }
+    const request = { query: this.query, ...bounds, limit, direction, cursor }
 
     const started = performance.now()
-    const { entries, next, warning } = await fetchEntries(request, abort)
+    const { entries, next } = await fetchEntries(request, abort)
     abort.throwIfAborted()
 
     // The server stops at the limit, so the time of a full page does not depend on the window.
@@ -88,13 +84,13 @@ export class Pager {
     if (direction === 'forward') {
       const newerCursor = next || (window.end === range.end ? '' : String(window.end))
       const page = { entries: entries.reverse(), newerCursor, olderCursor: cursor }
-      return { page, isFull, searched: { ...window, end: isFull ? cursorTime(next) : window.end }, warning }
+      return { page, isFull, searched: { ...window, end: isFull ? cursorTime(next) : window.end } }
     }
 
     const newerCursor = cursor || (entries.length ? cursorAfter(entries[0].ts) : String(window.start))
     const olderCursor = next || (window.start === range.start ? '' : String(window.start))
     const page = { entries, newerCursor, olderCursor }
-    return { page, isFull, searched: { ...window, start: isFull ? cursorTime(next) : window.start }, warning }
+    return { page, isFull, searched: { ...window, start: isFull ? cursorTime(next) : window.start } }
   }
 
   /** Returns the part of `range` to search next. It begins at `cursor` and extends in `direction`. */
@@ -116,8 +112,6 @@ export class Pager {
 
   /** Returns false if windows would change the meaning of the query. */
   private canSplit(direction: Direction): boolean {
-    // A baseline is compared with the whole range.
-    if (Object.keys(this.params).length) return false
     // A trailing `[range]` counts from the `end` parameter, which only forward windows move.
     return direction === 'backward' || !this.query.trimEnd().endsWith(']')
   }

@@ -38,7 +38,7 @@ async function rank(
   report: (progress: Progress) => void,
 ) {
   const lines = extractLogQuery(logQuery)
-  const pager = new Pager(appendStage(lines, `|= regex(${quote(name)}, "[-+.0-9].*")`), span, false, {})
+  const pager = new Pager(appendStage(lines, `|= regex(${quote(name)}, "[-+.0-9].*")`), span, false)
   let best: { entry: Entry; text: string; value: number }[] = []
   let cursor = ''
   do {

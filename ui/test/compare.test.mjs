@@ -77,16 +77,9 @@ export default {
     await total(page, '600 lines')
   },
 
-  async 'changes the baseline and shows distinctive lines'({ page }) {
+  async 'changes the baseline'({ page }) {
     const { server, from, to } = await startIncident()
     await page.goto(`${server.url}/?${new URLSearchParams({ tab: 'compare', from, to })}`)
-    await page.getByRole('button', { name: 'Show distinctive lines' }).click()
-    await waitVisible(rows(page, 'ledger connection refused'))
-    expect((await rows(page, 'index refreshed').count()) === 0, 'ordinary lines are not shown')
-    await checkAccessibility(page)
-    await screenshot(page, 'compare-lines')
-    await page.getByRole('button', { name: 'Show the summary' }).click()
-
     await page.getByRole('button', { name: 'Yesterday' }).click()
     await waitVisible(page.getByText('The baseline is empty'))
     await page.getByRole('button', { name: 'Another query' }).click()

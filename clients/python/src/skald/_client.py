@@ -233,8 +233,6 @@ class Client:
             while remaining != 0:
                 parameters["limit"] = min(remaining or page_entries, page_entries)
                 response = with_retries(read, time.monotonic() + RETRY_SECONDS) if parameters["cursor"] else read()
-                if warning := response.headers.get("X-Warning"):
-                    warnings.warn(warning, SkaldWarning, stacklevel=3)
 
                 page = _tables.from_parquet(response.content)[:remaining]
                 if page.nbytes:

@@ -7,7 +7,7 @@
 //! are counted in a sample, which is stratified by level so that rare errors are well represented.
 
 mod census;
-pub(crate) mod codes;
+mod codes;
 mod fields;
 mod patterns;
 mod settings;

@@ -24,7 +24,7 @@
 mod analyzer;
 pub mod compare;
 pub mod cost;
-pub mod distinctive;
+mod distinctive;
 pub mod errors;
 pub mod memory;
 pub mod patterns;

@@ -8,9 +8,9 @@ use skald_rpc::memory::QueryReservation;
 
 use crate::distinctive::FIRST_IDEOGRAPH;
 
-/// The estimated memory that mining and grading need for each shape, in addition to a copy of its statistics.
+/// The estimated memory that mining needs for each shape, in addition to a copy of its statistics.
 const SHAPE_BYTES: usize = 256;
-/// The same for each word of a shape: its token and keyword, or its entries in the tables of word sequences.
+/// The same for each word of a shape: its token and keyword.
 const WORD_BYTES: usize = 48;
 
 /// A reservation that the analysis resizes. That of a summary is taken over from the query frontend.
@@ -51,7 +51,7 @@ pub(crate) fn shrink(groups: &mut [(Labels, Summary)]) -> usize {
     bytes + mining_bytes(groups)
 }
 
-/// Estimates the working memory for mining and grading the shapes of `groups`.
+/// Estimates the working memory for mining the shapes of `groups`.
 pub(crate) fn mining_bytes(groups: &[(Labels, Summary)]) -> usize {
     let shapes = groups.iter().flat_map(|(_, summary)| summary.shapes.counts());
     shapes.map(|shape| SHAPE_BYTES + WORD_BYTES * count_words(shape.text)).sum()

@@ -3,7 +3,6 @@
 mod compare;
 mod cost;
 mod curves;
-mod distinctive;
 mod errors;
 mod events;
 mod patterns;

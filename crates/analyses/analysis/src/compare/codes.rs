@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use skald_logql::PipelineTask;
 use skald_logql::syntax::quote;
-use skald_logql::{LogExpr, PipelineTask};
 use skald_model::{Cancellation, Result};
-use skald_patterns::{SampledEntry, Summary};
+use skald_patterns::SampledEntry;
 
 use super::census::pipeline_task;
 use super::fields::ScoredRow;
@@ -41,12 +41,6 @@ const UNITS: &str = "ns us µs ms s sec secs seconds min minutes b bytes kb kib 
 const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec january february march april june july \
                       august september october november december";
 
-/// The query of one side, and its summaries.
-pub(crate) struct Samples<'a> {
-    pub(crate) log: &'a LogExpr,
-    pub(crate) summaries: Vec<&'a Summary>,
-}
-
 /// An integer in a line.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Number {
@@ -64,9 +58,9 @@ enum Appearance {
 
 /// A value that sets the selection apart in its context.
 #[derive(Debug)]
-pub(crate) struct Code {
+struct Code {
     context: String,
-    pub(crate) value: i64,
+    value: i64,
     lines: [f64; 2],
     score: f64,
 }
@@ -83,15 +77,20 @@ struct Counts {
     quantities: usize,
 }
 
-/// Returns the codes that stand out.
-pub(crate) fn find(sides: &[Samples<'_>; 2], cancellation: &Cancellation) -> Result<Vec<Code>> {
+/// Returns the codes that stand out as rows of a report.
+pub(super) fn rows(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<ScoredRow>> {
+    let codes = find(sides, cancellation)?;
+    Ok(codes.iter().map(|code| code.describe(sides)).collect())
+}
+
+fn find(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<Code>> {
     let mut contexts = BTreeMap::new();
     for side in [BASELINE, SELECTION] {
-        count_numbers(&sides[side], side, &mut contexts, cancellation)?;
+        count_numbers(sides, side, &mut contexts, cancellation)?;
     }
 
     let is_same_query = sides[SELECTION].log == sides[BASELINE].log;
-    let is_baseline_complete = sides[BASELINE].summaries.iter().all(|summary| summary.sample.is_complete());
+    let is_baseline_complete = !sides[BASELINE].is_sampled();
     let significance = significance(contexts.values().map(|counts| counts.values.len()).sum());
 
     let mut codes = Vec::new();
@@ -112,13 +111,13 @@ pub(crate) fn find(sides: &[Samples<'_>; 2], cancellation: &Cancellation) -> Res
 
 /// Counts the numbers in the samples of one side. Only the baseline adds contexts.
 fn count_numbers(
-    samples: &Samples<'_>,
+    sides: &[Side; 2],
     side: usize,
     contexts: &mut BTreeMap<String, Counts>,
     cancellation: &Cancellation,
 ) -> Result<()> {
-    let mut task = pipeline_task(samples.log, cancellation);
-    for summary in &samples.summaries {
+    let mut task = pipeline_task(&sides[side].log, cancellation);
+    for summary in sides[side].summaries() {
         let entries = summary.sample.entries();
         let weight = summary.extent.lines as f64 / entries.len().max(1) as f64;
 
@@ -142,19 +141,6 @@ fn processed_line(task: Option<&mut PipelineTask>, entry: &SampledEntry) -> Opti
     let Some(task) = task else { return Some(line) };
     let processed = task.process(entry.timestamp, &line, &entry.stream, entry.metadata.as_ref()).ok()?;
     processed.map(|processed| processed.line)
-}
-
-/// Returns `true` if `line` has one of `codes`.
-pub(crate) fn matches(codes: &[Code], line: &[u8]) -> bool {
-    !codes.is_empty() && numbers(line).keys().any(|number| codes.iter().any(|code| code.is(number)))
-}
-
-/// Returns the codes that stand out as rows of a report.
-pub(super) fn rows(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<ScoredRow>> {
-    let samples =
-        sides.each_ref().map(|side| Samples { log: &side.log, summaries: side.summaries().collect() });
-    let codes = find(&samples, cancellation)?;
-    Ok(codes.iter().map(|code| code.describe(sides)).collect())
 }
 
 impl Counts {
@@ -215,10 +201,6 @@ impl Counts {
 }
 
 impl Code {
-    fn is(&self, number: &Number) -> bool {
-        self.value == number.value && self.context == number.context
-    }
-
     fn describe(&self, sides: &[Side; 2]) -> ScoredRow {
         let change = if self.lines[BASELINE] == 0.0 { Change::New } else { Change::More };
         let regex = quote(&self.regex());

@@ -14,7 +14,6 @@ use skald_model::{Cancellation, Labels, Result};
 use skald_patterns::{Mined, MinedPattern};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::kinds::Severity;
 use super::words::Words;
 use crate::compare::{BASELINE, SELECTION};
 use crate::patterns::LEVEL;
@@ -131,9 +130,9 @@ impl Member {
         for (group, stats) in &pattern.stats {
             let side = if *group < selection_groups { SELECTION } else { BASELINE };
             lines[side] += stats.extent.lines;
-            let severity = Severity::new(groups[*group].get(LEVEL));
-            alarms.warning |= severity == Severity::Warning;
-            alarms.error |= severity == Severity::Error;
+            let level = groups[*group].get(LEVEL);
+            alarms.warning |= level == Some("warn");
+            alarms.error |= matches!(level, Some("error" | "critical" | "fatal"));
         }
 
         let first_words = words.words.iter().take(MAX_PREFIX_WORDS + 1);

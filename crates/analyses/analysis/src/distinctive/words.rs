@@ -2,7 +2,6 @@
 
 /// Only this many words of a line are read.
 const MAX_WORDS: usize = 1024;
-const TAB_WIDTH: usize = 4;
 const LEVEL_WORDS: &[&str] = &["debug", "info", "warn", "warning", "error"];
 /// Words that report a failure in any program. So do names that end in `Error` or `Exception`.
 const FAILURE_WORDS: &[&str] = &[
@@ -50,58 +49,34 @@ const DATE_WORDS: &[&str] = &[
 /// Scripts from this code point on do not separate words by spaces, so each of their letters counts as a word.
 pub(crate) const FIRST_IDEOGRAPH: char = '\u{2e80}';
 
-/// The words of a line, and its indentation.
+/// The words of a line.
 #[derive(Debug, Default)]
 pub(super) struct Words<'a> {
     pub(super) words: Vec<Word<'a>>,
-    /// The longest run of blanks at the start of the line or just before its first word. A tab counts as 4.
-    pub(super) indent: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Word<'a> {
     pub(super) text: &'a str,
     /// Whether it reports a failure. A field name, as in `timeout=10`, does not.
-    pub(super) is_failure: bool,
-    /// Whether the line quotes it in a sentence, like a name or a title. Values of fields are not quotations.
-    pub(super) is_quoted: bool,
+    is_failure: bool,
 }
 
 impl<'a> Words<'a> {
     pub(super) fn new(line: &'a str) -> Self {
         let mut result = Self::default();
         let mut position = 0;
-        // The width of the whitespace since the previous token.
-        let mut blanks = 0;
-        // Positions before this offset are inside a quotation.
-        let mut quote_end = 0;
-        let mut is_first_token = true;
 
         while result.words.len() < MAX_WORDS
             && let Some(c) = line[position..].chars().next()
         {
-            let (before, rest) = line.split_at(position);
+            let rest = &line[position..];
             let mut length = c.len_utf8();
             if let Some(after) = skald_model::ansi::skip_sequence(rest.as_bytes()) {
                 length = rest.len() - after.len();
-            } else if c == ' ' || c == '\t' {
-                blanks += if c == '\t' { TAB_WIDTH } else { 1 };
             } else if let Some(token_length) = token_length(c, rest) {
                 length = token_length;
-                let had_words = !result.words.is_empty();
-                result.push_token(&rest[..length], &rest[length..], position < quote_end);
-
-                // Indentation may be at the start of the line, or between a prefix without words (a timestamp) and
-                // the message.
-                if is_first_token || (!had_words && !result.words.is_empty()) {
-                    result.indent = result.indent.max(blanks);
-                }
-                blanks = 0;
-                is_first_token = false;
-            } else if position >= quote_end
-                && let Some(quotation) = quotation_length(before, rest)
-            {
-                quote_end = position + quotation;
+                result.push_token(&rest[..length], &rest[length..]);
             }
             position += length;
         }
@@ -109,7 +84,7 @@ impl<'a> Words<'a> {
     }
 
     /// Adds the words of `token`, unless it is a value. `after` is the rest of the line.
-    fn push_token(&mut self, token: &'a str, after: &str, is_quoted: bool) {
+    fn push_token(&mut self, token: &'a str, after: &str) {
         // A trailing backslash escapes a quote.
         let token = token.trim_end_matches('\\').trim_matches(['.', '_', '-']);
         let is_value = token.contains(|c: char| c.is_numeric() || matches!(c, '/' | '\\' | '@'));
@@ -118,7 +93,7 @@ impl<'a> Words<'a> {
         }
 
         let parts = token.split(['.', '_']).filter(|part| !part.is_empty()).take(MAX_WORDS);
-        self.words.extend(parts.map(|text| Word { text, is_failure: false, is_quoted }));
+        self.words.extend(parts.map(|text| Word { text, is_failure: false }));
 
         let is_field_name = after.starts_with('=') || after.starts_with("\":") || after.starts_with("':");
         if let Some(last) = self.words.last_mut() {
@@ -135,15 +110,6 @@ impl<'a> Words<'a> {
         match self.words.split_first() {
             Some((first, rest)) if is_one_of(first.text, LEVEL_WORDS) => rest,
             _ => &self.words,
-        }
-    }
-
-    /// Returns `true` for a line such as `Job FAILED` or `2 errors`, which says that something failed but not why.
-    pub(super) fn is_verdict(&self) -> bool {
-        match self.message() {
-            [count] => is_one_of(count.text, &["error", "errors"]),
-            [_, outcome] => matches!(outcome.text, "FAILED" | "FAILURE"),
-            _ => false,
         }
     }
 }
@@ -164,20 +130,6 @@ fn is_token_char(c: char) -> bool {
     (c.is_alphanumeric() && c < FIRST_IDEOGRAPH) || matches!(c, '.' | '_' | '-' | '/' | '\\' | '@')
 }
 
-/// Returns the length of the quotation at the start of `rest`, if there is one. `before` precedes `rest`.
-fn quotation_length(before: &str, rest: &str) -> Option<usize> {
-    let quote = rest.chars().next().filter(|c| matches!(c, '"' | '\''))?;
-    // A quotation follows a word. This rules out the strings of JSON and of Python's dictionaries, which follow a
-    // comma, a brace or a quoted key.
-    let follows_word = before.strip_suffix(' ')?.trim_end_matches(':').ends_with(char::is_alphabetic);
-    if !follows_word {
-        return None;
-    }
-
-    let inner_length = rest[1..].find(quote)?;
-    Some(inner_length + 2 * quote.len_utf8())
-}
-
 fn is_failure_word(text: &str) -> bool {
     let last = text.rsplit('-').next().unwrap_or(text);
     is_one_of(last, FAILURE_WORDS) || last.ends_with("Error") || last.ends_with("Exception")
@@ -193,41 +145,24 @@ mod tests {
 
     use super::*;
 
-    /// Prints failure words with `!` and quoted words with `'`.
+    /// Prints failure words with `!`.
     fn show(line: &str) -> String {
-        let mark = |w: &Word<'_>| {
-            if w.is_failure {
-                "!"
-            } else if w.is_quoted {
-                "'"
-            } else {
-                ""
-            }
-        };
+        let mark = |w: &Word<'_>| if w.is_failure { "!" } else { "" };
         Words::new(line).words.iter().map(|w| format!("{}{}", w.text, mark(w))).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn drops_values_and_marks_failures_and_quotations() {
+    fn drops_values_and_marks_failures() {
         assert_eq!(
             show("Dec  5 12:00:01 \x1b[1;31mloading\x1b[m /data/a.bin v1.2 for a@b.org."),
             "loading for"
         );
         assert_eq!(
             show("builtins.KeyError: no key 'some name' timeout=5"),
-            "builtins KeyError! no key some' name' timeout"
+            "builtins KeyError! no key some name timeout"
         );
         assert_eq!(show(r#"{"error": null, "event": "shard_missing"}"#), "error null event shard missing!");
         assert_eq!(show("第3步 loss=NaN ██▌"), "第 步 loss NaN!");
-    }
-
-    #[test]
-    fn measures_indentation_after_a_prefix() {
-        let indent = |line| Words::new(line).indent;
-        assert_eq!(
-            [indent("a  b"), indent("\tat a"), indent("  1 a"), indent("[rank0]:   File")],
-            [0, 4, 2, 3]
-        );
     }
 
     proptest! {

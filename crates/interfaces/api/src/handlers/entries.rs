@@ -3,9 +3,6 @@
 //! With `limit`, the response is one page and a cursor. Without it, all entries are streamed, with only one
 //! page in memory at a time. Pages are sized by the bytes of the previous one. If lines get so much longer that a page
 //! does not fit in memory, it is read again with fewer entries.
-//!
-//! A request may name a baseline. Only the *distinctive* entries are then exported, which are those that set
-//! the query's result apart from the baseline.
 
 pub(crate) mod format;
 mod pagination;
@@ -18,20 +15,18 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use skald_analysis::distinctive::Distinctive;
 use skald_auth::Reauthenticator;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
 use skald_model::time::TimestampExt;
-use skald_model::{Error, LogEntry, Result, TimeRange, Timestamp};
+use skald_model::{Error, LogEntry, Result};
 use skald_regex::RegexBudget;
 use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData, RangeQuery};
 use skald_rpc::memory::{QueryReservation, is_memory_error};
 
 use self::format::Format;
 use self::pagination::{Cursor, Paginator};
-use crate::handlers::analysis::AnalysisRequest;
 use crate::handlers::query::{QueryState, apply_headers};
 use crate::request::active::ActiveQueryGuard;
 use crate::request::context::RequestContext;
@@ -51,20 +46,17 @@ const MAX_PAGE_ENTRIES: usize = 50_000;
 /// A page that does not fit in memory is divided by this factor.
 const SHRINK_DIVISOR: usize = 8;
 
-/// Any of these asks for a comparison with a baseline.
+/// The parameters of `/api/v1/compare`. Ignoring them would export all entries to a client that expects a few.
 const BASELINE_PARAMS: [&str; 4] = ["baseline", "baseline_start", "baseline_end", "baseline_offset"];
 
 /// Carries the cursor for the next page.
 const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
-/// Carries a reason why a comparison with a baseline is approximate.
-const WARNING_HEADER: HeaderName = HeaderName::from_static("x-warning");
 
 /// `GET` and `POST /api/v1/entries`
 pub(crate) async fn entries(state: QueryState, request: RequestContext) -> HandlerResult {
+    refuse_baseline(&request)?;
     let format = Format::negotiate(&request.params, &request.parts.headers)?;
     let paginator = paginator(&request).await?;
-    // Boxing keeps the large future of the comparison out of this handler's future.
-    let distinctive = Box::pin(compare(&state, &request)).await?;
     let parquet_file = match format {
         Format::Parquet => {
             let has_lines = true;
@@ -80,7 +72,6 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
         active_query: request.active_query()?,
         credentials: Reauthenticator::from_extensions(&request.parts.extensions),
         paginator,
-        distinctive,
         format,
         parquet_file,
         page: Page::default(),
@@ -94,6 +85,17 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
         entry_stream.paginator.finish();
     }
     Ok(respond(entry_stream, next_cursor))
+}
+
+fn refuse_baseline(request: &RequestContext) -> std::result::Result<(), ApiError> {
+    match request.params.iter().find(|(name, _)| BASELINE_PARAMS.contains(name)) {
+        Some((name, _)) => Err(invalid(
+            name,
+            "this endpoint no longer compares with a baseline; use /api/v1/compare for the differences, or \
+             /api/v1/runs/diagnosis for the lines that explain a failure",
+        )),
+        None => Ok(()),
+    }
 }
 
 fn has_limit(request: &RequestContext) -> bool {
@@ -143,29 +145,6 @@ async fn trailing_range(request: &RequestContext) -> Result<Option<Duration>> {
     }
 }
 
-/// Compares the request's selection with its baseline, if it has one.
-async fn compare(
-    state: &QueryState,
-    request: &RequestContext,
-) -> std::result::Result<Option<Distinctive>, ApiError> {
-    if !request.params.iter().any(|(name, _)| BASELINE_PARAMS.contains(&name)) {
-        return Ok(None);
-    }
-
-    let request = AnalysisRequest::new(state, request)?;
-    let selection = request.selection().await?;
-    let baseline = request.baseline(&selection).await?;
-
-    let comparison = Distinctive::new(&request.analyzer, &selection, &baseline);
-    match request.limits.with_timeout(comparison).await? {
-        Some(distinctive) => Ok(Some(distinctive)),
-        None => Err(invalid(
-            "baseline",
-            "the baseline is empty; check its query, 'baseline_start' and 'baseline_end'",
-        )),
-    }
-}
-
 /// Builds the streaming response. `next_cursor` is where the next page starts, if there is one.
 fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
     let format = entry_stream.format;
@@ -178,11 +157,6 @@ fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
     {
         headers.insert(NEXT_CURSOR_HEADER, value);
     }
-    for warning in entry_stream.distinctive.iter().flat_map(|distinctive| &distinctive.warnings) {
-        if let Ok(value) = HeaderValue::from_str(warning) {
-            headers.append(WARNING_HEADER, value);
-        }
-    }
 
     let mut response = Response::new(entry_stream.into_body());
     *response.headers_mut() = headers;
@@ -194,8 +168,6 @@ struct EntryStream {
     state: QueryState,
     limits: RequestLimits,
     paginator: Paginator,
-    /// Set if the request has a baseline.
-    distinctive: Option<Distinctive>,
     format: Format,
     responder: Responder,
     active_query: Arc<ActiveQueryGuard>,
@@ -216,8 +188,6 @@ struct Page {
     encoding_memory: Option<QueryReservation>,
     /// Holds the entries' query memory until the page is dropped.
     _reservation: Option<Arc<QueryReservation>>,
-    /// Where the next page starts, if this page has fewer entries than the limit although more may follow.
-    resume_at: Option<Timestamp>,
 }
 
 /// A part of the response body.
@@ -248,7 +218,7 @@ impl EntryStream {
 
         while let Some(query) = self.paginator.next_query() {
             let limit = query.limit;
-            let request = read_page(&self.state, self.distinctive.as_mut(), query.clone());
+            let request = read_page(&self.state, query.clone());
             // Boxing keeps the large future of the query out of the futures of the callers.
             let fitting = Box::pin(request).map(|result| match result {
                 Err(error) if limit > 1 && is_memory_error(&error) => Ok(None),
@@ -260,9 +230,6 @@ impl EntryStream {
             };
 
             page.entries = self.paginator.advance(page.entries);
-            if let Some(timestamp) = page.resume_at {
-                self.paginator.seek(Cursor::before(timestamp));
-            }
             if !page.entries.is_empty() {
                 return self.start_page(page).await;
             }
@@ -339,18 +306,7 @@ impl Page {
     }
 }
 
-/// Reads the entries of `query`, or only the `distinctive` ones.
-async fn read_page(
-    state: &QueryState,
-    distinctive: Option<&mut Distinctive>,
-    query: RangeQuery,
-) -> Result<Page> {
-    if let Some(distinctive) = distinctive {
-        let page =
-            distinctive.page(TimeRange::new(query.start, query.end), query.direction, query.limit).await?;
-        return Ok(Page { entries: page.entries, resume_at: page.resume_at, ..Page::default() });
-    }
-
+async fn read_page(state: &QueryState, query: RangeQuery) -> Result<Page> {
     let response = state.frontend.query_range(query).await?;
     // The output formats cannot carry warnings, and a finished response must be complete.
     if let Some(warning) = response.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING)) {

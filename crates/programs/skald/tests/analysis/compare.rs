@@ -101,15 +101,15 @@ fn baseline_has_defaults() {
 }
 
 #[test]
-fn export_returns_the_lines_of_an_unusual_code() {
+fn export_refuses_a_baseline_and_names_the_replacement() {
     let (_dir, server) = Server::start_temp(&[]);
-    let start = now() - 10 * MINUTE;
-    let lines = (0..120).map(|i| format!("worker {i} exited with code {}", if i == 90 { 137 } else { 0 }));
-    server.push_lines(&json!({"app": "shop"}), start, SECOND, lines);
-    let from = (start + MINUTE).to_string();
-    let to = (start + 2 * MINUTE).to_string();
-    let parameters = [("query", QUERY), ("start", &from), ("end", &to), ("baseline_offset", "1m")];
-    assert_eq!(server.export_lines(&parameters), ["worker 90 exited with code 137"]);
+    for (name, value) in
+        [("baseline", QUERY), ("baseline_start", "1"), ("baseline_end", "1"), ("baseline_offset", "1d")]
+    {
+        let (status, body) = server.get(&url("/api/v1/entries", &[("query", QUERY), (name, value)]));
+        assert_eq!(status, 400, "{name}");
+        assert_contains(&body, &[&format!("'{name}'"), "/api/v1/compare"]);
+    }
 }
 
 #[test]
@@ -197,10 +197,8 @@ fn working_memory_counts_against_the_query_limit() {
         assert_eq!(status, 200, "{path} {apps:?}");
         assert_contains(&body, &["coarser than usual"]);
     }
-    assert_eq!(get("/api/v1/entries", ["words", "small"]).0, 200);
     let (status, body) = get("/api/v1/compare", ["fields", "fields2"]);
     assert_eq!(status, 400);
     assert_contains(&body, &["querier.max_query_memory"]);
     assert_eq!(get("/api/v1/patterns", ["fields", "small"]).0, 200);
-    assert_eq!(get("/api/v1/entries", ["fields", "small"]).0, 200);
 }

@@ -29,7 +29,7 @@ fn entry_key(entry: &LogEntry) -> u128 {
 
 impl Cursor {
     /// Returns the position just before the entries at `timestamp`.
-    pub(super) fn before(timestamp: Timestamp) -> Self {
+    fn before(timestamp: Timestamp) -> Self {
         Self { timestamp, key: None }
     }
 
