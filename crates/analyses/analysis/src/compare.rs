@@ -9,11 +9,13 @@
 mod census;
 mod codes;
 mod fields;
+mod free_text;
 mod patterns;
 mod settings;
 mod statistics;
 #[cfg(test)]
 mod tests;
+mod words;
 
 use std::collections::BTreeMap;
 
@@ -25,16 +27,17 @@ use skald_model::{Cancellation, Direction, Error, Labels, LogEntry, Result, Time
 use skald_patterns::{Extent, Summary, mine};
 
 use self::census::Census;
+use self::free_text::find_free_text;
 use self::patterns::Ranking;
-use crate::distinctive::find_free_text;
+pub(crate) use self::words::FIRST_IDEOGRAPH;
 use crate::memory::mining_bytes;
 use crate::patterns::{ExampleLine, summarize_with_sample, warnings};
 use crate::{Analyzer, Rfc3339, Selection, Summaries};
 
 /// The index of the selection in values that exist for both sides.
-pub(crate) const SELECTION: usize = 0;
+const SELECTION: usize = 0;
 /// The index of the baseline.
-pub(crate) const BASELINE: usize = 1;
+const BASELINE: usize = 1;
 
 /// The response of `/api/v1/compare`.
 #[derive(Debug, Serialize)]

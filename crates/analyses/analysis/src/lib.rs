@@ -24,7 +24,6 @@
 mod analyzer;
 pub mod compare;
 pub mod cost;
-mod distinctive;
 pub mod errors;
 pub mod memory;
 pub mod patterns;

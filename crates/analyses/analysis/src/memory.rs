@@ -6,7 +6,7 @@ use skald_model::{Labels, Result};
 use skald_patterns::Summary;
 use skald_rpc::memory::QueryReservation;
 
-use crate::distinctive::FIRST_IDEOGRAPH;
+use crate::compare::FIRST_IDEOGRAPH;
 
 /// The estimated memory that mining needs for each shape, in addition to a copy of its statistics.
 const SHAPE_BYTES: usize = 256;

@@ -15,7 +15,7 @@ use skald_patterns::{Mined, MinedPattern};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::words::Words;
-use crate::compare::{BASELINE, SELECTION};
+use super::{BASELINE, SELECTION};
 use crate::patterns::LEVEL;
 
 /// Each side must have this many patterns with the prefix that the other lacks.
@@ -51,7 +51,7 @@ struct Alarms {
 /// Maps the index of each pattern that is free text to that of one pattern with the same prefix.
 ///
 /// `groups` has the labels of the mined tables, of which the first `selection_groups` are the selection's.
-pub(crate) fn find_free_text(
+pub(super) fn find_free_text(
     mined: &Mined,
     groups: &[&Labels],
     selection_groups: usize,
