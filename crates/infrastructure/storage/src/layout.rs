@@ -17,6 +17,9 @@ use skald_model::TenantId;
 /// The directory beside the tables. It is not a valid tenant ID.
 pub const ROOT: &str = "_skald";
 
+/// The directory of [`Content::Rules`] within a rule store, which is [`ROOT`] unless `ruler_storage` names another place.
+pub const RULES_DIRECTORY: &str = "rules";
+
 /// Whose an object is, which decides where it lies and what erases it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
@@ -187,5 +190,10 @@ mod tests {
             assert!(content.text() == Text::NamesOnly || content.owner() != Owner::Store, "{content:?}");
         }
         assert!(TenantId::new(ROOT).is_err());
+    }
+
+    #[test]
+    fn default_rule_store_keeps_rules_where_their_row_says() {
+        assert_eq!(Content::Rules.path(), format!("{ROOT}/{RULES_DIRECTORY}"));
     }
 }

@@ -11,6 +11,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 use skald_model::TenantId;
 use skald_ruler::store::decode_group;
 use skald_server_config::Config;
+use skald_storage::layout::RULES_DIRECTORY;
 use skald_storage::store::{delete_all, delete_if_exists, read_if_exists};
 use skald_storage::table::Catalog;
 
@@ -47,7 +48,7 @@ pub(super) fn is_selected_rule(path: &str, tenants: &[String]) -> bool {
 
 /// Reads the rule groups of `tenants` (all if empty).
 pub(super) async fn read_rules(store: &dyn ObjectStore, tenants: &[String]) -> Result<RuleGroups> {
-    let objects: Vec<_> = store.list(Some(&Path::from("rules"))).try_collect().await?;
+    let objects: Vec<_> = store.list(Some(&Path::from(RULES_DIRECTORY))).try_collect().await?;
 
     let mut groups = BTreeMap::new();
     for object in objects.into_iter().filter(|object| is_selected_rule(object.location.as_ref(), tenants)) {
@@ -121,7 +122,7 @@ pub(super) async fn restore_rules(
 /// Deletes the rule groups of `tenant`.
 pub(crate) async fn delete_rules(config: &Config, catalog: &Catalog, tenant: &TenantId) -> Result<()> {
     let Some(store) = open_rule_store(config, catalog, Access::Write).await? else { return Ok(()) };
-    Ok(delete_all(&store, &Path::from("rules").join(tenant.as_str())).await?)
+    Ok(delete_all(&store, &Path::from(RULES_DIRECTORY).join(tenant.as_str())).await?)
 }
 
 /// Returns `true` if `tenant` has rules that were set through the API.

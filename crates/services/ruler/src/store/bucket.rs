@@ -13,6 +13,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use parking_lot::Mutex;
 use skald_model::{Error, Kind, Result, TenantId};
 use skald_rpc::Precondition;
+use skald_storage::layout::RULES_DIRECTORY;
 use skald_storage::store::{delete_if_exists, put_if_unchanged, read_for_update, read_if_exists};
 
 use super::{
@@ -22,7 +23,6 @@ use super::{
 use crate::group::{GroupName, GroupsByName};
 use crate::rules::RuleGroup;
 
-const RULES_PREFIX: &str = "rules";
 /// In Base64, a longer name would not fit in a file name.
 const MAX_NAME_BYTES: usize = 180;
 const MAX_CONCURRENT_READS: usize = 16;
@@ -103,7 +103,7 @@ impl BucketRuleStore {
 impl RuleStore for BucketRuleStore {
     async fn tenants(&self) -> Result<Vec<TenantId>> {
         let mut listing = BTreeMap::<_, Vec<_>>::new();
-        for object in self.list(Path::from(RULES_PREFIX)).await? {
+        for object in self.list(Path::from(RULES_DIRECTORY)).await? {
             if let Some(tenant) = parse_tenant(&object.location) {
                 listing.entry(tenant).or_default().push(object);
             }
@@ -201,7 +201,7 @@ fn decode_object(path: &Path, bytes: &[u8]) -> DecodedGroup {
 }
 
 fn tenant_prefix(tenant: &TenantId) -> Path {
-    Path::from_iter([RULES_PREFIX, tenant.as_str()])
+    Path::from_iter([RULES_DIRECTORY, tenant.as_str()])
 }
 
 fn group_path(tenant: &TenantId, namespace: &str, name: &str) -> Result<Path> {
