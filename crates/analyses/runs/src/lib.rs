@@ -39,7 +39,8 @@ use skald_diagnosis::identify::{RunFile, has_name, short_names};
 pub use skald_diagnosis::summary::GroupBy;
 use skald_diagnosis::summary::{RunSummary, Tally};
 use skald_diagnosis::{Accounting, KnownFailures, Run, RunList, RunReport, Status, Worker};
-use skald_model::{Cancellation, Direction, MatchOp, Result, TenantLimits, Timestamp};
+use skald_logql::limits::apply_range_limits;
+use skald_model::{Cancellation, MatchOp, Result, TenantLimits, Timestamp};
 use skald_rpc::memory::RequestMemory;
 
 use self::candidate::{Candidate, FILENAME, add_matcher, facts_matcher};
@@ -151,20 +152,14 @@ impl Request<'_> {
     }
 
     async fn history(&self) -> Result<Option<History<'_>>> {
-        self.admit_range().await?;
+        // Runs and events are read as Skald, but the client has chosen the range, so `max_query_length` applies to it.
+        apply_range_limits(self.selection.range, &self.limits.for_query(&self.analyzer.tenant), self.now)?;
+
         if self.by.is_some() {
             Ok(None)
         } else {
             History::open(self.analyzer, self.selection, self.now).await
         }
-    }
-
-    /// Runs and events are read as Skald, but the client has chosen the range. A query of the client for no stream applies
-    /// `max_query_length` to it, and no limit on what is read.
-    async fn admit_range(&self) -> Result<()> {
-        let query = format!(r#"{{{}="none"}}"#, skald_model::events::LABEL);
-        let nothing = Selection { query, range: self.selection.range };
-        self.analyzer.entries(&nothing, Direction::Backward, 1).await.map(drop)
     }
 
     async fn find(self, id: &str) -> Result<Option<Resolved>> {

@@ -1,12 +1,12 @@
-//! Per-tenant limits that are checked on the AST before a query runs.
+//! Per-tenant limits that are checked on the AST and the time range before a query runs.
 
 use skald_model::limits::{Dialect, Enforcement};
-use skald_model::time::nanos;
-use skald_model::{Error, Limits, Result, Selector};
+use skald_model::time::{TimestampExt as _, nanos};
+use skald_model::{Error, Limits, Result, Selector, TimeRange, Timestamp};
 
 use crate::ast::{Expr, MetricExpr, RangeAggregation};
 use crate::syntax::{try_for_each_range, try_for_each_selector};
-use crate::units::format_prometheus_duration;
+use crate::units::{format_go_duration, format_prometheus_duration};
 
 /// Checks the selectors and range intervals of a query against `limits`.
 ///
@@ -36,6 +36,39 @@ fn check_interval(range: &RangeAggregation, limits: &Limits) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Clamps `range` to `max_query_lookback`, and rejects it if it exceeds `max_query_length`. Returns `None` if
+/// the whole range is older than the lookback.
+///
+/// # Errors
+/// Returns the [`refusal`] for `max_query_length`.
+pub fn apply_range_limits(
+    mut range: TimeRange,
+    limits: &Limits,
+    now: Timestamp,
+) -> Result<Option<TimeRange>> {
+    if !limits.max_query_lookback.is_zero() {
+        let oldest = now.minus(limits.max_query_lookback);
+        if range.end < oldest {
+            return Ok(None);
+        }
+        range.start = range.start.max(oldest);
+    }
+
+    let length = range.end.saturating_sub(range.start);
+    if !limits.max_query_length.is_zero() && length > nanos(limits.max_query_length) {
+        return Err(refusal(
+            limits,
+            "max_query_length",
+            format!(
+                "the query time range exceeds the limit (query length: {}, limit: {})",
+                format_go_duration(length),
+                format_prometheus_duration(nanos(limits.max_query_length))
+            ),
+        ));
+    }
+    Ok(Some(range))
 }
 
 /// Returns the error for a query that violates `setting` of `limits_config`. `message` is Loki's, and is followed by

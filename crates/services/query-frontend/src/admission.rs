@@ -3,7 +3,7 @@
 //! By default (`Enforcement::Skald`), a [`ReadLimit`] counts the bytes as a query reads them. With the `loki_strict`
 //! setting or a label policy, the size of the selected streams is checked in advance; see [`ByteLimits`]. A limit of 0 is off.
 //!
-//! `log_query` enforces the limits on entries and on the time range, and `metric_query` that on series.
+//! `log_query` enforces the limit on entries, `metric_query` that on series, and `skald_logql::limits` those on the time range.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,11 +12,10 @@ use std::sync::Arc;
 
 use skald_logql::PushdownFilters;
 use skald_logql::ast::{LogExpr, Stage};
+use skald_logql::limits::apply_range_limits;
 use skald_model::limits::Dialect;
-use skald_model::time::{TimestampExt as _, nanos};
-use skald_model::{
-    Direction, EntrySizer, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange, Timestamp,
-};
+use skald_model::time::TimestampExt as _;
+use skald_model::{Direction, EntrySizer, Error, Kind, Limits, LogEntry, QueryStats, Result, TimeRange};
 use skald_rpc::frontend::{QueryData, QueryResponse, RangeQuery};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::querier::{Arrival, BlockRef};
@@ -276,36 +275,6 @@ fn effective_range(
         range.end = range.end.saturating_add(1);
     }
     apply_range_limits(range, limits, frontend.clock.now())
-}
-
-/// Clamps `range` to `max_query_lookback`, and rejects it if it exceeds `max_query_length`. Returns `None` if
-/// the whole range is older than the lookback.
-pub(crate) fn apply_range_limits(
-    mut range: TimeRange,
-    limits: &Limits,
-    now: Timestamp,
-) -> Result<Option<TimeRange>> {
-    if !limits.max_query_lookback.is_zero() {
-        let oldest = now.minus(limits.max_query_lookback);
-        if range.end < oldest {
-            return Ok(None);
-        }
-        range.start = range.start.max(oldest);
-    }
-
-    let length = range.end.saturating_sub(range.start);
-    if !limits.max_query_length.is_zero() && length > nanos(limits.max_query_length) {
-        return Err(skald_logql::limits::refusal(
-            limits,
-            "max_query_length",
-            format!(
-                "the query time range exceeds the limit (query length: {}, limit: {})",
-                skald_logql::units::format_go_duration(length),
-                skald_logql::units::format_prometheus_duration(nanos(limits.max_query_length))
-            ),
-        ));
-    }
-    Ok(Some(range))
 }
 
 /// The sizes of successive waves. A wave is a set of blocks that a query reads concurrently.

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use futures::future::{try_join, try_join_all};
 use parking_lot::Mutex;
 use skald_logql::ast::{Expr, LogExpr, MetricExpr};
+use skald_logql::limits::apply_range_limits;
 use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Steps};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{log_for_tenant, metric_for_tenant};
@@ -37,7 +38,6 @@ use skald_storage::table::TableView;
 
 use self::merge::Merged;
 use crate::admission::{ByteLimits, check_cardinality, total_bytes};
-use crate::log_query::apply_range_limits;
 use crate::metadata::TableStreams;
 use crate::replicas::{Replicas, Warnings};
 use crate::{Frontend, batches, metadata};

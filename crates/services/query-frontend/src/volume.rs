@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use skald_cluster::View;
+use skald_logql::limits::apply_range_limits;
 use skald_logql::tenants::TENANT_LABEL;
 use skald_logql::{ParseOptions, Steps};
 use skald_model::limits::{MetadataPrecision, StepAlignment};
@@ -25,7 +26,6 @@ use skald_runtime::pool::MAX_INLINE_BYTES;
 use skald_storage::table::TableView;
 
 use crate::day_index::{self, SumVolumes};
-use crate::log_query::apply_range_limits;
 use crate::metadata::{clamp_to_blocks, fan_out_to_queriers};
 use crate::parse::{EmptySelector, Parsed};
 use crate::removals::RemainingBlocks;
