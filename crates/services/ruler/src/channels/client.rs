@@ -44,9 +44,7 @@ pub(super) struct Failure {
 pub(super) enum Remedy {
     /// Sending it again, not before the time that the receiver has asked for.
     Retry(Option<Duration>),
-    /// Sending them in smaller messages.
-    Split,
-    /// Sending them as [suspects](super::suspects), because the content of one may be the reason.
+    /// Sending them as [suspects](super::suspects), because their size or the content of one may be the reason.
     Isolate,
     /// The receiver objects to the content of this one notification.
     None,
@@ -56,7 +54,7 @@ impl Remedy {
     fn for_response(status: StatusCode, retry_after: Option<Duration>, notifications: usize) -> Self {
         let may_be_about_content = status.is_client_error() || status == StatusCode::INTERNAL_SERVER_ERROR;
         match status {
-            StatusCode::PAYLOAD_TOO_LARGE if notifications > 1 => Self::Split,
+            StatusCode::PAYLOAD_TOO_LARGE if notifications > 1 => Self::Isolate,
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY
                 if notifications == 1 =>
             {

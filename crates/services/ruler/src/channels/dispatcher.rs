@@ -81,7 +81,6 @@ impl<'a> Dispatcher<'a> {
                             pace.record_failure(now, retry_after);
                             destinations.pause(destination, now, retry_after);
                         }
-                        Err(Remedy::Split) => pace.record_oversize(now, ids.len()),
                         Err(Remedy::Isolate) => {
                             pace.record_failure(now, None);
                             suspects.record_objection(ids);
@@ -106,9 +105,8 @@ impl<'a> Dispatcher<'a> {
                     let admitted = waiting.into_iter().filter(|id| destinations.admit(self.destination(id), now));
                     for channel in admitted.take(MAX_CONCURRENT_MESSAGES - busy.len()) {
                         busy.insert(channel.clone());
-                        let limit = paces.get(&channel).map_or(usize::MAX, Pace::max_notifications);
                         let eligible = suspects.entry(channel.clone()).or_default().choose(self.waiting_ids(&channel));
-                        attempts.push(self.attempt(channel, eligible, limit));
+                        attempts.push(self.attempt(channel, eligible));
                     }
                 }
             }
@@ -154,8 +152,8 @@ impl<'a> Dispatcher<'a> {
     }
 
     #[tracing::instrument(name = "ruler::notify", level = "debug", parent = None, skip_all, fields(tenant = %channel.tenant))]
-    async fn attempt(&self, channel: ChannelId, eligible: Ids, limit: usize) -> Attempt {
-        let batches = self.next_notifications(&channel, &eligible, limit);
+    async fn attempt(&self, channel: ChannelId, eligible: Ids) -> Attempt {
+        let batches = self.next_notifications(&channel, &eligible);
         let ids: Ids = batches
             .iter()
             .flat_map(|batch| &batch.notifications)
@@ -188,7 +186,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Returns the notifications of the channel's next message. A message that may have arrived already is repeated
     /// as it was, so that it keeps its ID.
-    fn next_notifications(&self, channel: &ChannelId, eligible: &Ids, limit: usize) -> Vec<Batch> {
+    fn next_notifications(&self, channel: &ChannelId, eligible: &Ids) -> Vec<Batch> {
         // The storm of one group must not hold up the others.
         let mut groups = self.ruler.groups_with_notifications(Some(&channel.tenant));
         groups.sort_by_cached_key(|group| group.state.lock().outbox.pending().count());
@@ -196,7 +194,6 @@ impl<'a> Dispatcher<'a> {
         for status in [Status::Retrying, Status::Pending] {
             let mut batches = Vec::new();
             let mut bytes = 0;
-            let mut count = 0;
             for group in &groups {
                 let mut notifications = Vec::new();
                 for notification in group.state.lock().outbox.pending() {
@@ -204,10 +201,8 @@ impl<'a> Dispatcher<'a> {
                         && eligible.contains(&notification.id)
                         && notification.status == status
                         && bytes < MAX_MESSAGE_BYTES
-                        && count < limit
                     {
                         bytes += notification.payload_bytes();
-                        count += 1;
                         notifications.push(notification.clone());
                     }
                 }

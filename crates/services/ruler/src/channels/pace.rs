@@ -1,4 +1,4 @@
-//! Decides when a channel may get its next message, and how large that may be.
+//! Decides when a channel may get its next message.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -28,7 +28,6 @@ pub(super) struct Pace {
     drained_at: Instant,
     retry_at: Instant,
     failures: u32,
-    max_notifications: usize,
 }
 
 impl Destinations {
@@ -49,11 +48,7 @@ impl Destinations {
 
 impl Pace {
     pub(super) fn new(now: Instant) -> Self {
-        Self { drained_at: now, retry_at: now, failures: 0, max_notifications: usize::MAX }
-    }
-
-    pub(super) fn max_notifications(&self) -> usize {
-        self.max_notifications
+        Self { drained_at: now, retry_at: now, failures: 0 }
     }
 
     pub(super) fn allows(&self, now: Instant) -> bool {
@@ -71,13 +66,7 @@ impl Pace {
     }
 
     pub(super) fn record_message(&mut self, now: Instant) {
-        *self = Self { drained_at: self.drained_at.max(now) + PERIOD, retry_at: now, failures: 0, ..*self };
-    }
-
-    /// Records that a message with so many `notifications` was too large.
-    pub(super) fn record_oversize(&mut self, now: Instant, notifications: usize) {
-        self.retry_at = now;
-        self.max_notifications = notifications.div_ceil(2);
+        *self = Self { drained_at: self.drained_at.max(now) + PERIOD, retry_at: now, failures: 0 };
     }
 
     pub(super) fn record_failure(&mut self, now: Instant, retry_after: Option<Duration>) {

@@ -1,9 +1,10 @@
 //! Keeps a notification to which a receiver objects from holding up the others. It does no I/O.
 //!
-//! A status such as 403 can mean a revoked URL, or a firewall that dislikes one quoted line. The notifications of such a message
-//! are *suspects*. They are tried again in halves, and in turns with the other notifications of the channel.
+//! A refusal can mean a revoked URL, a message that is too large, or a firewall that dislikes one quoted line. The notifications of
+//! a refused message are *suspects*. They are tried again in messages that halve with each refusal, and in turns with the other
+//! notifications of the channel.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 /// The IDs of notifications.
 pub(super) type Ids = BTreeSet<String>;
@@ -11,31 +12,35 @@ pub(super) type Ids = BTreeSet<String>;
 /// The suspects of one channel.
 #[derive(Debug, Default)]
 pub(super) struct Suspects {
-    /// Each is a message. The first has waited longest.
-    parts: VecDeque<Ids>,
+    /// The first has waited longest since it was refused.
+    queue: Vec<String>,
+    /// The most suspects that a message may have, or `None` for all.
+    limit: Option<usize>,
     is_their_turn: bool,
 }
 
 impl Suspects {
     /// Returns those of the `waiting` notifications that the next message may have.
     pub(super) fn choose(&mut self, mut waiting: Ids) -> Ids {
-        for part in &mut self.parts {
-            part.retain(|id| waiting.remove(id));
+        self.queue.retain(|id| waiting.remove(id));
+        if self.queue.is_empty() {
+            self.limit = None;
+            return waiting;
         }
-        self.parts.retain(|part| !part.is_empty());
 
-        match self.parts.front() {
-            Some(part) if self.is_their_turn || waiting.is_empty() => part.clone(),
-            _ => waiting,
+        if self.is_their_turn || waiting.is_empty() {
+            self.queue.iter().take(self.limit.unwrap_or(usize::MAX)).cloned().collect()
+        } else {
+            waiting
         }
     }
 
-    pub(super) fn record_objection(&mut self, mut ids: Ids) {
+    pub(super) fn record_objection(&mut self, ids: Ids) {
         self.end_turn(&ids);
 
-        let middle = ids.iter().nth(ids.len() / 2).cloned().unwrap_or_default();
-        let second_half = ids.split_off(&middle);
-        self.parts.extend([ids, second_half]);
+        let half = ids.len().div_ceil(2);
+        self.limit = Some(self.limit.map_or(half, |limit| limit.min(half)));
+        self.queue.extend(ids);
     }
 
     /// If a suspect is accepted, the channel may have been mended, so the rest need not go one by one.
@@ -43,15 +48,13 @@ impl Suspects {
         self.end_turn(ids);
 
         if !self.is_their_turn {
-            self.parts = [self.parts.drain(..).flatten().collect()].into();
+            self.limit = None;
         }
     }
 
     fn end_turn(&mut self, sent: &Ids) {
-        self.is_their_turn = self.parts.iter().all(|part| part.is_disjoint(sent));
-        for part in &mut self.parts {
-            part.retain(|id| !sent.contains(id));
-        }
+        self.is_their_turn = !self.queue.iter().any(|id| sent.contains(id));
+        self.queue.retain(|id| !sent.contains(id));
     }
 }
 
@@ -60,6 +63,25 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn halves_a_message_until_it_is_small_enough() {
+        let mut waiting: Ids = (0..40).map(|id| id.to_string()).collect();
+        let mut suspects = Suspects::default();
+
+        let mut sizes = Vec::new();
+        while !waiting.is_empty() {
+            let message = suspects.choose(waiting.clone());
+            sizes.push(message.len());
+            if message.len() > 15 {
+                suspects.record_objection(message);
+            } else {
+                waiting = &waiting - &message;
+                suspects.record_delivery(&message);
+            }
+        }
+        assert_eq!(sizes, [40, 20, 10, 30, 15, 15]);
+    }
 
     proptest! {
         #[test]
