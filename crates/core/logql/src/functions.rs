@@ -7,7 +7,7 @@
 use self::SampleSource::{Entries, EntriesOrUnwrapped, LabelHashes, LineLengths, Unwrapped};
 
 /// All range aggregation functions.
-pub(crate) const RANGE_FUNCTIONS: &[RangeFunction] = &[
+pub const RANGE_FUNCTIONS: &[RangeFunction] = &[
     range("rate", "RATE", EntriesOrUnwrapped, AccumulatorKind::Sum, Finalizer::PerSecond)
         .with_combiner(Combiner::Sum),
     range("rate_counter", "RATE_COUNTER", Unwrapped, AccumulatorKind::Samples, Finalizer::CounterRate),
@@ -67,7 +67,7 @@ pub(crate) static SUMMARY: RangeFunction =
     range("summary", "", Entries, AccumulatorKind::Summary, Finalizer::Identity);
 
 /// All vector aggregation functions.
-pub(crate) const VECTOR_FUNCTIONS: &[VectorFunction] = &[
+pub const VECTOR_FUNCTIONS: &[VectorFunction] = &[
     vector("sum", "SUM", VectorKind::Reduce(Statistic::Sum)).with_combiner(Combiner::Sum),
     vector("avg", "AVG", VectorKind::Reduce(Statistic::Mean)),
     vector("max", "MAX", VectorKind::Reduce(Statistic::Max)).with_combiner(Combiner::Max),
@@ -88,11 +88,12 @@ pub struct RangeFunction {
     pub name: &'static str,
     /// The token name shown in syntax errors.
     pub(crate) token: &'static str,
-    pub(crate) sample_source: SampleSource,
+    /// Where its sample values come from.
+    pub sample_source: SampleSource,
     /// Whether the first argument is a scalar parameter.
-    pub(crate) has_parameter: bool,
+    pub has_parameter: bool,
     /// Whether a `by` or `without` clause is allowed.
-    pub(crate) allows_grouping: bool,
+    pub allows_grouping: bool,
     pub(crate) accumulator: AccumulatorKind,
     pub(crate) finalizer: Finalizer,
     /// Combines the results of several series into the result over all their samples, if that is possible.
@@ -103,7 +104,7 @@ pub struct RangeFunction {
 
 /// The source of a range aggregation's sample values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SampleSource {
+pub enum SampleSource {
     /// Each entry counts as 1.
     Entries,
     /// Each entry counts as the length of its line.
@@ -264,6 +265,16 @@ impl VectorFunction {
     /// Looks up a function by its token name.
     pub(crate) fn from_token(token: &str) -> Option<&'static Self> {
         VECTOR_FUNCTIONS.iter().find(|f| f.token == token)
+    }
+
+    /// Returns `true` if the first argument is a scalar parameter.
+    pub fn has_parameter(&self) -> bool {
+        matches!(self.kind, VectorKind::TopK { .. })
+    }
+
+    /// Returns `true` if a `by` or `without` clause is allowed.
+    pub fn allows_grouping(&self) -> bool {
+        !matches!(self.kind, VectorKind::Sort { .. } | VectorKind::TopK { approximate: true, .. })
     }
 
     const fn with_combiner(self, combiner: Combiner) -> Self {

@@ -35,7 +35,6 @@ pub mod metric;
 mod normalize;
 pub mod pipeline;
 pub mod plan;
-pub mod random;
 pub mod syntax;
 pub mod template;
 pub mod tenants;

@@ -12,7 +12,7 @@ use skald_regex::{Mode, Regex, RegexBudget};
 
 /// All template functions available in LogQL. Each is declared with its name, its minimum and maximum number
 /// of arguments, and its parameter types.
-pub(crate) const FUNCTIONS: Functions =
+pub const FUNCTIONS: Functions =
     Functions(&[functions::GO, functions::STRINGS, functions::SPRIG, REGEX_FUNCTIONS, LOKI_FUNCTIONS]);
 
 /// Parses a template. `name` identifies it in error messages.

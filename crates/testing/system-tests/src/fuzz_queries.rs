@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow};
 use skald_harness::process::KillOnDrop;
 use skald_harness::usage::resident_bytes;
-use skald_logql::random;
+
+use crate::query_fuzzer;
 
 /// Maximum run time of one query, even in a debug build.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -47,8 +48,8 @@ pub(crate) struct Args {
 /// Runs queries. Returns `true` if there are no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     if args.one {
-        println!("{}", random::query(args.seed));
-        let outcome = on_small_stack(args.seed, |seed| random::check(seed).map_err(anyhow::Error::msg));
+        println!("{}", query_fuzzer::query(args.seed));
+        let outcome = on_small_stack(args.seed, query_fuzzer::check);
         println!("{:?}", outcome.as_ref().map_err(ToString::to_string));
         return Ok(outcome.is_ok());
     }
@@ -78,7 +79,7 @@ fn run_worker(first_seed: u64) -> Result<()> {
     for seed in first_seed.. {
         // A write error means that the parent has exited.
         writeln!(std::io::stdout(), "{seed}")?;
-        if let Err(finding) = random::check(seed) {
+        if let Err(finding) = query_fuzzer::check(seed) {
             writeln!(std::io::stdout(), "finding {finding}")?;
         }
     }

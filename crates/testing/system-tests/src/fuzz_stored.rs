@@ -9,7 +9,8 @@ use anyhow::{Context, Result, bail, ensure};
 use skald_harness::random::Random;
 use skald_harness::server::{Client, Setup};
 use skald_harness::{clock, workspace};
-use skald_logql::random;
+
+use crate::query_fuzzer;
 
 /// The tenant whose files are corrupted.
 const VICTIM: &str = "victim";
@@ -70,7 +71,8 @@ fn run_round(seed: u64, binary: &Path, directory: &Path) -> Result<()> {
         push(&client, VICTIM, n)?;
         push(&client, BYSTANDER, n)?;
         // The first request is always valid, so that the table refers to a delete request list.
-        let query = if n == 0 { r#"{app="x"} |= "9""#.to_owned() } else { random::query(random.next()) };
+        let query =
+            if n == 0 { r#"{app="x"} |= "9""#.to_owned() } else { query_fuzzer::query(random.next()) };
         let parameters = [("query", query.as_str()), ("start", "1700000000")];
         let response = client.post_params_as(VICTIM, "/loki/api/v1/delete", &parameters)?;
         if !matches!(response.status, 204 | 400) {
@@ -143,7 +145,7 @@ fn corrupt(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
         _ => {
             let Ok(mut list) = serde_json::from_slice::<serde_json::Value>(bytes) else { return Vec::new() };
             for request in list["requests"].as_array_mut().into_iter().flatten() {
-                request["query"] = random::query(random.next()).into();
+                request["query"] = query_fuzzer::query(random.next()).into();
                 if random.percent(20) {
                     request["start"] = (random.next() as i64).into();
                 }

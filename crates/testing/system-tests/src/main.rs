@@ -25,6 +25,7 @@ mod fuzz_stored;
 mod load;
 mod mcp_test;
 mod python_test;
+mod query_fuzzer;
 mod ruler_conformance;
 mod script_tests;
 mod table_test;

@@ -4,10 +4,10 @@
 //! `match rng.below(n)`, an arm's probability is its share of the `n` numbers; the weights are arbitrary.
 
 use skald_literals::strings::quote;
+use skald_logql::functions::{RANGE_FUNCTIONS, SampleSource, VECTOR_FUNCTIONS};
+use skald_logql::template::FUNCTIONS;
 
 use super::Rng;
-use crate::functions::{RANGE_FUNCTIONS, SampleSource, VECTOR_FUNCTIONS, VectorKind};
-use crate::template::FUNCTIONS;
 
 const NAMES: &[&str] = &["app", "a", "b", "level", "n", "dur", "size", "a_b", "trace", "x", "__error__"];
 const REGEXES: &[&str] = &[
@@ -207,11 +207,8 @@ fn metric(rng: &mut Rng, depth: usize) -> String {
 
 fn vector_aggregation(rng: &mut Rng, inner: &str) -> String {
     let function = &VECTOR_FUNCTIONS[rng.below(VECTOR_FUNCTIONS.len())];
-    let count = if let VectorKind::TopK { .. } = function.kind { "3, " } else { "" };
-    let grouping = match function.kind {
-        VectorKind::Sort { .. } | VectorKind::TopK { approximate: true, .. } => String::new(),
-        _ => grouping(rng),
-    };
+    let count = if function.has_parameter() { "3, " } else { "" };
+    let grouping = if function.allows_grouping() { grouping(rng) } else { String::new() };
     format!("{} {grouping} ({count}{inner})", function.name)
 }
 

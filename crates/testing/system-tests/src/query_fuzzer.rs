@@ -1,4 +1,4 @@
-//! Grammar-based query fuzzer, used by property tests and `cargo system-test fuzz-queries`.
+//! Grammar-based query fuzzer, used by a property test, and by `cargo system-test fuzz-queries` and `fuzz-stored`.
 //!
 //! A seed determines the query, which is usually valid, the adversarial entries, and the timestamps. The
 //! query runs as it would in a querier and a frontend, but with small resource limits. It must not panic or
@@ -9,17 +9,19 @@ mod queries;
 
 use std::sync::Arc;
 
+use anyhow::bail;
 use bytes::Bytes;
+use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, RangeLeaf, Steps};
+use skald_logql::{
+    Expr, LogQuery, ParseOptions, PlainLabels, canonical, emulate_loki_bugs, format_query, parse_with,
+};
 use skald_model::limits::Dialect;
 use skald_model::time::SECOND;
 use skald_model::{Cancellation, Error, Kind, Labels, QueryBounds, Result, Timestamp};
 use skald_regex::RegexBudget;
 
-use crate::metric::{MetricQuery, PartialAggregate, QueryLimits, RangeLeaf, Steps};
-use crate::{Expr, LogQuery, ParseOptions, PlainLabels, canonical, format_query, parse_with};
-
 /// The resource limits for fuzzed queries.
-pub const BOUNDS: QueryBounds = QueryBounds {
+const BOUNDS: QueryBounds = QueryBounds {
     expression_bytes: 4 << 20,
     entry_bytes: 100_000,
     entry_steps: 20_000,
@@ -29,23 +31,18 @@ pub const BOUNDS: QueryBounds = QueryBounds {
 /// Metric queries that would need more memory are not evaluated.
 const MAX_EVALUATION_BYTES: usize = 64 << 20;
 
-/// An invariant that a query violates.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Finding(String);
-
 /// A deterministic SplitMix64 random number generator.
 #[derive(Clone, Debug)]
-pub struct Rng(u64);
+struct Rng(u64);
 
 impl Rng {
     /// Creates a generator from `seed`.
-    pub fn new(seed: u64) -> Self {
+    fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// Returns a number in `0..n`. Panics if `n` is 0.
-    pub fn below(&mut self, n: usize) -> usize {
+    fn below(&mut self, n: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut x = self.0;
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -54,18 +51,18 @@ impl Rng {
     }
 
     /// Returns `true` with probability `1 / n`.
-    pub fn one_in(&mut self, n: usize) -> bool {
+    fn one_in(&mut self, n: usize) -> bool {
         self.below(n) == 0
     }
 
     /// Returns a random element of `items`.
-    pub fn choose<'a, T: ?Sized>(&mut self, items: &[&'a T]) -> &'a T {
+    fn choose<'a, T: ?Sized>(&mut self, items: &[&'a T]) -> &'a T {
         items[self.below(items.len())]
     }
 }
 
 /// Generates the query for `seed`.
-pub fn query(seed: u64) -> String {
+pub(crate) fn query(seed: u64) -> String {
     queries::query(&mut Rng::new(seed))
 }
 
@@ -74,13 +71,13 @@ pub fn query(seed: u64) -> String {
 ///
 /// # Errors
 /// Returns the violated invariant.
-pub fn check(seed: u64) -> std::result::Result<(), Finding> {
+pub(crate) fn check(seed: u64) -> anyhow::Result<()> {
     let mut rng = Rng::new(seed);
     let text = queries::query(&mut rng);
     let options = ParseOptions { dialect: if rng.one_in(2) { Dialect::Loki } else { Dialect::Extended } };
     let Ok(expr) = parse_with(&text, options) else { return Ok(()) };
     let expr = if options.dialect == Dialect::Loki {
-        let Ok(expr) = crate::emulate_loki_bugs(expr, &mut RegexBudget::standalone()) else { return Ok(()) };
+        let Ok(expr) = emulate_loki_bugs(expr, &mut RegexBudget::standalone()) else { return Ok(()) };
         expr
     } else {
         expr
@@ -102,19 +99,19 @@ pub fn check(seed: u64) -> std::result::Result<(), Finding> {
     // invariant as an error of another kind.
     match result {
         Err(e) if !matches!(e.kind, Kind::InvalidArgument | Kind::Internal) => {
-            Err(Finding(format!("{text} failed with {:?}: {e}", e.kind)))
+            bail!("{text} failed with {:?}: {e}", e.kind)
         }
         _ => Ok(()),
     }
 }
 
-fn check_round_trip(expr: &Expr) -> std::result::Result<(), Finding> {
+fn check_round_trip(expr: &Expr) -> anyhow::Result<()> {
     let printed = canonical(expr);
     match parse_with(&printed, ParseOptions::default()).map(|reparsed| canonical(&reparsed)) {
         Ok(reparsed) if reparsed == printed => Ok(()),
-        Ok(reparsed) => Err(Finding(format!("{printed} reparses as {reparsed}"))),
+        Ok(reparsed) => bail!("{printed} reparses as {reparsed}"),
         Err(error) if error.is_too_large() => Ok(()),
-        Err(error) => Err(Finding(format!("failed to reparse {printed}: {error}"))),
+        Err(error) => bail!("failed to reparse {printed}: {error}"),
     }
 }
 
@@ -205,7 +202,7 @@ mod tests {
 
     #[test]
     fn most_queries_are_valid() {
-        let valid = (0..500).filter(|seed| crate::parse(&query(*seed)).is_ok()).count();
+        let valid = (0..500).filter(|seed| skald_logql::parse(&query(*seed)).is_ok()).count();
         assert!(valid > 300, "{valid} of 500");
     }
 
