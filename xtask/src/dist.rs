@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 
     let pure_wheel = wheel::build_pure(&tools, &build.version, &out)?;
     let platform = format!("manylinux_2_{glibc_minor}_{}", std::env::consts::ARCH);
-    let full_wheel = wheel::add_binary(&tools, &pure_wheel, &skald, &platform, &out)?;
+    let full_wheel = wheel::add_binaries(&tools, &pure_wheel, work.path(), &platform, &out)?;
     smoke_test::wheel(&tools, &full_wheel, &build)?;
     let mut artifacts = vec![full_wheel, pure_wheel];
 
@@ -91,7 +91,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         homepage: args.source.as_deref(),
         glibc_version: format!("2.{glibc_minor}"),
     };
-    std::fs::write(&path, deb::package(&control, &package_files(&skald, &generated)?)?)?;
+    std::fs::write(&path, deb::package(&control, &package_files(work.path(), &generated)?)?)?;
     smoke_test::package(&path, &build)?;
     artifacts.push(path);
 
@@ -201,14 +201,16 @@ fn archive_files(dir: &str, bin_dir: &Path, generated: &GeneratedFiles) -> Resul
 }
 
 /// Returns the files of the Debian package, with their installation paths.
-fn package_files(skald: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> {
+fn package_files(binaries: &Path, generated: &GeneratedFiles) -> Result<Vec<File>> {
     let mut files = vec![
-        File::executable("usr/bin/skald", std::fs::read(skald)?),
         File::regular("usr/lib/systemd/system/skald.service", read_source("deploy/debian/skald.service")?),
         File::regular(deb::CONFIG_PATH, read_source("deploy/debian/skald.yaml")?),
         File::regular("usr/share/doc/skald/copyright", read_source("LICENSE")?),
         File::regular("usr/share/doc/skald/changelog.gz", files::gzip(&read_source("CHANGELOG.md")?)?),
     ];
+    for binary in BINARIES {
+        files.push(File::executable(&format!("usr/bin/{binary}"), std::fs::read(binaries.join(binary))?));
+    }
     files.extend(documents::collect()?.iter().map(|document| document.with_prefix("usr/share/doc/skald")));
 
     for page in &generated.man_pages {

@@ -28,6 +28,12 @@ impl Build {
         Ok(())
     }
 
+    /// Like [`Self::verify`] for `skald`, and also for the collector that `skald collect` finds.
+    pub(super) fn verify_with_collector(&self, skald: impl Fn() -> Command) -> Result<()> {
+        self.verify(&mut skald())?;
+        self.verify(skald().arg("collect"))
+    }
+
     /// Parses `skald, version 1.2.3 (branch: main, revision: 5e1025f6…)`.
     fn parse(text: &str) -> Result<Self> {
         let version = word_after(text, ", version ").context("it reports no version")?;

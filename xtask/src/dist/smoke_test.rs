@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use skald_harness::workspace::{output, run};
 
 use super::index::CHECKSUMS;
-use super::{BINARIES, Build, Tools};
+use super::{Build, Tools};
 
 /// Returns `true` if `tool` is installed. Otherwise reports that its check is skipped.
 fn is_installed(tool: &str) -> bool {
@@ -20,35 +20,34 @@ fn is_installed(tool: &str) -> bool {
     found
 }
 
-/// Installs the wheel in each way that `docs/install.md` describes, runs its binary, and imports its package.
+/// Installs the wheel in each way that `docs/install.md` describes, runs its binaries, and imports its package.
 pub(super) fn wheel(tools: &Tools, path: &Path, build: &Build) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let venv = dir.path().join("venv");
     run(tools.command("python").args(["-m", "venv"]).arg(&venv))?;
     run(Command::new(venv.join("bin/pip")).args(["install", "--quiet"]).arg(path))?;
-    build.verify(&mut Command::new(venv.join("bin/skald")))?;
+    build.verify_with_collector(|| Command::new(venv.join("bin/skald")))?;
     run(Command::new(venv.join("bin/python")).args(["-c", "from skald import Client"]))?;
 
     let uv_dirs = [("UV_CACHE_DIR", "cache"), ("UV_TOOL_DIR", "tools"), ("UV_TOOL_BIN_DIR", "bin")]
         .map(|(variable, name)| (variable, dir.path().join(name)));
-    build.verify(
-        tools.command("uvx").envs(uv_dirs.clone()).args(["--quiet", "--from"]).arg(path).arg("skald"),
-    )?;
+    build.verify_with_collector(|| {
+        let mut uvx = tools.command("uvx");
+        uvx.envs(uv_dirs.clone()).args(["--quiet", "--from"]).arg(path).arg("skald");
+        uvx
+    })?;
     run(tools.command("uv").envs(uv_dirs).args(["tool", "install", "--quiet"]).arg(path))?;
-    build.verify(&mut Command::new(dir.path().join("bin/skald")))
+    build.verify_with_collector(|| Command::new(dir.path().join("bin/skald")))
 }
 
 /// Unpacks the tarball and runs each binary.
 pub(super) fn archive(path: &Path, name: &str, build: &Build) -> Result<()> {
     let dir = tempfile::tempdir()?;
     tar::Archive::new(flate2::read::GzDecoder::new(std::fs::File::open(path)?)).unpack(dir.path())?;
-    for binary in BINARIES {
-        build.verify(&mut Command::new(dir.path().join(name).join(binary)))?;
-    }
-    Ok(())
+    build.verify_with_collector(|| Command::new(dir.path().join(name).join("skald")))
 }
 
-/// Unpacks the package with `dpkg-deb`, runs the binary, and verifies the configuration, the maintainer
+/// Unpacks the package with `dpkg-deb`, runs the binaries, and verifies the configuration, the maintainer
 /// scripts and the systemd unit.
 pub(super) fn package(path: &Path, build: &Build) -> Result<()> {
     if !is_installed("dpkg-deb") {
@@ -60,7 +59,7 @@ pub(super) fn package(path: &Path, build: &Build) -> Result<()> {
     let field = output(Command::new("dpkg-deb").arg("--field").arg(path).arg("Version"))?;
     ensure!(field.trim() == build.version, "the package has an unexpected version: {field}");
     let skald = root.join("usr/bin/skald");
-    build.verify(&mut Command::new(&skald))?;
+    build.verify_with_collector(|| Command::new(&skald))?;
     let configuration = root.join("etc/skald/skald.yaml");
     output(Command::new(&skald).args(["serve", "--verify-config", "--config.file"]).arg(configuration))?;
     for script in ["postinst", "prerm", "postrm"] {
@@ -80,7 +79,11 @@ pub(super) fn package(path: &Path, build: &Build) -> Result<()> {
 
 /// Runs the image and checks its version.
 pub(super) fn image(tag: &str, build: &Build) -> Result<()> {
-    build.verify(Command::new("docker").args(["run", "--rm", tag]))
+    build.verify_with_collector(|| {
+        let mut docker = Command::new("docker");
+        docker.args(["run", "--rm", tag]);
+        docker
+    })
 }
 
 /// Verifies the checksums of the files in `dir`.

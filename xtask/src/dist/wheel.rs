@@ -1,6 +1,6 @@
-//! Builds the wheels: a *pure* one with the Python package, and one that also has the `skald` binary.
+//! Builds the wheels: a *pure* one with the Python package, and one that also has the binaries.
 //!
-//! The binary is a script of the [wheel], so installers put the executable itself on the `PATH`. No Python process stands between
+//! The binaries are scripts of the [wheel], so installers put the executables themselves on the `PATH`. No Python process stands between
 //! `skald push --exec` and its signals.
 //!
 //! [wheel]: https://packaging.python.org/en/latest/specifications/binary-distribution-format/
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use skald_harness::workspace::{self, output};
 
-use super::Tools;
+use super::{BINARIES, Tools};
 
 const PURE_TAG: &str = "py3-none-any";
 
@@ -28,11 +28,11 @@ pub(super) fn build_pure(tools: &Tools, version: &str, out: &Path) -> Result<Pat
     Ok(path)
 }
 
-/// Writes a copy of the `pure` wheel with `binary` into `out`, and returns its path. `platform` is a tag such as `manylinux_2_28_x86_64`.
-pub(super) fn add_binary(
+/// Writes a copy of the `pure` wheel with the programs of the directory `binaries` into `out`, and returns its path. `platform` is a tag such as `manylinux_2_28_x86_64`.
+pub(super) fn add_binaries(
     tools: &Tools,
     pure: &Path,
-    binary: &Path,
+    binaries: &Path,
     platform: &str,
     out: &Path,
 ) -> Result<PathBuf> {
@@ -44,7 +44,9 @@ pub(super) fn add_binary(
 
     let scripts = root.join(format!("{name}.data/scripts"));
     workspace::create_dir(&scripts)?;
-    std::fs::copy(binary, scripts.join("skald"))?;
+    for binary in BINARIES {
+        std::fs::copy(binaries.join(binary), scripts.join(binary))?;
+    }
 
     let tag = format!("py3-none-{platform}");
     let metadata_path = root.join(format!("{name}.dist-info/WHEEL"));

@@ -67,12 +67,14 @@ pub(crate) enum Command {
     /// Copies them into a temporary store, which is deleted on exit. Needs no server or configuration.
     View(ViewArgs),
     /// Collect logs and push them to a server, using a Promtail configuration.
+    ///
+    /// Runs the program skald-collector, which must be in the same directory as skald.
     #[command(disable_help_flag = true)]
     Collect {
         /// Promtail flags (see `skald collect --help`), or `status` to show the progress of a running
         /// collector.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAG")]
-        arguments: Vec<String>,
+        arguments: Vec<OsString>,
     },
     /// Validate or print the configuration.
     #[command(subcommand)]

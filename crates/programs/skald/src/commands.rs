@@ -3,6 +3,7 @@
 pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod block;
+pub(crate) mod collect;
 pub(crate) mod config;
 pub(crate) mod config_args;
 pub(crate) mod demo;

@@ -62,9 +62,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         // These commands have their own exit codes.
         Command::Client(command) => return Ok(skald_cli::run(&command)),
-        Command::Collect { arguments } => {
-            return Ok(skald_collector::run(arguments, skald_server_config::env_var));
-        }
+        Command::Collect { arguments } => return Err(commands::collect::exec(&arguments)),
         Command::Rules(command) => return commands::rules::run(*command),
 
         Command::Serve(args) => commands::serve::run(&args)?,

@@ -259,3 +259,15 @@ fn collect_subcommand_runs_collector() {
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && stdout.contains("a line"), "{output:?}");
 }
+
+#[test]
+fn collect_subcommand_says_how_to_build_a_missing_collector() {
+    // A copy could still be open for writing in a process that another test has forked, and then would not start.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let alone = dir.path().join("skald");
+    std::fs::hard_link(env!("CARGO_BIN_EXE_skald"), &alone).unwrap();
+
+    let output = std::process::Command::new(alone).args(["collect", "--version"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(stderr(&output).contains("--package skald-collector"), "{output:?}");
+}

@@ -48,12 +48,12 @@ pub fn target_dir() -> PathBuf {
     }
 }
 
-/// Returns the path of the binary under test: `explicit` if set, or else a freshly built release binary.
+/// Returns the path of the binary under test: `explicit` if set, or else a freshly built release binary, with the collector beside it.
 pub fn release_binary(explicit: Option<&Path>) -> Result<PathBuf> {
     if let Some(binary) = explicit {
         return absolute(binary);
     }
-    run(cargo().args(["build", "--release", "--package", "skald"]))?;
+    run(cargo().args(["build", "--release", "--package", "skald", "--package", "skald-collector"]))?;
     Ok(target_dir().join("release").join("skald"))
 }
 

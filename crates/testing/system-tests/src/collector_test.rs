@@ -51,9 +51,6 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let collector = binary.with_file_name("skald-collector");
-    if !collector.exists() {
-        workspace::run(workspace::cargo().args(["build", "--release", "--package", "skald-collector"]))?;
-    }
 
     let seed = args.seed.unwrap_or_else(clock::seed);
     println!("collector: seed {seed}, {} s, {} lines/s", args.seconds, args.rate);

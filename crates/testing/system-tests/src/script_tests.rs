@@ -19,9 +19,6 @@ pub(crate) struct Args {
 /// Runs the program `name`. Returns `true` if it succeeds.
 pub(crate) fn run(name: &str, args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
-    if args.binary.is_none() {
-        workspace::run(workspace::cargo().args(["build", "--release", "--package", "skald-collector"]))?;
-    }
     let script = workspace::root().join("crates/testing/system-tests/python").join(name);
 
     let status = python::command().arg(script).arg(binary).args(&args.options).status();
