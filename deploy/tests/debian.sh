@@ -130,9 +130,7 @@ check "starts at boot" keeps_logs
 section "reinstall"
 check_replacement "$version" inside apt install --reinstall "/release/${package##*/}"
 section "upgrade"
-check_replacement "$version+next" documented "Upgrade or roll back" /next
-section "roll back"
-check_replacement "$version" documented "Upgrade or roll back"
+check_replacement "$version+next" documented "Upgrade" /next
 
 section "remove and install again"
 check "remove" documented "Remove"
@@ -144,7 +142,7 @@ check "the configuration is kept" has_retention
 
 section "upgrade a disabled service"
 check "disable" inside systemctl disable --now skald
-check "upgrade" documented "Upgrade or roll back" /next
+check "upgrade" documented "Upgrade" /next
 check "it stays disabled" prints disabled property UnitFileState
 check "it stays stopped" prints inactive property ActiveState
 

@@ -151,10 +151,7 @@ impl Translator {
     /// # Errors
     /// `InvalidArgument` if the text is LogQL with a syntax error, has an invalid regex, or is too long or too complex.
     pub async fn translate(&self, text: &str) -> Result<Translation> {
-        let mut text = text.to_owned();
-        if !self.analyzer.frontend.knows_tokens() {
-            text = self.analyzer.compute(move |_| Ok(with_substrings(&text).unwrap_or(text))).await?;
-        }
+        let text = text.to_owned();
         let selector = self.selector.clone();
         let search = match self.analyzer.compute(move |_| parse(&text, &selector)).await? {
             Parsed::Logql(translation) => return Ok(translation),
@@ -213,8 +210,7 @@ impl Translator {
     }
 }
 
-/// Rewrites a search so that its bare numbers and IDs also match within longer ones, as they did in version 0.2. Returns
-/// `None` if it has none.
+/// Rewrites a search so that its bare numbers and IDs also match within longer ones. Returns `None` if it has none.
 ///
 /// ```
 /// # use skald_analysis::search::with_substrings;

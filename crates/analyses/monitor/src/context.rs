@@ -89,14 +89,13 @@ impl Context {
         self.services.topology.view()
     }
 
-    /// Returns the rulers that share the tenants. There are none while a member would mistake events for logs.
+    /// Returns the rulers that share the tenants.
     pub(crate) fn rulers(&self) -> Vec<String> {
-        let view = self.view();
-        if view.all_read(events::FORMAT_LEVEL) { view.active(Role::Ruler).to_vec() } else { Vec::new() }
+        self.view().active(Role::Ruler).to_vec()
     }
 
     pub(crate) fn owns(&self, tenant: &TenantId) -> bool {
-        self.view().all_read(events::FORMAT_LEVEL) && self.services.ownership.owns(tenant.as_str())
+        self.services.ownership.owns(tenant.as_str())
     }
 
     pub(crate) async fn stored_tenants(&self) -> Result<Vec<TenantId>> {

@@ -195,10 +195,6 @@ impl Feed {
 
 impl Changes {
     fn add(&mut self, report: &ArrivalReport, tenant: &TenantId, selector: &Selector, period: TimeRange) {
-        if selector.names_events() && !report.knows_events {
-            self.ranges
-                .push(TimeRange::new(period.start.minus(MAX_CLOCK_SKEW), period.end.plus(MAX_CLOCK_SKEW)));
-        }
         let Some(arrivals) = report.tenants.iter().find(|arrivals| arrivals.tenant == *tenant) else {
             return;
         };

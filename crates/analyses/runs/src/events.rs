@@ -188,23 +188,6 @@ impl RunEvent {
         })
     }
 
-    /// Returns `true` if version 0.2, which had other keys for some runs, has reported the incident of `run`.
-    ///
-    /// # Errors
-    /// See [`Analyzer::summarize`].
-    pub async fn has_predecessor(analyzer: &Analyzer, run: &Run) -> Result<bool> {
-        let filters = format!(
-            r#"|= `"last":{}` |= `"status":"{}"` != `"incident":`"#,
-            serde_json::json!(run.last),
-            run.status
-        );
-        let events = Selection {
-            query: selector(Kinds::Changes, &[]),
-            range: TimeRange::new(run.last.0, run.last.0.plus(STATUS_VALIDITY)),
-        };
-        Ok(!analyzer.entries(&events.with_stages(&filters), Direction::Forward, 1).await?.is_empty())
-    }
-
     /// Returns the latest event of the run `key` in `range`.
     ///
     /// # Errors

@@ -26,9 +26,6 @@ use std::sync::LazyLock;
 use crate::label_text::escape_regex;
 use crate::{LabelPolicy, Labels, MatchOp, Matcher, Selector, TenantId};
 
-/// A release that does not read this format level takes events for ordinary entries.
-pub const FORMAT_LEVEL: u32 = 2;
-
 /// The label that marks a stream of events. Its value is their kind.
 pub const LABEL: &str = "__event__";
 /// The kind of the events that record a change in the state of a run.

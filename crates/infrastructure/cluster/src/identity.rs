@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Identifies a cluster by the object store that its members share. Members with different IDs refuse each other's
 /// gossip and calls, so two clusters stay apart when one reuses an address of the other.
 ///
-/// A member without an ID, such as one of version 0.1, is accepted by all.
+/// A member has no ID if its credentials are read-only and no other member has prepared the store yet. All members accept it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterId(pub(crate) u64);
 

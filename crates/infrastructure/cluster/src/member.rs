@@ -117,11 +117,11 @@ pub struct MemberInfo {
     pub acknowledged: Vec<String>,
     /// What an ingester that serves requests promises about its entries.
     pub guarantee: Guarantee,
-    /// The roles that are [impaired](crate::readiness). `None` for a member of version 0.1, which does not tell.
-    pub impaired: Option<Vec<Role>>,
+    /// The roles that are [impaired](crate::readiness).
+    pub impaired: Vec<Role>,
     /// The number of changes to rules through this member. Rulers sync with each new view, and so whenever this grows.
     pub rule_edits: u64,
-    /// The highest format level that its release reads. A member of version 0.1 does not tell, and reads level 1.
+    /// The highest format level that its release reads.
     pub read_level: u32,
 }
 
@@ -150,15 +150,12 @@ impl MemberInfo {
 
     /// Returns `true` if the member says that `role` is impaired on it.
     pub fn is_impaired(&self, role: Role) -> bool {
-        self.impaired.as_ref().is_some_and(|roles| roles.contains(&role))
+        self.impaired.contains(&role)
     }
 
     /// Returns `true` if the member takes over the work in `role` of members that stand down.
     pub(crate) fn can_take_over(&self, role: Role) -> bool {
-        self.state == State::Active
-            && self.has_role(role)
-            && self.impaired.is_some()
-            && !self.is_impaired(role)
+        self.state == State::Active && self.has_role(role) && !self.is_impaired(role)
     }
 
     /// Returns `true` if the member runs `role`.
@@ -178,7 +175,7 @@ impl MemberInfo {
             ("tokens", self.num_tokens.to_string()),
             ("cluster", self.cluster_id.map(|id| id.to_string()).unwrap_or_default()),
             ("announcing", self.is_announcing.to_string()),
-            ("impaired", format_roles(self.impaired.as_deref().unwrap_or_default())),
+            ("impaired", format_roles(&self.impaired)),
             ("spans_zones", self.guarantee.spans_zones.to_string()),
             ("factor", self.guarantee.written_factor.map(|factor| factor.to_string()).unwrap_or_default()),
             ("reads", self.read_level.to_string()),
@@ -211,8 +208,8 @@ impl MemberInfo {
                 written_factor: get("factor").and_then(|factor| factor.parse().ok()),
                 spans_zones: get("spans_zones") == Some("true"),
             },
-            impaired: get("impaired").map(parse_roles),
-            read_level: get("reads").and_then(|level| level.parse().ok()).unwrap_or(1),
+            impaired: parse_roles(get("impaired")?),
+            read_level: get("reads")?.parse().ok()?,
             rule_edits: get("rule_edits").and_then(|count| count.parse().ok()).unwrap_or(0),
         })
     }
@@ -233,7 +230,7 @@ impl MemberInfo {
             is_announcing: false,
             acknowledged: Vec::new(),
             guarantee: Guarantee::default(),
-            impaired: Some(Vec::new()),
+            impaired: Vec::new(),
             rule_edits: 0,
             read_level: 1,
         }
@@ -288,7 +285,7 @@ mod tests {
             cluster_id: Some(ClusterId(7)),
             is_announcing: true,
             guarantee: Guarantee { written_factor: Some(3), spans_zones: true },
-            impaired: Some(vec![Role::Querier]),
+            impaired: vec![Role::Querier],
             rule_edits: 2,
             read_level: 3,
             acknowledged: vec!["b/3".into(), "c/4".into()],

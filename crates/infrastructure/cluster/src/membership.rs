@@ -285,7 +285,7 @@ impl Membership {
         while let Some(members) =
             self.missing_acknowledgments(State::Active, |_| true, self.failure_timeout).await
         {
-            if self.may_be_known() {
+            if self.is_known() {
                 tracing::info!(members, "becoming ready without the acknowledgment of some members");
                 break;
             }
@@ -293,13 +293,13 @@ impl Membership {
         self.set("announcing", false.to_string()).await;
     }
 
-    /// Returns `true` if another member has acknowledged this one, or is of version 0.1, which never does.
-    fn may_be_known(&self) -> bool {
+    /// Returns `true` if another member has acknowledged this one.
+    fn is_known(&self) -> bool {
         let announcement =
             format_announcement(&self.name, self.handle.chitchat_id().generation_id, State::Active);
         let members = self.members.borrow();
         let mut others = members.iter().filter(|member| member.name != self.name);
-        others.any(|member| member.impaired.is_none() || member.acknowledged.contains(&announcement))
+        others.any(|member| member.acknowledged.contains(&announcement))
     }
 
     /// Waits until each `relevant` member has acknowledged `state`. After `timeout`, returns the names of the others.

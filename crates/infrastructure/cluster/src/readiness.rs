@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn stands_down_only_for_better_peer() {
         let mut impaired = member("peer", ROLE, true);
-        impaired.info.impaired = Some(vec![ROLE]);
+        impaired.info.impaired = vec![ROLE];
 
         assert!(stands_down(Some(member("peer", ROLE, true)), true));
         assert!(!stands_down(Some(impaired.clone()), true));

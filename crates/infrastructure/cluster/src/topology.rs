@@ -60,8 +60,6 @@ pub struct View {
     active: BTreeMap<Role, Vec<String>>,
     /// `false` until this process has read the ingester registry.
     is_complete: bool,
-    /// The highest format level that all members read.
-    read_level: u32,
 }
 
 impl View {
@@ -94,20 +92,7 @@ impl View {
             lost_roles: Vec::new(),
             active: BTreeMap::new(),
             is_complete: true,
-            read_level: u32::MAX,
         }
-    }
-
-    /// Sets the highest format level that all members read. By default, they read any.
-    #[must_use]
-    pub fn with_read_level(mut self, level: u32) -> Self {
-        self.read_level = level;
-        self
-    }
-
-    /// Returns `true` if every member reads the format `level`.
-    pub fn all_read(&self, level: u32) -> bool {
-        self.read_level >= level
     }
 
     /// Marks the view as possibly missing ingesters, because the ingester registry has not been read yet.

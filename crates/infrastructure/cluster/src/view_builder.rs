@@ -44,8 +44,6 @@ pub struct ViewPlan {
     pub frontends: Vec<Endpoint>,
     /// Names of the active members, by role.
     pub active: BTreeMap<Role, Vec<String>>,
-    /// The lowest [`MemberInfo::read_level`] of the running members.
-    pub read_level: Option<u32>,
 }
 
 impl ViewPlan {
@@ -68,8 +66,6 @@ impl ViewPlan {
     }
 
     fn add_member(&mut self, info: &MemberInfo) {
-        self.read_level = self.read_level.into_iter().chain([info.read_level]).min();
-
         let is_active = info.state == State::Active;
         if is_active {
             for role in &info.roles {
@@ -171,8 +167,7 @@ impl ViewBuilder {
 
         let mut view = View::new(ingesters, queriers, self.replication_factor)
             .with_absent(absent)
-            .with_frontends(frontends)
-            .with_read_level(plan.read_level.unwrap_or(u32::MAX));
+            .with_frontends(frontends);
         for (role, names) in &plan.active {
             view = view.with_active(*role, names.clone());
         }

@@ -310,11 +310,6 @@ pub trait QueryFrontend: Send + Sync + 'static {
     /// Executes a range query.
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse>;
 
-    /// Returns `false` if a member may run version 0.2, which rejects the operand `token`.
-    fn knows_tokens(&self) -> bool {
-        false
-    }
-
     /// Executes an instant query.
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse>;
 

@@ -103,8 +103,6 @@ pub struct ArrivalReport {
     pub tenants: Vec<Arrivals>,
     /// Whether the ingester does not remember as far back as was asked. What it has forgotten is in the tables.
     pub has_gap: bool,
-    /// Whether it reports [`Arrivals::event_ranges`], as version 0.2 does not.
-    pub knows_events: bool,
 }
 
 /// The new entries of one stream.
@@ -131,7 +129,7 @@ pub struct Arrivals {
     pub tenant: TenantId,
     /// Ranges that cover the timestamps, to within 10 seconds. For entries that were over an hour old, to within an hour.
     pub ranges: Vec<TimeRange>,
-    /// The streams of the entries. Empty if there are too many, and from version 0.2.
+    /// The streams of the entries. Empty if there are too many.
     pub streams: Vec<StreamArrival>,
     /// Like `ranges`, for its [events](skald_model::events).
     pub event_ranges: Vec<TimeRange>,

@@ -155,7 +155,7 @@ impl QueryMemory {
 }
 
 /// The name of the limit on the memory of one query, and of all.
-pub(crate) const MEMORY_LIMIT: &str = "querier.query_memory_budget";
+const MEMORY_LIMIT: &str = "querier.query_memory_budget";
 
 /// Returns `true` if a query failed for lack of memory, in this process or another. One with a smaller result may succeed.
 pub fn is_memory_error(error: &Error) -> bool {

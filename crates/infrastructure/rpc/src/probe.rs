@@ -20,6 +20,6 @@ pub trait Probe: Send + Sync + 'static {
     /// Describes the member. It does no I/O, so a slow response means a slow network or a stalled process.
     ///
     /// # Errors
-    /// `Kind::Internal` from a member of version 0.1, which lacks this service.
+    /// Fails if the member cannot be reached, or refuses the credentials of the caller.
     async fn describe(&self) -> Result<Description>;
 }

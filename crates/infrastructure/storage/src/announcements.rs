@@ -4,7 +4,6 @@
 //! concurrent ones need no coordination: a server that sees another number checks everything.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use object_store::path::Path;
@@ -32,7 +31,7 @@ pub async fn announce(store: &dyn ObjectStore) -> Result<()> {
 pub struct Announcements {
     store: Arc<dyn ObjectStore>,
     poll_interval: Duration,
-    is_eager: AtomicBool,
+    is_eager: bool,
     changes: watch::Sender<()>,
 }
 
@@ -43,12 +42,13 @@ pub struct Listener(watch::Receiver<()>);
 impl Announcements {
     /// Creates a poller, which is idle until [`Self::run`].
     pub fn new(store: Arc<dyn ObjectStore>, poll_interval: Duration) -> Self {
-        Self { store, poll_interval, is_eager: AtomicBool::new(false), changes: watch::Sender::new(()) }
+        Self { store, poll_interval, is_eager: false, changes: watch::Sender::new(()) }
     }
 
-    /// Sets whether each poll wakes the listeners, because requests are free or some servers announce nothing.
-    pub fn set_eager(&self, is_eager: bool) {
-        self.is_eager.store(is_eager, Ordering::Relaxed);
+    /// Sets whether each poll wakes the listeners. That suits a store in which requests are free.
+    #[must_use]
+    pub fn with_eager_polls(self, is_eager: bool) -> Self {
+        Self { is_eager, ..self }
     }
 
     /// Returns a listener for the announcements from now on.
@@ -66,10 +66,7 @@ impl Announcements {
             let number = read.ok().and_then(Result::ok);
 
             let may_have_changed = number.is_none() || number != known;
-            if may_have_changed
-                || self.is_eager.load(Ordering::Relaxed)
-                || woken_at.elapsed() >= FALLBACK_INTERVAL
-            {
+            if may_have_changed || self.is_eager || woken_at.elapsed() >= FALLBACK_INTERVAL {
                 self.changes.send_replace(());
                 woken_at = Instant::now();
             }

@@ -52,8 +52,7 @@ pub struct Reply {
     pub is_done: bool,
     /// Why its last attempt failed, if it did. It tries again.
     pub error: Option<String>,
-    /// Whether it is known to have no unflushed entries of the tenant. Version 0.2 does not say.
-    #[serde(default)]
+    /// Whether it has no unflushed entries of the tenant.
     pub is_flushed: bool,
 }
 

@@ -105,16 +105,6 @@ impl Presence {
         Self { max_rest, ..self }
     }
 
-    /// Waits until the heartbeat is gone. A command or a duplicate of version 0.2 deletes it without an announcement.
-    pub async fn deleted(&self, poll_interval: Duration) {
-        loop {
-            tokio::time::sleep(poll_interval).await;
-            if self.store.head(&self.path).await.is_err() {
-                return;
-            }
-        }
-    }
-
     /// Returns the process that the heartbeat stands for.
     pub fn process(&self) -> Process {
         Process { identity: self.identity.clone(), incarnation: self.incarnation.clone() }

@@ -137,13 +137,6 @@ impl Overrides {
         }
     }
 
-    /// Returns `true` if any tenant's entries are to be masked, dropped or sampled.
-    pub fn has_ingestion_rules(&self) -> bool {
-        let tenants = self.files.current();
-        let mut all = tenants.limits.values().chain([&self.files.source().base.limits]);
-        all.any(|limits| limits.mask_credentials || !limits.ingestion_rules.is_empty())
-    }
-
     /// Returns the limits of one tenant as YAML.
     pub fn limits_to_yaml(&self, tenant: &TenantId) -> String {
         tree_to_yaml(&Value::Object(to_config_map(&self.for_tenant(tenant))))

@@ -11,11 +11,9 @@ use skald_storage::layout::Content;
 use skald_storage::store::delete_if_exists;
 
 /// The levels of this release. `writes` must not exceed the `reads` of the previous release.
+///
+/// Levels 1 to 3 have the same formats, and existing stores have markers of all three. The next new format has level 4.
 pub(crate) const RELEASE: Levels = Levels { reads: 3, writes: 1 };
-
-/// A store is recorded to have this level while ingestion rules are configured, and only that long. That keeps
-/// version 0.1 from starting, which would store entries unmasked. The next lasting level is 3.
-pub(crate) const INGESTION_RULES: u32 = 2;
 
 const DIRECTORY: &str = Content::FormatLevels.path();
 
@@ -101,20 +99,6 @@ impl Recorded {
         }
         Ok(())
     }
-
-    /// Records whether the level [`INGESTION_RULES`] is in use. Makes no request if nothing changes.
-    pub(crate) async fn set_ingestion_rules(
-        &self,
-        store: &dyn ObjectStore,
-        are_used: bool,
-    ) -> object_store::Result<()> {
-        let marker = marker("writes", INGESTION_RULES);
-        match (self.writes.contains(&INGESTION_RULES), are_used) {
-            (false, true) => store.put(&marker, PutPayload::new()).await.map(drop),
-            (true, false) => delete_if_exists(store, &marker).await,
-            _ => Ok(()),
-        }
-    }
 }
 
 fn marker(kind: &str, level: u32) -> Path {
@@ -163,15 +147,6 @@ mod tests {
         }
         let refusal = Err(Incompatible::TooNew { writes: 2, readable: 1 });
         assert_eq!(Recorded::load(&store).await.unwrap().check(THIRD), refusal);
-    }
-
-    #[tokio::test]
-    async fn first_release_is_refused_only_while_ingestion_rules_are_used() {
-        let store = InMemory::new();
-        for are_used in [true, false] {
-            Recorded::load(&store).await.unwrap().set_ingestion_rules(&store, are_used).await.unwrap();
-            assert_eq!(Recorded::load(&store).await.unwrap().check(FIRST).is_err(), are_used);
-        }
     }
 
     #[tokio::test]

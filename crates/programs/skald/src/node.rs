@@ -334,8 +334,8 @@ impl Node {
         // Open the store, join the cluster, and start the roles on top of both.
         let memory =
             QueryMemory::with_slow_clients(&config.querier.query_memory(), self.slow_readers.clone());
-        let context = NodeContext::new(&config, &self.process, network, limits.clone(), memory, host).await?;
-        formats::watch(&context, limits, &config.common.storage)?;
+        let context = NodeContext::new(&config, &self.process, network, limits, memory, host).await?;
+        formats::watch(&context)?;
         let roles = Roles::start(&config, &context, auth.clone(), self.address).await?;
         // Let the roles of this process call each other.
         context.publish(roles.handles.services.clone());

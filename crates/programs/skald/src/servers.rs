@@ -86,8 +86,7 @@ pub(crate) async fn notify(
             |process: &Process| replies.iter().any(|reply| reply.is_done && reply.process == *process);
         let unfinished: Vec<_> = heartbeats.keys().filter(|process| !is_done(process)).collect();
 
-        // A busy server may take long to begin its reply, so only its heartbeat tells whether it is down. One of version
-        // 0.1.0 never replies.
+        // A busy server may take long to begin its reply, so only its heartbeat tells whether it is down.
         if awaited.is_empty() && elapsed < presence::EXPIRY {
             let running = unfinished.iter().copied().filter(|process| is_alive(process));
             awaited.extend(running.map(|process| format!("{} (no reply yet)", process.identity)));

@@ -143,7 +143,7 @@ impl ArrivalLog {
             }
             tenants.push(Arrivals { tenant: id.clone(), ranges, streams, event_ranges });
         }
-        ArrivalReport { tenants, knows_events: true, has_gap: within > RETENTION || is_new(self.started) }
+        ArrivalReport { tenants, has_gap: within > RETENTION || is_new(self.started) }
     }
 }
 

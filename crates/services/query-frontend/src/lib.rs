@@ -406,11 +406,6 @@ async fn with_timeout<T>(limits: &Limits, future: impl Future<Output = Result<T>
 
 #[async_trait]
 impl skald_rpc::QueryFrontend for Frontend {
-    fn knows_tokens(&self) -> bool {
-        const FORMAT_LEVEL: u32 = 3;
-        self.topology.view().all_read(FORMAT_LEVEL)
-    }
-
     #[tracing::instrument(name = "Frontend::query_range", level = "trace", skip_all)]
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();

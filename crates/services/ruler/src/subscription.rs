@@ -17,7 +17,6 @@ use std::time::Duration;
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, canonical};
 use skald_model::{LabelPolicy, Selector, events};
-use url::form_urlencoded;
 
 pub(crate) use self::ledger::{Ledger, Reference};
 pub(crate) use self::occurrence::{Occurrence, has_precedent};
@@ -31,8 +30,6 @@ pub(crate) const ANNOTATION: &str = "skald_subscription";
 pub(crate) const BUILT_IN_NAMESPACE: &str = "";
 /// The default for a group that has only subscriptions. An evaluation without arrivals makes no query.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(15);
-/// Holds the form of the web UI. Version 0.2 saved its condition "any" as a rule.
-const FORM_ANNOTATION: &str = "skald_form";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -58,14 +55,10 @@ pub struct Coverage {
 
 impl Mode {
     pub(crate) fn for_rule(rule: &Rule) -> Option<Self> {
-        match rule.annotations.get(ANNOTATION).map(String::as_str) {
-            Some("all") => Some(Self::All),
-            Some("new") => Some(Self::New),
-            Some(_) => None,
-            None => {
-                let mut form = form_urlencoded::parse(rule.annotations.get(FORM_ANNOTATION)?.as_bytes());
-                form.all(|(name, value)| name != "condition" || value == "any").then_some(Self::All)
-            }
+        match rule.annotations.get(ANNOTATION)?.as_str() {
+            "all" => Some(Self::All),
+            "new" => Some(Self::New),
+            _ => None,
         }
     }
 
@@ -103,19 +96,16 @@ impl Subscription {
     }
 }
 
-/// Returns the group that tells the default channel of the incidents which none of the tenant's `groups` tells it.
+/// Returns the group that tells the default channel of the incidents which no subscription in the tenant's `groups` tells it.
 pub(crate) fn built_in_group<'g>(groups: impl Iterator<Item = &'g Arc<RuleGroup>>) -> RuleGroup {
     let mut covered = Vec::new();
     for group in groups.filter(|group| !group.is_suspended) {
         for rule in &group.rules {
             let channel = rule.labels.get(CHANNEL_LABEL).or(group.labels.get(CHANNEL_LABEL));
-            // In version 0.2, such a rule counted the events by run.
-            let is_per_run = Mode::for_rule(rule).is_some()
-                || (rule.expr.contains(" by") && rule.expr.trim_end().ends_with("> 0"));
             // A restricted account cannot silence the operator's channel.
             let is_heard = muted_until(rule).is_none() || group.policy.is_unrestricted();
-            if is_per_run && is_heard && channel.is_none_or(|channel| channel == DEFAULT_CHANNEL) {
-                let subscription = Subscription::new(Mode::All, &rule.expr).filter(Subscription::is_for_runs);
+            if is_heard && channel.is_none_or(|channel| channel == DEFAULT_CHANNEL) {
+                let subscription = Subscription::for_rule(rule).filter(Subscription::is_for_runs);
                 covered.extend(subscription.map(|subscription| Coverage {
                     query: subscription.query,
                     policy: group.policy.clone(),
@@ -138,5 +128,27 @@ pub(crate) fn built_in_group<'g>(groups: impl Iterator<Item = &'g Arc<RuleGroup>
         rules: vec![rule],
         covered,
         ..RuleGroup::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_subscription_replaces_the_built_in_message() {
+        let covered = |annotation: &str, value: &str| {
+            let rule = Rule {
+                alert: "RunsFailing".to_owned(),
+                expr: r#"sum by (app) (count_over_time({__event__="run"} [1h])) > 0"#.to_owned(),
+                annotations: [(annotation.to_owned(), value.to_owned())].into(),
+                ..Rule::default()
+            };
+            let group = Arc::new(RuleGroup { rules: vec![rule], ..RuleGroup::default() });
+            built_in_group([&group].into_iter()).covered.len()
+        };
+        assert_eq!(covered("summary", "Runs fail"), 0);
+        assert_eq!(covered("skald_form", "subject=runs"), 0);
+        assert_eq!(covered(ANNOTATION, "all"), 1);
     }
 }

@@ -26,7 +26,7 @@ const MAX_DELETE_DELAY: Duration = Duration::from_secs(5);
 const INTERVALS_UNTIL_SEEN: u32 = 12;
 
 impl Tenant {
-    /// Resumes from the checkpoint, or else from what version 0.2 has stored.
+    /// Resumes from the checkpoint, or else begins with the tables.
     pub(super) async fn load(&mut self) -> Result<()> {
         let now = self.now();
         let checkpoint = match self.checkpoints.load(&**self.context.services.catalog.store()).await? {
@@ -57,7 +57,6 @@ impl Tenant {
     async fn first_checkpoint(&self, now: Timestamp) -> Result<Checkpoint> {
         let view = self.context.services.catalog.view(&self.id).await?;
         let days = view.day_summaries().await?;
-        let stored = if days.is_empty() { None } else { Progress::load(&self.analyzer()?, now).await? };
 
         // The tenant may have begun while no monitor ran.
         let earliest = now.minus(MAX_LATENESS);
@@ -69,13 +68,14 @@ impl Tenant {
         }
 
         let history_start = now.minus(HISTORY);
-        let seen_until = stored.as_ref().map(|stored| stored.seen_until.minus(MAX_NEWS_AGE));
         Ok(Checkpoint {
-            news: NewsWindow::new(stored.as_ref().map_or(start, |stored| stored.seen_until)),
-            has_events: stored.is_some(),
+            news: NewsWindow::new(start),
+            has_events: false,
             progress: Progress {
-                seen_until: seen_until.unwrap_or(history_start),
-                ..stored.unwrap_or(Progress { history_start, deletes_until: now, ..Progress::default() })
+                seen_until: history_start,
+                history_start,
+                deletes_until: now,
+                backlog: Vec::new(),
             },
             runs: Vec::new(),
         })

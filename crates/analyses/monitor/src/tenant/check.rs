@@ -108,7 +108,7 @@ impl Tenant {
         examination: &Examination,
         state: State<'_>,
         record: Option<Record>,
-        mut news_time: Option<Timestamp>,
+        news_time: Option<Timestamp>,
     ) -> Result<Timestamp> {
         let locator = &examination.locator;
         let now = self.now();
@@ -127,12 +127,6 @@ impl Tenant {
             TimeRange::new(locator.first.max(end.minus(MAX_REACH)), end),
         )
         .await?;
-
-        let may_be_renamed =
-            stored.is_none() && state.phase.status.is_incident() && Some(locator.last) < self.resumed_at;
-        if may_be_renamed && RunEvent::has_predecessor(analyzer, state.run).await? {
-            news_time = None;
-        }
 
         // An event that a delete request has erased keeps its time, so that it is not told twice.
         let erased = record.filter(|record| {

@@ -140,7 +140,7 @@ async fn reuses_connections_and_evicts_unused() {
 fn omits_impaired_role_unless_all_members_share_fault() {
     let roles = [Role::Querier, Role::Ruler];
     let impaired = |name, impaired: &[Role]| MemberInfo {
-        impaired: Some(impaired.to_vec()),
+        impaired: impaired.to_vec(),
         ..member(name, State::Active, &roles, true)
     };
 

@@ -862,9 +862,6 @@ pub struct ArrivalsResponse {
     /// Whether the ingester does not remember as far back as was asked.
     #[prost(bool, tag = "2")]
     pub has_gap: bool,
-    /// False in version 0.2.
-    #[prost(bool, tag = "3")]
-    pub knows_events: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TenantArrivals {
@@ -2706,6 +2703,16 @@ pub mod querier_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Who asks for a query.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Requester {
+    /// Whether Skald has written the query itself. Otherwise a client has.
+    #[prost(bool, tag = "1")]
+    pub is_skald: bool,
+    /// The query tags of a client.
+    #[prost(string, tag = "2")]
+    pub tags: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RangeQueryRequest {
     #[prost(string, tag = "1")]
@@ -2724,8 +2731,8 @@ pub struct RangeQueryRequest {
     pub limit: u64,
     #[prost(enumeration = "Direction", tag = "8")]
     pub direction: i32,
-    #[prost(string, tag = "9")]
-    pub tags: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "9")]
+    pub requester: ::core::option::Option<Requester>,
     #[prost(bool, tag = "10")]
     pub with_ties: bool,
 }
@@ -2741,8 +2748,8 @@ pub struct InstantQueryRequest {
     pub limit: u64,
     #[prost(enumeration = "Direction", tag = "5")]
     pub direction: i32,
-    #[prost(string, tag = "6")]
-    pub tags: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6")]
+    pub requester: ::core::option::Option<Requester>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MetadataRequest {
@@ -2763,8 +2770,8 @@ pub struct SummaryRequest {
     pub range: ::core::option::Option<TimeRange>,
     #[prost(message, optional, tag = "4")]
     pub spec: ::core::option::Option<SummarySpec>,
-    #[prost(string, tag = "5")]
-    pub tags: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "5")]
+    pub requester: ::core::option::Option<Requester>,
 }
 /// One chunk of the encoded aggregate. The first chunk carries the warnings.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2823,9 +2830,8 @@ pub struct VolumeRequest {
     pub target_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "8")]
     pub by_name: bool,
-    /// The requester, encoded as in other queries.
-    #[prost(string, tag = "9")]
-    pub tags: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "9")]
+    pub requester: ::core::option::Option<Requester>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DetectedLabel {

@@ -125,19 +125,16 @@ pub(super) fn metadata_from_proto(request: proto::MetadataRequest) -> Result<Met
     Ok(MetadataRequest { tenant, policy, range: range_from_proto(range)?, selectors })
 }
 
-/// How [`Requester::Skald`] has been encoded since version 0.2.
-const SKALD_TAGS: &str = "source=skald:run-monitor";
-
-pub(super) fn requester_to_proto(requester: Requester) -> String {
+pub(super) fn requester_to_proto(requester: Requester) -> proto::Requester {
     match requester {
-        Requester::Skald => SKALD_TAGS.to_owned(),
-        Requester::Client(tags) if tags == SKALD_TAGS => String::new(),
-        Requester::Client(tags) => tags,
+        Requester::Skald => proto::Requester { is_skald: true, tags: String::new() },
+        Requester::Client(tags) => proto::Requester { is_skald: false, tags },
     }
 }
 
-pub(super) fn requester_from_proto(tags: String) -> Requester {
-    if tags == SKALD_TAGS { Requester::Skald } else { Requester::Client(tags) }
+pub(super) fn requester_from_proto(requester: Option<proto::Requester>) -> Requester {
+    let proto::Requester { is_skald, tags } = requester.unwrap_or_default();
+    if is_skald { Requester::Skald } else { Requester::Client(tags) }
 }
 
 pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryRequest {
@@ -164,7 +161,7 @@ pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryReques
         limit: limit as u64,
         direction: direction_to_proto(direction),
         with_ties,
-        tags: requester_to_proto(requester),
+        requester: Some(requester_to_proto(requester)),
     }
 }
 
@@ -181,7 +178,7 @@ pub(super) fn range_query_from_proto(query: proto::RangeQueryRequest) -> Result<
         interval: query.interval,
         limit: query.limit as usize,
         with_ties: query.with_ties,
-        requester: requester_from_proto(query.tags),
+        requester: requester_from_proto(query.requester),
     })
 }
 
@@ -193,7 +190,7 @@ pub(super) fn instant_query_to_proto(query: InstantQuery) -> proto::InstantQuery
         time,
         limit: limit as u64,
         direction: direction_to_proto(direction),
-        tags: requester_to_proto(requester),
+        requester: Some(requester_to_proto(requester)),
     }
 }
 
@@ -206,7 +203,7 @@ pub(super) fn instant_query_from_proto(query: proto::InstantQueryRequest) -> Res
         query: query.query,
         time: query.time,
         limit: query.limit as usize,
-        requester: requester_from_proto(query.tags),
+        requester: requester_from_proto(query.requester),
     })
 }
 

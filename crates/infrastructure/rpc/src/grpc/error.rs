@@ -8,8 +8,6 @@ use skald_model::{Cause, Error, Kind};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status, TimeoutExpired};
 
-use crate::memory::MEMORY_LIMIT;
-
 /// Metadata key for the error kind. A status without it comes from a proxy or the transport, not from Skald.
 const KIND_KEY: &str = "skald-error-kind";
 /// Metadata key for the retry delay, in nanoseconds.
@@ -122,10 +120,7 @@ fn decode_kind(metadata: &MetadataMap) -> Option<Kind> {
 
 fn decode_cause(status: &Status) -> Option<Cause> {
     let text = |key: &str| String::from_utf8(status.metadata().get_bin(key)?.to_bytes().ok()?.into()).ok();
-    // A member of version 0.2 names the limit only in the message.
-    let limit =
-        text(LIMIT_KEY).or_else(|| status.message().contains(MEMORY_LIMIT).then(|| MEMORY_LIMIT.to_owned()));
-    text(CORRUPT_BLOCK_KEY).map(Cause::CorruptBlock).or(limit.map(Cause::Limit))
+    text(CORRUPT_BLOCK_KEY).map(Cause::CorruptBlock).or_else(|| text(LIMIT_KEY).map(Cause::Limit))
 }
 
 fn parse_value<T: FromStr>(metadata: &MetadataMap, key: &str) -> Option<T> {

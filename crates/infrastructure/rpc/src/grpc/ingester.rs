@@ -111,11 +111,10 @@ impl Ingester for IngesterClient {
         let mut client = self.client.clone();
         let response = client.arrivals(request_with_deadline(message, deadline));
         let response = self.connection.call("ingester arrivals", deadline, response).await?;
-        let proto::ArrivalsResponse { tenants, has_gap, knows_events } = response.into_inner();
+        let proto::ArrivalsResponse { tenants, has_gap } = response.into_inner();
         Ok(ArrivalReport {
             tenants: tenants.into_iter().map(arrivals_from_proto).collect::<Result<_>>()?,
             has_gap,
-            knows_events,
         })
     }
 
@@ -264,7 +263,6 @@ impl ingester_server::Ingester for Adapter {
         let arrivals = self.0.arrivals(within).await.map_err(to_status)?;
         Ok(Response::new(proto::ArrivalsResponse {
             has_gap: arrivals.has_gap,
-            knows_events: arrivals.knows_events,
             tenants: arrivals.tenants.into_iter().map(arrivals_to_proto).collect(),
         }))
     }

@@ -20,14 +20,14 @@ pub(super) fn spec_from_proto(spec: proto::SummarySpec) -> SummarySpec {
 
 pub(super) fn query_to_proto(query: SummaryQuery) -> proto::SummaryRequest {
     let SummaryQuery { tenant, policy, query, range, spec, requester } = query;
-    let tags = convert::requester_to_proto(requester);
+    let requester = Some(convert::requester_to_proto(requester));
     let range = convert::range_to_proto(range);
     let spec = Some(spec_to_proto(spec));
-    proto::SummaryRequest { tenant: convert::scope_to_proto(&tenant, &policy), query, range, spec, tags }
+    proto::SummaryRequest { tenant: convert::scope_to_proto(&tenant, &policy), query, range, spec, requester }
 }
 
 pub(super) fn query_from_proto(request: proto::SummaryRequest) -> Result<SummaryQuery> {
-    let proto::SummaryRequest { tenant, query, range, spec, tags } = request;
+    let proto::SummaryRequest { tenant, query, range, spec, requester } = request;
     let Scope { tenant, policy } = convert::scope_from_proto(&tenant)?;
     let range = convert::range_from_proto(range)?;
     Ok(SummaryQuery {
@@ -36,7 +36,7 @@ pub(super) fn query_from_proto(request: proto::SummaryRequest) -> Result<Summary
         query,
         range,
         spec: spec_from_proto(spec.unwrap_or_default()),
-        requester: convert::requester_from_proto(tags),
+        requester: convert::requester_from_proto(requester),
     })
 }
 

@@ -127,16 +127,25 @@ pub(super) fn index_stats_from_proto(stats: &proto::IndexStatsResponse) -> Index
 pub(super) fn volume_query_to_proto(query: VolumeQuery) -> proto::VolumeRequest {
     let VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name, requester } =
         query;
-    let tags = convert::requester_to_proto(requester);
+    let requester = Some(convert::requester_to_proto(requester));
     let tenant = scope_to_proto(&tenant, &policy);
     let limit = limit as u64;
-    proto::VolumeRequest { tenant, query, start, end, step, limit, target_labels, by_name, tags }
+    proto::VolumeRequest { tenant, query, start, end, step, limit, target_labels, by_name, requester }
 }
 
 pub(super) fn volume_query_from_proto(query: proto::VolumeRequest) -> Result<VolumeQuery> {
-    let proto::VolumeRequest { tenant: id, query, start, end, step, limit, target_labels, by_name, tags } =
-        query;
-    let requester = convert::requester_from_proto(tags);
+    let proto::VolumeRequest {
+        tenant: id,
+        query,
+        start,
+        end,
+        step,
+        limit,
+        target_labels,
+        by_name,
+        requester,
+    } = query;
+    let requester = convert::requester_from_proto(requester);
     let Scope { tenant, policy } = scope_from_proto(&id)?;
     let limit = limit as usize;
     Ok(VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name, requester })

@@ -195,7 +195,9 @@ impl NodeContext {
 
 fn follow_announcements(config: &Config, catalog: Arc<Catalog>, tasks: &Tasks) -> Arc<Announcements> {
     let poll_interval = super::presence_interval(&config.common.storage);
-    let announcements = Arc::new(Announcements::new(catalog.store().clone(), poll_interval));
+    let is_local = config.common.storage.directory().is_some();
+    let announcements =
+        Arc::new(Announcements::new(catalog.store().clone(), poll_interval).with_eager_polls(is_local));
 
     let mut listener = announcements.listen();
     tasks.spawn_cancellable("external-commits", async move {

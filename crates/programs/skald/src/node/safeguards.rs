@@ -223,11 +223,8 @@ impl DuplicateWatcher {
 
             if others > 0 || polled.is_err() || !has_reported {
                 sleep(period).await;
-                continue;
-            }
-            tokio::select! {
-                () = self.listener.changed() => {}
-                () = self.presence.deleted(period) => {}
+            } else {
+                self.listener.changed().await;
             }
         }
     }

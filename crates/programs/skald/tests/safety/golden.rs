@@ -52,7 +52,7 @@ const FIXTURES: [Fixture; 13] = [
 
 struct Fixture {
     name: &'static str,
-    /// The first release that has it.
+    /// The first release whose files must stay readable.
     since: &'static str,
     /// Fills an empty directory.
     write: fn(&Path),

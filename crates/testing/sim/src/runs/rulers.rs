@@ -175,9 +175,7 @@ impl Rulers {
                     .cluster
                     .view_for(&process.name)
                     .with_frontends(vec![Member { name: READER.to_owned(), service }]);
-                process
-                    .topology
-                    .publish(view.with_active(Role::Ruler, names.clone()).with_read_level(u32::MAX));
+                process.topology.publish(view.with_active(Role::Ruler, names.clone()));
             }
         }
     }

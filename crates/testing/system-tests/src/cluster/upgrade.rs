@@ -26,9 +26,6 @@ use super::{Faults, Options, Pace, Shared, checker, expirer};
 
 /// How long the cluster may take to reach a state.
 const TIMEOUT: Duration = Duration::from_secs(150);
-/// Values of `ruler.run_monitor_interval`.
-const MONITOR_ON: &str = "1s";
-const MONITOR_OFF: &str = "0s";
 const PACE: Pace = Pace {
     // About the duration of both rollouts.
     expiry: Duration::from_secs(90),
@@ -62,7 +59,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     super::run_scenario(&previous, &args.options, &Faults::default(), PACE, |members, shared| {
         let client = &shared.gateways[0];
         let mut incidents = Incidents::new()?;
-        restart_rulers(members, &incidents, MONITOR_ON)?;
+        restart_rulers(members, &incidents)?;
         Incidents::subscribe(client)?;
         let alerts = Alerts::create(shared.gateways.clone())?;
         objects::push_logs(client)?;
@@ -76,30 +73,24 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         let write_all = || objects::write_all(client, (!args.options.s3).then_some(&tables));
         shared.delete_rounds.exclusively(write_all)?;
 
-        // This follows `docs/upgrade.md`.
-        restart_rulers(members, &incidents, MONITOR_OFF)?;
-        Incidents::outwait_rule();
         roll_out(&previous, "rollback", members, shared, &alerts, &mut incidents)?;
         incidents.finish()
     })
 }
 
-fn restart_rulers(members: &mut Members, incidents: &Incidents, monitor_interval: &str) -> Result<()> {
+fn restart_rulers(members: &mut Members, incidents: &Incidents) -> Result<()> {
     for member in &mut members.endpoints {
         member.stop()?;
-        incidents.configure(&mut member.setup, monitor_interval);
+        incidents.configure(&mut member.setup);
         member.spawn()?;
         member.wait_ready()?;
     }
     Ok(())
 }
 
-/// Delete requests pause meanwhile, because each one blanks the waiting messages of 0.2.
 fn crash_runs(shared: &Shared, incidents: &mut Incidents, runs: Runs) -> Result<()> {
-    shared.delete_rounds.exclusively(|| {
-        incidents.crash(&shared.gateways[0], runs)?;
-        incidents.check()
-    })
+    incidents.crash(&shared.gateways[0], runs)?;
+    incidents.check()
 }
 
 fn roll_out(
@@ -116,7 +107,7 @@ fn roll_out(
         // A killed ingester leaves its WAL to the other build.
         if member.name == "ingester-2" { member.kill() } else { member.stop() }?;
         binary.clone_into(&mut member.setup.binary);
-        incidents.configure(&mut member.setup, MONITOR_ON);
+        incidents.configure(&mut member.setup);
         member.spawn()?;
         member.wait_ready().context(phase.clone())?;
 

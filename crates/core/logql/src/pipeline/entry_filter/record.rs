@@ -1,6 +1,6 @@
 //! Conditions on the parts of an entry's [record](skald_records), which have reserved names.
 //!
-//! They are names and not new operands, so that the previous release still accepts a query that has them.
+//! As names, the parts take every condition of a field: `=`, a comparison, or `regex(name, …)`. An operand for each part would need all three forms again.
 
 use memchr::memmem::Finder;
 use skald_model::line_template::{Match, TemplateColumn, WordSearch};

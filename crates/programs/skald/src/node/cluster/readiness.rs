@@ -113,9 +113,8 @@ impl Cluster {
             }
 
             let members = self.membership.known_members();
-            let is_impaired_peer = |member: &&KnownMember| {
-                member.info.name != self.name() && member.info.impaired.iter().any(|roles| !roles.is_empty())
-            };
+            let is_impaired_peer =
+                |member: &&KnownMember| member.info.name != self.name() && !member.info.impaired.is_empty();
             let previous =
                 std::mem::replace(&mut impaired_peers, members.iter().filter(is_impaired_peer).count());
             if impaired_peers > previous {

@@ -10,12 +10,12 @@ use super::*;
 
 /// Unsent batches. `skald push` and the collector's clients share this format.
 pub(super) const CLIENT_SPOOL: Fixture =
-    Fixture { name: "client-spool", since: "0.1.0", write: write_client_spool };
+    Fixture { name: "client-spool", since: "0.3.0", write: write_client_spool };
 /// Received lines that have not passed their job's pipeline.
 pub(super) const RECEIVER_SPOOL: Fixture =
-    Fixture { name: "receiver-spool", since: "0.1.0", write: write_receiver_spool };
+    Fixture { name: "receiver-spool", since: "0.3.0", write: write_receiver_spool };
 /// A log file with two lines, of which the first was sent.
-pub(super) const POSITIONS: Fixture = Fixture { name: "positions", since: "0.1.0", write: write_positions };
+pub(super) const POSITIONS: Fixture = Fixture { name: "positions", since: "0.3.0", write: write_positions };
 
 /// Holds the directory in which the positions were written. They have absolute paths.
 const DIRECTORY_FILE: &str = "directory.txt";

@@ -9,7 +9,7 @@ use skald_model::{Labels, StreamId, TenantId};
 
 use super::*;
 
-pub(super) const LISTS: Fixture = Fixture { name: "lists", since: "0.1.0", write };
+pub(super) const LISTS: Fixture = Fixture { name: "lists", since: "0.3.0", write };
 
 /// It looks like the name of a metric.
 const LOKI_STRICT_SETTING: &str = "loki_strict";
@@ -36,7 +36,7 @@ fn write(directory: &Path) {
 fn nothing_was_removed_or_changed() {
     let mut missing = Vec::new();
     for (name, current) in current_lists() {
-        for release in RELEASES {
+        for release in LISTS.releases() {
             for line in read_text(&LISTS.directory(release).join(name)).lines() {
                 if !current.iter().any(|listed| listed == line) {
                     missing.push(format!("{release}/{name}: {line}"));

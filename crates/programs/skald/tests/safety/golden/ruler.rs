@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use super::*;
 
-/// A firing alert, and unsent samples of a recording rule that no longer exists. From 0.3 on, the state of the alert's group also has
+/// A firing alert, and unsent samples of a recording rule that no longer exists. The state of the alert's group also has
 /// the ledger of a subscription, and waiting messages.
-pub(super) const RULER: Fixture = Fixture { name: "ruler", since: "0.1.0", write };
+pub(super) const RULER: Fixture = Fixture { name: "ruler", since: "0.3.0", write };
 
 const SAMPLE_VALUE: f64 = 1234.5;
 /// Holds the start of the alert, as the writer's API reported it.
@@ -79,6 +79,13 @@ fn alert_keeps_firing() {
         assert_eq!(alert["activeAt"], read_text(&data.path().join(ACTIVE_AT_FILE)));
         assert_eq!(alert["labels"], json!({"alertname": "Golden", "team": "north"}));
         assert_eq!(alert["annotations"], json!({"summary": "value 7"}));
+    }
+}
+
+#[test]
+fn subscription_keeps_its_waiting_message() {
+    for data in RULER.copies() {
+        start_ruler(data.path(), UNREACHABLE).wait_for_body("/api/v1/notifications", "Subscribed");
     }
 }
 

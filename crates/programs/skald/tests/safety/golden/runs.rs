@@ -5,7 +5,7 @@ use skald_runs::events::{EventKind, RunEvent};
 use super::*;
 
 /// The events of a job that has failed, and a search for its error.
-pub(super) const RUNS: Fixture = Fixture { name: "runs", since: "0.2.0", write };
+pub(super) const RUNS: Fixture = Fixture { name: "runs", since: "0.3.0", write };
 
 /// Holds the lines of the events. In a table, they would soon be too old for the monitor to read.
 const EVENTS_FILE: &str = "events.jsonl";
@@ -32,7 +32,6 @@ fn write(data: &Path) {
 
 #[test]
 fn reads_events() {
-    let mut categories = Vec::new();
     for data in RUNS.copies() {
         let text = read_text(&data.path().join(EVENTS_FILE));
         let events: Vec<_> = text.lines().map(|line| RunEvent::parse(0, line.as_bytes()).unwrap()).collect();
@@ -41,9 +40,8 @@ fn reads_events() {
         assert_eq!([started.kind, ended.kind], [EventKind::Started, EventKind::Ended]);
         assert_eq!(ended.locator.key.run, "/7");
         assert_contains(&ended.to_line(), &[r#""status":"failed""#, LINES[3]]);
-        categories.push(json!(ended.run.category));
+        assert_eq!(json!(ended.run.category), "unknown");
     }
-    assert_eq!(categories, ["code", "unknown"], "one for each release");
 }
 
 #[test]
@@ -52,5 +50,6 @@ fn lists_saved_searches() {
         let listed = start(data.path(), &[]).get_json("/api/v1/searches");
         assert_eq!(listed["searches"][0]["name"], "Canary");
         assert_eq!(listed["searches"][0]["query"], "canary");
+        assert_eq!(listed["searches"][0]["view"], "query=canary");
     }
 }

@@ -1,4 +1,4 @@
-//! Runs that fail before, during and after a change of builds. A saved notification must tell each failure under one ID.
+//! Runs that fail before, during and after a change of builds. A subscription must tell each failure under one ID.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -13,9 +13,6 @@ use skald_harness::server::{Client, Setup};
 use super::eventually;
 use crate::webhook::Webhook;
 
-const MONITOR_INTERVAL: &str = "SKALD_RULER__RUN_MONITOR_INTERVAL";
-/// The range of the saved rule. The web UI of 0.2 uses five minutes, which would only make the test longer.
-const RULE_RANGE: Duration = Duration::from_secs(30);
 /// After this time, a channel has sent whatever was going to be repeated.
 const SETTLING_TIME: Duration = Duration::from_secs(75);
 const STEPS: [&str; 2] = ["step=1 loss=0.5", "step=2 loss=0.4"];
@@ -38,32 +35,28 @@ impl Incidents {
         Ok(Self { webhook: Webhook::start()?, started: 0, failed: Vec::new() })
     }
 
-    /// Makes a ruler notify this receiver, and monitor runs each `interval`, from its next start.
-    pub(super) fn configure(&self, setup: &mut Setup, interval: &str) {
-        for (name, value) in
-            [("SKALD_RULER__NOTIFY_URL", self.webhook.url.as_str()), (MONITOR_INTERVAL, interval)]
-        {
+    /// Makes a ruler notify this receiver, and monitor runs each second, from its next start.
+    pub(super) fn configure(&self, setup: &mut Setup) {
+        let notify_url = ("SKALD_RULER__NOTIFY_URL", self.webhook.url.as_str());
+        for (name, value) in [notify_url, ("SKALD_RULER__RUN_MONITOR_INTERVAL", "1s")] {
             setup.environment.retain(|(other, _)| other != name);
             setup.environment.push((name.to_owned(), value.to_owned()));
         }
     }
 
-    /// Saves a notification of failed runs in the form that the web UI of 0.2 writes.
+    /// Subscribes to failed runs.
     pub(super) fn subscribe(client: &Client) -> Result<()> {
-        let events = r#"{__event__="run"} | json e_event="event", e_run="run", e_id="id", e_status="status" | e_status="failed" and e_event=~"ended""#;
-        let count = format!("sum by (e_run, e_id, e_status) (count_over_time({events} [{RULE_RANGE:?}]))");
         let rule = json!({
             "alert": "Failed runs",
-            "expr": format!("topk by (e_run, e_status) (1, {count}) > 0"),
-            "labels": {"skald_channel": "default"},
-            "annotations": {"summary": "Run {{ $labels.e_id }} has failed", "skald_form": "subject=runs"},
+            "expr": r#"{__event__="run"} | json | status="failed""#,
+            "annotations": {"skald_subscription": "all"},
         });
         let group = json!({"name": "failed-runs", "interval": "2s", "query_offset": "5s", "rules": [rule]});
 
         let body = group.to_string();
         let response =
             client.post("/loki/api/v1/rules/notifications", "application/yaml", body.as_bytes())?;
-        ensure!(response.status == 202, "failed to save the notification: {}", response.text());
+        ensure!(response.status == 202, "failed to save the subscription: {}", response.text());
         Ok(())
     }
 
@@ -123,11 +116,6 @@ impl Incidents {
         self.check()?;
         println!("upgrade-test: each of {} failures was told under one ID", self.failed.len());
         Ok(())
-    }
-
-    /// Waits until the rule no longer counts any event, as `docs/upgrade.md` says to do before a rollback.
-    pub(super) fn outwait_rule() {
-        sleep(RULE_RANGE + Duration::from_secs(15));
     }
 }
 

@@ -10,7 +10,7 @@ use skald_harness::{clock, response};
 
 use super::alerts::Alerts;
 use super::incidents::{Incidents, Runs};
-use super::{MONITOR_OFF, MONITOR_ON, check_log, objects};
+use super::{check_log, objects};
 
 const ENTRIES_PER_PUSH: usize = 100;
 
@@ -40,29 +40,23 @@ pub(super) fn run(previous: &Path, next: &Path) -> Result<()> {
 impl Store {
     fn change_builds(&mut self, previous: &Path, next: &Path) -> Result<()> {
         let client = self.setup.client();
-        let server = self.start(previous, MONITOR_ON)?;
+        let server = self.start(previous)?;
         objects::push_logs(&client)?;
         Incidents::subscribe(&client)?;
         let runs = self.incidents.start_runs(&client)?;
         let runs = self.renew_runs(runs).context("before the upgrade")?;
-        self.leave(server, Process::kill)?;
+        self.leave(server, Process::stop)?;
 
-        let server = self.start(next, MONITOR_ON)?;
+        let server = self.start(next)?;
         objects::write_all(&client, Some(&self.setup.data_dir().join("tables")))?;
         let runs = self.renew_runs(runs).context("after the upgrade")?;
         self.leave(server, Process::kill)?;
 
-        let server = self.start(next, MONITOR_OFF)?;
-        let unnoticed = self.incidents.start_runs(&client)?;
-        self.incidents.crash(&client, unnoticed)?;
-        Incidents::outwait_rule();
-        self.leave(server, Process::stop)?;
-
-        let server = self.start(previous, MONITOR_ON)?;
+        let server = self.start(previous)?;
         let runs = self.renew_runs(runs).context("after the rollback")?;
         self.leave(server, Process::kill)?;
 
-        let server = self.start(next, MONITOR_ON)?;
+        let server = self.start(next)?;
         objects::check_recovered(&client)?;
         self.incidents.crash(&client, runs)?;
         self.incidents.check().context("after the second upgrade")?;
@@ -74,9 +68,9 @@ impl Store {
     }
 
     /// Starts a build, and checks the entries and alerts that it has taken over.
-    fn start(&mut self, binary: &Path, monitor_interval: &str) -> Result<Process> {
+    fn start(&mut self, binary: &Path) -> Result<Process> {
         self.setup.binary = binary.to_path_buf();
-        self.incidents.configure(&mut self.setup, monitor_interval);
+        self.incidents.configure(&mut self.setup);
         let server = self.setup.start()?;
         let client = self.setup.client();
         check_lines(&client, &self.pushed)?;

@@ -1,2 +1,0 @@
-positions:
-  /tmp/.tmpqmAwn7/app.txt: "16"

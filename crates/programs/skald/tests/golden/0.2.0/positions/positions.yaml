@@ -1,2 +1,0 @@
-positions:
-  /tmp/.tmp1CTnpn/app.txt: "16"
