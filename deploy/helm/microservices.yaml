@@ -4,8 +4,6 @@ deploymentMode: Distributed
 loki:
   limits_config:
     retention_period: 720h
-singleBinary:
-  replicas: 0
 distributor:
   autoscaling: {enabled: true}
 querier:

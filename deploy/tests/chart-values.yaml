@@ -2,27 +2,17 @@
 # `omits` lists strings that must not appear.
 # `cargo xtask deploy-check` runs them and applies the same checks to the output as to the generated manifests.
 
-- name: accepts Loki's distributed values
+- name: renders microservices with a bucket
   values:
     deploymentMode: Distributed
     loki:
       auth_enabled: true
-      schemaConfig:
-        configs: [{from: "2024-04-01", store: tsdb, object_store: s3, schema: v13, index: {prefix: loki_index_, period: 24h}}]
-      ingester: {chunk_encoding: snappy}
       querier: {max_concurrent: 4}
       storage:
         type: s3
         bucketNames: {chunks: chunks, ruler: rules}
         s3: {region: eu-west-1, s3ForcePathStyle: true, accessKeyId: id, secretAccessKey: key}
-    ingester: {replicas: 3, zoneAwareReplication: {enabled: false}}
     querier: {replicas: 3, maxUnavailable: 2}
-    gateway: {enabled: true}
-    singleBinary: {replicas: 0}
-    backend: {replicas: 0}
-    bloomGateway: {replicas: 0}
-    minio: {enabled: false}
-    promtail: {enabled: true}
   renders: [--target=ingester, --target=ruler, "maxUnavailable: 2", "tenant_id: fake", "bucketnames: rules", "max_concurrent: 4"]
 
 - name: renders pod settings
@@ -135,8 +125,8 @@
   values: {singleBinary: {replica: 2}}
   fails_with: [singleBinary.replica is not supported, "replicas, resources"]
 - name: rejects unsupported deployment mode
-  values: {deploymentMode: SimpleScalable<->Distributed}
-  fails_with: [set the final mode]
+  values: {deploymentMode: Clustered}
+  fails_with: [use Monolithic or Distributed]
 - name: rejects a mode without its component
   values: {singleBinary: {replicas: 0}}
   fails_with: [singleBinary.replicas is 0]
@@ -233,7 +223,7 @@
     loki:
       image: {digest: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}
       podSecurityContext: {runAsUser: 1000680000, runAsGroup: null, fsGroup: null}
-      livenessProbe: {httpGet: {path: /alive, port: http-metrics}}
+      livenessProbe: {httpGet: {path: /alive}}
     singleBinary:
       startupProbe: {failureThreshold: 77}
       shutdownDelay: 1m10s
@@ -282,7 +272,7 @@
     - "claimName: metrics-disk"
     - "name: 'loki-object'"
     - loki-text
-  omits: [docker.io, ": 10001", http-metrics, skald/ignored-values]
+  omits: [docker.io, ": 10001", skald/ignored-values]
 
 - name: installs within one namespace, without the collector
   values:
@@ -302,75 +292,97 @@
     monitoring: {dashboards: {grafanaOperator: {enabled: true}}}
   renders: [192.0.2.0/24, 'path: "/loki"', "kind: HTTPRoute", "name: loki-gateway\n      port: 8000", "kind: GrafanaDashboard"]
 
-- name: infers SimpleScalable and Loki's defaults
-  values:
-    loki: {useTestSchema: true}
-    write: {replicas: 3}
-    read: {autoscaling: {enabled: true}, resources: {requests: {cpu: 2}}}
-    minio: {enabled: true, persistence: {size: 7Gi}}
-    networkPolicy: {enabled: true}
-  renders: [--target=write, --target=read, "server loki-backend:3100", "storage: 7Gi", "auth_enabled: true", "averageUtilization: 60"]
-  omits: ["retention_period:", DaemonSet, skald/ignored-values]
-
 - name: reports values without effect
   arguments: [--values=deploy/helm/microservices.yaml]
   values:
-    loki: {commonConfig: {path_prefix: /var/loki}, rulerConfig: {storage: {type: local, local: {directory: /unmounted}}}}
-    chunksCache: {allocatedMemory: 512}
-    enterprise: {enabled: false}
     ingress: {hosts: [a]}
-    read: {replicas: 4}
-    querier: {replicas: 5}
-  renders:
-    - "loki.commonConfig.path_prefix: all data"
-    - "loki.rulerConfig.storage: no volume"
-    - "chunksCache: queriers"
-    - "ingress: ingress.enabled is false"
-    - "read.replicas: read does not run"
-    - "querier.replicas: querier.autoscaling.minReplicas"
-  omits: [/var/loki, /unmounted, enterprise]
+    singleBinary: {replicas: 4}
+  renders: ["ingress: ingress.enabled is false", "singleBinary.replicas: singleBinary does not run"]
 
-- name: moves the credentials of an S3 URL to a Secret
-  values: {deploymentMode: Monolithic, loki: {storage: {type: s3, s3: {s3: "s3://id:a%2Fb@eu-north-1/logs"}}}}
-  renders: ["AWS_SECRET_ACCESS_KEY: a/b", "s3: s3://eu-north-1/logs"]
-  omits: [a%2Fb]
 - name: leaves references to variables in the configuration
   values:
     loki: {storage: {bucketNames: {chunks: logs}, s3: {accessKeyId: "${ID}", secretAccessKey: "${KEY}"}}}
     global: {extraArgs: [-config.expand-env=true], extraEnv: [{name: ID, value: a}, {name: KEY, value: b}]}
   renders: ["secret_access_key: ${KEY}"]
-- name: reads an Azure connection string
-  values:
-    loki: {storage: {type: azure, bucketNames: {chunks: logs}, azure: {connectionString: AccountName=a;AccountKey=Yg==;EndpointSuffix=example.com}}}
-  renders: ["account_name: a", "AZURE_STORAGE_ACCOUNT_KEY: Yg==", "endpoint_suffix: blob.example.com"]
-- name: reads Thanos storage values
-  values:
-    loki: {storage: {use_thanos_objstore: true, bucketNames: {chunks: logs}, object_store: {storage_prefix: p, s3: {endpoint: "store:9000"}}}}
-  renders: ["s3forcepathstyle: true", "skald/storage: store:9000/logs/p/skald", "prefix: p/skald"]
 
-- name: says what to write instead of Loki's values
+- name: refuses SimpleScalable
+  values: {deploymentMode: SimpleScalable, write: {replicas: 3}, read: {replicas: 0}, backend: {}}
+  fails_with:
+    - "deploymentMode is not supported: replace SimpleScalable with Distributed"
+    - "write is not supported: use ingester and distributor"
+    - "read is not supported: use querier and queryFrontend"
+    - "backend is not supported: use compactor and ruler"
+- name: refuses the storage values of Loki's chart
   values:
+    loki:
+      schemaConfig: {configs: [{from: "2025-01-01", object_store: s3}]}
+      useTestSchema: true
+      commonConfig: {path_prefix: /var/loki}
+      structuredConfig: {schema_config: {configs: []}, ingester: {wal: {dir: /wal}}}
+      storage: {use_thanos_objstore: true, s3: {s3: "s3://id:key@eu-north-1/logs"}, azure: {connectionString: AccountName=a}}
+    minio: {enabled: true}
+    singleBinary: {persistence: {storageClassName: fast}, extraVolumeMounts: [{name: own, mountPath: /var/loki}]}
+  fails_with:
+    - "loki.schemaConfig is not supported: Skald needs no schema. Without it, logs EXPIRE"
+    - "loki.useTestSchema is not supported: Skald needs no schema"
+    - "loki.structuredConfig.schema_config is not supported: Skald needs no schema"
+    - "loki.commonConfig.path_prefix is not supported: remove it, because all data"
+    - "loki.structuredConfig.ingester.wal.dir is not supported: remove it, because all data"
+    - "loki.storage.use_thanos_objstore is not supported: use type, bucketNames"
+    - "loki.storage.s3.s3 is not supported: use endpoint"
+    - "loki.storage.azure.connectionString is not supported: use accountName"
+    - "minio is not supported: use objectStore"
+    - "singleBinary.persistence.storageClassName is not supported: use enabled, size and storageClass"
+    - "singleBinary.extraVolumeMounts is not supported: Skald writes to /loki"
+  omits: ["id:key"]
+- name: refuses the other values of Loki's chart
+  values:
+    deploymentMode: SingleBinary
+    global: {image: {registry: mirror.example.com}}
     loki:
       config: "auth_enabled: false"
       image: {repository: grafana/loki}
       tenants: [{name: a, password: b}]
-      storage: {type: gcs, bucketNames: {chunks: logs}}
-      schemaConfig: {configs: [{from: "2025-01-01", object_store: filesystem}]}
-    singleBinary: {autoscaling: {enabled: true}, affinity: "{{ include }}"}
-    limits_config: {retention_period: 1h}
-  fails_with:
-    [singleBinary.affinity, move it under, loki.structuredConfig, an image of Loki, auth.users, schemaConfig selects filesystem, each ingester owns a volume]
-
-- name: keeps tables apart from those of a Loki with the test schema
-  values: {loki: {useTestSchema: true, storage: {bucketNames: {chunks: logs}}}}
-  renders: ["prefix: skald"]
-- name: rejects a claim that would hold no data
-  values:
+      livenessProbe: {httpGet: {port: http-metrics}}
+      rulerConfig: {storage: {type: local, local: {directory: /rules}}}
+      structuredConfig: {memberlist: {join_members: [loki-memberlist]}}
     singleBinary:
-      persistence: {enabled: false}
-      extraVolumes: [{name: own, persistentVolumeClaim: {claimName: logs}}]
-      extraVolumeMounts: [{name: own, mountPath: /var/loki}]
-  fails_with: [Set singleBinary.persistence.existingClaim]
+      autoscaling: {enabled: true}
+      affinity: "{{ include }}"
+      podDisruptionBudget: {minAvailable: 1}
+      service: {type: LoadBalancer}
+    ruler: {enabled: false}
+    chunksCache: {enabled: false}
+  fails_with:
+    - "deploymentMode is not supported: write Monolithic"
+    - "global.image is not supported: use global.imageRegistry"
+    - "loki.config is not supported: put settings in loki.structuredConfig"
+    - "loki.image.repository is not supported: it names an image of Loki"
+    - "loki.tenants is not supported: list the accounts and their tenants in auth.users"
+    - "loki.livenessProbe.httpGet.port is not supported: the port is named http"
+    - "loki.rulerConfig.storage.local is not supported: put rules in PrometheusRule objects"
+    - "loki.structuredConfig.memberlist.join_members is not supported: remove it, because the chart"
+    - "singleBinary.autoscaling is not supported: set replicas"
+    - "singleBinary.affinity is not supported: write plain YAML"
+    - "singleBinary.podDisruptionBudget.minAvailable is not supported: use this workload's maxUnavailable"
+    - "singleBinary.service is not supported: use type, labels and annotations in the top-level"
+    - "ruler.enabled is not supported: deploymentMode selects the workloads"
+    - "chunksCache is not supported: remove it, because Skald does not need"
+- name: accepts labels with the names of refused values
+  values: {commonLabels: {sidecar: a, write: b}, singleBinary: {podLabels: {kind: c}, strategy: {type: OnDelete}}}
+  renders: ["sidecar: a", "kind: c"]
+- name: keeps tables apart from those of a Loki in the same bucket
+  values:
+    loki:
+      auth_enabled: true
+      compactor: {retention_enabled: false}
+      storage: {bucketNames: {chunks: logs}}
+      structuredConfig: {common: {storage: {prefix: skald}}}
+  renders: ["skald/storage: logs/skald", "retention_enabled: false"]
+
+- name: rejects a store that the type does not select
+  values: {loki: {storage: {s3: {region: eu-west-1}}}}
+  fails_with: ["loki.storage.s3 has no effect, because loki.storage.type is filesystem"]
 - name: rejects unexpanded variables and a secret key in the ConfigMap
   values: {loki: {storage: {bucketNames: {chunks: logs}, s3: {accessKeyId: "${ID}", secretAccessKey: literal}}}}
   fails_with: ["${ID} is not expanded in singleBinary", Use variables for both keys]
@@ -383,14 +395,14 @@
     promtail: {extraVolumes: [{name: logs, emptyDir: {}}]}
   fails_with: [StatefulSet loki cannot have maxSurge, write `data`, already has a volume at /loki, promtail already has a volume named logs]
 
-- name: does not expose the API through disabled workloads
+- name: does not expose the API through a disabled gateway
   values:
-    deploymentMode: SimpleScalable
-    objectStore: {enabled: true}
-    singleBinary: {replicas: 0, service: {type: LoadBalancer}}
     gateway: {enabled: false, service: {type: LoadBalancer}, ingress: {enabled: true, hosts: [a]}, route: {main: {enabled: true}}}
-  renders: ["gateway.ingress: gateway.enabled is false", "singleBinary.service: singleBinary does not run"]
-  omits: [LoadBalancer, "kind: Ingress", HTTPRoute]
+  fails_with: [gateway.service would expose, gateway.ingress would expose, gateway.route would expose]
+- name: rejects microservices without the gateway
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values: {gateway: {enabled: false}}
+  fails_with: [Distributed requires the gateway]
 
 - name: gives the upgrade hook the server's files but not its claims
   arguments: [--is-upgrade]
@@ -413,31 +425,21 @@
     commonLabels: {owner: platform}
     loki: {image: {repository: "registry.example.com:5000/team/skald"}}
     defaults: {podSecurityContext: {runAsGroup: null, fsGroup: null}}
-    singleBinary: {podSecurityContext: {runAsUser: null}, podDisruptionBudget: {maxUnavailable: 0}, service: {type: LoadBalancer}}
+    singleBinary: {podSecurityContext: {runAsUser: null}, maxUnavailable: 0}
+    service: {type: LoadBalancer}
     monitoring: {stack: {enabled: true}}
   renders: [mirror.example.com/team/skald, "spec:\n  maxUnavailable: 0", "type: LoadBalancer", "name: monitoring\n  labels:"]
   omits: [": 10001", "runAsUser: null"]
 
-- name: reports values without effect in Monolithic mode
-  values:
-    deploymentMode: Monolithic
-    loki: {structuredConfig: {memberlist: {join_members: [loki-memberlist]}}}
-    objectStore: {enabled: true}
-    singleBinary: {persistence: {existingClaim: logs, size: 1Ti}}
-    gateway: {basicAuth: {enabled: true, username: a, password: b}, readinessProbe: {httpGet: {path: /}}}
-    ruler: {enabled: false}
-    write: {service: {type: LoadBalancer}}
-  renders:
-    - "memberlist.join_members: the chart"
-    - "singleBinary.persistence.size: existingClaim applies"
-    - "gateway.readinessProbe.httpGet: with basicAuth"
-    - "ruler.enabled: this mode"
-    - "write.service: write does not run"
-  omits: [loki-memberlist, "path: /\n"]
-- name: reports rules without a ruler
+- name: rejects a probe that basic auth would refuse
+  values: {gateway: {basicAuth: {enabled: true, username: a, password: b}, readinessProbe: {httpGet: {path: /}}}}
+  fails_with: [gateway.readinessProbe requests /]
+- name: rejects rules without a ruler, or in two places
   arguments: [--values=deploy/helm/microservices.yaml]
-  values: {ruler: {replicas: 0, directories: {fake: {rules.yaml: "groups: []"}}}}
-  renders: ["ruler.directories: no ruler runs"]
+  values:
+    ruler: {replicas: 0, directories: {fake: {rules.yaml: "groups: []"}}}
+    loki: {rulerConfig: {storage: {type: s3}}}
+  fails_with: [ruler.directories has no effect, both ruler.directories and loki.rulerConfig.storage]
 
 - name: leaves pod logs to an agent and keeps the tenants of events
   arguments: [--values=deploy/agents/values.yaml]
@@ -464,9 +466,9 @@
   values: {commonLabels: {app: loki}, defaults: {podLabels: {sidecar.istio.io/inject: "true"}}}
   renders: ["app: loki-verify"]
   omits: ["\n    sidecar.istio.io/inject: \"true\""]
-- name: rejects a role for the default account, and minAvailable
-  values: {serviceAccount: {create: false}, singleBinary: {podDisruptionBudget: {minAvailable: 1}}}
-  fails_with: [set serviceAccount.name, set podDisruptionBudget.maxUnavailable]
+- name: rejects a role for the default account, and annotations without an account
+  values: {serviceAccount: {create: false, annotations: {role: reader}}}
+  fails_with: [set serviceAccount.name, no effect without serviceAccount.create]
 - name: rejects a shutdown delay beyond the grace period
   values: {singleBinary: {shutdownDelay: 60s, terminationGracePeriodSeconds: 30}}
   fails_with: [raise terminationGracePeriodSeconds]

@@ -2,7 +2,7 @@
 {{- define "skald.config" -}}
 {{- $loki := deepCopy .Values.loki -}}
 {{- $config := include "skald.layoutConfig" . | fromYaml -}}
-{{- range $key, $section := dict "commonConfig" "common" "rulerConfig" "ruler" "schemaConfig" "schema_config" "audit" "audit" "lbac" "lbac" -}}
+{{- range $key, $section := dict "commonConfig" "common" "rulerConfig" "ruler" "audit" "audit" "lbac" "lbac" -}}
 {{- with get $loki $key }}{{ $config = mustMergeOverwrite $config (dict $section .) }}{{ end -}}
 {{- end -}}
 {{- $sections := pick $loki "limits_config" "compactor" "server" "distributor" "ingester" "pattern_ingester" "querier" "frontend"

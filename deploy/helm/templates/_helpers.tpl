@@ -73,7 +73,7 @@ metadata:
 
 {{/* Whether the roles run in separate workloads. */}}
 {{- define "skald.isDistributed" -}}
-{{- if ne .Values.deploymentMode "Monolithic" }}true{{ end -}}
+{{- if eq .Values.deploymentMode "Distributed" }}true{{ end -}}
 {{- end -}}
 
 {{- define "skald.hasGateway" -}}
@@ -124,17 +124,13 @@ update in which each ingester keeps its volume and its ring tokens.
 */}}
 {{- define "skald.components" -}}
 {{- $name := include "skald.name" . -}}
-{{- if eq .Values.deploymentMode "Distributed" }}
+{{- if include "skald.isDistributed" . }}
 - {key: ingester, target: ingester, roles: [ingester], name: {{ $name }}, stateful: true}
 - {key: distributor, target: distributor, roles: [distributor], name: {{ $name }}-distributor, service: true}
 - {key: querier, target: querier, roles: [querier], name: {{ $name }}-querier}
 - {key: queryFrontend, target: query-frontend, roles: [query-frontend], name: {{ $name }}-query-frontend, service: true}
 - {key: compactor, target: compactor, roles: [compactor], name: {{ $name }}-compactor, service: true}
 - {key: ruler, target: ruler, roles: [ruler], name: {{ $name }}-ruler, service: true}
-{{- else if eq .Values.deploymentMode "SimpleScalable" }}
-- {key: write, target: write, roles: [distributor, ingester], name: {{ $name }}, stateful: true, service: true}
-- {key: read, target: read, roles: [query-frontend, querier], name: {{ $name }}-read, service: true}
-- {key: backend, target: backend, roles: [compactor, ruler], name: {{ $name }}-backend, service: true}
 {{- else }}
 - key: singleBinary
   target: all
@@ -152,7 +148,7 @@ update in which each ingester keeps its volume and its ring tokens.
 
 {{/* The values keys of the workloads that depend on deploymentMode. */}}
 {{- define "skald.workloadKeys" -}}
-[singleBinary, write, read, backend, ingester, distributor, querier, queryFrontend, compactor, ruler, gateway]
+[singleBinary, ingester, distributor, querier, queryFrontend, compactor, ruler, gateway]
 {{- end -}}
 
 {{/* Those of skald.workloadKeys that are deployed. */}}

@@ -59,9 +59,8 @@ Arguments: root context, workload values, the pod's `app` label, default fields.
     (dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" $zones "labelSelector" $selector)) -}}
 {{- end -}}
 {{- $own := include "skald.fields" (list 0 $values "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints"
-  "priorityClassName" "runtimeClassName" "schedulerName" "dnsConfig" "dnsPolicy" "hostAliases" "enableServiceLinks"
+  "priorityClassName" "runtimeClassName" "schedulerName" "dnsConfig" "dnsPolicy" "hostAliases" "hostUsers" "enableServiceLinks"
   "serviceAccountName" "automountServiceAccountToken" "terminationGracePeriodSeconds") | fromYaml -}}
-{{- if kindIs "bool" $values.hostUsers }}{{ $_ := set $own "hostUsers" $values.hostUsers }}{{ end -}}
 {{- mergeOverwrite $fields (last .) $own | toYaml -}}
 {{- if $values.initContainers }}
 initContainers:
@@ -100,10 +99,7 @@ Arguments: root context, workload values, key in files/probes.yaml.
     {{- if not (hasKey $probe $handler) }}{{ $probe = omit $probe "httpGet" "tcpSocket" "exec" }}{{ end -}}
   {{- end -}}
   {{- $probe = mergeOverwrite $probe (omit $own "enabled") -}}
-  {{- with $probe.httpGet | default $probe.tcpSocket -}}
-    {{- /* Loki's chart calls the port http-metrics. */ -}}
-    {{- if has .port (list "http-metrics" nil) }}{{ $_ := set . "port" "http" }}{{ end -}}
-  {{- end -}}
+  {{- with $probe.httpGet | default $probe.tcpSocket }}{{ $_ := set . "port" (.port | default "http") }}{{ end -}}
   {{- if and $servesApi $probe.httpGet }}{{ $_ := merge $probe.httpGet (dict "scheme" (include "skald.scheme" $root | upper)) }}{{ end -}}
   {{- if and $probe (dig "enabled" true $own) }}{{ $_ := set $fields $kind $probe }}{{ end -}}
 {{- end -}}

@@ -1,49 +1,28 @@
-{{/* Operations on the tree of values. They change it in place and render nothing. */}}
+{{/* Checks and completes the values. */}}
 
-{{/* Records that a value has no effect, for NOTES.txt. Arguments: root context, path, reason. */}}
-{{- define "skald.ignore" -}}
-{{- $_ := set (first .).Values._report.ignored (index . 1) (last .) -}}
-{{- end -}}
+{{/*
+Fails if a value is refused, and otherwise completes .Values in place. Every template starts with this call, because Helm
+does not define their order. Only the first call does the work.
+*/}}
+{{- define "skald.prepare" -}}
+{{- if not .Values._isPrepared -}}
+  {{- $defaults := .Files.Get "files/generated/values.yaml" | fromYaml -}}
+  {{- range $key, $default := $defaults -}}
+    {{- if kindIs "invalid" (index $.Values $key) }}{{ $_ := set $.Values $key (deepCopy $default) }}{{ end -}}
+  {{- end -}}
+  {{- include "skald.removeNulls" .Values -}}
 
-{{/* Records an error, for validate.yaml. Arguments: root context, path, what to write instead. */}}
-{{- define "skald.refuse" -}}
-{{- $_ := set (first .).Values._report.refused (index . 1) (last .) -}}
-{{- end -}}
+  {{- $schema := .Files.Get "files/generated/values.schema.json" | fromJson -}}
+  {{- $workloads := include "skald.workloadKeys" . | fromYamlArray | concat (list "promtail" "objectStore") -}}
+  {{- $anyWorkload := append $workloads "defaults" | join "|" | printf "(%s)" -}}
+  {{- $rows := .Files.Get "files/refused-values.yaml" | replace "WORKLOAD" $anyWorkload | fromYamlArray -}}
+  {{- $context := dict "rows" $rows "definitions" $schema.definitions "isSubchart" (contains "/charts/" .Template.BasePath) -}}
+  {{- with include "skald.refusals" (list $context .Values $defaults $schema "") }}{{ fail . }}{{ end -}}
 
-{{/* Moves a value, if it is set, to `value` in the result. Arguments: map, dotted path, result map. */}}
-{{- define "skald.take" -}}
-{{- $section := first . -}}
-{{- $keys := index . 1 | splitList "." -}}
-{{- range initial $keys -}}
-  {{- $section = kindIs "map" (get $section .) | ternary (get $section .) dict -}}
+  {{- range $workloads }}{{ include "skald.fitResources" (list (get $.Values .).resources (get $defaults .).resources) }}{{ end -}}
+  {{- include "skald.completeStorage" . -}}
+  {{- $_ := set .Values "_isPrepared" true -}}
 {{- end -}}
-{{- if hasKey $section (last $keys) -}}
-  {{- $_ := set (last .) "value" (get $section (last $keys)) -}}
-  {{- $_ := unset $section (last $keys) -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Merges a value into a map. Arguments: map, dotted path, value. */}}
-{{- define "skald.put" -}}
-{{- $tree := last . -}}
-{{- range index . 1 | splitList "." | reverse }}{{ $tree = dict . $tree }}{{ end -}}
-{{- $_ := mustMergeOverwrite (first .) $tree -}}
-{{- end -}}
-
-{{/* Arguments: map, map from old to new dotted paths. */}}
-{{- define "skald.rename" -}}
-{{- range $from, $to := last . -}}
-  {{- $taken := dict -}}
-  {{- include "skald.take" (list (first $) $from $taken) -}}
-  {{- if or $taken.value (has (toJson $taken.value) (list "false" "0")) }}{{ include "skald.put" (list (first $) $to $taken.value) }}{{ end -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Removes a value and records that it has no effect. Arguments: root context, dotted path, reason. */}}
-{{- define "skald.drop" -}}
-{{- $taken := dict -}}
-{{- include "skald.take" (list (first .).Values (index . 1) $taken) -}}
-{{- if $taken.value }}{{ include "skald.ignore" . }}{{ end -}}
 {{- end -}}
 
 {{/*
@@ -70,44 +49,87 @@ a null overrides an inherited field. Argument: map.
 {{- end -}}
 
 {{/*
-Removes and reports the keys that the schema does not list. Helm could reject them, but could not say what to write instead.
-Arguments: map with root, definitions and rules; section; its schema; its path with a trailing dot.
+Renders a list item for each value that files/refused-values.yaml matches or that the schema does not list. Helm could reject
+them, but could not say what to write instead.
+Arguments: map with rows, definitions and isSubchart; section; its defaults; its schema; its path with a trailing dot.
 */}}
-{{- define "skald.checkKeys" -}}
+{{- define "skald.refusals" -}}
 {{- $context := first . -}}
-{{- $section := index . 1 -}}
+{{- $defaults := index . 2 -}}
 {{- $known := dict -}}
-{{- include "skald.collectProperties" (list $context.definitions (index . 2) $known) -}}
-{{- range $key, $value := empty $known | ternary dict (omit $section "_report") -}}
+{{- include "skald.collectProperties" (list $context.definitions (index . 3) $known) -}}
+{{- range $key, $value := index . 1 -}}
   {{- $path := print (last $) $key -}}
+  {{- $default := get $defaults $key -}}
   {{- /* A parent chart shares `global` with its other subcharts, and may set `enabled` as a condition. */ -}}
-  {{- $isFromParent := and (contains "/charts/" $context.root.Template.BasePath) (regexMatch "^(global\\.|enabled$)" $path) -}}
-  {{- if hasKey $known $key -}}
-    {{- if kindIs "map" $value }}{{ include "skald.checkKeys" (list $context $value (get $known $key) (print $path ".")) }}{{ end -}}
-  {{- else if not $isFromParent -}}
-    {{- $_ := unset $section $key -}}
-    {{- include "skald.reportKey" (list $context $path $value (keys $known | sortAlpha)) -}}
+  {{- $isFromParent := and $context.isSubchart (regexMatch "^(global|enabled)$" $path) -}}
+  {{- if or $isFromParent (and (hasKey $defaults $key) (deepEqual $value $default)) }}{{ continue }}{{ end -}}
+
+  {{- $row := dict -}}
+  {{- range $context.rows -}}
+    {{- if and (regexMatch (printf "^(%s)$" .keys) $path) (regexMatch (get . "value") (toJson $value)) }}{{ $row = . }}{{ break }}{{ end -}}
+  {{- end -}}
+  {{- if $row }}
+- {{ if $row.value }}this value of {{ end }}{{ $path }} is not supported: {{ $row.advice }}
+  {{- else if and $known (not (hasKey $known $key)) }}
+- {{ $path }} is not supported: remove it, or use one of {{ keys $known | sortAlpha | join ", " }}
+  {{- else if kindIs "map" $value -}}
+    {{- include "skald.refusals" (list $context $value ($default | default dict) (get $known $key | default dict) (print $path ".")) -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Arguments: map with root and rules, path, value, the valid keys of its section. */}}
-{{- define "skald.reportKey" -}}
-{{- $root := (first .).root -}}
-{{- $path := index . 1 -}}
-{{- $value := index . 2 -}}
-{{- $rule := dict -}}
-{{- range (first .).rules -}}
-  {{- if and (not $rule) (regexMatch (printf "^(%s)$" .keys) $path) }}{{ $rule = . }}{{ end -}}
+{{/*
+Kubernetes rejects a request above its limit, so the default gives way to the one that the user has set.
+Arguments: a workload's resources, their defaults.
+*/}}
+{{- define "skald.fitResources" -}}
+{{- $requests := (first . | default dict).requests | default dict -}}
+{{- $limits := (first . | default dict).limits | default dict -}}
+{{- $defaults := last . -}}
+{{- range $resource, $limit := pick $limits "cpu" "memory" -}}
+  {{- $request := get $requests $resource -}}
+  {{- if gt (include "skald.quantity" $request | float64) (include "skald.quantity" $limit | float64) -}}
+    {{- if eq (toString $limit) (get $defaults.limits $resource) -}}
+      {{- $_ := set $limits $resource $request -}}
+    {{- else if eq (toString $request) (get $defaults.requests $resource) -}}
+      {{- $_ := set $requests $resource $limit -}}
+    {{- end -}}
+  {{- end -}}
 {{- end -}}
-{{- $isOn := $value -}}
-{{- if kindIs "map" $value }}{{ $isOn = and (values $value | compact) (dig "enabled" true $value) (dig "replicas" 1 $value) }}{{ end -}}
+{{- end -}}
 
-{{- if and $rule.ignore (or $isOn (kindIs "bool" $value)) -}}
-  {{- include "skald.ignore" (list $root $path $rule.ignore) -}}
-{{- else if and $rule.refuse $isOn -}}
-  {{- include "skald.refuse" (list $root $path $rule.refuse) -}}
-{{- else if and (not $rule) (not (has (toJson $value) (list "{}" "[]" "\"\""))) -}}
-  {{- include "skald.refuse" (list $root $path (print "remove it, or use one of " (last . | join ", "))) -}}
+{{/* Renders a Kubernetes quantity as a number. */}}
+{{- define "skald.quantity" -}}
+{{- $factors := dict "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15
+  "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 -}}
+{{- $suffix := toString . | regexFind "[a-zA-Z]*$" -}}
+{{- mulf (toString . | trimSuffix $suffix | float64) (get $factors $suffix | default 1) -}}
+{{- end -}}
+
+{{/* Renders the values of workloads and features that are not deployed, one on each line. */}}
+{{- define "skald.ignoredValues" -}}
+{{- $defaults := .Files.Get "files/generated/values.yaml" | fromYaml -}}
+{{- $active := include "skald.activeKeys" . | fromYamlArray -}}
+{{- range $key := include "skald.workloadKeys" . | fromYamlArray -}}
+  {{- /* These also apply without the workload's pods. */ -}}
+  {{- $exempt := get (dict "ruler" (list "directories") "gateway" (list "service" "ingress" "route")) $key | default list -}}
+  {{- range $field, $value := has $key $active | ternary dict (get $.Values $key) -}}
+    {{- if and $value (not (has $field $exempt)) (ne (toJson $value) (dig $key $field "" $defaults | toJson)) }}
+{{ $key }}.{{ $field }}: {{ $key }} does not run in deploymentMode {{ $.Values.deploymentMode }}{{ if eq $key "gateway" }} without gateway.enabled{{ end }}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $features := list "ingress" "gateway.ingress" "objectStore" "promtail" "monitoring.serviceMonitor" "monitoring.dashboards"
+  "monitoring.datasource" "monitoring.rules" "monitoring.alerts" "monitoring.stack" -}}
+{{- range $active }}{{ $features = append $features (print . ".autoscaling") }}{{ end -}}
+{{- range $path := $features -}}
+  {{- $section := $.Values -}}
+  {{- $default := $defaults -}}
+  {{- range splitList "." $path }}{{ $section = get $section . | default dict }}{{ $default = get $default . | default dict }}{{ end -}}
+  {{- if and (not $section.enabled) (ne (omit $section "enabled" | toJson) (omit $default "enabled" | toJson)) }}
+{{ $path }}: {{ $path }}.enabled is false
+  {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- if .Values.promtail.enabled }}
 {{- $name := include "skald.collectorName" . }}
 {{- $role := printf "%s-%s" .Release.Namespace $name }}

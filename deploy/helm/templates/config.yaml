@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- $name := include "skald.name" . }}
 {{- $annotations := dict "skald/volumes" (include "skald.volumeRecord" .) }}
 {{- with include "skald.ignoredValues" . }}{{ $_ := set $annotations "skald/ignored-values" (print (trim .) "\n") }}{{ end }}

@@ -1,4 +1,4 @@
-{{- include "skald.translate" . }}
+{{- include "skald.prepare" . }}
 {{- range .Values.extraObjects }}
 ---
 {{ tpl (kindIs "string" . | ternary . (toYaml .)) $ }}

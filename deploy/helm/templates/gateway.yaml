@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- if include "skald.hasGateway" . }}
 {{- $name := printf "%s-gateway" (include "skald.name" .) }}
 {{- $values := .Values.gateway }}

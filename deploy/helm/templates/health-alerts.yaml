@@ -1,4 +1,4 @@
-{{- include "skald.translate" . }}
+{{- include "skald.prepare" . }}
 {{- if .Values.monitoring.alerts.enabled }}
 # PromQL rules, evaluated by Prometheus.
 apiVersion: monitoring.coreos.com/v1

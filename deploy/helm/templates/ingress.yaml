@@ -1,4 +1,4 @@
-{{- include "skald.translate" . }}
+{{- include "skald.prepare" . }}
 {{- $name := include "skald.name" . }}
 {{- $annotations := empty .Values.tls.existingSecret | ternary dict (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
 {{- if .Values.auth.oidc.client_id }}
@@ -9,8 +9,6 @@
 {{- range $service, $values := dict $name .Values (print $name "-gateway") .Values.gateway }}
 {{- $ingress := $values.ingress }}
 {{- if ($ingress).enabled }}
-{{- $paths := list }}
-{{- range $ingress.paths }}{{ range . }}{{ $paths = append $paths (dict "path" .) }}{{ end }}{{ end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -29,7 +27,7 @@ spec:
     - host: {{ tpl ($rule.host | default "") $ | quote }}
       http:
         paths:
-          {{- range $rule.paths | default $paths | default (list dict) }}
+          {{- range $rule.paths | default (list dict) }}
           - path: {{ .path | default "/" | quote }}
             pathType: {{ .pathType | default "Prefix" }}
             backend:

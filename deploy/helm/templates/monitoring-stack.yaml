@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- if .Values.monitoring.stack.enabled }}
 {{- $namespace := .Values.monitoring.namespace }}
 {{- $placement := dict "namespace" $namespace }}

@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- $name := include "skald.name" . }}
 {{- $values := .Values.monitoring }}
 {{- if $values.dashboards.enabled }}

@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $name := include "skald.name" . }}
 {{- $monitoring := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .Values.monitoring.namespace)) }}

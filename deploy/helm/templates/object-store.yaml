@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- if .Values.objectStore.enabled }}
 {{- $values := .Values.objectStore }}
 {{- $name := printf "%s-object-store" (include "skald.name" .) }}

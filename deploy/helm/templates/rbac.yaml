@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- $account := include "skald.serviceAccountName" . }}
 {{- $role := printf "%s-%s-rules" .Release.Namespace (include "skald.name" .) }}
 {{- if .Values.serviceAccount.create }}

@@ -1,4 +1,4 @@
-{{- include "skald.translate" . }}
+{{- include "skald.prepare" . }}
 {{- if and .Values.monitoring.rules.enabled .Values.monitoring.rules.useApi }}
 {{- $name := printf "%s-rules" (include "skald.name" .) }}
 {{- $values := include "skald.jobValues" . | fromYaml }}

@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- $name := include "skald.name" . }}
 {{- $credentials := include "skald.bucketCredentials" . }}
 {{- range $component := include "skald.components" . | fromYamlArray }}

@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- $name := include "skald.name" . }}
 # The client-facing Service. Its selector is the same in every layout, so old pods serve until new ones are ready.
 apiVersion: v1

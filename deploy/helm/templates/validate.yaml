@@ -1,5 +1,5 @@
-{{- include "skald.translate" . -}}
-{{- /* Checks beyond values.schema.json: rejects unsupported values, conflicting values, and upgrades that would hide data. */ -}}
+{{- include "skald.prepare" . -}}
+{{- /* Checks beyond values.schema.json: rejects conflicting values, and upgrades that would hide data. */ -}}
 {{- $errors := list -}}
 {{- $values := .Values -}}
 {{- $defaults := .Files.Get "files/generated/values.yaml" | fromYaml -}}
@@ -8,9 +8,10 @@
 {{- $statefulKey := include "skald.statefulKey" . -}}
 {{- $stateful := get $values $statefulKey -}}
 
-{{- range $path, $advice := $values._report.refused }}{{ $errors = printf "%s is not supported: %s" $path $advice | append $errors }}{{ end -}}
-
 {{- /* Workloads. */ -}}
+{{- if not (has $values.deploymentMode (list "Monolithic" "Distributed")) -}}
+{{- $errors = printf "deploymentMode %q is not supported: use Monolithic or Distributed" $values.deploymentMode | append $errors -}}
+{{- end -}}
 {{- range include "skald.activeKeys" . | fromYamlArray -}}
 {{- $section := get $values . -}}
 {{- $autoscaled := dig "autoscaling" "enabled" false $section -}}
@@ -23,10 +24,14 @@
 {{- if $values.defaults.resources -}}
 {{- $errors = append $errors "defaults.resources is not supported: set the resources of each workload, which has its own defaults" -}}
 {{- end -}}
-{{- $image := $values.loki.image -}}
-{{- $hasLokiTag := and (eq $image.repository $defaults.loki.image.repository) (not $image.registry) (regexMatch `^[23]\.\d+\.\d+$` (toString $image.tag)) -}}
-{{- if or (regexMatch "grafana/(loki|enterprise-logs)$" $image.repository) (and $values._report.isForLoki $hasLokiTag) -}}
-{{- $errors = append $errors "loki.image names an image of Loki: remove it, or set Skald's repository and tag" -}}
+{{- if and $distributed $values.ruler.directories (not $values.ruler.replicas) -}}
+{{- $errors = append $errors "ruler.directories has no effect, because ruler.replicas is 0" -}}
+{{- end -}}
+{{- if and $values.ruler.directories ($values.loki.rulerConfig).storage -}}
+{{- $errors = append $errors "both ruler.directories and loki.rulerConfig.storage specify where the rules are: choose one" -}}
+{{- end -}}
+{{- if and (not $values.serviceAccount.create) (or $values.serviceAccount.annotations $values.serviceAccount.labels) -}}
+{{- $errors = append $errors "serviceAccount.annotations and labels have no effect without serviceAccount.create: set them on your account" -}}
 {{- end -}}
 {{- if and $stateful.persistence.existingClaim (gt (int $stateful.replicas) 1) -}}
 {{- $errors = printf "%s.persistence.existingClaim serves one pod: for more, create claims named data-%s-0, data-%s-1 and so on. If it holds logs, follow \"Another volume\" in docs/kubernetes.md" $statefulKey $name $name | append $errors -}}
@@ -52,8 +57,22 @@
 {{- if and (not $values.gateway.basicAuth.enabled) (values $values.gateway.basicAuth | compact) -}}
 {{- $errors = append $errors "gateway.basicAuth is configured, but gateway.basicAuth.enabled is false: enable it, or remove its credentials" -}}
 {{- end -}}
-{{- if and $values.gateway.basicAuth.enabled (not (dig "enabled" true $values.gateway)) -}}
+{{- if not (dig "enabled" true $values.gateway) -}}
+{{- if $values.gateway.basicAuth.enabled -}}
 {{- $errors = append $errors "gateway.enabled is false, but gateway.basicAuth requires the gateway" -}}
+{{- else if $distributed -}}
+{{- $errors = append $errors "gateway.enabled is false, but deploymentMode Distributed requires the gateway" -}}
+{{- end -}}
+{{- range $key, $default := pick $defaults.gateway "service" "ingress" "route" -}}
+{{- if ne (get $values.gateway $key | default $default | toJson) (toJson $default) -}}
+{{- $errors = printf "gateway.enabled is false, but gateway.%s would expose Skald: remove it, or use the top-level %s" $key $key | append $errors -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- range $kind, $probe := pick $values.gateway "startupProbe" "readinessProbe" "livenessProbe" -}}
+{{- if and $values.gateway.basicAuth.enabled (eq (dig "httpGet" "path" "" $probe) "/") (not $probe.httpGet.httpHeaders) -}}
+{{- $errors = printf "gateway.%s requests /, which gateway.basicAuth closes: use the path /ready" $kind | append $errors -}}
+{{- end -}}
 {{- end -}}
 {{- if and (values ($values.gateway.nginxConfig | default dict) | compact) (not (include "skald.hasGateway" .)) -}}
 {{- $errors = append $errors "gateway.nginxConfig requires the gateway: set gateway.enabled" -}}
@@ -70,17 +89,20 @@
 {{- if and $values.objectStore.enabled (ne $storage.type "filesystem") -}}
 {{- $errors = append $errors "both loki.storage and objectStore specify a bucket: set objectStore.enabled to false to use your own" -}}
 {{- end -}}
-{{- $storeType := $values.objectStore.enabled | ternary "s3" $storage.type -}}
-{{- $schemaStore := include "skald.schemaStore" . -}}
-{{- if and $schemaStore (ne $schemaStore $storeType) -}}
-{{- $errors = printf "loki.schemaConfig selects %s, but the storage is %s: change its last object_store, or loki.storage.type" $schemaStore $storeType | append $errors -}}
+{{- range $key, $section := omit $storage "type" $storage.type -}}
+{{- if and (values $section | compact) (or (ne $key "bucketNames") (eq $storage.type "filesystem")) -}}
+{{- $errors = printf "loki.storage.%s has no effect, because loki.storage.type is %s" $key $storage.type | append $errors -}}
+{{- end -}}
+{{- end -}}
+{{- if and (contains "${" (toString $storage.s3.accessKeyId)) (not (contains "${" (toString $storage.s3.secretAccessKey))) -}}
+{{- $errors = append $errors "a literal secretAccessKey beside a variable in accessKeyId would be stored in a ConfigMap. Use variables for both keys, or for neither" -}}
 {{- end -}}
 {{- $configText := include "skald.config" . -}}
 {{- $stores := pick (fromYaml $configText) "common" "storage_config" | toJson -}}
 {{- if and (include "skald.hasBucket" .) (not (regexMatch `"(bucketnames|bucket_name|container_name|s3)":"` $stores)) -}}
 {{- $errors = append $errors "no bucket is named: set loki.storage.bucketNames.chunks, or objectStore.enabled" -}}
 {{- end -}}
-{{- if and (eq $storeType "azure") (not (contains `"account_name":` $stores)) -}}
+{{- if and (eq $storage.type "azure") (not (contains `"account_name":` $stores)) -}}
 {{- $errors = append $errors "loki.storage.azure.accountName is required" -}}
 {{- end -}}
 {{- if ne (empty $storage.s3.accessKeyId) (empty $storage.s3.secretAccessKey) -}}

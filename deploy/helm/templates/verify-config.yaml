@@ -1,4 +1,4 @@
-{{- include "skald.translate" . -}}
+{{- include "skald.prepare" . -}}
 {{- /* Only the binaries can fully validate their configuration, so run them in a hook before an upgrade replaces any pod. */ -}}
 {{- if .Release.IsUpgrade }}
 {{- $name := printf "%s-verify" (include "skald.name" .) }}

@@ -1,12 +1,9 @@
-# Value names follow Grafana's Loki and Promtail charts. docs/helm-values.md lists the values that every workload accepts,
-# and says how a values file for Loki's chart is treated. A default marked (*) differs for such a file.
+# docs/helm-values.md lists the values that every workload accepts, and docs/from-loki.md maps those of Loki's chart to these.
 # docs/kubernetes.md describes the layouts. The default is one pod with 7 days of retention on a persistent volume.
 
-# Monolithic (or SingleBinary): each pod runs all components.
-# SimpleScalable: the workloads `write`, `read` and `backend`, behind a gateway.
-# Distributed (or Microservices): one workload per component, behind a gateway.
-# If empty: SimpleScalable if there is a bucket and its workloads are configured, otherwise Monolithic.
-deploymentMode: ""
+# Monolithic: each pod runs all components.
+# Distributed: one workload per component, behind a gateway.
+deploymentMode: Monolithic
 
 # Prefix of all object names. Defaults to the release name.
 fullnameOverride: ""
@@ -45,12 +42,12 @@ loki:
     # sha256:…, which replaces the tag. Every image accepts it.
     digest: ""
     pullPolicy: IfNotPresent
-  # Enables multi-tenancy: every request must set the X-Scope-OrgID header. Default: false (*).
-  auth_enabled: null
+  # Enables multi-tenancy: every request must set the X-Scope-OrgID header.
+  auth_enabled: false
   # `replication_factor` defaults to the number of ingesters, capped at 3.
   commonConfig: {}
   storage:
-    # filesystem (one pod only), s3, gcs or azure. If empty: the store of schemaConfig, or s3 if a bucket is named, or filesystem.
+    # filesystem (one pod only), s3, gcs or azure. If empty: s3 if a bucket is named, otherwise filesystem.
     type: ""
     # `chunks` is the bucket for log tables. `ruler` is an optional bucket for rules.
     bucketNames: {}
@@ -61,13 +58,11 @@ loki:
     # Keys: accountName, accountKey, userAssignedId, endpointSuffix.
     azure: {}
   # Configuration sections (docs/configuration.md). Also accepted: server, distributor, ingester, pattern_ingester,
-  # ingester_client, querier, frontend, query_range, storage_config, tracing, analytics and schemaConfig.
+  # ingester_client, querier, frontend, query_range, storage_config, tracing and analytics.
   limits_config:
-    # Default: 168h (*).
-    retention_period: null
+    retention_period: 168h
   compactor:
-    # Default: true (*).
-    retention_enabled: null
+    retention_enabled: true
   # For example `alertmanager_url: http://alertmanager-operated.monitoring:9093`, or `channels` and `ui_url` (docs/alerting.md).
   rulerConfig: {}
   # `enabled: true` records who read, deleted or changed what (docs/audit.md).
@@ -242,31 +237,6 @@ ruler:
   # Rule files, as `TENANT: {FILE: TEXT}`, in every mode. They make the ruler API read-only.
   directories: {}
 
-# Distributors and ingesters. `replicas` defaults to 3.
-write:
-  resources:
-    requests: {cpu: 100m, memory: 512Mi}
-    limits: {memory: 2Gi}
-  # Must match singleBinary.persistence and ingester.persistence when deploymentMode changes.
-  persistence:
-    enabled: true
-    size: 10Gi
-    storageClass: ""
-
-# Query frontends and queriers. `replicas` defaults to 2.
-read:
-  resources:
-    requests: {cpu: 100m, memory: 512Mi}
-    limits: {memory: 2Gi}
-  autoscaling: *autoscaling
-
-# Compactors and rulers. `replicas` defaults to 2.
-backend:
-  resources:
-    requests: {cpu: 50m, memory: 256Mi}
-    limits: {memory: 2Gi}
-  autoscaling: *autoscaling
-
 # Pods that run to completion, such as the check before an upgrade.
 jobs:
   resources:
@@ -311,8 +281,8 @@ gateway:
     # A Secret with the key `.htpasswd`.
     existingSecret: ""
 
-# Bundled SeaweedFS, equivalent to `minio` in Loki's chart. It is for evaluation: one pod stores the only copy of all
-# logs on one volume. For production, set loki.storage.
+# Bundled SeaweedFS. It is for evaluation: one pod stores the only copy of all logs on one volume.
+# For production, set loki.storage.
 objectStore:
   enabled: false
   image:
@@ -355,16 +325,14 @@ monitoring:
     labels:
       grafana_dashboard: "1"
   datasource:
-    # Default: true (*).
-    enabled: null
+    enabled: true
     labels:
       grafana_datasource: "1"
     # Query with the identity of the Grafana user instead of clientAuth. Grafana must use the provider of auth.oidc.
     oauthPassThru: false
   # PrometheusRules with LogQL alerts on the ML platform's logs, evaluated by Skald.
   rules:
-    # Default: true (*).
-    enabled: null
+    enabled: true
     # Stores the rules through the ruler API, with a Job. The kubectl manifests use this, because they cannot rely on a CRD.
     useApi: false
     labels: {}
@@ -419,8 +387,8 @@ monitoring:
 
 # The collector.
 promtail:
-  # Default: true (*). Disable it to use another agent (docs/agents.md).
-  enabled: null
+  # Disable it to use another agent (docs/agents.md).
+  enabled: true
   # If false, it sends only events, container exits and extraScrapeConfigs, and leaves the pods' logs to another agent.
   podLogs: true
   podSecurityContext:
