@@ -82,7 +82,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        agent: [alloy, fluent-bit, otel-collector, vector]
+        agent: [alloy, fluent-bit]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:

@@ -4,7 +4,7 @@
 #
 #   deploy/tests/agents.sh IMAGE AGENT…
 #
-# IMAGE is the output of deploy/image.sh. An AGENT is alloy, fluent-bit, otel-collector or vector. Each gets a new Skald,
+# IMAGE is the output of deploy/image.sh. An AGENT is alloy or fluent-bit. Each gets a new Skald,
 # in namespaces that start with `agents-` and are deleted afterward. Position files remain on the nodes.
 #
 # Requires helm, kubectl, curl and jq. SHELL_IMAGE overrides the image of the log-producing pods.
@@ -54,7 +54,7 @@ test_agent() {
 install_skald() {
     # Without PrometheusRules, this Skald and another in the cluster do not evaluate each other's rules.
     helm install agents deploy/helm --namespace "$logging" --create-namespace --skip-crds --wait \
-        --values deploy/agents/values.yaml --set fullnameOverride=loki \
+        --set fullnameOverride=loki,promtail.podLogs=false \
         --set singleBinary.resources.requests.cpu=10m,promtail.resources.requests.cpu=10m \
         --set-string "loki.image.repository=${skald_image%:*},loki.image.tag=${skald_image##*:}" \
         --set monitoring.rules.enabled=false,monitoring.alerts.enabled=false \

@@ -442,7 +442,7 @@
   fails_with: [ruler.directories has no effect, both ruler.directories and loki.rulerConfig.storage]
 
 - name: leaves pod logs to an agent and keeps the tenants of events
-  arguments: [--values=deploy/agents/values.yaml]
+  arguments: [--set=promtail.podLogs=false]
   values: {promtail: {config: {snippets: {extraRelabelConfigs: [{source_labels: [namespace], target_label: __tenant_id__}]}}}}
   renders: [kubernetes-events, __tenant_id__]
   omits: [kubernetes-pods]
