@@ -2552,18 +2552,11 @@ data:
       - alert: SkaldMembersLeftBehind
         annotations:
           runbook: docs/runbooks.md#skaldmembersleftbehind
-          summary: '{{ $value }} members still run an older release, so runs get no events'
+          summary: '{{ $value }} members still run an older release'
         expr: max by (namespace) (skald_cluster_members_behind) > 0
         for: 1h
         labels:
           severity: warning
-      - alert: SkaldEntriesNotMasked
-        annotations:
-          runbook: docs/runbooks.md#skaldentriesnotmasked
-          summary: '{{ $value }} distributors run a release that ignores ingestion rules'
-        expr: max by (namespace) (skald_cluster_unmasking_distributors) > 0
-        labels:
-          severity: critical
       - alert: SkaldTenantNotErased
         annotations:
           runbook: docs/runbooks.md#skaldtenantnoterased

@@ -361,19 +361,13 @@ tests:
 - interval: 1m
   input_series:
   - {series: skald_cluster_members_behind, values: 2x70}
-  - {series: skald_cluster_unmasking_distributors, values: 0x5 1x5}
   alert_rule_test:
   - {eval_time: 30m, alertname: SkaldMembersLeftBehind}
   - eval_time: 65m
     alertname: SkaldMembersLeftBehind
     exp_alerts:
     - exp_labels: {severity: warning}
-      exp_annotations: {summary: "2 members still run an older release, so runs get no events", runbook: "docs/runbooks.md#skaldmembersleftbehind"}
-  - eval_time: 7m
-    alertname: SkaldEntriesNotMasked
-    exp_alerts:
-    - exp_labels: {severity: critical}
-      exp_annotations: {summary: 1 distributors run a release that ignores ingestion rules, runbook: "docs/runbooks.md#skaldentriesnotmasked"}
+      exp_annotations: {summary: "2 members still run an older release", runbook: "docs/runbooks.md#skaldmembersleftbehind"}
 - name: a server keeps failing to erase a tenant
   interval: 1m
   input_series:

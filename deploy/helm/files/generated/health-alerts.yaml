@@ -172,14 +172,8 @@ groups:
     for: 1h
     labels: {severity: warning}
     annotations:
-      summary: "{{ $value }} members still run an older release, so runs get no events"
+      summary: "{{ $value }} members still run an older release"
       runbook: docs/runbooks.md#skaldmembersleftbehind
-  - alert: SkaldEntriesNotMasked
-    expr: max by (namespace) (skald_cluster_unmasking_distributors) > 0
-    labels: {severity: critical}
-    annotations:
-      summary: "{{ $value }} distributors run a release that ignores ingestion rules"
-      runbook: docs/runbooks.md#skaldentriesnotmasked
   - alert: SkaldTenantNotErased
     expr: sum by (namespace) (increase(skald_tenant_notice_failures_total[10m])) > 0
     for: 15m
