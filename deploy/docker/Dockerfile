@@ -43,7 +43,7 @@ FROM ${BINARIES} AS binaries
 
 # Generates and pushes synthetic logs for the demo profile of docker-compose.yml.
 FROM ${GENERATOR_BASE} AS generator
-COPY --from=binaries /usr/bin/skald /usr/bin/skald
+COPY --from=binaries /usr/bin/skald /usr/bin/skald-collector /usr/bin/
 COPY deploy/docker/generate.sh /usr/bin/generate
 USER 10001:10001
 ENTRYPOINT ["/bin/sh", "/usr/bin/generate"]
