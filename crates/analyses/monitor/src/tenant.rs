@@ -90,6 +90,24 @@ struct Written {
     timestamps: TimeRange,
 }
 
+/// How full the list of watched runs is.
+#[derive(Clone, Copy)]
+struct Occupancy {
+    waiting_old_runs: usize,
+    is_crowded: bool,
+}
+
+impl Occupancy {
+    /// Returns `true` if a pass that has searched `searched_days` may search a further day, which `is_news` or is old.
+    ///
+    /// A crowded tenant still gets one day in each pass, because live runs can keep it crowded for good.
+    fn allows_search(self, is_news: bool, searched_days: usize) -> bool {
+        let must_examine_first = !is_news && self.waiting_old_runs > MAX_WAITING_OLD_RUNS;
+        let has_had_its_day = self.is_crowded && searched_days > 0;
+        !must_examine_first && !has_had_its_day
+    }
+}
+
 impl Inbox {
     pub(crate) fn add(&mut self, arrivals: Arrivals) {
         if arrivals.streams.is_empty() || self.streams.len() > MAX_INBOX_STREAMS {
@@ -271,8 +289,9 @@ impl Tenant {
 
     /// Searches a day at a time, newest first, while there is room for its runs.
     async fn search_backlog(&mut self, deadline: Instant) -> Result<()> {
+        let mut searched_days = 0;
         while let Some(range) = self.backlog.pop_day() {
-            if !self.news.contains(range.end) && self.waiting_old_runs().count() > MAX_WAITING_OLD_RUNS {
+            if !self.occupancy().allows_search(self.news.contains(range.end), searched_days) {
                 self.backlog.add(range);
                 break;
             }
@@ -280,11 +299,16 @@ impl Tenant {
             let result = self.search(range).await;
             self.unless_permanent(result, "find runs").inspect_err(|_| self.backlog.add(range))?;
             self.request_save(self.context.interval * SAVE_AFTER_EVENT);
-            if Instant::now() >= deadline || self.is_crowded() {
+            searched_days += 1;
+            if Instant::now() >= deadline {
                 break;
             }
         }
         Ok(())
+    }
+
+    fn occupancy(&self) -> Occupancy {
+        Occupancy { waiting_old_runs: self.waiting_old_runs().count(), is_crowded: self.is_crowded() }
     }
 
     /// Returns the runs that are no news, and await their first examination.
@@ -395,5 +419,27 @@ impl Tenant {
 
     fn now(&self) -> Timestamp {
         self.context.services.clock.now()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_waiting_old_runs_stop_only_the_search_of_old_days() {
+        let waiting = |waiting_old_runs| Occupancy { waiting_old_runs, is_crowded: false };
+        assert!(waiting(MAX_WAITING_OLD_RUNS).allows_search(false, 3));
+        assert!(!waiting(MAX_WAITING_OLD_RUNS + 1).allows_search(false, 0));
+        assert!(waiting(MAX_WAITING_OLD_RUNS + 1).allows_search(true, 3));
+    }
+
+    #[test]
+    fn crowded_tenant_searches_one_day_in_each_pass() {
+        let crowded = Occupancy { waiting_old_runs: 0, is_crowded: true };
+        for is_news in [false, true] {
+            assert!(crowded.allows_search(is_news, 0));
+            assert!(!crowded.allows_search(is_news, 1));
+        }
     }
 }
