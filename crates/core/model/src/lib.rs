@@ -26,6 +26,7 @@ pub mod batch;
 pub mod bounds;
 pub mod columns;
 pub mod digest;
+pub mod empty_result;
 pub mod error;
 pub mod events;
 pub mod explain;

@@ -1,42 +1,12 @@
 //! Explains an empty result, which is more often a mistake in the query or the time range than an answer.
-//!
-//! The caller's text is either LogQL or a *search*: plain words that the server has translated to LogQL.
 
-use std::sync::LazyLock;
-use std::time::Duration;
-
-use regex::Regex;
 use serde::Deserialize;
 use skald_logql::syntax::quote;
-use skald_model::{Direction, TimeRange};
+use skald_model::empty_result::{Explanation, Reason};
 
 use crate::api::{Api, Form};
-use crate::error::Result;
-use crate::lines;
 use crate::response::{Response, Share};
-use crate::selection::{Selection, Start};
-
-/// How long the search for an explanation may take. It can scan all stored logs.
-const TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_CONDITIONS: usize = 4;
-const MAX_SUGGESTIONS: usize = 5;
-
-/// `name=value` or `name="value"`, in a search or in LogQL.
-static CONDITION: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r#"(\w+)\s*=\s*(?:"([^"\\]+)"|([^\s"`~,}]+))"#).expect("the expression is valid")
-});
-
-#[derive(Deserialize)]
-struct Explanation {
-    reasons: Vec<Reason>,
-}
-
-#[derive(Deserialize)]
-struct Reason {
-    message: String,
-    search: Option<String>,
-    time: Option<String>,
-}
+use crate::selection::Selection;
 
 #[derive(Deserialize)]
 struct RejectionList {
@@ -60,15 +30,8 @@ pub(crate) async fn explain(api: &Api<'_>, selection: &Selection) -> Response {
         );
     }
 
-    let hints = async {
-        report_rejections(api, &mut response).await;
-        suggest_labels(api, selection, &mut response).await?;
-        explain_terms(api, selection, &mut response).await?;
-        suggest_times(api, selection, &mut response).await
-    };
-    if !matches!(tokio::time::timeout(TIMEOUT, hints).await, Ok(Ok(()))) {
-        response.note("Whether lines match at other times is unknown.");
-    }
+    report_rejections(api, &mut response).await;
+    report_reasons(api, selection, &mut response).await;
     response
 }
 
@@ -84,100 +47,28 @@ async fn report_rejections(api: &Api<'_>, response: &mut Response) {
     }
 }
 
-/// Reports which terms of a search match nothing, and the searches that would find lines.
-async fn explain_terms(api: &Api<'_>, selection: &Selection, response: &mut Response) -> Result<()> {
-    if selection.query == selection.text.trim() || selection.text.trim().is_empty() {
-        return Ok(());
-    }
+/// Reports the server's reasons: the terms that match nothing, and the searches and times that have lines.
+async fn report_reasons(api: &Api<'_>, selection: &Selection, response: &mut Response) {
+    let form = Form::default()
+        .with("text", &selection.text)
+        .with_time("start", selection.range.start)
+        .with_time("end", selection.range.end);
+    // The empty result is the answer, so a failure to explain it only makes the explanation incomplete.
+    let Explanation { reasons, is_complete } =
+        api.json("/api/v1/search/explanation", form).await.unwrap_or_default();
 
-    let form = Form::new(&selection.query, selection.range).with("text", &selection.text);
-    let Explanation { reasons } = api.json("/api/v1/search/explanation", form).await?;
-    let rows: Vec<_> = reasons
-        .into_iter()
-        .filter(|reason| reason.time.is_none())
-        .map(|Reason { message, search, .. }| match search {
-            Some(search) if !search.is_empty() => format!("{message} Try the query {}", quote(&search)),
-            _ => message,
-        })
-        .collect();
+    let rows: Vec<_> = reasons.into_iter().map(describe).collect();
     response.rows(&rows, Share::Most);
-    Ok(())
+    if !is_complete {
+        response.note("The server could not check every reason. Lines may match at other times.");
+    }
 }
 
-/// Suggests similar labels for each `name=value` in the query whose name or value no stream has.
-async fn suggest_labels(api: &Api<'_>, selection: &Selection, response: &mut Response) -> Result<()> {
-    let conditions: Vec<_> = CONDITION.captures_iter(&selection.text).take(MAX_CONDITIONS).collect();
-    if conditions.is_empty() {
-        return Ok(());
+fn describe(reason: Reason) -> String {
+    let Reason { message, search, time, .. } = reason;
+    match (search, time) {
+        (_, Some(time)) => format!("{message} The nearest is at {time}."),
+        (Some(search), None) if !search.is_empty() => format!("{message} Try the query {}", quote(&search)),
+        _ => message,
     }
-    let names = api.label_names("", selection.range).await?;
-    if names.is_empty() {
-        return Ok(());
-    }
-
-    let mut rows = Vec::new();
-    for condition in conditions {
-        let (_, [name, value]) = condition.extract();
-        if !names.iter().any(|known| known == name) {
-            let similar = closest(name, &names);
-            rows.push(format!("{name} is not a stream label. If you meant one, the closest are {similar}"));
-            continue;
-        }
-
-        let values = api.label_values(name, "", selection.range).await?;
-        if !values.iter().any(|known| known == value) {
-            rows.push(format!(
-                "No stream in this range has {name}={}. Closest: {}",
-                quote(value),
-                closest(value, &values)
-            ));
-        }
-    }
-    response.rows(&rows, Share::Most);
-    Ok(())
-}
-
-/// Reports the nearest matching lines after and before the time range.
-async fn suggest_times(api: &Api<'_>, selection: &Selection, response: &mut Response) -> Result<()> {
-    let later = TimeRange::new(selection.range.end, api.now);
-    if let Some(entry) = api.first_entry(&selection.query, later, Direction::Forward).await? {
-        response.note(format!(
-            "The next matching line after this range is at {}.",
-            lines::time(entry.timestamp.0)
-        ));
-    }
-    if selection.start == Start::OldestLine {
-        return Ok(());
-    }
-
-    let earlier = TimeRange::new(0, selection.range.start);
-    match api.first_entry(&selection.query, earlier, Direction::Backward).await? {
-        Some(entry) => {
-            response.note(format!(
-                "The last matching line before this range is at {}.",
-                lines::time(entry.timestamp.0)
-            ));
-        }
-        None => response.note("No earlier line matches either."),
-    }
-    Ok(())
-}
-
-/// Lists the `candidates` that are most similar to `wanted`. Those that contain it come first.
-pub(crate) fn closest(wanted: &str, candidates: &[String]) -> String {
-    /// Bounds the work for each candidate.
-    const MAX_COMPARED_CHARS: usize = 100;
-
-    let wanted: String = wanted.to_lowercase().chars().take(MAX_COMPARED_CHARS).collect();
-    let mut ranked: Vec<_> = candidates.iter().collect();
-    ranked.sort_by_cached_key(|candidate| {
-        let candidate = candidate.to_lowercase();
-        let distance = 1.0 - strsim::sorensen_dice(&wanted, &candidate);
-        // Floats are not `Ord`, so the key has the distance in thousandths.
-        let lacks_wanted = !candidate.contains(&wanted);
-        (lacks_wanted, (distance * 1000.0) as u32)
-    });
-
-    let best: Vec<_> = ranked.into_iter().take(MAX_SUGGESTIONS).map(|candidate| quote(candidate)).collect();
-    best.join(", ")
 }

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use skald_http_client::Error;
 use skald_logql::{Expr, MetricExpr};
 use skald_model::TimeRange;
+use skald_model::empty_result::{Explanation, Reason};
 
 use crate::http::{Client, RetryMode};
 use crate::session::Session;
@@ -15,18 +16,6 @@ use crate::session::Session;
 struct Translation {
     query: String,
     alternative: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Explanation {
-    reasons: Vec<Reason>,
-}
-
-#[derive(Deserialize)]
-struct Reason {
-    message: String,
-    search: Option<String>,
-    time: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -106,13 +95,14 @@ fn parse_translation(body: &[u8]) -> Result<Translation> {
 pub(crate) async fn explain_empty_result(client: &Client, text: &str, range: TimeRange) -> Vec<String> {
     let parameters =
         [("text", text.to_owned()), ("start", range.start.to_string()), ("end", range.end.to_string())];
-    let Some(Explanation { reasons }) = get(client, "/api/v1/search/explanation", &parameters).await else {
+    let Some(Explanation { reasons, .. }) = get(client, "/api/v1/search/explanation", &parameters).await
+    else {
         return Vec::new();
     };
 
     let mut sentences = Vec::new();
     let mut has_suggestion = false;
-    for Reason { message, search, time } in reasons {
+    for Reason { message, search, time, .. } in reasons {
         sentences.push(match (search, time) {
             (_, Some(time)) => {
                 format!("{message} The nearest is at {time}; change the range with --since or --from.")

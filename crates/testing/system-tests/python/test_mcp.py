@@ -186,8 +186,9 @@ def test_log_text_is_quoted_and_cut(assistant):
 
 def test_mistakes_get_corrections(assistant):
     assert 'Did you mean: {app="api"} |= "served"' in assistant.call("search", query="{app=api} |= served", fails=True)
-    assert 'Closest: "trainer"' in assistant.call("search", query='{app="trainr"}')
-    assert f"before this range is at {at(959)}" in assistant.call("search", query="database", start="now-1h")
+    assert r'Try the query "{app=\"trainer\"}"' in assistant.call("search", query='{app="trainr"}')
+    assert 'Try the query "app:trainer"' in assistant.call("search", query="app=trainr")
+    assert f"before this time range. The nearest is at {at(959)}" in assistant.call("search", query="database", start="now-1h")
     assert "LabelFilterErr" in assistant.call("count", query='{app="api"} | logfmt | msg>1')
     assert "invalid argument since" in assistant.call("search", since="1h", fails=True)
 
@@ -197,7 +198,7 @@ PROBES = [
     ("overview", {}),
     ("search", {"query": "refused"}),
     ("search", {"query": '{app="payrol"}'}),
-    ("search", {"query": '{vaul="a"}'}),
+    ("search", {"query": "vault=b"}),
     ("search", {"query": "salary", "start": at(2500)}),
     ("context", {"query": "refused"}),
     ("count", {"by": ["app"]}),

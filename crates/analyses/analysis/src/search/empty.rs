@@ -6,15 +6,15 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
-use serde::Serialize;
 use skald_logql::{Expr, LogExpr};
+use skald_model::empty_result::{Reason, ReasonKind};
 use skald_model::time::DAY;
-use skald_model::{Direction, Kind, Result, TimeRange, Timestamp};
+use skald_model::{Direction, Kind, MatchOp, Matcher, Result, TimeRange, Timestamp};
 use skald_rpc::frontend::{QueryData, RangeQuery};
 
 use super::{Reading, Translation, Translator, parse_log_query};
+use crate::Selection;
 use crate::patterns::SERVICE;
-use crate::{Rfc3339, Selection};
 
 /// The number of terms or stages that are probed one by one.
 const MAX_PARTS: usize = 8;
@@ -56,47 +56,6 @@ static AGGREGATION: LazyLock<Regex> = LazyLock::new(|| {
 /// A list as in SQL.
 static LIST: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?i)([\w.]+) (not )?in ?\(([^()]+)\)").expect("the expression is valid"));
-
-/// Why a search finds nothing, or what would find something.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Reason {
-    /// What the reason is about.
-    pub kind: ReasonKind,
-    /// The reason, as a sentence.
-    pub message: String,
-    /// A search that finds lines in the same range.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub search: Option<String>,
-    /// The time of the nearest line outside the range.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub time: Option<Rfc3339>,
-}
-
-/// What a [`Reason`] is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ReasonKind {
-    /// The caller sees no line at any time.
-    NoLogs,
-    /// The range has no lines at all.
-    EmptyRange,
-    /// The search has matches before or after the range.
-    OutsideRange,
-    /// A term or a stage leaves no lines.
-    Term,
-    /// Another spelling of the search finds lines.
-    Spelling,
-}
-
-impl Reason {
-    fn new(kind: ReasonKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), search: None, time: None }
-    }
-
-    fn at(self, time: Timestamp) -> Self {
-        Self { time: Some(Rfc3339(time)), ..self }
-    }
-}
 
 /// The reasons that have been found so far. They remain valid if [`explain`] is cancelled.
 #[derive(Debug, Default)]
@@ -172,6 +131,7 @@ impl Translator {
     ) -> Result<()> {
         if translation.is_logql {
             reasons.extend(self.find_empty_stage(text).await?);
+            self.suggest_spelling(self.correct_selector(text).await, reasons).await;
             return Ok(());
         }
 
@@ -212,14 +172,19 @@ impl Translator {
         if reasons.is_empty() {
             reasons.extend(self.explain_combination(terms).await);
         }
-        for spelling in respelled.into_iter().take(2 * MAX_PARTS) {
+        self.suggest_spelling(respelled, reasons).await;
+        Ok(())
+    }
+
+    /// Puts the first of `spellings` that finds lines before the other `reasons`.
+    async fn suggest_spelling(&self, spellings: Vec<String>, reasons: &mut Vec<Reason>) {
+        for spelling in spellings.into_iter().take(2 * MAX_PARTS) {
             if self.finds(&spelling).await {
                 let reason = Reason::new(ReasonKind::Spelling, "A similar search finds lines.");
                 reasons.insert(0, Reason { search: Some(spelling), ..reason });
                 break;
             }
         }
-        Ok(())
     }
 
     async fn explain_term(&self, term: &Reading) -> Reason {
@@ -315,6 +280,29 @@ impl Translator {
     async fn correct_value(&self, term: &Reading) -> Option<String> {
         let name = term.name.as_ref()?;
         let [typed] = &term.values[..] else { return None };
+        let closest = self.closest_label_value(name, typed).await?;
+        Some(format!("{name}:{closest}"))
+    }
+
+    /// Returns variants of a log query, in each of which one matcher has the most similar value of its label.
+    async fn correct_selector(&self, query: &str) -> Vec<String> {
+        let Some(log) = parse_log_query(query) else { return Vec::new() };
+
+        let mut variants = Vec::new();
+        for (index, matcher) in log.selector.matchers.iter().enumerate().take(MAX_PARTS) {
+            if matcher.op == MatchOp::Equal
+                && let Some(closest) = self.closest_label_value(&matcher.name, &matcher.value).await
+                && *closest != *matcher.value
+            {
+                let mut variant = log.clone();
+                variant.selector.matchers[index] = Matcher::equal(&matcher.name, &closest);
+                variants.push(skald_logql::canonical(&Expr::Log(variant)));
+            }
+        }
+        variants
+    }
+
+    async fn closest_label_value(&self, name: &str, typed: &str) -> Option<String> {
         if typed.len() > MAX_CORRECTED_BYTES {
             return None;
         }
@@ -322,8 +310,7 @@ impl Translator {
         let request = self.analyzer.metadata_request(self.range, Vec::new());
         let values = self.analyzer.frontend.label_values(request, name).await.ok()?;
         let typed = typed.to_lowercase();
-        let closest = self.analyzer.compute(move |_| Ok(closest_value(&typed, values))).await.ok()??;
-        Some(format!("{name}:{closest}"))
+        self.analyzer.compute(move |_| Ok(closest_value(&typed, values))).await.ok()?
     }
 }
 

@@ -14,9 +14,9 @@ use skald_model::{Direction, TimeRange, Timestamp};
 use super::{Tool, runs};
 use crate::api::{Api, Form};
 use crate::error::{Error, Result};
+use crate::lines;
 use crate::response::{Response, Share};
 use crate::selection::{Lookback, Selection, SelectionArgs, ui_view};
-use crate::{lines, no_match};
 
 /// How many lines are shown before the cause, and at the end.
 const EXCERPT_LINES: usize = 6;
@@ -106,7 +106,7 @@ pub(super) async fn find(
             format!(
                 "none of the {} latest runs in {span} has this name. Closest: [{}]",
                 ids.len(),
-                no_match::closest(name, &ids)
+                closest(name, &ids)
             )
         }
         _ => {
@@ -120,6 +120,26 @@ pub(super) async fn find(
         }
     };
     Err(Error::argument("run", reason))
+}
+
+/// Lists the `candidates` that are most similar to `wanted`. Those that contain it come first.
+fn closest(wanted: &str, candidates: &[String]) -> String {
+    const MAX_SUGGESTIONS: usize = 5;
+    /// Bounds the work for each candidate.
+    const MAX_COMPARED_CHARS: usize = 100;
+
+    let wanted: String = wanted.to_lowercase().chars().take(MAX_COMPARED_CHARS).collect();
+    let mut ranked: Vec<_> = candidates.iter().collect();
+    ranked.sort_by_cached_key(|candidate| {
+        let candidate = candidate.to_lowercase();
+        let distance = 1.0 - strsim::sorensen_dice(&wanted, &candidate);
+        // Floats are not `Ord`, so the key has the distance in thousandths.
+        let lacks_wanted = !candidate.contains(&wanted);
+        (lacks_wanted, (distance * 1000.0) as u32)
+    });
+
+    let best: Vec<_> = ranked.into_iter().take(MAX_SUGGESTIONS).map(|candidate| quote(candidate)).collect();
+    best.join(", ")
 }
 
 pub(super) fn time_range(run: &Run) -> TimeRange {

@@ -96,6 +96,7 @@ fn empty_result_is_explained() {
         ("timeout", vec![]),
         ("app:api tiemout", vec![json!(["term", "app:api"])]),
         ("app:aip", vec![json!(["spelling", "app:api"]), json!(["term", ""])]),
+        (r#"{app="aip"}"#, vec![json!(["spelling", r#"{app="api"}"#]), json!(["term", null])]),
         ("timeout refused", vec![json!(["term", "timeout"])]),
         ("disk", vec![json!(["outside_range", null]), json!(["term", ""])]),
         ("timeout|refused", vec![json!(["spelling", "/timeout|refused/"]), json!(["term", ""])]),

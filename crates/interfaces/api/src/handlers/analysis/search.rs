@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
-use skald_analysis::search::empty::{self, Reason, Reasons};
+use skald_analysis::search::empty::{self, Reasons};
 use skald_analysis::search::{Names, Translator};
 use skald_http::error::{ApiError, HandlerResult, invalid};
+use skald_model::empty_result::Explanation;
 use skald_model::limits::Dialect;
 use skald_model::time::{TimeRange, TimestampExt};
 use skald_model::{Error, Kind};
@@ -18,12 +18,6 @@ use crate::request::context::RequestContext;
 const LABELS_LOOKBACK: Duration = Duration::from_hours(7 * 24);
 /// An explanation is a courtesy, which must not occupy the queriers for long.
 const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(5);
-
-#[derive(Serialize)]
-struct Explanation {
-    reasons: Vec<Reason>,
-    is_complete: bool,
-}
 
 /// `GET` and `POST /api/v1/search`
 pub(crate) async fn search(state: QueryState, request: RequestContext) -> HandlerResult {
