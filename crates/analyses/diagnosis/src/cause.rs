@@ -1,25 +1,32 @@
-//! Stage 5: ranks the faults of a failed attempt by what they explain.
+//! Stage 4: ranks the faults of a failed attempt by what they explain.
 //!
 //! When one rank fails, the others fail too, and often more loudly. Time alone does not identify the cause: clocks
 //! differ between hosts, and a rank that is killed or hangs logs nothing.
 //!
-//! - The *peers* of a [worker](crate::workers) are the other ranks, and a *collective* is an operation in which
+//! - The *peers* of a [worker](crate::reading::workers) are the other ranks, and a *collective* is an operation in which
 //!   they all wait for each other. The *launcher* starts them and reports their exits.
-//! - A [fault](crate::recovery) is either [overtaken or standing](crate::outcome). A *complaint* is an ordinary
+//! - A [fault](crate::outcome::recovery) is either [overtaken or standing](crate::outcome). A *complaint* is an ordinary
 //!   line with a word such as `failed`.
 //! - The *distance* between two events is the number of routine lines between them.
 //! - A *local* category, such as out of memory, cannot have been caused by another process.
+
+mod collectives;
+pub mod kernel;
+pub(crate) mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skald_records::trace;
 
-use crate::collectives::Reports;
-use crate::event::{Event, Kind, Role, Severity};
-use crate::messages::{Meaning, Meanings};
-use crate::recovery::Faults;
-use crate::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline};
-use crate::{Category, Confidence, Finding, FindingKind, WorkerId, completion, extract, silence};
+use self::collectives::Reports;
+use crate::events;
+use crate::events::event::{Event, Kind, Role, Severity};
+use crate::events::messages::{Meaning, Meanings};
+use crate::outcome::recovery::Faults;
+use crate::outcome::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline};
+use crate::outcome::{completion, silent_workers};
+use crate::reading::workers::WorkerId;
+use crate::report::run::{Category, Confidence, Finding, FindingKind};
 
 const MAX_FOLLOW_UPS: usize = 32;
 /// Errors with at most this many routine lines between them are one burst.
@@ -136,7 +143,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
         let is_independent = self.own_crash().is_some_and(|crash| {
             !crash.worker.is_known()
                 || crash.category().is_local()
-                || (crashes == 1 && !silence::is_timeout(crash))
+                || (crashes == 1 && !silent_workers::is_timeout(crash))
         });
         if is_independent {
             return None;
@@ -239,7 +246,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
         }
 
         let quiet = self.workers.iter().copied().filter(|worker| self.is_quiet(worker)).cloned().collect();
-        let awaited = silence::awaited(self.timeline, self.workers, quiet, &self.faults);
+        let awaited = silent_workers::awaited(self.timeline, self.workers, quiet, &self.faults);
         Some(if awaited.is_empty() { Cause::Error(peer) } else { Cause::Silence(awaited) })
     }
 
@@ -275,8 +282,8 @@ impl<'s, 'a> Suspects<'s, 'a> {
         let complaint = self.timeline.events.iter().rfind(|event| {
             event.kind == Kind::Complaint
                 && self.is_near_end(event, MAX_BURST_GAP)
-                && !silence::is_warning(event)
-                && extract::role(&event.text) != Role::Wrapper
+                && !silent_workers::is_warning(event)
+                && events::role(&event.text) != Role::Wrapper
         });
         complaint.or(error)
     }
@@ -311,7 +318,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
     }
 
     fn describe_silence(&self, workers: &[WorkerId]) -> Vec<Finding> {
-        let mut findings = silence::findings(self.timeline, workers);
+        let mut findings = silent_workers::findings(self.timeline, workers);
         if let Some(finding) = findings.first_mut()
             && let Some(peer) = self.best_with_role(Role::Peer).or(self.best_with_role(Role::LostConnection))
         {
@@ -343,7 +350,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
             findings[0].confidence = Confidence::Medium;
         }
 
-        findings.extend(silence::findings(self.timeline, &self.bystanders(&worker)));
+        findings.extend(silent_workers::findings(self.timeline, &self.bystanders(&worker)));
         findings
     }
 
@@ -423,7 +430,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
     }
 
     fn lagging(&self) -> Vec<WorkerId> {
-        let mut workers = silence::lagging(self.timeline);
+        let mut workers = silent_workers::lagging(self.timeline);
         workers.retain(|worker| self.is_quiet(worker));
         workers
     }

@@ -1,17 +1,12 @@
 //! Reads the logs of a batch job: how it ended and why, its [`metrics`] and its [`settings`].
 //!
-//! The diagnosis has five stages, one module each:
+//! The diagnosis has five stages, one folder each:
 //!
-//! 1. [`identity`] finds the run to which a stream belongs, and [`identify`] that of a file.
-//! 2. `normalize` splits lines into rows, and removes colors and prefixes.
-//! 3. `extract` turns rows into events: errors, progress and verdicts. What each framework prints is in `messages.txt`.
-//! 4. `outcome` decides how the run ended. It asks `recovery` which errors the run survived.
-//! 5. `cause` ranks the remaining errors. It asks `silence` and `collectives` which ranks the others waited for.
-//!
-//! `next` then looks the cause up among the [`KnownFailures`], and says whether to retry.
-//!
-//! Beside them, `hangs` judges the silence of a whole run, `nodes` finds where the cause occurred, and [`kernel`] adds what
-//! the kernels of those nodes logged. [`summary`] adds up many runs by node, owner or category.
+//! 1. `reading` gathers the [`Evidence`] of a run. [`identity`] finds the run to which a stream belongs, and [`paths`] that of a file.
+//! 2. `events` turns its lines into errors, progress and verdicts. What each framework prints is in `events/messages.txt`.
+//! 3. `outcome` splits the events into attempts, and decides the [`Status`] of each: which errors it survived, and whether it hangs.
+//! 4. `cause` ranks the remaining errors, and finds the category and the node of the first. [`kernel`] adds what that node's kernel logged.
+//! 5. `report` makes a [`Run`] of the [`Diagnosis`], and says whether to retry. [`summary`] adds up many runs by node, owner or category.
 //!
 //! The crate does no I/O. The server feeds it stored entries, and `skald runs PATH` feeds it files.
 //!
@@ -26,56 +21,32 @@
 //! assert_eq!(diagnosis.category, Some(Category::OutOfMemory));
 //! ```
 
-mod accounting;
-mod attempts;
 mod cause;
-mod collectives;
-mod completion;
-mod divergence;
-mod event;
-mod evidence;
-mod extract;
-mod facts;
-mod handlers;
-mod hangs;
-mod headway;
-mod heartbeats;
-pub mod identify;
-pub mod identity;
-mod job;
-pub mod kernel;
-mod known;
-mod messages;
+mod events;
 pub mod metrics;
-mod next;
-mod nodes;
-mod normalize;
 mod outcome;
-mod ranks;
-mod recovery;
+mod reading;
 mod report;
 pub mod settings;
-mod silence;
-pub mod summary;
 #[cfg(test)]
 mod tests;
-mod timeline;
-mod window;
-mod workers;
 
-pub use accounting::Accounting;
-pub use divergence::has_nan;
-pub use evidence::{Evidence, Level, Line, Rhythm, Source};
-pub use extract::{has_progress, is_evidence, is_stack_frame};
-pub use facts::Facts;
-pub use hangs::{MAX_PAUSE_LABEL, parse_pause};
-pub use headway::Headway;
-pub use heartbeats::Heartbeats;
-pub use job::{Job, Usage};
-pub use known::KnownFailures;
-pub use next::{NextStep, RetryVerdict, Seen};
-pub use report::{
+pub use cause::kernel;
+pub use events::{has_progress, is_evidence, is_stack_frame};
+pub use outcome::divergence::has_nan;
+pub use outcome::silent_run::{MAX_PAUSE_LABEL, parse_pause};
+pub use reading::accounting::Accounting;
+pub use reading::evidence::{Evidence, Level, Line, Rhythm, Source};
+pub use reading::heartbeats::Heartbeats;
+pub use reading::job::{Job, Usage};
+pub use reading::known::KnownFailures;
+pub use reading::window::Window;
+pub use reading::workers::{Activity, Origin, WorkerId, WorkerStats};
+pub use reading::{identity, paths};
+pub use report::facts::Facts;
+pub use report::next::{NextStep, RetryVerdict, Seen};
+pub use report::progress::RunProgress;
+pub use report::run::{
     Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Run, RunList, RunReport, Status, Worker,
 };
-pub use window::Window;
-pub use workers::{Activity, Origin, WorkerId, WorkerStats};
+pub use report::summary;

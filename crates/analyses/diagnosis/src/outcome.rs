@@ -1,4 +1,4 @@
-//! Stage 4: decides how an attempt ended, from the strongest evidence that it has.
+//! Stage 3: decides how an attempt ended, from the strongest evidence that it has.
 //!
 //! The evidence is, from strongest to weakest:
 //!
@@ -9,21 +9,30 @@
 //! Of all faults, those after which the work went on are *overtaken*, and the rest are *standing*. The decisive
 //! faults are a subset of the standing ones.
 
+pub(crate) mod attempts;
+pub(crate) mod completion;
+pub(crate) mod divergence;
+pub(crate) mod handlers;
+pub(crate) mod recovery;
+pub(crate) mod silent_run;
+pub(crate) mod silent_workers;
+pub(crate) mod timeline;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skald_model::time::{Timestamp, TimestampExt};
 use skald_patterns::Extent;
 
+use self::recovery::Faults;
+use self::timeline::{Liveness, MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
 use crate::cause::Suspects;
-use crate::event::{Claim, Event, Kind, Role, Severity, Verdict};
-use crate::recovery::Faults;
-use crate::report::signature;
-use crate::timeline::{Liveness, MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
-use crate::{
-    Category, Evidence, Finding, FindingKind, Status, WorkerId, WorkerStats, completion, divergence, facts,
-    handlers, hangs, known, silence,
-};
+use crate::events::event::{Claim, Event, Kind, Role, Severity, Verdict};
+use crate::reading::evidence::Evidence;
+use crate::reading::known;
+use crate::reading::workers::{WorkerId, WorkerStats};
+use crate::report::facts;
+use crate::report::run::{Category, Finding, FindingKind, Status, signature};
 
 /// An announced retry that has not begun after this time is not coming.
 const MAX_RETRY_DELAY: Duration = Duration::from_hours(6);
@@ -55,14 +64,15 @@ struct Attempt<'a> {
 
 /// Applies the rules of `docs/analyses.md` in order.
 pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome {
-    let is_running = silence::is_running(circumstances) || hangs::awaits_step(timeline, circumstances.now);
+    let is_running =
+        silent_workers::is_running(circumstances) || silent_run::awaits_step(timeline, circumstances.now);
     let lines = timeline.events.iter().map(|event| event.line);
     let liveness =
         if is_running && !facts::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
     let mut faults = Faults::new(timeline, liveness);
     if liveness == Liveness::Live
         && !faults.decisive.iter().any(|fault| fault.is_at_least(Severity::Crash))
-        && hangs::is_between_steps(timeline, circumstances.now)
+        && silent_run::is_between_steps(timeline, circumstances.now)
     {
         faults.decisive.clear();
     }
@@ -124,10 +134,10 @@ impl<'a> Attempt<'a> {
     /// Returns the outcome of a job that its scheduler calls running, as it does one that hangs.
     fn while_running(&self) -> Outcome {
         let crash = self.faults.decisive.iter().find(|fault| fault.is_at_least(Severity::Crash));
-        let mut findings = silence::stalls(self.timeline, self.circumstances);
-        findings.extend(hangs::while_running(self.timeline, self.circumstances));
+        let mut findings = silent_workers::stalls(self.timeline, self.circumstances);
+        findings.extend(silent_run::while_running(self.timeline, self.circumstances));
         if findings.is_empty() {
-            return match hangs::without_signs_of_life(self.timeline, self.circumstances) {
+            return match silent_run::without_signs_of_life(self.timeline, self.circumstances) {
                 Some(loss) => crash.map_or(Outcome { status: Status::Lost, findings: vec![loss] }, |crash| {
                     self.failure(crash)
                 }),
@@ -250,10 +260,14 @@ impl<'a> Attempt<'a> {
 
     /// Returns the hang that lasted until `stop`, and then the rank that stopped first, if there is one.
     fn hang_before(&self, stop: &Event<'_>) -> Vec<Finding> {
-        let Some(hang) = hangs::before_stop(self.timeline, self.circumstances.evidence, stop) else {
+        let Some(hang) = silent_run::before_stop(self.timeline, self.circumstances.evidence, stop) else {
             return Vec::new();
         };
-        [vec![hang], silence::findings(self.timeline, silence::straggler(self.timeline).as_slice())].concat()
+        [
+            vec![hang],
+            silent_workers::findings(self.timeline, silent_workers::straggler(self.timeline).as_slice()),
+        ]
+        .concat()
     }
 
     fn is_crash(&self, fault: &Event<'_>) -> bool {
@@ -271,7 +285,7 @@ impl<'a> Attempt<'a> {
     fn precedes_stop(&self, fault: &Event<'_>, stop: &Event<'_>) -> bool {
         // The end of any process breaks the connections to it, and they may be logged first.
         let is_disconnect = fault.has_role(Role::LostConnection)
-            || (fault.has_role(Role::Peer) && !silence::is_timeout(fault));
+            || (fault.has_role(Role::Peer) && !silent_workers::is_timeout(fault));
         // The order across files is unknown. A fault in another file counts only if its message shows that it is not
         // merely an effect of the stop.
         let may_precede = stop.follows(fault)
@@ -300,13 +314,13 @@ impl<'a> Attempt<'a> {
             return Outcome::new(Status::Succeeded);
         }
 
-        let findings = silence::stalls(self.timeline, self.circumstances);
+        let findings = silent_workers::stalls(self.timeline, self.circumstances);
         if findings.is_empty()
-            && (hangs::is_short_of_end(self.timeline)
-                || hangs::lacks_ending(self.timeline, self.circumstances.evidence))
+            && (silent_run::is_short_of_end(self.timeline)
+                || silent_run::lacks_ending(self.timeline, self.circumstances.evidence))
             && self.circumstances.evidence.job.is_none()
         {
-            return match hangs::without_scheduler(self.timeline, self.circumstances) {
+            return match silent_run::without_scheduler(self.timeline, self.circumstances) {
                 Some(loss) => Outcome { status: Status::Lost, findings: vec![loss] },
                 None => Outcome::new(Status::Running),
             };

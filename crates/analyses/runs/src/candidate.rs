@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use skald_analysis::Selection;
 use skald_analysis::patterns::LEVEL;
-use skald_diagnosis::identify::{self, Content, RunFile};
 pub(super) use skald_diagnosis::identity::{FILENAME, is_facts, run_file};
+use skald_diagnosis::paths::{self, Content, RunFile};
 use skald_diagnosis::{Level, MAX_PAUSE_LABEL, Rfc3339, Run, parse_pause};
 use skald_formats::job_facts;
 use skald_logql::syntax::quote;
@@ -199,7 +199,7 @@ impl Candidate {
         self.id == name
             || self.value == name
             || has_job_id
-            || (self.is_path() && identify::has_name(&self.value, name))
+            || (self.is_path() && paths::has_name(&self.value, name))
     }
 
     /// Returns the lines that it has logged itself, or its facts if it has logged nothing.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::identify::{RunFile, join_task_files};
 use skald_diagnosis::identity::{self, FILENAME, Identity, TRAINING, run_file};
+use skald_diagnosis::paths::{RunFile, join_task_files};
 use skald_logql::Expr;
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skald_analysis::patterns::LEVEL;
 use skald_analysis::{Analyzer, Selection, Summaries};
-use skald_diagnosis::identify::{Content, RunFile, join_task_files, short_names};
+use skald_diagnosis::paths::{Content, RunFile, join_task_files, short_names};
 use skald_formats::job_facts;
 use skald_logql::Expr;
 use skald_logql::syntax::quote;

@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::identify::{RunFile, has_name, short_names};
+use skald_diagnosis::paths::{RunFile, has_name, short_names};
 pub use skald_diagnosis::summary::GroupBy;
 use skald_diagnosis::summary::{RunSummary, Tally};
 use skald_diagnosis::{Accounting, KnownFailures, Run, RunList, RunReport, Status, Worker};

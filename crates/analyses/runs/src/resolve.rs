@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use skald_analysis::search::widest_selector;
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::identify::short_names;
 use skald_diagnosis::identity::{self, FILENAME, ID_KEYS, POD_KEYS, run_file};
+use skald_diagnosis::paths::short_names;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Kind, Limits, Matcher, Result, TimeRange};
 use skald_rpc::tasks::StreamStats;

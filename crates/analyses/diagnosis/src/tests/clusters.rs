@@ -1,8 +1,8 @@
 //! Hangs, nodes and their kernel logs.
 
 use super::*;
-use crate::identify::RunFile;
 use crate::kernel::KernelLine;
+use crate::paths::RunFile;
 use crate::{Accounting, Activity, Category};
 
 const XID_79: &str = "NVRM: Xid (PCI:0000:17:00): 79, pid=9, GPU has fallen off the bus.";

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use skald_model::LabelsRef;
 
-use crate::identify::RunFile;
+use crate::paths::RunFile;
 use crate::{Evidence, Line, Run};
 
 /// Returns the expectation and the files of each case.

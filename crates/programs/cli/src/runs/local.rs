@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
-use skald_diagnosis::identify::{Content, RunFile, has_name, join_task_files, short_names};
+use skald_diagnosis::paths::{Content, RunFile, has_name, join_task_files, short_names};
 use skald_diagnosis::{
     Accounting, Evidence, Heartbeats, Job, KnownFailures, Line, Origin, Rhythm, Run, RunReport, Status,
 };

@@ -1,0 +1,305 @@
+//! Stage 2 takes the rows of a run, and gives its [events](Event): errors, progress and verdicts.
+//!
+//! The *meanings* of a [row](crate::reading::normalize) are the sections of `messages.txt` that match it. Most rows
+//! become one event each. A row that reports an error also opens a *trace* for its process, which absorbs the
+//! following stack frames and details into the same event.
+
+pub(crate) mod event;
+mod exits;
+pub(crate) mod messages;
+pub(crate) mod progress;
+mod traces;
+
+use std::collections::VecDeque;
+
+use rustc_hash::FxHashMap;
+use skald_model::LabelsRef;
+use skald_records::pattern::Pattern;
+
+use self::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
+use self::exits::ExitReader;
+use self::messages::{Meaning, Meanings};
+use self::progress::Progress;
+use self::traces::{Announcement, Offer, Trace};
+use crate::outcome::divergence::has_nan;
+use crate::reading::evidence::{Level, Line};
+use crate::reading::known::{self, KnownFailures};
+use crate::reading::normalize::{self, Row};
+use crate::reading::workers::{Origin, Roster};
+
+/// In the order of precedence.
+const VERDICTS: [(Meaning, Verdict); 9] = [
+    (Meaning::Ended, Verdict::Ended),
+    (Meaning::Succeeded, Verdict::Succeeded),
+    (Meaning::Cancelled, Verdict::Cancelled),
+    (Meaning::Retrying, Verdict::Retrying),
+    (Meaning::Failed, Verdict::Failed),
+    (Meaning::Paused, Verdict::Paused),
+    (Meaning::Running, Verdict::Running),
+    (Meaning::ScriptCompleted, Verdict::ScriptCompleted),
+    (Meaning::ContainerCompleted, Verdict::ContainerCompleted),
+];
+
+/// A quality metric of a model with its value, such as `accuracy: 0.9`.
+static QUALITY: Pattern =
+    Pattern::new(r"(?i)(?:loss|accuracy|reward|perplexity|(?:\b|_)(?:acc|auc|rmse|mae|f1|ppl|bleu))\W+\d");
+
+/// What the previous rows of one process mean for its next row.
+#[derive(Default)]
+struct Process {
+    trace: Option<Trace>,
+    announcement: Announcement,
+    /// Whether the last row was a warning of Python, which the statement that caused it follows.
+    has_warned: bool,
+}
+
+/// Returns the events of `rows`, in order.
+pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster, site: &KnownFailures) -> Vec<Event<'a>> {
+    let mut events = Vec::with_capacity(rows.len());
+    let mut sources = FxHashMap::default();
+    let mut processes = FxHashMap::<_, Process>::default();
+    let mut exits = ExitReader::default();
+
+    let mut rows = VecDeque::from(rows);
+
+    while let Some(mut row) = rows.pop_front() {
+        let meanings = join_unfinished(&mut row, &mut rows);
+        let line = row.line;
+        let next_source = sources.len();
+        let source = *sources.entry(&*line.source).or_insert(next_source);
+        let process = processes.entry((source, &line.origin.host, row.rank, row.process)).or_default();
+
+        let had_warned = std::mem::replace(&mut process.has_warned, meanings.has(Meaning::QuotesStatement));
+        if had_warned && is_statement(&row.text, meanings) {
+            continue;
+        }
+
+        let exit = exits.read(&row.text, meanings);
+        let progress = Progress::parse(&row.text, meanings);
+        let kind = match &exit {
+            Some(exit) => Some(Kind::Fault(exit.fault)),
+            None => classify(&row, meanings, progress.as_ref())
+                .or_else(|| site.find_cause(&row.text).map(|_| Kind::Ordinary)),
+        };
+
+        // Reports of a launcher or a scheduler are never part of a trace.
+        let stands_alone = exit.is_some() || matches!(kind, Some(Kind::Verdict(_) | Kind::Start));
+        if !stands_alone && process.extend_trace(&row, meanings, &mut events) {
+            continue;
+        }
+        let Some(kind) = kind else { continue };
+        if !stands_alone {
+            process.begin(&row, meanings, kind, &mut events);
+        }
+
+        let origin = Origin { host: line.origin.host.clone(), rank: row.rank };
+        let worker = match &exit {
+            Some(exit) => exit.worker(&origin, roster),
+            None => roster.resolve(&origin),
+        };
+        events.push(Event {
+            index: events.len(),
+            line,
+            source,
+            worker,
+            kind,
+            progress: if matches!(kind, Kind::Fault(_) | Kind::Verdict(_)) { None } else { progress },
+            text: row.text,
+            is_known_cause: false,
+            headline: exit.map(|exit| exit.headline),
+        });
+    }
+
+    for process in processes.values_mut() {
+        process.end_trace(&mut events);
+    }
+    for event in &mut events {
+        site.apply(event);
+    }
+    events
+}
+
+/// Returns `true` if `text` is indented as Python's warnings indent a statement, and is not a part of other output.
+fn is_statement(text: &str, meanings: Meanings) -> bool {
+    let is_indented = text.strip_prefix("  ").is_some_and(|code| !code.starts_with(' '));
+    is_indented && !meanings.has_any(&[Meaning::Frame, Meaning::Exit]) && !has_progress(text)
+}
+
+/// Appends the rows that a message continues in, and returns the meanings of the whole.
+fn join_unfinished(row: &mut Row<'_>, later: &mut VecDeque<Row<'_>>) -> Meanings {
+    /// The rows of other writers that may come between.
+    const LOOKAHEAD: usize = 64;
+
+    let mut meanings = Meanings::for_row(&row.text);
+    while meanings.has(Meaning::Unfinished)
+        && let Some(index) = later.iter().take(LOOKAHEAD).position(|next| next.line.writer == row.line.writer)
+        && later[index].line.source == row.line.source
+        && !later[index].has_header
+        && let Some(next) = later.remove(index)
+    {
+        row.text = format!("{} {}", row.text, next.text.trim());
+        meanings = Meanings::for_row(&row.text);
+    }
+    meanings
+}
+
+impl Process {
+    /// Returns `true` if `row` has become a part of the open traceback.
+    fn extend_trace(&mut self, row: &Row<'_>, meanings: Meanings, events: &mut [Event<'_>]) -> bool {
+        let Some(trace) = &mut self.trace else { return false };
+        let offer = trace.offer(row, meanings);
+        if offer == Offer::Ended {
+            self.end_trace(events);
+        }
+        offer == Offer::Taken
+    }
+
+    /// Opens a trace if `row`, which is about to become the next event, starts a traceback or reports an error. A plain
+    /// error does not interrupt an open traceback.
+    fn begin(&mut self, row: &Row<'_>, meanings: Meanings, kind: Kind, events: &mut [Event<'_>]) {
+        let is_trace = meanings.has_any(&[Meaning::TraceHeader, Meaning::Frame, Meaning::Exception]);
+        let is_outside_traceback = self.trace.as_ref().is_none_or(|trace| !trace.is_traceback());
+        if is_trace || (is_outside_traceback && matches!(kind, Kind::Fault(_))) {
+            self.end_trace(events);
+            self.trace = Some(Trace::new(events.len(), row, meanings, self.announcement));
+        }
+        self.announcement = if is_trace { Announcement::None } else { Announcement::new(row, meanings) };
+    }
+
+    fn end_trace(&mut self, events: &mut [Event<'_>]) {
+        if let Some(trace) = self.trace.take() {
+            trace.finish(events);
+        }
+    }
+}
+
+/// Returns what a row is on its own, or `None` for noise.
+fn classify(row: &Row<'_>, meanings: Meanings, progress: Option<&Progress>) -> Option<Kind> {
+    if let Some((_, verdict)) = VERDICTS.iter().find(|(meaning, _)| meanings.has(*meaning)) {
+        return Some(Kind::Verdict(*verdict));
+    }
+    if meanings.has(Meaning::Started) {
+        return Some(Kind::Start);
+    }
+    if meanings.has(Meaning::Noise) {
+        return None;
+    }
+    if meanings.has_any(&[Meaning::Frame, Meaning::DiscardsNext]) {
+        return Some(Kind::Ordinary);
+    }
+
+    let severity = severity(row, meanings);
+    // `None` sorts lowest, so this accepts rows that are no fault or only an error line.
+    if severity <= Some(Severity::Error) && has_nan(&row.text) {
+        return Some(Kind::Nan);
+    }
+    if let Some(severity) = severity {
+        return Some(Kind::Fault(Fault { severity, role: role(&row.text) }));
+    }
+    // Libraries report the ends and the failures of their inner steps at this level.
+    if row.is_debug && !meanings.has_any(&[Meaning::Done, Meaning::FrameworkDone]) {
+        return Some(Kind::Ordinary);
+    }
+    if let Some(claim) = claim(&row.text, meanings, progress) {
+        return Some(Kind::Completion(claim));
+    }
+
+    let is_complaint = meanings.has_any(&[Meaning::Complaint, Meaning::Crash]) && progress.is_none();
+    Some(if is_complaint { Kind::Complaint } else { Kind::Ordinary })
+}
+
+fn severity(row: &Row<'_>, meanings: Meanings) -> Option<Severity> {
+    if meanings.has_any(&[Meaning::Fatal, Meaning::Interrupted]) {
+        return Some(Severity::Fatal);
+    }
+    if meanings.has_any(&[Meaning::TraceHeader, Meaning::Exception, Meaning::Terminated]) {
+        return Some(Severity::Crash);
+    }
+    if meanings.has(Meaning::CarriesOn) {
+        return None;
+    }
+    if meanings.has(Meaning::Crash) && row.level != Level::Harmless {
+        return Some(Severity::Crash);
+    }
+    // Tools such as git call any error fatal, and scripts go on without them.
+    if row.level == Level::Fatal && !row.text.starts_with("fatal: ") {
+        return Some(Severity::Caught);
+    }
+
+    // A line can get its level from an exception that it only quotes.
+    let is_error_level = row.level == Level::Error
+        && (row.has_header
+            || meanings.has(Meaning::Complaint)
+            || !Meanings::details(&row.text).has(Meaning::Quotation));
+    (is_error_level || meanings.has(Meaning::Error)).then_some(Severity::Error)
+}
+
+/// Returns what the error `message` explains.
+pub(crate) fn role(message: &str) -> Role {
+    let meanings = Meanings::for_row(message);
+    let details = Meanings::details(message);
+
+    if meanings.has(Meaning::Interrupted) {
+        Role::Interrupted
+    } else if meanings.has(Meaning::Terminated) {
+        Role::Terminated
+    } else if meanings.has(Meaning::TraceHeader) || details.has(Meaning::Wrapper) {
+        Role::Wrapper
+    } else if details.has(Meaning::Peer) && !known::category(message).is_local() {
+        Role::Peer
+    } else if details.has(Meaning::LostConnection) {
+        Role::LostConnection
+    } else {
+        Role::Specific
+    }
+}
+
+/// Returns how strongly a row claims that the whole run has completed, if at all.
+fn claim(text: &str, meanings: Meanings, progress: Option<&Progress>) -> Option<Claim> {
+    if meanings.has(Meaning::FrameworkDone) {
+        return Some(Claim::Framework);
+    }
+    let claim = if meanings.has(Meaning::Done) {
+        Claim::Sentence
+    } else if meanings.has(Meaning::Closing) && progress.is_none_or(|progress| progress.counters.is_empty()) {
+        Claim::Closing
+    } else if meanings.has(Meaning::StageDone) && progress.is_none() && !meanings.has(Meaning::Complaint) {
+        Claim::Word
+    } else {
+        return None;
+    };
+
+    let is_short = progress.is_some_and(Progress::is_short_of_total)
+        && !text.to_ascii_lowercase().contains("early stop");
+    let is_partial = is_short || Meanings::details(text).has(Meaning::Partial);
+    if is_partial { None } else { Some(claim) }
+}
+
+/// Returns `true` if `text` has a step, a loss or a progress bar.
+pub fn has_progress(text: &str) -> bool {
+    progress::MARK.is_match(text)
+}
+
+/// Returns `true` if diagnoses or curves need `text`, because it has training progress or says how a run ended.
+pub fn is_evidence(text: &str) -> bool {
+    let lines = [Line::default().with_entry(text.as_bytes(), LabelsRef::EMPTY)];
+    events(normalize::rows(&lines), &Roster::default(), &KnownFailures::default()).iter().any(|event| {
+        event.progress.is_some()
+            || QUALITY.is_match(&event.text)
+            || event.is_at_least(Severity::Caught)
+            || matches!(
+                event.kind,
+                Kind::Nan | Kind::Verdict(_) | Kind::Completion(Claim::Sentence | Claim::Framework)
+            )
+    })
+}
+
+/// Returns `true` if `text` is a part of a traceback other than its exception, or a progress bar.
+pub fn is_stack_frame(text: &str) -> bool {
+    let lines = [Line::default().with_entry(text.as_bytes(), LabelsRef::EMPTY)];
+    normalize::rows(&lines).iter().all(|row| {
+        Meanings::for_row(&row.text).has_any(&[Meaning::Frame, Meaning::TraceHeader])
+            || row.text.starts_with("    ")
+            || skald_records::progress_bar::has_bar(row.text.as_bytes())
+    })
+}

@@ -1,0 +1,250 @@
+//! Decides which faults a run survived.
+//!
+//! A *fault* is an error line, an exception or an exit. Each falls into one of these classes:
+//!
+//! ```text
+//! overtaken    The work went on after the fault, so it did not cause a later failure.
+//! standing     All other faults.
+//!   excused    The fault does not prove a failure, but may be the cause if other evidence proves one.
+//!   decisive   The fault shows that the run failed.
+//! ```
+//!
+//! The rules look at what follows a fault in its source, and in its *process*, which is the lines of the same
+//! worker in that source.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skald_model::time::SECOND;
+
+use crate::events::event::{Claim, Event, Role, Severity};
+use crate::events::messages::{Meaning, Meanings};
+use crate::events::progress::Progress;
+use crate::outcome::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after};
+use crate::report::run::{Category, signature};
+
+/// The number of lines that a program or its wrapper script may add after its last error.
+pub(crate) const MAX_LAST_WORDS: usize = 2;
+
+/// The faults of an attempt, each list in order.
+pub(crate) struct Faults<'a> {
+    pub(crate) overtaken: Vec<&'a Event<'a>>,
+    /// The faults that are not overtaken.
+    pub(crate) standing: Vec<&'a Event<'a>>,
+    /// The standing faults that are not excused.
+    pub(crate) decisive: Vec<&'a Event<'a>>,
+}
+
+impl<'a> Faults<'a> {
+    pub(crate) fn new(timeline: &Timeline<'a>, liveness: Liveness) -> Self {
+        let (mut overtaken, mut standing): (Vec<_>, Vec<_>) =
+            timeline.faults().partition(|fault| is_overtaken(timeline, fault));
+
+        // Often only one worker logs progress. If training went on after the very last fault, the workers that log no
+        // progress must have survived their faults too.
+        if standing.last().is_some_and(|last| timeline.source(last).trains_after(last)) {
+            overtaken.extend(standing.extract_if(.., |fault| {
+                timeline.process(fault).progress.is_empty() && timeline.source(fault).trains_after(fault)
+            }));
+            overtaken.sort_by_key(|fault| fault.index);
+        }
+
+        // An error that the run has survived before is not decisive when it occurs again.
+        let mut survived: BTreeSet<_> = overtaken.iter().map(|fault| signature(&fault.message())).collect();
+        if liveness == Liveness::Final
+            && let Some(last) = standing.last().filter(|last| ends_out_of_turn(timeline, last))
+        {
+            survived.remove(&signature(&last.message()));
+        }
+
+        let mut decisive = standing.clone();
+        decisive.retain(|fault| {
+            let is_habitual =
+                !fault.is_at_least(Severity::Fatal) && survived.contains(&signature(&fault.message()));
+            !is_habitual && !is_excused(timeline, fault, liveness)
+        });
+        Self { overtaken, standing, decisive }
+    }
+}
+
+/// Returns `true` if its process ends with the traceback `last`, where its earlier occurrences give no reason to expect one.
+///
+/// An exception of each step or epoch also follows the last one. It is *in turn* if the process has survived as many of them in a row,
+/// after as many steps, or before the first.
+fn ends_out_of_turn<'a>(timeline: &Timeline<'a>, last: &'a Event<'a>) -> bool {
+    let own = timeline.process(last);
+    let Some(step) = own.progress.last().and_then(|step| step.progress.as_ref()) else { return false };
+    let is_traceback = last.is_at_least(Severity::Caught) && last.text.contains('\n');
+    if !is_traceback || !after(&own.routine, last).is_empty() || has_reached_total(step) {
+        return false;
+    }
+
+    let kind = signature(&last.message());
+    let steps_before: Vec<_> = timeline
+        .faults()
+        .filter(|fault| fault.source == last.source && fault.worker == last.worker)
+        .filter(|fault| signature(&fault.message()) == kind)
+        .map(|fault| own.progress.len() - after(&own.progress, fault).len())
+        .collect();
+
+    let mut previous = 0;
+    let turns: Vec<_> = steps_before
+        .chunk_by(|earlier, later| earlier == later)
+        .map(|row| (row[0] - std::mem::replace(&mut previous, row[0]), row.len()))
+        .collect();
+    turns.split_last().is_some_and(|(&(steps, repeats), earlier)| {
+        !earlier
+            .iter()
+            .any(|&(other_steps, survived)| [0, steps].contains(&other_steps) && survived >= repeats)
+    })
+}
+
+fn has_reached_total(step: &Progress) -> bool {
+    !step.is_short_of_total() && step.counters.iter().any(|counter| counter.total.is_some())
+}
+
+pub(crate) fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let own = timeline.process(fault);
+    let source = timeline.source(fault);
+    // A worker that logs no progress has survived if the others in its log keep training for long.
+    let others_keep_training =
+        own.progress.is_empty() && source.trains_after(fault) && source.outlasts(fault);
+    if fault.is_at_least(Severity::Fatal) {
+        // Only training counts here, because after a crash, a script may run other commands that show progress bars.
+        return (own.trains_after(fault) && !is_followed_by_flush(own, fault)) || others_keep_training;
+    }
+
+    // Another file counts only if its timestamps are real.
+    let goes_on_elsewhere = timeline
+        .other_sources(fault)
+        .any(|other| other.has_real_times() && other.advances_after(fault) && other.outlasts(fault));
+    own.advances_after(fault) || others_keep_training || (goes_on_elsewhere && own.progress.is_empty())
+}
+
+/// Returns `true` if the steps after `crash` were in the buffer of its process, which wrote them as it exited.
+fn is_followed_by_flush(own: &Trail<'_>, crash: &Event<'_>) -> bool {
+    const BUFFER_BYTES: usize = 8 << 10;
+    const FLUSH_TIME: Duration = Duration::from_secs(1);
+
+    let later = after(&own.routine, crash);
+    let last_step = own.progress.iter().rfind(|step| step.index < crash.index);
+    let goes_on = last_step.is_none_or(|last| later.first().is_some_and(|next| next.step() > last.step()));
+    goes_on
+        && !crash.is_exit()
+        && !own.completes_after(crash, Claim::Word)
+        && later.last().is_some_and(|last| last.progress.is_some() && last.since(crash) < FLUSH_TIME)
+        && later.iter().map(|line| line.text.len()).sum::<usize>() <= BUFFER_BYTES
+}
+
+/// The more severe `fault` is, the stronger the sign of survival that it takes to excuse it.
+fn is_excused<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>, liveness: Liveness) -> bool {
+    if (timeline.process(fault).completes_after(fault, Claim::Framework)
+        || is_part_of_orderly_end(timeline, fault))
+        && !fault.is_exit()
+    {
+        return true;
+    }
+    if fault.is_at_least(Severity::Fatal) {
+        return false;
+    }
+    let may_go_on =
+        liveness == Liveness::Live && (!fault.is_at_least(Severity::Caught) || is_handled(timeline, fault));
+    if may_go_on || keeps_logging(timeline, fault) {
+        return true;
+    }
+
+    let is_completed = timeline.source(fault).completes_after(fault, Claim::Sentence)
+        || timeline.other_sources(fault).any(|other| other.completion(Claim::Sentence).is_some());
+    if fault.is_at_least(Severity::Crash) {
+        return is_teardown(timeline, fault) || completes_credibly(timeline, fault);
+    }
+    if fault.is_at_least(Severity::Caught) {
+        return is_completed || is_teardown(timeline, fault);
+    }
+    is_completed || !is_last_word(timeline, fault)
+}
+
+/// Returns `true` for a fault within a shutdown that then completes, and for the loss of a helper between the last step and the results.
+fn is_part_of_orderly_end(timeline: &Timeline<'_>, fault: &Event<'_>) -> bool {
+    let (earlier, later) =
+        timeline.events.split_at(timeline.events.partition_point(|event| event.index <= fault.index));
+    let says = |event: &Event<'_>, meaning| Meanings::details(&event.text).has(meaning);
+    let mut later = later.iter().take(MAX_SHUTDOWN_LINES);
+
+    let last_step = earlier.iter().rev().take(MAX_SHUTDOWN_LINES).find_map(|event| event.progress.as_ref());
+    if last_step.is_some_and(has_reached_total) {
+        return says(fault, Meaning::LostHelper)
+            && later.any(|event| event.fault().is_none() && says(event, Meaning::Result));
+    }
+    timeline
+        .events
+        .iter()
+        .rev()
+        .take(2 * MAX_LAST_WORDS)
+        .any(|event| event.index > fault.index && says(event, Meaning::ShutdownDone))
+        && earlier.iter().rev().take(MAX_SHUTDOWN_LINES).any(|event| says(event, Meaning::Shutdown))
+}
+
+fn announces_retry(event: &Event<'_>) -> bool {
+    Meanings::details(&event.text).has(Meaning::Retry)
+}
+
+/// Returns `true` if a line next to the exception `fault` announces a retry, or if its process logs on after it.
+fn is_handled<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let position = timeline.events.partition_point(|event| event.index < fault.index);
+    let mut neighbors = timeline.events.iter().skip(position.saturating_sub(1)).take(3);
+    let later = after(&timeline.process(fault).routine, fault);
+    neighbors
+        .any(|event| announces_retry(event) && event.time().abs_diff(fault.time()) < SECOND.unsigned_abs())
+        || (!fault.is_at_least(Severity::Crash)
+            && later.iter().any(|line| line.since(fault) > MAX_SHUTDOWN_TIME / 4))
+}
+
+/// Returns `true` if the process wrote more after `fault` than a dying one would.
+fn keeps_logging<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let later = after(&timeline.process(fault).routine, fault);
+    let beyond_last_words = later.iter().rev().nth(MAX_LAST_WORDS);
+    let is_late = beyond_last_words.is_some_and(|line| line.since(fault) >= MAX_SHUTDOWN_TIME);
+    let has_outlived = !fault.is_at_least(Severity::Crash)
+        && later.last().is_some_and(|line| line.since(fault) >= 5 * MAX_SHUTDOWN_TIME);
+    has_outlived || later.len() > MAX_SHUTDOWN_LINES || (is_late && timeline.last_progress().is_none())
+}
+
+/// Returns `true` for a connection that broke because the run had completed.
+fn is_teardown(timeline: &Timeline<'_>, fault: &Event<'_>) -> bool {
+    let source = timeline.source(fault);
+    let is_after_completion = source
+        .completion(Claim::Sentence)
+        .is_some_and(|done| fault.follows(done) && !source.advances_after(done));
+    is_after_completion && (fault.has_role(Role::Terminated) || fault.category() == Category::Network)
+}
+
+/// Returns `true` if a completion follows `fault`, and is not just what a wrapper script prints after any crash.
+fn completes_credibly<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let source = timeline.source(fault);
+    let Some(done) = source.completion(Claim::Sentence).filter(|done| done.follows(fault)) else {
+        return false;
+    };
+    if fault.category().is_local() {
+        return false;
+    }
+
+    // A witness is a rank that never crashed and also completed.
+    let has_witness = timeline.process(fault).completes_after(fault, Claim::Sentence)
+        && timeline.workers.iter().any(|(worker, trail)| {
+            worker.rank.is_some() && !trail.has_crashed && trail.completes_after(fault, Claim::Sentence)
+        });
+    has_witness || done.text.contains("success") || !after(&source.progress, fault).is_empty()
+}
+
+/// Returns `true` if nothing shows that the run did anything after the error line `fault`.
+fn is_last_word<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
+    let own = timeline.process(fault);
+    let works_elsewhere = timeline.other_sources(fault).any(Trail::shows_work);
+
+    after(&own.routine, fault).len() <= MAX_LAST_WORDS
+        && !announces_retry(fault)
+        && after(&own.progress, fault).is_empty()
+        && timeline.source(fault).completion(Claim::Sentence).is_none_or(|done| own.advances_after(done))
+        && !works_elsewhere
+}

@@ -1,0 +1,256 @@
+//! Decides to which run a stream belongs. The answer depends on nothing but its own labels and lines.
+//!
+//! Its labels give its [`Identity`]: a scheduler's job, or else a file, a pod or a process. That is a run if it is *declared* to be
+//! one, or if one of its lines [shows training](shows_training). IDs in lines never create or merge runs.
+//!
+//! ```
+//! use skald_diagnosis::identity::Identity;
+//! use skald_model::Labels;
+//!
+//! let labels = Labels::from_pairs([("job_name", "fit"), ("namespace", "ml"), ("pod", "fit-x7k2p")]);
+//! let identity = Identity::new(&labels, None, &[]).unwrap();
+//! assert_eq!((identity.by, identity.run.as_str(), identity.is_declared), ("job_name", "ml/fit", true));
+//! ```
+
+use skald_formats::job_facts;
+use skald_model::{Labels, Matcher, Selector};
+use skald_records::pattern::Pattern;
+
+use crate::reading::paths::{Content, RunFile};
+
+/// The label with the path of a file.
+pub const FILENAME: &str = "filename";
+/// The labels and fields in which a program names its run.
+pub const ID_KEYS: [&str; 3] = ["run_id", "mlflow_run_id", "run_name"];
+/// The labels that name a pod.
+pub const POD_KEYS: [&str; 2] = ["pod", "k8s_pod_name"];
+const WORKLOAD_KEYS: [&str; 2] = ["job_name", "k8s_job_name"];
+const JOB_ID: &str = "job_id";
+/// The labels that together tell other processes apart. The first that a stream has is its name.
+const PROCESS_KEYS: [&str; 11] = [
+    "dag_id",
+    "experiment_id",
+    "container",
+    "container_name",
+    "unit",
+    "job",
+    "service_name",
+    "app",
+    "host",
+    "instance",
+    "service_instance_id",
+];
+/// A scheduler's names are unique within these.
+const NAMESPACE_KEYS: [&str; 4] = ["__tenant_id__", "cluster", "namespace", "k8s_namespace_name"];
+/// The names that people choose are unique only within these too.
+const OWNER_KEYS: [&str; 4] = ["team", "owner", "user", "dag_id"];
+/// Only the processes of jobs have these labels.
+const DECLARING_KEYS: [&str; 4] = ["experiment_id", "rank", "dag_id", "task_id"];
+/// The label `job` of the files that a person has named to `skald push`.
+const NAMED_FILES: &str = "skald-push";
+/// The path of a container's log has one of these.
+const CONTAINER_DIRECTORIES: [&str; 2] = ["/var/log/pods/", "/containers/"];
+
+/// A line shows training if it matches both. Each alternative of the first begins with a word, which makes it fast and lets indexes serve it.
+pub static TRAINING: [Pattern; 2] = [
+    Pattern::new(concat!(
+        r#"(?:loss|Loss|LOSS)[\w/]*\\?["']?[ =:]+(?:tensor\(|\\?["'\[(])?-?(?:\d+(?:\.\d+)?(?:[^%\d.]|$)|nan|NaN)"#,
+        r#"|poch[ :\[]*\d+(?: ?/ ?\d|\] ?\[| \(\d+/|: +\d+%)|\[rank\d+\]:|:::MLLOG|run_id.*\bstep\\?["']?[=:] ?\d"#,
+    )),
+    Pattern::new(r"(?i)step|epoch|iter|batch|train|\blr\b|%\||\[ *\d+/ *\d+\]|\[rank|MLLOG"),
+];
+/// A Deployment names its pods after a hash of their template, in an alphabet without vowels.
+static DEPLOYED_POD: Pattern = Pattern::new("-[4-9bcdf]{8,10}-[b-df-hj-np-tv-xz24-9]{5}$");
+
+/// What a stream is a part of.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    /// The label that names it.
+    pub by: &'static str,
+    /// Its name with its namespace, such as `ml/fit`.
+    pub run: String,
+    /// Its name alone, or [`RunFile::run`].
+    pub name: String,
+    /// What the labels of all its streams satisfy. For files, their paths come in addition.
+    pub matchers: Vec<Matcher>,
+    /// Whether a scheduler, its labels or the operator's selector say that it is a run.
+    pub is_declared: bool,
+    /// Whether it is no run, whatever its lines show.
+    pub is_service: bool,
+}
+
+/// Returns `true` if `line` has a loss with a step, the count of an epoch, or the prefix of a rank.
+pub fn shows_training(line: &[u8]) -> bool {
+    TRAINING.iter().all(|pattern| pattern.is_match_in_bytes(line))
+}
+
+/// Returns the names of the labels on which the `run` of an [`Identity`] depends.
+pub fn label_names() -> impl Iterator<Item = &'static str> {
+    let groups: [&[&str]; 7] = [
+        &WORKLOAD_KEYS,
+        &ID_KEYS,
+        &[JOB_ID, FILENAME],
+        &POD_KEYS,
+        &PROCESS_KEYS,
+        &NAMESPACE_KEYS,
+        &OWNER_KEYS,
+    ];
+    groups.into_iter().flatten().copied()
+}
+
+/// Returns `true` if `by` names what may execute several trials, as opposed to a job or a file.
+pub fn is_process(by: &str) -> bool {
+    POD_KEYS.contains(&by) || PROCESS_KEYS.contains(&by)
+}
+
+/// Returns `true` for the labels of a scheduler's facts.
+pub fn is_facts(labels: &Labels) -> bool {
+    labels.get(job_facts::LABEL) == Some(job_facts::LABEL_VALUE)
+}
+
+/// Identifies the log file of a stream. A container's file is ignored, because the pod's labels already identify it.
+pub fn run_file(labels: &Labels) -> Option<RunFile> {
+    let path = labels.get(FILENAME)?;
+    // Some loggers set `filename` to the name of the source file that logged the line.
+    let is_source_code = !path.contains('/') && Content::from_path(path) != Content::Log;
+    let is_container = CONTAINER_DIRECTORIES.iter().any(|directory| path.contains(directory));
+    if is_source_code || is_container {
+        return None;
+    }
+
+    let file = RunFile::new(path);
+    let has_pod = labels.get("pod").or(labels.get("k8s_pod_name")).is_some();
+    (file.is_scheduled || !has_pod).then_some(file)
+}
+
+impl Identity {
+    /// Identifies the stream with these `labels`, whose [`run_file`] is `file`. `selectors` are the tenant's `run_selectors`. Returns `None`
+    /// for what cannot be a run, such as a script that was pushed along with logs.
+    pub fn new(labels: &Labels, file: Option<&RunFile>, selectors: &[Selector]) -> Option<Self> {
+        let find = |keys: &[&'static str]| keys.iter().copied().find(|key| labels.get(key).is_some());
+        // A model server may have the labels of the run that has made its model.
+        let is_deployed =
+            POD_KEYS.iter().filter_map(|key| labels.get(key)).any(|pod| DEPLOYED_POD.is_match(pod));
+
+        if let Some(by) = find(&WORKLOAD_KEYS) {
+            return Some(Self::for_label(labels, by, &[]));
+        }
+        if let Some(by) = find(&ID_KEYS).or(find(&[JOB_ID]))
+            && !is_deployed
+        {
+            let is_number = labels.get(by)?.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
+            return Some(match by {
+                JOB_ID if is_number => Self::for_label(labels, by, &[]),
+                "run_name" => Self::for_label(labels, by, &[&OWNER_KEYS[..], &["service_name"]].concat()),
+                _ => Self::for_label(labels, by, &OWNER_KEYS),
+            });
+        }
+
+        // The events of a Job or a Deployment are not those of a process.
+        let is_about_workload = labels.get("stream") == Some("events") && find(&POD_KEYS).is_none();
+        let is_selected =
+            !is_about_workload && selectors.iter().any(|selector| selector.matches(labels.as_ref()));
+        let is_declared =
+            !is_deployed && (is_selected || is_facts(labels) || find(&DECLARING_KEYS).is_some());
+        if let Some(file) = file {
+            let is_named = labels.get("job") == Some(NAMED_FILES);
+            return Some(Self {
+                is_declared: is_declared || is_named || file.is_scheduled,
+                ..Self::for_file(labels, file)?
+            });
+        }
+
+        let identity = match find(&POD_KEYS) {
+            Some(by) => Self::for_label(labels, by, &[]),
+            None => Self::for_label(labels, find(&PROCESS_KEYS)?, &[&OWNER_KEYS[..], &PROCESS_KEYS].concat()),
+        };
+        Some(Self { is_declared, is_service: is_deployed && !is_selected, ..identity })
+    }
+
+    fn for_file(labels: &Labels, file: &RunFile) -> Option<Self> {
+        // The files of a scheduler or of ranks may come from several hosts.
+        let is_local = !file.is_scheduled && file.rank.is_none() && labels.get("rank").is_none();
+        let scope =
+            NAMESPACE_KEYS.into_iter().chain(["team", "owner", "user"]).chain(is_local.then_some("host"));
+        let pairs: Vec<_> = scope.filter_map(|key| Some((key, labels.get(key)?))).collect();
+
+        (Content::from_path(&file.source.file) == Content::Log).then(|| Self {
+            by: FILENAME,
+            run: Vec::from_iter(pairs.iter().map(|(_, value)| *value).chain([file.run.as_str()])).join("/"),
+            name: file.run.clone(),
+            matchers: pairs.into_iter().map(|(key, value)| Matcher::equal(key, value)).collect(),
+            is_declared: file.is_scheduled,
+            is_service: false,
+        })
+    }
+
+    /// The value of `by` is unique within its namespace and the values of `scope`.
+    fn for_label(labels: &Labels, by: &'static str, scope: &[&str]) -> Self {
+        let value = labels.get(by).unwrap_or_default();
+        let qualifiers = NAMESPACE_KEYS.iter().chain(scope).filter(|key| **key != by);
+        let pairs: Vec<_> = qualifiers.filter_map(|key| Some((*key, labels.get(key)?))).collect();
+        let path = Vec::from_iter(pairs.iter().map(|(_, value)| *value)).join("/");
+
+        // The events of version 0.2 have these with a slash in any case.
+        let has_slash = !path.is_empty() || [JOB_ID, WORKLOAD_KEYS[0]].contains(&by);
+        Self {
+            by,
+            run: if has_slash { format!("{path}/{value}") } else { value.to_owned() },
+            name: match labels.get("dag_id") {
+                Some(dag) if ID_KEYS.contains(&by) => format!("{dag}/{value}"),
+                _ => value.to_owned(),
+            },
+            matchers: [(by, value)]
+                .into_iter()
+                .chain(pairs)
+                .map(|(key, value)| Matcher::equal(key, value))
+                .collect(),
+            is_declared: true,
+            is_service: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn identifies_streams() {
+        for (labels, expected) in [
+            ("job_id=7 user=ada", "/7 true"),
+            ("job_id=fit user=ada", "ada/fit true"),
+            ("namespace=a run_name=baseline service_name=bert", "a/bert/baseline true"),
+            ("experiment_id=1 namespace=a pod=sweep-0", "a/sweep-0 true"),
+            ("namespace=a pod=ranker-5c8d7f6b9-q9zt4 run_id=9f2c", "a/ranker-5c8d7f6b9-q9zt4 false"),
+            ("filename=/a/481516_2_log.err", "/a/481516 true"),
+            ("filename=/var/log/web.log", "/var/log/web false"),
+            ("filename=/var/log/web.log job=files", "/var/log/web false"),
+        ] {
+            let labels = Labels::from_pairs(labels.split(' ').map(|pair| pair.split_once('=').unwrap()));
+            let identity = Identity::new(&labels, run_file(&labels).as_ref(), &[]).unwrap();
+            assert_eq!(format!("{} {}", identity.run, identity.is_declared), expected);
+        }
+    }
+
+    #[test]
+    fn tells_training_from_services() {
+        for line in [
+            "step 3 loss 0.5",
+            "{'loss': 1.2, 'epoch': 0.1}",
+            "Epoch 3/10",
+            r#"{"log":"{\"step\":1,\"loss\":2}"}"#,
+        ] {
+            assert!(shows_training(line.as_bytes()), "{line}");
+        }
+        for line in [
+            "batch 7: packet loss 0.5%",
+            "stop_loss=0.5",
+            "leader epoch 7",
+            "Step 1/5 : FROM base",
+            "run_id=9f2c ok",
+        ] {
+            assert!(!shows_training(line.as_bytes()), "{line}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The duration, final loss and settings of a run, which a table of runs shows beside the outcome.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skald_model::time::{SECOND, TimestampExt, nanos};
+use skald_model::{EntryLabels, Labels, Timestamp};
+use skald_patterns::Extent;
+use skald_records::line_time;
+use skald_records::pattern::Pattern;
+
+use crate::metrics::Survey;
+use crate::outcome::timeline::MAX_CLOCK_SKEW;
+use crate::reading::evidence::{Evidence, Line};
+use crate::settings;
+
+/// How many of the last lines that mention a loss are examined to decide which field is the training loss.
+const LOSS_LINES: usize = 12;
+/// In a line with the redraws of a progress bar, only this many bytes at the end are searched for a loss.
+const MAX_LOSS_BYTES: usize = 2048;
+/// The number of lines at each end of a file that are searched for a time.
+const TIME_LINES: usize = 100;
+const MAX_SETTINGS: usize = 200;
+/// A longer duration is implausible. Its timestamps probably come from the data, or from runs that share a file.
+const MAX_DURATION: Duration = Duration::from_hours(60 * 24);
+
+static LOSS: Pattern = Pattern::new("(?i)loss");
+/// The time that a tqdm bar has run, or that Slurm's `seff` reports.
+static ELAPSED: Pattern = Pattern::new(r"\[(?:\d+:)?\d\d:\d\d<|Wall-clock time: \d\d:\d\d:\d\d");
+
+/// Figures that describe a run.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Facts {
+    /// How long it ran. `None` for a file that tells nothing about time.
+    pub duration_seconds: Option<f64>,
+    /// Its last training loss, if that is finite.
+    pub loss: Option<f64>,
+    /// The [settings](crate::settings) among its first lines, by name.
+    pub settings: BTreeMap<String, String>,
+}
+
+impl Facts {
+    /// The number of lines at the start of each source in which settings are found.
+    pub const HEAD_LINES: usize = 300;
+
+    pub(crate) fn new(evidence: &Evidence, extent: Extent) -> Self {
+        let mut sources = BTreeMap::<_, Vec<&Line>>::new();
+        for line in evidence.head.iter().chain(&evidence.lines) {
+            sources.entry(&*line.source).or_default().push(line);
+        }
+
+        // Lines from files may carry the time at which they were read, so only other lines have reliable timestamps.
+        let is_timed = sources.keys().all(|source| source.file.is_empty());
+        let duration = if is_timed {
+            Some(span(extent))
+        } else {
+            duration_of_files(sources.values().map(Vec::as_slice))
+        };
+
+        let heads = sources.values().flat_map(|lines| lines.iter().copied().take(Self::HEAD_LINES));
+        Self {
+            duration_seconds: duration.map(|duration| nanos(duration) as f64 / SECOND as f64),
+            loss: last_loss(&evidence.lines),
+            settings: constant_settings(heads),
+        }
+    }
+}
+
+/// Returns `true` if `lines` are from files that were each read in one go, so that their timestamps tell when they
+/// were read and not when they were written.
+pub(crate) fn was_loaded_at_once<'a>(lines: impl Iterator<Item = &'a Line>) -> bool {
+    let mut files = BTreeMap::<&str, Extent>::new();
+    for line in lines {
+        files.entry(&line.source.file).or_default().add(line.time);
+    }
+    files.iter().all(|(file, extent)| !file.is_empty() && span(*extent) < MAX_CLOCK_SKEW)
+}
+
+fn span(extent: Extent) -> Duration {
+    extent.last.since(extent.first)
+}
+
+/// Returns the longest of three estimates: the time over which a file's lines arrived, the span of the timestamps
+/// in the text, and an elapsed time that a line states.
+fn duration_of_files<'a>(files: impl Iterator<Item = &'a [&'a Line]>) -> Option<Duration> {
+    let mut durations = Vec::new();
+    let mut written = Extent::default();
+    for lines in files {
+        let arrival = lines.last()?.time.since(lines.first()?.time);
+        if arrival >= MAX_CLOCK_SKEW {
+            durations.push(arrival);
+        }
+
+        let mut head = lines.iter().copied().take(TIME_LINES);
+        let mut tail = lines.iter().copied().rev().take(TIME_LINES);
+        durations.extend(tail.clone().filter_map(stated_duration));
+        if let Some(first) = head.find_map(written_time) {
+            written.add(first);
+        }
+        if let Some(last) = tail.find_map(written_time) {
+            written.add(last);
+        }
+    }
+    durations.push(span(written));
+
+    durations.into_iter().filter(|duration| !duration.is_zero() && *duration < MAX_DURATION).max()
+}
+
+/// Returns the full date and time that `line` states. Without a zone, it counts as UTC.
+pub(crate) fn written_time(line: &Line) -> Option<Timestamp> {
+    full_time(line.stored())
+}
+
+/// Like [`written_time`], for any text.
+pub(crate) fn full_time(text: &str) -> Option<Timestamp> {
+    line_time::find(text.as_bytes()).filter(line_time::LineTime::has_year)?.resolve(&chrono::Utc, 0)
+}
+
+fn stated_duration(line: &Line) -> Option<Duration> {
+    let clock = &line.text[ELAPSED.find_all(&line.text).last()?];
+    let parts = clock.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse::<u16>().ok());
+    let seconds = parts.fold(0, |seconds, part| seconds * 60 + u64::from(part));
+    Some(Duration::from_secs(seconds))
+}
+
+fn last_loss(lines: &[Line]) -> Option<f64> {
+    let labels = EntryLabels {
+        stream: Labels::empty(),
+        structured_metadata: Labels::empty(),
+        parsed: Labels::empty(),
+    };
+    let newest: Vec<_> = lines
+        .iter()
+        .rev()
+        .filter(|line| LOSS.is_match(&line.text) && !line.text.contains("loss("))
+        .take(LOSS_LINES)
+        .collect();
+
+    let mut survey = Survey::default();
+    for line in newest.iter().rev() {
+        let start = if line.text.contains('\r') { line.text.len().saturating_sub(MAX_LOSS_BYTES) } else { 0 };
+        survey.add(&line.text.as_bytes()[start..], &labels);
+    }
+
+    let loss = survey.fields[survey.loss()?].last_value;
+    loss.is_finite().then_some(loss)
+}
+
+fn constant_settings<'a>(lines: impl Iterator<Item = &'a Line>) -> BTreeMap<String, String> {
+    let mut found = settings::Constants::default();
+    for line in lines {
+        found.add(if line.is_structured { line.stored() } else { &line.text });
+    }
+
+    let mut found: Vec<_> = found.into_values().collect();
+    found.sort_by_cached_key(|(name, _)| !settings::is_hyperparameter(name));
+    found.into_iter().take(MAX_SETTINGS).collect()
+}
