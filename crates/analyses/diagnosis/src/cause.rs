@@ -11,6 +11,7 @@
 //! - A *local* category, such as out of memory, cannot have been caused by another process.
 
 mod collectives;
+pub(crate) mod diagnosis;
 pub mod kernel;
 pub(crate) mod nodes;
 
@@ -19,14 +20,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use skald_records::trace;
 
 use self::collectives::Reports;
-use crate::events;
 use crate::events::event::{Event, Kind, Role, Severity};
 use crate::events::messages::{Meaning, Meanings};
+use crate::outcome::finding::{Confidence, Finding, FindingKind};
 use crate::outcome::recovery::Faults;
-use crate::outcome::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline};
+use crate::outcome::timeline::{MAX_SHUTDOWN_LINES, Timeline};
 use crate::outcome::{completion, silent_workers};
+use crate::reading::known::Category;
+use crate::reading::times::MAX_CLOCK_SKEW;
 use crate::reading::workers::WorkerId;
-use crate::report::run::{Category, Confidence, Finding, FindingKind};
 
 const MAX_FOLLOW_UPS: usize = 32;
 /// Errors with at most this many routine lines between them are one burst.
@@ -282,8 +284,8 @@ impl<'s, 'a> Suspects<'s, 'a> {
         let complaint = self.timeline.events.iter().rfind(|event| {
             event.kind == Kind::Complaint
                 && self.is_near_end(event, MAX_BURST_GAP)
-                && !silent_workers::is_warning(event)
-                && events::role(&event.text) != Role::Wrapper
+                && !event.is_warning()
+                && Role::for_message(&event.text) != Role::Wrapper
         });
         complaint.or(error)
     }

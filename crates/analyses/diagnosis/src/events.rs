@@ -16,16 +16,16 @@ use rustc_hash::FxHashMap;
 use skald_model::LabelsRef;
 use skald_records::pattern::Pattern;
 
-use self::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
+use self::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict, shorten};
 use self::exits::ExitReader;
 use self::messages::{Meaning, Meanings};
 use self::progress::Progress;
 use self::traces::{Announcement, Offer, Trace};
-use crate::outcome::divergence::has_nan;
-use crate::reading::evidence::{Level, Line};
 use crate::reading::known::{self, KnownFailures};
+use crate::reading::line::{Level, Line, Origin};
+use crate::reading::marks::{has_nan, has_progress};
 use crate::reading::normalize::{self, Row};
-use crate::reading::workers::{Origin, Roster};
+use crate::reading::workers::Roster;
 
 /// In the order of precedence.
 const VERDICTS: [(Meaning, Verdict); 9] = [
@@ -114,9 +114,35 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster, site: &KnownFailur
         process.end_trace(&mut events);
     }
     for event in &mut events {
-        site.apply(event);
+        apply_site(site, event);
     }
     events
+}
+
+/// Gives `event` the role that the site has stated. What a scheduler or a launcher reports stays as it is.
+fn apply_site(site: &KnownFailures, event: &mut Event<'_>) {
+    if site.is_empty() || event.is_exit() || matches!(event.kind, Kind::Verdict(_) | Kind::Start) {
+        return;
+    }
+
+    if let Some((_, row)) = site.find_cause(&event.text) {
+        let severity = event.fault().map_or(Severity::Caught, |fault| fault.severity.max(Severity::Caught));
+        event.headline = Some(shorten(row));
+        event.kind = Kind::Fault(Fault { severity, role: Role::Specific });
+        event.progress = None;
+        event.is_known_cause = true;
+        return;
+    }
+    event.kind = match (site.find(&event.message()).map(|entry| entry.role), event.kind) {
+        (Some(known::Role::Consequence), Kind::Fault(fault)) => {
+            Kind::Fault(Fault { role: Role::Wrapper, ..fault })
+        }
+        (
+            Some(known::Role::Consequence | known::Role::Harmless),
+            Kind::Fault(_) | Kind::Complaint | Kind::Nan,
+        ) => Kind::Ordinary,
+        (_, kind) => kind,
+    };
 }
 
 /// Returns `true` if `text` is indented as Python's warnings indent a statement, and is not a part of other output.
@@ -194,7 +220,7 @@ fn classify(row: &Row<'_>, meanings: Meanings, progress: Option<&Progress>) -> O
         return Some(Kind::Nan);
     }
     if let Some(severity) = severity {
-        return Some(Kind::Fault(Fault { severity, role: role(&row.text) }));
+        return Some(Kind::Fault(Fault { severity, role: Role::for_message(&row.text) }));
     }
     // Libraries report the ends and the failures of their inner steps at this level.
     if row.is_debug && !meanings.has_any(&[Meaning::Done, Meaning::FrameworkDone]) {
@@ -234,26 +260,6 @@ fn severity(row: &Row<'_>, meanings: Meanings) -> Option<Severity> {
     (is_error_level || meanings.has(Meaning::Error)).then_some(Severity::Error)
 }
 
-/// Returns what the error `message` explains.
-pub(crate) fn role(message: &str) -> Role {
-    let meanings = Meanings::for_row(message);
-    let details = Meanings::details(message);
-
-    if meanings.has(Meaning::Interrupted) {
-        Role::Interrupted
-    } else if meanings.has(Meaning::Terminated) {
-        Role::Terminated
-    } else if meanings.has(Meaning::TraceHeader) || details.has(Meaning::Wrapper) {
-        Role::Wrapper
-    } else if details.has(Meaning::Peer) && !known::category(message).is_local() {
-        Role::Peer
-    } else if details.has(Meaning::LostConnection) {
-        Role::LostConnection
-    } else {
-        Role::Specific
-    }
-}
-
 /// Returns how strongly a row claims that the whole run has completed, if at all.
 fn claim(text: &str, meanings: Meanings, progress: Option<&Progress>) -> Option<Claim> {
     if meanings.has(Meaning::FrameworkDone) {
@@ -273,11 +279,6 @@ fn claim(text: &str, meanings: Meanings, progress: Option<&Progress>) -> Option<
         && !text.to_ascii_lowercase().contains("early stop");
     let is_partial = is_short || Meanings::details(text).has(Meaning::Partial);
     if is_partial { None } else { Some(claim) }
-}
-
-/// Returns `true` if `text` has a step, a loss or a progress bar.
-pub fn has_progress(text: &str) -> bool {
-    progress::MARK.is_match(text)
 }
 
 /// Returns `true` if diagnoses or curves need `text`, because it has training progress or says how a run ended.

@@ -22,6 +22,7 @@
 //! ```
 
 mod cause;
+mod diagnose;
 mod events;
 pub mod metrics;
 mod outcome;
@@ -31,22 +32,25 @@ pub mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use cause::diagnosis::Diagnosis;
 pub use cause::kernel;
-pub use events::{has_progress, is_evidence, is_stack_frame};
-pub use outcome::divergence::has_nan;
+pub use events::{is_evidence, is_stack_frame};
+pub use outcome::finding::{Confidence, Finding, FindingKind, Rfc3339, Status};
 pub use outcome::silent_run::{MAX_PAUSE_LABEL, parse_pause};
+pub use outcome::usage::Usage;
 pub use reading::accounting::Accounting;
-pub use reading::evidence::{Evidence, Level, Line, Rhythm, Source};
+pub use reading::evidence::Evidence;
 pub use reading::heartbeats::Heartbeats;
-pub use reading::job::{Job, Usage};
-pub use reading::known::KnownFailures;
+pub use reading::job::Job;
+pub use reading::known::{Category, KnownFailures, RetryVerdict};
+pub use reading::line::{Level, Line, Origin, Source};
+pub use reading::marks::{has_nan, has_progress};
+pub use reading::rhythm::Rhythm;
 pub use reading::window::Window;
-pub use reading::workers::{Activity, Origin, WorkerId, WorkerStats};
+pub use reading::workers::{Activity, WorkerId, WorkerStats};
 pub use reading::{identity, paths};
 pub use report::facts::Facts;
-pub use report::next::{NextStep, RetryVerdict, Seen};
+pub use report::next::{NextStep, Seen};
 pub use report::progress::RunProgress;
-pub use report::run::{
-    Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Run, RunList, RunReport, Status, Worker,
-};
+pub use report::run::{Run, RunList, RunReport, Worker};
 pub use report::summary;

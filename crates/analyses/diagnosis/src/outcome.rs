@@ -10,41 +10,36 @@
 //! faults are a subset of the standing ones.
 
 pub(crate) mod attempts;
+pub(crate) mod circumstances;
 pub(crate) mod completion;
 pub(crate) mod divergence;
+pub(crate) mod finding;
 pub(crate) mod handlers;
 pub(crate) mod recovery;
 pub(crate) mod silent_run;
 pub(crate) mod silent_workers;
 pub(crate) mod timeline;
+pub(crate) mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skald_model::time::{Timestamp, TimestampExt};
+use skald_model::time::TimestampExt as _;
 use skald_patterns::Extent;
 
+use self::attempts::{is_outlived, is_resumed};
+use self::circumstances::Circumstances;
+use self::finding::{Finding, FindingKind, Status};
 use self::recovery::Faults;
-use self::timeline::{Liveness, MAX_CLOCK_SKEW, MAX_SHUTDOWN_LINES, Timeline, Trail, after};
+use self::timeline::{Liveness, MAX_SHUTDOWN_LINES, Timeline, Trail};
 use crate::cause::Suspects;
-use crate::events::event::{Claim, Event, Kind, Role, Severity, Verdict};
-use crate::reading::evidence::Evidence;
-use crate::reading::known;
-use crate::reading::workers::{WorkerId, WorkerStats};
-use crate::report::facts;
-use crate::report::run::{Category, Finding, FindingKind, Status, signature};
+use crate::events::event::{Event, Kind, Role, Severity, Verdict, signature};
+use crate::reading::known::{self, Category};
+use crate::reading::times::{self, MAX_CLOCK_SKEW};
 
 /// An announced retry that has not begun after this time is not coming.
 const MAX_RETRY_DELAY: Duration = Duration::from_hours(6);
 const MAX_SURVIVED_CRASHES: usize = 8;
-
-/// What the outcome of an attempt depends on, apart from its events.
-pub(crate) struct Circumstances<'a> {
-    /// The workers that took part.
-    pub(crate) workers: BTreeMap<&'a WorkerId, &'a WorkerStats>,
-    pub(crate) evidence: &'a Evidence,
-    pub(crate) now: Timestamp,
-}
 
 /// How an attempt ended.
 pub(crate) struct Outcome {
@@ -68,7 +63,7 @@ pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumst
         silent_workers::is_running(circumstances) || silent_run::awaits_step(timeline, circumstances.now);
     let lines = timeline.events.iter().map(|event| event.line);
     let liveness =
-        if is_running && !facts::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
+        if is_running && !times::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
     let mut faults = Faults::new(timeline, liveness);
     if liveness == Liveness::Live
         && !faults.decisive.iter().any(|fault| fault.is_at_least(Severity::Crash))
@@ -355,25 +350,6 @@ impl<'a> Attempt<'a> {
             crashes.iter().take(MAX_SURVIVED_CRASHES).map(|crash| crash.to_finding(FindingKind::Error));
         findings.map(|finding| Finding { recovered: true, ..finding }).collect()
     }
-}
-
-/// Returns `true` if `event` put the job back into the queue, and the accounting shows that it left it again.
-pub(crate) fn is_outlived(event: &Event<'_>, evidence: &Evidence) -> bool {
-    event.kind == Kind::Verdict(Verdict::Ended)
-        && evidence.job.as_ref().is_some_and(|job| job.has_outlived(event.time()))
-        && matches!(event.category(), Category::Preempted | Category::Hardware)
-}
-
-/// Returns `true` if the job ran again after `verdict`. A job that is being stopped may still log a few steps, so
-/// after a stop, it must go on for many lines or a long time.
-pub(crate) fn is_resumed(timeline: &Timeline<'_>, verdict: &Event<'_>) -> bool {
-    let source = timeline.source(verdict);
-    let is_stop = matches!(verdict.kind, Kind::Verdict(Verdict::Cancelled | Verdict::Ended));
-    let goes_far = after(&source.routine, verdict).len() > MAX_SHUTDOWN_LINES
-        || source.completes_after(verdict, Claim::Sentence);
-    // Time is measured from the next progress, because in a file, a verdict has the timestamp of the line before it.
-    let goes_long = after(&source.progress, verdict).first().is_some_and(|next| source.outlasts(next));
-    source.advances_after(verdict) && (!is_stop || goes_far || goes_long)
 }
 
 impl Outcome {

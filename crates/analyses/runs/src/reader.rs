@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::{
-    Category, Diagnosis, Facts, Heartbeats, Job, KnownFailures, Rhythm, Run, Status, Window,
+    Category, Diagnosis, Evidence, Heartbeats, Job, KnownFailures, Rhythm, Run, Status, Window,
 };
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt};
@@ -188,7 +188,7 @@ impl Reader<'_> {
     fn tail_length(&self, lines: u64) -> usize {
         let ranks = self.run.ranks.len().max(self.run.known_ranks).max(self.run.processes.len());
         let tail = LONG_TAIL_LINES.min(TAIL_LINES + RANK_LINES * ranks);
-        let whole = tail + Facts::HEAD_LINES;
+        let whole = tail + Evidence::HEAD_LINES;
         if lines < whole as u64 { whole } else { tail }
     }
 
@@ -197,7 +197,7 @@ impl Reader<'_> {
         sources.retain(|source| source.extent.lines >= self.tail_length(source.extent.lines) as u64);
         for source in sources.iter().take(MAX_HEADS) {
             let selection = self.context.with_stages(&source.filter);
-            let entries = self.analyzer.entries(&selection, Direction::Forward, Facts::HEAD_LINES).await?;
+            let entries = self.analyzer.entries(&selection, Direction::Forward, Evidence::HEAD_LINES).await?;
             collected.add_head(&entries);
             collected.reserve().await?;
         }

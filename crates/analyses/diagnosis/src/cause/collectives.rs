@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use skald_records::pattern::Pattern;
 
 use crate::events::event::Event;
+use crate::outcome::finding::{Confidence, Finding, FindingKind};
 use crate::reading::workers::WorkerId;
-use crate::report::run::{Confidence, Finding, FindingKind};
 
 const MAX_FINDINGS: usize = 8;
 

@@ -9,10 +9,12 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
 use skald_records::pattern::Pattern;
 
+use crate::cause::diagnosis::Diagnosis;
 pub use crate::cause::nodes::short_name;
 use crate::events::event::shorten;
 use crate::events::messages::{Meaning, Meanings};
-use crate::report::run::{Category, Confidence, Diagnosis, Finding, FindingKind, Rfc3339, Status};
+use crate::outcome::finding::{Confidence, Finding, FindingKind, Rfc3339, Status};
+use crate::reading::known::Category;
 
 /// Each line that can explain a run contains one of these.
 pub const KEYWORDS: [&str; 6] =

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skald_records::pattern::Pattern;
 
+use crate::cause::diagnosis::Diagnosis;
+use crate::outcome::finding::{FindingKind, Status};
 use crate::reading::evidence::Evidence;
 use crate::reading::job::Job;
+use crate::reading::known::Category;
 use crate::reading::normalize::Row;
 use crate::reading::ranks::numbers_a_launcher;
-use crate::report::run::{Category, Diagnosis, FindingKind, Status};
 
 /// `srun` lists at most this many tasks for one node.
 const MAX_TASKS_PER_NODE: usize = 1024;

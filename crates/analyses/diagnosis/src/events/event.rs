@@ -5,12 +5,18 @@
 use std::time::Duration;
 
 use skald_model::time::{Timestamp, TimestampExt};
+use skald_records::pattern::Pattern;
 
+use crate::events::messages::{Meaning, Meanings};
 use crate::events::progress::Progress;
-use crate::reading::evidence::Line;
-use crate::reading::known;
+use crate::reading::known::{self, Category};
+use crate::reading::line::Line;
 use crate::reading::workers::WorkerId;
-use crate::report::run::{Category, Confidence, Finding, FindingKind, Rfc3339};
+
+static WARNING: Pattern = Pattern::new(r"(?i)warn|\bW\d{4} ");
+static SLURM_PREAMBLE: Pattern = Pattern::new(
+    r"^.*\*\*\* (?:JOB|STEP) \S+ (?:ON \S+ )?(CANCELLED) AT \S+| \*\*\*.*|^slurmstepd\S* error: ",
+);
 
 /// A row, or all rows of a traceback.
 #[derive(Clone, Debug)]
@@ -122,6 +128,28 @@ pub(crate) enum Verdict {
     Ended,
 }
 
+impl Role {
+    /// Returns what the error `message` explains.
+    pub(crate) fn for_message(message: &str) -> Self {
+        let meanings = Meanings::for_row(message);
+        let details = Meanings::details(message);
+
+        if meanings.has(Meaning::Interrupted) {
+            Self::Interrupted
+        } else if meanings.has(Meaning::Terminated) {
+            Self::Terminated
+        } else if meanings.has(Meaning::TraceHeader) || details.has(Meaning::Wrapper) {
+            Self::Wrapper
+        } else if details.has(Meaning::Peer) && !known::category(message).is_local() {
+            Self::Peer
+        } else if details.has(Meaning::LostConnection) {
+            Self::LostConnection
+        } else {
+            Self::Specific
+        }
+    }
+}
+
 impl Event<'_> {
     pub(crate) fn time(&self) -> Timestamp {
         self.line.time
@@ -163,6 +191,10 @@ impl Event<'_> {
         matches!(self.kind, Kind::Ordinary | Kind::Complaint | Kind::Nan | Kind::Completion(Claim::Word))
     }
 
+    pub(crate) fn is_warning(&self) -> bool {
+        WARNING.is_match(self.line.stored())
+    }
+
     /// Returns `true` if this event is known to come after `other`.
     pub(crate) fn follows(&self, other: &Self) -> bool {
         self.source == other.source && self.index > other.index
@@ -175,33 +207,6 @@ impl Event<'_> {
 
     pub(crate) fn category(&self) -> Category {
         known::category(&self.message())
-    }
-
-    pub(crate) fn to_finding(&self, kind: FindingKind) -> Finding {
-        Finding {
-            kind,
-            worker: self.worker.to_string(),
-            time: Rfc3339(self.time()),
-            message: self.message(),
-            text: self.text.clone(),
-            confidence: self.confidence(kind),
-            recovered: false,
-        }
-    }
-
-    fn confidence(&self, kind: FindingKind) -> Confidence {
-        match (kind, self.kind) {
-            (FindingKind::Silent, _) => Confidence::Medium,
-            (FindingKind::Killed | FindingKind::Nan, _) => Confidence::High,
-            (FindingKind::Error, Kind::Fault(Fault { role: Role::Specific, severity })) => {
-                if severity >= Severity::Crash || self.is_known_cause {
-                    Confidence::High
-                } else {
-                    Confidence::Medium
-                }
-            }
-            _ => Confidence::Low,
-        }
     }
 }
 
@@ -216,4 +221,11 @@ pub(crate) fn shorten(message: &str) -> String {
         Some((head, tail)) => format!("{} … {}", &message[..head], &message[tail..]),
         None => message.to_owned(),
     }
+}
+
+/// Returns the part of `message` that is the same whenever the error occurs, and whichever exception has wrapped it.
+pub(crate) fn signature(message: &str) -> String {
+    let root = message.rsplit_once(" (after ").and_then(|(_, root)| root.strip_suffix(')'));
+    let root = root.filter(|root| root.contains(": ")).unwrap_or(message);
+    skald_records::signature::shape(&SLURM_PREAMBLE.replace_all(root, "$1"))
 }

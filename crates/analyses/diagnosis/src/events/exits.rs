@@ -4,9 +4,9 @@ use skald_records::pattern::Pattern;
 
 use crate::events::event::{Fault, Role, Severity};
 use crate::events::messages::{Meaning, Meanings};
-use crate::reading::known;
-use crate::reading::workers::{Origin, Roster, WorkerId};
-use crate::report::run::Category;
+use crate::reading::known::{self, Category};
+use crate::reading::line::Origin;
+use crate::reading::workers::{Roster, WorkerId};
 
 const SIGINT: i32 = 2;
 const SIGABRT: i32 = 6;

@@ -1,7 +1,4 @@
-//! Reads the progress of a loop from a line.
-//!
-//! A *mark* is a piece of text that shows progress. For example, `epoch 3/10 step 250 loss=0.4` has three marks: two
-//! counters and a loss.
+//! Reads the progress of a loop from the [marks](crate::reading::marks) of a line.
 
 use std::hash::{BuildHasher as _, Hasher as _};
 
@@ -9,19 +6,10 @@ use rustc_hash::{FxBuildHasher, FxHasher};
 use skald_records::pattern::Pattern;
 
 use crate::events::messages::{Meaning, Meanings};
+use crate::reading::marks::MARK;
 
 /// A loop is near its end in the last of this many equal parts.
 const LOOP_PARTS: u64 = 20;
-
-/// A counter with its optional total, a fraction with its unit, a loss, or the fraction of a bar.
-pub(crate) static MARK: Pattern = Pattern::new(concat!(
-    r#"(?i)(?:best.|\b|_)(?:step|iter|iteration|epoch|batch|fold|round|trial|episode)(?:\((?:train|val)\))?"#,
-    r#"["']?[ =:\[(#]+["']?"#,
-    r"\d+(?:,\d\d\d)*(?:(?: */ *| of | out of )\d+(?:,\d\d\d)*)?",
-    r"|\d+(?:/| of | out of )\d+ (?:epoch|step|iteration|fold|round|trial)s",
-    r#"|loss["']?[ =:\[]+["'-]?\d"#,
-    r"|\d%\|[^|]*\|(?: *\d+/\d+ )?|\[ *\d+/ *\d+\]|^ *\d+/\d+ (?:\[|━)",
-));
 
 static EVALUATION: Pattern = Pattern::new(r"(?i)\b(?:eval|val|test|predict)");
 

@@ -20,8 +20,8 @@ use skald_records::{MAX_PAUSE, progress_bar, trace};
 use crate::events::event::{Event, Fault, Kind, Role, Severity, shorten};
 use crate::events::messages::{Meaning, Meanings};
 use crate::events::progress::Progress;
-use crate::events::{has_progress, role};
-use crate::reading::evidence::Level;
+use crate::reading::line::Level;
+use crate::reading::marks::has_progress;
 use crate::reading::normalize::Row;
 
 /// The number of consecutive other rows after which a trace has ended.
@@ -319,7 +319,7 @@ impl Trace {
             return;
         }
 
-        let roles: Vec<Role> = self.messages.iter().map(|message| role(&message.text)).collect();
+        let roles: Vec<Role> = self.messages.iter().map(|message| Role::for_message(&message.text)).collect();
         // A stop signal takes precedence, because exceptions during a shutdown are its consequences. Otherwise the
         // smallest role is the most informative.
         let signal = roles.iter().find(|role| matches!(role, Role::Interrupted | Role::Terminated));

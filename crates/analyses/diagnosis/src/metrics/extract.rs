@@ -18,10 +18,8 @@ use std::sync::LazyLock;
 use regex::bytes::Regex;
 use skald_model::EntryLabels;
 
-use super::is_counter;
+use super::names::{PROGRESS, is_counter};
 
-/// The name of a fraction that has none in the line, such as the `450/1000` of a progress bar.
-pub const PROGRESS: &str = "progress";
 /// The maximum length of a name.
 pub const MAX_NAME_BYTES: usize = 128;
 /// The maximum number of fields in one record.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use skald_model::EntryLabels;
 
 use super::extract::{EVALUATIONS, Extractor, Field};
-use super::is_counter;
+use super::names::is_counter;
 
 /// The maximum number of names that a survey tracks.
 const MAX_NAMES: usize = 20_000;

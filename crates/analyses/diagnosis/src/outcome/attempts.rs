@@ -1,7 +1,7 @@
-//! Splits a run into tasks and attempts, and combines their outcomes.
+//! Splits a run into tasks and attempts.
 //!
 //! A *run* is one execution of a job or workflow. A workflow has several *tasks*, and each restart of a task begins
-//! a new *attempt*. A task has the outcome of its last attempt, and a run has the outcome of its worst task.
+//! a new *attempt*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,107 +9,21 @@ use std::time::Duration;
 use skald_model::Timestamp;
 use skald_records::pattern::Pattern;
 
-use crate::events::event::{Claim, Event, Kind, Role, Severity, Verdict};
+use crate::events::event::{Claim, Event, Kind, Role, Severity, Verdict, signature};
 use crate::outcome::recovery::Faults;
-use crate::outcome::timeline::{Liveness, MAX_SHUTDOWN_TIME, Timeline};
-use crate::outcome::{self, Circumstances, Outcome, handlers};
+use crate::outcome::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, after};
 use crate::reading::evidence::{ACCOUNTING_FILE, Evidence};
-use crate::reading::job::Usage;
+use crate::reading::known::Category;
 use crate::reading::paths::RunFile;
-use crate::reading::workers::{Roster, WorkerId, WorkerStats};
-use crate::report::next;
-use crate::report::run::{Category, Diagnosis, Finding, Status, signature};
 
-const MAX_FINDINGS: usize = 64;
 /// Twice the longest time for which the kubelet waits before it restarts a container.
 const MAX_BACKOFF: Duration = Duration::from_mins(10);
 
 static TASK_ID: Pattern = Pattern::new(r"task_id=([\w.-]*\w)");
 
-/// What the tasks of a run share.
-struct Context<'a> {
-    evidence: &'a Evidence,
-    workers: &'a BTreeMap<WorkerId, WorkerStats>,
-    /// The times at which containers were replaced.
-    replacements: &'a [Timestamp],
-    has_several_tasks: bool,
-    now: Timestamp,
-}
-
-pub(crate) fn diagnose(
-    evidence: &Evidence,
-    roster: &Roster,
-    events: Vec<Event<'_>>,
-    now: Timestamp,
-) -> Diagnosis {
-    let mut workers = roster.stats(&evidence.activities);
-    for event in &events {
-        record_event(&mut workers, event);
-    }
-
-    let last_progress =
-        events.iter().rfind(|event| event.progress.is_some()).map_or(Timestamp::MIN, Event::time);
-    let mut tasks = split_tasks(events);
-    for events in &mut tasks {
-        handlers::mark_caught(events);
-    }
-
-    let replacements = roster.restarts(&evidence.activities);
-    let context = Context {
-        evidence,
-        workers: &workers,
-        replacements: &replacements,
-        has_several_tasks: tasks.len() > 1,
-        now,
-    };
-
-    let mut restarts = replacements.len();
-    let mut outcomes = Vec::new();
-    for events in &tasks {
-        let starts = context.attempt_starts(events);
-        restarts = restarts.max(starts.len() - 1);
-        outcomes.push(context.task_outcome(events, &starts));
-    }
-
-    // The worst status sorts first, and among equals, the earliest cause.
-    outcomes.sort_by_key(|outcome| (outcome.status, outcome.findings.first().map(|finding| finding.time)));
-    let status = outcomes.first().map_or(Status::Stopped, |outcome| outcome.status);
-    let has_restarted = restarts > 0 || evidence.job.as_ref().is_some_and(|job| job.latest().requeues > 0);
-    let findings = outcomes.into_iter().flat_map(|outcome| outcome.findings).take(MAX_FINDINGS).collect();
-    Diagnosis {
-        status,
-        category: None,
-        repeated: tasks.iter().find_map(|events| next::repeated_crash(events, has_restarted)),
-        findings,
-        workers,
-        restarts,
-        last_progress,
-        nodes: BTreeSet::new(),
-        node: String::new(),
-        usage: Usage::default(),
-        kernel_fault: None,
-        hints: Vec::new(),
-    }
-}
-
-/// Updates a worker's statistics with what line counts do not show: its latest step, and crashes without a level.
-fn record_event(workers: &mut BTreeMap<WorkerId, WorkerStats>, event: &Event<'_>) {
-    if event.fault().is_some() {
-        // The worker may have no lines of its own, if only the launcher reports its fault.
-        let stats = workers.entry(event.worker.clone()).or_default();
-        if event.is_at_least(Severity::Caught) && !event.is_exit() && stats.extent.lines > 0 {
-            stats.errors = stats.errors.max(1);
-        }
-    } else if let Some(step) = event.step()
-        && let Some(stats) = workers.get_mut(&event.worker)
-    {
-        stats.step = Some(step);
-    }
-}
-
 /// Returns the events of each task in the order of its attempts. An event whose source names no task belongs to the
 /// task that the next verdict names, so the events are visited backward.
-fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
+pub(crate) fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
     let mut named = events.iter().rev().find_map(verdict_task).unwrap_or_default();
     let mut tasks = BTreeMap::<&str, Vec<Event<'_>>>::new();
     for event in events.into_iter().rev() {
@@ -137,76 +51,38 @@ fn verdict_task<'a>(event: &Event<'a>) -> Option<&'a str> {
     if matches!(event.kind, Kind::Verdict(_)) { TASK_ID.capture(event.line.stored()) } else { None }
 }
 
-impl Context<'_> {
-    /// Returns the index of the first event of each attempt.
-    fn attempt_starts(&self, events: &[Event<'_>]) -> Vec<usize> {
-        let restarts = [
-            announced_starts(events),
-            relaunches(events, self.evidence),
-            if self.replacements.is_empty() { appended_runs(events) } else { Vec::new() },
-            resubmissions(events),
-            self.new_containers(events),
-        ];
+/// Returns the index of the first event of each attempt of a task. `replacements` are the times at which containers were replaced.
+pub(crate) fn starts(events: &[Event<'_>], evidence: &Evidence, replacements: &[Timestamp]) -> Vec<usize> {
+    let restarts = [
+        announced_starts(events),
+        relaunches(events, evidence),
+        if replacements.is_empty() { appended_runs(events) } else { Vec::new() },
+        resubmissions(events),
+        new_containers(events, replacements),
+    ];
 
-        // Several methods may detect the same restart at different lines, so their results cannot be merged. Use the
-        // method that found the most, but begin the last attempt at the latest restart that any method found.
-        let latest = restarts.iter().flatten().max().copied();
-        let mut starts = restarts.into_iter().max_by_key(Vec::len).unwrap_or_default();
-        starts.pop();
-        starts.extend(latest);
-        starts.insert(0, 0);
-        starts
-    }
+    // Several methods may detect the same restart at different lines, so their results cannot be merged. Use the
+    // method that found the most, but begin the last attempt at the latest restart that any method found.
+    let latest = restarts.iter().flatten().max().copied();
+    let mut starts = restarts.into_iter().max_by_key(Vec::len).unwrap_or_default();
+    starts.pop();
+    starts.extend(latest);
+    starts.insert(0, 0);
+    starts
+}
 
-    /// Returns where a new container took over. It counts as a new attempt if some work follows, or if it is no part of a crash loop.
-    fn new_containers(&self, events: &[Event<'_>]) -> Vec<usize> {
-        let last_work = events.iter().rposition(shows_work).unwrap_or_default();
-        let is_fresh = |start: usize| {
-            events[start].since(&events[start - 1]) > MAX_BACKOFF && may_open_job(&events[start])
-        };
-        let is_attempt =
-            |start: &usize| (1..events.len()).contains(start) && (*start <= last_work || is_fresh(*start));
+/// Returns where a new container took over. It counts as a new attempt if some work follows, or if it is no part of a crash loop.
+fn new_containers(events: &[Event<'_>], replacements: &[Timestamp]) -> Vec<usize> {
+    let last_work = events.iter().rposition(shows_work).unwrap_or_default();
+    let is_fresh =
+        |start: usize| events[start].since(&events[start - 1]) > MAX_BACKOFF && may_open_job(&events[start]);
+    let is_attempt =
+        |start: &usize| (1..events.len()).contains(start) && (*start <= last_work || is_fresh(*start));
 
-        let starts =
-            self.replacements.iter().map(|time| events.partition_point(|event| event.time() < *time));
-        let mut starts: Vec<_> = starts.filter(is_attempt).collect();
-        starts.dedup();
-        starts
-    }
-
-    /// Returns the outcome of the last attempt. If the previous attempt failed, adds its cause as a recovered finding.
-    fn task_outcome(&self, events: &[Event<'_>], starts: &[usize]) -> Outcome {
-        let [.., previous, last] = *starts else { return self.attempt_outcome(events) };
-
-        let mut outcome = self.attempt_outcome(&events[last..]);
-        // A later attempt shows that this one is over.
-        let before = Context { now: Timestamp::MAX, ..*self }.attempt_outcome(&events[previous..last]);
-        if before.status == Status::Failed
-            && let Some(cause) = before.findings.into_iter().next()
-        {
-            outcome.findings.push(Finding { recovered: true, ..cause });
-        }
-        outcome
-    }
-
-    fn attempt_outcome(&self, events: &[Event<'_>]) -> Outcome {
-        let timeline = Timeline::new(events);
-        let since = match events.first() {
-            Some(first) if first.index > 0 => first.time(),
-            _ => Timestamp::MIN,
-        };
-        let workers = self.workers.iter().filter(|(worker, stats)| {
-            if self.has_several_tasks {
-                timeline.workers.contains_key(worker)
-            } else {
-                worker.rank.is_some() || stats.extent.last >= since
-            }
-        });
-
-        let circumstances =
-            Circumstances { workers: workers.collect(), evidence: self.evidence, now: self.now };
-        outcome::decide(&timeline, &circumstances)
-    }
+    let starts = replacements.iter().map(|time| events.partition_point(|event| event.time() < *time));
+    let mut starts: Vec<_> = starts.filter(is_attempt).collect();
+    starts.dedup();
+    starts
 }
 
 fn shows_work(event: &Event<'_>) -> bool {
@@ -325,10 +201,12 @@ fn relaunches(events: &[Event<'_>], evidence: &Evidence) -> Vec<usize> {
     // The overtaken faults are those after which the work went on.
     let mut ends = Faults::new(&timeline, Liveness::Final).overtaken;
     ends.retain(|fault| fault.is_exit());
-    ends.extend(events.iter().filter(|event| is_requeue(event) && outcome::is_resumed(&timeline, event)));
-    ends.extend(events.iter().filter(|event| {
-        outcome::is_outlived(event, evidence) && timeline.source(event).advances_after(event)
-    }));
+    ends.extend(events.iter().filter(|event| is_requeue(event) && is_resumed(&timeline, event)));
+    ends.extend(
+        events
+            .iter()
+            .filter(|event| is_outlived(event, evidence) && timeline.source(event).advances_after(event)),
+    );
     // A script that requeues itself has nothing left to stop, so what follows is the next attempt.
     let own_requeues = events.windows(3).filter(|three| {
         three[0].has_role(Role::Exit)
@@ -349,4 +227,63 @@ fn relaunches(events: &[Event<'_>], evidence: &Evidence) -> Vec<usize> {
 
 fn is_requeue(event: &Event<'_>) -> bool {
     event.kind == Kind::Verdict(Verdict::Ended)
+}
+
+/// Returns `true` if `event` put the job back into the queue, and the accounting shows that it left it again.
+pub(crate) fn is_outlived(event: &Event<'_>, evidence: &Evidence) -> bool {
+    event.kind == Kind::Verdict(Verdict::Ended)
+        && evidence.job.as_ref().is_some_and(|job| job.has_outlived(event.time()))
+        && matches!(event.category(), Category::Preempted | Category::Hardware)
+}
+
+/// Returns `true` if the job ran again after `verdict`. A job that is being stopped may still log a few steps, so
+/// after a stop, it must go on for many lines or a long time.
+pub(crate) fn is_resumed(timeline: &Timeline<'_>, verdict: &Event<'_>) -> bool {
+    let source = timeline.source(verdict);
+    let is_stop = matches!(verdict.kind, Kind::Verdict(Verdict::Cancelled | Verdict::Ended));
+    let goes_far = after(&source.routine, verdict).len() > MAX_SHUTDOWN_LINES
+        || source.completes_after(verdict, Claim::Sentence);
+    // Time is measured from the next progress, because in a file, a verdict has the timestamp of the line before it.
+    let goes_long = after(&source.progress, verdict).first().is_some_and(|next| source.outlasts(next));
+    source.advances_after(verdict) && (!is_stop || goes_far || goes_long)
+}
+
+/// Returns the signature of the last crash of a task, if an earlier attempt ended with the same and got as far.
+pub(crate) fn repeated_crash(events: &[Event<'_>], has_restarted: bool) -> Option<String> {
+    let mut crashes = events
+        .iter()
+        .rev()
+        .filter(|event| event.is_at_least(Severity::Crash) && event.has_role(Role::Specific));
+    let last = crashes.next()?;
+    let wanted = signature(&last.message());
+
+    // The ranks of one attempt crash alike, too.
+    let opening = signature(&events.first()?.text);
+    let exit = events[..last.index]
+        .iter()
+        .rfind(|event| event.is_exit() || event.line.source.attempt < last.line.source.attempt)?;
+    let starts_again = events[exit.index..last.index]
+        .iter()
+        .any(|event| event.is_routine() && signature(&event.text) == opening);
+    let earlier = crashes.find(|crash| {
+        crash.index <= exit.index
+            && (crash.source == last.source || crash.line.source.attempt < last.line.source.attempt)
+    })?;
+
+    let (before, after) = events.split_at(exit.index);
+    let has_progressed = position(after) > position(before)
+        || (position(after).is_none() && after.iter().any(|event| event.progress.is_some()));
+    ((has_restarted || starts_again) && !has_progressed && signature(&earlier.message()) == wanted)
+        .then_some(wanted)
+}
+
+/// Returns the counters of the last step, outermost first.
+fn position(events: &[Event<'_>]) -> Option<Vec<u64>> {
+    let progress = events
+        .iter()
+        .filter_map(|event| event.progress.as_ref())
+        .rfind(|progress| !progress.counters.is_empty())?;
+    let mut counters = progress.counters.clone();
+    counters.sort_by_key(|counter| std::cmp::Reverse(counter.unit));
+    Some(counters.iter().map(|counter| counter.position).collect())
 }

@@ -17,14 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skald_records::progress_bar::has_full_bar;
 
-use crate::events::event::{Claim, Event, Kind};
+use crate::events::event::{Claim, Event, Kind, signature};
 use crate::events::messages::{Meaning, Meanings};
 use crate::events::progress::{Counter, Progress, Unit};
-use crate::outcome::silent_workers::is_warning;
-use crate::outcome::timeline::{Liveness, MAX_CLOCK_SKEW, Timeline, Trail, after};
+use crate::outcome::timeline::{Liveness, Timeline, Trail, after};
 use crate::reading::evidence::Evidence;
+use crate::reading::times::MAX_CLOCK_SKEW;
 use crate::reading::workers::WorkerId;
-use crate::report::run::signature;
 
 /// The number of lines, such as results, that may follow closing words or a full bar.
 const MAX_EPILOGUE_LINES: usize = 12;
@@ -255,7 +254,7 @@ fn has_closing_words(
 ) -> bool {
     let Some(words) = trail.completion(claim) else { return false };
     let mut later = after(&trail.routine, words).to_vec();
-    later.retain(|line| !is_warning(line));
+    later.retain(|line| !line.is_warning());
 
     // Words at the very end count even if they occurred before, because a script may run a program several times.
     // A numbered word, as in `shard 3 done`, may end just one item, so it must pass the checks below.
@@ -303,7 +302,7 @@ fn recurs(timeline: &Timeline<'_>, words: &Event<'_>) -> bool {
 /// Returns `true` if the log ends with a result such as `Test accuracy: 0.93`. One that was logged before, or that follows one of the
 /// first epochs, may end just an epoch.
 fn ends_with_new_result(timeline: &Timeline<'_>, trail: &Trail<'_>) -> bool {
-    let mut last_lines = trail.routine.iter().rev().filter(|line| !is_warning(line)).take(MAX_LAST_LINES);
+    let mut last_lines = trail.routine.iter().rev().filter(|line| !line.is_warning()).take(MAX_LAST_LINES);
     let Some(result) = last_lines.find(|line| Meanings::details(&line.text).has(Meaning::Result)) else {
         return false;
     };

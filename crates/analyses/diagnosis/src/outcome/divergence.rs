@@ -6,23 +6,10 @@ use skald_model::time::TimestampExt;
 use skald_records::pattern::Pattern;
 
 use crate::events::event::{Event, Kind};
-use crate::outcome::timeline::MAX_CLOCK_SKEW;
-use crate::report::run::{Finding, FindingKind};
+use crate::outcome::finding::{Finding, FindingKind};
+use crate::reading::times::MAX_CLOCK_SKEW;
 
-/// A regular expression for a loss that is not finite. Hugging Face logs it as 0 with a gradient norm of NaN.
-pub(crate) const NAN_PATTERN: &str = concat!(
-    r#"(?i)loss["']?(?: is| became)?[ =:]+(?:tensor\(|["'])?-?(?:nan|inf|infinity)\b|\b(?:nan|non-finite) loss"#,
-    r#"|\bloss["']?[ =:]+["']?0(?:\.0+)?["', ].*grad_norm["']?[ =:]+["']?nan"#,
-);
-static NAN: Pattern = Pattern::new(NAN_PATTERN);
-/// Programs initialize their best loss with infinity.
-static BEST_LOSS: Pattern = Pattern::new(r"(?i)(?:best|min)[a-z_ ]{0,12}loss");
 static ABOUT_NAN: Pattern = Pattern::new(r"(?i)\b(?:nan|finite|inf)\b");
-
-/// Returns `true` if `text` has a loss that is not finite.
-pub fn has_nan(text: &str) -> bool {
-    NAN.is_match(text) && NAN.is_match(&BEST_LOSS.replace_all(text, ""))
-}
 
 /// Returns `true` if `finding` is an error that a loss of NaN explains.
 pub(crate) fn is_about_nan(finding: &Finding) -> bool {

@@ -16,11 +16,10 @@ use std::time::Duration;
 
 use skald_records::pattern::Pattern;
 
-use crate::events::event::{Claim, Event, Kind, Severity};
+use crate::events::event::{Claim, Event, Kind, Severity, signature};
 use crate::events::progress::Progress;
 use crate::outcome::recovery::{MAX_LAST_WORDS, is_overtaken};
 use crate::outcome::timeline::{MAX_SHUTDOWN_LINES, Timeline, after};
-use crate::report::run::signature;
 
 /// The least time in which a script starts again and makes a step.
 const MIN_RESTART_TIME: Duration = Duration::from_secs(10);

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use skald_model::time::SECOND;
 
-use crate::events::event::{Claim, Event, Role, Severity};
+use crate::events::event::{Claim, Event, Role, Severity, signature};
 use crate::events::messages::{Meaning, Meanings};
 use crate::events::progress::Progress;
 use crate::outcome::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after};
-use crate::report::run::{Category, signature};
+use crate::reading::known::Category;
 
 /// The number of lines that a program or its wrapper script may add after its last error.
 pub(crate) const MAX_LAST_WORDS: usize = 2;

@@ -1,9 +1,7 @@
 //! Judges the silence of a whole run: whether it hangs, or is lost.
 //!
-//! How long a run may be silent follows from what it logged last, and from its own earlier *pauses*: the gaps between its lines or steps,
-//! such as those of checkpoints and evaluations.
+//! How long a run may be silent follows from what it logged last, and from its own earlier [pauses](crate::reading::rhythm).
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -12,33 +10,31 @@ use skald_model::{TimeRange, Timestamp};
 use skald_records::line_time;
 use skald_records::pattern::Pattern;
 
-use crate::events::event::{Claim, Event, Kind, Severity};
-use crate::events::has_progress;
+use crate::events::event::{Claim, Event, Kind, Severity, signature};
 use crate::events::messages::{Meaning, Meanings};
 use crate::events::progress::Progress;
+use crate::outcome::circumstances::Circumstances;
+use crate::outcome::finding::{Confidence, Finding, FindingKind};
+use crate::outcome::silent_workers;
 use crate::outcome::timeline::Timeline;
-use crate::outcome::{Circumstances, silent_workers};
-use crate::reading::evidence::{ACCOUNTING_FILE, Evidence, Line};
+use crate::reading::evidence::{ACCOUNTING_FILE, Evidence};
 use crate::reading::job::Job;
-use crate::report::facts::{full_time, written_time};
-use crate::report::run::{Confidence, Finding, FindingKind, signature};
+use crate::reading::line::Line;
+use crate::reading::marks::has_progress;
+use crate::reading::rhythm::{PAUSE_FACTOR, WITHIN_LOOP, length, longest_pauses};
+use crate::reading::times::{full_time, written_time};
 
-/// The shortest silence that is a hang, after a line of a loop.
-const WITHIN_LOOP: Duration = Duration::from_mins(8);
 /// After the end of its first epoch, or after its very first steps. PyTorch's collectives time out by then.
 const BETWEEN_STEPS: Duration = Duration::from_mins(30);
 /// After a line that announces its first checkpoint, evaluation or compilation.
 const AFTER_ANNOUNCEMENT: Duration = Duration::from_hours(2);
 /// For a run that has shown no rhythm.
 const WITHOUT_RHYTHM: Duration = Duration::from_hours(4);
-/// A hang is also this many times as long as any earlier pause.
-const PAUSE_FACTOR: u32 = 3;
-/// And this many times as long as the usual time between steps, which a busy file system can multiply.
+/// A hang is also this many times as long as the usual time between steps, which a busy file system can multiply.
 const STEP_FACTOR: u32 = 10;
 /// A process that is killed loses its buffered output, so its log seems to end earlier than it did.
 const MIN_SILENCE_BEFORE_STOP: Duration = Duration::from_hours(1);
 
-const MAX_PAUSES: usize = 32;
 const RECENT_LINES: usize = 50;
 /// A line that occurs this often belongs to a loop.
 const MIN_REPETITIONS: usize = 5;
@@ -62,19 +58,6 @@ static STATED_PAUSE: Pattern = Pattern::new(r"\bmax_pause[=:] ?(\w+)");
 /// What Kubernetes says about a pod is no sign of its life.
 static POD_EVENT: Pattern = Pattern::new(r" reason=(\w+) kind=Pod name=");
 static STOP_TIME: Pattern = Pattern::new(r"CANCELLED AT (\S+)");
-
-/// Returns the longest gaps between sorted `times`, longest first.
-pub(crate) fn longest_pauses(times: &[Timestamp]) -> Vec<TimeRange> {
-    let mut pauses: Vec<_> = times.windows(2).map(|pair| TimeRange::new(pair[0], pair[1])).collect();
-    pauses.retain(|pause| length(*pause) > WITHIN_LOOP / PAUSE_FACTOR);
-    pauses.sort_unstable_by_key(|pause| Reverse(length(*pause)));
-    pauses.truncate(MAX_PAUSES);
-    pauses
-}
-
-fn length(pause: TimeRange) -> Duration {
-    pause.end.since(pause.start)
-}
 
 fn last_output<'a>(timeline: &Timeline<'a>) -> Option<&'a Event<'a>> {
     timeline.events.iter().rfind(|event| event.is_routine() && !is_pod_event(event.line))

@@ -15,16 +15,15 @@ use skald_model::time::{Timestamp, TimestampExt, duration};
 use skald_patterns::Extent;
 use skald_records::pattern::Pattern;
 
-use crate::events;
 use crate::events::event::{Event, Role, Severity};
-use crate::outcome::Circumstances;
+use crate::outcome::circumstances::Circumstances;
 use crate::outcome::completion::has_completed;
-use crate::outcome::timeline::{MAX_CLOCK_SKEW, MAX_SHUTDOWN_TIME, Timeline, Trail};
+use crate::outcome::finding::{Confidence, Finding, FindingKind, Rfc3339};
+use crate::outcome::timeline::{MAX_SHUTDOWN_TIME, Timeline, Trail};
+use crate::reading::rhythm::MAX_QUIET_TIME;
+use crate::reading::times::MAX_CLOCK_SKEW;
 use crate::reading::workers::WorkerId;
-use crate::report::run::{Confidence, Finding, FindingKind, Rfc3339};
 
-/// A run has stopped if it logs nothing for this long, and for [`MAX_QUIET_INTERVALS`] of its usual intervals.
-pub(crate) const MAX_QUIET_TIME: Duration = Duration::from_mins(5);
 const MAX_QUIET_INTERVALS: u32 = 3;
 /// A whole run hangs if it logs only heartbeats for this long. Checkpoints and evaluations also pause all ranks, so
 /// the limit is generous: it equals the timeout of PyTorch's collective operations.
@@ -39,7 +38,6 @@ const LAST_LINES: usize = 5;
 static BLAMED_RANK: Pattern =
     Pattern::new(r"(?i)waiting for ranks? \[?(\d+)|ranks? (\d+)[\d, ]* failed to pass");
 static WORLD_SIZE: Pattern = Pattern::new(r#"(?i)world[_ ]size["']?[ =:]+(\d+)"#);
-static WARNING: Pattern = Pattern::new(r"(?i)warn|\bW\d{4} ");
 static TIMEOUT: Pattern = Pattern::new(r"(?i)timeout|timed out");
 
 pub(crate) fn is_running(circumstances: &Circumstances<'_>) -> bool {
@@ -48,10 +46,6 @@ pub(crate) fn is_running(circumstances: &Circumstances<'_>) -> bool {
 
 pub(crate) fn is_timeout(fault: &Event<'_>) -> bool {
     TIMEOUT.is_match(&fault.message())
-}
-
-pub(crate) fn is_warning(event: &Event<'_>) -> bool {
-    WARNING.is_match(event.line.stored())
 }
 
 /// Returns the signs that a run hangs, although it has neither failed nor completed.
@@ -273,7 +267,8 @@ fn last_warnings<'a>(timeline: &Timeline<'a>) -> BTreeMap<&'a WorkerId, &'a Even
         recent.iter().take_while(|event| !event.has_role(Role::Peer)).map(|event| (&event.worker, event)),
     );
     last_lines.retain(|_, last: &mut &Event<'_>| {
-        (is_warning(last) || last.has_role(Role::Specific)) && events::role(&last.text) == Role::Specific
+        (last.is_warning() || last.has_role(Role::Specific))
+            && Role::for_message(&last.text) == Role::Specific
     });
     last_lines
 }

@@ -8,10 +8,9 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use crate::events::event::{Claim, Event, Kind, Severity};
+use crate::reading::times::MAX_CLOCK_SKEW;
 use crate::reading::workers::WorkerId;
 
-/// The assumed bound on clock differences and on the reordering of stdout and stderr.
-pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 /// A process that still logs this long after an error has survived it.
 pub(crate) const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(60);
 /// A process that writes more routine lines than this after an error has also survived it.

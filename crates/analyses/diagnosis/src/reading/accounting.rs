@@ -9,7 +9,7 @@ use skald_records::pattern::Pattern;
 
 use crate::reading::job::Job;
 use crate::reading::paths::{RunFile, suffixes};
-use crate::report::facts::full_time;
+use crate::reading::times::full_time;
 
 /// The states that a narrow column cuts off, by what remains of them.
 const CUT_STATES: [(&str, State); 6] = [

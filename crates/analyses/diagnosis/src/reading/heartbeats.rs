@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use skald_records::pattern::Pattern;
 
-use crate::events::has_progress;
-use crate::reading::evidence::Line;
-use crate::reading::workers::Origin;
+use crate::reading::line::{Line, Origin};
+use crate::reading::marks::has_progress;
+use crate::reading::rhythm::MAX_QUIET_TIME;
 
 /// The maximum number of [`Heartbeats::patterns`].
 const MAX_PATTERNS: usize = 8;
@@ -41,7 +41,7 @@ pub struct Heartbeats {
 
 impl Heartbeats {
     /// A shorter run cannot be diagnosed as hanging, so its heartbeats need not be found.
-    pub const MIN_DURATION: Duration = crate::outcome::silent_workers::MAX_QUIET_TIME;
+    pub const MIN_DURATION: Duration = MAX_QUIET_TIME;
 
     /// Finds the heartbeats in `lines`, which must be sorted by time.
     pub fn new(lines: &[Line]) -> Self {

@@ -3,13 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use skald_formats::job_facts::{JobFacts, REPEAT_INTERVAL, State};
 use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_records::pattern::Pattern;
-
-use crate::report::run::{Diagnosis, FindingKind, Status};
 
 /// Bounds the expansion of a list such as `gpu[1-999999999]`.
 const MAX_NODES: usize = 16_384;
@@ -31,30 +28,6 @@ pub struct Job {
     pub(crate) was_followed: bool,
     /// Whether the facts are repeated while it runs, so that their absence means something.
     pub(crate) is_repeated: bool,
-}
-
-/// Who ran a run, and on how many GPUs. All fields are empty or 0 unless the scheduler has told.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Usage {
-    /// The user who submitted it.
-    pub owner: String,
-    /// Slurm's account, or the namespace.
-    pub account: String,
-    /// The name of the job.
-    pub job_name: String,
-    /// The scheduler's state of the job, such as `RUNNING` or `TIMEOUT`.
-    pub job_state: Option<State>,
-    /// The number of GPUs.
-    pub gpus: u32,
-    /// The GPUs of each attempt, times the hours for which it held them.
-    pub gpu_hours: f64,
-    /// All `gpu_hours` of a run that failed or diverged, and otherwise `hung_gpu_hours` and those of attempts whose node failed.
-    pub lost_gpu_hours: f64,
-    /// The `gpu_hours` since the start of a hang.
-    pub hung_gpu_hours: f64,
-    /// The nodes whose failure has put it back into the queue.
-    pub failed_nodes: BTreeSet<String>,
 }
 
 impl Job {
@@ -151,7 +124,7 @@ impl Job {
     }
 
     /// Iterates over the attempts that were requeued because a node failed.
-    fn interrupted_parts(&self) -> impl Iterator<Item = &JobFacts> {
+    pub(crate) fn interrupted_parts(&self) -> impl Iterator<Item = &JobFacts> {
         let latest = self.latest();
         let requeued =
             self.parts.iter().filter(|part| part.requeues < latest.requeues || part.state == State::Requeued);
@@ -159,7 +132,7 @@ impl Job {
     }
 
     /// Iterates over the latest attempt, or over the pods that ran beside the latest.
-    fn current_parts(&self) -> impl Iterator<Item = &JobFacts> {
+    pub(crate) fn current_parts(&self) -> impl Iterator<Item = &JobFacts> {
         let latest = self.latest();
         self.parts.iter().filter(move |part| {
             let overlaps = part.end_second.is_none() || part.end_second > latest.start_second;
@@ -168,11 +141,11 @@ impl Job {
     }
 
     /// Returns the GPU hours between `start` and `now`.
-    fn gpu_hours(&self, start: Timestamp, now: Timestamp) -> f64 {
+    pub(crate) fn gpu_hours(&self, start: Timestamp, now: Timestamp) -> f64 {
         self.gpu_hours_of(self.parts.iter(), start, now)
     }
 
-    fn gpu_hours_of<'a>(
+    pub(crate) fn gpu_hours_of<'a>(
         &self,
         parts: impl Iterator<Item = &'a JobFacts>,
         start: Timestamp,
@@ -190,76 +163,6 @@ impl Job {
         }
         round(gpu_seconds / 3600.0)
     }
-
-    pub(crate) fn usage(&self, diagnosis: &Diagnosis, now: Timestamp) -> Usage {
-        let gpu_hours = self.gpu_hours(0, now);
-        let silences = diagnosis
-            .findings
-            .iter()
-            .filter(|finding| finding.kind == FindingKind::Silent && !finding.recovered);
-        let hung_gpu_hours =
-            silences.map(|finding| finding.time.0).max().map_or(0.0, |start| self.gpu_hours(start, now));
-
-        let interrupted_gpu_hours = self.gpu_hours_of(self.interrupted_parts(), 0, now);
-        let failed = self
-            .interrupted_parts()
-            .map(|part| if part.down_nodes.is_empty() { &part.nodes } else { &part.down_nodes });
-
-        let latest = self.latest();
-        Usage {
-            failed_nodes: expand_lists(failed.map(String::as_str)),
-            owner: latest.owner.clone(),
-            account: latest.account.clone(),
-            job_name: latest.name.clone(),
-            job_state: Some(latest.state),
-            gpus: self.current_parts().map(|part| part.gpus).fold(0, u32::saturating_add),
-            gpu_hours,
-            lost_gpu_hours: if diagnosis.status.is_failure() {
-                gpu_hours
-            } else {
-                round(hung_gpu_hours + interrupted_gpu_hours).min(gpu_hours)
-            },
-            hung_gpu_hours,
-        }
-    }
-}
-
-impl Usage {
-    /// Returns `true` if the job holds its nodes.
-    pub fn is_allocated(&self) -> bool {
-        self.job_state == Some(State::Running)
-    }
-
-    /// Returns a sentence such as `Job fit of ada: 8 GPUs, 12.00 GPU hours, 3.50 of them lost.`, if the owner is known.
-    pub fn describe(&self) -> Option<String> {
-        let Self { job_name, owner, gpus, gpu_hours, lost_gpu_hours, .. } = self;
-        let plural = if *gpus == 1 { "" } else { "s" };
-        let hours = match gpus {
-            0 => String::new(),
-            _ if *lost_gpu_hours == 0.0 => format!(": {gpus} GPU{plural}, {gpu_hours:.2} GPU hours"),
-            _ => format!(": {gpus} GPU{plural}, {gpu_hours:.2} GPU hours, {lost_gpu_hours:.2} of them lost"),
-        };
-        let failed = Vec::from_iter(self.failed_nodes.iter().map(String::as_str)).join(", ");
-        let requeue =
-            if failed.is_empty() { failed } else { format!(" It was requeued after a failure of {failed}.") };
-        (!owner.is_empty()).then(|| format!("Job {job_name} of {owner}{hours}.{requeue}"))
-    }
-
-    /// Adds the hours of a run with `status` that has gone on unchanged for `elapsed`.
-    pub fn extend(&mut self, status: Status, elapsed: Duration) {
-        if !self.is_allocated() {
-            return;
-        }
-
-        let hours = f64::from(self.gpus) * elapsed.as_secs_f64() / 3600.0;
-        self.gpu_hours = round(self.gpu_hours + hours);
-        if status == Status::Stalled {
-            self.hung_gpu_hours = round(self.hung_gpu_hours + hours);
-        }
-        if status == Status::Stalled || status.is_failure() {
-            self.lost_gpu_hours = round(self.lost_gpu_hours + hours);
-        }
-    }
 }
 
 /// Rounds to four decimals, which is less than a second of one GPU.
@@ -267,7 +170,7 @@ pub(crate) fn round(hours: f64) -> f64 {
     (hours * 1e4).round() / 1e4
 }
 
-fn expand_lists<'a>(lists: impl IntoIterator<Item = &'a str>) -> BTreeSet<String> {
+pub(crate) fn expand_lists<'a>(lists: impl IntoIterator<Item = &'a str>) -> BTreeSet<String> {
     let names =
         lists.into_iter().flat_map(|list| HOST_RANGE.find_all(list).flat_map(|name| expand(&list[name])));
     names.take(MAX_NODES).collect()

@@ -10,19 +10,17 @@
 //! # Ok::<(), skald_model::Error>(())
 //! ```
 
+use std::fmt;
 use std::sync::LazyLock;
 
 use regex::bytes::{Regex, RegexBuilder};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use skald_config::yaml::{self, Node};
 use skald_model::{Error, LabelsRef, Result};
 use skald_records::pattern::Pattern;
 
-use crate::events::event::{Event, Fault, Kind, Severity, shorten};
-use crate::reading::evidence::Line;
+use crate::reading::line::Line;
 use crate::reading::normalize;
-use crate::report::next::RetryVerdict;
-use crate::report::run::Category;
 
 const MAX_ENTRIES: usize = 500;
 const MAX_REGEX_BYTES: usize = 1 << 20;
@@ -45,7 +43,7 @@ pub(crate) struct KnownFailure {
     pattern: Patterns,
     example: String,
     #[serde(default)]
-    role: Role,
+    pub(crate) role: Role,
     pub(crate) category: Option<Category>,
     /// Whether the message only suggests its category.
     #[serde(default)]
@@ -67,11 +65,48 @@ enum Patterns {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Role {
+pub(crate) enum Role {
     #[default]
     Cause,
     Consequence,
     Harmless,
+}
+
+/// The kind of the cause of a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Category {
+    /// The memory of a GPU, a host or a container.
+    OutOfMemory,
+    /// A GPU or a node.
+    Hardware,
+    /// A connection or a collective.
+    Network,
+    /// The program, its arguments or its environment.
+    Code,
+    /// Missing or invalid input, or a full disk.
+    Data,
+    /// The scheduler's limit.
+    TimeLimit,
+    /// The scheduler took the resources back.
+    Preempted,
+    /// The logs do not tell.
+    Unknown,
+}
+
+/// Whether it is worth running a job again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RetryVerdict {
+    /// The fault is likely to pass.
+    Retry,
+    /// The fault is that of a node.
+    RetryElsewhere,
+    /// The same job would fail again.
+    FixFirst,
+    /// The logs do not tell.
+    #[default]
+    Unknown,
 }
 
 /// Returns the built-in entry for `message`.
@@ -127,7 +162,11 @@ impl KnownFailures {
         Ok(Self(entries))
     }
 
-    fn find(&self, text: &str) -> Option<&KnownFailure> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn find(&self, text: &str) -> Option<&KnownFailure> {
         self.0.iter().find(|(regex, _)| regex.is_match(text.as_bytes())).map(|(_, entry)| entry)
     }
 
@@ -136,32 +175,6 @@ impl KnownFailures {
         // The statements in a traceback may quote any message.
         let mut rows = text.lines().enumerate().filter(|(index, row)| *index == 0 || !row.starts_with("  "));
         rows.find_map(|(_, row)| Some((self.find(row).filter(|entry| entry.role == Role::Cause)?, row)))
-    }
-
-    /// Gives `event` the role that the site has stated. What a scheduler or a launcher reports stays as it is.
-    pub(crate) fn apply(&self, event: &mut Event<'_>) {
-        if self.0.is_empty() || event.is_exit() || matches!(event.kind, Kind::Verdict(_) | Kind::Start) {
-            return;
-        }
-
-        if let Some((_, row)) = self.find_cause(&event.text) {
-            let severity =
-                event.fault().map_or(Severity::Caught, |fault| fault.severity.max(Severity::Caught));
-            event.headline = Some(shorten(row));
-            event.kind = Kind::Fault(Fault { severity, role: crate::events::event::Role::Specific });
-            event.progress = None;
-            event.is_known_cause = true;
-            return;
-        }
-        event.kind = match (self.find(&event.message()).map(|entry| entry.role), event.kind) {
-            (Some(Role::Consequence), Kind::Fault(fault)) => {
-                Kind::Fault(Fault { role: crate::events::event::Role::Wrapper, ..fault })
-            }
-            (Some(Role::Consequence | Role::Harmless), Kind::Fault(_) | Kind::Complaint | Kind::Nan) => {
-                Kind::Ordinary
-            }
-            (_, kind) => kind,
-        };
     }
 }
 
@@ -186,6 +199,25 @@ impl KnownFailure {
             .build()
             .map_err(|error| Error::invalid(error.to_string()))?;
         if regex.is_match(b"") { Err(Error::invalid("its pattern matches every line")) } else { Ok(regex) }
+    }
+}
+
+impl Category {
+    /// Returns `true` for failures that no other process or earlier error can have caused.
+    pub(crate) fn is_local(self) -> bool {
+        matches!(self, Self::OutOfMemory | Self::Hardware)
+    }
+}
+
+impl fmt::Display for Category {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl fmt::Display for RetryVerdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
     }
 }
 

@@ -4,7 +4,7 @@ use skald_records::level::Level as Declared;
 use skald_records::rows;
 use skald_records::trace::Part;
 
-use crate::reading::evidence::{Level, Line};
+use crate::reading::line::{Level, Line};
 
 /// A longer row is shortened by cutting out its middle.
 const MAX_ROW_BYTES: usize = 1200;

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use skald_records::pattern::Pattern;
 
-use crate::reading::evidence::Source;
+use crate::reading::line::Source;
 
 /// Names for standard output and standard error, in which the paths of one run may differ.
 const STREAM_WORDS: [&str; 10] =

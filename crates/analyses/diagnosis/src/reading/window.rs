@@ -2,9 +2,8 @@
 
 use skald_records::pattern::Pattern;
 
-use crate::events::progress::MARK;
-use crate::outcome::divergence::{NAN_PATTERN, has_nan};
-use crate::reading::evidence::Line;
+use crate::reading::line::Line;
+use crate::reading::marks::{MARK, NAN_PATTERN, has_nan};
 
 static STAGE: Pattern = Pattern::new(r"(?i)saving|checkpoint|evaluat|validat|max_pause");
 

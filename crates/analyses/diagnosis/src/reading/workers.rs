@@ -12,20 +12,11 @@ use skald_model::time::{Timestamp, TimestampExt};
 use skald_patterns::Extent;
 use skald_records::pattern::Pattern;
 
-use crate::outcome::timeline::MAX_CLOCK_SKEW;
-use crate::reading::evidence::Line;
+use crate::reading::line::{Line, Origin};
+use crate::reading::times::MAX_CLOCK_SKEW;
 
 /// A local and a global rank, in nested prefixes or in torchrun's failure report.
 static RANK_PAIR: Pattern = Pattern::new(r"^\[[a-z_]+\d+\]:\[rank\d+\]|^ +rank +: \d+ \(local_rank: \d+");
-
-/// The process that wrote a line, as the line and its labels state it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Origin {
-    /// The pod or host, or empty.
-    pub host: String,
-    /// The global rank, or the rank within the host.
-    pub rank: Option<u32>,
-}
 
 /// The exact extent of a non-empty group of a run's lines.
 #[derive(Debug)]

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_model::time::{SECOND, TimestampExt, nanos};
-use skald_model::{EntryLabels, Labels, Timestamp};
+use skald_model::{EntryLabels, Labels};
 use skald_patterns::Extent;
-use skald_records::line_time;
 use skald_records::pattern::Pattern;
 
 use crate::metrics::Survey;
-use crate::outcome::timeline::MAX_CLOCK_SKEW;
-use crate::reading::evidence::{Evidence, Line};
+use crate::reading::evidence::Evidence;
+use crate::reading::line::Line;
+use crate::reading::times::{self, MAX_CLOCK_SKEW, written_time};
 use crate::settings;
 
 /// How many of the last lines that mention a loss are examined to decide which field is the training loss.
@@ -41,9 +41,6 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// The number of lines at the start of each source in which settings are found.
-    pub const HEAD_LINES: usize = 300;
-
     pub(crate) fn new(evidence: &Evidence, extent: Extent) -> Self {
         let mut sources = BTreeMap::<_, Vec<&Line>>::new();
         for line in evidence.head.iter().chain(&evidence.lines) {
@@ -53,32 +50,18 @@ impl Facts {
         // Lines from files may carry the time at which they were read, so only other lines have reliable timestamps.
         let is_timed = sources.keys().all(|source| source.file.is_empty());
         let duration = if is_timed {
-            Some(span(extent))
+            Some(times::span(extent))
         } else {
             duration_of_files(sources.values().map(Vec::as_slice))
         };
 
-        let heads = sources.values().flat_map(|lines| lines.iter().copied().take(Self::HEAD_LINES));
+        let heads = sources.values().flat_map(|lines| lines.iter().copied().take(Evidence::HEAD_LINES));
         Self {
             duration_seconds: duration.map(|duration| nanos(duration) as f64 / SECOND as f64),
             loss: last_loss(&evidence.lines),
             settings: constant_settings(heads),
         }
     }
-}
-
-/// Returns `true` if `lines` are from files that were each read in one go, so that their timestamps tell when they
-/// were read and not when they were written.
-pub(crate) fn was_loaded_at_once<'a>(lines: impl Iterator<Item = &'a Line>) -> bool {
-    let mut files = BTreeMap::<&str, Extent>::new();
-    for line in lines {
-        files.entry(&line.source.file).or_default().add(line.time);
-    }
-    files.iter().all(|(file, extent)| !file.is_empty() && span(*extent) < MAX_CLOCK_SKEW)
-}
-
-fn span(extent: Extent) -> Duration {
-    extent.last.since(extent.first)
 }
 
 /// Returns the longest of three estimates: the time over which a file's lines arrived, the span of the timestamps
@@ -102,19 +85,9 @@ fn duration_of_files<'a>(files: impl Iterator<Item = &'a [&'a Line]>) -> Option<
             written.add(last);
         }
     }
-    durations.push(span(written));
+    durations.push(times::span(written));
 
     durations.into_iter().filter(|duration| !duration.is_zero() && *duration < MAX_DURATION).max()
-}
-
-/// Returns the full date and time that `line` states. Without a zone, it counts as UTC.
-pub(crate) fn written_time(line: &Line) -> Option<Timestamp> {
-    full_time(line.stored())
-}
-
-/// Like [`written_time`], for any text.
-pub(crate) fn full_time(text: &str) -> Option<Timestamp> {
-    line_time::find(text.as_bytes()).filter(line_time::LineTime::has_year)?.resolve(&chrono::Utc, 0)
 }
 
 fn stated_duration(line: &Line) -> Option<Duration> {

@@ -5,11 +5,11 @@ use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use skald_records::pattern::Pattern;
 
-use crate::events::has_progress;
 use crate::events::messages::Meanings;
 use crate::events::progress::{Counter, Progress, Unit};
 use crate::outcome::completion::plan::planned_total;
 use crate::reading::evidence::Evidence;
+use crate::reading::marks::has_progress;
 
 /// The pace is that of this many of the last lines that show progress.
 const PACE_LINES: usize = 100;

@@ -18,9 +18,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::suspects::Suspicion;
 use self::suspects::Trials;
+use crate::outcome::finding::Status;
 use crate::reading::job::round;
-use crate::report::run::{Category, Run, Status};
+use crate::reading::known::Category;
+use crate::report::run::Run;
 
 /// What runs are grouped by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,29 +85,6 @@ pub struct Totals {
     pub lost_gpu_hours: f64,
     /// The part of the lost ones that was spent hanging.
     pub hung_gpu_hours: f64,
-}
-
-/// Whether a node's failures are more than chance explains.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Suspicion {
-    /// Whether they are.
-    pub is_suspect: bool,
-    /// The failures and hangs that count. Time limits and preemptions do not, nor do repetitions within a day.
-    pub failures: u64,
-    /// The number that the owners' runs on other nodes would suggest.
-    pub expected: f64,
-    /// The number of owners or programs with such failures.
-    pub sources: u64,
-    /// The probability that one of this many sound nodes has so many failures, even without those of its worst source.
-    pub chance: f64,
-}
-
-impl fmt::Display for Suspicion {
-    /// Writes the evidence, such as `4 failures of 3 owners or programs, where 0.2 were expected`.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { failures, sources, expected, .. } = self;
-        write!(f, "{failures} failures of {sources} owners or programs, where {expected:.1} were expected")
-    }
 }
 
 /// Builds a [`RunSummary`] without keeping the runs.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
-use skald_diagnosis::{Activity, Evidence, Facts, Line, Rhythm, Window as Kind, has_progress};
+use skald_diagnosis::{Activity, Evidence, Line, Rhythm, Window as Kind, has_progress};
 use skald_model::Timestamp;
 use skald_records::line_time::{self, DateOrder};
 
@@ -96,7 +96,7 @@ impl Excerpt {
         let rank_bytes = if has_one_rank { budget / 8 } else { budget * 5 / 8 };
         Self {
             line_count: 0,
-            head: Window::new(Facts::HEAD_LINES, budget / 16),
+            head: Window::new(Evidence::HEAD_LINES, budget / 16),
             errors: Window::new(Kind::Errors.max_lines(), budget / 16),
             new_errors: Window::new(Kind::Errors.max_lines(), budget / 8),
             kinds: Kind::ALL.map(|kind| KindWindows {

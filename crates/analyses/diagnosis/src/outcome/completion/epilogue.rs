@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use crate::events::event::Event;
-use crate::outcome::silent_workers::is_warning;
 use crate::outcome::timeline::Trail;
 
 /// A shorter loop may not have printed all its lines yet.
@@ -19,7 +18,7 @@ const MAX_WORDS: usize = 8;
 pub(super) fn find<'a>(trail: &Trail<'a>) -> Vec<&'a Event<'a>> {
     let Some(last_advance) = trail.trained else { return Vec::new() };
     let mut lines = trail.routine.clone();
-    lines.retain(|line| !is_warning(line) && line.text.contains(char::is_alphabetic));
+    lines.retain(|line| !line.is_warning() && line.text.contains(char::is_alphabetic));
     let loop_lines = lines.partition_point(|line| line.index <= last_advance.index);
 
     let mut known = BTreeSet::new();

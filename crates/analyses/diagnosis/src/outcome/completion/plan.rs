@@ -4,7 +4,6 @@ use skald_records::pattern::Pattern;
 
 use crate::events::progress::Unit;
 use crate::reading::evidence::Evidence;
-use crate::report::facts::Facts;
 
 /// Settings such as `warmup_epochs` and `save_steps` must not match.
 static EPOCHS: Pattern = Pattern::new(concat!(
@@ -24,7 +23,7 @@ pub(crate) fn planned_total(evidence: &Evidence, unit: Unit) -> Option<u64> {
         Unit::Item | Unit::Batch | Unit::Repetition => return None,
     };
 
-    let opening = evidence.head.iter().chain(evidence.lines.iter().take(Facts::HEAD_LINES));
+    let opening = evidence.head.iter().chain(evidence.lines.iter().take(Evidence::HEAD_LINES));
     let mut totals = opening.filter_map(|line| setting.capture(line.stored())?.parse::<u64>().ok());
     // A value that changes is a counter, such as the `total steps` so far.
     let first = totals.next()?;

@@ -11,20 +11,37 @@
 //! 3. The probability is multiplied by the number of nodes (Bonferroni's correction).
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::hash::{BuildHasher as _, Hash};
 
 use rustc_hash::{FxBuildHasher, FxHashMap, FxHashSet};
+use serde::{Deserialize, Serialize};
 use skald_model::time::epoch_day;
 
+use crate::outcome::finding::Status;
 use crate::reading::job::round;
-use crate::report::next::RetryVerdict;
-use crate::report::run::{Category, Run, Status};
-use crate::report::summary::Suspicion;
+use crate::reading::known::{Category, RetryVerdict};
+use crate::report::run::Run;
 
 /// A node is suspect if chance would make fewer than this fraction of clusters look as bad.
 const MAX_CHANCE: f64 = 0.01;
 /// A rate from few trials is drawn towards a broader one, which weighs as much as this many.
 const PRIOR_TRIALS: f64 = 5.0;
+
+/// Whether a node's failures are more than chance explains.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Suspicion {
+    /// Whether they are.
+    pub is_suspect: bool,
+    /// The failures and hangs that count. Time limits and preemptions do not, nor do repetitions within a day.
+    pub failures: u64,
+    /// The number that the owners' runs on other nodes would suggest.
+    pub expected: f64,
+    /// The number of owners or programs with such failures.
+    pub sources: u64,
+    /// The probability that one of this many sound nodes has so many failures, even without those of its worst source.
+    pub chance: f64,
+}
 
 /// The hash of an owner or of a program.
 type Id = u64;
@@ -223,4 +240,12 @@ impl Record {
 
 fn hash(value: impl Hash) -> u64 {
     FxBuildHasher.hash_one(value)
+}
+
+impl fmt::Display for Suspicion {
+    /// Writes the evidence, such as `4 failures of 3 owners or programs, where 0.2 were expected`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { failures, sources, expected, .. } = self;
+        write!(f, "{failures} failures of {sources} owners or programs, where {expected:.1} were expected")
+    }
 }
