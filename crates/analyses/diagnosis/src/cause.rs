@@ -1,4 +1,5 @@
-//! Stage 4: ranks the faults of a failed attempt by what they explain.
+//! Stage 4 takes the [`Outcome`] of an attempt, and gives its findings, the cause first. It ranks the faults by what they explain.
+//! The [`Diagnosis`](diagnosis::Diagnosis) holds the findings of all tasks, with the category and the [node](nodes) of the cause.
 //!
 //! When one rank fails, the others fail too, and often more loudly. Time alone does not identify the cause: clocks
 //! differ between hosts, and a rank that is killed or hangs logs nothing.
@@ -20,17 +21,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use skald_records::trace;
 
 use self::collectives::Reports;
-use crate::events::event::{Event, Kind, Role, Severity};
+use crate::events::event::{Event, Kind, Role, Severity, signature};
 use crate::events::messages::{Meaning, Meanings};
-use crate::outcome::finding::{Confidence, Finding, FindingKind};
+use crate::outcome::circumstances::Circumstances;
+use crate::outcome::finding::{Confidence, Finding, FindingKind, Status};
 use crate::outcome::recovery::Faults;
 use crate::outcome::timeline::{MAX_SHUTDOWN_LINES, Timeline};
-use crate::outcome::{completion, silent_workers};
+use crate::outcome::{Ending, Outcome, completion, divergence, silent_workers};
 use crate::reading::known::Category;
 use crate::reading::times::MAX_CLOCK_SKEW;
 use crate::reading::workers::WorkerId;
 
 const MAX_FOLLOW_UPS: usize = 32;
+const MAX_SURVIVED_CRASHES: usize = 8;
 /// Errors with at most this many routine lines between them are one burst.
 const MAX_BURST_GAP: usize = 3;
 /// The number of lines that are shown beside a cause without a traceback.
@@ -38,8 +41,15 @@ const CONTEXT_LINES: usize = 8;
 /// With fewer workers, it means nothing that only one of them has no error.
 const MIN_WORKERS_FOR_OUTLIER: usize = 3;
 
+/// How an attempt ended, and why.
+pub(crate) struct Explanation {
+    pub(crate) status: Status,
+    /// The cause first.
+    pub(crate) findings: Vec<Finding>,
+}
+
 /// The faults that may have caused a failure.
-pub(crate) struct Suspects<'s, 'a> {
+struct Suspects<'s, 'a> {
     timeline: &'s Timeline<'a>,
     workers: &'s [&'s WorkerId],
     /// The standing faults in log order, without those that follow the loss of a peer.
@@ -60,6 +70,53 @@ enum Cause<'a> {
     Unexplained(&'a Event<'a>),
 }
 
+/// Finds the cause of the `outcome` of an attempt.
+pub(crate) fn explain<'a>(
+    timeline: &Timeline<'a>,
+    circumstances: &Circumstances<'_>,
+    outcome: Outcome<'a>,
+) -> Explanation {
+    let Ending { status, failure, mut findings } = outcome.ending;
+    if let Some(end) = failure {
+        let workers: Vec<_> =
+            circumstances.workers.keys().copied().filter(|worker| worker.is_known()).collect();
+        findings.splice(..0, Suspects::new(timeline, &outcome.faults, &workers, end).explain());
+    }
+
+    // A loss that is not finite is the cause, unless it recovered or the attempt ended for an unrelated reason.
+    if let Some(nan) = outcome.nan {
+        let is_related = !nan.recovered && findings.first().is_some_and(divergence::is_about_nan);
+        if status == Status::Diverged || is_related {
+            findings.insert(0, nan);
+        } else {
+            findings.push(nan);
+        }
+    }
+
+    findings.extend(survived_crashes(&outcome.faults, status));
+    Explanation { status, findings }
+}
+
+/// Returns the distinct exceptions that the attempt survived, latest first.
+fn survived_crashes(faults: &Faults<'_>, status: Status) -> Vec<Finding> {
+    let mut crashes = faults.overtaken.clone();
+    let hangs_after_fault = status == Status::Stalled && !faults.decisive.is_empty();
+    if !matches!(status, Status::Failed | Status::Cancelled) && !hangs_after_fault {
+        crashes.extend(&faults.standing);
+    }
+    crashes.reverse();
+
+    let mut seen = BTreeSet::new();
+    crashes.retain(|crash| {
+        crash.is_at_least(Severity::Caught)
+            && crash.has_role(Role::Specific)
+            && seen.insert(signature(&crash.message()))
+    });
+    let findings =
+        crashes.iter().take(MAX_SURVIVED_CRASHES).map(|crash| crash.to_finding(FindingKind::Error));
+    findings.map(|finding| Finding { recovered: true, ..finding }).collect()
+}
+
 impl Cause<'_> {
     fn is(&self, fault: &Event<'_>) -> bool {
         match self {
@@ -70,7 +127,7 @@ impl Cause<'_> {
 }
 
 impl<'s, 'a> Suspects<'s, 'a> {
-    pub(crate) fn new(
+    fn new(
         timeline: &'s Timeline<'a>,
         all: &'s Faults<'a>,
         workers: &'s [&'s WorkerId],
@@ -96,7 +153,7 @@ impl<'s, 'a> Suspects<'s, 'a> {
     }
 
     /// Returns the cause, then its consequences.
-    pub(crate) fn explain(&self) -> Vec<Finding> {
+    fn explain(&self) -> Vec<Finding> {
         let cause = self.cause();
         let mut findings = self.describe(&cause);
 

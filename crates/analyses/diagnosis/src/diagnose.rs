@@ -8,16 +8,17 @@ use skald_model::Timestamp;
 
 use crate::cause::diagnosis::Diagnosis;
 use crate::cause::nodes::Placement;
-use crate::events;
+use crate::cause::{self, Explanation};
 use crate::events::event::{Event, Severity};
 use crate::outcome::circumstances::Circumstances;
 use crate::outcome::finding::{Finding, Status};
 use crate::outcome::timeline::Timeline;
 use crate::outcome::usage::Usage;
-use crate::outcome::{self, Outcome, attempts, handlers, silent_run};
+use crate::outcome::{attempts, handlers, silent_run};
 use crate::reading::evidence::Evidence;
 use crate::reading::normalize;
 use crate::reading::workers::{Roster, WorkerId, WorkerStats};
+use crate::{events, outcome};
 
 const MAX_FINDINGS: usize = 64;
 
@@ -79,7 +80,7 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
     for events in &tasks {
         let starts = attempts::starts(events, evidence, &replacements);
         restarts = restarts.max(starts.len() - 1);
-        outcomes.push(context.task_outcome(events, &starts));
+        outcomes.push(context.explain_task(events, &starts));
     }
 
     // The worst status sorts first, and among equals, the earliest cause.
@@ -120,12 +121,12 @@ fn record_event(workers: &mut BTreeMap<WorkerId, WorkerStats>, event: &Event<'_>
 
 impl Context<'_> {
     /// Returns the outcome of the last attempt. If the previous attempt failed, adds its cause as a recovered finding.
-    fn task_outcome(&self, events: &[Event<'_>], starts: &[usize]) -> Outcome {
-        let [.., previous, last] = *starts else { return self.attempt_outcome(events) };
+    fn explain_task(&self, events: &[Event<'_>], starts: &[usize]) -> Explanation {
+        let [.., previous, last] = *starts else { return self.explain_attempt(events) };
 
-        let mut outcome = self.attempt_outcome(&events[last..]);
+        let mut outcome = self.explain_attempt(&events[last..]);
         // A later attempt shows that this one is over.
-        let before = Context { now: Timestamp::MAX, ..*self }.attempt_outcome(&events[previous..last]);
+        let before = Context { now: Timestamp::MAX, ..*self }.explain_attempt(&events[previous..last]);
         if before.status == Status::Failed
             && let Some(cause) = before.findings.into_iter().next()
         {
@@ -134,7 +135,7 @@ impl Context<'_> {
         outcome
     }
 
-    fn attempt_outcome(&self, events: &[Event<'_>]) -> Outcome {
+    fn explain_attempt(&self, events: &[Event<'_>]) -> Explanation {
         let timeline = Timeline::new(events);
         let since = match events.first() {
             Some(first) if first.index > 0 => first.time(),
@@ -150,6 +151,7 @@ impl Context<'_> {
 
         let circumstances =
             Circumstances { workers: workers.collect(), evidence: self.evidence, now: self.now };
-        outcome::decide(&timeline, &circumstances)
+        let outcome = outcome::decide(&timeline, &circumstances);
+        cause::explain(&timeline, &circumstances, outcome)
     }
 }

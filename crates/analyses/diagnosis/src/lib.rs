@@ -8,6 +8,8 @@
 //! 4. `cause` ranks the remaining errors, and finds the category and the node of the first. [`kernel`] adds what that node's kernel logged.
 //! 5. `report` makes a [`Run`] of the [`Diagnosis`], and says whether to retry. [`summary`] adds up many runs by node, owner or category.
 //!
+//! A stage uses only the stages before it, and no two files use each other. [`Evidence::diagnose`] runs stages 2 to 4.
+//!
 //! The crate does no I/O. The server feeds it stored entries, and `skald runs PATH` feeds it files.
 //!
 //! # Example

@@ -1,6 +1,6 @@
-//! Stage 3: decides how an attempt ended, from the strongest evidence that it has.
+//! Stage 3 takes the events of an attempt, and gives its [`Outcome`]: how it ended, and which faults it survived.
 //!
-//! The evidence is, from strongest to weakest:
+//! The strongest evidence decides. The kinds are, from strongest to weakest:
 //!
 //! 1. A *verdict*: the state that a scheduler reports.
 //! 2. A *decisive fault*: an error, exception or exit that the run does not seem to have survived.
@@ -32,19 +32,27 @@ use self::circumstances::Circumstances;
 use self::finding::{Finding, FindingKind, Status};
 use self::recovery::Faults;
 use self::timeline::{Liveness, MAX_SHUTDOWN_LINES, Timeline, Trail};
-use crate::cause::Suspects;
-use crate::events::event::{Event, Kind, Role, Severity, Verdict, signature};
+use crate::events::event::{Event, Kind, Role, Severity, Verdict};
 use crate::reading::known::{self, Category};
 use crate::reading::times::{self, MAX_CLOCK_SKEW};
 
 /// An announced retry that has not begun after this time is not coming.
 const MAX_RETRY_DELAY: Duration = Duration::from_hours(6);
-const MAX_SURVIVED_CRASHES: usize = 8;
+
+/// What is decided about an attempt before its cause is known.
+pub(crate) struct Outcome<'a> {
+    pub(crate) ending: Ending<'a>,
+    pub(crate) faults: Faults<'a>,
+    /// The first loss that is not finite.
+    pub(crate) nan: Option<Finding>,
+}
 
 /// How an attempt ended.
-pub(crate) struct Outcome {
+pub(crate) struct Ending<'a> {
     pub(crate) status: Status,
-    /// The cause first.
+    /// The first event that shows a failure, whose cause is yet to be found.
+    pub(crate) failure: Option<&'a Event<'a>>,
+    /// The hangs and the stops from outside.
     pub(crate) findings: Vec<Finding>,
 }
 
@@ -58,7 +66,7 @@ struct Attempt<'a> {
 }
 
 /// Applies the rules of `docs/analyses.md` in order.
-pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome {
+pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome<'a> {
     let is_running =
         silent_workers::is_running(circumstances) || silent_run::awaits_step(timeline, circumstances.now);
     let lines = timeline.events.iter().map(|event| event.line);
@@ -73,38 +81,38 @@ pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumst
     }
     let attempt = Attempt { timeline, circumstances, faults, is_running, liveness };
 
-    let mut outcome =
+    let mut ending =
         attempt.by_verdict().or_else(|| attempt.by_faults()).unwrap_or_else(|| attempt.by_wording());
-
-    outcome.add_divergence(timeline, liveness);
-    outcome.findings.extend(attempt.survived_crashes(outcome.status));
-    outcome
+    let nan = attempt.nan(ending.status);
+    let has_ended = matches!(ending.status, Status::Failed | Status::Cancelled);
+    if !has_ended && nan.as_ref().is_some_and(|nan| !nan.recovered) {
+        ending.status = Status::Diverged;
+    }
+    Outcome { ending, faults: attempt.faults, nan }
 }
 
 impl<'a> Attempt<'a> {
     /// Returns `None` if there is no verdict, or if it is too weak to decide.
-    fn by_verdict(&self) -> Option<Outcome> {
+    fn by_verdict(&self) -> Option<Ending<'a>> {
         let (verdict, event) = self.verdict()?;
         let has_crashed = self.has_crashed(verdict);
         match verdict {
-            Verdict::ContainerCompleted if self.have_pods_completed() => {
-                Some(Outcome::new(Status::Succeeded))
-            }
+            Verdict::ContainerCompleted if self.have_pods_completed() => Some(Ending::new(Status::Succeeded)),
             Verdict::ContainerCompleted => None,
             Verdict::ScriptCompleted | Verdict::Paused | Verdict::Running if has_crashed => None,
-            Verdict::ScriptCompleted | Verdict::Succeeded => Some(Outcome::new(Status::Succeeded)),
+            Verdict::ScriptCompleted | Verdict::Succeeded => Some(Ending::new(Status::Succeeded)),
             Verdict::Paused | Verdict::Running
                 if completion::is_complete(self.timeline, self.circumstances.evidence, Liveness::Live) =>
             {
                 None
             }
-            Verdict::Paused => Some(Outcome::new(Status::Running)),
+            Verdict::Paused => Some(Ending::new(Status::Running)),
             Verdict::Running => Some(self.while_running()),
             Verdict::Retrying if self.circumstances.now.since(event.time()) < MAX_RETRY_DELAY => {
-                Some(Outcome::new(Status::Running))
+                Some(Ending::new(Status::Running))
             }
             Verdict::Retrying | Verdict::Failed => {
-                Some(self.by_faults().unwrap_or_else(|| self.failure(event)))
+                Some(self.by_faults().unwrap_or_else(|| Ending::failed(event)))
             }
             Verdict::Cancelled => Some(self.stopped_by(event, Status::Cancelled)),
             Verdict::Ended => Some(self.stopped_by(event, Status::Failed)),
@@ -127,24 +135,21 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns the outcome of a job that its scheduler calls running, as it does one that hangs.
-    fn while_running(&self) -> Outcome {
-        let crash = self.faults.decisive.iter().find(|fault| fault.is_at_least(Severity::Crash));
+    fn while_running(&self) -> Ending<'a> {
+        let crash = self.faults.decisive.iter().copied().find(|fault| fault.is_at_least(Severity::Crash));
         let mut findings = silent_workers::stalls(self.timeline, self.circumstances);
         findings.extend(silent_run::while_running(self.timeline, self.circumstances));
         if findings.is_empty() {
             return match silent_run::without_signs_of_life(self.timeline, self.circumstances) {
-                Some(loss) => crash.map_or(Outcome { status: Status::Lost, findings: vec![loss] }, |crash| {
-                    self.failure(crash)
-                }),
-                None => Outcome::new(Status::Running),
+                Some(loss) => crash.map_or(Ending::lost(loss), Ending::failed),
+                None => Ending::new(Status::Running),
             };
         }
 
-        if let Some(crash) = crash {
+        if crash.is_some() {
             findings.retain(|finding| finding.worker.is_empty());
-            findings.splice(..0, self.failure(crash).findings);
         }
-        Outcome { status: Status::Stalled, findings }
+        Ending { status: Status::Stalled, failure: crash, findings }
     }
 
     /// Returns the most informative verdict since the last success.
@@ -210,7 +215,7 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    fn by_faults(&self) -> Option<Outcome> {
+    fn by_faults(&self) -> Option<Ending<'a>> {
         let decisive = &self.faults.decisive;
         let last = decisive.last()?;
         let interrupt = decisive.iter().find(|fault| {
@@ -221,12 +226,12 @@ impl<'a> Attempt<'a> {
         }
 
         let fatal = decisive.iter().find(|fault| fault.is_at_least(Severity::Fatal));
-        Some(self.failure(fatal.unwrap_or(last)))
+        Some(Ending::failed(fatal.unwrap_or(last)))
     }
 
     /// Returns the outcome of a job that `stop` ended from outside. If a crash came shortly before, the crash is the
     /// cause, because a job often hangs after a crash until it is cancelled or reaches its time limit.
-    fn stopped_by(&self, stop: &'a Event<'a>, status: Status) -> Outcome {
+    fn stopped_by(&self, stop: &'a Event<'a>, status: Status) -> Ending<'a> {
         // A stop for lack of memory or a hardware fault is itself the cause of any crash.
         let explains_crashes = known::category(&stop.text).is_local();
         let crash =
@@ -234,9 +239,7 @@ impl<'a> Attempt<'a> {
 
         match crash {
             Some(crash) if !explains_crashes => {
-                let mut outcome = self.failure(crash);
-                outcome.findings.push(stop.to_finding(FindingKind::FollowUp));
-                outcome
+                Ending { findings: vec![stop.to_finding(FindingKind::FollowUp)], ..Ending::failed(crash) }
             }
             _ => {
                 let mut findings = Vec::new();
@@ -248,7 +251,7 @@ impl<'a> Attempt<'a> {
                 } else {
                     FindingKind::FollowUp
                 }));
-                Outcome { status, findings }
+                Ending { status, failure: None, findings }
             }
         }
     }
@@ -294,19 +297,9 @@ impl<'a> Attempt<'a> {
             && !signals.any(|signal| fault.follows(signal))
     }
 
-    /// `end` is the first event that shows the failure.
-    fn failure(&self, end: &'a Event<'a>) -> Outcome {
-        let workers: Vec<_> =
-            self.circumstances.workers.keys().copied().filter(|worker| worker.is_known()).collect();
-        Outcome {
-            status: Status::Failed,
-            findings: Suspects::new(self.timeline, &self.faults, &workers, end).explain(),
-        }
-    }
-
-    fn by_wording(&self) -> Outcome {
+    fn by_wording(&self) -> Ending<'a> {
         if completion::is_complete(self.timeline, self.circumstances.evidence, self.liveness) {
-            return Outcome::new(Status::Succeeded);
+            return Ending::new(Status::Succeeded);
         }
 
         let findings = silent_workers::stalls(self.timeline, self.circumstances);
@@ -316,8 +309,8 @@ impl<'a> Attempt<'a> {
             && self.circumstances.evidence.job.is_none()
         {
             return match silent_run::without_scheduler(self.timeline, self.circumstances) {
-                Some(loss) => Outcome { status: Status::Lost, findings: vec![loss] },
-                None => Outcome::new(Status::Running),
+                Some(loss) => Ending::lost(loss),
+                None => Ending::new(Status::Running),
             };
         }
 
@@ -328,54 +321,28 @@ impl<'a> Attempt<'a> {
         } else {
             Status::Stopped
         };
-        Outcome { status, findings }
+        Ending { status, failure: None, findings }
     }
 
-    /// Returns the distinct exceptions that the attempt survived, latest first.
-    fn survived_crashes(&self, status: Status) -> Vec<Finding> {
-        let mut crashes = self.faults.overtaken.clone();
-        let hangs_after_fault = status == Status::Stalled && !self.faults.decisive.is_empty();
-        if !matches!(status, Status::Failed | Status::Cancelled) && !hangs_after_fault {
-            crashes.extend(&self.faults.standing);
-        }
-        crashes.reverse();
-
-        let mut seen = BTreeSet::new();
-        crashes.retain(|crash| {
-            crash.is_at_least(Severity::Caught)
-                && crash.has_role(Role::Specific)
-                && seen.insert(signature(&crash.message()))
-        });
-        let findings =
-            crashes.iter().take(MAX_SURVIVED_CRASHES).map(|crash| crash.to_finding(FindingKind::Error));
-        findings.map(|finding| Finding { recovered: true, ..finding }).collect()
+    /// Returns the first loss that is not finite, unless it is too early to tell.
+    fn nan(&self, status: Status) -> Option<Finding> {
+        let nan = divergence::first_nan(self.timeline.events)?;
+        // Training with mixed precision skips a step now and then.
+        let is_open = status == Status::Running && self.liveness == Liveness::Live;
+        (!is_open || nan.recovered || divergence::is_repeated(self.timeline.events)).then_some(nan)
     }
 }
 
-impl Outcome {
+impl<'a> Ending<'a> {
     fn new(status: Status) -> Self {
-        Self { status, findings: Vec::new() }
+        Self { status, failure: None, findings: Vec::new() }
     }
 
-    /// Adds a finding for a loss that is not finite. It becomes the cause, unless the loss recovered or the attempt
-    /// ended for an unrelated reason.
-    fn add_divergence(&mut self, timeline: &Timeline<'_>, liveness: Liveness) {
-        let Some(nan) = divergence::first_nan(timeline.events) else { return };
-        // Training with mixed precision skips a step now and then.
-        let is_open = self.status == Status::Running && liveness == Liveness::Live;
-        if is_open && !nan.recovered && !divergence::is_repeated(timeline.events) {
-            return;
-        }
+    fn failed(failure: &'a Event<'a>) -> Self {
+        Self { failure: Some(failure), ..Self::new(Status::Failed) }
+    }
 
-        let has_ended = matches!(self.status, Status::Failed | Status::Cancelled);
-        if nan.recovered || (has_ended && !self.findings.first().is_some_and(divergence::is_about_nan)) {
-            self.findings.push(nan);
-            return;
-        }
-
-        if !has_ended {
-            self.status = Status::Diverged;
-        }
-        self.findings.insert(0, nan);
+    fn lost(loss: Finding) -> Self {
+        Self { findings: vec![loss], ..Self::new(Status::Lost) }
     }
 }
