@@ -47,7 +47,7 @@ pub use reading::job::Job;
 pub use reading::known::{Category, KnownFailures, RetryVerdict};
 pub use reading::line::{Level, Line, Origin, Source};
 pub use reading::marks::{has_nan, has_progress};
-pub use reading::rhythm::Rhythm;
+pub use reading::rhythm::{MIN_HANG_TIME, Rhythm};
 pub use reading::window::Window;
 pub use reading::workers::{Activity, WorkerId, WorkerStats};
 pub use reading::{identity, paths};

@@ -21,10 +21,11 @@ use crate::reading::evidence::{ACCOUNTING_FILE, Evidence};
 use crate::reading::job::Job;
 use crate::reading::line::Line;
 use crate::reading::marks::has_progress;
-use crate::reading::rhythm::{PAUSE_FACTOR, WITHIN_LOOP, length, longest_pauses};
+use crate::reading::rhythm::{MIN_HANG_TIME, PAUSE_FACTOR, length, longest_pauses};
 use crate::reading::times::{full_time, written_time};
 
-/// After the end of its first epoch, or after its very first steps. PyTorch's collectives time out by then.
+/// The shortest silence that is a hang after the end of its first epoch, or after its very first steps.
+/// PyTorch's collectives time out by then.
 const BETWEEN_STEPS: Duration = Duration::from_mins(30);
 /// After a line that announces its first checkpoint, evaluation or compilation.
 const AFTER_ANNOUNCEMENT: Duration = Duration::from_hours(2);
@@ -134,7 +135,7 @@ pub(crate) fn without_signs_of_life(
     let job = circumstances.evidence.job.as_ref().filter(|job| job.is_repeated)?;
     let last_sign = job.observed.max(last_write(circumstances).unwrap_or_default());
     let last = last_output(timeline).or(timeline.events.last())?;
-    (circumstances.now.since(last_sign) > WITHIN_LOOP).then(|| Finding {
+    (circumstances.now.since(last_sign) > MIN_HANG_TIME).then(|| Finding {
         message: format!("lost: no sign of life after {}; its machine or its agent may be down", place(last)),
         ..finding(timeline, last, Duration::ZERO)
     })
@@ -156,7 +157,7 @@ pub(crate) fn is_short_of_end(timeline: &Timeline<'_>) -> bool {
 /// Returns `true` if an error has followed the last step, and the next step may still come.
 pub(crate) fn awaits_step(timeline: &Timeline<'_>, now: Timestamp) -> bool {
     timeline.last_progress().is_some_and(|step| {
-        now.since(step.time()) <= WITHIN_LOOP && timeline.faults().any(|fault| fault.index > step.index)
+        now.since(step.time()) <= MIN_HANG_TIME && timeline.faults().any(|fault| fault.index > step.index)
     })
 }
 
@@ -164,7 +165,7 @@ pub(crate) fn awaits_step(timeline: &Timeline<'_>, now: Timestamp) -> bool {
 pub(crate) fn is_between_steps(timeline: &Timeline<'_>, now: Timestamp) -> bool {
     let times: Vec<_> =
         timeline.events.iter().filter(|event| event.progress.is_some()).map(Event::time).collect();
-    times.last().is_some_and(|last| now.since(*last) < (2 * median_gap(&times)).min(WITHIN_LOOP))
+    times.last().is_some_and(|last| now.since(*last) < (2 * median_gap(&times)).min(MIN_HANG_TIME))
 }
 
 /// Returns the loss of a run that is [short of its end](is_short_of_end), and on which no scheduler reports.
@@ -410,7 +411,7 @@ fn silence_after(timeline: &Timeline<'_>, recent: &[&Event<'_>], last: &Event<'_
     if (is_repeated || has_looped)
         && !ends_first_loop(if is_repeated { last } else { last_step.unwrap_or(&last) })
     {
-        WITHIN_LOOP
+        MIN_HANG_TIME
     } else if has_trained {
         BETWEEN_STEPS
     } else {

@@ -11,8 +11,8 @@ use crate::reading::marks::has_progress;
 
 /// A run has stopped if it logs nothing for this long, and for several of its usual intervals.
 pub(crate) const MAX_QUIET_TIME: Duration = Duration::from_mins(5);
-/// The shortest silence that is a hang, after a line of a loop.
-pub(crate) const WITHIN_LOOP: Duration = Duration::from_mins(8);
+/// The shortest silence that shows a hang or a loss. It suffices after a line of a loop, and for a whole node.
+pub const MIN_HANG_TIME: Duration = Duration::from_mins(8);
 /// A hang is also this many times as long as any earlier pause.
 pub(crate) const PAUSE_FACTOR: u32 = 3;
 const MAX_PAUSES: usize = 32;
@@ -40,7 +40,7 @@ impl Rhythm {
 /// Returns the longest gaps between sorted `times`, longest first.
 pub(crate) fn longest_pauses(times: &[Timestamp]) -> Vec<TimeRange> {
     let mut pauses: Vec<_> = times.windows(2).map(|pair| TimeRange::new(pair[0], pair[1])).collect();
-    pauses.retain(|pause| length(*pause) > WITHIN_LOOP / PAUSE_FACTOR);
+    pauses.retain(|pause| length(*pause) > MIN_HANG_TIME / PAUSE_FACTOR);
     pauses.sort_unstable_by_key(|pause| Reverse(length(*pause)));
     pauses.truncate(MAX_PAUSES);
     pauses

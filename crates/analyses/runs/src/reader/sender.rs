@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skald_diagnosis::identity::is_facts;
-use skald_diagnosis::{Diagnosis, Status};
+use skald_diagnosis::{Diagnosis, MIN_HANG_TIME, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Matcher, Result, TimeRange};
 
@@ -11,21 +11,19 @@ use super::Reader;
 
 /// Streams have stopped together if their last lines are at most this far apart.
 const MAX_SPREAD: Duration = Duration::from_mins(2);
-/// How long the node must have been silent.
-const MIN_SILENCE: Duration = Duration::from_mins(8);
 
 /// Makes a silent run `lost` if its sender is silent too.
 pub(super) async fn explain_silence(reader: &Reader<'_>, diagnosis: &mut Diagnosis) -> Result<()> {
     let Reader { analyzer, run, .. } = reader;
     let last = run.own_extent().last;
-    if !matches!(diagnosis.status, Status::Stalled | Status::Lost) || reader.now.since(last) < MIN_SILENCE {
+    if !matches!(diagnosis.status, Status::Stalled | Status::Lost) || reader.now.since(last) < MIN_HANG_TIME {
         return Ok(());
     }
     let [((label, node), own)] = Vec::from_iter(&run.senders)[..] else {
         return Ok(());
     };
 
-    let range = TimeRange::new(last.minus(MAX_SPREAD), last.plus(MIN_SILENCE));
+    let range = TimeRange::new(last.minus(MAX_SPREAD), last.plus(MIN_HANG_TIME));
     let request = analyzer.metadata_request(range, vec![format!("{{{}}}", Matcher::equal(label, node))]);
     let mut streams = analyzer.frontend.series(request).await?;
     streams.retain(|stream| stream.labels.get("stream") != Some("events"));
