@@ -64,6 +64,7 @@ pub(crate) enum Meaning {
     StageDone,
     // Details of the above.
     Peer,
+    Distributed,
     LostConnection,
     Wrapper,
     Quotation,
@@ -74,6 +75,7 @@ pub(crate) enum Meaning {
     Transport,
     LongStage,
     Retry,
+    Requeue,
     Shutdown,
     ShutdownDone,
     LostHelper,

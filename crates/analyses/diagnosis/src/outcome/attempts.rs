@@ -10,6 +10,7 @@ use skald_model::Timestamp;
 use skald_records::pattern::Pattern;
 
 use crate::events::event::{Claim, Event, Kind, Role, Severity, Verdict, signature};
+use crate::events::messages::{Meaning, Meanings};
 use crate::outcome::recovery::Faults;
 use crate::outcome::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, after};
 use crate::reading::evidence::{ACCOUNTING_FILE, Evidence};
@@ -182,7 +183,8 @@ fn resubmissions(events: &[Event<'_>]) -> Vec<usize> {
 
 /// Returns `false` for what a silent rank of the old job writes when it gives up on the others, or is ended.
 fn may_open_job(event: &Event<'_>) -> bool {
-    let is_about_peers = || event.category() == Category::Network && event.text.contains("distributed");
+    let is_about_peers =
+        || event.category() == Category::Network && Meanings::details(&event.text).has(Meaning::Distributed);
     event.is_routine() || (event.has_role(Role::Specific) && !is_about_peers())
 }
 
@@ -210,7 +212,7 @@ fn relaunches(events: &[Event<'_>], evidence: &Evidence) -> Vec<usize> {
     // A script that requeues itself has nothing left to stop, so what follows is the next attempt.
     let own_requeues = events.windows(3).filter(|three| {
         three[0].has_role(Role::Exit)
-            && three[1].text.contains("JOB REQUEUE")
+            && Meanings::details(&three[1].text).has(Meaning::Requeue)
             && !three[2].is_exit()
             && !matches!(three[2].kind, Kind::Verdict(_))
     });
