@@ -16,12 +16,13 @@ use rustc_hash::FxHashMap;
 use skald_model::LabelsRef;
 use skald_records::pattern::Pattern;
 
-use self::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict, shorten};
+use self::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
 use self::exits::ExitReader;
 use self::messages::{Meaning, Meanings};
 use self::progress::Progress;
 use self::traces::{Announcement, Offer, Trace};
 use crate::reading::known::{self, KnownFailures};
+use crate::reading::length::Length;
 use crate::reading::line::{Level, Line, Origin};
 use crate::reading::marks::{has_nan, has_progress};
 use crate::reading::normalize::{self, Row};
@@ -127,7 +128,7 @@ fn apply_site(site: &KnownFailures, event: &mut Event<'_>) {
 
     if let Some((_, row)) = site.find_cause(&event.text) {
         let severity = event.fault().map_or(Severity::Caught, |fault| fault.severity.max(Severity::Caught));
-        event.headline = Some(shorten(row));
+        event.headline = Some(Length::Headline.shorten(row));
         event.kind = Kind::Fault(Fault { severity, role: Role::Specific });
         event.progress = None;
         event.is_known_cause = true;

@@ -9,6 +9,7 @@ pub(crate) mod heartbeats;
 pub mod identity;
 pub(crate) mod job;
 pub(crate) mod known;
+pub(crate) mod length;
 pub(crate) mod line;
 pub(crate) mod marks;
 pub(crate) mod normalize;

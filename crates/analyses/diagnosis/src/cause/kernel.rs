@@ -11,10 +11,10 @@ use skald_records::pattern::Pattern;
 
 use crate::cause::diagnosis::Diagnosis;
 pub use crate::cause::nodes::short_name;
-use crate::events::event::shorten;
 use crate::events::messages::{Meaning, Meanings};
 use crate::outcome::finding::{Confidence, Finding, FindingKind, Rfc3339, Status};
 use crate::reading::known::Category;
+use crate::reading::length::Length;
 
 /// Each line that can explain a run contains one of these.
 pub const KEYWORDS: [&str; 6] =
@@ -75,7 +75,7 @@ impl Diagnosis {
             kind: FindingKind::Error,
             worker: if is_same_node { symptom.worker.clone() } else { String::new() },
             time: Rfc3339(line.time),
-            message: format!("kernel of {}: {}", line.node, shorten(&line.text)),
+            message: format!("kernel of {}: {}", line.node, Length::Headline.shorten(&line.text)),
             text: line.text.clone(),
             confidence: if is_same_node && self.category == Some(category) {
                 Confidence::High

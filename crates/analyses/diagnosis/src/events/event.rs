@@ -10,6 +10,7 @@ use skald_records::pattern::Pattern;
 use crate::events::messages::{Meaning, Meanings};
 use crate::events::progress::Progress;
 use crate::reading::known::{self, Category};
+use crate::reading::length::Length;
 use crate::reading::line::Line;
 use crate::reading::workers::WorkerId;
 
@@ -202,24 +203,13 @@ impl Event<'_> {
 
     /// Returns a description in one line.
     pub(crate) fn message(&self) -> String {
-        self.headline.clone().unwrap_or_else(|| shorten(self.text.lines().next().unwrap_or_default()))
+        self.headline
+            .clone()
+            .unwrap_or_else(|| Length::Headline.shorten(self.text.lines().next().unwrap_or_default()))
     }
 
     pub(crate) fn category(&self) -> Category {
         known::category(&self.message())
-    }
-}
-
-/// Cuts `message` to the length of a headline. Its end often has the reason, as in `…: Permission denied`.
-pub(crate) fn shorten(message: &str) -> String {
-    const HEAD_CHARS: usize = 220;
-    const TAIL_CHARS: usize = 80;
-
-    let message = message.trim();
-    let mut offsets = message.char_indices().map(|(offset, _)| offset);
-    match offsets.nth(HEAD_CHARS).zip(offsets.nth_back(TAIL_CHARS)) {
-        Some((head, tail)) => format!("{} … {}", &message[..head], &message[tail..]),
-        None => message.to_owned(),
     }
 }
 

@@ -17,9 +17,10 @@ use skald_model::time::{Timestamp, TimestampExt};
 use skald_records::pattern::Pattern;
 use skald_records::{MAX_PAUSE, progress_bar, trace};
 
-use crate::events::event::{Event, Fault, Kind, Role, Severity, shorten};
+use crate::events::event::{Event, Fault, Kind, Role, Severity};
 use crate::events::messages::{Meaning, Meanings};
 use crate::events::progress::Progress;
+use crate::reading::length::Length;
 use crate::reading::line::Level;
 use crate::reading::marks::has_progress;
 use crate::reading::normalize::Row;
@@ -361,13 +362,13 @@ impl Trace {
     fn mixed_headline(&self, messages: &[&Message]) -> Option<String> {
         let texts = messages.iter().map(|message| &message.text);
         if let Some(intact) = texts.clone().rfind(|text| INTACT.is_match(text) && !GARBLED.is_match(text)) {
-            return Some(shorten(intact));
+            return Some(Length::Headline.shorten(intact));
         }
 
         let is_piece =
             |row: &&String| row.contains("Error") && row.contains(": ") && !row.starts_with("frame #");
         let longest = texts.chain(self.rows.iter().filter(is_piece)).max_by_key(|text| text.len())?;
-        Some(shorten(&DEBRIS.replace_all(longest, "$1$2")))
+        Some(Length::Headline.shorten(&DEBRIS.replace_all(longest, "$1$2")))
     }
 }
 
@@ -384,9 +385,9 @@ impl Message {
     fn headline(&self) -> String {
         match &self.code {
             Some(code) if !self.text.contains(' ') && !self.text.contains("Interrupt") => {
-                shorten(&format!("{} (at `{code}`)", self.text))
+                Length::Headline.shorten(&format!("{} (at `{code}`)", self.text))
             }
-            _ => shorten(&self.text),
+            _ => Length::Headline.shorten(&self.text),
         }
     }
 }

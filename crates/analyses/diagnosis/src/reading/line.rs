@@ -7,8 +7,7 @@ use skald_records::envelope::Contents;
 use skald_records::level::Level as Declared;
 use skald_records::trace::Part;
 
-/// A longer line is shortened by cutting out its middle.
-const MAX_LINE_BYTES: usize = 32 << 10;
+use crate::reading::length::Length;
 
 /// An entry of a run.
 #[derive(Clone, Debug, Default)]
@@ -83,7 +82,7 @@ impl Line {
         };
         let measurements = format_measurements(fields.filter(is_new));
         if contents.was_wrapped() {
-            self.envelope = Some(shorten(&stored));
+            self.envelope = Some(Length::Line.shorten(&stored));
             self.is_structured = contents.is_structured();
         }
 
@@ -98,9 +97,9 @@ impl Line {
         if !measurements.is_empty() && Part::new(&contents.message) == Part::Other {
             let row_end = contents.message.find('\n').unwrap_or(contents.message.len());
             contents.message.to_mut().insert_str(row_end, &measurements);
-            self.envelope.get_or_insert_with(|| shorten(&stored));
+            self.envelope.get_or_insert_with(|| Length::Line.shorten(&stored));
         }
-        self.text = shorten(&contents.into_text());
+        self.text = Length::Line.shorten(&contents.into_text());
         self
     }
 
@@ -113,16 +112,6 @@ impl Line {
     pub fn text_bytes(&self) -> usize {
         self.text.len() + self.envelope.as_ref().map_or(0, String::len)
     }
-}
-
-/// A long text loses its middle, because a traceback ends with its exception.
-fn shorten(text: &str) -> String {
-    if text.len() <= MAX_LINE_BYTES {
-        return text.to_owned();
-    }
-    let head = &text[..text.floor_char_boundary(MAX_LINE_BYTES / 2)];
-    let tail = &text[text.ceil_char_boundary(text.len() - MAX_LINE_BYTES / 2)..];
-    format!("{head} … {tail}")
 }
 
 /// Returns the fields that show progress or an outcome, as ` name=value`.

@@ -1,0 +1,35 @@
+//! Bounds the length of texts.
+
+const MAX_LINE_BYTES: usize = 32 << 10;
+const HEADLINE_HEAD_CHARS: usize = 220;
+const HEADLINE_TAIL_CHARS: usize = 80;
+
+/// How long a text may be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Length {
+    /// A line of the evidence, whose bytes take memory.
+    Line,
+    /// The message of a finding, whose characters people read.
+    Headline,
+}
+
+impl Length {
+    /// Cuts the middle out of a longer `text`. Its end often has the reason, such as the exception of a traceback.
+    pub(crate) fn shorten(self, text: &str) -> String {
+        let text = if self == Self::Headline { text.trim() } else { text };
+        let middle = match self {
+            Self::Line => (text.len() > MAX_LINE_BYTES).then(|| {
+                let half = MAX_LINE_BYTES / 2;
+                (text.floor_char_boundary(half), text.ceil_char_boundary(text.len() - half))
+            }),
+            Self::Headline => {
+                let mut offsets = text.char_indices().map(|(offset, _)| offset);
+                offsets.nth(HEADLINE_HEAD_CHARS).zip(offsets.nth_back(HEADLINE_TAIL_CHARS))
+            }
+        };
+        match middle {
+            Some((start, end)) => format!("{} … {}", &text[..start], &text[end..]),
+            None => text.to_owned(),
+        }
+    }
+}
