@@ -20,6 +20,7 @@ pub use self::fields::Fields;
 use crate::header::process_prefix_len;
 use crate::level::Level;
 use crate::pattern::Pattern;
+use crate::signature::title;
 use crate::trace::{PYTHON_FRAME, PYTHON_START};
 
 /// The structured metadata in which OpenTelemetry's `exception.*` attributes are stored.
@@ -284,14 +285,13 @@ fn take_exception(fields: &mut Fields) -> String {
 fn format_exception(kind: &str, message: &str, stack: &str) -> String {
     let stack = stack.trim_end();
     let class = kind.rsplit('.').next().unwrap_or_default();
-    let separator = if kind.is_empty() || message.is_empty() { "" } else { ": " };
     if stack.is_empty() {
-        [kind, separator, message].concat()
+        title(kind, message)
     } else if stack.trim_start().starts_with(PYTHON_FRAME) {
-        format!("{PYTHON_START}:\n{stack}\n{kind}{separator}{message}")
+        format!("{PYTHON_START}:\n{stack}\n{}", title(kind, message))
     } else if stack.contains(class) {
         stack.to_owned()
     } else {
-        format!("{kind}{separator}{message}\n{stack}")
+        format!("{}\n{stack}", title(kind, message))
     }
 }
