@@ -67,7 +67,10 @@ static DEPLOYED_POD: Pattern = Pattern::new("-[4-9bcdf]{8,10}-[b-df-hj-np-tv-xz2
 pub struct Identity {
     /// The label that names it.
     pub by: &'static str,
-    /// Its name with its namespace, such as `ml/fit`.
+    /// Its name with its namespace, such as `ml/fit`. A `job_id` or a `job_name` follows a slash even without a namespace, as in `/4711`.
+    ///
+    /// This is a stored format. Events and the monitor's checkpoint hold it, and the ID of an incident is a hash of it. If it changed,
+    /// the monitor would miss the events of a run, and report its failure again.
     pub run: String,
     /// Its name alone, or [`RunFile::run`].
     pub name: String,
@@ -191,7 +194,6 @@ impl Identity {
         let pairs: Vec<_> = qualifiers.filter_map(|key| Some((*key, labels.get(key)?))).collect();
         let path = Vec::from_iter(pairs.iter().map(|(_, value)| *value)).join("/");
 
-        // The events of version 0.2 have these with a slash in any case.
         let has_slash = !path.is_empty() || [JOB_ID, WORKLOAD_KEYS[0]].contains(&by);
         Self {
             by,
@@ -219,6 +221,9 @@ mod tests {
     fn identifies_streams() {
         for (labels, expected) in [
             ("job_id=7 user=ada", "/7 true"),
+            ("job_name=fit", "/fit true"),
+            ("k8s_job_name=fit", "fit true"),
+            ("run_id=9f2c", "9f2c true"),
             ("job_id=fit user=ada", "ada/fit true"),
             ("namespace=a run_name=baseline service_name=bert", "a/bert/baseline true"),
             ("experiment_id=1 namespace=a pod=sweep-0", "a/sweep-0 true"),
