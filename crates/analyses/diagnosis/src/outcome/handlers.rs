@@ -69,6 +69,9 @@ fn ends_early<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
 }
 
 /// Returns the error line that precedes `fault`, if that is a traceback that looks uncaught.
+///
+/// This is not `Announcement::Logged` of the traces, which does not accept an error line such as `❌ upload broke`, and does accept
+/// a harmless one such as `skipping validation`.
 pub(crate) fn announcement<'a>(events: &'a [Event<'a>], fault: &Event<'_>) -> Option<&'a Event<'a>> {
     if !fault.is_at_least(Severity::Fatal) || fault.is_exit() {
         return None;
