@@ -178,7 +178,6 @@ class Soak:
             "events of runs so far": sum_metric(self.members, "skald_run_monitor_events_total"),
             "examinations of runs so far": sum_metric(self.members, "skald_run_monitor_examinations_total"),
             "watched runs": sum_metric(self.members, "skald_run_monitor_runs"),
-            "refreshing aggregates so far, s": sum_metric(self.members, "skald_query_frontend_aggregate_refresh_seconds_total"),
             "read by merges so far, GB": sum_metric(self.members, "skald_compactor_read_bytes_total") / 1e9,
             "stored aggregates": len(self.store.find("^_skald/aggregates/")),
             "read from the store, GB": meter["read"] / 1e9,

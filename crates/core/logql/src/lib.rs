@@ -38,7 +38,6 @@ pub mod plan;
 pub mod syntax;
 pub mod template;
 pub mod tenants;
-mod used_fields;
 
 pub use ast::{Expr, LogExpr, MetricExpr};
 pub use error::ParseError;
@@ -53,4 +52,3 @@ pub use syntax::{
     ParseOptions, canonical, format_one_line, format_query, ignore_pipeline_errors, parse, parse_canonical,
     parse_selector, parse_selector_with_budget, parse_with, parse_with_budget, restrict,
 };
-pub use used_fields::used_fields;

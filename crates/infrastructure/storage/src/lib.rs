@@ -8,7 +8,6 @@
 //! - [`registry`] lists the ingesters that may hold unflushed entries.
 //! - [`day_index`] answers for many blocks of a day at once.
 //! - [`aggregates`] stores the partial aggregates of repeated queries.
-//! - [`usage`] counts how often queries use each field and each leaf.
 //! - [`response`] encodes query responses as Parquet files.
 //!
 //! # Guarantees
@@ -53,4 +52,3 @@ pub mod response;
 pub mod rewrite;
 pub mod store;
 pub mod table;
-pub mod usage;

@@ -135,7 +135,7 @@ impl RewriteOptions {
         Self {
             block: BlockOptions { compression, ..BlockOptions::default() },
             fields: fields
-                .map(|fields| FieldOptions { queried: block.summary.fields.clone().into(), ..fields }),
+                .map(|fields| FieldOptions { retained: block.summary.fields.clone().into(), ..fields }),
             target_bytes: UNLIMITED_TARGET_BYTES,
             memory_bytes,
             range: TimeRange::ALL,

@@ -264,13 +264,13 @@ limits_config:
 }
 
 /// A field column stores the values of one JSON field beside the lines. A field that gets no column at flush
-/// time must get one in compaction once a query has used it.
+/// time must get one in compaction once the configuration prefers it.
 #[test]
-fn creates_columns_for_queried_fields() {
+fn creates_columns_for_preferred_fields() {
     let dir = tempfile::tempdir().unwrap();
-    // Delay compaction until field usage has been recorded.
+    // Delay compaction until the configuration has changed.
     let server = start_with(dir.path(), &FAST_CONFIG.replace("100ms, min", "10h, min"), "");
-    // A flush gives columns to fields that were never queried only while they fit in a size budget.
+    // A flush gives columns to other fields only while they fit in a size budget.
     // Pseudo-random values compress badly, and `took` has the most distinct ones, so it does not fit.
     let random = |seed: u64| {
         let mixed = (seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -289,20 +289,21 @@ fn creates_columns_for_queried_fields() {
     }
     let flushed = server.get("/api/v1/field-columns").1;
     assert!(flushed.contains("size") && !flushed.contains("took"), "{flushed}");
-    let query = url_encode(r#"sum(count_over_time({app="test"} | json | took > 5 [1h]))"#);
-    assert_eq!(server.get(&format!("/loki/api/v1/query?query={query}")).0, 200);
     server.terminate();
 
-    let server = start(dir.path(), "");
+    let server = start_with(
+        dir.path(),
+        &FAST_CONFIG.replace("100ms, min", "100ms, preferred_field_columns: [took], min"),
+        "",
+    );
     let columns = || server.get("/api/v1/field-columns");
     poll_until(|| columns().1.contains(r#""took":1.0"#), || format!("{:?}", columns()));
     let output = crate::support::run(&["table", "fields", "--data", dir.path().to_str().unwrap()]);
     let output = String::from_utf8(output.stdout).unwrap();
     let took: Vec<&str> =
         output.lines().find(|line| line.starts_with("took")).unwrap().split_whitespace().collect();
-    // Cells 0, 1 and 4 of the row are the field's name, its query count, and the number of blocks that have a
-    // column for it.
-    assert_eq!((took[0], took[1], took[4]), ("took", "1", "1"), "{output}");
+    // The last cell is the number of blocks that have a column for the field.
+    assert_eq!((took[0], took[3]), ("took", "1"), "{output}");
 }
 
 /// The result of a metric query over one day.

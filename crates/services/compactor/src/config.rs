@@ -41,11 +41,11 @@ pub struct Config {
     #[serde(with = "skald_config::units::bytes")]
     pub min_block_bytes: u64,
     /// Storage budget for the columns of JSON and logfmt fields, as a percentage of the compressed data. Columns of
-    /// queried fields can use 1.5 times as much in addition. A larger budget lets more field queries avoid reading
+    /// preferred fields can use 1.5 times as much in addition. A larger budget lets more field queries avoid reading
     /// lines. 0 disables field columns.
     pub field_columns_percent: u8,
     /// Fields that get a column first, named as the `json` and `logfmt` stages extract them. They are followed by the
-    /// most queried fields and then the cheapest; see [field columns](internals/block.md#fields).
+    /// cheapest, so add a field whose column a query plan reports as missing; see [field columns](internals/block.md#fields).
     pub preferred_field_columns: Vec<String>,
     /// Fields that never get a column.
     pub excluded_field_columns: Vec<String>,
@@ -132,7 +132,7 @@ impl Config {
             readers: skald_logql::field_readers(),
             budget_percent: percent,
             preferred: self.preferred_field_columns.clone().into(),
-            queried: Arc::default(),
+            retained: Arc::default(),
             excluded: self.excluded_field_columns.clone().into(),
         })
     }

@@ -37,7 +37,6 @@ mod outbox;
 mod pass;
 pub mod plan;
 mod policy;
-mod queried_fields;
 pub mod removal;
 mod rollback;
 mod scheduler;
@@ -66,7 +65,6 @@ pub use config::Config;
 use metrics::Metrics;
 use pass::{Duty, SettledDays};
 pub use policy::RetentionAndDeletes;
-use queried_fields::QueriedFieldsCache;
 pub use removal::{KeepAllPolicy, RemovalPlan, RemovalPolicy};
 pub use rollback::{RollbackOutcome, roll_back};
 use status::StatusRegistry;
@@ -115,7 +113,6 @@ pub struct Compactor {
     pub(crate) awaited_merges: Cache<String, Instant>,
     /// Starts the next passes early.
     pub(crate) wakeup: Notify,
-    pub(crate) queried_fields: QueriedFieldsCache,
     /// The days that need no work until they change.
     pub(crate) settled_days: SettledDays,
     /// Held during a pass over the tenant's table.
@@ -141,7 +138,6 @@ impl Compactor {
             large_tasks: Semaphore::new(config.parallelism()),
             awaited_merges: Cache::new(skald_cache::Policy::new(MAX_AWAITED_MERGES).lru()),
             wakeup: Notify::new(),
-            queried_fields: QueriedFieldsCache::default(),
             settled_days: SettledDays::default(),
             pass_locks: Mutex::default(),
         }))

@@ -167,7 +167,6 @@ impl Compactor {
         self.status.retain(|tenant| owned.contains(tenant));
         self.published_manifests.lock().retain(|tenant, _| owned.contains(tenant));
         self.last_vacuum.lock().retain(|tenant, _| owned.contains(tenant));
-        self.queried_fields.retain(|tenant| listed.contains(tenant));
         self.settled_days.retain(|tenant| listed.contains(tenant));
         Some(tenants)
     }

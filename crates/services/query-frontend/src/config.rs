@@ -28,9 +28,6 @@ pub struct Config {
     pub retention_enabled: bool,
     /// Capacity in bytes of the cache of partial aggregates. 0 disables it, and also the stored aggregates.
     pub results_cache_bytes: u64,
-    /// How often the stored aggregates of the most used leaves are extended to newly compacted blocks.
-    #[serde(with = "skald_config::units::duration")]
-    pub refresh_interval: Duration,
 }
 
 impl Default for Config {
@@ -43,7 +40,6 @@ impl Default for Config {
             max_outstanding_per_tenant: 2048,
             retention_enabled: false,
             results_cache_bytes: 32 << 20,
-            refresh_interval: Duration::from_secs(5 * 60),
         }
     }
 }

@@ -58,7 +58,6 @@ mod results_cache;
 mod searches;
 mod table_cache;
 mod tail;
-mod usage;
 mod volume;
 
 use std::sync::Arc;
@@ -96,7 +95,6 @@ use crate::replicas::{FanOutOptions, Replicas, Warnings};
 use crate::results_cache::ResultsCache;
 pub use crate::searches::SearchStore;
 use crate::table_cache::{TableCache, new_table_cache};
-use crate::usage::Usage;
 
 /// A faster query of a rule is logged only at the debug level.
 const MIN_LOGGED_RULE_SECONDS: f64 = 1.0;
@@ -126,8 +124,6 @@ pub struct Frontend {
     uses_day_indexes: bool,
     /// `None` if it is disabled.
     results_cache: Option<Arc<ResultsCache>>,
-    refresh_interval: Duration,
-    usage: Arc<Usage>,
     resolver: Arc<Resolver>,
     metrics: Metrics,
     tail: tail::Settings,
@@ -190,8 +186,6 @@ impl Frontend {
             table_cache: new_table_cache(config.metadata_cache_bytes),
             uses_day_indexes: true,
             results_cache,
-            refresh_interval: config.refresh_interval,
-            usage: Arc::default(),
             metrics,
             tail: tail::Settings {
                 max_duration: config.tail_max_duration,
@@ -203,22 +197,14 @@ impl Frontend {
         })
     }
 
-    /// Spawns the tasks that store usage statistics and aggregates, and that keep those current. `name` identifies this frontend
-    /// in the store. Without them, results are cached only in memory.
-    pub fn start(&self, name: &str, tasks: &Tasks) {
-        let frontend = self.clone();
-        let own_name = name.to_owned();
-        tasks.spawn("usage", move |token| frontend.run_usage_saver(own_name, token));
-
+    /// Spawns the task that stores aggregates. Without it, results are cached only in memory.
+    pub fn start(&self, tasks: &Tasks) {
         let Some(cache) = self.results_cache.clone() else { return };
-        let refresher = metric_query::Refresher::new(self.clone(), cache.clone(), name);
-        tasks.spawn("aggregate-refresher", move |token| refresher.run(token));
         tasks.spawn("aggregate-writer", move |token| async move { cache.run_writer(token).await });
     }
 
-    /// Drops what is yet to be stored for a tenant whose blocks have been removed, and waits for the writes in progress.
-    pub async fn forget_tenant(&self, tenant: &TenantId) {
-        self.usage.forget(tenant).await;
+    /// Waits for the aggregates that are being stored, so that none appears after its tenant was erased.
+    pub async fn finish_writes(&self) {
         if let Some(cache) = &self.results_cache {
             cache.finish_writes().await;
         }
@@ -536,7 +522,7 @@ impl skald_rpc::QueryFrontend for Frontend {
 }
 
 impl Frontend {
-    /// Parses a query, checks the limits that depend only on its text, and counts the fields that it uses.
+    /// Parses a query, and checks the limits that depend only on its text.
     async fn parse_and_admit(
         &self,
         tenant: &TenantId,
@@ -546,7 +532,6 @@ impl Frontend {
     ) -> Result<ParsedQuery> {
         let parsed = self.parse(tenant, policy, query, limits).await?;
         self.admit(tenant, query, &parsed.expr, limits)?;
-        self.usage.record_fields(tenant, &parsed.expr);
         Ok(parsed)
     }
 

@@ -9,10 +9,7 @@
 mod blocks;
 mod cached;
 mod merge;
-mod refresh;
 mod unflushed;
-
-pub(crate) use refresh::Refresher;
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Prometheus metrics of the query frontend.
 
-use prometheus::{Counter, HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry};
+use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry};
 use skald_runtime::MetricFactory;
 
 /// Histogram buckets for query latency, in seconds.
@@ -17,18 +17,11 @@ pub(crate) struct Metrics {
     pub(crate) tail_bytes: IntCounter,
     pub(crate) cached_blocks: IntCounterVec,
     pub(crate) aggregate_failures: IntCounter,
-    pub(crate) refresh_seconds: Counter,
 }
 
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let factory = MetricFactory(registry);
-        let refresh_seconds = Counter::new(
-            "skald_query_frontend_aggregate_refresh_seconds_total",
-            "Time of the tasks that keep stored aggregates current.",
-        )?;
-        registry.register(Box::new(refresh_seconds.clone()))?;
-
         Ok(Self {
             query_seconds: factory.histogram_vec(
                 "loki_logql_querystats_latency_seconds",
@@ -51,9 +44,8 @@ impl Metrics {
             )?,
             aggregate_failures: factory.counter(
                 "skald_query_frontend_aggregate_failures_total",
-                "Failures to read, write or refresh stored aggregates.",
+                "Failures to read or write stored aggregates.",
             )?,
-            refresh_seconds,
             queue_length: factory.gauge("skald_query_frontend_queue_length", "Tasks waiting in the fair queue.")?,
             blocked_queries: factory.counter_vec(
                 "loki_blocked_queries",

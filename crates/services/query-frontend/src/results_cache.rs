@@ -218,7 +218,7 @@ impl ResultsCache {
         }
     }
 
-    pub(crate) fn report_failure(&self, operation: &str, error: &dyn Display) {
+    fn report_failure(&self, operation: &str, error: &dyn Display) {
         self.failures.inc();
         if self.failure_log.record().is_some() {
             tracing::warn!(%error, "failed to {operation} stored aggregates; repeated queries may be slower");

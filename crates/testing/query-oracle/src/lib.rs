@@ -263,7 +263,7 @@ pub fn field_options() -> FieldOptions {
         readers: skald_logql::field_readers(),
         budget_percent: 15,
         preferred: [].into(),
-        queried: [].into(),
+        retained: [].into(),
         excluded: [].into(),
     }
 }

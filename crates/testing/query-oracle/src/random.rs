@@ -205,9 +205,9 @@ impl Generator {
     /// Returns random settings for which `json` and `logfmt` fields a block stores as columns, or `None` for
     /// a block without such columns.
     pub fn fields(&mut self) -> Option<FieldOptions> {
-        let queried = self.some_names(10);
+        let retained = self.some_names(10);
         let excluded = self.some_names(7);
-        self.chance(90).then(|| FieldOptions { queried, excluded, ..field_options() })
+        self.chance(90).then(|| FieldOptions { retained, excluded, ..field_options() })
     }
 
     /// Returns each name with a probability of `percent`.

@@ -192,14 +192,14 @@ async fn drops_removed_rows() {
 }
 
 /// A field (a value parsed from the lines) whose values are unique IDs gets a column only if the options list
-/// it as `preferred` or `queried`. To keep such a column, a single-block rewrite must treat the block's
-/// existing field columns as `queried`.
+/// it as `preferred` or `retained`. To keep such a column, a single-block rewrite must treat the block's
+/// existing field columns as `retained`.
 #[tokio::test]
 async fn delete_keeps_field_columns() {
     let fixture = fixture();
     let mut writer = BlockWriter::new(&BlockOptions::default()).unwrap();
     let fields = FieldOptions { budget_percent: 200, ..field_options() };
-    writer.enable_field_columns(FieldOptions { queried: ["id".to_owned()].into(), ..fields.clone() });
+    writer.enable_field_columns(FieldOptions { retained: ["id".to_owned()].into(), ..fields.clone() });
     writer.begin_stream(&Labels::from_pairs([("app", "b")]), StreamId(1)).unwrap();
     for n in 0..2000 {
         let line = format!("b={} id={:032x}", n % 3, EntryHash::new(n, b"", LabelsRef::EMPTY).0);

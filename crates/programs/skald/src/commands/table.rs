@@ -18,7 +18,6 @@ use skald_runtime::{Clock as _, SystemClock};
 use skald_server_config::{Config, Overrides};
 use skald_storage::rewrite::ExportOptions;
 use skald_storage::table::{Catalog, Snapshot};
-use skald_storage::usage::UsageStore;
 
 use super::config_args::ConfigArgs;
 use crate::stores::{self, Access};
@@ -33,7 +32,7 @@ pub(crate) enum TableCommand {
         #[command(flatten)]
         depth: DepthArgs,
     },
-    /// List the JSON and logfmt fields that have field columns, with their query usage and storage cost.
+    /// List the JSON and logfmt fields that have field columns, with their storage cost.
     /// Queries on these fields do not need to read lines.
     Fields(TableArgs),
     /// List the Parquet files of the latest version, for engines that cannot read a Delta log.
@@ -153,22 +152,14 @@ struct FieldStats {
     bytes: u64,
     /// The number of blocks that have a column for the field.
     blocks: usize,
-    /// The number of queries that used the field, with exponential decay.
-    usage: f64,
 }
 
-/// Prints the JSON and logfmt fields that queries have used, or whose values blocks store in a column of
-/// their own.
+/// Prints the JSON and logfmt fields whose values blocks store in a column of their own.
 async fn list_fields(args: &TableArgs) -> Result<()> {
     let table = TableContext::open(args, Access::Read).await?;
     let snapshot = table.catalog.snapshot(&table.tenant).await?;
 
     let mut fields: BTreeMap<String, FieldStats> = BTreeMap::new();
-    let usage_store = UsageStore::for_fields(table.catalog.store().clone());
-    for (name, usage) in usage_store.load(&table.tenant, SystemClock.now().div_euclid(SECOND)).await? {
-        fields.entry(name).or_default().usage = usage;
-    }
-
     for block in snapshot.blocks.iter() {
         let meta = table.catalog.open_block(&table.tenant, block).await?;
         let meta = meta.with_context(|| format!("failed to read {}", block.path))?;
@@ -186,22 +177,15 @@ async fn list_fields(args: &TableArgs) -> Result<()> {
 fn print_fields(fields: &BTreeMap<String, FieldStats>, snapshot: &Snapshot) {
     let table_bytes = snapshot.blocks.iter().map(|block| block.size()).sum();
 
-    outln!("{:<32} {:>8} {:>12} {:>9} {:>8}", "field", "usage", "bytes", "of table", "blocks");
-    for (name, FieldStats { bytes, blocks, usage }) in fields {
+    outln!("{:<32} {:>12} {:>9} {:>8}", "field", "bytes", "of table", "blocks");
+    for (name, FieldStats { bytes, blocks }) in fields {
         let percent = percentage(*bytes, table_bytes);
-        outln!("{name:<32} {:>8} {bytes:>12} {percent:>8.2}% {blocks:>8}", usage.ceil());
+        outln!("{name:<32} {bytes:>12} {percent:>8.2}% {blocks:>8}");
     }
 
-    let with_columns = fields.values().filter(|field| field.blocks > 0).count();
     let bytes = fields.values().map(|field| field.bytes).sum();
     let percent = percentage(bytes, table_bytes);
-    // Blocks are flushed at level 0, and compaction writes higher levels.
-    let compacted = snapshot.blocks.iter().filter(|block| block.origin.level > 0).count();
-    outln!(
-        "{with_columns} fields have columns, using {bytes} bytes ({percent:.2}% of the table). Compaction adds \
-         the columns of queried fields: {compacted} of {} blocks are compacted.",
-        snapshot.blocks.len()
-    );
+    outln!("{} fields have columns, using {bytes} bytes ({percent:.2}% of the table).", fields.len());
 }
 
 fn percentage(part: u64, total: u64) -> f64 {

@@ -178,23 +178,11 @@ fn deletes_a_tenant_with_its_aggregates() {
     let server = Server::start(dir.path(), &[NO_COMPACTION]);
     server.panel("1m");
     server.terminate();
+    // Version 0.3 kept the queries of each frontend.
+    write_file(&dir.path().join("tables/_skald/leaves/fake/local.json"), b"{}");
     let derived = || [stored_files(dir.path()).len(), walk(&dir.path().join("tables/_skald/leaves")).len()];
     assert_eq!(derived(), [1, 1]);
 
     assert_succeeds(dir.path(), &["tenant", "delete", "fake", "--yes"]);
     assert_eq!(derived(), [0, 0]);
-}
-
-#[test]
-fn follow_compaction_without_another_query() {
-    let dir = store_panel();
-    let server = Server::start(dir.path(), &[NO_COMPACTION]);
-    server.panel("5m");
-    server.flush_failures("c", "carol", 2);
-    server.terminate();
-
-    let server = start_compacting(dir.path(), &[]);
-    wait_until("a refresh", || server.metric("skald_query_frontend_aggregate_refresh_seconds_total") > 0.0);
-    server.terminate();
-    assert_eq!(Server::start(dir.path(), &[NO_COMPACTION]).panel("1m"), cached(6));
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skald_model::{Result, TenantId};
 use skald_storage::block::BlockSummary;
-use skald_storage::rewrite::{RewriteOptions, RewriteResult, rewrite};
+use skald_storage::rewrite::{RewriteResult, rewrite};
 use skald_storage::table::{
     self, BlockEntry, DeletesAppliedCommit, NewBlock, RewriteCommit, Snapshot, TableView, VerifyDepth,
     format_date,
@@ -130,11 +130,10 @@ impl Compactor {
     ) -> table::Result<()> {
         let catalog = &self.deps.catalog;
         let started = Instant::now();
-        let options = self.with_queried_fields(tenant, task.options.clone()).await;
 
         let inputs = task.sorted_runs.iter().flatten();
         let manifest = self.stage_for_archive(tenant, snapshot, inputs, &*removals.archive_selector).await?;
-        let written = rewrite(catalog, tenant, &task.sorted_runs, &removals.removal, &options).await?;
+        let written = rewrite(catalog, tenant, &task.sorted_runs, &removals.removal, &task.options).await?;
         if let Err(timeout) = self.check_commit_timeout(tenant, started) {
             catalog.discard(tenant, &written.blocks).await;
             return Err(timeout);
@@ -144,15 +143,6 @@ impl Compactor {
             Some(block) => self.commit_unchanged(tenant, snapshot, block, started).await,
             None => self.commit_rewritten(tenant, snapshot, task, &written, manifest, started).await,
         }
-    }
-
-    /// Adds the fields that the tenant queries most to `options`, so that the rewrite prefers them as columns.
-    async fn with_queried_fields(&self, tenant: &TenantId, mut options: RewriteOptions) -> RewriteOptions {
-        if let Some(fields) = &mut options.fields {
-            let queried = self.queried_fields(tenant).await;
-            fields.queried = fields.queried.iter().chain(&*queried).cloned().collect();
-        }
-        options
     }
 
     /// Replaces the inputs of `task` with the blocks that it has written.

@@ -5,11 +5,9 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, stream};
-use skald_model::time::TimestampExt;
 use skald_model::{Kind, QueryStats, Result, Step};
 use skald_rpc::Querier;
 use skald_rpc::memory::is_memory_error;
@@ -27,9 +25,6 @@ use crate::log_query::{ArrivalOrder, block_ref};
 use crate::queriers::Completed;
 use crate::removals::RemainingBlocks;
 use crate::replicas::TimeBounds;
-
-/// Only a query that reaches this far into the past gains from aggregates of compacted blocks, and so counts as their use.
-const MIN_COUNTED_LOOKBACK: Duration = Duration::from_secs(90 * 60);
 
 /// The blocks of some days.
 struct Batch<'a> {
@@ -158,13 +153,6 @@ impl Attempt<'_> {
             // Packing copies the encodings.
             reservation.resize(reservation.bytes() + 2 * encoded.len()).await?;
             partials.push(encoded);
-
-            // A query that fails is not worth repeating in the background.
-            let is_long =
-                leaf.leaf.time_range(self.steps).start <= frontend.clock.now().minus(MIN_COUNTED_LOOKBACK);
-            if leaf.key.is_stored && is_long {
-                frontend.usage.record_leaf(&task.tenant, &leaf.name);
-            }
         }
 
         // The caller counts the result as one more task.

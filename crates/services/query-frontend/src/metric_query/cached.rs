@@ -27,8 +27,8 @@ use crate::overlaps::earlier_overlaps;
 use crate::queriers::{Completed, Route};
 use crate::results_cache::{DayKey, LeafKey, ResultsCache};
 
-/// The range of the query that names a leaf. At the end of a day, its window is that day.
-pub(super) const NAMING_RANGE: Duration = Duration::from_secs(86_400);
+/// The range of the query that names a leaf.
+const NAMING_RANGE: Duration = Duration::from_secs(86_400);
 /// A record by minute may take this much, plus the block's size divided by [`BLOCK_TO_RECORD_RATIO`].
 const BASE_RECORD_BYTES: u64 = 64 << 10;
 const BLOCK_TO_RECORD_RATIO: u64 = 64;
@@ -39,8 +39,6 @@ const MIN_RECORD_SHARE_BYTES: u64 = 4 << 10;
 pub(super) struct CachedLeaf {
     pub(super) leaf: Arc<RangeLeaf>,
     pub(super) key: LeafKey,
-    /// The canonical query with the [`NAMING_RANGE`].
-    pub(super) name: String,
     query: LeafQuery,
     planner: GridPlanner,
     /// The task of the entire query.
@@ -94,7 +92,6 @@ impl CachedLeaf {
         Some(Arc::new(Self {
             leaf: leaf.clone(),
             key,
-            name,
             query,
             planner,
             task: task.clone(),

@@ -65,18 +65,18 @@ pub struct FieldOptions {
     pub readers: FieldReaderFactory,
     /// Size budget for the columns, as a percentage of the compressed lines and structured metadata.
     pub budget_percent: u8,
-    /// Fields that are selected before all others. They share an additional budget with `queried`.
+    /// Fields that are selected before all others. They share an additional budget with `retained`.
     pub preferred: Arc<[String]>,
-    /// Fields that queries reference, most used first.
-    pub queried: Arc<[String]>,
+    /// Fields that have a column in the block that is being rewritten, and are to keep it.
+    pub retained: Arc<[String]>,
     /// Fields that never get a column.
     pub excluded: Arc<[String]>,
 }
 
 impl FieldOptions {
-    /// Returns the rank of a preferred or queried field. Lower ranks are selected first.
+    /// Returns the rank of a preferred or retained field. Lower ranks are selected first.
     fn priority(&self, name: &str) -> Option<usize> {
-        self.preferred.iter().chain(self.queried.iter()).position(|field| field == name)
+        self.preferred.iter().chain(self.retained.iter()).position(|field| field == name)
     }
 }
 

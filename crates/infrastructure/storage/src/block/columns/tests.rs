@@ -143,13 +143,13 @@ fn omits_columns_of_ids_but_not_of_numbers() {
 }
 
 #[test]
-fn honors_preferred_queried_and_excluded_fields() {
+fn honors_preferred_retained_and_excluded_fields() {
     let rows = lines(2000, |n| format!("level=info a={0:016x} b={0:016x} c={0:016x}", hash(n)));
     let names = |name: &str| [name.to_owned()].into();
     let fields = FieldOptions {
         budget_percent: 200,
         preferred: names("a"),
-        queried: names("b"),
+        retained: names("b"),
         excluded: names("level"),
         ..field_options()
     };

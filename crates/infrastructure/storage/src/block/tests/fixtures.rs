@@ -70,7 +70,7 @@ pub(crate) fn field_options() -> FieldOptions {
         readers: FieldReaderFactory(|| Box::<PairReader>::default()),
         budget_percent: DEFAULT_COLUMN_BUDGET_PERCENT,
         preferred: [].into(),
-        queried: [].into(),
+        retained: [].into(),
         excluded: [].into(),
     }
 }

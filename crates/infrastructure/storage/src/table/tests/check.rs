@@ -50,7 +50,7 @@ async fn check_errors(readers: fn() -> Box<dyn FieldReader>) -> Vec<String> {
         readers: FieldReaderFactory(readers),
         budget_percent: 100,
         preferred: ["level".to_owned()].into(),
-        queried: [].into(),
+        retained: [].into(),
         excluded: [].into(),
     });
     writer.begin_stream(&Labels::from_pairs([("app", "a")]), StreamId(1)).unwrap();

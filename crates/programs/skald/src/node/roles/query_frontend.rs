@@ -8,7 +8,6 @@ use skald_model::TenantId;
 use skald_query_frontend::{Config, Frontend};
 use skald_server_config::{CompactorSection, FrontendSection, QuerierSection, QueryRangeSection};
 
-use super::compactor::sanitize_file_name;
 use super::{DeletedTenant, RoleHandles, RunningRole};
 use crate::node::context::NodeContext;
 
@@ -34,7 +33,6 @@ pub(super) async fn create(
         max_outstanding_per_tenant,
         retention_enabled: compactor.removal.retention_enabled,
         results_cache_bytes: query_range.results_cache_bytes(),
-        refresh_interval: compactor.compaction.compaction_interval,
     };
 
     let frontend = Frontend::new(
@@ -48,7 +46,7 @@ pub(super) async fn create(
     )?
     .with_clock_guard(context.clock_guard.clone());
 
-    frontend.start(&sanitize_file_name(context.member_name()), &context.tasks);
+    frontend.start(&context.tasks);
     Ok(Arc::new(frontend))
 }
 
@@ -58,8 +56,8 @@ impl RunningRole for Frontend {
         handles.services.frontend = Some(self);
     }
 
-    async fn erase_tenant(&self, tenant: &TenantId, _: &DeletedTenant) -> skald_model::Result<()> {
-        self.forget_tenant(tenant).await;
+    async fn erase_tenant(&self, _: &TenantId, _: &DeletedTenant) -> skald_model::Result<()> {
+        self.finish_writes().await;
         Ok(())
     }
 }
