@@ -6,7 +6,7 @@ use std::time::Duration;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role, Topology, View};
 use skald_model::limits::TenantLimits;
-use skald_model::{Error, Result, TenantId, Timestamp, events};
+use skald_model::{Error, Result, TenantId, Timestamp};
 use skald_rpc::Distributor;
 use skald_rpc::deletes::DeleteRequests;
 use skald_runtime::memory::MemoryBudget;

@@ -15,8 +15,6 @@
 //! - **Corrected.** If a run goes on after an incident, an event says so.
 //! - **Proportional.** A tenant without runs is queried only to catch up after a restart. Overload shows as lag, and loses nothing.
 //!
-//! It pauses while a member runs a release that does not know events.
-//!
 //! # Non-goals
 //! The monitor notifies nobody. Subscriptions to its events do, which read the [`Feed`].
 //!
