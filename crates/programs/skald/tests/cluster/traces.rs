@@ -121,7 +121,9 @@ fn push_and_query_give_connected_traces_without_log_text() {
     }
 
     let parent = |trace: u8| format!("00-{trace:032x}-{:016x}-01", u64::from_be_bytes(CLIENT_SPAN));
-    let push = serde_json::json!({"streams": [{"stream": {"app": CANARY}, "values": [[now().to_string(), CANARY]]}]});
+    // The job ID makes the stream a run, which the monitor examines.
+    let labels = serde_json::json!({"app": CANARY, "job_id": "7"});
+    let push = serde_json::json!({"streams": [{"stream": labels, "values": [[now().to_string(), CANARY]]}]});
     assert_eq!(
         gateway.post_with_headers("/loki/api/v1/push", &[("traceparent", &parent(1))], &push.to_string()).0,
         204
