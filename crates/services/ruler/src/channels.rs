@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use skald_model::{Error, Kind, Result, TenantId, TenantLimits, Timestamp};
 use tokio::time::Instant;
@@ -46,8 +47,8 @@ pub(crate) const ALERTMANAGER_CHANNEL: &str = "(Alertmanager)";
 /// The time between two test messages to one channel.
 const TEST_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Takes the JSON of a message, and returns whether it was delivered.
-pub type Transport = Arc<dyn Fn(serde_json::Value) -> bool + Send + Sync>;
+/// Takes the JSON of a message for a channel or for the Alertmanagers, and returns whether it was delivered.
+pub type Transport = Arc<dyn Fn(serde_json::Value) -> BoxFuture<'static, bool> + Send + Sync>;
 
 pub(crate) type ChannelConfigs = BTreeMap<String, ChannelConfig>;
 

@@ -279,21 +279,22 @@ impl<'a> Dispatcher<'a> {
     }
 
     async fn send(&self, id: &ChannelId, notifications: Vec<Notification>) -> Result<(), Failure> {
+        let channels = &self.ruler.context.channels;
+        if let Some(transport) = &channels.transport {
+            let message = Message::new(&id.tenant, &id.name, notifications, &channels.ui);
+            let is_delivered = transport(message.to_webhook_payload()).await;
+            return is_delivered.then_some(()).ok_or_else(|| Failure::transient("the transport has failed"));
+        }
         if id.name == ALERTMANAGER_CHANNEL {
             return self.send_to_alertmanager(&id.tenant, notifications).await;
         }
 
-        let channels = &self.ruler.context.channels;
         let configs = channels.for_tenant(&id.tenant);
         let config =
             configs.get(&id.name).ok_or_else(|| Failure::transient("the channel is no longer configured"))?;
 
         let message = Message::new(&id.tenant, &id.name, notifications, &channels.ui);
-        match &channels.transport {
-            Some(transport) if transport(message.to_webhook_payload()) => Ok(()),
-            Some(_) => Err(Failure::transient("the transport has failed")),
-            None => Client::new(config).await?.send(&message).await,
-        }
+        Client::new(config).await?.send(&message).await
     }
 
     /// Updates the groups as they are now. They may have been edited during the request.

@@ -92,7 +92,7 @@ impl Receiver {
                     });
                 }
             }
-            !is_down
+            Box::pin(std::future::ready(!is_down))
         })
     }
 
