@@ -7,6 +7,7 @@ import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { useAction, useLoad, useSettled } from './load'
 import { extractSelector, parseQuery } from './logql'
+import { Warnings } from './report'
 import { type Notifications, type StoredGroup, fetchNotifications, storeGroup, testChannel } from './ruler'
 import { slotNames } from './slots'
 import { query, search, showToast, view } from './state'
@@ -91,6 +92,9 @@ export function NotifyButton({
   )
 }
 
+const lineSearch = ({ search, condition }: Subscription) =>
+  search.trim() || (condition === 'new' ? 'level>=error' : '')
+
 /** Returns the log query for the lines or events that count. */
 async function toLogQuery(subscription: Subscription): Promise<string> {
   if (subscription.subject === 'runs') return runEventsQuery(subscription)
@@ -98,10 +102,7 @@ async function toLogQuery(subscription: Subscription): Promise<string> {
   // The stream labels of this time decide how the search is read.
   const end = now()
   const span = { start: end - 7n * 24n * 60n * MINUTE, end, for: 'rule' as const }
-  const { query, error } = await translate(
-    subscription.search.trim() || (subscription.condition === 'new' ? 'level>=error' : ''),
-    span,
-  )
+  const { query, error } = await translate(lineSearch(subscription), span)
   if (error) throw new Error(error)
   if (parseQuery(query).isMetric)
     throw new Error('Enter a search for lines. For a metric query, write a rule file.')
@@ -203,6 +204,7 @@ export function NotifyForm({ initial, stored, close }: Props) {
           />
         </label>
         {subject === 'lines' && <Interpretation text={search} onChange={(search) => change({ search })} />}
+        {subject === 'lines' && <SearchWarnings text={lineSearch(subscription)} />}
         {selector && (
           <p class="muted">
             Only runs whose streams all match <code>{selector}</code>.
@@ -266,6 +268,12 @@ export function NotifyForm({ initial, stored, close }: Props) {
       </form>
     </dialog>
   )
+}
+
+/** Says why the search `text` may miss lines. */
+function SearchWarnings({ text }: { text: string }) {
+  const settled = useSettled(text, TYPING_DELAY_MS)
+  return <Warnings warnings={useLoad(() => translate(settled), [settled]).value?.warnings ?? []} />
 }
 
 /** Says how the server reads the search `text`, and offers what it may be meant as. */

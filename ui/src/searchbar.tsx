@@ -10,6 +10,7 @@ import { Icon } from './icons'
 import { ViewLink } from './link'
 import { extractSelector, matchAllSelector, parseQuery, removeFilter } from './logql'
 import { Menu } from './menus'
+import { Warnings } from './report'
 import { SearchField } from './search'
 import { copyToClipboard, isMetric, navigate, query, translation, view } from './state'
 import { plainText } from './terminal'
@@ -99,7 +100,7 @@ function HistoryMenu({ onSelect }: { onSelect: (text: string) => void }) {
 
 /** Shows each part of the search as a removable chip, and the LogQL that it has become. */
 export function Reading() {
-  const { text, query, isLogQL, alternative, error } = translation.value
+  const { text, query, isLogQL, alternative, warnings = [], error } = translation.value
   const terms = mergeWords(translation.value.terms)
   if (!text || error || isMetric.value) return null
 
@@ -128,6 +129,7 @@ export function Reading() {
       <ul class="filters">{chips}</ul>
       {!isLogQL && <TranslatedQuery query={query} />}
       {terms.some(({ text }) => BARE_COMPARISON.test(text)) && <UnitHint terms={terms} />}
+      <Warnings warnings={warnings} />
       {alternative && (
         <p class="alternative">
           Did you mean{' '}

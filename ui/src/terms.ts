@@ -20,6 +20,8 @@ export interface Translation {
   terms: Term[]
   /** Another search that the text may be meant as. */
   alternative?: string
+  /** Why the query may find less than it asks for. */
+  warnings?: string[]
   error: string
 }
 

@@ -20,8 +20,9 @@ export async function translate(text: string, span?: TimeSpan & { for?: 'rule' }
       is_logql,
       terms = [],
       alternative,
+      warnings,
     } = await (await request('api/v1/search', { text, ...span })).json()
-    return { text, query, isLogQL: is_logql, terms, alternative, error: '' }
+    return { text, query, isLogQL: is_logql, terms, alternative, warnings, error: '' }
   } catch (error) {
     const message = (error as Error).message.replace(/^invalid parameter 'text': /, '')
     return { text, query: text, isLogQL: true, terms: [], error: message }

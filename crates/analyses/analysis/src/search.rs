@@ -105,6 +105,9 @@ pub struct Translation {
     /// Another search that people who type this one often mean.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alternative: Option<String>,
+    /// Why the query may find less than it asks for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What a text is meant as.
@@ -137,7 +140,7 @@ impl Translator {
         }
 
         let selector = widest_selector(limits, &label_names);
-        Ok(Self { analyzer, range, selector, detects_levels: limits.discover_log_levels, names: Names::Any })
+        Ok(Self { analyzer, range, selector, detects_levels: limits.detects_levels(), names: Names::Any })
     }
 
     /// Sets what the names in a search may mean.
@@ -243,6 +246,7 @@ fn parse(text: &str, selector: &str) -> Result<Parsed> {
             selector,
             terms: Vec::new(),
             alternative: None,
+            warnings: Vec::new(),
         })
     };
 
@@ -339,6 +343,7 @@ impl Search {
             selector: Some(log.selector.to_string()),
             terms,
             alternative,
+            warnings: Vec::new(),
         })
     }
 }

@@ -362,6 +362,27 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns `true` if the tenant's entries get the structured metadata `detected_level`.
+    pub fn detects_levels(&self) -> bool {
+        self.discover_log_levels && self.allow_structured_metadata
+    }
+
+    /// Returns the warning for a reader that needs levels, unless the tenant [has them](Self::detects_levels).
+    pub fn levels_warning(&self) -> Option<String> {
+        let settings = match (self.discover_log_levels, self.allow_structured_metadata) {
+            (true, true) => return None,
+            (false, true) => "discover_log_levels",
+            (true, false) => "allow_structured_metadata",
+            (false, false) => "discover_log_levels and allow_structured_metadata",
+        };
+        Some(format!("levels are not detected, so errors may be missed; enable limits_config.{settings}"))
+    }
+
+    /// Returns the [warning](Self::levels_warning) for the LogQL `query`, if it reads the detected level.
+    pub fn levels_warning_for(&self, query: &str) -> Option<String> {
+        self.levels_warning().filter(|_| query.contains("detected_level"))
+    }
+
     /// Parses `run_selectors`.
     ///
     /// # Errors
@@ -463,6 +484,8 @@ impl Limits {
             self.behavior = Behavior::LOKI;
         }
         self.volume_enabled &= other.volume_enabled;
+        self.discover_log_levels &= other.discover_log_levels;
+        self.allow_structured_metadata &= other.allow_structured_metadata;
         self
     }
 }
@@ -535,6 +558,20 @@ mod tests {
             (9, 5, 1)
         );
         assert_eq!((merged.minimum_labels_number, merged.required_labels), (2, vec!["x".to_owned()]));
+    }
+
+    #[test]
+    fn warning_names_the_settings_that_prevent_levels() {
+        for (discover_log_levels, allow_structured_metadata) in
+            [(true, true), (true, false), (false, true), (false, false)]
+        {
+            let own = Limits { discover_log_levels, allow_structured_metadata, ..Limits::default() };
+            let limits = Limits::default().strictest(&own);
+            let warning = limits.levels_warning().unwrap_or_default();
+            assert_eq!(limits.detects_levels(), warning.is_empty());
+            assert_eq!(warning.contains("discover_log_levels"), !discover_log_levels);
+            assert_eq!(warning.contains("allow_structured_metadata"), !allow_structured_metadata);
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ struct Rejection {
 pub(crate) async fn explain(api: &Api<'_>, selection: &Selection) -> Response {
     let mut response = selection.respond(api, "lines");
     response.note("0 lines match.");
+    response.warnings(&selection.warnings);
 
     if selection.has_label_stages() {
         response.note(

@@ -80,6 +80,8 @@ pub(crate) struct Selection {
     pub(crate) range: TimeRange,
     pub(crate) start: Start,
     pub(crate) budget: Budget,
+    /// Why the query may find less than it asks for.
+    pub(crate) warnings: Vec<String>,
     /// Why a stage of the pipeline failed on some matching line.
     pipeline_error: Option<String>,
 }
@@ -88,6 +90,8 @@ pub(crate) struct Selection {
 struct Translation {
     query: String,
     selector: Option<String>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -116,7 +120,7 @@ impl SelectionArgs {
         }
 
         let text = self.query.clone().unwrap_or_default();
-        let Translation { query, selector } = translate(api, &text).await?;
+        let Translation { query, selector, warnings } = translate(api, &text).await?;
 
         let mut selection = Selection {
             text,
@@ -125,6 +129,7 @@ impl SelectionArgs {
             range: Lookback::Hour.range(end),
             start: Start::Lookback,
             budget,
+            warnings,
             pipeline_error: None,
         };
         if let Some(start) = start {

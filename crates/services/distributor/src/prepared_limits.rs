@@ -43,8 +43,7 @@ struct PolicySelector {
 
 impl PreparedLimits {
     pub(crate) fn new(limits: Arc<Limits>) -> Self {
-        let detect_levels = limits.discover_log_levels && limits.allow_structured_metadata;
-        let level_detector = detect_levels.then(|| LevelDetector::new(&limits));
+        let level_detector = limits.detects_levels().then(|| LevelDetector::new(&limits));
         let policies = parse_policies(&limits);
         let rules = RuleSet::new(&limits.ingestion_rules, limits.mask_credentials);
         Self { level_detector, rules, policies, limits, import_limits: OnceLock::new() }
@@ -62,6 +61,7 @@ impl PreparedLimits {
                 max_label_name_length: usize::MAX,
                 max_label_value_length: usize::MAX,
                 max_label_names_per_series: MAX_IMPORT_LABELS,
+                discover_log_levels: self.limits.detects_levels(),
                 allow_structured_metadata: true,
                 max_structured_metadata_size: usize::MAX,
                 max_structured_metadata_entries_count: usize::MAX,
@@ -212,5 +212,11 @@ mod tests {
         }
         assert!(Arc::ptr_eq(&first, &cache.get_or_prepare(&live)));
         assert!(cache.0.lock().len() <= EVICTION_THRESHOLD + 1);
+    }
+
+    #[test]
+    fn imports_get_no_levels_where_pushes_get_none() {
+        let limits = Limits { allow_structured_metadata: false, ..Limits::default() };
+        assert!(PreparedLimits::new(Arc::new(limits)).for_imports().level_detector.is_none());
     }
 }

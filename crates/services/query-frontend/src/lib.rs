@@ -417,7 +417,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         if let Some(forwarder) = self.forwarder(&result) {
             return self.forward(FrontendQuery::Range(query), forwarder).await;
         }
-        self.finish_query(result, started, &query.query, &query.requester, "range")
+        self.finish_query(result, started, &query.query, &query.requester, &limits, "range")
     }
 
     #[tracing::instrument(name = "Frontend::query", level = "trace", skip_all)]
@@ -439,7 +439,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         if let Some(forwarder) = self.forwarder(&result) {
             return self.forward(FrontendQuery::Instant(query), forwarder).await;
         }
-        self.finish_query(result, started, &query.query, &query.requester, "instant")
+        self.finish_query(result, started, &query.query, &query.requester, &limits, "instant")
     }
 
     async fn label_names(&self, request: MetadataRequest) -> Result<Vec<String>> {
@@ -479,7 +479,9 @@ impl skald_rpc::QueryFrontend for Frontend {
         let result = with_timeout(&limits, metric_query::summarize(self, &query, log, &limits)).await;
         let outcome = result.as_ref().map(|summary| ("summary", &summary.stats));
         self.record_query(outcome, started, &query.query, &query.requester, "range");
-        Ok(result?.response)
+        let mut response = result?.response;
+        response.warnings.extend(limits.levels_warning_for(&query.query));
+        Ok(response)
     }
 
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
@@ -542,6 +544,7 @@ impl Frontend {
         started: Instant,
         query: &str,
         requester: &Requester,
+        limits: &Limits,
         range_type: &'static str,
     ) -> Result<QueryResponse> {
         let outcome = result.as_ref().map(|response| (query_type(&response.data), &response.stats));
@@ -549,6 +552,10 @@ impl Frontend {
 
         let mut response = result?;
         response.stats.exec_seconds = seconds;
+        // Grafana groups each histogram by the level, without being asked to.
+        if limits.behavior != Behavior::LOKI && !skald_rpc::frontend::is_log_volume(requester.tags()) {
+            response.warnings.extend(limits.levels_warning_for(query));
+        }
         Ok(response)
     }
 

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use skald_logql::{ParseOptions, parse_selector_with_budget};
-use skald_model::{Error, Labels, Result, Selector, Timestamp};
+use skald_model::{Error, Labels, Limits, Result, Selector, Timestamp};
 use skald_regex::RegexBudget;
 use skald_rpc::rules::{RuleFilter, RuleKind};
 
@@ -164,6 +164,7 @@ pub(crate) fn group_response<'g>(
     filter: &RuleFilter,
     selectors: &[Option<Selector>],
     receivers: &Receivers,
+    limits: &Limits,
 ) -> Option<GroupResponse<'g>> {
     if !is_allowed(&filter.groups, &group.id.name) || !is_allowed(&filter.namespaces, &group.id.namespace) {
         return None;
@@ -189,7 +190,9 @@ pub(crate) fn group_response<'g>(
         last_evaluation: time_or_never(state.rules.iter().filter_map(|rule| rule.evaluated_at).max()),
         evaluation_time: state.duration_seconds,
         rules,
-        warning: group.rules.iter().find_map(|rule| receivers.warning(&rule.rule)),
+        warning: group.rules.iter().find_map(|rule| {
+            receivers.warning(&rule.rule).or_else(|| limits.levels_warning_for(&rule.rule.expr))
+        }),
         owner: group.definition.owner.as_ref().map(|owner| owner.name.as_str()),
     })
 }

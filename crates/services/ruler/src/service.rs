@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::TryFutureExt as _;
 use serde::Serialize;
-use skald_model::{Error, Kind, LabelPolicy, Result, TenantId};
+use skald_model::{Error, Kind, LabelPolicy, Limits, Result, TenantId};
 use skald_rpc::rules::{Change, GroupDocument, GroupFilter, RuleFilter};
 use skald_rpc::{Precondition, Rules};
 use tokio::sync::OwnedSemaphorePermit;
@@ -210,7 +210,8 @@ impl Rules for Ruler {
 
         let filter = filter.clone();
         let receivers = self.context.receivers(tenant);
-        request.run(move |_| render_groups(&groups, &filter, &receivers)).await
+        let limits = self.limits.for_tenant(tenant);
+        request.run(move |_| render_groups(&groups, &filter, &receivers, &limits)).await
     }
 
     async fn alerts(&self, tenant: &TenantId, policy: &LabelPolicy) -> Result<String> {
@@ -469,10 +470,15 @@ fn is_restricted(tenant: &TenantId, policy: &LabelPolicy) -> bool {
     !policy.for_tenant(tenant).is_unrestricted()
 }
 
-fn render_groups(snapshots: &[GroupSnapshot], filter: &RuleFilter, receivers: &Receivers) -> Result<String> {
+fn render_groups(
+    snapshots: &[GroupSnapshot],
+    filter: &RuleFilter,
+    receivers: &Receivers,
+    limits: &Limits,
+) -> Result<String> {
     let selectors = parse_selectors(&filter.selectors)?;
     let groups = snapshots.iter().filter(|snapshot| !snapshot.group.id.is_built_in()).filter_map(
-        |GroupSnapshot { group, state }| group_response(group, state, filter, &selectors, receivers),
+        |GroupSnapshot { group, state }| group_response(group, state, filter, &selectors, receivers, limits),
     );
     to_json(&groups.collect::<Vec<_>>())
 }

@@ -26,11 +26,8 @@ pub(crate) async fn errors(state: QueryState, request: RequestContext) -> Handle
     let days = request.count("history_days", HISTORY_DAYS, 0..=HISTORY_DAYS)?;
 
     let mut report = Box::pin(errors::report(&request.analyzer, &selection, step)).await?;
-    if !request.shared.limits.for_query(&request.analyzer.tenant).discover_log_levels {
-        report
-            .warnings
-            .push("limits_config.discover_log_levels is off, so errors are not recognized".to_owned());
-    }
+    let warning = request.shared.limits.for_query(&request.analyzer.tenant).levels_warning();
+    report.warnings.extend(warning.filter(|warning| !report.warnings.contains(warning)));
 
     let start = selection.range.start;
     let past = TimeRange::new(start.saturating_sub(days as i64 * DAY).max(0), start);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skald_analysis::search::empty::{self, Reasons};
-use skald_analysis::search::{Names, Translator};
+use skald_analysis::search::{Names, Translation, Translator};
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_model::empty_result::Explanation;
 use skald_model::limits::Dialect;
@@ -28,7 +28,9 @@ pub(crate) async fn search(state: QueryState, request: RequestContext) -> Handle
 
     let translator = translator(&request, range).await?;
     let translation = translator.translate(request.params.first("text")).await.map_err(blame_text)?;
-    request.responder().json(translation).await
+    let limits = request.shared.limits.for_query(&request.analyzer.tenant);
+    let warnings = Vec::from_iter(limits.levels_warning_for(&translation.query));
+    request.responder().json(Translation { warnings, ..translation }).await
 }
 
 /// `GET` and `POST /api/v1/search/explanation`
