@@ -1,10 +1,11 @@
 //! The streams in which Skald records *events*: facts that it derives from a tenant's logs, such as the end of a run.
 //!
-//! Events are ordinary entries of the tenant's table. Three rules set their streams apart:
+//! Events are ordinary entries of the tenant's table. Four rules set their streams apart:
 //!
 //! 1. They have the label [`LABEL`], and match only a [`Selector`] that names it. Clients cannot push such streams.
 //! 2. They have the labels of the streams that the event was derived from. A label in which those differ is [`MIXED`].
 //! 3. An event that draws on unrelated streams has two versions, each for one [`AUDIENCE`].
+//! 4. An event states the times of the entries that it draws on in its field [`sources`](to_sources), so that delete requests find it.
 //!
 //! # Example
 //! ```
@@ -22,9 +23,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
+use std::time::Duration;
 
-use crate::label_text::escape_regex;
-use crate::{LabelPolicy, Labels, MatchOp, Matcher, Selector, TenantId};
+use crate::time::SECOND;
+use crate::{LabelPolicy, Labels, Matcher, Selector, TenantId, TimeRange};
 
 /// The label that marks a stream of events. Its value is their kind.
 pub const LABEL: &str = "__event__";
@@ -46,6 +48,10 @@ pub const UNRESTRICTED: &str = "unrestricted";
 
 /// The value of a label in which the sources of an event differ, or that only some of them have.
 pub const MIXED: &str = "__mixed__";
+
+/// Few events draw on entries that are over this much newer than they are: the start of a long run that was found late, or the end
+/// of an old run whose accounting came later.
+pub const MAX_LEAD: Duration = Duration::from_hours(24);
 
 /// Matches the streams that hold no events.
 pub(crate) static NO_EVENTS: LazyLock<Matcher> = LazyLock::new(|| Matcher::equal(LABEL, ""));
@@ -96,25 +102,14 @@ fn without_mixed_labels(selector: &Selector) -> Selector {
     Selector::new(selector.matchers.iter().cloned().chain(exclusions).collect())
 }
 
-/// Returns LogQL matchers for the events that may have a source which `selector` matches.
-pub fn may_derive_from(selector: &Selector) -> Vec<String> {
-    let mut matchers = Vec::new();
-    for matcher in selector.matchers.iter().filter(|matcher| !is_reserved(&matcher.name)) {
-        let pattern = match matcher.op {
-            _ if matcher.matches(MIXED) => {
-                matchers.push(matcher.to_string());
-                continue;
-            }
-            MatchOp::Equal => escape_regex(&matcher.value),
-            MatchOp::Match => matcher.value.to_string(),
-            // No expression says "none of these, or mixed". Without the matcher, more events match, not fewer.
-            MatchOp::NotEqual | MatchOp::NotMatch => continue,
-        };
+/// Returns a selector for all events that draw on entries. It has no regular expression.
+pub fn derived_selector() -> Selector {
+    Selector::new(["", RUN_MONITOR].map(|kind| Matcher::not_equal(LABEL, kind)).into())
+}
 
-        let either = Matcher::new(&matcher.name, MatchOp::Match, &format!("{MIXED}|{pattern}"));
-        matchers.extend(either.ok().map(|matcher| matcher.to_string()));
-    }
-    matchers
+/// Returns the field `sources` of an event that draws on entries in `range`: the first and the last Unix second, which LogQL can compare.
+pub fn to_sources(range: TimeRange) -> [i64; 2] {
+    [range.start, range.end.saturating_sub(1)].map(|time| time.div_euclid(SECOND))
 }
 
 #[cfg(test)]
@@ -154,17 +149,6 @@ mod tests {
             let sees_sources = sources.iter().all(|source| policy.allows(&tenant, source.as_ref()));
             prop_assert!(sees_sources || !sees_event);
             prop_assert!(sources.len() > 1 || sees_sources == sees_event);
-        }
-
-        #[test]
-        fn selector_of_a_source_leads_to_the_event(
-            sources in prop::collection::vec(stream(), 1..4),
-            selector in selector(),
-        ) {
-            let matchers = may_derive_from(&selector).join(",");
-            let derived = parse_selector(&format!("{{{matchers}}}")).unwrap().with_events();
-            let has_source = sources.iter().any(|source| selector.matches(source.as_ref()));
-            prop_assert!(!has_source || derived.matches(event(&sources).as_ref()));
         }
     }
 

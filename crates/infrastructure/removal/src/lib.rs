@@ -64,7 +64,7 @@ pub use delete::CompiledDelete;
 pub use delete_filter::{DeleteFilter, Entry};
 pub use flush::FlushRules;
 pub use lists::{CompiledList, DELETE_LIST_CODEC, DeleteLists};
-pub use requests::{DeleteList, DeleteRequest, matches_logs};
+pub use requests::{DeleteList, DeleteRequest, matches_logs, select_events};
 pub use resolve::Resolver;
 pub use rewrite::{RewriteReason, RewriteRules};
 pub use rows::{RowRules, estimate_remaining};

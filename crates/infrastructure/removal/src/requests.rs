@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use skald_logql::Expr;
 use skald_model::removal::DeleteRule;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Error, Kind, MatchOp, Matcher, Result, Selector, TimeRange, Timestamp, events};
+use skald_model::{Error, Kind, Matcher, Result, Selector, TimeRange, Timestamp, events};
 use skald_storage::table::BlockOrigin;
 
 /// How long processed requests stay in the list. An ingester that replays an old WAL can bring back entries
@@ -154,26 +154,16 @@ impl DeleteRequest {
 
     /// Returns the companion of the request, or `None` if the request is invalid or selects only events.
     ///
-    /// An event does not have the whole lines that it quotes, so the request's filters cannot be evaluated on it. The companion
-    /// therefore erases the events of every run that overlaps the request in labels and time, and the monitor writes them again
-    /// from what remains. A filter spares the events without a cause, which quote nothing.
+    /// It reaches back only [`events::MAX_LEAD`] before the request, because the compactor rewrites all blocks in its range that
+    /// have events. The monitor erases the few older events that draw on the deleted entries.
     pub(crate) fn companion(&self) -> Option<Self> {
-        let Ok(Expr::Log(log)) = skald_logql::parse(&self.query) else { return None };
-        if !matches_logs(&log.selector) {
-            return None;
-        }
-
-        let selection = select_events(&log.selector);
-        let with_cause = if log.stages.is_empty() { "" } else { r#" != `"cause":""`"# };
-        let last_second = self.rule().range.end.div_euclid(SECOND);
-        let overlap = format!(r#"| json first_second="first_second" | first_second <= {last_second}"#);
-
         Some(Self {
             id: format!("{}{COMPANION_SUFFIX}", self.id),
-            query: format!("{selection}{with_cause} {overlap}"),
-            // An event is never older than the lines that it quotes.
-            end: self.end.max(self.created),
-            is_open_ended: true,
+            query: select_events(&self.query, self.rule().range)?,
+            start: self.start.minus(events::MAX_LEAD),
+            // An event can be dated by a sender's clock, which may be far ahead.
+            end: Timestamp::MAX,
+            is_open_ended: false,
             ..self.clone()
         })
     }
@@ -188,35 +178,35 @@ pub fn matches_logs(selector: &Selector) -> bool {
     selector.matchers.iter().all(|matcher| &*matcher.name != events::LABEL || matcher.matches_empty())
 }
 
-/// Returns a log query for the events of the runs that may have a stream which `selector` matches.
+/// Returns a log query for the events that may draw on an entry in `range` which the log `query` selects. Returns `None` if `query`
+/// is invalid or selects only events.
 ///
-/// It has a regular expression only where `selector` has one. Otherwise a few hundred plain requests would exhaust the
+/// An event does not have the whole lines that it draws on, so the filters of `query` cannot be evaluated on it, and are ignored.
+/// The result has a regular expression only where the selector has one. Otherwise a few hundred plain requests would exhaust the
 /// tenant's budget for them.
-fn select_events(selector: &Selector) -> String {
-    let is_present = |name: &str| Matcher::not_equal(name, "").to_string();
-    let mut matchers = vec![is_present(events::LABEL)];
-    let mut filters = either_filter(events::LABEL, [events::RUN, events::RUN_STATUS]);
+pub fn select_events(query: &str, range: TimeRange) -> Option<String> {
+    let Ok(Expr::Log(log)) = skald_logql::parse(query) else { return None };
+    if !matches_logs(&log.selector) {
+        return None;
+    }
 
-    for matcher in selector.matchers.iter().filter(|matcher| !events::is_reserved(&matcher.name)) {
-        let filter = either_filter(&matcher.name, [&matcher.value, events::MIXED]);
-        // Not every name of a label can stand in a filter, and `__error__` means something else there.
-        let is_plain_name =
-            !matcher.name.starts_with("__") && skald_logql::parse(&format!(r#"{{a="b"}}{filter}"#)).is_ok();
-        if matcher.op != MatchOp::Equal || !is_plain_name {
-            matchers.extend(events::may_derive_from(&Selector::new(vec![matcher.clone()])));
-            continue;
-        }
-
-        filters += &filter;
-        if !matcher.matches_empty() {
-            matchers.push(is_present(&matcher.name));
+    let mut selection = events::derived_selector().to_string();
+    // The event of a node draws on all runs, and has none of their labels.
+    let of_node = Matcher::equal(events::LABEL, events::NODE);
+    for matcher in &log.selector.matchers {
+        let filter =
+            format!(" | ({matcher} or {} or {of_node})", Matcher::equal(&matcher.name, events::MIXED));
+        // Not every name of a label can stand in a filter, and `__error__` means something else there. Without the filter, more
+        // events match, not fewer.
+        if !matcher.name.starts_with("__") && skald_logql::parse(&format!(r#"{{a="b"}}{filter}"#)).is_ok() {
+            selection += &filter;
         }
     }
-    format!("{{{}}}{filters}", matchers.join(", "))
-}
 
-fn either_filter(name: &str, values: [&str; 2]) -> String {
-    format!(" | ({})", values.map(|value| Matcher::equal(name, value).to_string()).join(" or "))
+    let [start, end] = events::to_sources(range);
+    let sources = r#"json sources_start="sources[0]", sources_end="sources[1]""#;
+    let overlap = format!("sources_start <= {} and sources_end >= {}", end.max(0), start.max(0));
+    Some(format!(r#"{selection} | {sources} | sources_end="" or ({overlap})"#))
 }
 
 impl DeleteList {

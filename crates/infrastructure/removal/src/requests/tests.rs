@@ -2,7 +2,15 @@
 //!
 //! The last argument of `with_request` and `with_processed` is the current time.
 
+use std::sync::Arc;
+
+use skald_model::{Labels, LabelsRef, Verdict};
+
 use super::*;
+use crate::delete::CompiledDelete;
+use crate::delete_filter::{DeleteFilter, Entry};
+use crate::rules::RemovalRules;
+use crate::source::EntrySource;
 
 const DAY: Timestamp = 86_400 * SECOND;
 const CANCEL_PERIOD: Duration = Duration::from_secs(86_400);
@@ -131,4 +139,74 @@ fn tenant_deletion_replaces_all_requests_and_is_never_purged() {
     assert_eq!(list.with_tenant_deleted("all", 100, 0), None);
     assert!(list.without_request("all", true, 0, |_| false).is_err());
     assert_eq!(list.without_expired(0.plus(PROCESSED_RETENTION * 2)), None);
+}
+
+const RUN: [(&str, &str); 2] = [(events::LABEL, events::RUN), ("app", "a")];
+
+/// Returns `true` if a request for `query` in the 10th day erases an event with `labels`, which is dated at the start of `day`
+/// and draws on the `sources` days.
+fn erases(query: &str, labels: &[(&str, &str)], day: i64, sources: std::ops::Range<i64>) -> bool {
+    let request =
+        DeleteRequest { query: query.into(), start: 10 * DAY, end: 11 * DAY - 1, ..request("a", 12 * DAY) };
+    let companion = CompiledDelete::compile(request.companion().unwrap().rule()).unwrap();
+    let rules =
+        RemovalRules { deletes: [Arc::new(companion)].into_iter().collect(), ..RemovalRules::default() };
+
+    let sources = events::to_sources(TimeRange::new(sources.start * DAY, sources.end * DAY));
+    let line = serde_json::json!({ "cause": "", "sources": sources }).to_string();
+    let labels = Labels::from_pairs(labels.iter().copied());
+    let timestamp = day * DAY;
+    let source = EntrySource::Memory { min_received: 0, max_received: 0 };
+    match rules.stream_verdict(&source, labels.as_ref(), timestamp, timestamp) {
+        Verdict::Keep => false,
+        Verdict::Drop => true,
+        Verdict::Check(rows) => {
+            let entry =
+                Entry { timestamp, received: None, line: line.as_bytes(), metadata: LabelsRef::EMPTY };
+            !DeleteFilter::new(rules).keeps(&rows, &labels, entry)
+        }
+    }
+}
+
+#[test]
+fn filters_spare_no_event() {
+    for query in [r#"{app="a"} |= "run_name=""#, r#"{app="a"} | trial="x""#, r#"{app="a"} | json | n > 1"#] {
+        assert!(erases(query, &RUN, 10, 10..11), "{query}");
+    }
+}
+
+#[test]
+fn event_is_erased_by_the_times_of_its_sources() {
+    assert!(erases("{}", &RUN, 9, 9..11), "it is dated before the deleted lines");
+    assert!(erases("{}", &RUN, 99, 10..100), "it is dated after the request");
+    assert!(!erases("{}", &RUN, 10, 9..10));
+    assert!(!erases("{}", &RUN, 11, 11..12));
+}
+
+#[test]
+fn selector_spares_other_runs_but_no_node() {
+    let query = r#"{app="b"}"#;
+    assert!(!erases(query, &RUN, 10, 10..11));
+    assert!(erases(query, &[(events::LABEL, events::NODE)], 12, 5..12));
+    assert!(!erases("{}", &[(events::LABEL, events::RUN_MONITOR)], 10, 10..11));
+    assert!(!erases("{}", &[("app", "a")], 10, 10..11));
+}
+
+proptest::proptest! {
+    #[test]
+    fn selector_of_a_source_leads_to_the_event(
+        values in proptest::collection::vec("(x|y|xy)?", 1..3),
+        name in "a|by|json|__a",
+        condition in r#"(=|!=|=~|!~)"(x|y|x\|y|x\.\*|\.\+|\.\*|)""#,
+    ) {
+        let stream = |value: &String| Labels::from_pairs((!value.is_empty()).then_some((&*name, &**value)));
+        let sources = Vec::from_iter(values.iter().map(stream));
+        let query = format!("{{{name}{condition}}}");
+        let Ok(Expr::Log(log)) = skald_logql::parse(&query) else { return Ok(()) };
+
+        let shared = events::shared_labels(&sources);
+        let labels = Vec::from_iter(shared.iter().chain([(events::LABEL, events::RUN_STATUS)]));
+        let has_source = sources.iter().any(|source| log.selector.matches(source.as_ref()));
+        proptest::prop_assert!(!has_source || erases(&query, &labels, 10, 10..11));
+    }
 }
