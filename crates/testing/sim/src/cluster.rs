@@ -18,7 +18,7 @@ use skald_model::{Limits, TenantId, TenantLimits, Timestamp};
 use skald_querier::Querier;
 use skald_query_frontend::Frontend;
 use skald_removal::DeleteLists;
-use skald_rpc::memory::QueryMemory;
+use skald_rpc::memory::{QueryMemory, QueryMemoryConfig};
 use skald_runtime::Clock as _;
 use skald_storage::block::FieldOptions;
 use skald_storage::cache::CacheMetrics;
@@ -56,6 +56,8 @@ pub struct ClusterConfig {
     pub replication_factor: usize,
     /// Memory budget of each ingester, in bytes.
     pub memory_budget: u64,
+    /// Memory for the queries of each process.
+    pub query_memory: QueryMemoryConfig,
     /// Flush timing and out-of-order window of the ingesters.
     pub ingester: skald_ingester::Config,
     /// Selects the JSON and logfmt fields that flushed blocks also store as columns of their own, if any.
@@ -80,6 +82,7 @@ impl Default for ClusterConfig {
             has_zones: false,
             replication_factor: 3,
             memory_budget: 8 << 20,
+            query_memory: QueryMemoryConfig::default(),
             // Entries are accepted up to half of `max_chunk_age`, two minutes, out of order.
             ingester: skald_ingester::Config {
                 max_chunk_age: Duration::from_secs(240),
@@ -203,7 +206,7 @@ impl Cluster {
         let catalog = build_catalog(reader_store, &cluster_config.store_faults, &store_faults, &registry);
         let cache_metrics = CacheMetrics::new(&registry).expect("failed to register metrics");
         let config = skald_querier::Config { max_concurrent: 4, ..Default::default() };
-        let memory = QueryMemory::default();
+        let memory = QueryMemory::new(&cluster_config.query_memory);
         let querier = Querier::new(&config, memory.clone(), catalog.clone(), &cache_metrics, &registry)
             .expect("failed to create querier");
 

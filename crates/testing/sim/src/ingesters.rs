@@ -338,7 +338,7 @@ impl Cluster {
 
             let mut config = self.ingester_config(name, &dir);
             config.lifecycler.availability_zone.clone_from(&zone);
-            let memory = QueryMemory::default();
+            let memory = QueryMemory::new(&self.0.config.query_memory);
             let start =
                 Ingester::start(config, memory, clock, limits, &registry, open_table, |_| replica_order);
             match Box::pin(start).await {

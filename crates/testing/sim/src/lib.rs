@@ -12,7 +12,8 @@
 //! scenarios in `tests/` drive a [`Cluster`] by hand inside [`simulate`], each targeting one safety
 //! mechanism.
 //!
-//! [`runs`] adds rulers, and jobs whose fate is known, and checks what is reported about them.
+//! [`runs`] adds rulers, receivers, and jobs and services whose fate is known. It checks that every acknowledged kind of error
+//! and every failed run reaches every healthy receiver.
 //!
 //! The membership protocol (gossip and ingester registration) is not simulated. Instead, each process
 //! receives the new cluster view after a random delay, within the bounds that the protocol must guarantee.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::program::{Fate, Line, Program, Shape};
 use crate::Cluster;
 
-const BATCH_WAIT: Duration = Duration::from_secs(4);
+pub(super) const BATCH_WAIT: Duration = Duration::from_secs(4);
 /// After a day of failures, an agent tries about once a minute.
 const BACKOFF_DIVISOR: u32 = 1500;
 
@@ -69,5 +69,5 @@ fn to_push(program: &Program, lines: &[Line]) -> Push {
             body.extend_from_slice(text.as_bytes());
         }
     }
-    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, imported: false }
+    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, ..Push::default() }
 }

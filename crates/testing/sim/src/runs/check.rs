@@ -11,6 +11,7 @@ use skald_rpc::frontend::Requester;
 use skald_rpc::memory::{QueryMemory, RequestMemory};
 use skald_runtime::pool::WorkPool;
 
+use super::messages;
 use super::program::{Fate, Program};
 use super::rulers::Rulers;
 use crate::{Cluster, NO_LIMIT, rng};
@@ -33,6 +34,13 @@ pub(super) struct Event {
     pub(super) corrects: Option<String>,
 }
 
+impl Event {
+    /// Returns `true` if it is dated back to the lines of its run, so that nobody is told of it.
+    pub(super) fn is_history(&self) -> bool {
+        self.written_at - self.time > 2 * MINUTE
+    }
+}
+
 /// Returns the violations.
 pub(super) async fn all(
     cluster: &Cluster,
@@ -41,7 +49,7 @@ pub(super) async fn all(
     is_calm: bool,
 ) -> Vec<String> {
     let written = rulers.written.lock().clone();
-    let mut violations = Vec::new();
+    let mut violations = messages::check(&rulers.receivers, programs, &written, is_calm);
 
     for (index, program) in programs.iter().enumerate() {
         let own: Vec<_> = written
@@ -54,10 +62,8 @@ pub(super) async fn all(
                 .flatten(),
         );
 
-        faults.extend(rulers.receiver.check(program, is_calm));
-
         let answers = answers(cluster, program, index == 1).await;
-        let expected = (program.fate != Fate::Serves)
+        let expected = (!program.is_service())
             .then(|| program.lasting_incident().map_or("succeeded", |incident| incident.status));
         if !answers.as_ref().is_ok_and(|answers| answers.iter().all(|status| status.as_deref() == expected)) {
             faults.push(format!("its last event and the lists say {answers:?}"));
@@ -77,8 +83,7 @@ fn false_alarm(program: &Program, events: &[&Event]) -> Option<String> {
     let is_true =
         |event: &Event| program.incident.as_ref().is_some_and(|incident| incident.status == event.status);
     // Nothing tells such a silence from that of a dead machine.
-    let is_unheard =
-        program.agent_outage.end - program.agent_outage.start > 5 * MINUTE || program.skew < -5 * MINUTE;
+    let is_unheard = program.agent_outage.end - program.agent_outage.start > 5 * MINUTE;
 
     // Nor an error that is the last word from one that was fatal.
     let is_excused =
@@ -91,7 +96,8 @@ fn false_alarm(program: &Program, events: &[&Event]) -> Option<String> {
 
 /// An incident that is over need not be told if the monitor or the agent was down meanwhile.
 fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String> {
-    let incident = if is_calm { program.incident.as_ref() } else { program.lasting_incident() }?;
+    let is_seen = is_calm && program.fate != Fate::Retries;
+    let incident = if is_seen { program.incident.as_ref() } else { program.lasting_incident() }?;
     let told: Vec<_> = events
         .iter()
         .filter(|event| event.status == incident.status && event.cause.contains(incident.cause))
@@ -101,9 +107,10 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
     let ids: BTreeSet<_> = told.iter().map(|event| &event.incident).collect();
     let kinds: BTreeSet<_> = told.iter().map(|event| &event.kind).collect();
 
+    let is_late = program.last_lines().any(|line| program.is_late(line.time));
     let fault = if ids.len() > 1 || first.incident.is_none() {
         "its incident does not have one ID"
-    } else if program.must_be_news() && told.iter().all(|event| event.written_at - event.time > 2 * MINUTE) {
+    } else if !is_late && told.iter().all(|event| event.is_history()) {
         "its incident is recorded as history"
     } else if is_calm && first.written_at > incident.deadline {
         "its incident was told late"
@@ -133,11 +140,14 @@ async fn answers(cluster: &Cluster, program: &Program, with_list: bool) -> Resul
         policy: LabelPolicy::default(),
         requester: Requester::default(),
     };
-    let now = cluster.now();
+    // A list knows no times of arrival, so only the program's own clock shows it a silence.
+    let now = cluster.now() + program.skew.max(0);
 
     let query = format!(r#"{{__event__="run"}} | json run | run=~".*{}.*""#, program.name);
-    let events =
-        Selection { query, range: TimeRange::new(program.start + program.skew - MINUTE, now + MINUTE) };
+    let events = Selection {
+        query,
+        range: TimeRange::new(program.start + program.skew.min(0) - MINUTE, now + MINUTE),
+    };
     let entries = analyzer.for_skald().entries(&events, Direction::Backward, 1).await?;
     let mut answers = vec![
         entries.first().and_then(|entry| Some(serde_json::from_slice::<Event>(&entry.line).ok()?.status)),

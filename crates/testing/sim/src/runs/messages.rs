@@ -1,191 +1,189 @@
-//! The subscriptions of the simulation, their receiver, and the checks of what it gets.
+//! Checks that every acknowledged kind of error and every failed run has reached every healthy receiver.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use object_store::memory::InMemory;
-use parking_lot::Mutex;
-use serde_json::{Value, json};
 use skald_model::Timestamp;
-use skald_model::label_text::parse_selector;
 use skald_model::time::{MINUTE, SECOND};
-use skald_rpc::Precondition;
-use skald_ruler::store::{BucketRuleStore, RuleStore as _};
-use skald_ruler::{Config, Transport};
 
+use super::check::Event;
 use super::program::{Fate, Program, Shape};
-use crate::trace::trace_event;
-use crate::{Cluster, rng};
+use super::receivers::{ALERTMANAGER, DEFAULT, Delivery, LINES, RESTARTS, RUNS, Receivers};
 
 /// The text of the lines that get deleted.
 pub(super) const SECRET: &str = "customer 77";
-/// By the name of their channel. That for lines may not see Slurm's jobs.
-const SUBSCRIPTIONS: [(&str, &str); 2] =
-    [("runs", r#"{__event__="run"} |= "incident""#), ("lines", r#"{service_name=~".+"} |= "ERROR""#)];
+/// The notifications that can wait for one receiver. Further ones are only counted.
+const BACKLOG: usize = 1000;
 
-#[derive(Default)]
-pub(super) struct Receiver {
-    pub(super) rules: Arc<InMemory>,
-    pub(super) is_down: AtomicBool,
-    /// When the lines with the secret were first deleted.
-    pub(super) deleted_at: Mutex<Option<Timestamp>>,
-    deliveries: Mutex<Vec<Delivery>>,
+/// Which notifications a receiver gets.
+struct Route {
+    channel: &'static str,
+    /// `None` for those of any rule.
+    rule: Option<&'static str>,
 }
 
-struct Delivery {
-    time: Timestamp,
-    channel: Value,
-    alert: Value,
+const ROUTES: [Route; 7] = [
+    Route { channel: DEFAULT, rule: None },
+    Route { channel: RUNS, rule: Some(RUNS) },
+    Route { channel: LINES, rule: Some(LINES) },
+    Route { channel: RESTARTS, rule: Some(RESTARTS) },
+    Route { channel: ALERTMANAGER, rule: Some(RUNS) },
+    Route { channel: ALERTMANAGER, rule: Some(LINES) },
+    Route { channel: ALERTMANAGER, rule: Some(RESTARTS) },
+];
+
+/// What one route has brought, compared with one program.
+struct Inbox<'a> {
+    program: &'a Program,
+    deliveries: &'a [&'a Delivery],
+    deleted_at: Option<Timestamp>,
+    is_calm: bool,
 }
 
-pub(super) fn config() -> Config {
-    let channels = ["default", "runs", "lines"].map(|name| {
-        (
-            name.to_owned(),
-            serde_json::from_value(json!({ "url": format!("http://127.0.0.1/{name}") }))
-                .expect("the channel is valid"),
-        )
-    });
-    Config { channels: channels.into(), ..Config::default() }
+/// What is wrong with the messages about a program.
+enum Fault {
+    /// This notification has not arrived.
+    Missing(String),
+    Wrong(&'static str),
 }
 
-impl Receiver {
-    pub(super) async fn subscribe(&self, cluster: &Cluster) {
-        let tenant = &cluster.0.tenant;
-        for (name, expr) in SUBSCRIPTIONS {
-            let rule = json!({ "alert": name, "expr": expr, "labels": { "skald_channel": name }, "annotations": { "skald_subscription": "all" } });
-            let mut group = skald_ruler::rules::parse_group(
-                &json!({ "name": name, "interval": "15s", "rules": [rule] }).to_string(),
-            )
-            .expect("the group is valid");
-            if name == "lines" {
-                group.policy.restrict(
-                    tenant,
-                    vec![parse_selector(r#"{job!="slurm"}"#).expect("the selector is valid")],
-                );
-            }
-            BucketRuleStore::new(self.rules.clone())
-                .set(tenant, "team", &group, &Precondition::default())
-                .await
-                .expect("this store has no faults");
-        }
-    }
+/// Returns the violations. `events` are those that the monitors wrote.
+pub(super) fn check(
+    receivers: &Receivers,
+    programs: &[Program],
+    events: &[Event],
+    is_calm: bool,
+) -> Vec<String> {
+    let deleted_at = *receivers.deleted_at.lock();
+    let mut violations = Vec::new();
 
-    pub(super) fn transport(self: Arc<Self>, cluster: Cluster) -> Transport {
-        Arc::new(move |message| {
-            let is_down = self.is_down.load(Ordering::Relaxed);
-            // Now and then, only the response is lost.
-            if !is_down || rng::chance(0.02) {
-                for alert in message["alerts"].as_array().into_iter().flatten() {
-                    trace_event!(
-                        cluster.0.trace,
-                        "tell {} {} {}",
-                        message["channel"],
-                        alert["id"],
-                        alert["annotations"]
-                    );
-                    self.deliveries.lock().push(Delivery {
-                        time: cluster.now(),
-                        channel: message["channel"].clone(),
-                        alert: alert.clone(),
-                    });
+    for Route { channel, rule } in ROUTES.into_iter().filter(|route| receivers.is_healthy(route.channel)) {
+        let overflow = receivers.overflow(channel, BACKLOG);
+        let all = receivers.deliveries.lock();
+        let is_routed = |delivery: &&Delivery| {
+            delivery.channel == channel && rule.is_none_or(|rule| delivery.rule == rule)
+        };
+        let deliveries = Vec::from_iter(all.iter().filter(is_routed));
+
+        let mut missing = Vec::new();
+        for program in programs {
+            let inbox = Inbox { program, deliveries: &deliveries, deleted_at, is_calm };
+            let faults = match rule {
+                Some(LINES) => inbox.check_lines(),
+                Some(RESTARTS) => Vec::from_iter(inbox.check_restart(events)),
+                _ => Vec::from_iter(inbox.check_run()),
+            };
+            for fault in faults {
+                match fault {
+                    Fault::Missing(news) => missing.push(format!("{program}: {channel} was not told {news}")),
+                    Fault::Wrong(fault) => violations.push(format!("{program}: on {channel}, {fault}")),
                 }
             }
-            Box::pin(std::future::ready(!is_down))
-        })
-    }
-
-    /// Returns what is wrong with the messages about `program`.
-    pub(super) fn check(&self, program: &Program, is_calm: bool) -> Vec<String> {
-        let deliveries = self.deliveries.lock();
-        let to =
-            |channel: &str| Vec::from_iter(deliveries.iter().filter(|delivery| delivery.channel == channel));
-
-        let mut faults = Vec::from_iter(check_run(program, &to("runs"), is_calm).map(str::to_owned));
-        if is_calm {
-            faults.extend(
-                check_run(program, &to("default"), is_calm).map(|fault| format!("without a rule, {fault}")),
-            );
         }
-        faults.extend(self.check_lines(program, &to("lines")));
+
+        if missing.len() > overflow {
+            violations.push(format!("{} (1 of {}, and {overflow} were counted)", missing[0], missing.len()));
+        }
+    }
+    violations
+}
+
+impl Inbox<'_> {
+    /// Returns a fault for each kind of error that was not told, or that was told although it had been deleted.
+    fn check_lines(&self) -> Vec<Fault> {
+        let Self { program, deliveries, .. } = self;
+        if program.shape == Shape::SlurmJob
+            && deliveries.iter().any(|delivery| delivery.label("service_name") == "slurm")
+        {
+            return vec![Fault::Wrong("a message has a line that its owner may not see")];
+        }
+
+        let own = self.with_label("pod");
+        let mut faults = Vec::new();
+        let mut untold = BTreeSet::new();
+        for (time, text) in &program.errors {
+            let timestamp = time + program.skew;
+            let mut told = own.iter().filter(|delivery| delivery.text.contains(text));
+
+            if self.deleted_at.is_some() && text.contains(SECRET) {
+                if told.any(|delivery| self.quotes_deleted_line(delivery, *time)) {
+                    faults.push(Fault::Wrong("a message has deleted text"));
+                }
+                continue;
+            }
+
+            let is_told =
+                told.any(|delivery| delivery.newest_line() >= Some(timestamp)) || self.is_summarized(*time);
+            if !is_told && untold.insert(text) {
+                faults.push(Fault::Missing(format!("of the error {text:?} at {timestamp}")));
+            }
+        }
         faults
     }
 
-    fn check_lines(&self, program: &Program, deliveries: &[&Delivery]) -> Option<String> {
-        let own: Vec<_> = deliveries
-            .iter()
-            .filter(|delivery| delivery.alert["labels"].to_string().contains(&program.name))
-            .collect();
-        if program.shape == Shape::SlurmJob
-            && deliveries.iter().any(|delivery| delivery.alert["labels"]["service_name"] == "slurm")
-        {
-            return Some("a message has a line that its owner may not see".to_owned());
-        }
-        if program.fate != Fate::Serves || program.skew < -5 * MINUTE {
-            return None;
-        }
-
-        let deleted_at = *self.deleted_at.lock();
-        for (time, text) in &program.errors {
-            let mut told =
-                own.iter().filter(|delivery| delivery.alert["annotations"].to_string().contains(text));
-            if let Some(deleted_at) = deleted_at
-                && text.contains(SECRET)
-            {
-                // A message may be on its way meanwhile.
-                let was_stored = program
-                    .delivered_at
-                    .lock()
-                    .iter()
-                    .any(|[until, at]| until >= time && *at < deleted_at - 10 * SECOND)
-                    && time + program.skew < deleted_at - 10 * SECOND;
-                if was_stored
-                    && told.any(|delivery| {
-                        delivery.time > deleted_at + 5 * SECOND
-                            && delivery.newest_line() == Some(time + program.skew)
-                    })
-                {
-                    return Some("a message has deleted text".to_owned());
-                }
-            } else if !told.any(|delivery| delivery.newest_line() >= Some(time + program.skew)) {
-                return Some(format!("no message covers {text:?} at {time}"));
-            }
-        }
-        None
+    /// Returns `true` if `delivery` shows the line that was written at the true `time`, well after that was deleted.
+    fn quotes_deleted_line(&self, delivery: &Delivery, time: Timestamp) -> bool {
+        let Some(deleted_at) = self.deleted_at else { return false };
+        let timestamp = time + self.program.skew;
+        let was_deleted = self.program.acknowledged_at(time).max(timestamp) < deleted_at - 10 * SECOND;
+        // A message may be on its way meanwhile.
+        was_deleted && delivery.time > deleted_at + 5 * SECOND && delivery.newest_line() == Some(timestamp)
     }
-}
 
-impl Delivery {
-    fn newest_line(&self) -> Option<Timestamp> {
-        Some(self.alert["link"].as_str()?.rsplit_once("to=")?.1.parse::<Timestamp>().ok()? - MINUTE)
+    fn check_run(&self) -> Option<Fault> {
+        let own = self.with_label("run_key");
+        let with_status =
+            |status: &str| Vec::from_iter(own.iter().filter(|delivery| delivery.label("status") == status));
+
+        let told =
+            self.program.incident.as_ref().map_or_else(Vec::new, |incident| with_status(incident.status));
+        if self.is_calm && told.len() > 1 {
+            return Some(Fault::Wrong("its incident is told twice"));
+        }
+
+        let Some(incident) = self.program.lasting_incident() else {
+            let is_corrected =
+                own.is_empty() || !with_status("running").is_empty() || !with_status("succeeded").is_empty();
+            return (!is_corrected).then(|| Fault::Missing("that it went on".to_owned()));
+        };
+        let Some(first) = told.first() else {
+            let is_summarized = self.program.last_lines().any(|line| self.is_summarized(line.time));
+            return (!is_summarized).then(|| Fault::Missing("of its incident".to_owned()));
+        };
+
+        // After a crash of the ruler, a second rule may tell the same channel.
+        let has_other_id =
+            told.iter().any(|one| told.iter().any(|other| one.rule == other.rule && one.id != other.id));
+        if has_other_id && told.len() == own.len() {
+            Some(Fault::Wrong("a repeated message has another ID"))
+        } else if self.is_calm && (own.len() > 1 || first.time > incident.deadline + MINUTE) {
+            Some(Fault::Wrong("its message is repeated or late"))
+        } else {
+            None
+        }
     }
-}
 
-fn check_run(program: &Program, deliveries: &[&Delivery], is_calm: bool) -> Option<&'static str> {
-    let own: Vec<_> = deliveries
-        .iter()
-        .filter(|delivery| delivery.alert["labels"]["run_key"].to_string().contains(&program.name))
-        .collect();
-    let with_status = |status: &str| {
-        Vec::from_iter(own.iter().filter(|delivery| delivery.alert["labels"]["status"] == status))
-    };
+    /// Under faults, the monitor may see the crash alone, or the whole run at once. An erased event is not written again.
+    fn check_restart(&self, events: &[Event]) -> Option<Fault> {
+        let program = self.program;
+        let has_event = events.iter().any(|event| {
+            event.kind == "interrupted" && event.run.contains(&program.name) && !event.is_history()
+        });
+        let is_due =
+            self.is_calm || (has_event && self.deleted_at.is_none() && !program.is_late(program.end));
 
-    let Some(incident) = program.lasting_incident() else {
-        let is_corrected =
-            own.is_empty() || !with_status("running").is_empty() || !with_status("succeeded").is_empty();
-        return (!is_corrected).then_some("no message says that it went on");
-    };
-    let told = with_status(incident.status);
-    let ids: BTreeSet<_> = told.iter().map(|delivery| delivery.alert["id"].as_str()).collect();
+        (program.fate == Fate::Retries && is_due && self.with_label("run_key").is_empty())
+            .then(|| Fault::Missing("of its restart".to_owned()))
+    }
 
-    if told.is_empty() {
-        program.must_be_news().then_some("no message has its incident")
-    } else if ids.len() > 1 && told.len() == own.len() {
-        Some("a repeated message has another ID")
-    } else if is_calm && (own.len() > 1 || told[0].time > incident.deadline + MINUTE) {
-        Some("its message is repeated or late")
-    } else {
-        None
+    /// Returns `true` if the line that was written at the true `time` has arrived late, and a summary covers it.
+    fn is_summarized(&self, time: Timestamp) -> bool {
+        self.program.is_late(time)
+            && self.deliveries.iter().any(|delivery| delivery.summarizes(time + self.program.skew))
+    }
+
+    /// Returns the deliveries whose label `name` names the program.
+    fn with_label(&self, name: &str) -> Vec<&Delivery> {
+        let names_program = |delivery: &&Delivery| delivery.label(name).contains(&self.program.name);
+        self.deliveries.iter().copied().filter(names_program).collect()
     }
 }

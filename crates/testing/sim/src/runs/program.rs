@@ -8,6 +8,15 @@ use skald_model::{Labels, TimeRange, Timestamp};
 
 use crate::rng;
 
+const HOUR: i64 = 60 * MINUTE;
+/// A line that arrives at most this long after its timestamp is news. A later one is *late*, and may only be summarized.
+const MAX_LATENESS: i64 = 26 * HOUR;
+/// The long lines of a service. Together they exceed the memory of a query.
+pub(super) const LONG_LINES: usize = 100;
+pub(super) const LONG_LINE_BYTES: usize = 32 << 10;
+/// Together, this many services have more kinds of error than can wait for a receiver.
+const FLOODING_SERVICES: usize = 7;
+
 /// How a program is deployed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
@@ -35,6 +44,8 @@ pub(super) enum Fate {
     CrashesAtStart,
     /// It is started again after its crash, and succeeds.
     Restarts,
+    /// The same within seconds, which is an interruption and no incident.
+    Retries,
     Diverges,
     Hangs,
     /// It hangs for a quarter of an hour, and succeeds.
@@ -43,6 +54,8 @@ pub(super) enum Fate {
     Vanishes,
     /// It is no run, but logs exceptions and the IDs of runs.
     Serves,
+    /// A service that logs many kinds of error at once.
+    Floods,
 }
 
 pub(super) struct Program {
@@ -60,9 +73,11 @@ pub(super) struct Program {
     /// When its agent holds its lines back.
     pub(super) agent_outage: TimeRange,
     /// The true time and the message of each error of a service.
-    pub(super) errors: Vec<(Timestamp, &'static str)>,
+    pub(super) errors: Vec<(Timestamp, String)>,
     /// The time of the last line of each push, and when it was acknowledged.
     pub(super) delivered_at: parking_lot::Mutex<Vec<[Timestamp; 2]>>,
+    /// Only a service has them, because a diagnosis may hold more lines than the small memory of such a seed.
+    pub(super) has_long_lines: bool,
     logs_json: bool,
     step: u64,
     step_time: i64,
@@ -81,6 +96,8 @@ pub(super) struct Incident {
     pub(super) status: &'static str,
     /// A part of the cause.
     pub(super) cause: &'static str,
+    /// The true time of the line that shows it, or that precedes the silence.
+    time: Timestamp,
     /// By when, in a calm cluster.
     pub(super) deadline: Timestamp,
 }
@@ -90,6 +107,12 @@ const EXCEPTIONS: [&str; 3] = [
     "torch.OutOfMemoryError: CUDA out of memory",
     "ZeroDivisionError: division by zero",
 ];
+
+/// Each pair of a subject and a state is a kind of error.
+const SUBJECTS: &str =
+    "cart order invoice coupon parcel address payment refund review catalog price basket wallet";
+const STATES: &str =
+    "empty locked stale broken missing unknown expired blocked corrupt invalid late closed busy";
 
 impl Program {
     pub(super) fn generate(now: Timestamp, is_calm: bool) -> Vec<Self> {
@@ -116,6 +139,7 @@ impl Program {
                 Crashes,
                 CrashesAtStart,
                 Restarts,
+                Retries,
                 Diverges,
                 Hangs,
                 Pauses,
@@ -126,8 +150,13 @@ impl Program {
                 if matches!(shape, PlainPod | LocalFile) && fate == CrashesAtStart { Crashes } else { fate },
             ));
         }
-        if !is_calm && rng::chance(0.05) {
-            kinds.extend([(SlurmJob, CrashesAtStart); 40]);
+        let mut has_long_lines = false;
+        match rng::below(100) {
+            _ if is_calm => {}
+            0..4 => kinds.extend([(SlurmJob, CrashesAtStart); 40]),
+            4..7 => kinds.extend([(Deployment, Floods); FLOODING_SERVICES]),
+            7..11 => has_long_lines = true,
+            _ => {}
         }
 
         let mut programs = Vec::new();
@@ -145,11 +174,12 @@ impl Program {
                 delivered_at: Default::default(),
                 skew: 0,
                 agent_outage: TimeRange::new(0, 0),
+                has_long_lines: has_long_lines && fate == Serves,
                 logs_json: rng::chance(0.3),
                 step: 0,
                 step_time: (2 + rng::below(5) as i64) * SECOND,
             };
-            if !is_calm {
+            if !is_calm && fate != Floods {
                 program.add_agent_faults();
             }
             program.play();
@@ -161,9 +191,9 @@ impl Program {
     fn add_agent_faults(&mut self) {
         if rng::chance(0.3) {
             self.skew = (rng::below(120) as i64 - 60) * SECOND;
-        } else if rng::chance(0.1) && self.shape != Shape::SlurmJob {
-            // Local time is taken for UTC.
-            self.skew = -300 * MINUTE;
+        } else if rng::chance(if self.fate == Fate::CrashesAtStart { 0.3 } else { 0.15 }) {
+            // Local time is taken for UTC, or the date is wrong, which makes all lines late.
+            self.skew = rng::pick(&[-30, -11, -5, -2, 2, 5, 13]) * HOUR;
         }
         if rng::chance(0.25) {
             let start = self.start + rng::below(120) as i64 * SECOND;
@@ -173,8 +203,14 @@ impl Program {
 
     fn play(&mut self) {
         self.report(State::Running);
+        if self.fate == Fate::Retries {
+            self.log("INFO", "Starting attempt 1 of 2");
+        }
         self.log("INFO", "Loading the configuration");
-        if !matches!(self.fate, Fate::CrashesAtStart | Fate::Serves) {
+        if self.has_long_lines {
+            self.dump_requests();
+        }
+        if self.fate != Fate::CrashesAtStart && !self.is_service() {
             self.train(12 + rng::below(12), "0.53");
         }
 
@@ -198,6 +234,13 @@ impl Program {
                 self.end += 3 * MINUTE;
                 self.complete();
             }
+            Fate::Retries => {
+                self.crash();
+                self.end += 10 * SECOND;
+                self.log("INFO", "Starting attempt 2 of 2");
+                self.train(12, "0.47");
+                self.complete();
+            }
             Fate::Diverges => {
                 self.train(3, "nan");
                 self.expect("diverged", "NaN", 90 * SECOND);
@@ -212,6 +255,7 @@ impl Program {
             }
             Fate::Vanishes => self.expect("lost", "", 12 * MINUTE),
             Fate::Serves => self.serve(),
+            Fate::Floods => self.flood(),
         }
     }
 
@@ -240,17 +284,20 @@ impl Program {
     }
 
     fn serve(&mut self) {
-        for request in 0..8 {
+        for (request, subject) in SUBJECTS.split(' ').take(8).enumerate() {
             self.end += 30 * SECOND;
             self.log("INFO", &format!("predict ok for customer 77 run_id=r4711{request:03}"));
+            // No later line makes up for the loss of this one.
+            let unique = format!("the {subject} is empty");
             let error = rng::pick(&[
+                unique.as_str(),
+                unique.as_str(),
                 "favicon is missing",
                 "favicon is missing",
                 "database is corrupt",
                 "no card of customer 77",
             ]);
-            self.log("ERROR", error);
-            self.errors.push((self.end, error));
+            self.log_error(error);
             if rng::chance(0.3) {
                 self.end += 10 * SECOND;
                 self.print_traceback("ValueError: could not convert string to float");
@@ -258,8 +305,33 @@ impl Program {
         }
     }
 
+    /// All errors have one timestamp, so that one query finds the text for their messages.
+    fn flood(&mut self) {
+        for subject in SUBJECTS.split(' ') {
+            for state in STATES.split(' ') {
+                let error = format!("the {subject} is {state}");
+                self.lines.push(Line { time: self.end, stream: "stdout", text: format!("ERROR {error}") });
+                self.errors.push((self.end, error));
+            }
+        }
+    }
+
+    fn dump_requests(&mut self) {
+        let message = "request was refused";
+        let text = format!("{message}: {}", "x".repeat(LONG_LINE_BYTES));
+        for _ in 0..LONG_LINES {
+            self.log("ERROR", &text);
+            self.errors.push((self.end, message.to_owned()));
+        }
+    }
+
+    fn log_error(&mut self, message: &str) {
+        self.log("ERROR", message);
+        self.errors.push((self.end, message.to_owned()));
+    }
+
     fn expect(&mut self, status: &'static str, cause: &'static str, within: i64) {
-        self.incident = Some(Incident { status, cause, deadline: self.end + within });
+        self.incident = Some(Incident { status, cause, time: self.end, deadline: self.end + within });
     }
 
     fn print_traceback(&mut self, exception: &str) {
@@ -313,6 +385,10 @@ impl Program {
             Shape::File => format!("job=varlogs filename=/logs/slurm-{name}.out"),
             Shape::LocalFile => format!("job=varlogs filename=/logs/nohup.out host=h{name}"),
             Shape::Namesake => format!("job=fit run_name=baseline team=t{name}"),
+            // A service has a limited allowance of new kinds.
+            Shape::Deployment if self.fate == Fate::Floods => {
+                format!("namespace=shop-{name} app=shop pod=shop-{name}-5c8d7f6b9-q9zt4")
+            }
             Shape::Deployment => format!("namespace=ml app=ranker pod=ranker-{name}-5c8d7f6b9-q9zt4"),
         };
         Labels::from_pairs(
@@ -320,24 +396,44 @@ impl Program {
         )
     }
 
-    /// Lines that are dated before the cluster's start may be an import.
-    pub(super) fn must_be_news(&self) -> bool {
-        self.skew > -5 * MINUTE
+    pub(super) fn is_service(&self) -> bool {
+        self.shape == Shape::Deployment
+    }
+
+    /// Returns when the line that was written at the true `time` was acknowledged.
+    pub(super) fn acknowledged_at(&self, time: Timestamp) -> Timestamp {
+        let pushes = self.delivered_at.lock();
+        pushes.iter().find(|[until, _]| *until >= time).expect("the agent has sent all lines")[1]
+    }
+
+    /// Returns `true` if the line that was written at the true `time` may have arrived too late to be news.
+    pub(super) fn is_late(&self, time: Timestamp) -> bool {
+        self.acknowledged_at(time) - (time + self.skew) > MAX_LATENESS
+    }
+
+    /// Returns the lines that can have been the last of the run when its incident was found.
+    pub(super) fn last_lines(&self) -> impl Iterator<Item = &Line> {
+        let since = self.incident.as_ref().map_or(self.end, |incident| incident.time);
+        self.lines.iter().filter(move |line| line.time >= since)
     }
 
     /// Returns the incident that is not over in the end.
     pub(super) fn lasting_incident(&self) -> Option<&Incident> {
-        if matches!(self.fate, Fate::Restarts | Fate::Pauses) { None } else { self.incident.as_ref() }
+        if matches!(self.fate, Fate::Restarts | Fate::Retries | Fate::Pauses) {
+            None
+        } else {
+            self.incident.as_ref()
+        }
     }
 }
 
 impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, shape, fate, logs_json, skew, agent_outage, .. } = self;
+        let Self { name, shape, fate, logs_json, has_long_lines, skew, agent_outage, .. } = self;
         let outage = (agent_outage.end - agent_outage.start) / SECOND;
         write!(
             f,
-            "{shape:?} {name} {fate:?} (JSON: {logs_json}, skew {} s, agent down for {outage} s)",
+            "{shape:?} {name} {fate:?} (JSON: {logs_json}, long lines: {has_long_lines}, skew {} s, agent down for {outage} s)",
             skew / SECOND
         )
     }

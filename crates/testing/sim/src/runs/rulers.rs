@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use object_store::memory::InMemory;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_cluster::topology::Member;
@@ -19,7 +20,7 @@ use skald_ruler::{FrontendQueryClient, Ruler};
 use skald_runtime::Tasks;
 
 use super::check::Event;
-use super::messages::{self, Receiver};
+use super::receivers::Receivers;
 use crate::cluster::{CANCEL_PERIOD, READER, empty_topology};
 use crate::trace::trace_event;
 use crate::{Cluster, rng};
@@ -28,7 +29,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Rulers {
     cluster: Cluster,
-    pub(super) receiver: Arc<Receiver>,
+    pub(super) receivers: Arc<Receivers>,
+    /// The bucket of the rules.
+    rules: Arc<InMemory>,
     /// Oldest first.
     running: Mutex<Vec<Process>>,
     /// Each event that a monitor has tried to store.
@@ -51,11 +54,12 @@ struct Recorder {
 }
 
 impl Rulers {
-    pub(super) fn new(cluster: &Cluster) -> Self {
+    pub(super) fn new(cluster: &Cluster, receivers: Receivers, rules: Arc<InMemory>) -> Self {
         Self {
             cluster: cluster.clone(),
             running: Mutex::default(),
-            receiver: Arc::default(),
+            receivers: Arc::new(receivers),
+            rules,
             written: Arc::default(),
         }
     }
@@ -94,8 +98,8 @@ impl Rulers {
                 .for_events();
 
         let deletes = Arc::new(deletes);
-        let feed =
-            Arc::new(Feed::new(clock.clone(), topology.clone(), catalog.clone(), QueryMemory::default()));
+        let memory = QueryMemory::new(&cluster.0.config.query_memory);
+        let feed = Arc::new(Feed::new(clock.clone(), topology.clone(), catalog.clone(), memory));
 
         let dependencies = skald_ruler::Dependencies {
             name: name.clone(),
@@ -104,15 +108,15 @@ impl Rulers {
             ownership: Ownership::new(topology.clone(), Role::Ruler, name.clone()),
             query_client: Arc::new(FrontendQueryClient::new(topology.clone())),
             feed: Some(feed.clone()),
-            transport: Some(self.receiver.clone().transport(cluster.clone())),
-            rules: Arc::new(BucketRuleStore::new(self.receiver.rules.clone())),
+            transport: Some(self.receivers.clone().transport()),
+            rules: Arc::new(BucketRuleStore::new(self.rules.clone())),
             kubernetes: None,
             state_storage: catalog.store().clone(),
             deletes: Some(deletes.clone()),
             accounts: None,
             ui: Default::default(),
         };
-        let ruler = Ruler::new(&messages::config(), dependencies, tasks, registry)?;
+        let ruler = Ruler::new(&self.receivers.config(), dependencies, tasks, registry)?;
         ruler.start(tasks);
 
         let listener = ruler.clone();
