@@ -87,4 +87,4 @@ mod tests;
 pub use config::Config;
 pub use instance::Instance;
 pub use lineage::Lineage;
-pub use service::{Ingester, Status};
+pub use service::Ingester;

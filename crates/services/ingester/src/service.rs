@@ -76,16 +76,6 @@ pub struct Ingester {
     floor: Floor,
 }
 
-/// Ingester health, for readiness checks and status pages.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
-    /// Why all pushes are being rejected. If set, the ingester is not ready.
-    pub rejection_reason: Option<String>,
-    /// Tenants whose last flush failed, with the error message. Their entries are safe, but memory use and
-    /// the WAL keep growing.
-    pub failing_flushes: Vec<(TenantId, String)>,
-}
-
 /// Whether the write quorums of the pushes since the start have spanned zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Zones {
@@ -282,17 +272,9 @@ impl Ingester {
         true
     }
 
-    /// Returns the current health status.
-    pub fn status(&self) -> Status {
-        let rejection_reason = self.core.rejection().map(|e| e.message);
-
-        let mut failing_flushes = Vec::new();
-        for tenant in self.core.all_tenants() {
-            if let Some(error) = &tenant.progress().borrow().error {
-                failing_flushes.push((tenant.id.clone(), error.message.clone()));
-            }
-        }
-        Status { rejection_reason, failing_flushes }
+    /// Returns why all pushes are being rejected, if they are. The ingester is then not ready.
+    pub fn rejection_reason(&self) -> Option<String> {
+        self.core.rejection().map(|e| e.message)
     }
 
     /// Closes all live tails and rejects new ones, because their connections would block a graceful shutdown.

@@ -388,14 +388,14 @@ async fn retries_failed_flush_without_data_loss() {
     let error = node.ingester.flush(None).await.unwrap_err();
     assert!(error.message.contains("failed to flush tenant t: injected store failure"), "{error}");
     assert_eq!(node.visible("t").await, [entry("a", START, "one")]);
-    assert_eq!(node.ingester.status().failing_flushes.len(), 1);
-    *table.faults.lock() = [Fault::Rejected, Fault::Rejected].into();
     let mut progress = node.ingester.core.get_or_create_tenant(&tenant("t")).progress();
+    assert!(progress.borrow().error.is_some());
+    *table.faults.lock() = [Fault::Rejected, Fault::Rejected].into();
     // Housekeeping retries without another flush request.
     progress.wait_for(|p| p.flushed_lsn > 0).await.unwrap();
     assert_eq!(node.visible("t").await, [entry("a", START, "one")]);
     assert_eq!(table.version(&tenant("t")), 0);
-    assert!(node.ingester.status().failing_flushes.is_empty());
+    assert!(progress.borrow().error.is_none());
     node.crash().await;
 }
 
@@ -561,7 +561,7 @@ async fn shutdown_flushes_if_configured_and_rejects_pushes() {
     assert_eq!(table.entries_at(&tenant("t"), 0), [entry("a", START, "one")]);
     let error = node.push("t", &[("a", &[(START, "two", "")])]).await.unwrap_err();
     assert_eq!(error.kind, Kind::Unavailable);
-    assert!(node.ingester.status().rejection_reason.is_some());
+    assert!(node.ingester.rejection_reason().is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]

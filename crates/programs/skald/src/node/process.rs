@@ -80,8 +80,7 @@ impl Node for ProcessStatus {
             }),
             Phase::Stopping => Some("stopping".into()),
             Phase::Running => {
-                let ingester_reason =
-                    self.ingester.get().and_then(|ingester| ingester.status().rejection_reason);
+                let ingester_reason = self.ingester.get().and_then(|ingester| ingester.rejection_reason());
                 ingester_reason.or_else(|| self.cluster.get()?.not_ready_reason())
             }
         }
