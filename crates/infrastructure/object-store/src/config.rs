@@ -34,7 +34,7 @@ pub struct StoreConfig {
     #[serde(skip)]
     pub read_only: bool,
     /// Fault injection for system tests. Intentionally omitted from the user documentation.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip)]
     pub faults: Option<FaultConfig>,
 }
 

@@ -29,15 +29,13 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result, UploadPart,
 };
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 /// The environment variable that [`FaultConfig::from_env`] reads.
 pub const FAULTS_ENV_VAR: &str = "SKALD_FAULTS";
 
 /// The probability of each kind of fault, from 0 to 1. String form:
 /// `seed:42,error:0.05,lost:0.05,slow:0.05,torn:0.02`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq)]
 pub struct FaultConfig {
     /// RNG seed. The same seed and request sequence produce the same faults.
     pub seed: u64,
@@ -141,14 +139,6 @@ impl Setting<'_> {
 
     fn invalid(&self) -> ParseFaultsError {
         ParseFaultsError(format!("invalid value {:?} for {}", self.value, self.key))
-    }
-}
-
-impl TryFrom<String> for FaultConfig {
-    type Error = ParseFaultsError;
-
-    fn try_from(spec: String) -> Result<Self, Self::Error> {
-        spec.parse()
     }
 }
 

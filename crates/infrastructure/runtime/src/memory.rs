@@ -109,16 +109,6 @@ impl Reservation {
         true
     }
 
-    /// Absorbs `other`, which must belong to the same budget.
-    pub fn merge(&mut self, mut other: Self) {
-        debug_assert!(
-            Arc::ptr_eq(&self.budget.0, &other.budget.0),
-            "reservations belong to different budgets"
-        );
-        self.permits += std::mem::take(&mut other.permits);
-        self.bytes += other.bytes;
-    }
-
     /// Shrinks the reservation to `bytes` and releases the rest. Does nothing if it is already smaller.
     pub fn shrink_to(&mut self, bytes: usize) {
         let surplus = self.permits.saturating_sub(permits_for(bytes));
@@ -167,11 +157,10 @@ mod tests {
     }
 
     #[test]
-    fn merges_and_shrinks_reservations() {
+    fn shrinks_reservations() {
         let memory = MemoryBudget::new(640);
-        let mut reservation = memory.try_reserve(100).unwrap();
-        reservation.merge(memory.try_reserve(300).unwrap());
-        assert_eq!((reservation.bytes(), memory.used()), (400, 128 + 320));
+        let mut reservation = memory.try_reserve(400).unwrap();
+        assert_eq!((reservation.bytes(), memory.used()), (400, 448));
         reservation.shrink_to(500);
         assert_eq!(reservation.bytes(), 400);
         reservation.shrink_to(64);

@@ -1,7 +1,5 @@
 //! Accounts and their grants: who may do what, in which tenants, and on which streams.
 
-use std::fmt;
-
 use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 use skald_logql::ParseOptions;
@@ -246,15 +244,5 @@ impl Permission {
             Self::Admin => "administer",
             Self::Operate => "operate the cluster",
         }
-    }
-}
-
-impl fmt::Display for AccountKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::User => "user",
-            Self::Token => "token",
-            Self::Oidc => "oidc",
-        })
     }
 }

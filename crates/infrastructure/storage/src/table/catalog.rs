@@ -214,14 +214,6 @@ impl Catalog {
         Some(table.view(table.cached()?))
     }
 
-    /// Returns the latest committed transaction version of application `app_id` in the tenant's table.
-    ///
-    /// # Errors
-    /// Same as [`Self::view`].
-    pub async fn txn_version(&self, tenant: &TenantId, app_id: &str) -> Result<Option<i64>> {
-        Ok(self.view(tenant).await?.txn(app_id))
-    }
-
     /// Uploads a block to `path`, which must come from [`block_path`](super::block_path). The file is durable
     /// on return, but is not part of the table until a commit adds it.
     ///

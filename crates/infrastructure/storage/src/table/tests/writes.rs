@@ -24,8 +24,8 @@ async fn first_flush_creates_table() {
         writer.cached(&tenant()).unwrap().load_all().await.unwrap(),
         committed.table.load_all().await.unwrap()
     );
-    assert_eq!(writer.txn_version(&tenant(), "i-1").await.unwrap(), Some(5));
-    assert_eq!(writer.txn_version(&tenant(), "i-2").await.unwrap(), None);
+    assert_eq!(writer.view(&tenant()).await.unwrap().txn("i-1"), Some(5));
+    assert_eq!(writer.view(&tenant()).await.unwrap().txn("i-2"), None);
 
     let seen = reader.snapshot(&tenant()).await.unwrap();
     assert_eq!(seen, committed.table.load_all().await.unwrap());
