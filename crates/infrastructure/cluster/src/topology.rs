@@ -328,13 +328,6 @@ impl Topology {
         })
     }
 
-    /// Creates a single-process topology: one ingester, one querier, no replication.
-    pub fn single(ingester: Arc<dyn Ingester>, querier: Arc<dyn Querier>) -> Arc<Self> {
-        let ring_member = RingMember { name: "local".into(), zone: String::new(), tokens: vec![0] };
-        let querier = Member { name: "local".into(), service: querier };
-        Self::new(View::new(vec![(ring_member, ingester)], vec![querier], 1))
-    }
-
     /// Returns the current view.
     pub fn view(&self) -> Arc<View> {
         self.view.load_full()

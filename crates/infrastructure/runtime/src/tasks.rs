@@ -125,7 +125,8 @@ impl Tasks {
     }
 
     /// Returns the names of the running tasks in spawn order.
-    pub fn names(&self) -> Vec<String> {
+    #[cfg(test)]
+    fn names(&self) -> Vec<String> {
         self.0.running.lock().tasks.values().map(|task| task.name.to_string()).collect()
     }
 

@@ -9,11 +9,10 @@ mod line;
 mod otlp;
 pub mod propagation;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use opentelemetry_sdk::trace::SdkTracerProvider;
-use prometheus::{IntCounterVec, Opts, Registry};
+use prometheus::Registry;
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{Layer as _, util::SubscriberInitExt as _};
@@ -114,23 +113,4 @@ fn install_panic_hook() {
         let location = info.location().map(ToString::to_string).unwrap_or_default();
         tracing::error!(panic = message, location, "panic");
     }));
-}
-
-/// Creates a dispatcher that logs to `sink`, for testing log output.
-///
-/// # Errors
-/// Fails if the level is unknown.
-pub fn dispatch_to_sink(sink: Sink, log: &LogConfig) -> Result<(tracing::Dispatch, LogLevel), Error> {
-    let level = LogLevel::new(&log.level)?;
-    let messages = IntCounterVec::new(Opts::new("messages", "messages"), &["level"])
-        .map_err(|e| Error::AlreadyInitialized(e.to_string()))?;
-    let lines = line::LineLayer::new(log.format, sink, &messages).with_filter(level.filter());
-    Ok((tracing::Dispatch::new(tracing_subscriber::registry().with(lines)), level))
-}
-
-/// Returns an in-memory sink and the buffer that it appends to.
-pub fn memory_sink() -> (Sink, Arc<parking_lot::Mutex<String>>) {
-    let lines = Arc::new(parking_lot::Mutex::new(String::new()));
-    let sink = lines.clone();
-    (Box::new(move |line| sink.lock().push_str(line)), lines)
 }

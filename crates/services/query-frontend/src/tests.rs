@@ -7,7 +7,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use proptest::prelude::*;
-use skald_cluster::Topology;
+use skald_cluster::ring::RingMember;
+use skald_cluster::topology::Member;
+use skald_cluster::{Topology, View};
 use skald_model::{
     Chunk, Digest, Direction, EntryHash, EntryLabels, Error, GroupVolume, Kind, Labels, LabelsRef, Limits,
     LogEntry, LogMerger, Result, StreamId, TenantId, TimeRange, VolumeCollector,
@@ -198,7 +200,9 @@ async fn setup(blocks: &[Vec<Row>], ingester: FakeIngester, limits: Limits) -> (
         querier.blocks.push((commit_block(&catalog, n, summary).await, rows.clone()));
     }
     let querier = Arc::new(querier);
-    let topology = Topology::single(Arc::new(ingester), querier.clone());
+    let ring_member = RingMember { name: "local".into(), zone: String::new(), tokens: vec![0] };
+    let member: Member<dyn skald_rpc::Querier> = Member { name: "local".into(), service: querier.clone() };
+    let topology = Topology::new(View::new(vec![(ring_member, Arc::new(ingester))], vec![member], 1));
     (build_frontend(&Config::default(), catalog, topology, limits), querier)
 }
 

@@ -299,13 +299,34 @@ fn escape(out: &mut String, text: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{LogConfig, dispatch_to_sink, memory_sink};
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+    use prometheus::Opts;
+    use tracing_subscriber::layer::SubscriberExt as _;
+
+    use super::super::{LogConfig, LogLevel};
     use super::*;
+
+    /// Creates a dispatcher that logs to `sink`.
+    fn dispatch_to_sink(sink: Sink, log: &LogConfig) -> (Dispatch, LogLevel) {
+        let level = LogLevel::new(&log.level).unwrap();
+        let messages = IntCounterVec::new(Opts::new("messages", "messages"), &["level"]).unwrap();
+        let lines = LineLayer::new(log.format, sink, &messages).with_filter(level.filter());
+        (Dispatch::new(tracing_subscriber::registry().with(lines)), level)
+    }
+
+    /// Returns an in-memory sink and the buffer that it appends to.
+    fn memory_sink() -> (Sink, Arc<Mutex<String>>) {
+        let lines = Arc::new(Mutex::new(String::new()));
+        let sink = lines.clone();
+        (Box::new(move |line| sink.lock().push_str(line)), lines)
+    }
 
     #[track_caller]
     fn check(format: Format, log: impl FnOnce(), expected: &str) {
         let (sink, lines) = memory_sink();
-        let (dispatch, _) = dispatch_to_sink(sink, &LogConfig { level: "info".into(), format }).unwrap();
+        let (dispatch, _) = dispatch_to_sink(sink, &LogConfig { level: "info".into(), format });
         tracing::dispatcher::with_default(&dispatch, log);
         let lines = lines.lock();
         // Skip the timestamp, which differs between runs.
@@ -363,7 +384,7 @@ mod tests {
     fn changes_level_at_run_time() {
         let (sink, lines) = memory_sink();
         let (dispatch, level) =
-            dispatch_to_sink(sink, &LogConfig { level: "warn".into(), ..Default::default() }).unwrap();
+            dispatch_to_sink(sink, &LogConfig { level: "warn".into(), ..Default::default() });
         tracing::dispatcher::with_default(&dispatch, || {
             let log = |text: &str| tracing::debug!(text, "said");
             log("too early");
