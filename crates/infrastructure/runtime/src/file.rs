@@ -1,4 +1,4 @@
-//! File operations for durable queues and state. All perform blocking I/O.
+//! File operations for durable queues and state. Their I/O is blocking.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -73,4 +73,9 @@ pub fn segment_numbers<N: FromStr + Ord>(dir: &Path, extension: &str) -> io::Res
 
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+/// Replaces characters that are unsafe in file names with `_`.
+pub fn sanitize_file_name(name: &str) -> String {
+    name.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "_")
 }

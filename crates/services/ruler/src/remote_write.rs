@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use prost::Message as _;
 use skald_model::{Labels, TenantId, TenantLimits, Timestamp};
-use skald_runtime::{CancellationToken, KeyedLogThrottle, LogThrottle, Tasks};
+use skald_runtime::{CancellationToken, KeyedLogThrottle, LogThrottle, Tasks, sanitize_file_name};
 
 use crate::config::{RemoteWriteConfig, WalConfig, WriteClientConfig};
 use crate::memory::Budget;
@@ -312,8 +312,4 @@ pub fn encode_remote_write(series: &[BackfillSeries]) -> Result<Vec<u8>, snap::E
     let series = series.iter().map(|series| TimeSeries::new(&series.labels, &series.samples)).collect();
     let request = WriteRequest { series }.encode_to_vec();
     snap::raw::Encoder::new().compress_vec(&request)
-}
-
-fn sanitize_file_name(name: &str) -> String {
-    name.chars().map(|c| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' }).collect()
 }

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use skald_cluster::Ownership;
 use skald_compactor::{Compactor, Dependencies, RetentionAndDeletes};
 use skald_model::TenantId;
+use skald_runtime::sanitize_file_name;
 use skald_server_config::{CompactorSection, Storage};
 use skald_storage::notice::DeletedTenant;
 use skald_storage::table::CatalogConfig;
@@ -72,9 +73,4 @@ impl RunningRole for Compactor {
         self.finish_pass(tenant).await;
         Ok(())
     }
-}
-
-/// Replaces characters that are unsafe in file names with `_`.
-pub(super) fn sanitize_file_name(name: &str) -> String {
-    name.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "_")
 }

@@ -20,7 +20,6 @@ use skald_server_config::{DistributorSection, RulerStorage, Server};
 use skald_storage::notice::DeletedTenant;
 use skald_storage::store;
 
-use super::compactor::sanitize_file_name;
 use super::{Role, RoleHandles, RunningRole};
 use crate::node::context::NodeContext;
 use crate::node::internal_distributor;
@@ -72,7 +71,7 @@ pub(super) async fn create(
     let dependencies = Dependencies {
         feed: Some(feed.clone()),
         transport: None,
-        name: sanitize_file_name(name),
+        name: skald_runtime::sanitize_file_name(name),
         clock: context.clock.clone(),
         limits: context.limits.clone(),
         ownership: Ownership::new(context.topology.clone(), Role::Ruler, name.to_owned()),
