@@ -2,6 +2,7 @@
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
+use skald_analysis::Selection;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_model::label_text::is_sanitized_name;
 use skald_runs::{self as runs, GroupBy};
@@ -31,13 +32,7 @@ pub(crate) async fn list(state: QueryState, request: RequestContext) -> HandlerR
         other => return Err(invalid("format", format!("expected json or prometheus, got {other:?}"))),
     };
 
-    let question = runs::Request {
-        analyzer: &request.analyzer,
-        limits: &*request.shared.limits,
-        selection: &selection,
-        by,
-        now: request.now,
-    };
+    let question = question(&request, &selection, by);
     let list = question.list(limit).await?;
     match format {
         ListFormat::Json => request.responder().json(list).await,
@@ -60,13 +55,7 @@ pub(crate) async fn summary(state: QueryState, request: RequestContext) -> Handl
         other => return Err(invalid("group_by", format!("expected node, owner or category, got {other:?}"))),
     };
 
-    let question = runs::Request {
-        analyzer: &request.analyzer,
-        limits: &*request.shared.limits,
-        selection: &selection,
-        by,
-        now: request.now,
-    };
+    let question = question(&request, &selection, by);
     let summary = question.summarize(group_by).await?;
     request.responder().json(summary).await
 }
@@ -81,16 +70,24 @@ pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> Han
         return Err(invalid("run", "it is required; expected the ID of a run"));
     }
 
-    let question = runs::Request {
-        analyzer: &request.analyzer,
-        limits: &*request.shared.limits,
-        selection: &selection,
-        by,
-        now: request.now,
-    };
+    let question = question(&request, &selection, by);
     match question.diagnose(id).await? {
         Some(report) => request.responder().json(report).await,
         None => Err(invalid("run", format!("there is no run {id:?} in this time range"))),
+    }
+}
+
+fn question<'a>(
+    request: &'a AnalysisRequest<'_>,
+    selection: &'a Selection,
+    by: Option<&'a str>,
+) -> runs::Request<'a> {
+    runs::Request {
+        analyzer: &request.analyzer,
+        limits: &*request.shared.limits,
+        selection,
+        by,
+        now: request.now,
     }
 }
 
