@@ -13,6 +13,7 @@ use skald_model::line_fields::is_same_name;
 use skald_model::line_template::{Match, TemplateFilter};
 use skald_model::{LabelsRef, LinePredicate, ValuePlace, ValueText, ansi, token};
 use skald_regex::Regex;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::record::RecordTest;
 use super::StageError;
@@ -20,6 +21,12 @@ use super::json_scan::{self, Kind, Visit};
 use super::line::{lower_regex, matched_substrings};
 use crate::ast::{self, Comparison, EntryOperand, LineOp, LineOperand};
 use crate::units;
+
+/// The reserved name of a number that depends only on an entry's line and labels as they are stored. Comparisons with it
+/// divide the entries of one timestamp.
+pub const HASH_FIELD: &str = "__hash";
+/// The values of [`HASH_FIELD`] are below this.
+pub const ENTRY_HASHES: u64 = 1 << 32;
 
 /// Shorter text must match whole tokens of a label value. Otherwise `500` would match many random IDs.
 const MIN_INFIX_BYTES: usize = 6;
@@ -57,6 +64,7 @@ enum Test {
     Field(Box<Field>),
     Record(Box<RecordTest>),
     Label(String),
+    Hash(Box<Field>),
 }
 
 /// A condition on the values with a name, such as `status=500` or `took>2s`.
@@ -169,6 +177,11 @@ impl<'e> Entry<'e> {
         let (lowercase_line, lowercase_labels) = scratch.split_at(line.len());
         Self { line, lowercase_line, lowercase_labels, stream, metadata }
     }
+
+    fn hash(&self) -> u64 {
+        let parts = [self.line, self.stream.packed(), self.metadata.packed()];
+        parts.into_iter().fold(0, |seed, part| xxh3_64_with_seed(part, seed)) % ENTRY_HASHES
+    }
 }
 
 impl Operand {
@@ -193,7 +206,7 @@ impl Operand {
     fn required_texts(&self) -> Option<Vec<String>> {
         let text = match &self.test {
             _ if self.is_negated => return None,
-            Test::Label(_) => return None,
+            Test::Label(_) | Test::Hash(_) => return None,
             Test::Anywhere(text) | Test::Token(text) | Test::Line(text) => text.needle(),
             Test::LineRegex(regex, _) => return matched_substrings(regex),
             Test::Record(test) => match &test.field.condition {
@@ -256,6 +269,7 @@ impl Test {
     fn for_field(field: Field) -> Self {
         match RecordTest::new(&field) {
             Some(test) => Self::Record(test.into()),
+            None if field.name == HASH_FIELD.as_bytes() => Self::Hash(field.into()),
             None => Self::Field(field.into()),
         }
     }
@@ -268,6 +282,7 @@ impl Test {
                 labels.any(|(name, value)| is_same_name(name, &field.name) && field.accepts(value))
                     || field.is_in_line(entry)
             }
+            Self::Hash(field) => field.accepts(entry.hash().to_string().as_bytes()),
             Self::Line(text) => text.find(entry.lowercase_line).is_some(),
             Self::Label(name) => entry.stream.get(name).is_some(),
             Self::LineRegex(regex, _) => regex.is_match(entry.line),

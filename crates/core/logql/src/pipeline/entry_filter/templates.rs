@@ -24,7 +24,7 @@ impl Operand {
             Test::Line(_) | Test::LineRegex(..) => Some(Vec::new()),
             Test::Record(test) => Some(test.attributes().iter().map(|name| (*name).to_owned()).collect()),
             Test::Field(_) => Some(vec![self.field_name()?]),
-            Test::Anywhere(_) | Test::Token(_) | Test::Label(_) => None,
+            Test::Anywhere(_) | Test::Token(_) | Test::Label(_) | Test::Hash(_) => None,
         }
     }
 
@@ -35,6 +35,7 @@ impl Operand {
             Test::Field(field) => &field.last_word,
             Test::LineRegex(_, filter) => return filter.is_some(),
             Test::Label(_) | Test::Record(_) => return true,
+            Test::Hash(_) => return false,
         };
         !verbatim_fragments(text.needle()).is_empty()
     }
@@ -56,7 +57,7 @@ impl Operand {
             }
             Test::Record(test) => templates.by_row(&test.match_templates(templates)).collect(),
             Test::LineRegex(_, Some(filter)) => templates.by_row(&filter.evaluate(templates)).collect(),
-            Test::LineRegex(_, None) => vec![Match::Maybe; row_count],
+            Test::LineRegex(_, None) | Test::Hash(_) => vec![Match::Maybe; row_count],
             Test::Label(_) => vec![Match::Never; row_count],
         }
     }
