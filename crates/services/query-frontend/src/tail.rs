@@ -29,6 +29,7 @@ use skald_logql::syntax::canonical;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, Error, Kind, LogEntry, Result, Timestamp};
 use skald_rpc::frontend::{QueryData, RangeQuery};
+use skald_rpc::memory::QueryReservation;
 use skald_rpc::tail::{DroppedEntries, TailBatch, TailQuery, TailStream, TailTask};
 use skald_rpc::{Ingester, QueryFrontend as _};
 use tokio::sync::watch;
@@ -74,7 +75,8 @@ pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailSt
 
     let mut subscriptions = Subscriptions::default();
     context.subscribe_all(&mut subscriptions).await?;
-    let mut entries = context.query_recent(context.query.start, context.query.limit).await?;
+    let Recent { mut entries, memory } =
+        context.query_recent(context.query.start, context.query.limit).await?;
     let mut sent = SentEntries::default();
     entries.retain(|entry| sent.insert(entry));
     let first =
@@ -84,7 +86,18 @@ pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailSt
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let running =
         RunningTail { context, subscriptions, sent, reorder_buffer, retry, next_poll: Instant::now() };
-    Ok(stream::iter(first).chain(running.into_stream()).boxed())
+    // The reader asks for the second batch when it has sent the first.
+    let rest = stream::once(async move {
+        drop(memory);
+        running.into_stream()
+    });
+    Ok(stream::iter(first).chain(rest.flatten()).boxed())
+}
+
+/// The result of a query for recent entries, oldest first.
+struct Recent {
+    entries: Vec<LogEntry>,
+    memory: Option<Arc<QueryReservation>>,
 }
 
 /// The state of a tail that is fixed when it starts.
@@ -119,7 +132,7 @@ struct Subscriptions {
     streams: SelectAll<BoxStream<'static, IngesterEvent>>,
     connecting: FuturesUnordered<BoxFuture<'static, SubscribeAttempt>>,
     /// Queries for entries that ingesters appended before the tail subscribed to them.
-    catch_ups: FuturesUnordered<BoxFuture<'static, Result<Vec<LogEntry>>>>,
+    catch_ups: FuturesUnordered<BoxFuture<'static, Result<Recent>>>,
 }
 
 /// A batch from an ingester, or the end of its stream with the ingester's name and an optional error.
@@ -207,7 +220,7 @@ impl TailContext {
     }
 
     /// Returns the `limit` most recent entries since `start`, oldest first.
-    async fn query_recent(&self, start: Timestamp, limit: usize) -> Result<Vec<LogEntry>> {
+    async fn query_recent(&self, start: Timestamp, limit: usize) -> Result<Recent> {
         let query = self.range_query(start, limit);
         fetch_entries(&self.frontend, query).await
     }
@@ -237,11 +250,12 @@ impl TailContext {
     }
 }
 
-async fn fetch_entries(frontend: &Frontend, query: RangeQuery) -> Result<Vec<LogEntry>> {
-    match frontend.query_range(query).await?.data {
+async fn fetch_entries(frontend: &Frontend, query: RangeQuery) -> Result<Recent> {
+    let response = frontend.query_range(query).await?;
+    match response.data {
         QueryData::Streams(mut entries) => {
             entries.reverse();
-            Ok(entries)
+            Ok(Recent { entries, memory: response.memory })
         }
         _ => Err(Error::internal("unexpected result type for log query: expected streams")),
     }
@@ -328,9 +342,11 @@ impl RunningTail {
         }
     }
 
-    fn on_catch_up_result(&mut self, result: Result<Vec<LogEntry>>) {
+    fn on_catch_up_result(&mut self, result: Result<Recent>) {
         match result {
-            Ok(entries) => self.enqueue(TailBatch { entries, dropped: DroppedEntries::default() }),
+            Ok(Recent { entries, .. }) => {
+                self.enqueue(TailBatch { entries, dropped: DroppedEntries::default() });
+            }
             Err(error) => tracing::warn!(%error, "tail catch-up query failed"),
         }
     }
