@@ -8,8 +8,8 @@ use std::sync::Arc;
 use skald_logql::PartialAggregate;
 use skald_model::time::MINUTE;
 use skald_model::{
-    Cancellation, Direction, Error, Kind, LabelPolicy, Labels, LogEntry, Result, SummarySpec, TenantId,
-    TimeRange, Timestamp,
+    Cancellation, Direction, Error, Kind, LabelPolicy, Labels, Result, SummarySpec, TenantId, TimeRange,
+    Timestamp,
 };
 use skald_patterns::Summary;
 use skald_rpc::QueryFrontend;
@@ -18,6 +18,7 @@ use skald_rpc::memory::RequestMemory;
 use skald_runtime::pool::WorkPool;
 
 use crate::memory::{Reservation, mining_bytes, shrink};
+use crate::{Page, Pager};
 
 /// Runs the queries and computations of one request.
 #[derive(Clone)]
@@ -110,27 +111,36 @@ impl Analyzer {
         Ok(summaries)
     }
 
-    /// Returns the first `limit` entries of `selection` in `direction`, and any further ones that have the same
-    /// timestamp as the last.
+    /// Returns the first [page](Pager::next) of `selection` in `direction`. Long lines make it shorter than `limit`.
     ///
     /// # Errors
     /// See [`Self::summarize`].
-    pub async fn entries(
+    pub async fn entries(&self, selection: &Selection, direction: Direction, limit: usize) -> Result<Page> {
+        Pager::new(self, selection.clone(), direction).next(limit).await
+    }
+
+    /// Like [`Self::entries`], but joins as many pages as it takes to reach `limit`.
+    ///
+    /// # Errors
+    /// Also fails if the entries exceed the memory of a query.
+    pub async fn all_entries(
         &self,
         selection: &Selection,
         direction: Direction,
         limit: usize,
-    ) -> Result<Vec<LogEntry>> {
-        // The query frontend would widen an empty range to one nanosecond.
-        if selection.range.is_empty() {
-            return Ok(Vec::new());
+    ) -> Result<Page> {
+        let mut pager = Pager::new(self, selection.clone(), direction);
+        let mut all = Page::default();
+        while !all.is_last && all.len() < limit {
+            let page = pager.next(limit - all.len()).await?;
+            all.append(page).await?;
         }
+        Ok(all)
+    }
 
-        let response = self.frontend.query_range(self.log_query(selection, direction, limit)).await?;
-        match response.data {
-            QueryData::Streams(entries) => Ok(entries),
-            _ => Err(Error::invalid("expected a log query, got a metric query")),
-        }
+    /// Returns an empty reservation of query memory.
+    pub fn reservation(&self) -> Reservation {
+        Reservation(Some(Arc::new(self.memory.new_tenant_reservation(&self.tenant))))
     }
 
     /// Returns the number of entries in `selection`.
@@ -159,7 +169,7 @@ impl Analyzer {
         Ok(series.iter().flat_map(|series| &series.samples).map(|(end, _)| end - step).collect())
     }
 
-    /// Returns the query of [`Self::entries`].
+    /// Returns a query for `limit` entries and the ties of the last one.
     pub(crate) fn log_query(&self, selection: &Selection, direction: Direction, limit: usize) -> RangeQuery {
         RangeQuery {
             tenant: self.tenant.clone(),
@@ -167,8 +177,8 @@ impl Analyzer {
             query: selection.query.clone(),
             start: selection.range.start,
             end: selection.range.end,
-            // A log query does not use the step.
-            step: 1,
+            // A log query does not use the step, and a metric query in its place must not be costly.
+            step: selection.range.end.saturating_sub(selection.range.start).max(1),
             interval: 0,
             limit,
             direction,

@@ -23,7 +23,7 @@ use futures::future::try_join_all;
 use serde::Serialize;
 use skald_logql::{Expr, LogExpr};
 use skald_model::time::SECOND;
-use skald_model::{Cancellation, Direction, Error, Labels, LogEntry, Result, TimeRange};
+use skald_model::{Cancellation, Direction, Error, Labels, Result, TimeRange};
 use skald_patterns::{Extent, Summary, mine};
 
 use self::census::Census;
@@ -32,7 +32,7 @@ use self::patterns::Ranking;
 pub(crate) use self::words::FIRST_IDEOGRAPH;
 use crate::memory::mining_bytes;
 use crate::patterns::{ExampleLine, summarize_with_sample, warnings};
-use crate::{Analyzer, Rfc3339, Selection, Summaries};
+use crate::{Analyzer, Page, Rfc3339, Selection, Summaries};
 
 /// The index of the selection in values that exist for both sides.
 const SELECTION: usize = 0;
@@ -196,7 +196,7 @@ struct Side {
     /// One summary for each range and level.
     groups: Vec<(Labels, Summary)>,
     /// The first entries, if the sides have different queries.
-    head: Vec<LogEntry>,
+    head: Page,
 }
 
 /// Compares `selection` with `baseline`, which is one query in disjoint ranges, oldest first. Returns at most
@@ -225,7 +225,7 @@ struct Scans {
     /// The summaries of the selection, then those of each range of the baseline.
     parts: Vec<Summaries>,
     /// [`Side::head`] of each side.
-    heads: [Vec<LogEntry>; 2],
+    heads: [Page; 2],
 }
 
 impl Scans {
@@ -237,7 +237,7 @@ impl Scans {
             .collect();
         let parts = try_join_all(scans).await?;
 
-        let mut heads = [Vec::new(), Vec::new()];
+        let mut heads = [Page::default(), Page::default()];
         if let Some(other) = baseline.first()
             && other.query != selection.query
         {
@@ -377,7 +377,7 @@ impl Side {
         let Expr::Log(log) = skald_logql::parse(query)? else {
             return Err(Error::invalid("expected a log query, got a metric query"));
         };
-        Ok(Self { query: query.to_owned(), log, ranges, groups, head: Vec::new() })
+        Ok(Self { query: query.to_owned(), log, ranges, groups, head: Page::default() })
     }
 
     fn summaries(&self) -> impl Iterator<Item = &Summary> {

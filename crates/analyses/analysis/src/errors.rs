@@ -149,8 +149,9 @@ pub async fn mark_new(analyzer: &Analyzer, kinds: &mut [ErrorKind], past: TimeRa
 
 /// Returns the signatures of the newest errors among `lines`, or `None` if there are no lines at all.
 async fn recent_signatures(analyzer: &Analyzer, lines: &Selection) -> Result<Option<BTreeSet<String>>> {
-    let Some(newest) = analyzer.entries(lines, Direction::Backward, 1).await?.pop() else { return Ok(None) };
-    let range = TimeRange::new(newest.timestamp.minus(RECENT_PAST).max(lines.range.start), lines.range.end);
+    let newest = analyzer.entries(lines, Direction::Backward, 1).await?.first().map(|entry| entry.timestamp);
+    let Some(newest) = newest else { return Ok(None) };
+    let range = TimeRange::new(newest.minus(RECENT_PAST).max(lines.range.start), lines.range.end);
 
     let found = newest_errors(analyzer, &Selection { range, ..lines.clone() }, RECENT_LINES).await?;
     Ok(Some(found.kinds.into_iter().map(|kind| kind.signature).collect()))

@@ -26,9 +26,11 @@ pub mod compare;
 pub mod cost;
 pub mod errors;
 pub mod memory;
+pub mod pager;
 pub mod patterns;
 pub mod records;
 pub mod search;
 
 pub use analyzer::{Analyzer, Selection, Summaries};
+pub use pager::{Page, Pager};
 pub use skald_diagnosis::Rfc3339;

@@ -2,8 +2,8 @@
 //!
 //! An entry's *window* is the lines around it in its stream. They are joined as the collector would have joined them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use serde::Serialize;
 use skald_logql::syntax::quote;
@@ -14,7 +14,7 @@ use skald_records::envelope::Contents;
 use skald_records::{Exception, Joiner, MAX_PAUSE, Record, Scope};
 
 use crate::memory::Reservation;
-use crate::{Analyzer, Selection};
+use crate::{Analyzer, Page, Selection};
 
 /// The lines that are read on each side of an entry, at first and if its record may reach further.
 const WINDOW_LINES: [usize; 2] = [250, 5000];
@@ -76,6 +76,8 @@ pub(crate) struct Window {
     range: TimeRange,
     is_start_cut: bool,
     is_end_cut: bool,
+    /// Before and from the anchor. They hold the memory of `entries`, and of the groups that share their lines.
+    pages: [Page; 2],
 }
 
 /// The entries of one record.
@@ -89,40 +91,55 @@ pub(crate) struct Group {
 /// # Errors
 /// Fails if the query changes stream labels, or as [`Analyzer::entries`] does.
 pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> Result<RecordList> {
-    let mut wanted = analyzer.entries(selection, Direction::Backward, limit).await?;
-    let memory = Reservation(Some(Arc::new(analyzer.memory.new_tenant_reservation(&analyzer.tenant))));
-    let mut list = RecordList { records: Vec::new(), warnings: Vec::new(), memory };
+    let page = analyzer.entries(selection, Direction::Backward, limit).await?;
+    let mut list = RecordList { records: Vec::new(), warnings: Vec::new(), memory: analyzer.reservation() };
+    // The other half is for the response.
+    let max_bytes = analyzer.memory.max_query_bytes() / 2;
 
+    let mut wanted: Vec<_> = page.iter().collect();
     let mut found = Vec::new();
-    let mut bytes = entry_bytes(&wanted);
+    let mut bytes = 0;
     for _ in 0..MAX_WINDOWS {
-        let Some(anchor) = wanted.first().cloned() else { break };
-        let keys: BTreeSet<_> = wanted.iter().map(key).collect();
-        let mut groups = groups_around(analyzer, &anchor).await?;
+        let Some(&anchor) = wanted.first().filter(|_| bytes < max_bytes) else { break };
+        let keys: BTreeSet<_> = wanted.iter().copied().map(key).collect();
+        let (mut groups, _window) = groups_around(analyzer, anchor).await?;
         groups.retain(|group| {
-            group.has(&anchor)
+            group.has(anchor)
                 || (!group.may_be_cut && group.entries.iter().any(|entry| keys.contains(&key(entry))))
         });
         if groups.iter().any(|group| group.may_be_cut) && list.warnings.is_empty() {
-            list.warnings
-                .push(format!("a record may reach beyond the {} lines that were read", WINDOW_LINES[1]));
+            list.warnings.push(format!(
+                "a record may reach beyond the lines that were read, which are at most {} on each side",
+                WINDOW_LINES[1]
+            ));
         }
 
-        let done: BTreeSet<_> =
-            groups.iter().flat_map(|group| &group.entries).chain([&anchor]).map(key).collect();
+        groups.sort_by_key(|group| Reverse(group.entries[0].timestamp));
+        let mut done = BTreeSet::new();
+        for group in groups {
+            if bytes < max_bytes {
+                bytes += group.bytes();
+                done.extend(group.entries.iter().map(key));
+                found.push(group);
+            }
+        }
         wanted.retain(|entry| !done.contains(&key(entry)));
-        bytes += groups.iter().map(Group::bytes).sum::<usize>();
         list.memory.resize(bytes).await?;
-        found.extend(groups);
     }
-    if !wanted.is_empty() {
+
+    if page.is_short || (bytes >= max_bytes && !wanted.is_empty()) {
+        list.warnings.push(format!(
+            "the lines are too long, so only the records of {} entries were read",
+            page.len() - wanted.len()
+        ));
+    } else if !wanted.is_empty() {
         list.warnings.push(format!(
             "the entries are in more than {MAX_WINDOWS} places, so {} were left out",
             wanted.len()
         ));
     }
 
-    found.sort_by_key(|group| std::cmp::Reverse(group.entries[0].timestamp));
+    found.sort_by_key(|group| Reverse(group.entries[0].timestamp));
     list.records = analyzer.compute(move |_| Ok(found.iter().map(Group::read).collect())).await?;
     Ok(list)
 }
@@ -132,7 +149,7 @@ pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> R
 /// # Errors
 /// See [`list`].
 pub async fn containing(analyzer: &Analyzer, entry: &LogEntry) -> Result<StoredRecord> {
-    let groups = groups_around(analyzer, entry).await?;
+    let (groups, _window) = groups_around(analyzer, entry).await?;
     let own = groups.into_iter().find(|group| group.has(entry)).expect("a group has the anchor");
     analyzer.compute(move |_| Ok(own.read())).await
 }
@@ -156,22 +173,34 @@ fn entry_bytes(entries: &[LogEntry]) -> usize {
         .sum()
 }
 
-async fn groups_around(analyzer: &Analyzer, anchor: &LogEntry) -> Result<Vec<Group>> {
-    let mut groups = Vec::new();
-    for lines in WINDOW_LINES {
-        let reach = Reach { lines_before: lines, lines_after: lines, until: anchor.timestamp, stages: "" };
-        let window = Window::read(analyzer, &anchor.labels.stream, anchor.timestamp, reach).await?;
-        groups = analyzer.compute(move |_| Ok(window.join())).await?;
-        if groups.iter().any(|group| group.has(anchor) && !group.may_be_cut) {
-            break;
-        }
+/// Returns the groups around `anchor`, one of which has it, and the window that holds their memory.
+async fn groups_around(analyzer: &Analyzer, anchor: &LogEntry) -> Result<(Vec<Group>, Window)> {
+    let [first, second] = WINDOW_LINES;
+    let (mut groups, mut window) = join_window(analyzer, anchor, first).await?;
+    let is_whole = groups.iter().any(|group| group.has(anchor) && !group.may_be_cut);
+    if !is_whole && !window.pages.iter().any(|page| page.is_short) {
+        drop((groups, window));
+        (groups, window) = join_window(analyzer, anchor, second).await?;
     }
+
     if !groups.iter().any(|group| group.has(anchor)) {
-        return Err(Error::invalid(
-            "failed to find an entry in its stream; the query must not change stream labels",
-        ));
+        let [_, later] = &window.pages;
+        let is_crowded_out =
+            window.is_end_cut && later.iter().all(|entry| entry.timestamp == anchor.timestamp);
+        if !is_crowded_out {
+            return Err(Error::invalid(
+                "failed to find an entry in its stream; the query must not change stream labels",
+            ));
+        }
+        groups.push(Group { entries: vec![anchor.clone()], may_be_cut: true });
     }
-    Ok(groups)
+    Ok((groups, window))
+}
+
+async fn join_window(analyzer: &Analyzer, anchor: &LogEntry, lines: usize) -> Result<(Vec<Group>, Window)> {
+    let reach = Reach { lines_before: lines, lines_after: lines, until: anchor.timestamp, stages: "" };
+    let window = Window::read(analyzer, &anchor.labels.stream, anchor.timestamp, reach).await?;
+    analyzer.compute(move |_| Ok((window.join(), window))).await
 }
 
 fn unsharded(labels: &Labels) -> impl Iterator<Item = (&str, &str)> {
@@ -199,20 +228,17 @@ impl Window {
 
         let before = Selection { query: query.clone(), range: TimeRange::new(time.minus(margin), time) };
         let after = Selection { query, range: TimeRange::new(time, reach.until.plus(margin)) };
-        let mut entries = analyzer.entries(&before, Direction::Backward, reach.lines_before).await?;
+        let earlier = analyzer.entries(&before, Direction::Backward, reach.lines_before).await?;
         let later = analyzer.entries(&after, Direction::Forward, reach.lines_after).await?;
-        let is_start_cut = entries.len() >= reach.lines_before;
-        let is_end_cut = later.len() >= reach.lines_after;
 
-        entries.reverse();
-        entries.extend(later);
         // The selector also matches the streams that have further labels.
-        entries.retain(|entry| unsharded(&entry.labels.stream).eq(unsharded(stream)));
+        let is_own = |entry: &&LogEntry| unsharded(&entry.labels.stream).eq(unsharded(stream));
         Ok(Self {
-            entries,
-            is_start_cut,
-            is_end_cut,
+            entries: earlier.iter().rev().chain(&later).filter(is_own).cloned().collect(),
             range: TimeRange::new(before.range.start, after.range.end),
+            is_start_cut: !earlier.is_last,
+            is_end_cut: !later.is_last,
+            pages: [earlier, later],
         })
     }
 

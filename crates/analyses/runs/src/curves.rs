@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use skald_analysis::patterns::mine_groups;
-use skald_analysis::{Analyzer, Selection};
+use skald_analysis::{Analyzer, Pager, Selection};
 use skald_diagnosis::metrics::{MAX_NAME_BYTES, PROGRESS, Survey, push_name};
 use skald_model::{
     Cancellation, Direction, EntryLabels, Labels, LogEntry, Result, SummarySpec, Timestamp, rfc3339,
@@ -33,8 +33,6 @@ const MAX_FIELDS: usize = 300;
 const LOSS: &str = "loss";
 /// The total size of the entries that the scans of one request may read. The runs share it equally.
 const MAX_SCAN_BYTES: usize = 4 << 30;
-/// The target size of a page of a scan.
-const PAGE_BYTES: usize = 8 << 20;
 /// The number of entries that are read before their size is known.
 const FIRST_PAGE_ENTRIES: usize = 200;
 
@@ -196,31 +194,21 @@ struct Scanned {
 /// Adds the entries of `lines` to `tracks`, up to about `max_bytes`.
 async fn scan(
     analyzer: &Analyzer,
-    mut lines: Selection,
+    lines: Selection,
     mut tracks: Tracks,
     max_bytes: usize,
 ) -> Result<Scanned> {
-    let mut limit = FIRST_PAGE_ENTRIES;
+    let mut pager = Pager::new(analyzer, lines, Direction::Forward);
     let mut bytes = 0;
-    while bytes < max_bytes {
-        let page = analyzer.entries(&lines, Direction::Forward, limit).await?;
-        let Some(last) = page.last() else { return Ok(Scanned { tracks, unread_from: None }) };
-        lines.range.start = last.timestamp.saturating_add(1);
-
-        let entries = page.len();
-        let page_bytes = page.iter().map(LogEntry::memory_bytes).sum::<usize>();
-        tracks = analyzer.compute(move |cancellation| add_page(tracks, page, cancellation)).await?;
-        if entries < limit {
-            return Ok(Scanned { tracks, unread_from: None });
-        }
-
-        bytes += page_bytes;
-        limit = (PAGE_BYTES / page_bytes.div_ceil(entries)).max(1);
+    while !pager.is_done() && bytes < max_bytes {
+        let page = pager.next(if bytes == 0 { FIRST_PAGE_ENTRIES } else { usize::MAX }).await?;
+        bytes += page.bytes();
+        tracks = analyzer.compute(move |cancellation| add_page(tracks, &page, cancellation)).await?;
     }
-    Ok(Scanned { tracks, unread_from: Some(lines.range.start) })
+    Ok(Scanned { tracks, unread_from: (!pager.is_done()).then(|| pager.remaining().start) })
 }
 
-fn add_page(mut tracks: Tracks, page: Vec<LogEntry>, cancellation: &Cancellation) -> Result<Tracks> {
+fn add_page(mut tracks: Tracks, page: &[LogEntry], cancellation: &Cancellation) -> Result<Tracks> {
     for entry in page {
         cancellation.check()?;
         tracks.add(entry.timestamp, &entry.line, &entry.labels);

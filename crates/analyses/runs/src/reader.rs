@@ -16,7 +16,7 @@ mod sender;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skald_analysis::{Analyzer, Selection};
+use skald_analysis::{Analyzer, Page, Selection};
 use skald_diagnosis::{
     Category, Diagnosis, Evidence, Heartbeats, Job, KnownFailures, Rhythm, Run, Status, Window,
 };
@@ -119,7 +119,6 @@ impl Reader<'_> {
 
     async fn examine_lines(&self, job: Option<Job>) -> Result<Examined> {
         let mut collected = self.count_and_read_tail().await?;
-        collected.reserve().await?;
         if let Some(job) = job {
             collected.evidence.add_job(job, self.run.own_extent().last);
         }
@@ -160,11 +159,10 @@ impl Reader<'_> {
         tail.reverse();
 
         let only_named = self.counts_named_lines.then(|| self.run.key.clone());
-        let memory = self.analyzer.memory.new_tenant_reservation(&self.analyzer.tenant);
-        let mut collected = Collected::new(self.run, only_named, &tail, memory);
+        let mut collected = Collected::new(self.run, only_named, &tail, self.analyzer.reservation());
         collected.evidence.site = self.site.clone();
         collected.evidence.max_pause = self.run.max_pause;
-        collected.is_complete = tail.len() < limit;
+        collected.is_complete = tail.is_last;
         let summaries = if collected.is_complete {
             None
         } else {
@@ -172,16 +170,33 @@ impl Reader<'_> {
             Some(self.analyzer.summarize(&selection, collected.spec()).await?)
         };
 
-        self.analyzer
-            .compute(move |_| {
-                match summaries {
-                    Some(summaries) => collected.count_summaries(summaries),
-                    None => collected.count_entries(&tail),
-                }
-                collected.add(&tail);
-                Ok(collected)
-            })
-            .await
+        self.add_page(collected, tail, move |collected, tail| match summaries {
+            Some(summaries) => collected.count_summaries(summaries),
+            None => collected.count_entries(tail),
+        })
+        .await
+    }
+
+    /// Calls `prepare` and adds the lines of `page`, which is oldest first. Reserves their memory before it frees the page.
+    async fn add_page(
+        &self,
+        mut collected: Collected,
+        page: Page,
+        prepare: impl FnOnce(&mut Collected, &Page) + Send + 'static,
+    ) -> Result<Collected> {
+        let warning = "the lines of a run are so long that fewer of them were examined".to_owned();
+        if page.is_short && !collected.warnings.contains(&warning) {
+            collected.warnings.push(warning);
+        }
+
+        let added = self.analyzer.compute(move |_| {
+            prepare(&mut collected, &page);
+            collected.add(&page);
+            Ok((collected, page))
+        });
+        let (mut collected, _page) = added.await?;
+        collected.reserve().await?;
+        Ok(collected)
     }
 
     /// Returns how many of `lines` to read from the end. If their head and tail would meet, one query reads all.
@@ -341,15 +356,7 @@ impl Reader<'_> {
             if direction == Direction::Backward {
                 entries.reverse();
             }
-
-            collected = self
-                .analyzer
-                .compute(move |_| {
-                    collected.add(&entries);
-                    Ok(collected)
-                })
-                .await?;
-            collected.reserve().await?;
+            collected = self.add_page(collected, entries, |_, _| {}).await?;
         }
         Ok(collected)
     }

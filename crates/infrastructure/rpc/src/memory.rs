@@ -252,6 +252,11 @@ impl RequestMemory {
         self.0.lock().reservation.memory.new_tenant_reservation(tenant)
     }
 
+    /// Returns the limit of one reservation, in bytes.
+    pub fn max_query_bytes(&self) -> usize {
+        self.0.lock().reservation.memory.0.max_query_bytes
+    }
+
     /// Reserves `bytes` more, without waiting.
     ///
     /// # Errors

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use skald_diagnosis::Rfc3339;
@@ -19,14 +19,22 @@ pub const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// Access to a server's HTTP API, on behalf of one account.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// Sends a URL-encoded `form` to the query endpoint `path`, and returns the body of a successful response.
-    async fn post_form(&self, path: &str, form: String) -> std::result::Result<Bytes, BackendError>;
+    /// Sends a URL-encoded `form` to the query endpoint `path`, and returns a successful response.
+    async fn post_form(&self, path: &str, form: String) -> std::result::Result<Reply, BackendError>;
 
     /// Returns the time against which relative times are resolved.
     fn now(&self) -> Timestamp;
 
     /// Returns the start page of the web UI, without credentials.
     fn ui_url(&self) -> Option<Url>;
+}
+
+/// A successful response of the HTTP API.
+pub struct Reply {
+    /// Its headers.
+    pub headers: HeaderMap,
+    /// Its body.
+    pub body: Bytes,
 }
 
 /// A request to the HTTP API failed.
@@ -106,7 +114,7 @@ impl<'a> Api<'a> {
     }
 
     pub(crate) async fn json<T: DeserializeOwned>(&self, path: &str, form: Form) -> Result<T> {
-        Ok(serde_json::from_slice(&self.send(path, form).await?)?)
+        Ok(serde_json::from_slice(&self.send(path, form).await?.body)?)
     }
 
     /// Returns the first `limit` entries in `direction`, and further ones that share the last timestamp.
@@ -125,10 +133,26 @@ impl<'a> Api<'a> {
             Direction::Forward => "forward",
             Direction::Backward => "backward",
         };
-        let form = Form::new(query, range).with("direction", direction_name).with("limit", limit);
-        let body = self.send("/api/v1/entries", form).await?;
-        let mut entries: Vec<Entry> =
-            serde_json::Deserializer::from_slice(&body).into_iter().collect::<serde_json::Result<_>>()?;
+        let form = Form::new(query, range).with("direction", direction_name);
+
+        // Long lines make a page shorter than its limit.
+        let mut entries: Vec<Entry> = Vec::new();
+        let mut cursor = String::new();
+        let mut bytes = 0;
+        while entries.len() < limit {
+            let form = form.clone().with("limit", limit - entries.len()).with("cursor", &cursor);
+            let Reply { headers, body } = self.send("/api/v1/entries", form).await?;
+            bytes += body.len();
+            if bytes > MAX_RESPONSE_BYTES {
+                return Err(BackendError::TooLarge.into());
+            }
+            for entry in serde_json::Deserializer::from_slice(&body).into_iter() {
+                entries.push(entry?);
+            }
+
+            let Some(next) = headers.get("x-next-cursor").and_then(|next| next.to_str().ok()) else { break };
+            next.clone_into(&mut cursor);
+        }
 
         // The server's order of streams with equal timestamps depends on the size of the page. A cursor needs one order.
         entries.sort_by(|a, b| {
@@ -180,11 +204,11 @@ impl<'a> Api<'a> {
         Some(url)
     }
 
-    async fn send(&self, path: &str, form: Form) -> Result<Bytes> {
-        let body = self.backend.post_form(path, form.with("tags", "source=mcp").encode()).await?;
-        if body.len() > MAX_RESPONSE_BYTES {
+    async fn send(&self, path: &str, form: Form) -> Result<Reply> {
+        let reply = self.backend.post_form(path, form.with("tags", "source=mcp").encode()).await?;
+        if reply.body.len() > MAX_RESPONSE_BYTES {
             return Err(BackendError::TooLarge.into());
         }
-        Ok(body)
+        Ok(reply)
     }
 }

@@ -22,5 +22,5 @@ mod server;
 mod tokens;
 mod tools;
 
-pub use api::{Backend, BackendError, MAX_RESPONSE_BYTES};
+pub use api::{Backend, BackendError, MAX_RESPONSE_BYTES, Reply};
 pub use server::Server;

@@ -4,16 +4,15 @@ use std::io::IsTerminal as _;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header};
-use skald_http_client::Error;
-use skald_mcp::{Backend, BackendError, Server};
+use skald_http_client::{Error, Request};
+use skald_mcp::{Backend, BackendError, Reply, Server};
 use skald_model::Timestamp;
 use skald_runtime::{Clock as _, SystemClock, format_error_chain};
 use url::Url;
 
 use crate::connection::Connection;
-use crate::http::{Client, RetryMode};
+use crate::http::Client;
 use crate::session::Session;
 
 /// Arguments of `skald mcp`.
@@ -35,12 +34,13 @@ pub(crate) async fn run(session: Session) -> anyhow::Result<()> {
 
 #[async_trait]
 impl Backend for Client {
-    async fn post_form(&self, path: &str, form: String) -> Result<Bytes, BackendError> {
+    async fn post_form(&self, path: &str, form: String) -> Result<Reply, BackendError> {
         let mut headers = HeaderMap::new();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
 
-        match self.send(Method::POST, path, &[], headers, form.into(), RetryMode::ExceptTimeouts).await {
-            Ok(body) => Ok(body),
+        let request = Request { method: Method::POST, url: self.url(path), headers, body: form.into() };
+        match self.fetch_until_timeout(&request).await {
+            Ok(reply) => Ok(reply),
             Err(Error::Status { status, message, .. }) => Err(BackendError::Refused { status, message }),
             Err(error) => Err(BackendError::Unreachable(format_error_chain(&error))),
         }

@@ -13,10 +13,7 @@ use crate::{Analyzer, Selection};
 const WHOLE: Size = Size { lines: 40_000, bytes: 32 << 20 };
 /// The sample of one pattern of one service.
 const SAMPLE: Size = Size { lines: 300, bytes: 1 << 20 };
-const PAGE: Size = Size { lines: 10_000, bytes: 2 << 20 };
 const MAX_SAMPLES: usize = 64;
-/// The length that is assumed for lines that have not been counted.
-const UNCOUNTED_LINE_BYTES: u64 = 4 << 10;
 
 struct Size {
     lines: u64,
@@ -41,7 +38,7 @@ pub(super) struct Plan {
 impl Size {
     /// Returns the number of lines of their average length that fit.
     fn capacity(&self, lines: u64, bytes: u64) -> usize {
-        let line_bytes = bytes.checked_div(lines).unwrap_or(UNCOUNTED_LINE_BYTES);
+        let line_bytes = bytes / lines.max(1);
         (self.bytes / (1 + line_bytes)).clamp(1, self.lines) as usize
     }
 }
@@ -50,10 +47,6 @@ impl Stratum {
     /// Returns a stratum whose lines have not been counted.
     pub(super) fn newest(selection: Selection, max_lines: usize) -> Self {
         Self { selection, pattern: None, stats: LineStats::default(), max_lines }
-    }
-
-    pub(super) fn page_lines(&self) -> usize {
-        PAGE.capacity(self.stats.extent.lines, self.stats.bytes).min(self.max_lines)
     }
 }
 

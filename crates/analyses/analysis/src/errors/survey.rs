@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use skald_model::{Direction, Kind, Labels, LogEntry, Result, StreamId, Timestamp};
@@ -14,10 +13,11 @@ use super::{ErrorKind, Report};
 use crate::memory::Reservation;
 use crate::patterns::seconds;
 use crate::records::{Group, Key, Reach, Window, key};
-use crate::{Analyzer, Rfc3339};
+use crate::{Analyzer, Pager, Rfc3339};
 
 /// No line of an error has these levels. Without them, one window covers many errors.
 const WITHOUT_ROUTINE: &str = r#" | detected_level!~"info|debug|trace""#;
+const PAGE_LINES: usize = 10_000;
 const LINES_BEFORE: usize = 250;
 const LINES_AFTER: usize = 2000;
 /// The queries for a window cost about as much as this many lines.
@@ -56,6 +56,8 @@ pub(super) struct Survey {
     /// The kinds of the hits that were joined, by their outline.
     outcomes: FxHashMap<u64, Vec<Option<usize>>>,
     context_lines: usize,
+    /// The size of the labels of `streams`.
+    label_bytes: usize,
     memory: Reservation,
 }
 
@@ -76,8 +78,7 @@ impl Survey {
         strata: Vec<Stratum>,
         max_context_lines: usize,
     ) -> Result<Self> {
-        let memory = Reservation(Some(Arc::new(analyzer.memory.new_tenant_reservation(&analyzer.tenant))));
-        let mut survey = Self { strata, memory, ..Self::default() };
+        let mut survey = Self { strata, memory: analyzer.reservation(), ..Self::default() };
         for stratum in 0..survey.strata.len() {
             survey = survey.read_stratum(analyzer, stratum).await?;
         }
@@ -85,18 +86,15 @@ impl Survey {
     }
 
     async fn read_stratum(mut self, analyzer: &Analyzer, stratum: usize) -> Result<Self> {
-        let mut selection = self.strata[stratum].selection.clone();
-        let limit = self.strata[stratum].page_lines();
+        let mut pager = Pager::new(analyzer, self.strata[stratum].selection.clone(), Direction::Backward);
+        let max_lines = self.strata[stratum].max_lines;
         let mut lines = 0;
-        while lines < self.strata[stratum].max_lines {
-            let page = analyzer.entries(&selection, Direction::Backward, limit).await?;
-            let Some(oldest) = page.last() else { return Ok(self) };
-            let is_last = page.len() < limit;
-            selection.range.end = oldest.timestamp;
+        while lines < max_lines {
+            let page = pager.next(PAGE_LINES.min(max_lines - lines)).await?;
             lines += page.len();
 
-            self = self.update(analyzer, move |survey| survey.add_hits(&page, stratum)).await?;
-            if is_last {
+            self = self.update(analyzer, page, move |survey, page| survey.add_hits(page, stratum)).await?;
+            if pager.is_done() {
                 return Ok(self);
             }
         }
@@ -128,7 +126,9 @@ impl Survey {
             self.context_lines += WINDOW_COST_LINES;
             match Window::read(analyzer, &stream.labels, time, reach).await {
                 Ok(window) => {
-                    self = self.update(analyzer, move |survey| survey.add_window(&window, anchor)).await?;
+                    self = self
+                        .update(analyzer, window, move |survey, window| survey.add_window(window, anchor))
+                        .await?;
                 }
                 // No selector can name the stream, or its lines are too long. They count as sampled.
                 Err(error) if error.kind == Kind::InvalidArgument => {}
@@ -138,18 +138,22 @@ impl Survey {
         Ok(self)
     }
 
-    /// Makes a `change` on the work pool, and reserves its memory.
-    async fn update(
+    /// Makes a `change` on the work pool, and reserves its memory before it frees the `lines` that cause it.
+    async fn update<L: Send + 'static>(
         mut self,
         analyzer: &Analyzer,
-        change: impl FnOnce(&mut Self) + Send + 'static,
+        lines: L,
+        change: impl FnOnce(&mut Self, &L) + Send + 'static,
     ) -> Result<Self> {
         let changed = analyzer.compute(move |_| {
-            change(&mut self);
-            Ok(self)
+            change(&mut self, &lines);
+            Ok((self, lines))
         });
-        let mut survey = changed.await?;
-        survey.memory.resize(survey.catalog.bytes + HIT_BYTES * survey.hits.len()).await?;
+        let (mut survey, _lines) = changed.await?;
+        survey
+            .memory
+            .resize(survey.catalog.bytes + survey.label_bytes + HIT_BYTES * survey.hits.len())
+            .await?;
         Ok(survey)
     }
 
@@ -160,10 +164,9 @@ impl Survey {
             let kind = self.catalog.classify(outline, alone, entry);
             self.hits.insert(key(entry), Hit { stratum, outline, kind, is_joined: false });
 
-            let stream = self.streams.entry(entry.stream).or_insert_with(|| Stream {
-                labels: entry.labels.stream.clone(),
-                hits: Extent::default(),
-                is_loose: false,
+            let stream = self.streams.entry(entry.stream).or_insert_with(|| {
+                self.label_bytes += entry.labels.stream.packed().len();
+                Stream { labels: entry.labels.stream.clone(), hits: Extent::default(), is_loose: false }
             });
             stream.hits.add(entry.timestamp);
             stream.is_loose |= kind.is_some_and(|kind| self.catalog.starts_trace(kind));

@@ -72,7 +72,7 @@ impl<'a> History<'a> {
             .with_stages(&format!("!= {STARTED}"));
         let readers = [
             EventReader::new(analyzer, Kinds::All, &matchers, recent),
-            EventReader { analyzer: own, selection: earlier },
+            EventReader::for_selection(analyzer, earlier),
         ];
         let warnings = gaps(&progress, range);
         Ok(Some(Self { analyzer, range, readers, started, seen: FxHashSet::default(), warnings }))
@@ -84,7 +84,7 @@ impl<'a> History<'a> {
         // A run may have several events.
         let page_events = PAGE_EVENTS.min(2 * limit);
         let mut is_complete = false;
-        while !is_complete && (events.len() < limit || !self.readers[0].selection.range.is_empty()) {
+        while !is_complete && (events.len() < limit || !self.readers[0].pager.is_done()) {
             match self.next_runs(page_events).await? {
                 Some(page) => {
                     self.analyzer.memory.charge(page.iter().map(|event| memory_bytes(&event.run)).sum())?;
@@ -121,10 +121,7 @@ impl<'a> History<'a> {
     /// Reads about `limit` more events, and returns those that are the latest of their runs.
     async fn next_runs(&mut self, limit: usize) -> Result<Option<Vec<RunEvent>>> {
         for reader in &mut self.readers {
-            let Some(mut events) = reader.next_page_of(limit).await? else {
-                reader.selection.range.end = reader.selection.range.start;
-                continue;
-            };
+            let Some(mut events) = reader.next_page_of(limit).await? else { continue };
 
             events.retain(|event| self.seen.insert(hash(event)));
             self.analyzer.memory.charge(SEEN_BYTES * events.len())?;

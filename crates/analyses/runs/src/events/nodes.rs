@@ -13,11 +13,10 @@ use skald_model::{Direction, Result, TimeRange, Timestamp, events};
 
 use super::history::{SEEN_BYTES, STARTED, hash};
 use super::{EventReader, Kinds, PAGE_EVENTS, selector};
+use crate::MAX_REACH;
 
 /// The runs of this long count.
 const PERIOD: Duration = Duration::from_hours(7 * 24);
-/// A node has at most one event in this time.
-const REPEAT_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Records that a node is suspect.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -32,9 +31,14 @@ pub struct NodeEvent {
     runs: u64,
     failures: u64,
     lost_gpu_hours: f64,
+    /// See [`events::to_sources`].
+    sources: [i64; 2],
 }
 
 impl NodeEvent {
+    /// A node has at most one event in this time.
+    pub const REPEAT_INTERVAL: Duration = Duration::from_hours(24);
+
     /// Returns the events that are due at `now`: one for each of `candidates` that is suspect and has no recent one.
     ///
     /// # Errors
@@ -46,10 +50,10 @@ impl NodeEvent {
     ) -> Result<Vec<Self>> {
         let recent = Selection {
             query: format!("{{{}={}}}", events::LABEL, quote(events::NODE)),
-            range: TimeRange::inclusive(now.minus(REPEAT_INTERVAL), now),
+            range: TimeRange::inclusive(now.minus(Self::REPEAT_INTERVAL), now),
         };
         let mut candidates = candidates.clone();
-        for entry in analyzer.entries(&recent, Direction::Backward, PAGE_EVENTS).await? {
+        for entry in &analyzer.all_entries(&recent, Direction::Backward, PAGE_EVENTS).await? {
             candidates.remove(&serde_json::from_slice::<Self>(&entry.line).unwrap_or_default().node);
         }
         if candidates.is_empty() {
@@ -62,11 +66,11 @@ impl NodeEvent {
             .groups
             .iter()
             .filter(|group| candidates.contains(&group.name))
-            .filter_map(Self::new)
+            .filter_map(|group| Self::new(group, now))
             .collect())
     }
 
-    fn new(group: &Group) -> Option<Self> {
+    fn new(group: &Group, now: Timestamp) -> Option<Self> {
         let suspicion = group.suspicion.as_ref().filter(|suspicion| suspicion.is_suspect)?;
         Some(Self {
             event: "suspect".to_owned(),
@@ -76,6 +80,7 @@ impl NodeEvent {
             runs: group.totals.runs,
             failures: suspicion.failures,
             lost_gpu_hours: group.totals.lost_gpu_hours,
+            sources: events::to_sources(TimeRange::inclusive(now.minus(PERIOD + MAX_REACH), now)),
         })
     }
 
@@ -89,7 +94,7 @@ impl NodeEvent {
 async fn tally_runs(analyzer: &Analyzer, range: TimeRange) -> Result<Tally> {
     let changes =
         Selection { query: selector(Kinds::Changes, &[]), range }.with_stages(&format!("!= {STARTED}"));
-    let mut reader = EventReader { analyzer: analyzer.for_skald(), selection: changes };
+    let mut reader = EventReader::for_selection(analyzer, changes);
 
     let mut tally = Tally::new(GroupBy::Node);
     let mut seen = FxHashSet::default();

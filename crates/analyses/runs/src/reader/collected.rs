@@ -18,7 +18,6 @@ use skald_model::{EntryLabels, Labels, LogEntry, Result, StreamId, SummarySpec, 
 use skald_patterns::Extent;
 use skald_records::envelope::{Contents, LEAD_PATTERN};
 use skald_records::rank;
-use skald_rpc::memory::QueryReservation;
 
 use crate::candidate::{Candidate, FILENAME, RANK, SERVICE, any_of, none_of, run_file};
 
@@ -40,7 +39,7 @@ pub(crate) struct Collected {
     pub(crate) line_count: u64,
     pub(crate) warnings: Vec<String>,
     /// Whether all lines were read.
-    pub(super) is_complete: bool,
+    pub(crate) is_complete: bool,
     /// The time from which all lines were read.
     pub(super) tail_start: Timestamp,
     /// The stage that extracts ranks from lines. It is empty if no line in the tail has a rank, so that counting does
@@ -86,7 +85,7 @@ impl Collected {
         run: &Candidate,
         only_named: Option<String>,
         tail: &[LogEntry],
-        memory: QueryReservation,
+        memory: Reservation,
     ) -> Self {
         Self {
             only_named,
@@ -97,7 +96,7 @@ impl Collected {
                 .iter()
                 .filter_map(|(path, file)| Some((path.clone(), file.srun_task?)))
                 .collect(),
-            memory: Reservation(Some(Arc::new(memory))),
+            memory,
             ..Self::default()
         }
     }
@@ -418,7 +417,12 @@ mod tests {
         let entries: Vec<_> = (0..1000).map(|timestamp| LogEntry { timestamp, ..entry.clone() }).collect();
 
         let budget = QueryMemory::default();
-        let mut collected = Collected::new(&Candidate::default(), None, &entries, budget.new_reservation());
+        let mut collected = Collected::new(
+            &Candidate::default(),
+            None,
+            &entries,
+            Reservation(Some(Arc::new(budget.new_reservation()))),
+        );
         collected.add(&entries);
         collected.reserve().await.unwrap();
         assert!(budget.used() >= 100 * entries.len());

@@ -1,6 +1,6 @@
 //! Reads what the scheduler says about a run: the facts that the collector writes, or the output of `sacct`.
 
-use skald_analysis::{Analyzer, Selection};
+use skald_analysis::{Analyzer, Page, Selection};
 use skald_diagnosis::{Accounting, Job};
 use skald_formats::job_facts::{JobFacts, REPEAT_INTERVAL, REPETITION_TEXT};
 use skald_logql::syntax::quote;
@@ -34,11 +34,11 @@ pub(crate) async fn from_facts(
     let all = Selection { query, range };
 
     let limit = MAX_CHANGES.min(FACTS_PER_PROCESS * run.processes.len());
-    let mut entries = analyzer.entries(&all, Direction::Backward, limit).await?;
+    let mut entries = analyzer.all_entries(&all, Direction::Backward, limit).await?;
     if let Some(oldest) = entries.get(limit - 1) {
         let mut changes = all.with_stages(&format!("!= {}", quote(REPETITION_TEXT)));
         changes.range.end = oldest.timestamp;
-        entries.extend(analyzer.entries(&changes, Direction::Backward, MAX_CHANGES).await?);
+        entries.append(analyzer.all_entries(&changes, Direction::Backward, MAX_CHANGES).await?).await?;
     }
 
     analyzer
@@ -70,27 +70,27 @@ pub(crate) async fn accounting(analyzer: &Analyzer, runs: &[Resolved], now: Time
         .filter_map(|run| run.only_job());
 
     let rows = match (jobs.next(), jobs.next()) {
-        (None, _) => Vec::new(),
+        (None, _) => Page::default(),
         (Some(file), None) => own_rows(analyzer, &files, &Accounting::job_ids(file)).await?,
-        (Some(_), Some(_)) => analyzer.entries(&files, Direction::Backward, ACCOUNTING_ROWS).await?,
+        (Some(_), Some(_)) => analyzer.all_entries(&files, Direction::Backward, ACCOUNTING_ROWS).await?,
     };
     analyzer.compute(move |_| Ok(parse_accounting(&rows))).await
 }
 
 /// Returns the rows that have one of `ids`, and the headers before them, newest first.
-async fn own_rows(analyzer: &Analyzer, files: &Selection, ids: &[String]) -> Result<Vec<LogEntry>> {
+async fn own_rows(analyzer: &Analyzer, files: &Selection, ids: &[String]) -> Result<Page> {
     if ids.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Page::default());
     }
     // An ID has only digits and underscores.
     let with_id = files.with_stages(&format!("|~ `(^|\\D)({})(\\D|$)`", ids.join("|")));
-    let mut rows = analyzer.entries(&with_id, Direction::Backward, OWN_ROWS).await?;
+    let mut rows = analyzer.all_entries(&with_id, Direction::Backward, OWN_ROWS).await?;
     let Some(newest) = rows.first() else { return Ok(rows) };
 
     let mut headers = files.with_stages(r#"|= "JobID""#);
     headers.range.end = newest.timestamp.saturating_add(1);
-    let headers = analyzer.entries(&headers, Direction::Backward, OWN_ROWS).await?;
-    rows.extend(headers);
+    let headers = analyzer.all_entries(&headers, Direction::Backward, OWN_ROWS).await?;
+    rows.append(headers).await?;
     Ok(rows)
 }
 

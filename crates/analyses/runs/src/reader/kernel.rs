@@ -30,7 +30,8 @@ pub(super) async fn search(analyzer: &Analyzer, diagnosis: &Diagnosis) -> Result
         labels.iter().filter(|key| HOST_KEYS.contains(&key.as_str()) || NODE_KEYS.contains(&key.as_str()))
     {
         let query = format!("{{{key}=~{hosts}, {NO_WORKLOAD}}} |= {keywords} !~ `{PROGRAM_ERRORS}`");
-        let entries = analyzer.entries(&Selection { query, range }, Direction::Forward, MAX_LINES).await?;
+        let entries =
+            analyzer.all_entries(&Selection { query, range }, Direction::Forward, MAX_LINES).await?;
         lines.extend(entries.iter().filter_map(|entry| kernel_line(entry, key)));
     }
 

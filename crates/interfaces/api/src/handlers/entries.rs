@@ -1,11 +1,9 @@
 //! `/api/v1/entries`: exports the entries of a log query as JSON Lines, text, CSV or Parquet.
 //!
 //! With `limit`, the response is one page and a cursor. Without it, all entries are streamed, with only one
-//! page in memory at a time. Pages are sized by the bytes of the previous one. If lines get so much longer that a page
-//! does not fit in memory, it is read again with fewer entries.
+//! page in memory at a time.
 
 pub(crate) mod format;
-mod pagination;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +11,22 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use skald_analysis::pager::Cursor;
+use skald_analysis::{Page, Pager, Selection};
 use skald_auth::Reauthenticator;
 use skald_http::error::{ApiError, HandlerResult, invalid};
 use skald_logql::ParseOptions;
 use skald_logql::ast::Expr;
 use skald_model::time::TimestampExt;
-use skald_model::{Error, LogEntry, Result};
+use skald_model::{Error, Result, TimeRange};
 use skald_regex::RegexBudget;
-use skald_rpc::frontend::{PARTIAL_RESULT_WARNING, QueryData, RangeQuery};
-use skald_rpc::memory::{QueryReservation, is_memory_error};
+use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
+use skald_rpc::memory::QueryReservation;
 
 use self::format::Format;
-use self::pagination::{Cursor, Paginator};
+use crate::handlers::analysis::AnalysisRequest;
 use crate::handlers::query::{QueryState, apply_headers};
 use crate::request::active::ActiveQueryGuard;
 use crate::request::context::RequestContext;
@@ -40,11 +40,8 @@ use crate::response::responder::{Cost, Responder};
 const MAX_LIMIT: usize = 10_000;
 /// Size of the first page when there is no limit. It is small to reduce the time to first byte.
 const FIRST_PAGE_ENTRIES: usize = 500;
-/// Later pages are sized to about this many bytes, up to [`MAX_PAGE_ENTRIES`] entries.
-const TARGET_PAGE_BYTES: usize = 8 << 20;
-const MAX_PAGE_ENTRIES: usize = 50_000;
-/// A page that does not fit in memory is divided by this factor.
-const SHRINK_DIVISOR: usize = 8;
+/// A page may exceed its limit by this many entries in order to end on a timestamp boundary.
+const MAX_EXTRA_TIES: usize = 1000;
 
 /// The parameters of `/api/v1/compare`. Ignoring them would export all entries to a client that expects a few.
 const BASELINE_PARAMS: [&str; 4] = ["baseline", "baseline_start", "baseline_end", "baseline_offset"];
@@ -56,7 +53,7 @@ const NEXT_CURSOR_HEADER: HeaderName = HeaderName::from_static("x-next-cursor");
 pub(crate) async fn entries(state: QueryState, request: RequestContext) -> HandlerResult {
     refuse_baseline(&request)?;
     let format = Format::negotiate(&request.params, &request.parts.headers)?;
-    let paginator = paginator(&request).await?;
+    let (pager, limit) = pager(&state, &request).await?;
     let parquet_file = match format {
         Format::Parquet => {
             let has_lines = true;
@@ -66,24 +63,19 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
     };
 
     let mut entry_stream = EntryStream {
-        state,
         limits: request.limits.clone(),
         responder: request.responder().clone(),
         active_query: request.active_query()?,
         credentials: Reauthenticator::from_extensions(&request.parts.extensions),
-        paginator,
+        pager: Some(pager),
         format,
         parquet_file,
-        page: Page::default(),
+        output: Output::default(),
     };
     // Fetch the first page before sending headers, so that query errors still produce an error status.
-    entry_stream.fetch_page().await?;
+    entry_stream.fetch_page(limit).await?;
 
-    let mut next_cursor = None;
-    if has_limit(&request) {
-        next_cursor = entry_stream.paginator.cursor();
-        entry_stream.paginator.finish();
-    }
+    let next_cursor = entry_stream.pager.take_if(|_| has_limit(&request)).and_then(|pager| pager.cursor());
     Ok(respond(entry_stream, next_cursor))
 }
 
@@ -102,8 +94,11 @@ fn has_limit(request: &RequestContext) -> bool {
     !request.params.first("limit").is_empty()
 }
 
-/// Parses the query, and positions it at the request's cursor.
-async fn paginator(request: &RequestContext) -> std::result::Result<Paginator, ApiError> {
+/// Parses the query, and positions it at the request's cursor. Also returns the limit of the first page.
+async fn pager(
+    state: &QueryState,
+    request: &RequestContext,
+) -> std::result::Result<(Pager, usize), ApiError> {
     let mut query = parse::range_query(&request.params, request.scope()?, request.now)?;
     if query.interval > 0 {
         return Err(ApiError::bad_request("interval is not supported by this endpoint"));
@@ -120,12 +115,18 @@ async fn paginator(request: &RequestContext) -> std::result::Result<Paginator, A
         query.start = query.start.max(query.end.minus(trailing));
     }
 
-    let mut paginator = Paginator::new(apply_headers(request, query).await?);
+    let query = apply_headers(request, query).await?;
+    // If start equals end, select that single timestamp.
+    let range = TimeRange::new(query.start, query.end.max(query.start.saturating_add(1)));
+    let analyzer = AnalysisRequest::new(state, request)?.analyzer;
+    let mut pager = Pager::new(&analyzer, Selection { query: query.query, range }, query.direction)
+        .with_max_extra_ties(MAX_EXTRA_TIES);
+
     let cursor = request.params.first("cursor");
     if !cursor.is_empty() {
-        paginator.seek(cursor.parse()?);
+        pager.seek(cursor.parse()?);
     }
-    Ok(paginator)
+    Ok((pager, query.limit))
 }
 
 /// Returns the trailing range of the log query, such as the `5m` in `{app="a"} [5m]`.
@@ -165,9 +166,9 @@ fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
 
 /// The state of a streaming response.
 struct EntryStream {
-    state: QueryState,
     limits: RequestLimits,
-    paginator: Paginator,
+    /// `None` if the response ends with the current page.
+    pager: Option<Pager>,
     format: Format,
     responder: Responder,
     active_query: Arc<ActiveQueryGuard>,
@@ -175,19 +176,17 @@ struct EntryStream {
     credentials: Reauthenticator,
     /// Set if the format is Parquet.
     parquet_file: Option<ParquetFile>,
-    page: Page,
+    output: Output,
 }
 
-/// A page of buffered entries.
+/// The page that is being sent.
 #[derive(Default)]
-struct Page {
-    entries: Vec<LogEntry>,
+struct Output {
+    entries: Page,
     /// Index of the next entry to send.
     next_index: usize,
     /// Reserves the memory for encoding one chunk.
-    encoding_memory: Option<QueryReservation>,
-    /// Holds the entries' query memory until the page is dropped.
-    _reservation: Option<Arc<QueryReservation>>,
+    _encoding_memory: Option<QueryReservation>,
 }
 
 /// A part of the response body.
@@ -211,57 +210,41 @@ impl EntryStream {
         Body::from_stream(stream::iter([Ok(Bytes::from(preamble))]).chain(chunks))
     }
 
-    /// Fetches the next non-empty page. Leaves the page empty when no entries remain.
-    async fn fetch_page(&mut self) -> std::result::Result<(), ApiError> {
+    /// Fetches the next page. Leaves the output empty when no entries remain.
+    async fn fetch_page(&mut self, limit: usize) -> std::result::Result<(), ApiError> {
         // Release the current page's memory before fetching the next one.
-        self.page = Page::default();
+        self.output = Output::default();
+        let Some(pager) = &mut self.pager else { return Ok(()) };
 
-        while let Some(query) = self.paginator.next_query() {
-            let limit = query.limit;
-            let request = read_page(&self.state, query.clone());
-            // Boxing keeps the large future of the query out of the futures of the callers.
-            let fitting = Box::pin(request).map(|result| match result {
-                Err(error) if limit > 1 && is_memory_error(&error) => Ok(None),
-                result => result.map(Some),
-            });
-            let Some(mut page) = self.limits.with_timeout(fitting).await? else {
-                self.paginator.set_limit(limit.div_ceil(SHRINK_DIVISOR));
-                continue;
-            };
-
-            page.entries = self.paginator.advance(page.entries);
-            if !page.entries.is_empty() {
-                return self.start_page(page).await;
-            }
+        // Boxing keeps the large future of the query out of the futures of the callers.
+        let entries = self.limits.with_timeout(Box::pin(pager.next(limit))).await?;
+        // The output formats cannot carry warnings, and a finished response must be complete.
+        if let Some(warning) = entries.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING)) {
+            return Err(Error::unavailable(warning.clone()).into());
         }
-        Ok(())
-    }
-
-    /// Makes `page` the current one, and sizes the next from it.
-    async fn start_page(&mut self, mut page: Page) -> std::result::Result<(), ApiError> {
-        let bytes: usize = page.entries.iter().map(LogEntry::memory_bytes).sum();
-        let entry_bytes = (bytes / page.entries.len()).max(1);
-        self.paginator.set_limit((TARGET_PAGE_BYTES / entry_bytes).clamp(1, MAX_PAGE_ENTRIES));
-        self.active_query.add_entries(page.entries.len());
+        if entries.is_empty() {
+            return Ok(());
+        }
+        self.active_query.add_entries(entries.len());
 
         let cost = match self.format {
-            Format::Parquet => parquet::entries_cost(&page.entries),
-            _ => Cost { result_bytes: bytes, unreserved_bytes: 0 },
+            Format::Parquet => parquet::entries_cost(&entries),
+            _ => Cost { result_bytes: entries.bytes(), unreserved_bytes: 0 },
         };
-        page.encoding_memory = Some(self.responder.reserve(cost).await?);
-        self.page = page;
+        let encoding_memory = self.responder.reserve(cost).await?;
+        self.output = Output { entries, next_index: 0, _encoding_memory: Some(encoding_memory) };
         Ok(())
     }
 
     async fn next_chunk(&mut self) -> std::result::Result<Chunk, ApiError> {
-        if self.page.next_index == self.page.entries.len() {
+        if self.output.next_index == self.output.entries.len() {
             self.credentials.check().await?;
-            self.fetch_page().await?;
+            self.fetch_page(usize::MAX).await?;
         }
-        let is_last = self.page.entries.is_empty();
+        let is_last = self.output.entries.is_empty();
 
         let format = self.format;
-        let mut page = std::mem::take(&mut self.page);
+        let mut page = std::mem::take(&mut self.output);
         let mut parquet_file = self.parquet_file.take();
         // The pool's job owns the page and the file while it runs, and hands them back with the chunk.
         let encode = move || {
@@ -273,13 +256,13 @@ impl EntryStream {
         };
         let (chunk, page, parquet_file) = self.responder.encode(encode).await?;
 
-        self.page = page;
+        self.output = page;
         self.parquet_file = parquet_file;
         Ok(Chunk { bytes: chunk.into(), is_last })
     }
 }
 
-impl Page {
+impl Output {
     /// Encodes the next row group. Only the page after the last entry is empty, so it yields the footer.
     fn next_parquet_chunk(&mut self, file: &mut ParquetFile) -> Result<Vec<u8>> {
         let mut chunk = Vec::new();
@@ -304,18 +287,4 @@ impl Page {
         }
         chunk
     }
-}
-
-async fn read_page(state: &QueryState, query: RangeQuery) -> Result<Page> {
-    let response = state.frontend.query_range(query).await?;
-    // The output formats cannot carry warnings, and a finished response must be complete.
-    if let Some(warning) = response.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING)) {
-        return Err(Error::unavailable(warning.clone()));
-    }
-    let QueryData::Streams(entries) = response.data else {
-        return Err(Error::invalid(
-            "metric queries are not supported by this endpoint; use /loki/api/v1/query_range",
-        ));
-    };
-    Ok(Page { entries, _reservation: response.memory, ..Page::default() })
 }

@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use skald_auth::Reauthenticator;
 use skald_http::error::{HandlerResult, http_status};
 use skald_http::forwarded::public_url;
-use skald_mcp::{Backend, BackendError, MAX_RESPONSE_BYTES, Server};
+use skald_mcp::{Backend, BackendError, MAX_RESPONSE_BYTES, Reply, Server};
 use skald_model::{Error, Timestamp};
 use skald_rpc::memory::RequestMemory;
 use skald_runtime::http::PeerAddress;
@@ -101,7 +101,7 @@ impl InProcess {
 
 #[async_trait]
 impl Backend for InProcess {
-    async fn post_form(&self, path: &str, form: String) -> Result<Bytes, BackendError> {
+    async fn post_form(&self, path: &str, form: String) -> Result<Reply, BackendError> {
         let request = Request::post(path).body(Body::from(form));
         let mut request = request.map_err(|error| refused(Error::invalid(error.to_string())))?;
         *request.headers_mut() = self.headers.clone();
@@ -110,15 +110,15 @@ impl Backend for InProcess {
         }
 
         let Ok(response) = self.router.clone().oneshot(request).await;
-        let status = response.status();
-        let body = self.read_body(response.into_body()).await?;
+        let (http::response::Parts { status, headers, .. }, body) = response.into_parts();
+        let body = self.read_body(body).await?;
         if !status.is_success() {
             return Err(BackendError::Refused {
                 status,
                 message: String::from_utf8_lossy(&body).trim().to_owned(),
             });
         }
-        Ok(body)
+        Ok(Reply { headers, body })
     }
 
     fn now(&self) -> Timestamp {

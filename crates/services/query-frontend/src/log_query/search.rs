@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use skald_model::merge::MergedEntries;
 use skald_model::{Direction, Error, LogMerger, QueryStats, Result, Step, TimeRange, Timestamp, Verdict};
 use skald_removal::RemovalRules;
-use skald_rpc::memory::QueryReservation;
+use skald_rpc::memory::{QueryReservation, is_memory_error};
 use skald_rpc::tasks::{LogResult, LogTask, StreamsTask};
 use skald_rpc::{Ingester, Querier};
 use skald_storage::table::{BlockEntry, Snapshot, TableView};
@@ -118,8 +118,12 @@ impl Search<'_> {
             let range = TimeRange::inclusive(timestamp, timestamp);
             let limit = task.limit.saturating_add(MAX_EXTRA_TIES);
             // This second search is rare, so its large future is boxed.
-            let tied = Box::pin(self.search(LogTask { range, limit, ..task })).await?;
-            page.replace_last_ties(tied.page).await?;
+            match Box::pin(self.search(LogTask { range, limit, ..task })).await {
+                Ok(tied) => page.replace_last_ties(tied.page).await?,
+                // A pager asks for one entry to learn at which timestamp the ties exceed the memory.
+                Err(error) if task.limit == 1 && is_memory_error(&error) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(page)
     }
