@@ -3,6 +3,7 @@
 //! The routes come from `docs/openapi.yaml`, which a test of `skald-api` compares with the route table. A new route or
 //! parameter is therefore covered as soon as it is documented.
 
+mod crowd;
 mod requests;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,9 @@ use self::requests::{Operation, Request};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
+
+/// The tests measure the allocations of the whole process, so they take turns.
+static TURN: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
 
 const SETTINGS: [(&str, &str); 6] = [
     ("server.http_listen_port", "0"),
@@ -53,13 +57,32 @@ struct Tester {
 /// With one async thread, a single request that blocks it also blocks the bystander.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn every_request_is_bounded_fair_and_audited() {
+    check(&[], Tester::run).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn crowds_that_read_long_lines_stay_within_the_budget() {
+    check(&crowd::SETTINGS, Tester::send_crowds).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_through_more_entries_of_one_timestamp_than_fit_in_memory() {
+    check(&crowd::SETTINGS, Tester::page_through_ties).await;
+}
+
+/// Starts a server, and expects that `run` returns no failures.
+async fn check(more_settings: &[(&str, &str)], run: fn(Tester) -> Vec<String>) {
+    let _turn = TURN.acquire().await.unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let settings = SETTINGS.into_iter().chain([("common.path_prefix", directory.path().to_str().unwrap())]);
+    let settings = SETTINGS
+        .into_iter()
+        .chain(more_settings.iter().copied())
+        .chain([("common.path_prefix", directory.path().to_str().unwrap())]);
     let flags =
         settings.map(|(key, value)| Flag { name: key.into(), key: Some(key.into()), value: value.into() });
     let config = Config::load(&Sources { flags: flags.collect(), ..Sources::default() }).unwrap();
 
-    let test = async |address| skald_runtime::blocking(move || Tester::new(address).run()).await.unwrap();
+    let test = async |address| skald_runtime::blocking(move || run(Tester::new(address))).await.unwrap();
     let failures = Box::pin(crate::node::run_with(config, test)).await.unwrap();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
@@ -150,9 +173,7 @@ impl Tester {
                 }
                 response.join().unwrap()
             });
-            poll_until(&format!("the end of {request}"), || {
-                self.client.get_json("/api/v1/active-queries/all").unwrap()["queries"][0].is_null()
-            });
+            self.await_idle(&request.to_string());
 
             let growth = ALLOCATOR.peak_usage().saturating_sub(before);
             if status >= 500 || growth > MAX_GROWTH_BYTES {
@@ -164,6 +185,12 @@ impl Tester {
         }
         // The oversized requests that follow must not pass for the last of these.
         self.last_id = Ipv4Addr::from_bits(self.last_id.to_bits() + 1);
+    }
+
+    fn await_idle(&self, request: &str) {
+        poll_until(&format!("the end of {request}"), || {
+            self.client.get_json("/api/v1/active-queries/all").unwrap()["queries"][0].is_null()
+        });
     }
 
     fn serve_bystander(&self) {

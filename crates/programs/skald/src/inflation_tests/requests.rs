@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-const SELECTOR: &str = r#"{job="j"}"#;
+pub(super) const SELECTOR: &str = r#"{job="j"}"#;
 /// The parameters that hold LogQL, and may be longer than a URL.
 const QUERIES: [&str; 3] = ["query", "match[]", "baseline"];
 const LONG_TEXTS: [&str; 5] = ["regexp", "text", "group", "left", "next"];
@@ -17,7 +17,7 @@ const DEFAULT_MAXIMUM: u64 = 5000;
 /// A method and a path.
 pub(super) struct Operation {
     method: String,
-    path: String,
+    pub(super) path: String,
     pub(super) access: String,
     parameters: Vec<Value>,
 }
@@ -27,6 +27,8 @@ pub(super) struct Request {
     method: String,
     path: String,
     has_form: bool,
+    /// A JSON body.
+    message: Option<String>,
     /// By location (`query`, `path` or `header`) and name.
     values: BTreeMap<(String, String), String>,
 }
@@ -119,12 +121,28 @@ impl Operation {
         requests
     }
 
+    /// Returns a request that has `query` wherever the route takes one, and all counts at their maximum.
+    pub(super) fn reading(&self, tenant: &str, query: &str) -> Request {
+        let mut request = self.base(tenant);
+        for parameter in &self.parameters {
+            match name(parameter) {
+                "query" | "match[]" | "text" => request = request.with(parameter, query.to_owned()),
+                "group_by" => request = request.with(parameter, "category".to_owned()),
+                // A comparison reads more if its sides have different queries.
+                "baseline" => request = request.with(parameter, format!("{query} != `ERROR`")),
+                _ => {}
+            }
+        }
+        request
+    }
+
     fn base(&self, tenant: &str) -> Request {
         let has_form = self.method == "POST" && ["read", "delete"].contains(&self.access.as_str());
         let mut request = Request {
             method: self.method.clone(),
             path: self.path.clone(),
             has_form,
+            message: None,
             values: BTreeMap::new(),
         };
         request.values.insert(("header".to_owned(), "X-Scope-OrgID".to_owned()), tenant.to_owned());
@@ -175,6 +193,27 @@ fn large_values(parameter: &Value, query_bytes: usize) -> Vec<String> {
 }
 
 impl Request {
+    /// Returns a message of the Model Context Protocol.
+    pub(super) fn mcp(tenant: &str, method: &str, params: &Value) -> Self {
+        let headers = [
+            ("X-Scope-OrgID", tenant),
+            ("Content-Type", "application/json"),
+            ("Accept", "application/json, text/event-stream"),
+        ];
+        Self {
+            method: "POST".to_owned(),
+            path: "/mcp".to_owned(),
+            has_form: false,
+            message: Some(
+                serde_json::json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+                    .to_string(),
+            ),
+            values: headers
+                .map(|(name, value)| (("header".to_owned(), name.to_owned()), value.to_owned()))
+                .into(),
+        }
+    }
+
     fn with(&self, parameter: &Value, value: String) -> Self {
         let mut request = self.clone();
         request
@@ -204,7 +243,10 @@ impl Request {
                 .body(pairs.join("&"))
                 .unwrap()
         } else {
-            builder.uri(format!("{url}?{}", pairs.join("&"))).body(String::new()).unwrap()
+            builder
+                .uri(format!("{url}?{}", pairs.join("&")))
+                .body(self.message.clone().unwrap_or_default())
+                .unwrap()
         }
     }
 }
