@@ -237,7 +237,7 @@ paths:
       - {$ref: "#/components/parameters/QueryLimits"}
       - {name: format, in: query, description: "Defaults to the first supported type in `Accept`, or `json`.",
           schema: {enum: [json, text, csv, parquet]}}
-      - {name: limit, in: query, description: "The page size. A page may hold up to 1,000 more entries that share its last timestamp.",
+      - {name: limit, in: query, description: "The page size. A page may hold up to 1,000 more entries that share its last timestamp, or fewer if the lines are long.",
           schema: {type: integer, minimum: 1, maximum: 10000}}
       - {name: cursor, in: query, description: The `X-Next-Cursor` of an earlier response. Valid in both directions.,
           schema: {type: string}}
@@ -936,7 +936,8 @@ components:
       name: X-Skald-Import
       in: header
       description: Bypasses the tenant's age and rate limits. With `auth.file`, this requires the `import` permission.
-      schema: {type: string, const: "true"}
+        `true` also states that the entries are old logs, of which nobody is notified. With `live`, they may be news.
+      schema: {type: string, enum: ["true", "live"]}
     StaticLabels: {name: labels, in: query, description: 'Labels for every entry, such as `{app="api"}`.', schema: {type: string}}
     LabelFields: {name: label_fields, in: query, description: "Comma-separated fields to use as labels. Alias: `_stream_fields`.",
       schema: {type: string}}
@@ -1035,6 +1036,7 @@ components:
               is_logql: {type: boolean, description: Whether the text already was LogQL.}
               selector: {type: [string, "null"], description: The stream selector of a log query.}
               alternative: {type: string, description: Another search that the text may be meant as.}
+              warnings: {$ref: "#/components/schemas/Strings"}
               terms:
                 type: array
                 description: The parts of a search that an entry must all satisfy.

@@ -32,6 +32,11 @@ impl Backlog {
         self.0.first().copied()
     }
 
+    /// Returns the ranges, oldest first.
+    pub fn ranges(&self) -> impl Iterator<Item = TimeRange> {
+        self.0.iter().copied()
+    }
+
     /// Removes the times of `done`.
     pub fn remove(&mut self, done: TimeRange) {
         let sides = [TimeRange::new(Timestamp::MIN, done.start), TimeRange::new(done.end, Timestamp::MAX)];
@@ -51,15 +56,6 @@ impl Backlog {
         self.0.pop_if(|rest| rest.is_empty());
         Some(part)
     }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns the start and end of each range.
-    pub(crate) fn bounds(&self) -> impl Iterator<Item = [Timestamp; 2]> {
-        self.0.iter().map(|range| [range.start, range.end])
-    }
 }
 
 impl From<Vec<[Timestamp; 2]>> for Backlog {
@@ -70,7 +66,7 @@ impl From<Vec<[Timestamp; 2]>> for Backlog {
 
 impl From<Backlog> for Vec<[Timestamp; 2]> {
     fn from(backlog: Backlog) -> Self {
-        backlog.bounds().collect()
+        backlog.ranges().map(|range| [range.start, range.end]).collect()
     }
 }
 
@@ -97,7 +93,7 @@ mod tests {
         for start in (0..1000).step_by(10) {
             backlog.add(TimeRange::new(start, start + 1));
         }
-        assert_eq!(backlog.bounds().count(), MAX_RANGES);
+        assert_eq!(backlog.ranges().count(), MAX_RANGES);
         assert!((0..1000).step_by(10).all(|time| backlog.0.iter().any(|range| range.contains(time))));
     }
 }

@@ -10,7 +10,7 @@ use skald_model::{Error, Result, TenantId};
 use skald_runs::events::Progress;
 use skald_storage::layout::Content;
 
-use crate::news::NewsWindow;
+use crate::Backlogs;
 use crate::tracker::Tracker;
 
 /// What the monitor needs in order to resume. It has labels, but no text of any line.
@@ -20,7 +20,7 @@ pub(crate) struct Checkpoint {
     /// Its `seen_until` is the cursor.
     pub(crate) progress: Progress,
     #[serde(flatten)]
-    pub(crate) news: NewsWindow,
+    pub(crate) backlogs: Backlogs,
     pub(crate) has_events: bool,
     pub(crate) runs: Vec<Tracker>,
 }

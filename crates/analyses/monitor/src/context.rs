@@ -6,7 +6,7 @@ use std::time::Duration;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role, Topology, View};
 use skald_model::limits::TenantLimits;
-use skald_model::{Error, Result, TenantId, Timestamp};
+use skald_model::{Error, Result, TenantId};
 use skald_rpc::Distributor;
 use skald_rpc::deletes::DeleteRequests;
 use skald_runtime::memory::MemoryBudget;
@@ -52,7 +52,6 @@ pub struct Dependencies {
 
 pub(crate) struct Context {
     pub(crate) interval: Duration,
-    pub(crate) started_at: Timestamp,
     pub(crate) services: Dependencies,
     pub(crate) metrics: Metrics,
     pub(crate) watch_memory: MemoryBudget,
@@ -69,7 +68,6 @@ impl Context {
     ) -> prometheus::Result<Self> {
         Ok(Self {
             interval,
-            started_at: services.clock.now(),
             services,
             metrics: Metrics::new(registry)?,
             watch_memory: MemoryBudget::new(WATCH_BUDGET_BYTES),

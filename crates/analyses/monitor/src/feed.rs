@@ -1,6 +1,9 @@
-//! Tells subscriptions where entries have arrived since their cursors.
+//! The one reader of arrivals. It tells the monitor and subscriptions where entries have arrived since their cursors.
+//!
+//! Each ingester remembers its arrivals for an hour. A cursor has a position for each of them, so one that does not answer is later asked
+//! for all that it has not told. What an ingester has forgotten is in the tables, and is found by the receive times of the blocks.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,21 +12,23 @@ use serde::{Deserialize, Serialize};
 use skald_analysis::Analyzer;
 use skald_cluster::Topology;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Error, LabelPolicy, Result, Selector, TenantId, TimeRange, Timestamp};
+use skald_model::{Error, LabelPolicy, Labels, Result, Selector, TenantId, TimeRange, Timestamp};
 use skald_rpc::frontend::Requester;
-use skald_rpc::ingester::{ArrivalReport, StreamArrival};
+use skald_rpc::ingester::{ArrivalReport, Arrivals};
 use skald_rpc::memory::{QueryMemory, RequestMemory};
 use skald_runtime::Clock;
 use skald_runtime::pool::WorkPool;
 use skald_storage::table::Catalog;
 use tokio::sync::Mutex;
-use xxhash_rust::xxh3::xxh3_64;
+use tokio::time::{Instant, timeout};
 
-use crate::arrivals::{OVERLAP, TIMEOUT};
+use crate::{Arrival, Source};
 
+/// How long an ingester has to answer. It looks back this much further, to allow for the time that the request takes to arrive.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 /// The clocks of two members may differ by this much.
 const MAX_CLOCK_SKEW: Duration = Duration::from_mins(5);
-/// For how long, and how many, answers of the ingesters serve other callers.
+/// For how long, and how many, rounds serve other subscriptions.
 const SHARING_TIME: Duration = Duration::from_secs(8);
 const MAX_SHARED_ROUNDS: usize = 4;
 const MAX_COMPUTATIONS: usize = 4;
@@ -40,38 +45,63 @@ pub struct Feed {
 }
 
 /// Up to where arrivals are accounted for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// A time of arrival.
+    /// Every entry that was acknowledged by this time has been reported.
     pub time: Timestamp,
-    /// A hash of the ingesters that were asked, unless the cursor comes from another process.
+    /// When each ingester last answered. Empty if the cursor comes from another process.
     #[serde(skip)]
-    ingesters: Option<u64>,
+    ingesters: BTreeMap<String, Instant>,
 }
 
 /// What has arrived for a selector.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// They cover the timestamps of the new entries, and may have old ones too.
-    pub ranges: Vec<TimeRange>,
-    /// The live streams whose clock is far behind, such as that of another time zone.
-    pub shifted: Vec<StreamArrival>,
+    /// The times of the new entries.
+    pub arrivals: Vec<Arrival>,
+    /// Those of them that were [late](skald_rpc::ingester::ON_TIME), by stream.
+    pub late: Vec<LateArrival>,
     /// Where to go on.
     pub cursor: Cursor,
+    /// Why some arrivals are not known yet. A later call returns them.
+    pub delay: Option<Error>,
 }
 
-/// The answers of the ingesters for one period of arrival.
-struct Round {
-    period: TimeRange,
-    ingesters: u64,
-    reports: Vec<ArrivalReport>,
+/// Says that a stream has received entries whose timestamps lie before their arrival.
+#[derive(Debug)]
+pub struct LateArrival {
+    /// `None` if the stream is not known.
+    pub labels: Option<Labels>,
+    /// When the last of them arrived.
+    pub received: Timestamp,
+    /// None of them is older.
+    pub oldest: Timestamp,
+}
+
+/// The answers of all ingesters at one time.
+pub(crate) struct Round {
+    asked_at: Instant,
+    time: Timestamp,
+    /// By the name of each ingester, including the absent ones.
+    answers: BTreeMap<String, Result<Answer>>,
+    /// Whether those that have answered hold every acknowledged entry.
     is_complete: bool,
+}
+
+struct Answer {
+    lookback: Duration,
+    report: ArrivalReport,
 }
 
 impl Cursor {
     /// Returns a cursor before everything that has arrived from `time` on.
     pub fn new(time: Timestamp) -> Self {
-        Self { time, ingesters: None }
+        Self { time, ingesters: BTreeMap::new() }
+    }
+
+    /// Returns how far back the ingester `name` must look if it is asked `at` that instant and `time`.
+    fn lookback(&self, name: &str, at: Instant, time: Timestamp) -> Duration {
+        self.ingesters.get(name).map_or(time.since(self.time) + MAX_CLOCK_SKEW, |answered| at - *answered)
     }
 }
 
@@ -93,83 +123,90 @@ impl Feed {
         }
     }
 
-    /// Returns the changes of the streams of `selector` since `cursor`, at least once. Those before the timestamp `oldest` may be left out.
+    /// Returns the changes of the streams of `selector` since `cursor`, at least once.
     ///
     /// # Errors
     /// Fails if the table is needed and cannot be read.
-    pub async fn changes(
-        &self,
-        tenant: &TenantId,
-        selector: &Selector,
-        cursor: Cursor,
-        oldest: Timestamp,
-    ) -> Result<Changes> {
-        let since = if cursor.ingesters.is_some() { cursor.time } else { cursor.time.minus(MAX_CLOCK_SKEW) };
-        let round = self.round(since).await;
-        let next = Cursor { time: round.period.end, ingesters: Some(round.ingesters) };
+    pub async fn changes(&self, tenant: &TenantId, selector: &Selector, cursor: &Cursor) -> Result<Changes> {
+        let round = self.shared_round(cursor).await;
         let mut changes =
-            Changes { cursor: if round.is_complete { next } else { cursor }, ..Changes::default() };
+            Changes { cursor: round.advance(cursor), delay: round.delay(), ..Changes::default() };
 
-        if cursor.ingesters != next.ingesters || round.reports.iter().any(|report| report.has_gap) {
-            changes.ranges = self.flushed_since(tenant, cursor.time, oldest).await?;
+        for arrivals in round.arrivals().filter(|arrivals| arrivals.tenant == *tenant) {
+            changes.add(arrivals, selector, cursor.time);
         }
-        for report in &round.reports {
-            changes.add(report, tenant, selector, round.period);
+        if round.has_gap(cursor) {
+            for (arrival, first_received) in self.flushed_since(tenant, cursor.time).await? {
+                changes.arrivals.push(arrival);
+                changes.late.push(LateArrival {
+                    labels: None,
+                    received: first_received,
+                    oldest: arrival.times.start,
+                });
+            }
         }
         Ok(changes)
     }
 
-    async fn round(&self, since: Timestamp) -> Arc<Round> {
+    async fn shared_round(&self, cursor: &Cursor) -> Arc<Round> {
         let mut rounds = self.rounds.lock().await;
-        let now = self.clock.now();
-        rounds.retain(|round| now.since(round.period.end) < SHARING_TIME);
-        // One that reaches much further back would have its entries read again.
-        let fits = |period: TimeRange| period.contains(since) && since - period.start <= period.end - since;
-        if let Some(round) = rounds.iter().find(|round| fits(round.period)) {
+        rounds.retain(|round| round.asked_at.elapsed() < SHARING_TIME);
+        if let Some(round) = rounds.iter().find(|round| round.serves(cursor)) {
             return round.clone();
         }
 
-        let view = self.topology.view();
-        let ingesters = view.ingesters();
-        let calls = ingesters.iter().map(|ingester| {
-            tokio::time::timeout(TIMEOUT, ingester.service.arrivals(now.since(since) + OVERLAP))
-        });
-        // After a failure the cursor stays, so the ingester is asked again.
-        let reports: Vec<_> = join_all(calls).await.into_iter().flatten().flatten().collect();
-        let round = Arc::new(Round {
-            period: TimeRange::new(since.min(now), now),
-            ingesters: ingesters.iter().fold(0, |hash, ingester| hash ^ xxh3_64(ingester.name.as_bytes())),
-            is_complete: reports.len() == ingesters.len().max(1),
-            reports,
-        });
-
+        let round = Arc::new(self.round(cursor, TIMEOUT).await);
         rounds.push_front(round.clone());
         rounds.truncate(MAX_SHARED_ROUNDS);
         round
     }
 
-    /// Returns the times of the blocks, from the day of `oldest` on, that have entries which arrived since `cursor`.
+    /// Asks each ingester what has arrived since `cursor`, and in the `overlap` before.
+    pub(crate) async fn round(&self, cursor: &Cursor, overlap: Duration) -> Round {
+        let asked_at = Instant::now();
+        let time = self.clock.now();
+        let view = self.topology.view();
+        let silence = |name: &str| Error::unavailable(format!("the ingester {name} does not answer"));
+
+        let calls = view.ingesters().iter().map(async |ingester| {
+            let lookback = cursor.lookback(&ingester.name, asked_at, time);
+            let report = timeout(TIMEOUT, ingester.service.arrivals(lookback + overlap)).await;
+            Ok(Answer { lookback, report: report.map_err(|_| silence(&ingester.name))?? })
+        });
+        let responses: Vec<Result<_>> = join_all(calls).await;
+
+        let failed = (0..responses.len()).filter(|index| responses[*index].is_err());
+        let is_complete = !responses.is_empty() && view.has_read_quorum_without(failed);
+        let names = view.ingesters().iter().map(|ingester| ingester.name.clone());
+        let absent = view.absent().iter().map(|absent| (absent.name.clone(), Err(silence(&absent.name))));
+        Round { asked_at, time, answers: absent.chain(names.zip(responses)).collect(), is_complete }
+    }
+
+    /// Returns the times of each block that has entries which arrived since `cursor`, and when its first entry arrived.
     pub(crate) async fn flushed_since(
         &self,
         tenant: &TenantId,
         cursor: Timestamp,
-        oldest: Timestamp,
-    ) -> Result<Vec<TimeRange>> {
+    ) -> Result<Vec<(Arrival, Timestamp)>> {
         let second = cursor.minus(MAX_CLOCK_SKEW).div_euclid(SECOND);
         let view = self.catalog.view(tenant).await?;
 
-        let mut ranges = Vec::new();
-        for (date, day) in view.day_summaries().await? {
-            if day.max_received >= second && TimeRange::for_day(date).end >= oldest {
-                let snapshot = view.load([date]).await?;
-                let blocks =
-                    snapshot.blocks_for_date(date).iter().filter(|block| block.origin.max_received >= second);
-                ranges.extend(
-                    blocks.map(|block| TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts)),
-                );
+        let mut arrivals = Vec::new();
+        for (date, _) in view.day_summaries().await?.into_iter().filter(|(_, day)| day.max_received >= second)
+        {
+            let snapshot = view.load([date]).await?;
+            for block in
+                snapshot.blocks_for_date(date).iter().filter(|block| block.origin.max_received >= second)
+            {
+                let times = TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts);
+                let first_received = block.origin.min_received * SECOND;
+                arrivals.push((
+                    Arrival { times, received: first_received.max(cursor), source: Source::Table },
+                    first_received,
+                ));
             }
         }
-        Ok(TimeRange::merge(ranges))
+        Ok(arrivals)
     }
 
     /// Returns an analyzer that reads through one of the query frontends.
@@ -193,29 +230,119 @@ impl Feed {
     }
 }
 
-impl Changes {
-    fn add(&mut self, report: &ArrivalReport, tenant: &TenantId, selector: &Selector, period: TimeRange) {
-        let Some(arrivals) = report.tenants.iter().find(|arrivals| arrivals.tenant == *tenant) else {
-            return;
-        };
+impl Round {
+    /// Returns what the ingesters report. Replicas report the same.
+    pub(crate) fn arrivals(&self) -> impl Iterator<Item = &Arrivals> {
+        self.answers.values().flatten().flat_map(|answer| &answer.report.tenants)
+    }
 
-        if selector.names_events() {
-            self.ranges.extend(&arrivals.event_ranges);
-        } else if arrivals.streams.is_empty() {
-            self.ranges.extend(&arrivals.ranges);
-        } else {
-            let streams: Vec<_> =
-                arrivals.streams.iter().filter(|stream| selector.matches(stream.labels.as_ref())).collect();
-            let Some(times) = streams.iter().map(|stream| stream.times).reduce(|all, times| all.hull(&times))
-            else {
-                return;
-            };
-            self.ranges.extend(arrivals.ranges.iter().map(|range| range.intersect(&times)));
+    /// Returns why the round is incomplete, if it is.
+    pub(crate) fn delay(&self) -> Option<Error> {
+        let failure = self.answers.values().find_map(|answer| answer.as_ref().err()).cloned();
+        (!self.is_complete)
+            .then(|| failure.unwrap_or_else(|| Error::unavailable("the ingesters are not known yet")))
+    }
 
-            let shifted = streams
-                .into_iter()
-                .filter(|stream| stream.is_live && period.start.since(stream.times.end) > MAX_CLOCK_SKEW);
-            self.shifted.extend(shifted.cloned());
+    /// Returns `true` if some arrivals since `cursor` may be only in the tables, because an ingester has left or restarted.
+    pub(crate) fn has_gap(&self, cursor: &Cursor) -> bool {
+        cursor.ingesters.is_empty()
+            || cursor.ingesters.keys().any(|name| !self.answers.contains_key(name))
+            || self.answers.values().flatten().any(|answer| answer.report.has_gap)
+    }
+
+    /// Returns `cursor`, moved past this round.
+    pub(crate) fn advance(&self, cursor: &Cursor) -> Cursor {
+        let positions = self.answers.iter().filter_map(|(name, answer)| {
+            let position = if answer.is_ok() { self.asked_at } else { *cursor.ingesters.get(name)? };
+            Some((name.clone(), position))
+        });
+        Cursor {
+            time: if self.is_complete { self.time } else { cursor.time },
+            ingesters: positions.collect(),
         }
+    }
+
+    /// Returns `true` if it has what follows `cursor`. One that reaches much further back would have its entries read again.
+    fn serves(&self, cursor: &Cursor) -> bool {
+        self.answers.iter().all(|(name, answer)| {
+            let needed = cursor.lookback(name, self.asked_at, self.time);
+            let fits =
+                |answer: &Answer| !needed.is_zero() && (needed..=2 * needed).contains(&answer.lookback);
+            answer.as_ref().ok().is_none_or(fits)
+        })
+    }
+}
+
+impl Changes {
+    /// Adds those of `arrivals` that may match `selector`. They were all `received` at that time or later.
+    fn add(&mut self, arrivals: &Arrivals, selector: &Selector, received: Timestamp) {
+        let arrival = |times: TimeRange, source| Arrival { times, received, source };
+        if selector.names_events() {
+            return self
+                .arrivals
+                .extend(arrivals.event_ranges.iter().map(|times| arrival(*times, Source::Push)));
+        }
+        self.arrivals.extend(arrivals.history_ranges.iter().map(|times| arrival(*times, Source::Import)));
+
+        let streams = arrivals.streams.iter().filter(|stream| selector.matches(stream.labels.as_ref()));
+        let mut matched = streams.clone().map(|stream| stream.times).reduce(|all, times| all.hull(&times));
+        if arrivals.streams.is_empty() {
+            matched = Some(TimeRange::ALL);
+            self.late.extend(arrivals.ranges.first().map(|first| LateArrival {
+                labels: None,
+                received,
+                oldest: first.start,
+            }));
+        }
+
+        let ranges = arrivals.ranges.iter().filter_map(|range| Some(range.intersect(&matched?)));
+        self.arrivals.extend(ranges.map(|times| arrival(times, Source::Push)));
+        self.late.extend(streams.filter(|stream| stream.late_at > 0).map(|stream| LateArrival {
+            labels: Some(stream.labels.clone()),
+            received: stream.late_at,
+            oldest: stream.times.start.max(received.minus(stream.lateness)),
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a round `seconds` after `start`, in which the ingester `a` answers, and `b` if it is `Some(true)`.
+    fn round(start: Instant, seconds: u64, b: Option<bool>) -> Round {
+        let answer = |is_up: bool| {
+            let answer = Answer { lookback: Duration::ZERO, report: ArrivalReport::default() };
+            if is_up { Ok(answer) } else { Err(Error::unavailable("frozen")) }
+        };
+        let answers = [("a", true)].into_iter().chain(b.map(|is_up| ("b", is_up)));
+        Round {
+            asked_at: start + Duration::from_secs(seconds),
+            time: seconds as i64 * SECOND,
+            answers: answers.map(|(name, is_up)| (name.to_owned(), answer(is_up))).collect(),
+            is_complete: b != Some(false),
+        }
+    }
+
+    #[test]
+    fn a_silent_ingester_is_asked_for_all_that_it_has_not_told() {
+        let start = Instant::now();
+        let mut cursor = round(start, 10, Some(true)).advance(&Cursor::default());
+        cursor = round(start, 40, Some(false)).advance(&cursor);
+
+        let lookbacks =
+            ["a", "b"].map(|name| cursor.lookback(name, start + Duration::from_secs(50), 50 * SECOND));
+        assert_eq!(lookbacks.map(|lookback| lookback.as_secs()), [10, 40]);
+        assert_eq!(cursor.time, 10 * SECOND);
+    }
+
+    #[test]
+    fn what_an_ingester_has_left_behind_is_in_the_table() {
+        let start = Instant::now();
+        let cursor = round(start, 10, Some(true)).advance(&Cursor::default());
+        assert_eq!(
+            [Some(true), Some(false), None].map(|b| round(start, 20, b).has_gap(&cursor)),
+            [false, false, true]
+        );
     }
 }

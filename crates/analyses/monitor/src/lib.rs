@@ -2,7 +2,7 @@
 //! [event](skald_runs::events). It runs beside the ruler, and each tenant has one owner among the rulers.
 //!
 //! ```text
-//! ingesters ─► arrivals ─► identity ─► tracker ─► examination ─► lifecycle ─► events
+//! ingesters ─►   feed   ─► identity ─► tracker ─► examination ─► lifecycle ─► events
 //!              (what is new) (whose)    (when)      (state)        (what changed)
 //! ```
 //!
@@ -31,7 +31,6 @@
 //! }
 //! ```
 
-mod arrivals;
 mod backlog;
 mod checkpoint;
 mod context;
@@ -55,18 +54,20 @@ use skald_model::{TenantId, Timestamp};
 use skald_runtime::Tasks;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::arrivals::ArrivalPoller;
 pub use crate::backlog::Backlog;
 use crate::context::Context;
 pub use crate::context::{Dependencies, Listener};
-pub use crate::feed::{Changes, Cursor, Feed};
-pub use crate::news::Outages;
+pub use crate::feed::{Changes, Cursor, Feed, LateArrival};
+pub use crate::news::{Arrival, Backlogs, Novelty, Source};
 use crate::tenant::{Inbox, Tenant};
+
+/// How far back a ruler asks the ingesters when it takes tenants over. That reaches the checkpoint of each.
+const FIRST_LOOKBACK: Duration = Duration::from_mins(50);
 
 /// See the [crate documentation](crate).
 pub struct Monitor {
     context: Arc<Context>,
-    poller: ArrivalPoller,
+    cursor: Cursor,
     /// The tenants that this process owns.
     tenants: BTreeMap<TenantId, Slot>,
     /// Whether the tenants in the store have been listed since the rulers last changed.
@@ -94,12 +95,7 @@ impl Monitor {
         registry: &Registry,
     ) -> prometheus::Result<Self> {
         let context = Arc::new(Context::new(interval, dependencies, registry)?);
-        Ok(Self {
-            context,
-            poller: ArrivalPoller::default(),
-            tenants: BTreeMap::new(),
-            has_listed_tenants: false,
-        })
+        Ok(Self { context, cursor: Cursor::default(), tenants: BTreeMap::new(), has_listed_tenants: false })
     }
 
     /// Returns the gauge of how many seconds it is overdue.
@@ -127,7 +123,7 @@ impl Monitor {
                     let current = self.context.rulers();
                     if current != rulers {
                         rulers = current;
-                        self.poller = ArrivalPoller::default();
+                        self.cursor = Cursor::new(self.context.services.clock.now().minus(FIRST_LOOKBACK));
                         self.has_listed_tenants = false;
                     }
                     if rulers.is_empty() {
@@ -158,19 +154,25 @@ impl Monitor {
             }
         }
 
-        let poll = self.poller.poll(&self.context).await;
-        let now = self.context.services.clock.now();
-        for arrivals in poll.arrivals {
+        let overlap = self.context.interval.min(feed::TIMEOUT);
+        let round = self.context.services.feed.round(&self.cursor, overlap).await;
+        if let Some(error) = round.delay() {
+            self.context.report(None, "poll the ingesters", &error);
+        }
+        let received = self.cursor.time;
+        for arrivals in round.arrivals() {
             if let Some(slot) = self.slot(&arrivals.tenant) {
-                slot.inbox.add(arrivals);
+                slot.inbox.add(arrivals, received);
             }
         }
 
         // A tenant may have had all its entries in the gap.
-        self.has_listed_tenants &= !poll.has_gap;
+        let has_gap = round.has_gap(&self.cursor);
+        self.has_listed_tenants &= !has_gap;
+        self.cursor = round.advance(&self.cursor);
         for slot in self.tenants.values_mut() {
-            slot.inbox.has_gap |= poll.has_gap;
-            slot.inbox.cursor = now.minus(poll.delay);
+            slot.inbox.has_gap |= has_gap;
+            slot.inbox.cursor = self.cursor.time;
         }
     }
 

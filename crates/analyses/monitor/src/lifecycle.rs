@@ -10,6 +10,8 @@ use skald_runs::Locator;
 use skald_runs::events::{EventKind, RunEvent};
 use skald_runs::watch::Examination;
 
+use crate::Novelty;
+
 /// A run that neither logs nor is mentioned by a scheduler for this long has ended, even if it seemed to hang.
 const MAX_ABSENCE: Duration = Duration::from_hours(1);
 /// The same for a run whose loss has diverged.
@@ -115,6 +117,7 @@ pub(crate) fn new_events(
     locator: &Locator,
     reported: Option<Status>,
     news_time: Option<Timestamp>,
+    novelty: Novelty,
 ) -> Vec<RunEvent> {
     let mut events = Vec::new();
     if stored.is_none() {
@@ -123,7 +126,8 @@ pub(crate) fn new_events(
             time: locator.first,
             kind: EventKind::Started,
             corrects: None,
-            is_history: news_time.is_none(),
+            is_history: novelty == Novelty::History,
+            is_late: novelty == Novelty::Doubtful,
             locator: locator.clone(),
             run,
         });
@@ -133,7 +137,6 @@ pub(crate) fn new_events(
     let change =
         if has_resumed { Some(EventKind::Resumed) } else { state.change_from(stored.map(State::from_event)) };
     if let Some(kind) = change {
-        // A delete request finds an event only if it is not older than the lines that it quotes.
         let time = news_time.map_or(locator.last, |time| time.max(locator.last));
         let after_previous = stored.map_or(locator.first, |stored| stored.time).saturating_add(1);
 
@@ -148,14 +151,15 @@ pub(crate) fn new_events(
             kind,
             locator: locator.clone(),
             corrects,
-            is_history: news_time.is_none(),
+            is_history: novelty == Novelty::History,
+            is_late: novelty == Novelty::Doubtful,
             run,
         };
 
         // A monitor that was late must still tell of a hang that is over.
         let is_untold =
             matches!(event.run.status, Status::Stalled | Status::Lost) && before != Some(event.run.status);
-        if kind == EventKind::Ended && is_untold && news_time.is_some() {
+        if kind == EventKind::Ended && is_untold && novelty == Novelty::News {
             events.push(RunEvent { kind: EventKind::Stalled, ..event.clone() });
             event.time += 1;
         }
@@ -218,11 +222,13 @@ mod tests {
                 &locator,
                 None,
                 (now - last < DAY).then_some(now),
+                if now - last < DAY { Novelty::News } else { Novelty::History },
             ));
         }
 
-        let stored =
-            stored.iter().map(|event| RunEvent::parse(event.time, event.to_line().as_bytes()).unwrap());
+        let stored = stored.iter().map(|event| {
+            RunEvent::parse(event.time, event.to_line(event.locator.times()).as_bytes()).unwrap()
+        });
         stored
             .map(|event| format!("{:?} {} {}", event.kind, event.run.status, (event.time - START) / MINUTE))
             .collect()
@@ -265,7 +271,14 @@ mod tests {
         for (restarts, cause) in [(0, ""), (1, ""), (2, crash), (2, crash), (3, crash)] {
             let run = Run { status: Status::Running, restarts, cause: cause.to_owned(), ..Run::default() };
             let state = State { run: &run, phase: Phase { status: run.status, has_ended: false } };
-            stored.extend(new_events(stored.last(), state, &Locator::default(), None, Some(START)));
+            stored.extend(new_events(
+                stored.last(),
+                state,
+                &Locator::default(),
+                None,
+                Some(START),
+                Novelty::News,
+            ));
         }
 
         let events = Vec::from_iter(stored.iter().map(|event| (event.kind, event.run.restarts)));

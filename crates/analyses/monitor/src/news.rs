@@ -1,8 +1,4 @@
-//! Tells *news*, of which subscribers hear, from an *import* of old logs. It does no I/O.
-//!
-//! Lines are an import if they arrive over [`MAX_LATENESS`] late, or ended over [`MAX_NEWS_AGE`] before monitoring began. Lines
-//! that arrive at the pace at which they were written are always news; the [tracker](crate::tracker) notices those. Skald's own
-//! [`Outages`] do not count as lateness.
+//! Decides whether an arrival is news, and keeps the times that are yet to be read apart by that. It does no I/O.
 
 use std::time::Duration;
 
@@ -10,97 +6,151 @@ use serde::{Deserialize, Serialize};
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
 
-/// Lines that arrive later than this are an import. It covers a day's outage of an agent, or any time zone.
-pub(crate) const MAX_LATENESS: Duration = Duration::from_hours(26);
-/// Lines that are younger than this are news even if nothing is known of their arrival.
-pub(crate) const MAX_NEWS_AGE: Duration = Duration::from_hours(1);
-/// A shorter outage fits into what [`MAX_LATENESS`] allows beyond a day.
-const MIN_OUTAGE: Duration = Duration::from_hours(1);
-/// Older ones are forgotten. After each, the agents have had a chance to deliver.
-const MAX_OUTAGES: usize = 16;
+use crate::Backlog;
 
-/// The recent periods in which a cursor stood still. Agents may have had to hold their lines back for as long.
+/// Entries that arrive later than this are doubtful. It covers a day's outage of an agent, or any time zone.
+pub(crate) const MAX_LATENESS: Duration = Duration::from_hours(26);
+/// A block that has received its entries later than this after an import is not from that import.
+const IMPORT_MEMORY: Duration = Duration::from_hours(2);
+
+/// What people hear of an entry that has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Novelty {
+    /// Nothing, because its sender states that it is an old log.
+    History,
+    /// One message summarizes all such entries. They may be old files, or the backlog of an agent that was cut off for days.
+    Doubtful,
+    /// They are told of it.
+    News,
+}
+
+/// The timestamps of entries that have arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Arrival {
+    /// Covers the new entries, and may have old ones too.
+    pub times: TimeRange,
+    /// The earliest time at which they may have arrived.
+    pub received: Timestamp,
+    /// How they were found.
+    pub source: Source,
+}
+
+/// Where an [`Arrival`] is known from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// An ingester remembers an ordinary push.
+    Push,
+    /// An ingester remembers a push whose sender states that it has old logs.
+    Import,
+    /// The ingesters have forgotten the push. A block does not record what its senders stated.
+    Table,
+}
+
+/// The times that are yet to be read, by their [`Novelty`].
 ///
 /// # Example
 /// ```
-/// use skald_model::time::{DAY, MINUTE};
+/// use skald_model::TimeRange;
+/// use skald_model::time::DAY;
+/// use skald_monitor::{Arrival, Backlogs, Novelty, Source};
 ///
-/// let mut outages = skald_monitor::Outages::default();
-/// outages.note_step(10 * DAY, 13 * DAY);
-/// assert_eq!(outages.horizon(13 * DAY), 10 * DAY - 26 * 60 * MINUTE);
+/// let mut backlogs = Backlogs::default();
+/// backlogs.add(Arrival { times: TimeRange::new(DAY, 2 * DAY), received: 9 * DAY, source: Source::Push });
+/// assert_eq!(backlogs.get(Novelty::Doubtful).first(), Some(TimeRange::new(DAY, 2 * DAY)));
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outages(
-    /// The start and end of each, oldest first.
-    Vec<[Timestamp; 2]>,
-);
-
-/// The timestamps that count as news in one tenant.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct NewsWindow {
-    /// The oldest timestamp with which an arrival is news.
-    horizon: Timestamp,
-    /// The same for the backlog. That also has old runs whose events were erased, so only arrivals move this back.
-    news_since: Timestamp,
-    pub(crate) outages: Outages,
+pub struct Backlogs {
+    #[serde(rename = "backlog")]
+    news: Backlog,
+    doubtful: Backlog,
+    history: Backlog,
+    /// The times of the recent imports, and when the last one arrived. They are history in the table too.
+    imported: Backlog,
+    imported_at: Timestamp,
 }
 
-impl Outages {
-    /// Notes that the cursor has moved from one time of arrival to the next.
-    pub fn note_step(&mut self, from: Timestamp, to: Timestamp) {
-        if to.since(from) > MIN_OUTAGE {
-            self.0.push([from, to]);
-        }
-        if self.0.len() > MAX_OUTAGES {
-            self.0.remove(0);
+impl Novelty {
+    /// The order in which entries are read.
+    pub const BY_URGENCY: [Self; 3] = [Self::News, Self::Doubtful, Self::History];
+
+    /// Judges an entry with the `timestamp`, which was `received` at that time. `is_history` is what its sender states.
+    pub fn new(is_history: bool, timestamp: Timestamp, received: Timestamp) -> Self {
+        if is_history {
+            Self::History
+        } else if received.since(timestamp) > MAX_LATENESS {
+            Self::Doubtful
+        } else {
+            Self::News
         }
     }
+}
 
-    /// Returns the oldest timestamp with which an arrival at `cursor` is news: 26 hours before it, not counting the outages.
-    pub fn horizon(&self, cursor: Timestamp) -> Timestamp {
-        let mut horizon = cursor.minus(MAX_LATENESS);
-        for &[start, end] in self.0.iter().rev() {
-            if end > horizon {
-                horizon = horizon.minus(end.since(start));
+impl Backlogs {
+    /// Adds each time of `arrival` to the backlog of its novelty.
+    pub fn add(&mut self, arrival: Arrival) {
+        let Arrival { times, received, source } = arrival;
+        let follows_import = received.since(self.imported_at) <= IMPORT_MEMORY;
+
+        let mut rest = Backlog::default();
+        rest.add(times);
+        if source == Source::Table && follows_import {
+            for imported in self.imported.ranges() {
+                rest.remove(imported);
+            }
+        } else if source == Source::Import {
+            if !follows_import {
+                self.imported = Backlog::default();
+            }
+            self.imported.add(times);
+            self.imported_at = received;
+        }
+
+        let horizon = received.minus(MAX_LATENESS);
+        for range in rest.ranges() {
+            for side in [TimeRange::new(Timestamp::MIN, horizon), TimeRange::new(horizon, Timestamp::MAX)] {
+                let part = range.intersect(&side);
+                self.get_mut(Novelty::new(source == Source::Import, part.start, received)).add(part);
             }
         }
-        horizon
-    }
-}
-
-impl NewsWindow {
-    /// Returns the window of a tenant that is monitored from `start` on.
-    pub(crate) fn new(start: Timestamp) -> Self {
-        let horizon = start.minus(MAX_NEWS_AGE);
-        Self { horizon, news_since: horizon, outages: Outages::default() }
     }
 
-    /// Notes that all lines that were received by `cursor` have been found.
-    pub(crate) fn advance(&mut self, cursor: Timestamp) {
-        self.horizon = self.horizon.max(self.outages.horizon(cursor));
-        self.news_since = cursor.minus(MAX_NEWS_AGE);
-    }
-
-    pub(crate) fn add_arrival(&mut self, times: TimeRange) {
-        if times.end > self.horizon {
-            self.news_since = self.news_since.min(times.start.max(self.horizon));
+    /// Returns the backlog of one `novelty`.
+    pub fn get(&self, novelty: Novelty) -> &Backlog {
+        match novelty {
+            Novelty::News => &self.news,
+            Novelty::Doubtful => &self.doubtful,
+            Novelty::History => &self.history,
         }
     }
 
-    /// Returns `true` if a run is news that is found now, with its last line at `time`.
-    pub(crate) fn contains(&self, time: Timestamp) -> bool {
-        time >= self.news_since
+    /// See [`Self::get`].
+    pub fn get_mut(&mut self, novelty: Novelty) -> &mut Backlog {
+        match novelty {
+            Novelty::News => &mut self.news,
+            Novelty::Doubtful => &mut self.doubtful,
+            Novelty::History => &mut self.history,
+        }
     }
 
-    /// Returns `true` if no arrival can make news of `time`.
-    pub(crate) fn is_history(&self, time: Timestamp) -> bool {
-        time < self.horizon
+    /// Adds all that is yet to be read in `other`.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for novelty in Novelty::BY_URGENCY {
+            for range in other.get(novelty).ranges() {
+                self.get_mut(novelty).add(range);
+            }
+        }
+    }
+
+    /// Returns the ranges of all three.
+    pub fn ranges(&self) -> impl Iterator<Item = TimeRange> {
+        Novelty::BY_URGENCY.into_iter().flat_map(|novelty| self.get(novelty).ranges())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
     use skald_model::time::{DAY, MINUTE};
 
     use super::*;
@@ -108,37 +158,37 @@ mod tests {
     const HOUR: i64 = 60 * MINUTE;
     const NOW: Timestamp = 1000 * DAY;
 
-    fn window(monitored_hours: i64) -> NewsWindow {
-        let mut window = NewsWindow::new(NOW - monitored_hours * HOUR);
-        window.advance(NOW);
-        window
+    #[test]
+    fn only_the_sender_makes_an_entry_history() {
+        let novelties = [-50, 0, 26, 27, 9000].map(|hours| Novelty::new(false, NOW - hours * HOUR, NOW));
+        assert_eq!(
+            novelties,
+            [Novelty::News, Novelty::News, Novelty::News, Novelty::Doubtful, Novelty::Doubtful]
+        );
+        assert_eq!(Novelty::new(true, NOW, NOW), Novelty::History);
     }
 
     #[test]
-    fn late_lines_are_news_unless_they_precede_the_monitor_or_a_day() {
-        for (monitored_hours, late_hours, is_news) in
-            [(0, 0, true), (0, 2, false), (9, 8, true), (99, 25, true), (99, 27, false)]
-        {
-            let time = NOW - late_hours * HOUR;
-            let mut window = window(monitored_hours);
-            window.add_arrival(TimeRange::inclusive(time - DAY, time));
-            assert_eq!(window.contains(time), is_news, "{late_hours} of {monitored_hours} hours");
+    fn an_import_is_history_in_the_table_too() {
+        let times = TimeRange::new(NOW - 9 * DAY, NOW);
+        let mut backlogs = Backlogs::default();
+        backlogs.add(Arrival { times, received: NOW, source: Source::Import });
+        backlogs.add(Arrival { times, received: NOW, source: Source::Table });
+        assert_eq!(Vec::from_iter(backlogs.ranges()), [times]);
+        assert_eq!(backlogs.get(Novelty::History).first(), Some(times));
+    }
+
+    proptest! {
+        #[test]
+        fn each_time_is_in_the_backlog_of_its_novelty(start in -99..99i64, hours in 1..99i64, is_history: bool) {
+            let times = TimeRange::new(NOW + start * HOUR, NOW + (start + hours) * HOUR);
+            let mut backlogs = Backlogs::default();
+            backlogs.add(Arrival { times, received: NOW, source: if is_history { Source::Import } else { Source::Push } });
+
+            for time in (times.start..times.end).step_by(HOUR as usize) {
+                let backlog = backlogs.get(Novelty::new(is_history, time, NOW));
+                prop_assert!(backlog.ranges().any(|range| range.contains(time)));
+            }
         }
-    }
-
-    #[test]
-    fn only_the_time_between_outages_counts_as_lateness() {
-        let mut outages = Outages::default();
-        outages.note_step(0, 72 * HOUR);
-        outages.note_step(72 * HOUR, 73 * HOUR);
-        outages.note_step(74 * HOUR, 80 * HOUR);
-
-        let horizons = [80, 103, 104, 106, 200].map(|hour| outages.horizon(hour * HOUR) / HOUR);
-        assert_eq!(horizons, [-24, -1, 72, 80, 174]);
-    }
-
-    #[test]
-    fn lines_that_are_only_found_again_are_no_news() {
-        assert!(!window(99).contains(NOW - 2 * HOUR));
     }
 }

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod check;
+mod erasure;
 mod nodes;
 
 use std::collections::BTreeMap;
@@ -19,12 +20,11 @@ use skald_runtime::memory::Reservation;
 use tokio::time::Instant;
 
 use self::nodes::NodeReview;
-use crate::backlog::Backlog;
 use crate::checkpoint::{Checkpoint, Checkpoints};
 use crate::context::Context;
-use crate::news::NewsWindow;
 use crate::tracker::Tracker;
 use crate::writer::{self, Entry};
+use crate::{Arrival, Backlogs, Novelty, Source};
 
 /// The memory of a typical tracker.
 pub(crate) const WATCH_BYTES: usize = 1 << 10;
@@ -45,10 +45,10 @@ const BACKGROUND_SHARE: f64 = 0.4;
 /// What has arrived since a tenant last took it.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    streams: Vec<StreamArrival>,
-    /// The times of the entries whose streams are not known.
-    ranges: Backlog,
-    /// See [`Poll::has_gap`](crate::arrivals::Poll::has_gap).
+    streams: Vec<(StreamArrival, Novelty)>,
+    /// The times of imports, and of the entries whose streams are not known.
+    arrivals: Vec<Arrival>,
+    /// See [`Round::has_gap`](crate::feed::Round::has_gap).
     pub(crate) has_gap: bool,
     /// Everything that was received by this time has been added.
     pub(crate) cursor: Timestamp,
@@ -62,10 +62,9 @@ pub(crate) struct Tenant {
     progress: Option<Progress>,
     watched: BTreeMap<RunKey, Watch>,
     /// The times of the lines that are yet to be searched for runs.
-    backlog: Backlog,
-    /// The cursor when the backlog was last empty.
+    backlogs: Backlogs,
+    /// The cursor when the backlog of news was last empty.
     searched_until: Timestamp,
-    news: NewsWindow,
     /// The cursor from which arrivals must be looked up in the table.
     missed_since: Option<Timestamp>,
     has_events: bool,
@@ -109,11 +108,22 @@ impl Occupancy {
 }
 
 impl Inbox {
-    pub(crate) fn add(&mut self, arrivals: Arrivals) {
-        if arrivals.streams.is_empty() || self.streams.len() > MAX_INBOX_STREAMS {
-            arrivals.ranges.into_iter().for_each(|range| self.ranges.add(range));
-        } else {
-            self.streams.extend(arrivals.streams);
+    /// Adds entries that were `received` at that time or later.
+    pub(crate) fn add(&mut self, arrivals: &Arrivals, received: Timestamp) {
+        let mut unknown = &arrivals.ranges[..];
+        if !arrivals.streams.is_empty() && self.streams.len() <= MAX_INBOX_STREAMS {
+            let novelty =
+                |stream: &StreamArrival| Novelty::new(stream.is_history, stream.times.end, received);
+            self.streams.extend(arrivals.streams.iter().map(|stream| (stream.clone(), novelty(stream))));
+            unknown = &[];
+        }
+
+        if self.arrivals.len() > MAX_INBOX_STREAMS {
+            self.has_gap = true;
+            return;
+        }
+        for (ranges, source) in [(unknown, Source::Push), (&arrivals.history_ranges, Source::Import)] {
+            self.arrivals.extend(ranges.iter().map(|&times| Arrival { times, received, source }));
         }
     }
 }
@@ -124,9 +134,8 @@ impl Tenant {
             checkpoints: Checkpoints::new(&id),
             progress: None,
             watched: BTreeMap::new(),
-            backlog: Backlog::default(),
+            backlogs: Backlogs::default(),
             searched_until: 0,
-            news: NewsWindow::default(),
             missed_since: None,
             has_events: false,
             written: None,
@@ -151,68 +160,65 @@ impl Tenant {
         if std::mem::take(&mut inbox.has_gap) {
             self.missed_since.get_or_insert(progress.seen_until);
         }
-        if self.missed_since.is_none() && self.backlog.is_empty() {
+        if self.missed_since.is_none() && self.backlogs.get(Novelty::News).first().is_none() {
             self.searched_until = progress.seen_until;
-            self.news.advance(progress.seen_until);
         }
-        self.news.outages.note_step(progress.seen_until, inbox.cursor);
-        progress.seen_until = inbox.cursor;
+        progress.seen_until = progress.seen_until.max(inbox.cursor);
 
-        while let Some(range) = inbox.ranges.pop_day() {
-            self.news.add_arrival(range);
-            self.backlog.add(range);
+        for arrival in inbox.arrivals.drain(..) {
+            self.backlogs.add(arrival);
         }
         if inbox.streams.is_empty() {
             return;
         }
-        // Only a checkpoint tells a later monitor since when the tenant's lines are news.
+        // Only a checkpoint tells a later monitor from when on to look for the tenant's lines.
         let save_after = if self.checkpoints.is_empty() { 0 } else { SAVE_AFTER_ARRIVAL };
         self.request_save(interval * save_after);
 
         // The steps in one stream of a pod make its others a part of a run.
-        inbox.streams.sort_by_key(|arrival| !arrival.has_step);
+        inbox.streams.sort_by_key(|(arrival, _)| !arrival.has_step);
         let selectors =
             self.context.services.limits.for_tenant(&self.id).parse_run_selectors().unwrap_or_default();
-        for arrival in std::mem::take(&mut inbox.streams) {
+        for (arrival, novelty) in std::mem::take(&mut inbox.streams) {
             let Some(identity) =
                 Identity::new(&arrival.labels, run_file(&arrival.labels).as_ref(), &selectors)
             else {
                 continue;
             };
             let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
-            self.news.add_arrival(arrival.times);
-            let is_news = self.news.contains(arrival.times.end);
             if (identity.is_declared
                 || (arrival.has_step && !identity.is_service)
                 || self.watched.contains_key(&key))
-                && let Some(tracker) = self.admit(Tracker::new(Locator::new(&identity, arrival.times)))
+                && let Some(tracker) =
+                    self.admit(Tracker::new(Locator::new(&identity, arrival.times)), novelty)
             {
-                tracker.is_news |= is_news;
                 tracker.add_arrival(&arrival, interval, now);
             }
         }
     }
 
     /// Returns the tracker of the run, which is `new` unless it has one. Without room, the run waits in the backlog.
-    fn admit(&mut self, new: Tracker) -> Option<&mut Tracker> {
+    fn admit(&mut self, new: Tracker, novelty: Novelty) -> Option<&mut Tracker> {
         let key = new.locator.key.clone();
         if !self.watched.contains_key(&key) {
             let has_room = self.watched.len() < MAX_WATCHED_RUNS;
             let memory = if has_room { self.context.watch_memory.try_reserve(WATCH_BYTES) } else { None };
             let Some(memory) = memory else {
-                self.backlog.add(new.locator.times());
+                self.backlogs.get_mut(novelty).add(new.locator.times());
                 return None;
             };
             self.watched.insert(key.clone(), Watch { tracker: new, _memory: memory });
         }
-        self.watched.get_mut(&key).map(|watch| &mut watch.tracker)
+        let tracker = &mut self.watched.get_mut(&key)?.tracker;
+        tracker.add_novelty(novelty);
+        Some(tracker)
     }
 
     /// Returns since when news have been waiting for the monitor, or a time in the future.
     pub(crate) fn due_since(&self) -> Timestamp {
         let news = self.watched.values().filter(|watch| watch.tracker.is_news);
         let runs = news.map(|watch| watch.tracker.due_at(self.context.interval));
-        let has_unsearched_news = self.backlog.bounds().any(|[_, end]| self.news.contains(end));
+        let has_unsearched_news = self.backlogs.get(Novelty::News).first().is_some();
         let is_behind = self.progress.is_none() || self.missed_since.is_some();
         let tenant =
             [is_behind.then_some(self.passed_at), has_unsearched_news.then_some(self.searched_until)];
@@ -224,7 +230,8 @@ impl Tenant {
         // A message may be waiting for an event that a delete request has erased.
         let period = self.context.interval * if self.watched.is_empty() { UPKEEP } else { SAVE_AFTER_EVENT };
         let needs_upkeep = self.has_events && now.since(self.passed_at) > period;
-        let is_behind = self.progress.is_none() || self.missed_since.is_some() || !self.backlog.is_empty();
+        let is_behind =
+            self.progress.is_none() || self.missed_since.is_some() || self.backlogs.ranges().next().is_some();
         is_behind
             || needs_upkeep
             || self.written.is_some()
@@ -287,21 +294,22 @@ impl Tenant {
         searched
     }
 
-    /// Searches a day at a time, newest first, while there is room for its runs.
+    /// Searches a day at a time while there is room for its runs: news first, and then the newest day.
     async fn search_backlog(&mut self, deadline: Instant) -> Result<()> {
         let mut searched_days = 0;
-        while let Some(range) = self.backlog.pop_day() {
-            if !self.occupancy().allows_search(self.news.contains(range.end), searched_days) {
-                self.backlog.add(range);
-                break;
-            }
-
-            let result = self.search(range).await;
-            self.unless_permanent(result, "find runs").inspect_err(|_| self.backlog.add(range))?;
-            self.request_save(self.context.interval * SAVE_AFTER_EVENT);
-            searched_days += 1;
-            if Instant::now() >= deadline {
-                break;
+        for novelty in Novelty::BY_URGENCY {
+            while self.occupancy().allows_search(novelty == Novelty::News, searched_days)
+                && let Some(range) = self.backlogs.get_mut(novelty).pop_day()
+            {
+                let result = self.search(range, novelty).await;
+                self.unless_permanent(result, "find runs")
+                    .inspect_err(|_| self.backlogs.get_mut(novelty).add(range))?;
+                self.backlogs.get_mut(Novelty::History).remove(range);
+                self.request_save(self.context.interval * SAVE_AFTER_EVENT);
+                searched_days += 1;
+                if Instant::now() >= deadline {
+                    return Ok(());
+                }
             }
         }
         Ok(())
@@ -358,8 +366,8 @@ impl Tenant {
     async fn save(&mut self) -> Result<()> {
         let Some(progress) = self.progress.clone() else { return Ok(()) };
         let checkpoint = Checkpoint {
-            progress: Progress { backlog: self.backlog.bounds().collect(), ..progress },
-            news: self.news.clone(),
+            progress,
+            backlogs: self.backlogs.clone(),
             has_events: self.has_events,
             runs: self.watched.values().map(|watch| watch.tracker.clone()).collect(),
         };
@@ -372,7 +380,8 @@ impl Tenant {
             let mut progress = checkpoint.progress;
             let times =
                 self.waiting_old_runs().map(|run| run.locator.times()).reduce(|all, times| all.hull(&times));
-            progress.backlog.extend(times.map(|times| [times.start, times.end]));
+            let unread = self.backlogs.ranges().chain(times);
+            progress.backlog = unread.map(|range| [range.start, range.end]).collect();
 
             let labels = Labels::from_pairs([(events::LABEL, events::RUN_MONITOR)]);
             self.write(&[Entry { labels, time: self.now(), line: progress.to_line() }]).await?;
@@ -384,9 +393,9 @@ impl Tenant {
     /// Has the next pass load the checkpoint that another ruler has written. The runs that only this one knows are looked for again.
     fn start_over(&mut self) -> Error {
         let mut fresh = Self::new(self.id.clone(), self.context.clone());
-        fresh.backlog = std::mem::take(&mut self.backlog);
+        fresh.backlogs = std::mem::take(&mut self.backlogs);
         for watch in self.watched.values() {
-            fresh.backlog.add(watch.tracker.locator.times());
+            fresh.backlogs.get_mut(watch.tracker.novelty()).add(watch.tracker.locator.times());
         }
         *self = fresh;
         Error::new(Kind::Cancelled, "the checkpoint has changed")

@@ -21,6 +21,7 @@ use skald_rpc::ingester::StreamArrival;
 use skald_runs::Locator;
 use skald_runs::events::STATUS_INTERVAL;
 
+use crate::Novelty;
 use crate::lifecycle::Phase;
 
 /// An exception is a failure after 45 seconds without a step.
@@ -45,6 +46,10 @@ pub(crate) struct Tracker {
     pub(crate) records: BTreeMap<u64, Record>,
     /// Whether its events get the present time, so that they are told.
     pub(crate) is_news: bool,
+    /// Whether some of its lines were [doubtful](Novelty::Doubtful).
+    is_doubtful: bool,
+    /// The ends of the trials that have no later line were told before the last delete request.
+    told_until: Option<Timestamp>,
     /// How far the clock of its lines is behind, in nanoseconds.
     skew: i64,
     /// The timestamp of its newest line, and when that arrived.
@@ -70,8 +75,11 @@ pub(crate) struct Tracker {
 pub(crate) struct Record {
     pub(crate) phase: Phase,
     pub(crate) time: Timestamp,
-    /// A hash of all that an event is written for. `None` if the event may have been erased or superseded.
+    /// A hash of all that an event is written for.
     pub(crate) digest: Option<u64>,
+    /// Whether the event may have been erased or superseded.
+    #[serde(skip)]
+    pub(crate) is_doubted: bool,
 }
 
 impl Tracker {
@@ -79,7 +87,22 @@ impl Tracker {
         Self { since: locator.first, locator, ..Self::default() }
     }
 
+    /// Returns the greatest novelty of its lines.
+    pub(crate) fn novelty(&self) -> Novelty {
+        match (self.is_news, self.is_doubtful) {
+            (true, _) => Novelty::News,
+            (false, true) => Novelty::Doubtful,
+            (false, false) => Novelty::History,
+        }
+    }
+
+    pub(crate) fn add_novelty(&mut self, novelty: Novelty) {
+        self.is_news |= novelty == Novelty::News;
+        self.is_doubtful |= novelty == Novelty::Doubtful;
+    }
+
     pub(crate) fn add_arrival(&mut self, arrival: &StreamArrival, interval: Duration, now: Timestamp) {
+        self.told_until = self.told_until.map(|told| told.min(arrival.times.start.saturating_sub(1)));
         if is_facts(&arrival.labels) {
             self.locator.extend(arrival.times);
             if arrival.has_alarm || self.records.values().all(|record| record.phase.status == Status::Lost) {
@@ -123,7 +146,7 @@ impl Tracker {
         }
     }
 
-    /// Lines whose timestamps advance as fast as the clock are live, whatever time they state.
+    /// If the timestamps advance as fast as the clock, their distance from it is skew. Without that, a silence could not be timed.
     fn measure_skew(&mut self, newest: Timestamp, interval: Duration, now: Timestamp) {
         if newest <= self.newest || now == self.newest_at {
             self.newest = self.newest.max(newest);
@@ -133,7 +156,6 @@ impl Tracker {
         let advance = newest.since(self.newest);
         let waited = now.since(self.newest_at);
         if advance.abs_diff(waited) <= interval && advance > interval / 2 {
-            self.is_news = true;
             self.skew =
                 if now.abs_diff(newest) > LONG_SILENCE.as_nanos() as u64 / 2 { now - newest } else { 0 };
         } else if self.skew > 0 {
@@ -155,8 +177,29 @@ impl Tracker {
     /// Stops trusting what is remembered of its events.
     pub(crate) fn doubt_records(&mut self) {
         for record in self.records.values_mut() {
-            record.digest = None;
+            record.is_doubted = true;
         }
+    }
+
+    /// Has the events written again that a delete request may have erased. No rule may have seen those from `unseen_since` on.
+    pub(crate) fn note_delete(&mut self, unseen_since: Timestamp, now: Timestamp) {
+        for record in self.records.values_mut() {
+            if record.time >= unseen_since {
+                record.time = record.time.max(now);
+            } else if record.phase.has_ended {
+                self.told_until = self.told_until.max(Some(record.time.min(self.since)));
+            }
+        }
+        self.doubt_records();
+        self.request(now);
+    }
+
+    /// Returns `true` if a trial with `record`, whose lines end at `last`, is in `phase` only because deleted lines have changed its
+    /// outcome, or the way in which its process is split into trials.
+    pub(crate) fn is_retold(&self, record: Option<Record>, phase: Phase, last: Timestamp) -> bool {
+        let has_changed =
+            |record: Record| record.phase.has_ended && (record.phase != phase || record.time < last);
+        Some(last) <= self.told_until && record.is_none_or(has_changed)
     }
 
     /// Returns when it is to be examined, or the largest time.
@@ -229,6 +272,35 @@ impl Tracker {
     pub(crate) fn is_over(&self, interval: Duration, now: Timestamp) -> bool {
         let memory = if is_process(&self.locator.key.by) && self.is_news { PROCESS_MEMORY } else { MEMORY };
         self.due_at(interval) == Timestamp::MAX
-            && now.since(if self.is_news { self.examined_at } else { self.line_at }) > memory
+            && now.since(if self.novelty() == Novelty::History { self.line_at } else { self.examined_at })
+                > memory
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAILED: Phase = Phase { status: Status::Failed, has_ended: true };
+    const STOPPED: Phase = Phase { status: Status::Stopped, has_ended: true };
+
+    #[test]
+    fn only_an_end_that_a_delete_has_changed_is_retold() {
+        let record = Record { phase: FAILED, time: 110, digest: None, is_doubted: false };
+        let mut tracker = Tracker { since: 100, records: [(0, record)].into(), ..Tracker::default() };
+        tracker.note_delete(200, 300);
+
+        assert!(tracker.is_retold(None, FAILED, 100), "the trial has another key");
+        assert!(tracker.is_retold(Some(Record { phase: STOPPED, ..record }), FAILED, 100));
+        assert!(!tracker.is_retold(Some(record), FAILED, 100), "the event keeps its time");
+        assert!(!tracker.is_retold(None, FAILED, 101), "the trial is new");
+    }
+
+    #[test]
+    fn end_that_no_rule_may_have_seen_is_told_after_a_delete() {
+        let record = Record { phase: FAILED, time: 110, digest: None, is_doubted: false };
+        let mut tracker = Tracker { since: 100, records: [(0, record)].into(), ..Tracker::default() };
+        tracker.note_delete(105, 300);
+        assert!(!tracker.is_retold(None, FAILED, 100));
     }
 }

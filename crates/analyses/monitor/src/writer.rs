@@ -50,5 +50,5 @@ fn to_push(entries: &[Entry]) -> Push {
         });
         body.extend_from_slice(line.as_bytes());
     }
-    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, imported: false }
+    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, ..Push::default() }
 }

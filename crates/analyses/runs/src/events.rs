@@ -15,7 +15,8 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_analysis::{Analyzer, Selection};
+use skald_analysis::memory::Reservation;
+use skald_analysis::{Analyzer, Pager, Selection};
 use skald_diagnosis::{Run, Seen, Status};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt as _};
@@ -68,6 +69,8 @@ pub struct RunEvent {
     pub corrects: Option<Status>,
     /// Whether it is about old logs, and so no news.
     pub is_history: bool,
+    /// Whether its lines arrived more than a day late, so that only a summary tells of it.
+    pub is_late: bool,
     /// The run, without its settings.
     pub run: Run,
 }
@@ -81,6 +84,9 @@ struct Header {
     run: String,
     /// `first` in Unix seconds, which LogQL can compare.
     first_second: i64,
+    /// See [`events::to_sources`].
+    #[serde(default)]
+    sources: [i64; 2],
     locator: String,
     /// See [`RunKey::by`]. Absent if it is the `by` of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -91,6 +97,8 @@ struct Header {
     corrects: Option<Status>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     history: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    late: bool,
 }
 
 /// How far the monitor has got in a tenant.
@@ -110,8 +118,9 @@ pub struct Progress {
 /// Reads events page by page, newest first.
 pub struct EventReader {
     analyzer: Analyzer,
-    /// What is left to read.
-    selection: Selection,
+    pager: Pager,
+    /// That of the last page, which now covers its events.
+    memory: Reservation,
 }
 
 impl EventKind {
@@ -128,8 +137,8 @@ impl fmt::Display for EventKind {
 }
 
 impl RunEvent {
-    /// Returns the event as a JSON object.
-    pub fn to_line(&self) -> String {
+    /// Returns the event as a JSON object. `sources` are the times of the entries that it draws on.
+    pub fn to_line(&self, sources: TimeRange) -> String {
         #[derive(Serialize)]
         struct Line<'a> {
             #[serde(flatten)]
@@ -149,11 +158,13 @@ impl RunEvent {
             level: level.to_owned(),
             run: self.locator.key.run.clone(),
             first_second: self.locator.first.div_euclid(SECOND),
+            sources: events::to_sources(sources),
             locator: self.locator.query.clone(),
             run_by: Some(self.locator.key.by.clone()).filter(|by| *by != self.run.by),
             incident: self.incident(),
             corrects: self.corrects,
             history: self.is_history,
+            late: self.is_late,
         };
         serde_json::to_string(&Line { header, run: &self.run }).expect("a run is serializable")
     }
@@ -184,6 +195,7 @@ impl RunEvent {
             locator,
             corrects: header.corrects,
             is_history: header.history,
+            is_late: header.late,
             run,
         })
     }
@@ -238,13 +250,16 @@ pub enum Kinds {
 impl EventReader {
     /// Prepares to read the events in `range` whose labels satisfy the LogQL `matchers`.
     pub fn new(analyzer: &Analyzer, kinds: Kinds, matchers: &[String], range: TimeRange) -> Self {
-        Self {
-            analyzer: analyzer.for_skald(),
-            selection: Selection { query: selector(kinds, matchers), range },
-        }
+        Self::for_selection(analyzer, Selection { query: selector(kinds, matchers), range })
     }
 
-    /// Returns the next events, or `None` after the last.
+    fn for_selection(analyzer: &Analyzer, selection: Selection) -> Self {
+        let analyzer = analyzer.for_skald();
+        let pager = Pager::new(&analyzer, selection, Direction::Backward);
+        Self { analyzer, pager, memory: Reservation::default() }
+    }
+
+    /// Returns the next events, or `None` after the last. Their memory is reserved until the next call.
     ///
     /// # Errors
     /// See [`Analyzer::summarize`].
@@ -253,21 +268,20 @@ impl EventReader {
     }
 
     async fn next_page_of(&mut self, limit: usize) -> Result<Option<Vec<RunEvent>>> {
-        let entries = self.analyzer.entries(&self.selection, Direction::Backward, limit).await?;
-        let Some(oldest) = entries.last() else { return Ok(None) };
-        self.selection.range.end =
-            if entries.len() < limit { self.selection.range.start } else { oldest.timestamp };
+        self.memory = Reservation::default();
+        let page = self.pager.next(limit).await?;
+        if page.is_empty() {
+            return Ok(None);
+        }
 
-        self.analyzer
-            .compute(move |_| {
-                Ok(Some(
-                    entries
-                        .iter()
-                        .filter_map(|entry| RunEvent::parse(entry.timestamp, &entry.line))
-                        .collect(),
-                ))
-            })
-            .await
+        let parsed = self.analyzer.compute(move |_| {
+            let events =
+                page.iter().filter_map(|entry| RunEvent::parse(entry.timestamp, &entry.line)).collect();
+            Ok((events, page.into_memory()))
+        });
+        let (events, memory) = parsed.await?;
+        self.memory = memory;
+        Ok(Some(events))
     }
 }
 
@@ -280,20 +294,23 @@ pub async fn seen(analyzer: &Analyzer, run: &Run, now: Timestamp) -> Result<Opti
         return Ok(None);
     }
 
-    let mut reader = EventReader::new(
-        analyzer,
-        Kinds::Changes,
-        &[],
-        TimeRange::new(now.minus(SEEN_LOOKBACK), now.plus(STATUS_INTERVAL)),
-    );
-    reader.selection.query +=
-        &format!(" |= {}", quote(&format!(r#""signature":{}"#, serde_json::json!(run.signature))));
-    let events = reader.next_page().await?.unwrap_or_default();
+    let range = TimeRange::new(now.minus(SEEN_LOOKBACK), now.plus(STATUS_INTERVAL));
+    let signature = quote(&format!(r#""signature":{}"#, serde_json::json!(run.signature)));
+    let query = format!("{} |= {signature}", selector(Kinds::Changes, &[]));
+    let mut reader = EventReader::for_selection(analyzer, Selection { query, range });
 
     // Its own event may not have been written yet, and others have several.
-    let runs = events.iter().map(|event| &event.run).chain([run]);
-    let incidents: BTreeSet<_> = runs.clone().map(|run| (&run.query, run.restarts)).collect();
-    let first = runs.map(|run| run.last).fold(run.last, Ord::min);
+    let incident = |run: &Run| (xxhash_rust::xxh3::xxh3_64(run.query.as_bytes()), run.restarts);
+    let mut incidents = BTreeSet::from([incident(run)]);
+    let mut first = run.last;
+    let mut count = 0;
+    while count < PAGE_EVENTS
+        && let Some(events) = reader.next_page_of(PAGE_EVENTS - count).await?
+    {
+        count += events.len();
+        incidents.extend(events.iter().map(|event| incident(&event.run)));
+        first = events.iter().map(|event| event.run.last).fold(first, Ord::min);
+    }
     Ok((incidents.len() > 1).then_some(Seen { times: incidents.len() as u64, first }))
 }
 

@@ -96,6 +96,8 @@ struct Evaluator {
     analyzer: Analyzer,
     accounting: Accounting,
     site: Arc<KnownFailures>,
+    /// Without levels, the errors of a long run are found only near its start and its end.
+    levels_warning: Option<String>,
     now: Timestamp,
 }
 
@@ -355,6 +357,7 @@ impl Evaluator {
         Ok(Self {
             accounting: job::accounting(&analyzer, runs, now).await?,
             site: site::known_failures(limits),
+            levels_warning: limits.for_query(&analyzer.tenant).levels_warning(),
             analyzer,
             now,
         })
@@ -436,6 +439,9 @@ impl Evaluator {
             now: self.now,
         };
         let mut examined = reader.examine(job).await?;
+        if !examined.collected.is_complete {
+            examined.collected.warnings.extend(self.levels_warning.clone());
+        }
 
         // A sweep ends its poor trials early.
         if run.is_superseded && matches!(examined.diagnosis.status, Status::Lost | Status::Running) {

@@ -1,14 +1,18 @@
 //! Diagnoses a run for the monitor, in the form that its events have.
 
+use std::time::Duration;
+
 use skald_analysis::Analyzer;
 use skald_diagnosis::Run;
+use skald_formats::job_facts::REPEAT_INTERVAL;
 use skald_logql::Expr;
 use skald_model::limits::TenantLimits;
+use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
 
 use crate::reader::job::ACCOUNTING_FILES;
 use crate::reader::{Depth, Examined};
-use crate::resolve::resolve;
+use crate::resolve::{MARGIN, resolve};
 use crate::{Evaluator, Locator, describe_run, name_run};
 
 // These keep an event well below the 64 KiB up to which delete requests evaluate a line.
@@ -97,6 +101,19 @@ fn stream_selector(query: &str) -> Result<String> {
 }
 
 impl Examination {
+    /// Returns the times of the entries that its events draw on.
+    pub fn sources(&self) -> TimeRange {
+        // The scheduler may tell about a run before its first line.
+        let lead = match self.observed {
+            Some(_) if self.uses_accounting => MARGIN,
+            Some(_) => REPEAT_INTERVAL,
+            None => Duration::ZERO,
+        };
+        let observed = self.observed.unwrap_or(self.locator.last);
+        let first = self.locator.first.min(self.run.first.0).min(observed);
+        TimeRange::inclusive(first.minus(lead), self.locator.last.max(observed))
+    }
+
     fn complete(self, examined: &Examined, named: Run) -> Self {
         let without_kernel =
             examined.without_kernel.clone().map(|own| describe_run(examined, own, named.clone()));

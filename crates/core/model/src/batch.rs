@@ -117,6 +117,8 @@ pub struct Push {
     /// Whether the entries are imported from another store that already accepted them. Imported entries must
     /// be well formed, but are exempt from age, ordering, rate and size limits.
     pub imported: bool,
+    /// Whether the sender states that the entries are old logs, of which nobody needs to be notified.
+    pub is_history: bool,
 }
 
 /// A validated stream of a batch.
@@ -214,7 +216,7 @@ impl Push {
             streams.push(PushStream { labels, entries: stream.entries });
             Ok(())
         })?;
-        Ok(Self { streams, entries, imported: false })
+        Ok(Self { streams, entries, ..Self::default() })
     }
 }
 

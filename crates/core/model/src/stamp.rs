@@ -16,6 +16,8 @@ pub struct PushStamp {
     pub partial: bool,
     /// See [`Push::imported`](crate::Push::imported). Only relevant during ingestion, and not encoded.
     pub imported: bool,
+    /// See [`Push::is_history`](crate::Push::is_history). It is not encoded either.
+    pub is_history: bool,
 }
 
 /// The bit of the encoded sequence number that marks a partial push.
@@ -60,6 +62,7 @@ impl PushStamp {
             second: i64::from_le_bytes(words[2]),
             partial: sequence & PARTIAL_BIT != 0,
             imported: false,
+            is_history: false,
         }
     }
 }
@@ -80,7 +83,14 @@ mod tests {
     #[test]
     fn round_trips() {
         for partial in [false, true] {
-            let stamp = PushStamp { origin: u64::MAX, sequence: 7, second: -3, partial, imported: false };
+            let stamp = PushStamp {
+                origin: u64::MAX,
+                sequence: 7,
+                second: -3,
+                partial,
+                imported: false,
+                is_history: false,
+            };
             assert_eq!(PushStamp::decode(&stamp.encode()), stamp);
         }
         let stamp = PushStamp { origin: u64::MAX, sequence: 7, ..PushStamp::default() };

@@ -105,6 +105,9 @@ pub struct ArrivalReport {
     pub has_gap: bool,
 }
 
+/// An entry that is older than this when it arrives is *late*.
+pub const ON_TIME: Duration = Duration::from_secs(10);
+
 /// The new entries of one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamArrival {
@@ -118,8 +121,12 @@ pub struct StreamArrival {
     pub ends_with_step: bool,
     /// Whether one is an error, a loss that is not finite, or a new fact of a scheduler.
     pub has_alarm: bool,
-    /// Whether its timestamps advance as fast as the clock, whatever time they state.
-    pub is_live: bool,
+    /// Whether their sender states that all of them are [old logs](skald_model::Push::is_history).
+    pub is_history: bool,
+    /// The greatest age that an entry of the stream had on arrival.
+    pub lateness: Duration,
+    /// When the stream last got an entry that was older than [`ON_TIME`], or 0.
+    pub late_at: skald_model::Timestamp,
 }
 
 /// The timestamps of the entries that a tenant has recently pushed.
@@ -127,12 +134,14 @@ pub struct StreamArrival {
 pub struct Arrivals {
     /// The tenant.
     pub tenant: TenantId,
-    /// Ranges that cover the timestamps, to within 10 seconds. For entries that were over an hour old, to within an hour.
+    /// Ranges that cover the timestamps, to within 2 seconds. They are coarser for entries that are over an hour off.
     pub ranges: Vec<TimeRange>,
     /// The streams of the entries. Empty if there are too many.
     pub streams: Vec<StreamArrival>,
     /// Like `ranges`, for its [events](skald_model::events).
     pub event_ranges: Vec<TimeRange>,
+    /// Like `ranges`, for the entries that are stated to be [old logs](skald_model::Push::is_history). `ranges` omits those.
+    pub history_ranges: Vec<TimeRange>,
 }
 
 /// What an ingester knows about the time of a tenant's pushes, in Unix seconds.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skald_model::QueryBounds;
 
-/// Header that marks a push as an import from another store: `X-Skald-Import: true`.
+/// Header that marks a push as an import from another store: `X-Skald-Import: true`. Nobody is notified of such entries. The value
+/// `live` lifts the same limits, but for entries that may be news.
 pub const IMPORT_HEADER: &str = "x-skald-import";
 
 /// HTTP API configuration. Settings that also exist in Loki use Loki's names.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use rustls::ClientConfig;
 use skald_http_client::{Error, HttpClient, HttpSettings, Request, RetryPolicy};
+use skald_mcp::Reply;
 use skald_runtime::Backoff;
 use skald_sender::{EncodedBatch, PUSH_PATH, PushClient, PushOutcome};
 use url::Url;
@@ -69,10 +70,12 @@ impl Client {
         Self::new(settings, self.reporter.clone())
     }
 
-    /// Returns a client that marks its pushes with [`IMPORT_HEADER`].
-    pub(crate) fn for_imports(&self) -> anyhow::Result<Self> {
+    /// Returns a client that marks its pushes with [`IMPORT_HEADER`]. Skald notifies nobody of entries that are `is_history`.
+    pub(crate) fn for_imports(&self, is_history: bool) -> anyhow::Result<Self> {
         self.with_settings(|settings| {
-            settings.headers.insert(IMPORT_HEADER, HeaderValue::from_static("true"));
+            settings
+                .headers
+                .insert(IMPORT_HEADER, HeaderValue::from_static(if is_history { "true" } else { "live" }));
         })
     }
 
@@ -167,7 +170,7 @@ impl Client {
         }
         let request = Request { method, url, headers, body };
         if mode == RetryMode::ExceptTimeouts {
-            return self.fetch_until_timeout(&request).await;
+            return Ok(self.fetch_until_timeout(&request).await?.body);
         }
 
         let policy = self.retry_policy(mode);
@@ -175,10 +178,15 @@ impl Client {
     }
 
     /// Sends `request`, and retries transient failures other than timeouts and connection errors.
-    async fn fetch_until_timeout(&self, request: &Request) -> Result<Bytes, Error> {
+    pub(crate) async fn fetch_until_timeout(&self, request: &Request) -> Result<Reply, Error> {
+        let fetch = || async {
+            let response = self.http.open(request).await?;
+            Ok(Reply { headers: response.headers().clone(), body: response.into_bytes().await? })
+        };
+
         let mut failures = 0;
         loop {
-            let error = match self.http.fetch(request, &RetryPolicy::NO_RETRY, |_, _| {}).await {
+            let error = match fetch().await {
                 Err(error) if !is_timeout(&error) => error,
                 result => return result,
             };

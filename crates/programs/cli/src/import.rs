@@ -135,7 +135,7 @@ fn create_copier(args: &Args, address: &SecretUrl, session: &Session) -> Result<
     let source = source_client(args, address, session)?;
     let target = session
         .client
-        .for_imports()?
+        .for_imports(true)?
         .with_settings(|settings| settings.retries = settings.retries.max(MIN_RETRIES))?;
     ensure!(
         source.url("/") != target.url("/") || args.source.from_tenant.is_some(),

@@ -69,7 +69,9 @@ pub(crate) async fn run(args: &Args, session: Session) -> Result<Outcome> {
         None => Some(Input::open(&args.input, client, reporter, signals.input_ended.clone()).await?),
     };
 
-    let client = args.input.push_client(client, reporter).await?;
+    // The writer of a pipe may be logging now.
+    let is_history = args.input.read_mode() == signals::ReadMode::Files;
+    let client = args.input.push_client(client, reporter, is_history).await?;
     let medium = input.as_ref().map_or(Medium::File, Input::medium);
     let delivery = Delivery::start(
         &args.delivery,

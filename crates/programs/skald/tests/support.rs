@@ -343,6 +343,6 @@ pub(crate) fn single_line_push() -> skald_model::Push {
     skald_model::Push {
         streams: vec![PushStream { labels, entries: 0..1 }],
         entries: skald_model::batch::Entries { body: "one".into(), refs: vec![entry], ..Default::default() },
-        imported: false,
+        ..Default::default()
     }
 }

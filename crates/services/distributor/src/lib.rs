@@ -235,9 +235,16 @@ impl Distributor {
     }
 
     /// Returns a stamp, which gives all replicas of a push the same ID and receive time.
-    fn new_stamp(&self, second: i64, imported: bool) -> PushStamp {
+    fn new_stamp(&self, second: i64) -> PushStamp {
         let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
-        PushStamp { origin: self.origin, sequence, second, partial: false, imported }
+        PushStamp {
+            origin: self.origin,
+            sequence,
+            second,
+            partial: false,
+            imported: false,
+            is_history: false,
+        }
     }
 
     /// Replicates `batch`, retrying with a later stamp if the ingesters require one.
@@ -261,7 +268,9 @@ impl Distributor {
                     // Waiting again for ingesters that have failed meanwhile would let the next request overtake it too.
                     view = self.topology.view();
                     let now = self.clock.now().div_euclid(SECOND);
-                    stamp = self.new_stamp(now.max(i64::from(fence) + 1), stamp.imported);
+                    let PushStamp { imported, is_history, .. } = stamp;
+                    stamp =
+                        PushStamp { imported, is_history, ..self.new_stamp(now.max(i64::from(fence) + 1)) };
                 }
                 result => return result,
             }
@@ -288,7 +297,7 @@ impl skald_rpc::Distributor for Distributor {
         let now = self.clock.now();
         self.metrics.touch_tenant(tenant, now);
 
-        let imported = push.imported;
+        let Push { imported, is_history, .. } = push;
         let prepared = self.limits_for(tenant, &push);
         let limits = &prepared.limits;
         if now < limits.block_ingestion_until {
@@ -312,7 +321,7 @@ impl skald_rpc::Distributor for Distributor {
         self.metrics.record_received(tenant, validated.lines(), validated.bytes);
         self.metrics.record_rules(tenant, prepared.rules()?, &validated.applied);
 
-        let stamp = self.new_stamp(now.div_euclid(SECOND), imported);
+        let stamp = PushStamp { imported, is_history, ..self.new_stamp(now.div_euclid(SECOND)) };
         // Readers look for all entries of a tenant in its own shard.
         let shard_size = self.limits.for_tenant(tenant).ingestion_tenant_shard_size;
         let replicated = self.replicate(&view, tenant, stamp, validated.batch, shard_size).await;

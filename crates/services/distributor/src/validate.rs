@@ -55,7 +55,7 @@ pub(crate) fn validate(
     prepared: &Arc<PreparedLimits>,
     now: Timestamp,
 ) -> Result<ValidatedPush> {
-    let Push { streams, entries, imported: _ } = push;
+    let Push { streams, entries, .. } = push;
     let limits = &*prepared.limits;
     let mut validator = Validator::new(entries, streams.len(), limits, now);
 

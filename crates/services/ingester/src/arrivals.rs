@@ -10,18 +10,15 @@ use skald_diagnosis::has_nan;
 use skald_diagnosis::identity::{TRAINING, is_facts, shows_training};
 use skald_formats::job_facts::REPETITION_TEXT;
 use skald_model::time::{DAY, MINUTE, SECOND, TimestampExt as _};
-use skald_model::{Batch, BatchStream, Labels, StreamId, TenantId, TimeRange, Timestamp, events};
+use skald_model::{Batch, BatchStream, Labels, PushStamp, StreamId, TenantId, TimeRange, Timestamp, events};
 use skald_records::level::DETECTED_LEVEL;
-use skald_rpc::ingester::{ArrivalReport, Arrivals, StreamArrival};
+use skald_rpc::ingester::{ArrivalReport, Arrivals, ON_TIME, StreamArrival};
 use tokio::time::Instant;
 
 /// How long an arrival is remembered.
 const RETENTION: Duration = Duration::from_hours(1);
 const HOUR: i64 = 60 * MINUTE;
-/// The pace of a stream is measured over at least this time.
-const PACE_TIME: Duration = Duration::from_secs(5);
-/// Older entries are ignored, as are those over an hour ahead. This bounds a tenant's slots to about 15,000.
-const MAX_AGE: i64 = 400 * DAY;
+const YEAR: i64 = 365 * DAY;
 
 /// The memory for the notes of all streams, and the size of those in one report. A tenant beyond them is reported without its streams.
 const MAX_NOTE_BYTES: usize = 32 << 20;
@@ -43,6 +40,7 @@ struct State {
 struct Tenant {
     slots: Slots,
     event_slots: Slots,
+    history_slots: Slots,
     notes: BTreeMap<StreamId, Note>,
     /// When a stream last found no room for its note.
     overflowed: Option<Instant>,
@@ -60,10 +58,10 @@ struct Note {
     step: Option<Instant>,
     alarm: Option<Instant>,
     ends_with_step: bool,
-    is_live: bool,
-    /// When its pace was last measured, and where its times ended then.
-    paced_at: Instant,
-    paced_end: Timestamp,
+    /// Of a line that its sender does not state to be history.
+    live: Option<Instant>,
+    lateness: Duration,
+    late_at: Timestamp,
 }
 
 impl ArrivalLog {
@@ -76,7 +74,7 @@ impl ArrivalLog {
     }
 
     /// Records that the entries of `batch` became visible `now`.
-    pub(crate) fn record(&self, tenant: &TenantId, batch: &Batch, now: Timestamp) {
+    pub(crate) fn record(&self, tenant: &TenantId, batch: &Batch, stamp: &PushStamp, now: Timestamp) {
         let logs = batch.streams.iter().filter(|stream| stream.labels.get(events::LABEL).is_none());
         let found = slots(batch, logs.clone(), now);
         let changes = batch
@@ -90,17 +88,23 @@ impl ArrivalLog {
 
         // One search of the body spares most batches a search of each line.
         let may_train = TRAINING[0].is_match_in_bytes(&batch.entries.body);
-        let arrivals: Vec<_> =
-            logs.filter_map(|stream| Some((stream.id, describe(batch, stream, may_train)?))).collect();
+        // A replay of the WAL does not make its entries late.
+        let received = now.min((stamp.second + 1).saturating_mul(SECOND));
+        let notes: Vec<_> = logs
+            .filter_map(|stream| Some((stream.id, Note::new(batch, stream, may_train, received)?)))
+            .collect();
 
         let state = &mut *self.state.lock();
         let arrived = Instant::now();
         state.prune(arrived);
         let tenant = state.tenants.entry(tenant.clone()).or_default();
-        tenant.slots.add(&found, arrived);
+        let log_slots = if stamp.is_history { &mut tenant.history_slots } else { &mut tenant.slots };
+        log_slots.add(&found, arrived);
         tenant.event_slots.add(&found_events, arrived);
-        for (id, arrival) in arrivals {
-            let note = Note::new(arrival, arrived);
+        for (id, mut note) in notes {
+            if stamp.is_history {
+                note = Note { live: None, lateness: Duration::ZERO, late_at: 0, ..note };
+            }
             if let Some(known) = tenant.notes.get_mut(&id) {
                 known.merge(&note);
             } else if state.note_bytes < MAX_NOTE_BYTES {
@@ -122,7 +126,9 @@ impl ArrivalLog {
         for (id, tenant) in &self.state.lock().tenants {
             let ranges = tenant.slots.ranges(is_new);
             let event_ranges = tenant.event_slots.ranges(is_new);
-            let Some(oldest) = ranges.first().or(event_ranges.first()) else { continue };
+            let history_ranges = tenant.history_slots.ranges(is_new);
+            let firsts = [&ranges, &event_ranges, &history_ranges].map(|ranges| ranges.first());
+            let Some(oldest) = firsts.into_iter().flatten().map(|range| range.start).min() else { continue };
 
             let notes = tenant.notes.values().filter(|note| is_new(note.line));
             let bytes: usize = notes.clone().map(Note::bytes).sum();
@@ -132,77 +138,69 @@ impl ArrivalLog {
                 streams.extend(notes.map(|note| StreamArrival {
                     labels: note.labels.clone(),
                     times: TimeRange::new(
-                        note.times.start.max(oldest.start).min(note.times.end - 1),
+                        note.times.start.max(oldest).min(note.times.end - 1),
                         note.times.end,
                     ),
                     has_step: note.step.is_some_and(is_new),
                     ends_with_step: note.ends_with_step,
-                    is_live: note.is_live,
                     has_alarm: note.alarm.is_some_and(is_new),
+                    is_history: !note.live.is_some_and(is_new),
+                    lateness: note.lateness,
+                    late_at: note.late_at,
                 }));
             }
-            tenants.push(Arrivals { tenant: id.clone(), ranges, streams, event_ranges });
+            tenants.push(Arrivals { tenant: id.clone(), ranges, streams, event_ranges, history_ranges });
         }
         ArrivalReport { tenants, has_gap: within > RETENTION || is_new(self.started) }
     }
 }
 
-/// Returns `None` for a stream without entries.
-fn describe(batch: &Batch, stream: &BatchStream, may_train: bool) -> Option<StreamArrival> {
-    let entries = batch.stream_entries(stream);
-    let line = |entry| batch.entries.line(entry);
-    let times = entries.iter().map(|entry| entry.timestamp);
-    let step = if may_train { entries.iter().rposition(|entry| shows_training(line(entry))) } else { None };
-
-    let has_alarm = if is_facts(&stream.labels) {
-        entries.iter().any(|entry| !String::from_utf8_lossy(line(entry)).contains(REPETITION_TEXT))
-    } else {
-        // Entries that have only their level share their metadata.
-        let mut distinct = entries
-            .chunk_by(|a, b| a.metadata_start == b.metadata_start)
-            .map(|run| batch.entries.metadata(&run[0]));
-        distinct.any(|metadata| matches!(metadata.get(DETECTED_LEVEL), Some("error" | "critical" | "fatal")))
-            || step.is_some_and(|step| has_nan(&String::from_utf8_lossy(line(&entries[step]))))
-    };
-    Some(StreamArrival {
-        labels: stream.labels.clone(),
-        times: TimeRange::inclusive(times.clone().min()?, times.max()?),
-        has_step: step.is_some(),
-        ends_with_step: step == Some(entries.len() - 1),
-        has_alarm,
-        is_live: false,
-    })
-}
-
 impl Note {
-    fn new(arrival: StreamArrival, now: Instant) -> Self {
-        let StreamArrival { labels, times, has_step, ends_with_step, has_alarm, is_live } = arrival;
-        Self {
-            labels,
+    /// Returns `None` for a stream without entries.
+    fn new(batch: &Batch, stream: &BatchStream, may_train: bool, received: Timestamp) -> Option<Self> {
+        let entries = batch.stream_entries(stream);
+        let line = |entry| batch.entries.line(entry);
+        let times = entries.iter().map(|entry| entry.timestamp);
+        let step =
+            if may_train { entries.iter().rposition(|entry| shows_training(line(entry))) } else { None };
+
+        let has_alarm = if is_facts(&stream.labels) {
+            entries.iter().any(|entry| !String::from_utf8_lossy(line(entry)).contains(REPETITION_TEXT))
+        } else {
+            // Entries that have only their level share their metadata.
+            let mut distinct = entries
+                .chunk_by(|a, b| a.metadata_start == b.metadata_start)
+                .map(|run| batch.entries.metadata(&run[0]));
+            distinct
+                .any(|metadata| matches!(metadata.get(DETECTED_LEVEL), Some("error" | "critical" | "fatal")))
+                || step.is_some_and(|step| has_nan(&String::from_utf8_lossy(line(&entries[step]))))
+        };
+
+        let times = TimeRange::inclusive(times.clone().min()?, times.max()?);
+        let lateness = received.since(times.start);
+        let now = Instant::now();
+        Some(Self {
+            labels: stream.labels.clone(),
             times,
             line: now,
-            is_live,
-            paced_at: now,
-            paced_end: times.end,
-            step: has_step.then_some(now),
+            step: step.map(|_| now),
             alarm: has_alarm.then_some(now),
-            ends_with_step,
-        }
+            ends_with_step: step == Some(entries.len() - 1),
+            live: Some(now),
+            lateness,
+            late_at: if lateness > ON_TIME { received } else { 0 },
+        })
     }
 
     fn merge(&mut self, later: &Self) {
         self.times = self.times.hull(&later.times);
-        self.line = later.line;
+        self.line = self.line.max(later.line);
         self.step = self.step.max(later.step);
         self.alarm = self.alarm.max(later.alarm);
         self.ends_with_step = later.ends_with_step;
-
-        let waited = self.line - self.paced_at;
-        if waited >= PACE_TIME {
-            self.is_live = self.times.end.since(self.paced_end).abs_diff(waited) <= waited / 2;
-            self.paced_at = self.line;
-            self.paced_end = self.times.end;
-        }
+        self.live = self.live.max(later.live);
+        self.lateness = self.lateness.max(later.lateness);
+        self.late_at = self.late_at.max(later.late_at);
     }
 
     fn bytes(&self) -> usize {
@@ -218,12 +216,16 @@ impl State {
         self.pruned = now;
 
         for tenant in self.tenants.values_mut() {
-            for Slots(slots) in [&mut tenant.slots, &mut tenant.event_slots] {
+            for Slots(slots) in [&mut tenant.slots, &mut tenant.event_slots, &mut tenant.history_slots] {
                 slots.retain(|_, arrived| now - *arrived <= RETENTION);
             }
             tenant.notes.retain(|_, note| now - note.line <= RETENTION);
         }
-        self.tenants.retain(|_, tenant| !tenant.slots.0.is_empty() || !tenant.event_slots.0.is_empty());
+        self.tenants.retain(|_, tenant| {
+            [&tenant.slots, &tenant.event_slots, &tenant.history_slots]
+                .iter()
+                .any(|slots| !slots.0.is_empty())
+        });
         self.note_bytes =
             self.tenants.values().flat_map(|tenant| tenant.notes.values()).map(Note::bytes).sum();
     }
@@ -248,25 +250,22 @@ fn slots<'b>(
     let mut found = Vec::<TimeRange>::new();
     for entry in streams.flat_map(|stream| batch.stream_entries(stream)) {
         if !found.last().is_some_and(|slot| slot.contains(entry.timestamp)) {
-            found.extend(slot(entry.timestamp, now));
+            found.push(slot(entry.timestamp, now));
         }
     }
     found
 }
 
-fn slot(timestamp: Timestamp, now: Timestamp) -> Option<TimeRange> {
-    let age = now.saturating_sub(timestamp);
-    if !(-HOUR..MAX_AGE).contains(&age) {
-        return None;
-    }
-
-    let length = match age {
+/// The further an entry is from the present, the coarser is its slot. That bounds the slots of any timestamps to about 35,000.
+fn slot(timestamp: Timestamp, now: Timestamp) -> TimeRange {
+    let length = match now.saturating_sub(timestamp).saturating_abs() {
         ..HOUR => 2 * SECOND,
         HOUR..DAY => MINUTE,
-        _ => HOUR,
+        DAY..YEAR => HOUR,
+        _ => 32 * DAY,
     };
-    let start = timestamp - timestamp.rem_euclid(length);
-    Some(TimeRange::new(start, start + length))
+    let start = timestamp.saturating_sub(timestamp.rem_euclid(length));
+    TimeRange::new(start, start.saturating_add(length))
 }
 
 #[cfg(test)]
@@ -293,25 +292,54 @@ mod tests {
         }
     }
 
+    fn record(log: &ArrivalLog, batch: &Batch, now: Timestamp, is_history: bool) {
+        let stamp = PushStamp {
+            origin: 0,
+            sequence: 0,
+            second: now / SECOND,
+            partial: false,
+            imported: false,
+            is_history,
+        };
+        log.record(&TenantId::new("t").unwrap(), batch, &stamp, now);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn reports_the_times_of_recently_pushed_logs() {
-        let tenant = TenantId::new("t").unwrap();
         let log = ArrivalLog::new();
-        log.record(&tenant, &batch("app", &[5 * MINUTE]), NOW - MINUTE);
+        record(&log, &batch("app", &[5 * MINUTE]), NOW - MINUTE, false);
         tokio::time::advance(Duration::from_mins(1)).await;
-        log.record(&tenant, &batch("app", &[SECOND, 3 * SECOND, DAY, 500 * DAY]), NOW);
-        log.record(&tenant, &batch(events::LABEL, &[2 * DAY]), NOW);
+        record(&log, &batch("app", &[SECOND, 3 * SECOND, DAY]), NOW, false);
+        record(&log, &batch(events::LABEL, &[2 * DAY]), NOW, false);
 
         let report = log.report(Duration::from_secs(10));
         assert_eq!(
             report.tenants[0].ranges,
             [TimeRange::new(NOW - DAY, NOW - DAY + HOUR), TimeRange::new(NOW - 4 * SECOND, NOW)]
         );
-        assert_eq!(report.tenants[0].streams.len(), 1);
+        let [stream] = &report.tenants[0].streams[..] else { panic!("{report:?}") };
+        assert_eq!((stream.lateness, stream.late_at), (Duration::from_hours(24), NOW));
         assert!(!report.has_gap);
 
         assert!(log.report(Duration::from_mins(2)).has_gap);
         tokio::time::advance(Duration::from_mins(1)).await;
         assert!(log.report(Duration::from_secs(10)).tenants.is_empty());
+    }
+
+    #[test]
+    fn keeps_stated_history_apart() {
+        let log = ArrivalLog::new();
+        record(&log, &batch("app", &[DAY]), NOW, true);
+
+        let arrivals = log.report(RETENTION).tenants.remove(0);
+        assert_eq!((arrivals.ranges.len(), arrivals.history_ranges.len()), (0, 1));
+        assert!(arrivals.streams[0].is_history);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn every_timestamp_has_a_slot(timestamp in 0..Timestamp::MAX) {
+            proptest::prop_assert!(slot(timestamp, NOW).contains(timestamp));
+        }
     }
 }

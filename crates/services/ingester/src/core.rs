@@ -277,7 +277,7 @@ impl Core {
     }
 
     fn insert(&self, id: &TenantId, state: &mut TenantState, buffered: Arc<BufferedBatch>, now: Timestamp) {
-        self.arrivals.record(id, &buffered.batch, now);
+        self.arrivals.record(id, &buffered.batch, &buffered.stamp, now);
         let inserted = state.insert(buffered, now);
         self.metrics.bytes_received.inc_by(inserted.bytes);
         self.metrics.entries_received.inc_by(inserted.entries);

@@ -97,15 +97,17 @@ impl Channels {
         Arc::new(crate::overrides::channels(own).unwrap_or_default())
     }
 
+    /// Counts notifications whose text `channel` will never get.
+    pub(crate) fn count_dropped(&self, tenant: &TenantId, channel: &str, notifications: u64) {
+        self.metrics.dropped.with_label_values(&[channel, tenant.as_str()]).inc_by(notifications);
+    }
+
     /// Reports the notifications that were still waiting when their `group` was deleted or renamed.
     pub(crate) fn report_discarded(&self, group: &Group) {
         let GroupId { tenant, name, .. } = &group.id;
         let mut notifications = 0;
         for waiting in group.state.lock().outbox.pending() {
-            self.metrics
-                .dropped
-                .with_label_values(&[&waiting.channel, tenant.as_str()])
-                .inc_by(waiting.count());
+            self.count_dropped(tenant, &waiting.channel, waiting.count());
             notifications += waiting.count();
         }
 

@@ -19,6 +19,7 @@ use crate::memory::{Reservation, TenantMemory};
 use crate::rules::RuleGroup;
 use crate::schedule::Schedule;
 use crate::state::GroupState;
+use crate::subscription::{BUILT_IN_NAME, BUILT_IN_NAMESPACE, Subscription};
 
 pub(crate) use notify::{notification_id, without_own};
 pub(crate) use run::{GroupContext, GroupRunner};
@@ -61,7 +62,7 @@ impl GroupId {
     }
 
     pub(crate) fn is_built_in(&self) -> bool {
-        self.namespace == crate::subscription::BUILT_IN_NAMESPACE
+        self.namespace == BUILT_IN_NAMESPACE
     }
 }
 
@@ -93,6 +94,17 @@ pub(crate) struct Group {
 }
 
 impl Group {
+    /// Returns the key that decides which ruler evaluates the group. One ruler has all subscriptions to the runs of a tenant, so that it can
+    /// drop the duplicates among their notifications.
+    pub(crate) fn owner_key(&self) -> String {
+        let mut subscriptions = self.rules.iter().filter_map(|rule| rule.subscription.as_ref());
+        if subscriptions.any(Subscription::is_for_runs) {
+            format!("{}/{BUILT_IN_NAMESPACE}/{BUILT_IN_NAME}", self.id.tenant)
+        } else {
+            self.id.key()
+        }
+    }
+
     /// Compiles `definition` and takes over the state and memory of the `previous` version of the group.
     ///
     /// # Errors

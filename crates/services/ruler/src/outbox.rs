@@ -3,7 +3,7 @@
 //! The outbox is part of the group's state, so it is saved together with the evaluation that filled it. After a crash, a
 //! ruler either finds a notification there, or repeats that evaluation and arrives at the same one, with the same ID.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,7 @@ use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 
 use crate::alerts::predates_delete;
+use crate::channels::ALERTMANAGER_CHANNEL;
 use crate::memory::{Account, Reservation, pairs_bytes, text_bytes};
 use crate::rules::Pairs;
 use crate::subscription::Reference;
@@ -20,8 +21,12 @@ const MAX_AGE: Duration = Duration::from_hours(24);
 /// How long and how many finished notifications are kept for the Alerts page.
 const HISTORY_AGE: Duration = Duration::from_hours(7 * 24);
 const MAX_HISTORY: usize = 50;
-/// Further alerts are only counted.
+/// The notifications that wait for one channel are its *backlog*. Further alerts are only counted.
 const MAX_PENDING: usize = 2000;
+/// From this size on, a backlog is full for subscriptions.
+const MAX_SUBSCRIBED: usize = MAX_PENDING / 2;
+/// How many events that were told are remembered, for up to [`MAX_AGE`].
+const MAX_TOLD_EVENTS: usize = 5000;
 /// Longer labels and annotations are cut.
 const MAX_TEXT_BYTES: usize = 8 << 10;
 /// The size of a notification apart from its text.
@@ -39,6 +44,9 @@ pub(crate) struct Outbox {
     #[serde(skip_serializing_if = "String::is_empty")]
     scope: String,
     notifications: Vec<Notification>,
+    /// The [event keys](Notification::event_key) of the notifications that were sent, and when, the oldest first.
+    #[serde(skip_serializing_if = "VecDeque::is_empty")]
+    told_events: VecDeque<(u64, Timestamp)>,
     #[serde(skip)]
     memory: Option<Reservation>,
 }
@@ -93,6 +101,16 @@ pub(crate) enum Status {
     Failed,
 }
 
+/// Whether the backlog of a channel takes more from subscriptions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    Free,
+    /// It is full, but its receiver takes messages.
+    Draining,
+    /// It is full, and its receiver has failed.
+    Stuck,
+}
+
 /// What has become of a message. The texts say why it was not delivered.
 #[derive(Debug)]
 pub(crate) enum Outcome<'a> {
@@ -115,6 +133,16 @@ impl Outbox {
         self.iter().filter(|notification| notification.finished_at.is_none())
     }
 
+    pub(crate) fn backlog(&self, channel: &str) -> impl Iterator<Item = &Notification> + Clone {
+        self.notifications
+            .iter()
+            .filter(move |waiting| waiting.finished_at.is_none() && waiting.channel == channel)
+    }
+
+    pub(crate) fn told_events(&self) -> impl Iterator<Item = u64> {
+        self.told_events.iter().map(|(key, _)| *key)
+    }
+
     /// Forgets all but the waiting references if they were made in another scope, because they may quote streams that are now hidden.
     pub(crate) fn set_scope(&mut self, scope: String) {
         if self.scope != scope {
@@ -132,12 +160,11 @@ impl Outbox {
     pub(crate) fn extend(&mut self, notifications: Vec<Notification>, account: &Account) {
         let memory = self.memory.get_or_insert_with(|| account.reservation()).clone();
         let mut bytes = self.memory_bytes();
-        let mut pending = self.pending().count();
 
         for mut notification in notifications {
             notification.truncate();
             let needed = bytes + COPIES * notification.payload_bytes();
-            if pending >= MAX_PENDING || memory.grow_to(needed).is_err() {
+            if self.backlog(&notification.channel).count() >= MAX_PENDING || memory.grow_to(needed).is_err() {
                 if let Some(earlier) =
                     self.notifications.iter_mut().rfind(|earlier| earlier.can_count(&notification))
                 {
@@ -148,20 +175,34 @@ impl Outbox {
             }
 
             bytes += COPIES * notification.payload_bytes();
-            pending += 1;
             self.notifications.push(notification);
         }
     }
 
-    /// Returns `false` if subscriptions must wait before they [push](Self::push) more.
-    pub(crate) fn has_room(&mut self, account: &Account) -> bool {
+    /// Returns the room of `channel`. While memory is short, a backlog takes more only when it is empty.
+    pub(crate) fn room(&mut self, channel: &str, account: &Account) -> Room {
         let bytes = self.memory_bytes();
         let fits = self.memory.get_or_insert_with(|| account.reservation()).resize(bytes).is_ok();
-        self.pending().count() < if fits { MAX_PENDING / 2 } else { 1 }
+
+        let mut backlog = self.backlog(channel);
+        if backlog.clone().count() < if fits { MAX_SUBSCRIBED } else { 1 } {
+            Room::Free
+        } else if backlog.any(|waiting| !waiting.error.is_empty()) {
+            Room::Stuck
+        } else {
+            Room::Draining
+        }
     }
 
-    pub(crate) fn push(&mut self, notification: Notification) {
-        self.notifications.push(notification);
+    /// Adds the notification of a subscription, or only counts it if the `room` of its channel is stuck.
+    pub(crate) fn push(&mut self, notification: Notification, room: Room) {
+        let is_own = |waiting: &&mut Notification| {
+            waiting.finished_at.is_none() && waiting.channel == notification.channel
+        };
+        match self.notifications.iter_mut().rfind(is_own) {
+            Some(last) if room == Room::Stuck => last.omitted += 1,
+            _ => self.notifications.push(notification),
+        }
     }
 
     /// Keeps what the Alerts page shows of a notification that was `rendered`.
@@ -203,6 +244,10 @@ impl Outbox {
             notification.error = error.to_owned();
             notification.status = status;
             notification.finished_at = (status != Status::Retrying).then_some(now);
+            // Without a view, it only said that its event could not be read.
+            if status == Status::Sent && !notification.view.is_empty() {
+                self.told_events.extend(notification.event_key().map(|key| (key, now)));
+            }
         }
         has_changed
     }
@@ -221,6 +266,9 @@ impl Outbox {
                 expired.push(notification.clone());
             }
         }
+
+        let forgotten = self.told_events.partition_point(|(_, told_at)| now.since(*told_at) > MAX_AGE);
+        self.told_events.drain(..forgotten.max(self.told_events.len().saturating_sub(MAX_TOLD_EVENTS)));
 
         let before = self.notifications.len();
         let mut excess = (before - self.pending().count()).saturating_sub(MAX_HISTORY);
@@ -260,6 +308,14 @@ impl Notification {
 
     pub(crate) fn annotate(&mut self, name: &str, text: String) {
         self.annotations.insert(name.to_owned(), text);
+    }
+
+    /// Returns a hash in which the notifications agree that tell one channel of one event. Alertmanager gets them all, because it routes
+    /// them by the labels of their rules.
+    pub(crate) fn event_key(&self) -> Option<u64> {
+        let event = self.reference?.event_key()?;
+        let is_duplicable = self.channel != ALERTMANAGER_CHANNEL && self.omitted == 0;
+        is_duplicable.then(|| xxhash_rust::xxh3::xxh3_64_with_seed(self.channel.as_bytes(), event))
     }
 
     /// Returns the number of alerts that it stands for.
@@ -347,6 +403,19 @@ mod tests {
             assert_eq!(outbox.pending().count(), kept);
             assert_eq!(outbox.pending().map(Notification::count).sum::<u64>(), 5000);
         }
+    }
+
+    #[test]
+    fn a_stuck_backlog_counts_what_follows_and_leaves_room_for_other_channels() {
+        let account = Budget::new(1 << 30).account("test");
+        let mut outbox = outbox(MAX_SUBSCRIBED, 1 << 30);
+        assert_eq!(outbox.room("", &account), Room::Draining);
+        outbox.record(&["0".to_owned()].into(), &Outcome::Postponed("no answer"), 0);
+        assert_eq!(["", "chat"].map(|channel| outbox.room(channel, &account)), [Room::Stuck, Room::Free]);
+
+        outbox.push(Notification::default(), Room::Stuck);
+        assert_eq!(outbox.backlog("").count(), MAX_SUBSCRIBED);
+        assert_eq!(outbox.backlog("").map(Notification::count).sum::<u64>(), MAX_SUBSCRIBED as u64 + 1);
     }
 
     #[test]

@@ -433,7 +433,7 @@ impl Ruler {
         let running = selected.flat_map(|(_, groups)| groups.values()).filter(|loaded| loaded.is_running());
         let groups =
             running.map(|loaded| &loaded.group).filter(|group| !group.state.lock().outbox.is_empty());
-        groups.filter(|group| self.ownership.owns(&group.id.key())).cloned().collect()
+        groups.filter(|group| self.ownership.owns(&group.owner_key())).cloned().collect()
     }
 
     /// Returns a copy of the tenant's groups as of the last sync.

@@ -6,7 +6,6 @@ mod size;
 mod validate;
 mod yaml;
 
-pub use crate::subscription::Coverage;
 pub use error::{DocumentError, ValidationErrors};
 pub use manifest::{RuleDocument, parse_documents, parse_object};
 pub(crate) use validate::parse_expression;
@@ -56,9 +55,6 @@ pub struct RuleGroup {
     /// Whether the owner may no longer read the tenant, so that the rules must not run. This is not stored.
     #[serde(skip)]
     pub is_suspended: bool,
-    /// What the built-in subscription leaves to other rules. This is not stored.
-    #[serde(skip)]
-    pub covered: Vec<Coverage>,
 }
 
 impl RuleGroup {

@@ -11,23 +11,21 @@ mod ledger;
 mod occurrence;
 pub(crate) mod render;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, canonical};
-use skald_model::{LabelPolicy, Selector, events};
+use skald_model::{Selector, events};
 
 pub(crate) use self::ledger::{Ledger, Reference};
 pub(crate) use self::occurrence::{Occurrence, has_precedent};
-use crate::channels::DEFAULT_CHANNEL;
-use crate::routing::{CHANNEL_LABEL, muted_until};
 use crate::rules::{Rule, RuleGroup, parse_expression};
 
 /// Makes a rule a subscription. Its value is a [`Mode`].
 pub(crate) const ANNOTATION: &str = "skald_subscription";
 /// The namespace of the [built-in group](built_in_group). No stored group can have it.
 pub(crate) const BUILT_IN_NAMESPACE: &str = "";
+pub(crate) const BUILT_IN_NAME: &str = "runs";
 /// The default for a group that has only subscriptions. An evaluation without arrivals makes no query.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(15);
 
@@ -44,13 +42,6 @@ pub(crate) struct Subscription {
     pub(crate) mode: Mode,
     pub(crate) query: String,
     pub(crate) selector: Selector,
-}
-
-/// The events of runs of which a rule tells the default channel.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Coverage {
-    pub(crate) query: String,
-    pub(crate) policy: LabelPolicy,
 }
 
 impl Mode {
@@ -96,24 +87,9 @@ impl Subscription {
     }
 }
 
-/// Returns the group that tells the default channel of the incidents which no subscription in the tenant's `groups` tells it.
-pub(crate) fn built_in_group<'g>(groups: impl Iterator<Item = &'g Arc<RuleGroup>>) -> RuleGroup {
-    let mut covered = Vec::new();
-    for group in groups.filter(|group| !group.is_suspended) {
-        for rule in &group.rules {
-            let channel = rule.labels.get(CHANNEL_LABEL).or(group.labels.get(CHANNEL_LABEL));
-            // A restricted account cannot silence the operator's channel.
-            let is_heard = muted_until(rule).is_none() || group.policy.is_unrestricted();
-            if is_heard && channel.is_none_or(|channel| channel == DEFAULT_CHANNEL) {
-                let subscription = Subscription::for_rule(rule).filter(Subscription::is_for_runs);
-                covered.extend(subscription.map(|subscription| Coverage {
-                    query: subscription.query,
-                    policy: group.policy.clone(),
-                }));
-            }
-        }
-    }
-
+/// Returns the group that tells the default channel of each incident. No other rule affects it: if one tells that channel of the same
+/// event, the dispatcher drops whichever notification comes second.
+pub(crate) fn built_in_group() -> RuleGroup {
     let rule = Rule {
         alert: "Problems of runs".to_owned(),
         expr: r#"{__event__="run"} |= `"incident":`"#.to_owned(),
@@ -121,34 +97,10 @@ pub(crate) fn built_in_group<'g>(groups: impl Iterator<Item = &'g Arc<RuleGroup>
         ..Rule::default()
     };
     RuleGroup {
-        name: "runs".to_owned(),
-
+        name: BUILT_IN_NAME.to_owned(),
         // It is created after the tenant's first event.
         query_offset: Some(Duration::from_mins(10)),
         rules: vec![rule],
-        covered,
         ..RuleGroup::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_subscription_replaces_the_built_in_message() {
-        let covered = |annotation: &str, value: &str| {
-            let rule = Rule {
-                alert: "RunsFailing".to_owned(),
-                expr: r#"sum by (app) (count_over_time({__event__="run"} [1h])) > 0"#.to_owned(),
-                annotations: [(annotation.to_owned(), value.to_owned())].into(),
-                ..Rule::default()
-            };
-            let group = Arc::new(RuleGroup { rules: vec![rule], ..RuleGroup::default() });
-            built_in_group([&group].into_iter()).covered.len()
-        };
-        assert_eq!(covered("summary", "Runs fail"), 0);
-        assert_eq!(covered("skald_form", "subject=runs"), 0);
-        assert_eq!(covered(ANNOTATION, "all"), 1);
     }
 }

@@ -6,14 +6,15 @@ use skald_analysis::Analyzer;
 use skald_diagnosis::{Run, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, TimeRange, Timestamp, events};
+use skald_runs::MAX_REACH;
 use skald_runs::events::{EventKind, RunEvent, STATUS_INTERVAL};
 use skald_runs::watch::{self, Examination};
-use skald_runs::{Locator, MAX_REACH};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Tenant, Written};
+use super::Tenant;
+use super::erasure::INTERVALS_UNTIL_SEEN;
 use crate::lifecycle::{self, Phase, State};
-use crate::news::MAX_NEWS_AGE;
+use crate::news::Novelty;
 use crate::tracker::{Record, Tracker};
 use crate::writer::Entry;
 
@@ -21,6 +22,8 @@ use crate::writer::Entry;
 const SECOND_LOOK: u32 = 5;
 /// After the monitor has started, agents get this many intervals to deliver what they hold, before silence counts.
 const RECONNECTION: u32 = 30;
+/// A trial that has ended this long before the last line of its process is judged by its own time.
+const OLD_TRIAL: Duration = Duration::from_hours(1);
 /// The events of a run that has ended are at most this much newer than its last line.
 const MAX_EVENT_DELAY: Duration = Duration::from_hours(7 * 24);
 
@@ -64,17 +67,21 @@ impl Tenant {
             }
 
             // A process that has new lines may also have old trials.
-            let is_old_trial = record.is_none()
-                && tracker.locator.last.since(locator.last) > MAX_NEWS_AGE
-                && self.news.is_history(locator.last);
-            let is_news = (tracker.is_news && !is_old_trial) || !state.phase.has_ended;
-            let time = self.record(&analyzer, examination, state, record, is_news.then_some(now)).await?;
-            if !is_news && record.is_none() && state.phase.status.is_incident() {
-                self.report_possible_import(locator);
+            let mut novelty = tracker.novelty();
+            if record.is_none() && tracker.locator.last.since(locator.last) > OLD_TRIAL {
+                novelty = novelty.min(Novelty::new(false, locator.last, now));
             }
+            // The time of a late event does not tell whether it was read, so it is written again as it was.
+            if novelty == Novelty::News
+                && state.phase.has_ended
+                && tracker.is_retold(record, state.phase, locator.last)
+            {
+                novelty = Novelty::History;
+            }
+            let time = self.record(&analyzer, examination, state, record, novelty).await?;
             tracker.records.insert(
                 trial(examination),
-                Record { phase: state.phase, time, digest: Some(state.digest()) },
+                Record { phase: state.phase, time, digest: Some(state.digest()), is_doubted: false },
             );
             needs_second_look |= time >= now && state.phase.status == Status::Failed && !run.nodes.is_empty();
         }
@@ -90,17 +97,6 @@ impl Tenant {
         Ok(())
     }
 
-    /// Nothing tells an import from the backlog of an agent that was down for days, or from a job in another time zone that fails
-    /// with its first lines.
-    fn report_possible_import(&self, locator: &Locator) {
-        tracing::info!(
-            tenant = %self.id,
-            run = %locator.key.run,
-            "nobody is told of a failed run that is dated before monitoring began, or arrived over 26 hours late; \
-             unless this is an import, check its agent and its time zone"
-        );
-    }
-
     /// Writes what the stored events of the run lack, and returns the time of its latest event.
     async fn record(
         &mut self,
@@ -108,14 +104,15 @@ impl Tenant {
         examination: &Examination,
         state: State<'_>,
         record: Option<Record>,
-        news_time: Option<Timestamp>,
+        novelty: Novelty,
     ) -> Result<Timestamp> {
         let locator = &examination.locator;
         let now = self.now();
+        let news_time = (novelty == Novelty::News).then_some(now);
         let is_fresh = |time: Timestamp| state.phase.has_ended || now.since(time) < STATUS_INTERVAL;
-        if let Some(record) =
-            record.filter(|record| record.digest == Some(state.digest()) && is_fresh(record.time))
-        {
+        if let Some(record) = record.filter(|record| {
+            !record.is_doubted && record.digest == Some(state.digest()) && is_fresh(record.time)
+        }) {
             return Ok(record.time);
         }
 
@@ -138,7 +135,16 @@ impl Tenant {
             locator,
             record.map(|record| record.phase.status),
             erased.map(|record| record.time).or(news_time),
+            novelty,
         );
+        // The run has gone on since an erased interruption, so its last line does not date that.
+        if let Some(record) = erased.filter(|record| record.digest == Some(state.digest()))
+            && let Some(event) = events.last_mut().filter(|event| event.kind == EventKind::Interrupted)
+            && now.since(record.time) > self.context.interval * INTERVALS_UNTIL_SEEN
+        {
+            event.time = event.time.min(record.time);
+            event.is_history = true;
+        }
         let mut time = events.last().or(stored.as_ref()).map_or(now, |event| event.time);
         if !is_fresh(time) {
             time = now.max(locator.last);
@@ -149,6 +155,7 @@ impl Tenant {
                 locator: locator.clone(),
                 corrects: None,
                 is_history: false,
+                is_late: false,
                 run,
             });
         }
@@ -168,10 +175,8 @@ impl Tenant {
         let entries: Vec<_> =
             events.iter().flat_map(|event| to_entries(event, examination, &shared)).collect();
 
-        let timestamps = TimeRange::inclusive(first.time, last.time);
-        let timestamps = self.written.map_or(timestamps, |earlier| earlier.timestamps.hull(&timestamps));
         let result = self.write(&entries).await;
-        self.written = Some(Written { at: self.now(), timestamps });
+        self.note_written(TimeRange::inclusive(first.time, last.time));
         self.has_events = true;
         (self.context.services.on_runs)(&self.id);
         // If a delete request erases an incident, only the checkpoint knows that a correction is owed.
@@ -199,7 +204,7 @@ fn to_entries(event: &RunEvent, examination: &Examination, shared: &Labels) -> V
         Entry {
             labels: Labels::from_pairs(shared.iter().chain(reserved)),
             time: event.time,
-            line: event.to_line(),
+            line: event.to_line(examination.sources()),
         }
     };
 

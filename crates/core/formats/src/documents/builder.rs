@@ -150,7 +150,7 @@ impl<'a> PushBuilder<'a> {
             refs: documents.iter().map(Document::to_entry).collect(),
             ..Entries::default()
         };
-        let mut push = Push { streams: push_streams(streams, &documents), entries, imported: false };
+        let mut push = Push { streams: push_streams(streams, &documents), entries, ..Push::default() };
 
         // A document with an ID keeps its timestamp. The ID already makes it distinct, and a retry is then
         // deduplicated even if the client groups the documents into different requests.

@@ -33,7 +33,7 @@ pub fn decode(body: Bytes, context: &DecodeContext, budget: &mut DecodeBudget) -
     let labels = PushLabels::Set(context.mapping.labels.clone());
     let stream = PushStream { labels, entries: 0..count as u32 };
     let entries = Entries { body, refs, ..Entries::default() };
-    Ok(Push { streams: vec![stream], entries, imported: false })
+    Ok(Push { streams: vec![stream], entries, ..Push::default() })
 }
 
 /// Returns the size above which a line is split. Lines stay whole if the tenant prefers truncation.

@@ -139,7 +139,7 @@ impl Decoder<'_> {
             metadata: Bytes::from(self.metadata.into_packed()),
             refs: self.refs,
         };
-        Push { streams: self.streams, entries, imported: false }
+        Push { streams: self.streams, entries, ..Push::default() }
     }
 
     /// Decodes the top-level object and ignores trailing data.

@@ -93,7 +93,7 @@ pub fn decode(
         entries.body = [&entries.body[..], &repaired_lines].concat().into();
         entries.compressed = None;
     }
-    Ok(Push { streams, entries, imported: false })
+    Ok(Push { streams, entries, ..Push::default() })
 }
 
 struct Decoder<'a> {

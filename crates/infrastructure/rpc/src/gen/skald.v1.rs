@@ -453,6 +453,9 @@ pub struct PushRequest {
     /// The entries are imported from another log store.
     #[prost(bool, tag = "3")]
     pub imported: bool,
+    /// The sender states that the entries are old logs.
+    #[prost(bool, tag = "4")]
+    pub is_history: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PushResponse {
@@ -773,6 +776,9 @@ pub struct PushStamp {
     /// The entries are imported from another log store.
     #[prost(bool, tag = "4")]
     pub imported: bool,
+    /// The sender states that the entries are old logs.
+    #[prost(bool, tag = "5")]
+    pub is_history: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IngesterPushResponse {
@@ -875,6 +881,9 @@ pub struct TenantArrivals {
     pub streams: ::prost::alloc::vec::Vec<StreamArrival>,
     #[prost(message, repeated, tag = "4")]
     pub event_ranges: ::prost::alloc::vec::Vec<TimeRange>,
+    /// These cover the entries that their senders state to be old logs.
+    #[prost(message, repeated, tag = "5")]
+    pub history_ranges: ::prost::alloc::vec::Vec<TimeRange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamArrival {
@@ -889,7 +898,11 @@ pub struct StreamArrival {
     #[prost(bool, tag = "5")]
     pub has_alarm: bool,
     #[prost(bool, tag = "6")]
-    pub is_live: bool,
+    pub is_history: bool,
+    #[prost(uint64, tag = "7")]
+    pub lateness_millis: u64,
+    #[prost(sfixed64, tag = "8")]
+    pub late_at: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailTask {

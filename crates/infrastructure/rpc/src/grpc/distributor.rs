@@ -38,6 +38,7 @@ impl Distributor for DistributorClient {
             tenant: tenant.as_str().to_owned(),
             push: Some(EncodedBatch::from_push(&push)),
             imported: push.imported,
+            is_history: push.is_history,
         };
         self.connection.check_push_size(&message)?;
 
@@ -60,14 +61,15 @@ pub(super) struct Adapter(Arc<dyn Distributor>);
 #[async_trait]
 impl distributor_server::Distributor for Adapter {
     async fn push(&self, request: Request<PushRequest>) -> Reply<PushResponse> {
-        let PushRequest { tenant, push, imported } = request.into_inner();
+        let PushRequest { tenant, push, imported, is_history } = request.into_inner();
         let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
         let push = push
             .ok_or_else(|| Error::invalid("request is missing the push"))
             .and_then(EncodedBatch::into_push)
             .map_err(to_status)?;
 
-        let rejections = self.0.push(&tenant, Push { imported, ..push }).await.map_err(to_status)?;
+        let rejections =
+            self.0.push(&tenant, Push { imported, is_history, ..push }).await.map_err(to_status)?;
         Ok(Response::new(PushResponse { rejections: Some(rejections::to_proto(&rejections)) }))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId};
+use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId, TimeRange};
 use skald_runtime::grpc::MessageLimits;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response};
@@ -158,10 +158,10 @@ fn push_to_proto(push: &IngesterPush) -> proto::IngesterPushRequest {
     let IngesterPush { tenant, stamp, batch, write_through, write_quorum, assumed_zone } = push;
     // The stamp is the push's ID and receive time. Its `partial` flag says that the ingester rejected
     // some of the entries, so only the ingester sets it, and it is not sent.
-    let PushStamp { origin, sequence, second, partial: _, imported } = *stamp;
+    let PushStamp { origin, sequence, second, partial: _, imported, is_history } = *stamp;
     proto::IngesterPushRequest {
         tenant: tenant.as_str().to_owned(),
-        stamp: Some(proto::PushStamp { origin, sequence, second, imported }),
+        stamp: Some(proto::PushStamp { origin, sequence, second, imported, is_history }),
         batch: Some(EncodedBatch::from_batch(batch)),
         write_through: *write_through,
         write_quorum: u32::try_from(write_quorum.size).unwrap_or(u32::MAX),
@@ -182,12 +182,12 @@ fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> 
     } = message;
     let tenant = convert::parse_tenant(&tenant)?;
     let batch = batch.ok_or_else(|| Error::invalid("request is missing the batch"))?.into_batch()?;
-    let proto::PushStamp { origin, sequence, second, imported } =
+    let proto::PushStamp { origin, sequence, second, imported, is_history } =
         stamp.ok_or_else(|| Error::invalid("request is missing the stamp"))?;
 
     Ok(IngesterPush {
         tenant,
-        stamp: PushStamp { origin, sequence, second, partial: false, imported },
+        stamp: PushStamp { origin, sequence, second, partial: false, imported, is_history },
         batch: Arc::new(batch),
         write_through,
         write_quorum: WriteQuorum { size: write_quorum as usize, spans_zones },
@@ -298,47 +298,47 @@ impl ingester_server::Ingester for Adapter {
 }
 
 fn arrivals_to_proto(arrivals: Arrivals) -> proto::TenantArrivals {
-    let ranges = arrivals.ranges.into_iter().filter_map(convert::range_to_proto).collect();
-    let streams = arrivals.streams.into_iter().map(|stream| {
-        let StreamArrival { labels, times, has_step, ends_with_step, has_alarm, is_live } = stream;
-        proto::StreamArrival {
-            labels: convert::encode_labels(&labels),
-            times: convert::range_to_proto(times),
-            has_step,
-            ends_with_step,
-            has_alarm,
-            is_live,
-        }
+    let encode = |ranges: Vec<TimeRange>| ranges.into_iter().filter_map(convert::range_to_proto).collect();
+    let streams = arrivals.streams.into_iter().map(|stream| proto::StreamArrival {
+        labels: convert::encode_labels(&stream.labels),
+        times: convert::range_to_proto(stream.times),
+        has_step: stream.has_step,
+        ends_with_step: stream.ends_with_step,
+        has_alarm: stream.has_alarm,
+        is_history: stream.is_history,
+        lateness_millis: stream.lateness.as_millis() as u64,
+        late_at: stream.late_at,
     });
     proto::TenantArrivals {
         tenant: arrivals.tenant.as_str().to_owned(),
-        ranges,
+        ranges: encode(arrivals.ranges),
         streams: streams.collect(),
-        event_ranges: arrivals.event_ranges.into_iter().filter_map(convert::range_to_proto).collect(),
+        event_ranges: encode(arrivals.event_ranges),
+        history_ranges: encode(arrivals.history_ranges),
     }
 }
 
 fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
-    let ranges = arrivals.ranges.into_iter().map(|range| convert::range_from_proto(Some(range)));
+    let decode = |ranges: Vec<proto::TimeRange>| -> Result<_> {
+        ranges.into_iter().map(|range| convert::range_from_proto(Some(range))).collect()
+    };
     let streams = arrivals.streams.into_iter().map(|stream| {
-        let proto::StreamArrival { labels, times, has_step, ends_with_step, has_alarm, is_live } = stream;
         Ok(StreamArrival {
-            labels: convert::decode_labels(&labels)?,
-            times: convert::range_from_proto(times)?,
-            has_step,
-            ends_with_step,
-            has_alarm,
-            is_live,
+            labels: convert::decode_labels(&stream.labels)?,
+            times: convert::range_from_proto(stream.times)?,
+            has_step: stream.has_step,
+            ends_with_step: stream.ends_with_step,
+            has_alarm: stream.has_alarm,
+            is_history: stream.is_history,
+            lateness: Duration::from_millis(stream.lateness_millis),
+            late_at: stream.late_at,
         })
     });
     Ok(Arrivals {
-        event_ranges: arrivals
-            .event_ranges
-            .into_iter()
-            .map(|range| convert::range_from_proto(Some(range)))
-            .collect::<Result<_>>()?,
-        streams: streams.collect::<Result<_>>()?,
         tenant: convert::parse_tenant(&arrivals.tenant)?,
-        ranges: ranges.collect::<Result<_>>()?,
+        ranges: decode(arrivals.ranges)?,
+        streams: streams.collect::<Result<_>>()?,
+        event_ranges: decode(arrivals.event_ranges)?,
+        history_ranges: decode(arrivals.history_ranges)?,
     })
 }

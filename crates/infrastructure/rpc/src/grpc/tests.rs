@@ -574,7 +574,7 @@ async fn distributor_client_matches_local_service() {
     let Batch { streams, entries } = batch();
     let text = PushStream { labels: PushLabels::Text(Bytes::from_static(b"{app=\"a\"}")), entries: 0..1 };
     let set = PushStream { labels: PushLabels::Set(streams[0].labels.clone()), entries: 1..2 };
-    let push = Push { streams: vec![text, set], entries, imported: true };
+    let push = Push { streams: vec![text, set], entries, imported: true, is_history: true };
     assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), push.clone()));
     let uncompressed = Push { entries: Entries { compressed: None, ..push.entries.clone() }, ..push };
     assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), uncompressed.clone()));
@@ -587,7 +587,14 @@ async fn ingester_client_matches_local_service() {
     let client = IngesterClient::new(connection, "i");
     let push = IngesterPush {
         tenant: tenant(),
-        stamp: PushStamp { origin: u64::MAX, sequence: 1, second: -3, partial: false, imported: true },
+        stamp: PushStamp {
+            origin: u64::MAX,
+            sequence: 1,
+            second: -3,
+            partial: false,
+            imported: true,
+            is_history: false,
+        },
         batch: Arc::new(batch()),
         write_through: false,
         write_quorum: WriteQuorum::ONE,

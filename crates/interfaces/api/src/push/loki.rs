@@ -62,12 +62,14 @@ async fn push(state: PushState, request: RequestContext, version: ApiVersion) ->
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
     }
 
-    store(&state, &request, &tenant, Push { imported, ..push }, &mut reservation, &malformed).await
+    let is_history = headers.get(IMPORT_HEADER).is_some_and(|value| value == "true");
+    store(&state, &request, &tenant, Push { imported, is_history, ..push }, &mut reservation, &malformed)
+        .await
 }
 
 /// Returns whether the push is marked as an import, or 403 if it is and imports are disabled.
 fn is_import(state: &PushState, headers: &HeaderMap) -> Result<bool, ApiError> {
-    let imported = headers.get(IMPORT_HEADER).is_some_and(|value| value == "true");
+    let imported = headers.get(IMPORT_HEADER).is_some_and(|value| value == "true" || value == "live");
     if imported && !state.config.imports_allowed {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,

@@ -269,5 +269,5 @@ fn to_push(events: &[&Event]) -> Push {
         streams.push(PushStream { labels, entries: start..refs.len() as u32 });
     }
 
-    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, imported: false }
+    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, ..Push::default() }
 }

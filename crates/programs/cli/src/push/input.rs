@@ -135,13 +135,19 @@ impl InputFlags {
     /// Returns the client to push with.
     ///
     /// `--timestamps line` can produce entries that are too old for an ordinary push. In that mode, the client
-    /// marks its pushes as imports, which may have entries of any age, unless the server forbids imports.
-    pub(super) async fn push_client(&self, client: &Client, reporter: &Reporter) -> Result<Client> {
+    /// marks its pushes as imports, which may have entries of any age, unless the server forbids imports. `is_history` states that
+    /// nobody needs to be notified of the entries.
+    pub(super) async fn push_client(
+        &self,
+        client: &Client,
+        reporter: &Reporter,
+        is_history: bool,
+    ) -> Result<Client> {
         if !self.is_import() {
             return Ok(client.clone());
         }
 
-        let importer = client.for_imports()?;
+        let importer = client.for_imports(is_history)?;
         if !is_import_forbidden(&importer).await {
             return Ok(importer);
         }

@@ -131,7 +131,7 @@ async fn ship(args: &Args, command: &[OsString], identity: Identity, feed: &Feed
 async fn connect(args: &Args) -> Result<Client> {
     let reporter = Reporter::new(true);
     let client = Client::new(args.connection.resolve(env_var)?, reporter.clone())?;
-    args.input.push_client(&client, &reporter).await
+    args.input.push_client(&client, &reporter, false).await
 }
 
 fn start_judge(args: &Args, feed: &Feed) -> Judge {

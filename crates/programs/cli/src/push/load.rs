@@ -66,7 +66,7 @@ impl Files {
         let delivery = Delivery::start(
             &args.delivery,
             Medium::File,
-            args.input.push_client(&client, &reporter).await?.push_client(),
+            args.input.push_client(&client, &reporter, true).await?.push_client(),
             reporter.clone(),
             CancellationToken::new(),
             CancellationToken::new(),

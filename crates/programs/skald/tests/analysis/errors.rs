@@ -136,3 +136,30 @@ fn a_flood_hides_no_rare_error() {
     assert_eq!(kinds(&report), expected);
     assert_eq!(report["is_sampled"], true);
 }
+
+#[test]
+fn readers_warn_if_the_tenant_has_no_levels() {
+    let (_dir, server) = Server::start_temp(&[
+        "--set=limits_config.allow_structured_metadata=false",
+        "--set=ruler.notify_url=http://127.0.0.1:9",
+    ]);
+    let lines = (0..3000).map(|step| format!("step={step} loss=0.5"));
+    server.push_lines(&json!({ "job_id": "7" }), now() - 60 * SECOND, 1, lines);
+    let errors = r#"{job_id="7"} | detected_level="error""#;
+    let rule = json!({ "alert": "Errors", "expr": format!("sum(count_over_time({errors} [5m])) > 0") });
+    let group = json!({ "name": "g", "rules": [rule] }).to_string();
+    assert_eq!(server.post("/loki/api/v1/rules/n", "application/yaml", &group).0, 202);
+
+    let warnings = |path: &str| server.get(path).1.matches("limits_config.allow_structured_metadata").count();
+    for path in [
+        url("/api/v1/errors", &[("query", "{}")]),
+        url("/api/v1/search", &[("text", "level:error")]),
+        url("/api/v1/patterns", &[("query", errors)]),
+        url("/loki/api/v1/query_range", &[("query", errors)]),
+        url("/api/v1/runs", &[("query", "{}")]),
+    ] {
+        assert_eq!(warnings(&path), 1, "{path}");
+    }
+    crate::support::poll_until(|| warnings("/prometheus/api/v1/rules") == 1, || server.log());
+    assert_eq!(warnings(&url("/api/v1/search", &[("text", "timeout")])), 0);
+}

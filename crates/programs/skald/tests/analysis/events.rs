@@ -559,13 +559,36 @@ fn a_delete_erases_the_events_that_quote_its_lines_and_the_others_return() {
     );
     let quoting = || server.export_lines(&[("query", r#"{__event__=~".+"} |= "canary""#), ("since", "240h")]);
     assert_eq!(quoting(), [""; 0]);
-    assert!(!server.get("/loki/api/v1/delete").1.contains("first_second"));
+    assert!(!server.get("/loki/api/v1/delete").1.contains("sources_end"));
 
     // A new line wakes the monitor, which otherwise looks for deletes every few minutes.
     server.push(&[(now(), "later")]);
     server.wait_for_events("7", &["started running", "ended stopped"]);
     server.wait_for_events("8", &["started running", "ended failed"]);
     assert_eq!(quoting(), [""; 0]);
+}
+
+#[test]
+fn a_delete_erases_a_name_from_events_that_are_days_older_than_its_line() {
+    let (_dir, server) = Server::start_temp(&[FAST]);
+    let start = now() - 5 * DAY;
+    let lines = (1..=80).map(|step| {
+        let name = if step == 70 { "run_name=canary " } else { "" };
+        format!("{name}step={step} loss=0.5")
+    });
+    server.push_lines(&json!({ "pod": "training-0" }), start, 60 * MINUTE, lines);
+    let events = |filter: &str| {
+        let query = format!(r#"{{__event__="run"}} {filter}"#);
+        server.export_lines(&[("query", &query), ("since", "240h")]).len()
+    };
+    poll_until(|| events(r#"|= "canary""#) >= 2, || server.log());
+
+    let query = r#"{pod="training-0"} |= "run_name=""#;
+    let start = ((start + 68 * 60 * MINUTE) / SECOND).to_string();
+    let path = url("/loki/api/v1/delete", &[("query", query), ("start", &start)]);
+    assert_eq!(server.post(&path, "text/plain", "").0, 204);
+    server.push(&[(now(), "later")]);
+    poll_until(|| events(r#"|= "canary""#) == 0 && events("") >= 2, || server.log());
 }
 
 #[test]

@@ -113,7 +113,14 @@ impl Cluster {
         let second = self.clock.now() / SECOND;
         // All replicas receive the same push ID: an arbitrary distributor ID (`origin`) and a sequence
         // number.
-        let stamp = PushStamp { origin: 9, sequence: self.sequence, second, partial: false, imported: false };
+        let stamp = PushStamp {
+            origin: 9,
+            sequence: self.sequence,
+            second,
+            partial: false,
+            imported: false,
+            is_history: false,
+        };
         let batch = Arc::new(batch(&id, streams));
         self.pushed.extend(entries(&batch));
         for member in targets {
@@ -300,7 +307,14 @@ async fn write_through_commits_before_acknowledging() {
         let streams: Vec<_> = STREAMS.iter().map(|name| (*name, &entry[..])).collect();
         let batch = Arc::new(batch(&id, &streams));
         let second = START / SECOND;
-        let stamp = PushStamp { origin: 9, sequence: n as u64, second, partial: false, imported: false };
+        let stamp = PushStamp {
+            origin: 9,
+            sequence: n as u64,
+            second,
+            partial: false,
+            imported: false,
+            is_history: false,
+        };
         // The clock is frozen, so no takeover occurs.
         tokio::spawn(async move {
             ingester

@@ -145,14 +145,14 @@ impl<'a> Dispatcher<'a> {
         let mut ids = Ids::new();
         for group in self.ruler.groups_with_notifications(Some(&channel.tenant)) {
             let state = group.state.lock();
-            let own = state.outbox.pending().filter(|notification| notification.channel == channel.name);
-            ids.extend(own.map(|notification| notification.id.clone()));
+            ids.extend(state.outbox.backlog(&channel.name).map(|notification| notification.id.clone()));
         }
         ids
     }
 
     #[tracing::instrument(name = "ruler::notify", level = "debug", parent = None, skip_all, fields(tenant = %channel.tenant))]
     async fn attempt(&self, channel: ChannelId, eligible: Ids) -> Attempt {
+        self.drop_duplicates(&channel.tenant);
         let batches = self.next_notifications(&channel, &eligible);
         let ids: Ids = batches
             .iter()
@@ -181,7 +181,22 @@ impl<'a> Dispatcher<'a> {
             Err(failure) => Outcome::Postponed(&failure.message),
         };
         self.record(&channel.tenant, &ids, &outcome);
+        self.drop_duplicates(&channel.tenant);
         Attempt { channel, ids, result }
+    }
+
+    /// Finishes the notifications whose channel has already been told of their event.
+    fn drop_duplicates(&self, tenant: &TenantId) {
+        let mut told = BTreeSet::new();
+        let mut waiting = Vec::new();
+        for group in self.ruler.groups_with_notifications(Some(tenant)) {
+            let outbox = &group.state.lock().outbox;
+            told.extend(outbox.told_events());
+            waiting.extend(outbox.pending().filter_map(|own| Some((own.event_key()?, own.id.clone()))));
+        }
+
+        let duplicates = waiting.into_iter().filter(|(key, _)| told.contains(key)).map(|(_, id)| id);
+        self.record(tenant, &duplicates.collect(), &Outcome::Sent);
     }
 
     /// Returns the notifications of the channel's next message. A message that may have arrived already is repeated
@@ -189,18 +204,22 @@ impl<'a> Dispatcher<'a> {
     fn next_notifications(&self, channel: &ChannelId, eligible: &Ids) -> Vec<Batch> {
         // The storm of one group must not hold up the others.
         let mut groups = self.ruler.groups_with_notifications(Some(&channel.tenant));
-        groups.sort_by_cached_key(|group| group.state.lock().outbox.pending().count());
+        groups.sort_by_cached_key(|group| {
+            (group.state.lock().outbox.backlog(&channel.name).count(), group.id.is_built_in())
+        });
 
         for status in [Status::Retrying, Status::Pending] {
             let mut batches = Vec::new();
             let mut bytes = 0;
+            // A duplicate keeps waiting, in case that the receiver refuses the other.
+            let mut events = BTreeSet::new();
             for group in &groups {
                 let mut notifications = Vec::new();
-                for notification in group.state.lock().outbox.pending() {
-                    if notification.channel == channel.name
-                        && eligible.contains(&notification.id)
+                for notification in group.state.lock().outbox.backlog(&channel.name) {
+                    if eligible.contains(&notification.id)
                         && notification.status == status
                         && bytes < MAX_MESSAGE_BYTES
+                        && notification.event_key().is_none_or(|key| events.insert(key))
                     {
                         bytes += notification.payload_bytes();
                         notifications.push(notification.clone());
@@ -257,6 +276,12 @@ impl<'a> Dispatcher<'a> {
         let to_alert = |mut notification: Notification| {
             if notification.is_good_news {
                 notification.set_labels(&[("severity", "info")]);
+            }
+            if notification.omitted > 0 {
+                notification.annotate(
+                    "omitted",
+                    format!("{} further notifications did not fit into the backlog", notification.omitted),
+                );
             }
             notification.labels.insert("notification".to_owned(), notification.id);
             AlertUpdate {

@@ -133,7 +133,7 @@ impl GroupRunner {
     ///
     /// It pauses while another ruler owns the group. The next sync ends it then, but a sync needs the store.
     pub(crate) async fn run(&self) {
-        let key = self.group.id.key();
+        let key = self.group.owner_key();
         let ownership = &self.context.ownership;
         loop {
             ownership.wait_until(&key, true).await;

@@ -3,12 +3,13 @@
 //! Each page changes the ledger and the outbox in one step, so the state can be saved at any time.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::time::Duration;
 
-use skald_analysis::{Analyzer, Selection};
-use skald_model::time::TimestampExt as _;
-use skald_model::{Direction, Error, Labels, LogEntry, Result, TimeRange, Timestamp};
-use skald_monitor::Backlog;
+use skald_analysis::{Analyzer, Page, Pager, Selection};
+use skald_model::time::{MINUTE, TimestampExt as _};
+use skald_model::{Direction, Error, Kind, Labels, Result, TimeRange, rfc3339};
+use skald_monitor::{Backlogs, Novelty, Source};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -17,7 +18,7 @@ use super::notify::is_muted;
 use super::watchdog::Outcome;
 use crate::channels::ALERTMANAGER_CHANNEL;
 use crate::compiled::CompiledRule;
-use crate::outbox::Notification;
+use crate::outbox::{Notification, Outbox, Room};
 use crate::routing::Route;
 use crate::state::GroupState;
 use crate::subscription::{Ledger, Mode, Occurrence, Reference, Subscription, has_precedent};
@@ -26,7 +27,9 @@ const PAGE_ENTRIES: usize = 1000;
 /// How long one evaluation reads. The rest waits for the next.
 const READING_TIME: Duration = Duration::from_secs(10);
 /// A new group may have been stored this long before its ruler learned of it.
-const START_MARGIN: Duration = Duration::from_secs(10);
+const START_MARGIN: Duration = skald_rpc::ingester::ON_TIME;
+/// An evaluation reads this many pages of doubtful lines. A summary only names the time of the rest.
+const MAX_DOUBTFUL_PAGES: usize = 10;
 /// A later save only means more to read again after a crash.
 const PROGRESS_SAVE_DELAY: Duration = Duration::from_mins(10);
 
@@ -36,12 +39,23 @@ struct Pass<'r> {
     index: usize,
     subscription: &'r Subscription,
     channels: Vec<String>,
+    /// What went wrong without ending the evaluation.
+    problem: Option<Error>,
+}
+
+/// How much of a range is read at once. It narrows down on entries that cannot be read, so that they stop no others.
+#[derive(Clone, Copy)]
+struct Stride {
+    nanos: i64,
+    /// Whether the last range was skipped. A longer one follows, so that a long span of such entries ends soon.
+    is_skipping: bool,
 }
 
 impl GroupRunner {
     /// Starts the ledgers of new subscriptions where the group left off, which may have been with an ordinary rule.
     pub(super) fn open_ledgers(&self) {
         let mut state = self.group.state.lock();
+        let opened_at = state.last_evaluation.unwrap_or(self.now());
         let since = self.query_time(state.last_evaluation.unwrap_or(self.now().minus(START_MARGIN)));
         if state.last_evaluation.is_none() && self.group.rules.iter().any(|rule| rule.subscription.is_some())
         {
@@ -53,7 +67,7 @@ impl GroupRunner {
         for (rule, state) in self.group.rules.iter().zip(&mut state.rules) {
             if rule.subscription.is_some() {
                 state.alerts = Default::default();
-                state.ledger.get_or_insert_with(|| Ledger::new(since));
+                state.ledger.get_or_insert_with(|| Ledger::new(since, opened_at));
             } else {
                 state.ledger = None;
             }
@@ -64,15 +78,17 @@ impl GroupRunner {
     pub(super) async fn follow(&self, index: usize, subscription: &Subscription) {
         let started = Instant::now();
         let rule = &self.group.rules[index];
-        let result = Pass { runner: self, index, subscription, channels: self.channels(rule) }.run().await;
+        let mut pass =
+            Pass { runner: self, index, subscription, channels: self.channels(rule), problem: None };
+        let result = pass.run().await;
         self.group.watchdog.lock().record(index, Outcome::from_result(&result), Instant::now());
         self.metrics.evaluations.inc();
 
         let state = &mut self.group.state.lock().rules[index];
         state.evaluated_at = Some(self.now());
         state.duration_seconds = started.elapsed().as_secs_f64();
-        let previous_error =
-            std::mem::replace(&mut state.error, result.err().map(|error| error.message).unwrap_or_default());
+        let error = result.err().or(pass.problem).map(|error| error.message);
+        let previous_error = std::mem::replace(&mut state.error, error.unwrap_or_default());
         state.charge(&self.group.memory.state);
         if !state.error.is_empty() {
             self.report_failure(rule, &state.error, &previous_error);
@@ -100,56 +116,134 @@ impl GroupRunner {
 }
 
 impl Pass<'_> {
-    async fn run(&self) -> Result<()> {
+    async fn run(&mut self) -> Result<()> {
         let GroupRunner { group, context, .. } = self.runner;
         let tenant = self.runner.tenant();
         group.rules[self.index].check_access()?;
-        let feed = context.feed()?;
 
-        let (cursor, horizon) = self.ledger(|ledger| (ledger.cursor, ledger.horizon()));
-        let changes = feed.changes(tenant, &self.subscription.selector, cursor, horizon).await?;
-        if !self.subscription.selector.names_events()
-            && self.ledger(|ledger| ledger.note_possible_import(&changes))
-        {
-            tracing::warn!(
-                %tenant,
-                rule = %group.rules[self.index].rule.alert,
-                "new lines are dated before the subscription or over 26 hours ago, and may not be told; \
-                 unless this is an import, check their agent and their time zone"
-            );
+        let selector = &self.subscription.selector;
+        let cursor = self.ledger(|ledger| ledger.cursor.clone());
+        let mut changes = context.feed()?.changes(tenant, selector, &cursor).await?;
+        self.problem = changes.delay.take();
+        // After a restart, only the ledger knows that the blocks of an import are history.
+        if changes.arrivals.iter().any(|arrival| arrival.source == Source::Import) {
+            context.state_store.schedule_save(tenant, READING_TIME);
         }
-        self.ledger(|ledger| ledger.add_changes(changes));
+        self.ledger(|ledger| ledger.add_changes(changes, selector.names_events()));
         if self.channels.is_empty() {
-            self.ledger(|ledger| ledger.backlog = Backlog::default());
+            self.ledger(|ledger| ledger.backlogs = Backlogs::default());
         }
-        // While the channel is down, one digest grows instead of many.
-        if group.state.lock().outbox.pending().next().is_none() {
+
+        // While all receivers are down, one digest grows instead of many.
+        if self.channels.iter().any(|channel| group.state.lock().outbox.backlog(channel).next().is_none()) {
             self.tell(|ledger| ledger.take_digest(self.runner.now()));
         }
 
         let deadline = Instant::now() + READING_TIME;
-        while let Some(range) = self.ledger(|ledger| ledger.backlog.first()) {
-            if Instant::now() >= deadline || !group.state.lock().outbox.has_room(&group.memory.state) {
+        for novelty in [Novelty::News, Novelty::Doubtful] {
+            self.read_backlog(novelty, deadline).await?;
+        }
+        self.tell(|ledger| ledger.take_summary(self.runner.now()));
+
+        let rooms = self.rooms(&mut group.state.lock().outbox);
+        if let Some((channel, _)) = self.channels.iter().zip(rooms).find(|(_, room)| *room == Room::Stuck) {
+            let message = format!(
+                "the receiver {channel} fails and its backlog is full, so further notifications for it are only counted"
+            );
+            self.problem = Some(Error::unavailable(message));
+        }
+        Ok(())
+    }
+
+    async fn read_backlog(&mut self, novelty: Novelty, deadline: Instant) -> Result<()> {
+        let GroupRunner { group, context, .. } = self.runner;
+        let tenant = self.runner.tenant();
+        let mut stride = Stride { nanos: i64::MAX, is_skipping: false };
+        let mut pages = 0;
+
+        while let Some(first) = self.ledger(|ledger| ledger.backlogs.get(novelty).first()) {
+            let rooms = self.rooms(&mut group.state.lock().outbox);
+            if let Some((channel, _)) =
+                self.channels.iter().zip(rooms).find(|(_, room)| *room == Room::Draining)
+            {
                 return Err(Error::limit(
-                    "messages are late, because more lines match than can be read or sent",
+                    format!("messages are late, because the backlog of the receiver {channel} is full"),
                     READING_TIME,
                 ));
+            }
+            if Instant::now() >= deadline {
+                return Err(Error::limit(
+                    "messages are late, because more lines match than can be read",
+                    READING_TIME,
+                ));
+            }
+            if novelty == Novelty::Doubtful
+                && pages == MAX_DOUBTFUL_PAGES
+                && !self.subscription.selector.names_events()
+            {
+                self.ledger(|ledger| ledger.skip_doubtful(self.runner.now()));
+                break;
             }
             context.state_store.schedule_save(tenant, PROGRESS_SAVE_DELAY);
 
             let _permit = context.queue.acquire(tenant, context.max_concurrent).await?;
-            let done =
-                self.read_page(&feed.analyzer(tenant, group.definition.policy.clone())?, range).await?;
+            let analyzer = context.feed()?.analyzer(tenant, group.definition.policy.clone())?;
+            let range = TimeRange::new(first.start, first.end.min(first.start.saturating_add(stride.nanos)));
+            let length = range.end.saturating_sub(range.start);
+            let result = self.read_page(&analyzer, range, novelty).await;
+            let is_skipping = result.is_err();
+            let done = match result {
+                Ok(done) => done,
+                Err(error) if !is_permanent(&error) => return Err(error),
+                Err(_) if length > 1 && !stride.is_skipping => {
+                    stride.nanos = length / 2;
+                    continue;
+                }
+                Err(error) => {
+                    self.report_unreadable(range, &error);
+                    range
+                }
+            };
+
+            let covered = if is_skipping { length } else { stride.nanos };
+            stride = Stride { nanos: covered.saturating_mul(2), is_skipping };
+            pages += usize::from(done.end < range.end);
             self.tell(|ledger| {
-                ledger.backlog.remove(done);
+                ledger.backlogs.get_mut(novelty).remove(done);
                 ledger.shrink()
             });
         }
         Ok(())
     }
 
+    /// Tells the operator, the rule's owner and, once an hour, the receivers that the entries of `range` are skipped.
+    fn report_unreadable(&mut self, range: TimeRange, error: &Error) {
+        let GroupRunner { group, context, .. } = self.runner;
+        let now = self.runner.now();
+        let time = rfc3339::format_seconds(range.start);
+        let summary = format!("Lines from {time} on cannot be read, and some are skipped: {}", error.message);
+
+        for channel in &self.channels {
+            let mut notification = self.notification(channel, (now / (60 * MINUTE), "unreadable"));
+            notification.set_labels(&[("alertname", &group.rules[self.index].rule.alert)]);
+            notification.annotate("summary", summary.clone());
+
+            let outbox = &mut group.state.lock().outbox;
+            if outbox.iter().all(|earlier| earlier.id != notification.id) {
+                outbox.extend(vec![notification], &group.memory.state);
+                context.state_store.mark_changed(self.runner.tenant());
+            }
+        }
+        self.problem = Some(Error::invalid(summary));
+    }
+
     /// Reads the beginning of `range`, and returns how far.
-    async fn read_page(&self, analyzer: &Analyzer, mut range: TimeRange) -> Result<TimeRange> {
+    async fn read_page(
+        &self,
+        analyzer: &Analyzer,
+        mut range: TimeRange,
+        novelty: Novelty,
+    ) -> Result<TimeRange> {
         let entries = read(analyzer, &self.subscription.query, &mut range).await?;
         let occurrences = Occurrence::read(analyzer, &entries, self.subscription.mode).await?;
         let mode = self.subscription.mode;
@@ -158,6 +252,7 @@ impl Pass<'_> {
         let mut asked = BTreeSet::new();
         for (line, entry) in lines.clone() {
             if mode == Mode::New
+                && novelty == Novelty::News
                 && asked.insert(line.kind)
                 && let Some(end) = self.ledger(|ledger| ledger.unknown_until(line, self.runner.now()))
                 && has_precedent(analyzer, self.subscription, entry, line.kind, end)
@@ -167,7 +262,12 @@ impl Pass<'_> {
                 self.ledger(|ledger| ledger.learn(line));
             }
         }
-        self.tell(|ledger| ledger.add_lines(lines.map(|(line, _)| line), mode, self.runner.now()));
+        let lines = lines.map(|(line, _)| line);
+        if novelty == Novelty::News {
+            self.tell(|ledger| ledger.add_lines(lines, mode, self.runner.now()));
+        } else {
+            self.ledger(|ledger| ledger.add_late_lines(lines, mode, self.runner.now()));
+        }
 
         if self.subscription.selector.names_events() {
             self.add_events(analyzer, &occurrences, &mut range).await?;
@@ -187,19 +287,6 @@ impl Pass<'_> {
             Mode::All,
         )
         .await?;
-        let mut covered = BTreeSet::<Timestamp>::new();
-        if !matches.is_empty() {
-            for coverage in &self.runner.group.definition.covered {
-                let analyzer = Analyzer { policy: coverage.policy.clone(), ..analyzer.clone() };
-                covered.extend(
-                    read(&analyzer, &coverage.query, range)
-                        .await
-                        .or_else(none_if_too_costly)?
-                        .iter()
-                        .map(|entry| entry.timestamp),
-                );
-            }
-        }
 
         let mut events: Vec<_> = matches
             .iter()
@@ -212,7 +299,7 @@ impl Pass<'_> {
             let mut news = Vec::new();
             for (event, is_match) in events {
                 if is_match || ledger.is_recovery(event) {
-                    news.extend(ledger.add_event(event, covered.contains(&event.time)));
+                    news.extend(ledger.add_event(event, self.runner.now()));
                 }
             }
             news
@@ -224,45 +311,68 @@ impl Pass<'_> {
         access(self.runner.group.state.lock().rules[self.index].ledger.get_or_insert_default())
     }
 
+    /// Returns the room of each channel. Waiting loses nothing, so a channel counts as stuck only while it would hold up another.
+    fn rooms(&self, outbox: &mut Outbox) -> Vec<Room> {
+        let account = &self.runner.group.memory.state;
+        let rooms = Vec::from_iter(self.channels.iter().map(|channel| outbox.room(channel, account)));
+        if rooms.iter().all(|room| *room == Room::Stuck) { vec![Room::Draining; rooms.len()] } else { rooms }
+    }
+
     /// Puts what `update` returns into the outbox.
     fn tell(&self, update: impl FnOnce(&mut Ledger) -> Vec<Reference>) {
         let GroupRunner { group, context, .. } = self.runner;
-        let rule = &group.rules[self.index].rule.alert;
         let GroupState { rules, outbox, .. } = &mut *group.state.lock();
+        let references = update(rules[self.index].ledger.get_or_insert_default());
+        if references.is_empty() {
+            return;
+        }
 
-        for reference in update(rules[self.index].ledger.get_or_insert_default()) {
-            for channel in &self.channels {
-                let identity = format!("{:?}", (group.id.key(), rule, channel, reference.identity()));
-                let mut notification = Notification {
-                    id: format!("{:032x}", xxh3_128(identity.as_bytes())),
-                    rule: rule.clone(),
-                    channel: channel.clone(),
-                    fired_at: self.runner.now(),
-                    value: reference.count.to_string(),
-                    reference: Some(reference),
-                    ..Notification::default()
-                };
+        for (channel, room) in self.channels.iter().zip(self.rooms(outbox)) {
+            for reference in &references {
+                let mut notification = self.notification(channel, reference.identity());
+                notification.value = reference.count.to_string();
+                notification.reference = Some(*reference);
                 notification.annotate(
                     "summary",
                     if reference.is_for_run() { "News of a run" } else { "Matching lines" }.to_owned(),
                 );
-                outbox.push(notification);
+                outbox.push(notification, room);
             }
-            context.state_store.mark_changed(self.runner.tenant());
+            if room == Room::Stuck {
+                context.channels.count_dropped(self.runner.tenant(), channel, references.len() as u64);
+            }
+        }
+        context.state_store.mark_changed(self.runner.tenant());
+    }
+
+    /// Returns a notification without text. Its ID depends on `subject`, and not on the ruler that makes it.
+    fn notification(&self, channel: &str, subject: impl Debug) -> Notification {
+        let group = &self.runner.group;
+        let rule = &group.rules[self.index].rule.alert;
+        let identity = format!("{:?}", (group.id.key(), rule, channel, subject));
+        Notification {
+            id: format!("{:032x}", xxh3_128(identity.as_bytes())),
+            rule: rule.clone(),
+            channel: channel.to_owned(),
+            fired_at: self.runner.now(),
+            ..Notification::default()
         }
     }
 }
 
+/// Returns `true` if reading the same entries again would fail again.
+fn is_permanent(error: &Error) -> bool {
+    matches!(error.kind, Kind::InvalidArgument | Kind::TooLarge | Kind::Unprocessable)
+        || error.corrupt_block_path().is_some()
+}
+
 /// Returns the first entries in `range`, and shortens it to what they cover.
-async fn read(analyzer: &Analyzer, query: &str, range: &mut TimeRange) -> Result<Vec<LogEntry>> {
-    let entries = analyzer
-        .entries(&Selection { query: query.to_owned(), range: *range }, Direction::Forward, PAGE_ENTRIES)
-        .await?;
-    if let Some(last) = entries.get(PAGE_ENTRIES - 1) {
-        // The page also has all later entries of this timestamp.
-        range.end = last.timestamp + 1;
-    }
-    Ok(entries)
+async fn read(analyzer: &Analyzer, query: &str, range: &mut TimeRange) -> Result<Page> {
+    let mut pager =
+        Pager::new(analyzer, Selection { query: query.to_owned(), range: *range }, Direction::Forward);
+    let page = pager.next_with_all_ties(PAGE_ENTRIES).await?;
+    range.end = range.end.min(pager.remaining().start);
+    Ok(page)
 }
 
 /// A query that could only have spared a message must not hold it up for good.

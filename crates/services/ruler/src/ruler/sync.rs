@@ -182,7 +182,7 @@ impl Ruler {
         if self.tenants_with_runs.lock().contains(tenant)
             && self.context.channels.for_tenant(tenant).contains_key(DEFAULT_CHANNEL)
         {
-            let group = built_in_group(definitions.groups.values());
+            let group = built_in_group();
             definitions.groups.insert(GroupName::new(BUILT_IN_NAMESPACE, &group.name), Arc::new(group));
         }
         Ok(definitions)
@@ -327,7 +327,7 @@ impl Ruler {
     }
 
     fn owns(&self, group: &Group) -> bool {
-        self.ownership.owns(&group.id.key())
+        self.ownership.owns(&group.owner_key())
     }
 }
 

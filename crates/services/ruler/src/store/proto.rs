@@ -82,18 +82,8 @@ struct ProtoDuration {
 
 /// Encodes a rule group, prefixed with its checksum.
 pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8> {
-    let RuleGroup {
-        covered: _,
-        name,
-        interval,
-        query_offset,
-        limit,
-        labels,
-        rules,
-        policy,
-        owner,
-        is_suspended: _,
-    } = group;
+    let RuleGroup { name, interval, query_offset, limit, labels, rules, policy, owner, is_suspended: _ } =
+        group;
     let message = RuleGroupDesc {
         name: name.clone(),
         namespace: namespace.to_owned(),
@@ -128,7 +118,6 @@ pub fn decode(bytes: &[u8]) -> anyhow::Result<RuleGroup> {
     }
 
     Ok(RuleGroup {
-        covered: Vec::new(),
         name: message.name,
         interval: decode_duration(message.interval),
         query_offset: decode_duration(message.query_offset),
@@ -202,7 +191,6 @@ mod tests {
             ..Rule::default()
         };
         let group = RuleGroup {
-            covered: Vec::new(),
             name: "g".into(),
             interval: Some(Duration::from_secs(1)),
             query_offset: Some(Duration::from_secs(2)),

@@ -2,14 +2,14 @@
 //!
 //! Entries may be shown to it any number of times.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_diagnosis::Status;
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
-use skald_monitor::{Backlog, Changes, Cursor, Outages};
+use skald_monitor::{Backlog, Backlogs, Changes, Cursor, Novelty};
 use skald_runs::events::{EventKind, RunEvent};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -19,10 +19,12 @@ use super::{Mode, Occurrence};
 const DIGEST_PERIOD: Duration = Duration::from_mins(15);
 /// Another cause in lines this much later is another crash, and not a better diagnosis.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(10);
-const MIN_ZONE_OFFSET: Duration = Duration::from_mins(30);
-/// The time between two warnings of an import.
-const WARNING_PERIOD: Duration = Duration::from_hours(24);
-/// The kinds, runs and shifted streams that are remembered.
+/// A summary of doubtful entries waits until no new kind or run has been found for this time, but no longer than [`MAX_SUMMARY_DELAY`].
+const SUMMARY_QUIET: Duration = Duration::from_secs(30);
+const MAX_SUMMARY_DELAY: Duration = Duration::from_hours(1);
+/// Stands for all streams in [`Ledger::earlier_starts`].
+const ANY_STREAM: u64 = 0;
+/// The kinds, runs and streams that are remembered.
 pub(super) const CAPACITY: usize = 5000;
 /// A service may have this many new kinds at once, and as many in each [`DIGEST_PERIOD`]. Further ones count as one, so that they
 /// do not hold up those of others.
@@ -34,15 +36,19 @@ const ITEM_BYTES: usize = 768;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Ledger {
-    /// When the subscription began. Older lines are news only in `shifted` streams.
+    /// Entries are new from this timestamp on.
     since: Timestamp,
+    /// When the subscription began. What arrives from then on is new at any timestamp.
+    opened_at: Timestamp,
+    /// Replaces `since` for the streams that have received older lines after `opened_at`. A range of time also has the lines of other
+    /// streams, which were there before.
+    earlier_starts: BTreeMap<u64, Timestamp>,
     pub(crate) cursor: Cursor,
-    outages: Outages,
     /// Where the entries are that arrived before the cursor, and are yet to be read.
-    pub(crate) backlog: Backlog,
-    shifted: BTreeSet<u64>,
-    #[serde(skip)]
-    import_noted_at: Timestamp,
+    #[serde(flatten)]
+    pub(crate) backlogs: Backlogs,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    summary: Option<Summary>,
     kinds: BTreeMap<u64, Kind>,
     runs: BTreeMap<u64, Told>,
     /// When each service will have its whole allowance of new kinds again.
@@ -51,6 +57,14 @@ pub(crate) struct Ledger {
     digest_at: Option<Timestamp>,
     /// The last line of the kinds that were forgotten for lack of room.
     forgotten_until: Timestamp,
+}
+
+/// The [doubtful](Novelty::Doubtful) entries that wait for their one message.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Summary {
+    reference: Reference,
+    due_at: Timestamp,
+    deadline: Timestamp,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -72,8 +86,6 @@ pub(crate) struct Told {
     signature: u64,
     /// The number of messages so far.
     sequence: u64,
-    /// Whether another rule has said it.
-    is_covered: bool,
     /// Whether a message was withdrawn, because its event had been erased. An earlier attempt may have delivered it.
     is_owed: bool,
 }
@@ -98,6 +110,10 @@ pub(crate) enum News {
     Repeats,
     /// Lines of too many kinds.
     Burst,
+    /// A summary of doubtful entries. `is_partial` if there were too many to count.
+    Late {
+        is_partial: bool,
+    },
     /// `identity` does not depend on when the event was written.
     Run {
         identity: u64,
@@ -106,41 +122,37 @@ pub(crate) enum News {
 }
 
 impl Ledger {
-    pub(crate) fn new(since: Timestamp) -> Self {
-        Self { since, cursor: Cursor::new(since), ..Self::default() }
+    pub(crate) fn new(since: Timestamp, opened_at: Timestamp) -> Self {
+        Self { since, opened_at, cursor: Cursor::new(since), ..Self::default() }
     }
 
-    /// Returns the oldest timestamp that an arrival can have and still be news.
-    pub(crate) fn horizon(&self) -> Timestamp {
-        self.outages.horizon(self.cursor.time)
-    }
-
-    /// Returns `true`, at most once a day, if `changes` have lines that are too old for news. They may be new ones in local time, or
-    /// the backlog of an agent.
-    pub(crate) fn note_possible_import(&mut self, changes: &Changes) -> bool {
-        let now = self.cursor.time;
-        let oldest = self.since.min(now.minus(MIN_ZONE_OFFSET)).max(self.horizon());
-        let is_due = now.since(self.import_noted_at) > WARNING_PERIOD
-            && changes.ranges.iter().any(|range| !range.is_empty() && range.end < oldest);
-        if is_due {
-            self.import_noted_at = now;
+    /// Adds the arrivals to the backlogs, and advances the cursor. Events say themselves whether they are new.
+    pub(crate) fn add_changes(&mut self, changes: Changes, is_for_events: bool) {
+        if Novelty::new(false, self.since, self.cursor.time) != Novelty::News
+            && self.backlogs.ranges().next().is_none()
+        {
+            self.earlier_starts.clear();
         }
-        is_due
-    }
-
-    pub(crate) fn add_changes(&mut self, changes: Changes) {
-        let oldest = changes.shifted.iter().map(|stream| stream.times.start).fold(self.since, Timestamp::min);
-        let news = TimeRange::new(oldest.max(self.horizon()), Timestamp::MAX);
-        for range in changes.ranges {
-            self.backlog.add(range.intersect(&news));
+        for late in
+            changes.late.iter().filter(|late| late.received >= self.opened_at && late.oldest < self.since)
+        {
+            let has_room = self.earlier_starts.len() < CAPACITY;
+            let stream =
+                if has_room { late.labels.as_ref().map_or(ANY_STREAM, hash_stream) } else { ANY_STREAM };
+            let start = self.earlier_starts.entry(stream).or_insert(late.oldest);
+            *start = late.oldest.min(*start);
         }
 
-        if self.horizon() > self.since {
-            self.shifted.clear();
+        for arrival in changes.arrivals {
+            self.backlogs.add(arrival);
         }
-        let room = CAPACITY - self.shifted.len().min(CAPACITY);
-        self.shifted.extend(changes.shifted.iter().map(|stream| hash_stream(&stream.labels)).take(room));
-        self.outages.note_step(self.cursor.time, changes.cursor.time);
+        *self.backlogs.get_mut(Novelty::History) = Backlog::default();
+        if !is_for_events {
+            let start = self.earlier_starts.values().copied().fold(self.since, Timestamp::min);
+            for novelty in Novelty::BY_URGENCY {
+                self.backlogs.get_mut(novelty).remove(TimeRange::new(Timestamp::MIN, start));
+            }
+        }
         self.cursor = changes.cursor;
     }
 
@@ -166,7 +178,8 @@ impl Ledger {
     }
 
     fn is_recent(&self, line: &Occurrence) -> bool {
-        line.time >= self.since || self.shifted.contains(&line.stream)
+        let starts = [line.stream, ANY_STREAM].map(|stream| self.earlier_starts.get(&stream));
+        line.time >= self.since || starts.into_iter().flatten().any(|start| line.time >= *start)
     }
 
     /// Notes `lines`, oldest first, and returns what is to be told at once.
@@ -183,7 +196,7 @@ impl Ledger {
             }
             let is_in_burst = self.is_in_burst(line, now);
             let kind = self.kinds.entry(if is_in_burst { line.service } else { line.kind }).or_default();
-            let is_new = kind.newest.is_empty() || line.time.since(kind.last()) > mode.memory();
+            let is_new = kind.is_new(line, mode);
             if !kind.advance(line) {
                 continue;
             }
@@ -206,15 +219,60 @@ impl Ledger {
         new_kinds.into_values().collect()
     }
 
-    /// Returns `true` if `event` says that a run goes on whose incident was told.
-    pub(crate) fn is_recovery(&self, event: &Occurrence) -> bool {
-        self.runs
-            .get(&event.kind)
-            .is_some_and(|told| told.is_owed || (told.status.is_incident() && !told.is_covered))
+    /// Notes doubtful `lines`. A summary that has only repeats waits as long as a digest.
+    pub(crate) fn add_late_lines<'o>(
+        &mut self,
+        lines: impl Iterator<Item = &'o Occurrence>,
+        mode: Mode,
+        now: Timestamp,
+    ) {
+        for line in lines {
+            if !self.is_recent(line) {
+                continue;
+            }
+            let kind = self.kinds.entry(line.kind).or_default();
+            let is_new = kind.is_new(line, mode);
+            if kind.advance(line) && (is_new || mode == Mode::All) {
+                self.summary(line, is_new, now).add(line);
+            }
+        }
     }
 
-    /// Notes an event, and returns its reference if it is news.
-    pub(crate) fn add_event(&mut self, occurrence: &Occurrence, is_covered: bool) -> Option<Reference> {
+    /// Returns the summary to which `entry` is to be added.
+    fn summary(&mut self, entry: &Occurrence, is_new: bool, now: Timestamp) -> &mut Reference {
+        let summary = self.summary.get_or_insert(Summary {
+            reference: Reference::new(entry, News::Late { is_partial: false }),
+            due_at: now.plus(DIGEST_PERIOD),
+            deadline: now.plus(MAX_SUMMARY_DELAY),
+        });
+        if is_new {
+            summary.due_at = summary.deadline.min(now.plus(SUMMARY_QUIET));
+        }
+        &mut summary.reference
+    }
+
+    /// Has the summary cover the rest of the doubtful backlog without reading it.
+    pub(crate) fn skip_doubtful(&mut self, now: Timestamp) {
+        for range in std::mem::take(self.backlogs.get_mut(Novelty::Doubtful)).ranges() {
+            let summary = self.summary(&Occurrence { time: range.start, ..Occurrence::default() }, true, now);
+            summary.first = summary.first.min(range.start);
+            summary.last = summary.last.max(range.end - 1);
+            summary.news = News::Late { is_partial: true };
+        }
+    }
+
+    /// Returns the summary of the doubtful entries, if it is due.
+    pub(crate) fn take_summary(&mut self, now: Timestamp) -> Vec<Reference> {
+        Vec::from_iter(self.summary.take_if(|summary| summary.due_at <= now).map(|summary| summary.reference))
+    }
+
+    /// Returns `true` if `event` says that a run goes on whose incident was told.
+    pub(crate) fn is_recovery(&self, event: &Occurrence) -> bool {
+        self.runs.get(&event.kind).is_some_and(|told| told.is_owed || told.status.is_incident())
+    }
+
+    /// Notes an event, and returns its reference if it is to be told at once.
+    pub(crate) fn add_event(&mut self, occurrence: &Occurrence, now: Timestamp) -> Option<Reference> {
         let event = occurrence.event.as_deref()?;
         let before = self.runs.get(&occurrence.kind).copied().unwrap_or_default();
         let told = Told {
@@ -223,7 +281,6 @@ impl Ledger {
             status: event.run.status,
             signature: xxh3_64(event.run.signature.as_bytes()),
             sequence: before.sequence + 1,
-            is_covered,
             is_owed: false,
         };
         if !self.is_news(event, &told, &before) {
@@ -231,18 +288,24 @@ impl Ledger {
         }
 
         self.runs.insert(occurrence.kind, told);
+        if event.is_late {
+            self.summary(occurrence, true, now).add(occurrence);
+            return None;
+        }
+
         let identity = xxh3_64(
             format!("{} {} {} {}", told.status, told.signature, told.sequence, event.locator.first)
                 .as_bytes(),
         );
-        (!is_covered)
-            .then(|| Reference { count: 1, ..Reference::new(occurrence, News::Run { identity, before }) })
+        Some(Reference { count: 1, ..Reference::new(occurrence, News::Run { identity, before }) })
     }
 
     fn is_news(&self, event: &RunEvent, told: &Told, before: &Told) -> bool {
+        // A sequel of an incident from before the subscription is no news either.
         let is_sequel = event.kind == EventKind::Revised
             || (event.kind == EventKind::Ended && matches!(told.status, Status::Stalled | Status::Lost));
-        let is_old = event.is_history || (is_sequel && told.last_line < self.since);
+        let is_earlier = told.time < self.since || (is_sequel && told.last_line < self.since);
+        let is_old = event.is_history || (is_earlier && !event.is_late);
         if told.time <= before.time || (is_old && !before.is_owed) {
             return false;
         }
@@ -280,6 +343,10 @@ impl Ledger {
 
     /// Takes back a notification whose entry is gone. What remains of its kind is read again, and is then news.
     pub(crate) fn withdraw(&mut self, reference: &Reference, now: Timestamp) {
+        if matches!(reference.news, News::Late { .. }) {
+            return;
+        }
+
         let mut range = TimeRange::inclusive(reference.first, now.max(reference.last));
         if let News::Run { before, .. } = reference.news {
             if let Some(told) =
@@ -292,11 +359,11 @@ impl Ledger {
         } else if let Some(Kind { repeats: Some(repeats), .. }) = self.kinds.remove(&reference.kind) {
             range = range.hull(&repeats.times());
         }
-        self.backlog.add(range);
+        self.backlogs.get_mut(Novelty::News).add(range);
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        ITEM_BYTES * (self.kinds.len() + self.runs.len() + self.shifted.len())
+        ITEM_BYTES * (self.kinds.len() + self.runs.len() + self.earlier_starts.len())
     }
 }
 
@@ -310,6 +377,10 @@ fn remove_oldest<T>(items: &mut BTreeMap<u64, T>, time: impl Fn(&T) -> Timestamp
 impl Kind {
     fn last(&self) -> Timestamp {
         self.newest.values().copied().max().unwrap_or_default()
+    }
+
+    fn is_new(&self, line: &Occurrence, mode: Mode) -> bool {
+        self.newest.is_empty() || line.time.since(self.last()) > mode.memory()
     }
 
     /// Returns `false` if `line`, or a later one that covers it, has been counted.
@@ -356,6 +427,13 @@ impl Reference {
         matches!(self.news, News::Run { .. })
     }
 
+    /// Returns a hash in which the notifications of one event agree, whichever subscription has made them.
+    pub(crate) fn event_key(&self) -> Option<u64> {
+        let is_shared = self.is_for_run() || matches!(self.news, News::Late { .. });
+        is_shared
+            .then(|| xxh3_64(format!("{} {} {} {}", self.kind, self.first, self.last, self.count).as_bytes()))
+    }
+
     /// Returns what is the same if another ruler tells it again.
     pub(crate) fn identity(&self) -> [u64; 2] {
         [self.kind, if let News::Run { identity, .. } = self.news { identity } else { self.first as u64 }]
@@ -364,9 +442,13 @@ impl Reference {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
     use skald_diagnosis::{Rfc3339, Run};
+    use skald_model::Labels;
     use skald_model::time::{DAY, SECOND};
+    use skald_monitor::{Arrival, LateArrival, Source};
 
     use super::*;
 
@@ -380,7 +462,7 @@ mod tests {
         #[test]
         fn counts_each_line_once_however_often_it_is_read(lines in prop::collection::vec((0..3u64, 0..20u64), 1..80), overlap in 0..30usize) {
             let lines: Vec<_> = lines.into_iter().zip(0..).map(|((kind, stream), offset)| line(offset, kind, stream)).collect();
-            let mut ledger = Ledger::new(START);
+            let mut ledger = Ledger::new(START, START);
             let mut told = Vec::new();
             for end in 0..lines.len() {
                 told.extend(ledger.add_lines(lines[end.saturating_sub(overlap)..=end].iter(), Mode::All, START));
@@ -395,7 +477,7 @@ mod tests {
 
     #[test]
     fn a_kind_is_new_again_after_a_quiet_week() {
-        let mut ledger = Ledger::new(START);
+        let mut ledger = Ledger::new(START, START);
         let told = [0, 6, 12, 20]
             .map(|day| ledger.add_lines([line(day * DAY, 1, 1)].iter(), Mode::New, START).len());
         assert_eq!(told, [1, 0, 0, 1]);
@@ -403,32 +485,47 @@ mod tests {
     }
 
     #[test]
-    fn says_once_a_day_that_lines_pass_for_an_import() {
-        let mut ledger = Ledger::new(START);
-        let noted = [(0, 0), (0, DAY / 3), (0, DAY / 3), (9, DAY), (9, 3 * DAY)].map(|(day, age)| {
-            let now = START + day * DAY;
-            let ranges = vec![TimeRange::inclusive(now - age, now - age)];
-            ledger.cursor = Cursor::new(now);
-            ledger.note_possible_import(&Changes { ranges, ..Changes::default() })
-        });
-        assert_eq!(noted, [false, true, false, false, true]);
+    fn a_line_from_before_the_subscription_is_new_only_if_it_has_arrived_since() {
+        let [behind, other] = ["behind", "other"].map(|app| Labels::from_pairs([("app", app)]));
+        let oldest = START - DAY / 4;
+        let late = |labels: &Labels, received| LateArrival { labels: Some(labels.clone()), received, oldest };
+        let changes = Changes {
+            arrivals: vec![Arrival {
+                times: TimeRange::new(oldest - DAY / 4, START),
+                received: START,
+                source: Source::Push,
+            }],
+            late: vec![late(&behind, START + SECOND), late(&other, START - SECOND)],
+            ..Changes::default()
+        };
+
+        let mut ledger = Ledger::new(START, START);
+        ledger.add_changes(changes, false);
+        assert_eq!(ledger.backlogs.get(Novelty::News).first(), Some(TimeRange::new(oldest, START)));
+
+        let lines = [line(-DAY / 4, 1, hash_stream(&behind)), line(-DAY / 4, 2, hash_stream(&other))];
+        let told = ledger.add_lines(lines.iter(), Mode::All, START);
+        assert_eq!(Vec::from_iter(told.iter().map(|reference| reference.kind)), [1]);
     }
 
     #[test]
-    fn reads_what_agents_have_held_back_during_an_outage() {
-        let mut ledger = Ledger::new(START);
-        let cursor = Cursor::new(START + 5 * DAY);
-        ledger.add_changes(Changes { cursor, ..Changes::default() });
-        ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
+    fn doubtful_lines_share_one_summary_once_they_have_stopped_coming() {
+        let lines = Vec::from_iter((1..=41).map(|kind| line(kind as i64, kind, 1)));
+        let now = START + 9 * DAY;
+        let mut ledger = Ledger::new(START, START);
+        ledger.add_late_lines(lines[..30].iter(), Mode::All, now);
+        ledger.add_late_lines(lines.iter(), Mode::All, now + 20 * SECOND);
+        assert_eq!(ledger.take_summary(now + 40 * SECOND), []);
 
-        let held_back = TimeRange::new(START + SECOND, START + DAY / 2);
-        ledger.add_changes(Changes { ranges: vec![held_back], cursor, ..Changes::default() });
-        assert_eq!(ledger.backlog.first(), Some(held_back));
+        let [summary] = ledger.take_summary(now + 50 * SECOND)[..] else { panic!("{ledger:?}") };
+        assert_eq!((summary.count, summary.times()), (41, TimeRange::inclusive(START + 1, START + 41)));
+        ledger.add_late_lines(lines.iter(), Mode::All, now + 60 * SECOND);
+        assert_eq!(ledger.take_summary(Timestamp::MAX), []);
     }
 
     #[test]
     fn tells_of_retries_as_often_as_of_a_crash_loop() {
-        let mut ledger = Ledger::new(START);
+        let mut ledger = Ledger::new(START, START);
         let told = [1, 2, 20].map(|minute| {
             let time = START + minute * 60 * SECOND;
             let event = RunEvent {
@@ -437,17 +534,18 @@ mod tests {
                 locator: Default::default(),
                 corrects: None,
                 is_history: false,
+                is_late: false,
                 run: Run { status: Status::Running, last: Rfc3339(time), ..Run::default() },
             };
             let occurrence = Occurrence { time, event: Some(Box::new(event)), ..Occurrence::default() };
-            ledger.add_event(&occurrence, false).is_some()
+            ledger.add_event(&occurrence, START).is_some()
         });
         assert_eq!(told, [true, false, true]);
     }
 
     #[test]
     fn says_when_it_has_overflowed() {
-        let mut ledger = Ledger::new(START);
+        let mut ledger = Ledger::new(START, START);
         ledger.add_lines(
             Vec::from_iter((0..=CAPACITY).map(|kind| line(kind as i64, kind as u64, 1))).iter(),
             Mode::New,
@@ -468,7 +566,7 @@ mod tests {
             (1..=6000).map(|kind| Occurrence { service: 0, ..line(kind as i64, kind, 1) }).collect();
         lines.push(line(7000, 7000, 2));
 
-        let mut ledger = Ledger::new(START);
+        let mut ledger = Ledger::new(START, START);
         assert_eq!(ledger.add_lines(lines.iter(), Mode::New, START).len(), MAX_BURST_KINDS as usize + 1);
 
         let after_the_flood = Occurrence { service: 0, ..line(8000, 8000, 1) };

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use skald_analysis::{Analyzer, Selection};
+use skald_analysis::{Analyzer, Pager, Selection};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
@@ -56,6 +56,7 @@ impl Occurrence {
             return Ok(Vec::new());
         }
 
+        // The copies share their lines and labels with the page, which has reserved them.
         let entries = entries.to_vec();
         let classify = move |_: &_| {
             let mut signatures = HashMap::new();
@@ -137,11 +138,20 @@ pub(crate) async fn has_precedent(
     query.extend(words.map(|word| format!(" |= {}", quote(word))));
 
     let range = TimeRange::new(entry.timestamp.minus(subscription.mode.memory()), end.min(entry.timestamp));
-    let entries = analyzer.entries(&Selection { query, range }, Direction::Backward, PRECEDENT_LINES).await?;
-    Ok(Occurrence::read(analyzer, &entries, subscription.mode)
-        .await?
-        .iter()
-        .any(|earlier| earlier.kind == kind))
+    let mut pager = Pager::new(analyzer, Selection { query, range }, Direction::Backward);
+    let mut lines = 0;
+    while !pager.is_done() && lines < PRECEDENT_LINES {
+        let page = pager.next(PRECEDENT_LINES - lines).await?;
+        lines += page.len();
+        if Occurrence::read(analyzer, &page, subscription.mode)
+            .await?
+            .iter()
+            .any(|earlier| earlier.kind == kind)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 #[cfg(test)]

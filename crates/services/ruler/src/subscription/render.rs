@@ -3,12 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use skald_analysis::pager::abridge;
 use skald_analysis::records::{self, StoredRecord};
-use skald_analysis::{Analyzer, Selection};
+use skald_analysis::{Analyzer, Page, Pager, Selection};
 use skald_diagnosis::{RetryVerdict, Run, Status};
 use skald_literals::units::format_prometheus_duration;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events};
+use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events, rfc3339};
 use skald_records::Exception;
 use skald_records::signature::title;
 use skald_runs::events::{EventKind, RunEvent};
@@ -27,6 +28,7 @@ const PAGE_EVENTS: usize = 500;
 const EXCERPT_BYTES: usize = 260;
 /// A link shows this much around the lines.
 const LINK_MARGIN: Duration = Duration::from_mins(1);
+const LATE_ADVICE: &str = "Unless somebody has sent old logs, an agent was cut off, or a clock is wrong.";
 const PLACE_KEYS: [&str; 5] = ["pod", "k8s_pod_name", "host", "instance", "filename"];
 
 /// Renders the notifications of one subscription, best in the order of their times.
@@ -34,8 +36,10 @@ pub(crate) struct Renderer<'r> {
     analyzer: Analyzer,
     rule: &'r Rule,
     subscription: &'r Subscription,
-    /// The entries that were read last, by their time and kind.
-    page: HashMap<(Timestamp, u64), LogEntry>,
+    /// The entries that were read last.
+    page: Page,
+    /// The positions in `page`, by time and kind.
+    positions: HashMap<(Timestamp, u64), usize>,
     rendered: usize,
     /// The signatures whose incidents have been counted.
     counted: HashSet<String>,
@@ -43,7 +47,15 @@ pub(crate) struct Renderer<'r> {
 
 impl<'r> Renderer<'r> {
     pub(crate) fn new(analyzer: Analyzer, rule: &'r Rule, subscription: &'r Subscription) -> Self {
-        Self { analyzer, rule, subscription, page: HashMap::new(), rendered: 0, counted: HashSet::new() }
+        Self {
+            analyzer,
+            rule,
+            subscription,
+            page: Page::default(),
+            positions: HashMap::new(),
+            rendered: 0,
+            counted: HashSet::new(),
+        }
     }
 
     /// Returns `false` if the entry is gone.
@@ -52,10 +64,6 @@ impl<'r> Renderer<'r> {
         notification: &mut Notification,
         reference: &Reference,
     ) -> Result<bool> {
-        let Some(entry) = self.find(reference).await? else { return Ok(false) };
-        self.rendered += 1;
-        let is_detailed = self.rendered <= MAX_DETAILED;
-
         let fixed = |(_, value): &(String, String)| !value.is_empty() && !value.contains("{{");
         notification.labels = self.rule.labels.clone().into_iter().filter(fixed).collect();
         notification.annotations = self
@@ -67,6 +75,13 @@ impl<'r> Renderer<'r> {
             .filter(|(name, _)| !name.starts_with("skald_"))
             .collect();
         notification.set_labels(&[("alertname", &self.rule.alert)]);
+        if let News::Late { is_partial } = reference.news {
+            return self.describe_late(notification, reference, is_partial).await;
+        }
+
+        let Some(entry) = self.find(reference).await? else { return Ok(false) };
+        self.rendered += 1;
+        let is_detailed = self.rendered <= MAX_DETAILED;
 
         if reference.is_for_run()
             && let Some(mut event) = RunEvent::parse(entry.timestamp, &entry.line)
@@ -96,7 +111,7 @@ impl<'r> Renderer<'r> {
 
     async fn find(&mut self, reference: &Reference) -> Result<Option<LogEntry>> {
         let Reference { last, kind, .. } = *reference;
-        if !self.page.contains_key(&(last, kind)) {
+        if !self.positions.contains_key(&(last, kind)) {
             let selection = if reference.is_for_run() {
                 Selection {
                     query: self.subscription.selector.to_string(),
@@ -105,15 +120,77 @@ impl<'r> Renderer<'r> {
             } else {
                 Selection { query: self.subscription.query.clone(), range: TimeRange::inclusive(last, last) }
             };
-            let entries = self.analyzer.entries(&selection, Direction::Forward, PAGE_EVENTS).await?;
-            let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
-            self.page = occurrences
-                .iter()
-                .map(|occurrence| (occurrence.time, occurrence.kind))
-                .zip(entries)
-                .collect();
+            let mut pager = Pager::new(&self.analyzer, selection, Direction::Forward);
+            while pager.remaining().contains(last) && !self.positions.contains_key(&(last, kind)) {
+                // One page is in memory at a time.
+                self.positions.clear();
+                self.page = Page::default();
+                self.page = pager.next(PAGE_EVENTS).await?;
+
+                self.index(self.page.to_vec()).await?;
+                if !self.positions.contains_key(&(last, kind)) {
+                    // The subscription may have seen the entry in this form.
+                    self.index(self.page.iter().map(abridge).collect()).await?;
+                }
+            }
         }
-        Ok(self.page.get(&(last, kind)).cloned())
+        Ok(self.positions.get(&(last, kind)).map(|position| self.page[*position].clone()))
+    }
+
+    /// Adds the positions of `entries`, which correspond to those of the page.
+    async fn index(&mut self, entries: Vec<LogEntry>) -> Result<()> {
+        let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
+        self.positions
+            .extend(occurrences.iter().map(|occurrence| (occurrence.time, occurrence.kind)).zip(0..));
+        Ok(())
+    }
+
+    /// Describes the summary of doubtful entries, with the newest of them as examples. Returns `false` if all its lines are gone.
+    async fn describe_late(
+        &self,
+        notification: &mut Notification,
+        reference: &Reference,
+        is_partial: bool,
+    ) -> Result<bool> {
+        let selection = Selection { query: self.subscription.query.clone(), range: reference.times() };
+        let entries = skald_analysis::Pager::new(&self.analyzer, selection, Direction::Backward)
+            .next(PAGE_EVENTS)
+            .await?;
+        let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
+
+        let mut kinds = HashSet::new();
+        let mut examples = Vec::new();
+        for (occurrence, entry) in occurrences.iter().zip(entries.iter()) {
+            let example = match occurrence.event.as_deref() {
+                Some(RunEvent { is_late: false, .. }) => continue,
+                Some(RunEvent { run, .. }) => {
+                    format!("Run {} ({}){}", run.title(), run.status, phrase(": ", &run.cause))
+                }
+                None => String::from_utf8_lossy(&entry.line).into_owned(),
+            };
+            if examples.len() < MAX_DETAILED && kinds.insert(occurrence.kind) {
+                examples.push(excerpt(&example, ""));
+            }
+        }
+
+        let is_for_runs = self.subscription.is_for_runs();
+        let count = reference.count;
+        let noun = if is_for_runs { "run" } else { "line" };
+        let subject = match count {
+            _ if is_partial => format!("Many {noun}s"),
+            1 => format!("1 {noun}"),
+            _ => format!("{count} {noun}s"),
+        };
+        let end = rfc3339::format_seconds(reference.last.plus(Duration::from_secs(1)));
+        notification.annotate("summary", format!("{subject} from before {end} arrived over a day late"));
+        examples.insert(0, LATE_ADVICE.to_owned());
+        notification.annotate("description", examples.join("\n"));
+        notification.set_labels(&[("late", "true")]);
+        notification.cause = notification.id.clone();
+        notification.view =
+            if is_for_runs { with_times("tab=runs", reference) } else { self.view(reference) };
+        // Erased events are written again, so their runs remain to be told.
+        Ok(is_for_runs || !entries.is_empty())
     }
 
     async fn last_metrics(&self, run: &Run) -> Option<String> {
@@ -188,8 +265,12 @@ impl<'r> Renderer<'r> {
     fn view(&self, reference: &Reference) -> String {
         let named = self.rule.annotations.get(VIEW_ANNOTATION).cloned();
         let page = named.unwrap_or_else(|| encode(&[("query", &self.subscription.query)]));
-        format!("{page}&from={}&to={}", reference.first.minus(LINK_MARGIN), reference.last.plus(LINK_MARGIN))
+        with_times(&page, reference)
     }
+}
+
+fn with_times(page: &str, reference: &Reference) -> String {
+    format!("{page}&from={}&to={}", reference.first.minus(LINK_MARGIN), reference.last.plus(LINK_MARGIN))
 }
 
 fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labels) {

@@ -96,6 +96,7 @@ impl Calls<'_> {
                 second: now() / SECOND,
                 partial: false,
                 imported: false,
+                is_history: false,
             },
             batch: Arc::new(Batch { streams, entries: entries() }),
             write_through: false,
@@ -175,7 +176,7 @@ impl Calls<'_> {
             PushStream { labels: PushLabels::Text(r#"{app="b"}"#.into()), entries: 0..2 },
             PushStream { labels: PushLabels::Text("{app=".into()), entries: 2..3 },
         ];
-        let push = Push { streams, entries: entries(), imported: false };
+        let push = Push { streams, entries: entries(), ..Push::default() };
         let client = DistributorClient::new(self.connect("distributor-push"));
         let rejections = self.runtime.block_on(client.push(&tenant(), push)).unwrap();
         assert_eq!(rejections.iter().collect::<Vec<_>>(), [(2, DiscardReason::InvalidLabels)]);
