@@ -10,6 +10,7 @@ use skald_analysis::{Analyzer, Page, Pager, Selection};
 use skald_model::time::{MINUTE, TimestampExt as _};
 use skald_model::{Direction, Error, Kind, Labels, Result, TimeRange, rfc3339};
 use skald_monitor::{Backlogs, Novelty, Source};
+use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -124,7 +125,7 @@ impl Pass<'_> {
         let selector = &self.subscription.selector;
         let cursor = self.ledger(|ledger| ledger.cursor.clone());
         let mut changes = context.feed()?.changes(tenant, selector, &cursor).await?;
-        self.problem = changes.delay.take();
+        let delay = changes.delay.take();
         // After a restart, only the ledger knows that the blocks of an import are history.
         if changes.arrivals.iter().any(|arrival| arrival.source == Source::Import) {
             context.state_store.schedule_save(tenant, READING_TIME);
@@ -137,6 +138,11 @@ impl Pass<'_> {
         // While all receivers are down, one digest grows instead of many.
         if self.channels.iter().any(|channel| group.state.lock().outbox.backlog(channel).next().is_none()) {
             self.tell(|ledger| ledger.take_digest(self.runner.now()));
+        }
+
+        // Without those ingesters, a query would fail, or under `query_partial_data` omit their lines.
+        if let Some(error) = delay {
+            return Err(error);
         }
 
         let deadline = Instant::now() + READING_TIME;
@@ -239,13 +245,18 @@ impl Pass<'_> {
 
     /// Reads the beginning of `range`, and returns how far.
     async fn read_page(
-        &self,
+        &mut self,
         analyzer: &Analyzer,
         mut range: TimeRange,
         novelty: Novelty,
     ) -> Result<TimeRange> {
         let entries = read(analyzer, &self.subscription.query, &mut range).await?;
         let occurrences = Occurrence::read(analyzer, &entries, self.subscription.mode).await?;
+        if let Some(warning) =
+            entries.warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT_WARNING))
+        {
+            self.report_unreadable(range, &Error::unavailable(warning.clone()));
+        }
         let mode = self.subscription.mode;
         let lines = occurrences.iter().zip(&entries).filter(|(occurrence, _)| occurrence.event.is_none());
 

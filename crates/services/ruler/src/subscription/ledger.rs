@@ -289,7 +289,9 @@ impl Ledger {
 
         self.runs.insert(occurrence.kind, told);
         if event.is_late {
-            self.summary(occurrence, true, now).add(occurrence);
+            let summary = self.summary(occurrence, true, now);
+            summary.add(occurrence);
+            summary.first = summary.first.min(told.last_line);
             return None;
         }
 
