@@ -25,6 +25,9 @@ pub(super) struct Event {
     pub(super) time: Timestamp,
     #[serde(skip)]
     pub(super) written_at: Timestamp,
+    /// Whether its push has failed, so that it may not be stored.
+    #[serde(skip)]
+    pub(super) is_unacknowledged: bool,
     #[serde(rename = "event")]
     pub(super) kind: String,
     pub(super) run: String,
@@ -83,7 +86,9 @@ fn false_alarm(program: &Program, events: &[&Event]) -> Option<String> {
     let is_true =
         |event: &Event| program.incident.as_ref().is_some_and(|incident| incident.status == event.status);
     // Nothing tells such a silence from that of a dead machine.
-    let is_unheard = program.agent_outage.end - program.agent_outage.start > 5 * MINUTE;
+    // If its clock is behind, that holds for any silence before the monitor has measured the clock.
+    let is_unheard =
+        program.agent_outage.end - program.agent_outage.start > 5 * MINUTE || program.skew < -5 * MINUTE;
 
     // Nor an error that is the last word from one that was fatal.
     let is_excused =
@@ -123,7 +128,9 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
 }
 
 fn uncorrected(events: &[&Event]) -> Option<String> {
-    let last_alarm = events.iter().rposition(|event| INCIDENTS.contains(&event.status.as_str()))?;
+    let last_alarm = events
+        .iter()
+        .rposition(|event| !event.is_unacknowledged && INCIDENTS.contains(&event.status.as_str()))?;
     let later = &events[last_alarm + 1..];
     (!later.is_empty() && later.iter().all(|event| event.corrects.is_none()))
         .then(|| "it went on without a correction".to_owned())

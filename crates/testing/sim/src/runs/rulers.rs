@@ -196,13 +196,26 @@ impl Rulers {
 #[async_trait]
 impl skald_rpc::Distributor for Recorder {
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
+        let mut indexes = Vec::new();
         for entry in &push.entries.refs {
             if let Ok(event) = serde_json::from_slice::<Event>(push.entries.line(entry)) {
-                let event = Event { time: entry.timestamp, written_at: self.cluster.now(), ..event };
+                let event = Event {
+                    time: entry.timestamp,
+                    written_at: self.cluster.now(),
+                    is_unacknowledged: true,
+                    ..event
+                };
                 trace_event!(self.cluster.0.trace, "write {event:?}");
-                self.written.lock().push(event);
+                let mut written = self.written.lock();
+                indexes.push(written.len());
+                written.push(event);
             }
         }
-        self.distributor.push(tenant, push).await
+
+        let rejections = self.distributor.push(tenant, push).await?;
+        for index in indexes {
+            self.written.lock()[index].is_unacknowledged = false;
+        }
+        Ok(rejections)
     }
 }
