@@ -14,12 +14,12 @@ mod commands;
 mod disk;
 mod fd_limit;
 mod format_level;
-#[cfg(test)]
-mod inflation_tests;
 mod last_start;
 mod node;
 mod servers;
 mod stores;
+#[cfg(test)]
+mod tests;
 
 use std::io::Write as _;
 use std::path::Path;
