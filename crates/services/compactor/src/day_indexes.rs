@@ -218,7 +218,7 @@ impl Compactor {
 
     fn index_options(&self) -> IndexOptions {
         IndexOptions {
-            memory_bytes: self.rewrite_memory_bytes(),
+            memory_bytes: self.config.rewrite_memory_bytes(),
             id_filter_percent: self.config.id_filter_percent,
         }
     }

@@ -170,10 +170,6 @@ impl Compactor {
         self.disk_pressure.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn rewrite_memory_bytes(&self) -> u64 {
-        self.config.rewrite_memory_bytes()
-    }
-
     /// Returns what this compactor does for a tenant's table, if anything.
     pub(crate) fn duty(&self, tenant: &TenantId) -> Option<Duty> {
         let ownership = &self.deps.ownership;

@@ -281,7 +281,7 @@ impl Compactor {
             min_slice_bytes: config.min_block_bytes,
             target_bytes: config.target_block_bytes,
             min_blocks: config.min_blocks,
-            max_sorted_runs: RewriteOptions::max_sorted_runs(self.rewrite_memory_bytes()).max(2),
+            max_sorted_runs: RewriteOptions::max_sorted_runs(config.rewrite_memory_bytes()),
             close_after: config.close_after,
             late_after: config.late_after,
         }
@@ -292,7 +292,7 @@ impl Compactor {
             block: BlockOptions { compression: job.compression, ..BlockOptions::default() },
             fields: self.config.field_options(),
             target_bytes: job.target_bytes,
-            memory_bytes: self.rewrite_memory_bytes(),
+            memory_bytes: self.config.rewrite_memory_bytes(),
             range: TimeRange::ALL,
             slice: duration(job.slice_nanos),
             level: job.level,
@@ -318,7 +318,7 @@ impl Compactor {
         RewriteOptions::for_single_block(
             block,
             self.config.field_options(),
-            self.rewrite_memory_bytes(),
+            self.config.rewrite_memory_bytes(),
             self.deps.name.clone(),
         )
     }
