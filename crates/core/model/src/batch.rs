@@ -27,7 +27,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::labels::{Labels, LabelsRef, StreamId};
 use crate::time::Timestamp;
-use crate::varint::{get_varint, put_varint};
+use crate::varint::{get_varint, put_varint, unzigzag, zigzag};
 
 /// An entry's timestamp, and the byte ranges of its line and structured metadata in [`Entries`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -585,15 +585,6 @@ impl Reader<'_> {
         self.pos += len;
         Ok(self.bytes.slice(start..self.pos))
     }
-}
-
-/// Maps signed to unsigned integers as in Protobuf, so that small negative values have short varints.
-fn zigzag(value: i64) -> u64 {
-    ((value << 1) ^ (value >> 63)) as u64
-}
-
-fn unzigzag(value: u64) -> i64 {
-    (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@
 //! ```
 
 use skald_model::LabelsRef;
-use skald_model::varint::{get_varint, put_varint};
+use skald_model::varint::{get_varint, put_varint, unzigzag, zigzag};
 use skald_patterns::Summary;
 
 use super::aggregate::{Accumulator, Buckets, Moments, PartialAggregate, PipelineFailure, Point, Position};
@@ -74,7 +74,7 @@ impl PartialAggregate {
             put_bytes(&mut out, labels);
             put_varint(&mut out, buckets.0.len() as u64);
             for (bucket, accumulator) in &buckets.0 {
-                put_zigzag(&mut out, *bucket);
+                put_varint(&mut out, zigzag(*bucket));
                 put_accumulator(&mut out, accumulator);
             }
         }
@@ -93,10 +93,6 @@ impl PartialAggregate {
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
-}
-
-fn put_zigzag(out: &mut Vec<u8>, value: i64) {
-    put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
 }
 
 fn put_floats(out: &mut Vec<u8>, values: &[f64]) {
@@ -178,11 +174,6 @@ impl<'b> Reader<'b> {
         Some(value)
     }
 
-    fn zigzag(&mut self) -> Option<i64> {
-        let encoded = self.varint()?;
-        Some((encoded >> 1) as i64 ^ -((encoded & 1) as i64))
-    }
-
     fn bytes(&mut self) -> Option<&'b [u8]> {
         let len = self.varint()?;
         self.take(usize::try_from(len).ok()?)
@@ -238,7 +229,7 @@ fn decode(bytes: &[u8]) -> Option<PartialAggregate> {
 fn read_buckets(reader: &mut Reader<'_>, kind: AccumulatorKind) -> Option<Buckets> {
     let mut buckets = Buckets::default();
     for _ in 0..reader.count(MIN_RECORD_BYTES)? {
-        let index = reader.zigzag()?;
+        let index = unzigzag(reader.varint()?);
         buckets.0.push((index, read_accumulator(reader, kind)?));
     }
 

@@ -9,10 +9,9 @@
 //! The largest delta in a miniblock determines its bit width, so the smallest miniblock size that the
 //! specification allows is the most compact.
 
-use skald_model::varint::{get_varint, put_varint};
+use skald_model::varint::{get_varint, put_varint, unzigzag, zigzag};
 
 use super::error::{Result, corrupt};
-use super::thrift::{unzigzag, zigzag};
 
 const BLOCK_SIZE: usize = 128;
 const MINIBLOCKS_PER_BLOCK: usize = 4;

@@ -1,6 +1,6 @@
 //! The subset of the Thrift compact protocol that Parquet's page headers, page index and footer need.
 
-use skald_model::varint::{get_varint, put_varint};
+use skald_model::varint::{get_varint, put_varint, unzigzag, zigzag};
 
 use super::error::{Result, corrupt};
 
@@ -268,14 +268,4 @@ impl<'a> Reader<'a> {
         self.offset += n as usize;
         Ok(())
     }
-}
-
-/// ZigZag-encodes `value`, so that small magnitudes give short varints.
-pub(crate) fn zigzag(value: i64) -> u64 {
-    ((value << 1) ^ (value >> 63)) as u64
-}
-
-/// The inverse of [`zigzag`].
-pub(crate) fn unzigzag(value: u64) -> i64 {
-    (value >> 1) as i64 ^ -((value & 1) as i64)
 }

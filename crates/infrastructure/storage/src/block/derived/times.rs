@@ -6,12 +6,11 @@
 
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
-use skald_model::varint::{put_varint, take_varint};
+use skald_model::varint::{put_varint, take_varint, unzigzag, zigzag};
 
 use super::{Derive, encode_page};
 use crate::block::error::Result;
 use crate::block::page::Compressor;
-use crate::block::thrift::{unzigzag, zigzag};
 
 /// A row group gets the first of these units at which its runs are long enough. Grafana's steps are multiples of them.
 const UNIT_SECONDS: [u16; 3] = [1, 5, 60];

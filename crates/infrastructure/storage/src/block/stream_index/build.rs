@@ -9,13 +9,12 @@
 
 use foldhash::HashMap;
 use skald_model::labels::pack_pair_bytes;
-use skald_model::varint::put_varint;
+use skald_model::varint::{put_varint, zigzag};
 use skald_model::{Digest, Labels, StreamId, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::block::error::Result;
 use crate::block::page::Compressor;
-use crate::block::thrift::zigzag;
 
 use super::{BlockTotals, STREAMS_PER_PAGE, bloom_bits};
 

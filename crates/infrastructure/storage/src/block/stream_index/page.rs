@@ -10,13 +10,13 @@
 
 use std::ops::Range;
 
+use skald_model::varint::unzigzag;
 use skald_model::{
     DictionaryColumn, Digest, Labels, LabelsRef, Matcher, Selector, StreamId, TimeRange, Timestamp,
 };
 
 use crate::block::error::{Error, Result, corrupt};
 use crate::block::page::Decompressor;
-use crate::block::thrift::unzigzag;
 
 use super::decode::ByteReader;
 use super::{STREAMS_PER_PAGE, StreamExtent, StreamInfo};
