@@ -20,7 +20,7 @@ pub fn repair(bytes: &[u8]) -> Cow<'_, str> {
 
 /// Returns `true` for a byte of the form `10xxxxxx`, which cannot start a character.
 #[inline]
-pub(crate) fn is_continuation(byte: u8) -> bool {
+pub fn is_continuation(byte: u8) -> bool {
     byte & 0xc0 == 0x80
 }
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use memchr::memrchr;
 use skald_formats::lines::MAX_LINE_BYTES;
+use skald_formats::utf8;
 use skald_model::time::{TimestampExt as _, nanos};
 
 use super::buffer::{Buffer, BufferView, ClockTime, Keyed, Pending, Release};
@@ -297,10 +298,6 @@ impl Pending for PartialLine {
 fn last_word_start(text: &[u8]) -> usize {
     match memrchr(b' ', text) {
         Some(space) => space + 1,
-        None => text.iter().rposition(|byte| !is_utf8_continuation(*byte)).unwrap_or(0),
+        None => text.iter().rposition(|byte| !utf8::is_continuation(*byte)).unwrap_or(0),
     }
-}
-
-fn is_utf8_continuation(byte: u8) -> bool {
-    byte & 0xc0 == 0x80
 }
