@@ -29,14 +29,14 @@ pub(super) fn repair_json(body: Bytes, budget: &mut DecodeBudget) -> Result<Byte
         return Ok(body);
     }
     budget.try_reserve(body.len())?;
-    Ok(replace_lone_surrogates(&body).into())
+    Ok(replace_lone_surrogates(&body).into_owned().into())
 }
 
 /// Returns `json` with `\ufffd` in place of each escape of an unpaired surrogate. Python writes them for undecodable bytes.
-pub fn replace_lone_surrogates(json: &[u8]) -> Vec<u8> {
-    let mut repaired = json.to_vec();
+pub fn replace_lone_surrogates(json: &[u8]) -> Cow<'_, [u8]> {
+    let mut repaired = Cow::Borrowed(json);
     for offset in lone_surrogates(json) {
-        repaired[offset..offset + ESCAPE_BYTES].copy_from_slice(br"\ufffd");
+        repaired.to_mut()[offset..offset + ESCAPE_BYTES].copy_from_slice(br"\ufffd");
     }
     repaired
 }

@@ -11,10 +11,10 @@ use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
+use skald_formats::documents::replace_lone_surrogates;
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value, ValueRef};
-use super::json::repair_surrogates;
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
 use super::template::StageTemplate;
 
@@ -240,7 +240,8 @@ impl Stage for LogfmtStage {
             let value = if pair.is_escaped {
                 // logfmt uses the escape sequences of JSON strings.
                 let quoted = format!("\"{}\"", String::from_utf8_lossy(entry.bytes(value)));
-                let Ok(unescaped) = serde_json::from_str::<String>(&repair_surrogates(&quoted)) else {
+                let repaired = replace_lone_surrogates(quoted.as_bytes());
+                let Ok(unescaped) = serde_json::from_slice::<String>(&repaired) else {
                     break;
                 };
                 entry.alloc(unescaped.as_bytes())

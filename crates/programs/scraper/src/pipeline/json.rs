@@ -3,7 +3,6 @@
 //! Simple paths (`a.b."odd-key"`) are extracted in one streaming pass that skips all other values. Other
 //! expressions are evaluated on a parsed tree. The results go into the entry's extracted map.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
@@ -12,12 +11,10 @@ use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Value as Json, Value as Yaml};
+use skald_formats::documents::replace_lone_surrogates;
 
 use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
 use super::stage::{Context, Flow, Inputs, Stage, parse_config};
-
-/// The length of `\uXXXX`.
-const UNICODE_ESCAPE_BYTES: usize = 6;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -82,8 +79,8 @@ impl JsonStage {
     /// whereas `serde_json` rejects them.
     fn extract_repaired(&mut self, text: &[u8]) -> bool {
         let lossy = String::from_utf8_lossy(text);
-        let repaired = repair_surrogates(&lossy);
-        repaired.as_bytes() != text && self.extract(repaired.as_bytes())
+        let repaired = replace_lone_surrogates(lossy.as_bytes());
+        *repaired != *text && self.extract(&repaired)
     }
 
     /// Fills `self.extracted`. Returns `false` if `text` is neither a JSON object nor null.
@@ -410,34 +407,4 @@ impl serde_json::ser::Formatter for GoFormatter {
             out.write_all(skald_literals::units::format_float_short(number).as_bytes())
         }
     }
-}
-
-/// Replaces each `\u` escape of an unpaired UTF-16 surrogate with that of U+FFFD.
-pub(super) fn repair_surrogates(json: &str) -> Cow<'_, str> {
-    let mut repaired = Cow::Borrowed(json);
-    let mut next = 0;
-    for offset in memchr::memchr_iter(b'\\', json.as_bytes()) {
-        // Skip a backslash that belongs to the previous escape or surrogate pair.
-        if offset < next {
-            continue;
-        }
-        next = offset + 2;
-
-        let end = offset + UNICODE_ESCAPE_BYTES;
-        match escaped_code_unit(json, offset) {
-            // A high surrogate and a low one form a pair.
-            Some(0xd800..0xdc00) if matches!(escaped_code_unit(json, end), Some(0xdc00..0xe000)) => {
-                next = end + UNICODE_ESCAPE_BYTES;
-            }
-            Some(0xd800..0xe000) => repaired.to_mut().replace_range(offset..end, "\\ufffd"),
-            _ => {}
-        }
-    }
-    repaired
-}
-
-/// Returns the value of the `\u` escape at `offset`, if there is one.
-fn escaped_code_unit(json: &str, offset: usize) -> Option<u16> {
-    let digits = json.get(offset..offset + UNICODE_ESCAPE_BYTES)?.strip_prefix("\\u")?;
-    u16::from_str_radix(digits, 16).ok()
 }
