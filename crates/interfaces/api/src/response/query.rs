@@ -2,6 +2,7 @@
 //! large response before all of it is encoded.
 
 use axum::response::Response;
+use skald_formats::loki::ApiVersion;
 use skald_http::error::HandlerResult;
 use skald_http::response::with_content_type;
 use skald_model::Timestamp;
@@ -72,7 +73,7 @@ fn open_result(prefix: &mut Vec<u8>, data: QueryData, flags: &EncodingFlags) -> 
             prefix.extend_from_slice(b"\"streams\",");
             flags.write(prefix);
             prefix.extend_from_slice(b"\"result\":[");
-            Box::new(StreamWriter::new(entries, flags.label_layout()))
+            Box::new(StreamWriter::new(entries, ApiVersion::V1, flags.label_layout()))
         }
         QueryData::Matrix(series) => {
             prefix.extend_from_slice(b"\"matrix\",\"result\":[");

@@ -5,8 +5,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::HeaderMap;
+use skald_formats::loki::ApiVersion;
 use skald_model::labels::pack_pair;
-use skald_model::{EntryLabels, Labels, LogEntry};
+use skald_model::{EntryLabels, Labels, LogEntry, rfc3339};
 
 use super::chunks::RowWriter;
 use super::json;
@@ -60,14 +61,14 @@ impl EncodingFlags {
 }
 
 /// The entries of one result stream.
-pub(super) struct StreamGroup {
-    pub(super) labels: Labels,
+struct StreamGroup {
+    labels: Labels,
     /// Indices into the query result, in result order.
-    pub(super) entries: Vec<u32>,
+    entries: Vec<u32>,
 }
 
 /// Groups `entries` into the streams of `layout`. Groups are sorted by labels, and entries keep their order.
-pub(super) fn group_by_labels(entries: &[LogEntry], layout: LabelLayout) -> Vec<StreamGroup> {
+fn group_by_labels(entries: &[LogEntry], layout: LabelLayout) -> Vec<StreamGroup> {
     let mut groups: Vec<StreamGroup> = Vec::new();
     // Most entries share their label allocation with an earlier entry, so try the pointer before hashing.
     let mut by_allocation: HashMap<*const EntryLabels, usize> = HashMap::new();
@@ -130,11 +131,12 @@ pub(crate) fn merge_labels(labels: &EntryLabels) -> Labels {
     Labels::from_packed(&packed).unwrap_or_else(Labels::empty)
 }
 
-/// Writes streams in the format of `/loki/api/v1`. Each call to `write_next` appends one entry, so that a
-/// large stream can be sent in several chunks.
+/// Writes streams in the format of `/loki/api/v1` or of the legacy `/api/prom`. Each call to `write_next` appends one
+/// entry, so that a large stream can be sent in several chunks.
 pub(crate) struct StreamWriter {
     entries: Vec<LogEntry>,
     groups: Vec<StreamGroup>,
+    version: ApiVersion,
     layout: LabelLayout,
     group_index: usize,
     /// The next entry within that group.
@@ -142,9 +144,11 @@ pub(crate) struct StreamWriter {
 }
 
 impl StreamWriter {
-    pub(crate) fn new(entries: Vec<LogEntry>, layout: LabelLayout) -> Self {
+    pub(crate) fn new(entries: Vec<LogEntry>, version: ApiVersion, layout: LabelLayout) -> Self {
+        // The legacy format has no label categories.
+        let layout = if version == ApiVersion::Legacy { LabelLayout::Merged } else { layout };
         let groups = group_by_labels(&entries, layout);
-        Self { entries, groups, layout, group_index: 0, entry_index: 0 }
+        Self { entries, groups, version, layout, group_index: 0, entry_index: 0 }
     }
 }
 
@@ -152,15 +156,19 @@ impl RowWriter for StreamWriter {
     fn write_next(&mut self, out: &mut Vec<u8>) -> bool {
         let Some(group) = self.groups.get(self.group_index) else { return false };
         if self.entry_index == 0 {
-            out.extend_from_slice(if self.group_index > 0 { b",{\"stream\":" } else { b"{\"stream\":" });
-            json::write_labels(out, group.labels.as_ref());
-            out.extend_from_slice(b",\"values\":[");
+            if self.group_index > 0 {
+                out.push(b',');
+            }
+            open_stream(out, &group.labels, self.version);
         } else {
             out.push(b',');
         }
 
         let entry = &self.entries[group.entries[self.entry_index] as usize];
-        write_entry(out, entry, self.layout);
+        match self.version {
+            ApiVersion::V1 => write_entry(out, entry, self.layout),
+            ApiVersion::Legacy => write_legacy_entry(out, entry),
+        }
 
         self.entry_index += 1;
         if self.entry_index == group.entries.len() {
@@ -170,6 +178,30 @@ impl RowWriter for StreamWriter {
         }
         true
     }
+}
+
+/// Appends what precedes the first entry of a stream.
+fn open_stream(out: &mut Vec<u8>, labels: &Labels, version: ApiVersion) {
+    match version {
+        ApiVersion::V1 => {
+            out.extend_from_slice(b"{\"stream\":");
+            json::write_labels(out, labels.as_ref());
+            out.extend_from_slice(b",\"values\":[");
+        }
+        ApiVersion::Legacy => {
+            out.extend_from_slice(b"{\"labels\":");
+            json::write_string(out, &labels.to_string());
+            out.extend_from_slice(b",\"entries\":[");
+        }
+    }
+}
+
+fn write_legacy_entry(out: &mut Vec<u8>, entry: &LogEntry) {
+    out.extend_from_slice(b"{\"ts\":");
+    json::write_string(out, &rfc3339::format(entry.timestamp));
+    out.extend_from_slice(b",\"line\":");
+    json::write_line(out, &entry.line);
+    out.push(b'}');
 }
 
 fn write_entry(out: &mut Vec<u8>, entry: &LogEntry, layout: LabelLayout) {

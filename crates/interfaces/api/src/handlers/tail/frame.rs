@@ -7,7 +7,6 @@ use skald_rpc::tail::{DroppedEntries, TailBatch};
 
 use crate::response::chunks::{CHUNK_BYTES, RowWriter};
 use crate::response::json;
-use crate::response::legacy::LegacyStreamWriter;
 use crate::response::streams::{EncodingFlags, StreamWriter, labels_bytes};
 
 /// Maximum number of entries per frame, as in Loki.
@@ -63,10 +62,7 @@ impl FrameEncoder {
     }
 
     fn write_stream(&self, out: &mut Vec<u8>, entries: Vec<LogEntry>) {
-        let mut rows: Box<dyn RowWriter> = match self.version {
-            ApiVersion::Legacy => Box::new(LegacyStreamWriter::new(entries)),
-            ApiVersion::V1 => Box::new(StreamWriter::new(entries, self.flags.label_layout())),
-        };
+        let mut rows = StreamWriter::new(entries, self.version, self.flags.label_layout());
         while rows.write_next(out) {}
     }
 
