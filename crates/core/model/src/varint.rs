@@ -63,6 +63,20 @@ pub fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
+/// Appends `bytes`, prefixed with their length as a varint.
+#[inline]
+pub fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// Consumes a length-prefixed byte string from the start of `rest`.
+#[inline]
+pub fn take_length_prefixed<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_varint(rest)?).ok()?;
+    rest.split_off(..length)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use skald_model::varint::{put_varint, take_varint};
+use skald_model::varint::{put_length_prefixed, put_varint, take_length_prefixed, take_varint};
 use skald_model::{Labels, LabelsRef, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::codec::{put_bytes, put_i64, take_bytes, take_i64};
+use crate::codec::{put_i64, take_i64};
 
 /// The budget of a sample. An entry is charged at least [`MIN_ENTRY_BYTES`], so there are at most 4,096.
 /// The budget is small because a query with as little as 16 MB of memory must hold one sample per log level, and two
@@ -194,7 +194,7 @@ impl Sample {
         let streams = self.streams();
         put_varint(out, streams.len() as u64);
         for (labels, count) in &streams {
-            put_bytes(out, labels.packed());
+            put_length_prefixed(out, labels.packed());
             put_varint(out, *count);
         }
 
@@ -205,8 +205,8 @@ impl Sample {
             let stream_index = sorted_labels.partition_point(|labels| **labels < entry.stream);
             put_varint(out, stream_index as u64);
             put_i64(out, entry.timestamp);
-            put_bytes(out, &entry.line);
-            put_bytes(out, entry.metadata.packed());
+            put_length_prefixed(out, &entry.line);
+            put_length_prefixed(out, entry.metadata.packed());
         }
     }
 
@@ -214,7 +214,7 @@ impl Sample {
         let mut sample = Self::default();
         let mut streams = Vec::new();
         for _ in 0..take_varint(input)? {
-            let labels = Labels::from_packed(take_bytes(input)?)?;
+            let labels = Labels::from_packed(take_length_prefixed(input)?)?;
             sample.count_stream(labels.clone(), take_varint(input)?);
             streams.push(labels);
         }
@@ -224,8 +224,8 @@ impl Sample {
             let stream_index = usize::try_from(take_varint(input)?).ok()?;
             let stream = streams.get(stream_index)?.clone();
             let timestamp = take_i64(input)?;
-            let line = take_bytes(input)?;
-            let metadata = Labels::from_packed(take_bytes(input)?)?;
+            let line = take_length_prefixed(input)?;
+            let metadata = Labels::from_packed(take_length_prefixed(input)?)?;
             let hash = xxh3_64_with_seed(line, timestamp as u64);
             sample.insert(hash, SampledEntry { timestamp, line: line.into(), stream, metadata });
         }

@@ -5,9 +5,9 @@
 
 use rustc_hash::FxHashMap;
 use skald_model::Timestamp;
-use skald_model::varint::{put_varint, take_varint};
+use skald_model::varint::{put_length_prefixed, put_varint, take_length_prefixed, take_varint};
 
-use crate::codec::{put_bytes, put_i64, take_bytes, take_i64};
+use crate::codec::{put_i64, take_i64};
 use crate::generalize::{Rules, generalize};
 use crate::pattern::{ANY, WORD};
 use crate::shape::{MAX_SHAPE_BYTES, truncate};
@@ -190,7 +190,7 @@ impl ShapeTable {
         put_varint(out, self.limit_bytes() as u64);
         put_varint(out, self.shapes.len() as u64);
         for (shape, stats) in &self.shapes {
-            put_bytes(out, shape);
+            put_length_prefixed(out, shape);
             stats.encode(out);
         }
     }
@@ -200,7 +200,7 @@ impl ShapeTable {
         table.lower_limit(usize::try_from(take_varint(input)?).ok()?);
 
         for _ in 0..take_varint(input)? {
-            let shape = take_bytes(input)?;
+            let shape = take_length_prefixed(input)?;
             if shape.len() > MAX_SHAPE_BYTES || str::from_utf8(shape).is_err() {
                 return None;
             }
@@ -254,7 +254,7 @@ impl ShapeStats {
     fn encode(&self, out: &mut Vec<u8>) {
         self.extent.encode(out);
         put_varint(out, self.bytes);
-        put_bytes(out, &self.example);
+        put_length_prefixed(out, &self.example);
 
         put_varint(out, self.histogram.len() as u64);
         for (start, count) in &self.histogram {
@@ -266,7 +266,7 @@ impl ShapeStats {
     fn decode(input: &mut &[u8]) -> Option<Self> {
         let extent = Extent::decode(input)?;
         let bytes = take_varint(input)?;
-        let example = take_bytes(input)?.to_vec();
+        let example = take_length_prefixed(input)?.to_vec();
 
         let mut histogram = Vec::new();
         for _ in 0..take_varint(input)? {

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skald_model::TimeGrid;
-use skald_model::varint::{put_varint, take_varint};
+use skald_model::varint::{put_length_prefixed, put_varint, take_varint};
 pub use store::{AggregateName, AggregateStore, ListedAggregate, MAX_UNUSED};
 
-use crate::block::codec::{compress_parts, put_length_prefixed, take_string};
+use crate::block::codec::{compress_parts, take_string};
 use crate::block::page::{Decompressor, take_compressed};
 use crate::block::{self, corrupt};
 use crate::table::BlockEntry;

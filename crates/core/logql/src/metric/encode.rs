@@ -22,7 +22,9 @@
 //! ```
 
 use skald_model::LabelsRef;
-use skald_model::varint::{get_varint, put_varint, unzigzag, zigzag};
+use skald_model::varint::{
+    get_varint, put_length_prefixed, put_varint, take_length_prefixed, unzigzag, zigzag,
+};
 use skald_patterns::Summary;
 
 use super::aggregate::{Accumulator, Buckets, Moments, PartialAggregate, PipelineFailure, Point, Position};
@@ -64,14 +66,14 @@ impl PartialAggregate {
             None => out.push(0),
             Some(PipelineFailure { kind, series }) => {
                 out.push(1);
-                put_bytes(&mut out, kind.as_bytes());
-                put_bytes(&mut out, series.as_bytes());
+                put_length_prefixed(&mut out, kind.as_bytes());
+                put_length_prefixed(&mut out, series.as_bytes());
             }
         }
 
         put_varint(&mut out, self.labels.len() as u64);
         for (labels, buckets) in self.labels.iter().zip(&self.buckets) {
-            put_bytes(&mut out, labels);
+            put_length_prefixed(&mut out, labels);
             put_varint(&mut out, buckets.0.len() as u64);
             for (bucket, accumulator) in &buckets.0 {
                 put_varint(&mut out, zigzag(*bucket));
@@ -88,11 +90,6 @@ impl PartialAggregate {
     pub fn decode(bytes: &[u8]) -> Result<Self, PartialDecodeError> {
         decode(bytes).ok_or(PartialDecodeError)
     }
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_varint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }
 
 fn put_floats(out: &mut Vec<u8>, values: &[f64]) {
@@ -175,8 +172,7 @@ impl<'b> Reader<'b> {
     }
 
     fn bytes(&mut self) -> Option<&'b [u8]> {
-        let len = self.varint()?;
-        self.take(usize::try_from(len).ok()?)
+        take_length_prefixed(&mut self.0)
     }
 
     fn string(&mut self) -> Option<String> {

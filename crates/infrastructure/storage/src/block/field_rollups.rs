@@ -20,11 +20,12 @@ use std::sync::Arc;
 
 use skald_model::line_fields::PATH_TERMINATOR;
 use skald_model::line_template::{Mention, TemplateColumn};
+use skald_model::varint::take_length_prefixed;
 use skald_model::{ColumnBatch, ColumnSource, DictionaryColumn, FieldLookup, FieldRef};
 
 pub(crate) use build::FieldRollupsBuilder;
 
-use super::codec::{take_length_prefixed, take_string};
+use super::codec::take_string;
 use super::error::{Result, corrupt};
 use super::rollup::{Rollup, RowClass};
 

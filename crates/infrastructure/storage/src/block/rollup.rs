@@ -20,12 +20,12 @@
 mod build;
 
 use skald_model::time::MINUTE;
-use skald_model::varint::take_varint;
+use skald_model::varint::{take_length_prefixed, take_varint};
 use skald_model::{Labels, Timestamp};
 
 pub(crate) use build::{LEVEL_NAMES, RollupBuilder};
 
-use super::codec::{take_length_prefixed, take_string};
+use super::codec::take_string;
 use super::error::{Error, Result, corrupt};
 use super::page::{Decompressor, take_compressed};
 

@@ -10,11 +10,10 @@
 //! sums:   per non-empty time unit, varints: units since the previous one or the block's start, sum
 //! ```
 
-use skald_model::varint::{put_varint, take_varint};
+use skald_model::varint::{put_length_prefixed, put_varint, take_length_prefixed, take_varint};
 use skald_model::{Labels, Timestamp};
 
 use super::records::{Records, RecordsBuilder, malformed};
-use crate::block::codec::{put_length_prefixed, take_length_prefixed};
 use crate::block::{LEVEL_NAMES, Result, Rollup};
 use crate::table::BlockEntry;
 

@@ -9,8 +9,9 @@
 use std::ops::Range;
 
 use skald_model::StringInterner;
+use skald_model::varint::{put_length_prefixed, take_length_prefixed};
 
-use crate::block::codec::{compress_parts, put_length_prefixed, take_decompressed, take_length_prefixed};
+use crate::block::codec::{compress_parts, take_decompressed};
 use crate::block::{Error, Result, corrupt};
 
 pub(super) fn malformed() -> Error {

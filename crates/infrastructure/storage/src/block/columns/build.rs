@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use skald_model::labels::pack_pair_bytes;
-use skald_model::varint::put_varint;
+use skald_model::varint::{put_length_prefixed, put_varint};
 use skald_model::{
     ColumnSource, FieldReader, FieldReaderFactory, FieldValues, LabelsRef, PREFETCH_BATCH, StringInterner,
 };
@@ -20,7 +20,6 @@ use skald_model::{
 use super::chunk::{self, EncodedChunk};
 use super::exposed::ExposedColumns;
 use super::{ColumnDirectory, ENTRY_KINDS, METADATA_SLOTS, RowGroupColumns, Storage};
-use crate::block::codec::put_length_prefixed;
 use crate::block::error::Result;
 use crate::block::footer::RowGroupMeta;
 use crate::block::page::{Compressor, put_compressed};

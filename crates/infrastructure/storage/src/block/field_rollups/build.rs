@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use skald_model::line_template::{Mention, NameSearch, TemplateColumn};
 use skald_model::time::MINUTE;
+use skald_model::varint::put_length_prefixed;
 use skald_model::{ColumnSource, DictionaryColumn, Labels, Timestamp};
 
 use super::{ROLLUP_FIELDS, VALUE_NAME, field_refs};
-use crate::block::codec::put_length_prefixed;
 use crate::block::page::{Compressor, Decompressor};
 use crate::block::rollup::RollupBuilder;
 use crate::block::{Derive, DerivedColumns, FetchedBytes, Result, RowGroupColumns};

@@ -9,11 +9,10 @@ use std::ops::RangeInclusive;
 use rustc_hash::FxHashMap;
 use skald_model::labels::pack_pair_bytes;
 use skald_model::time::{DAY, MINUTE};
-use skald_model::varint::put_varint;
+use skald_model::varint::{put_length_prefixed, put_varint, take_length_prefixed};
 use skald_model::{Labels, LabelsRef, Timestamp};
 
 use super::{MAX_CLASSES, MINUTES_PER_BLOCK, SUM_INTERVAL_MINUTES, bucket_for_minute};
-use crate::block::codec::{put_length_prefixed, take_length_prefixed};
 use crate::block::error::Result;
 use crate::block::field_rollups::VALUE_NAME;
 use crate::block::page::{Compressor, put_compressed};
