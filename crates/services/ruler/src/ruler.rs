@@ -76,12 +76,10 @@ pub struct Ruler {
     pub(crate) config: Config,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) rules: Arc<dyn RuleStore>,
-    pub(crate) state_store: Arc<StateStore>,
     pub(crate) tenants: Mutex<BTreeMap<TenantId, GroupsByName<LoadedGroup>>>,
     pub(crate) memory: Budget,
     pool: Arc<WorkPool>,
     kubernetes: Option<Arc<KubernetesRuleWatcher>>,
-    ownership: Ownership,
     query_client: Arc<dyn QueryClient>,
     external: Arc<ExternalConfig>,
     pub(crate) context: GroupContext,
@@ -138,7 +136,7 @@ impl Ruler {
         let memory = Budget::new(config.memory_budget);
         let context = group_context(config, &deps, tasks, &metrics, &external, &memory);
 
-        let Dependencies { limits, ownership, query_client, rules: store, kubernetes, accounts, .. } = deps;
+        let Dependencies { limits, query_client, rules: store, kubernetes, accounts, .. } = deps;
         let mut rules: Arc<dyn RuleStore> = match &kubernetes {
             Some(kubernetes) => Arc::new(MergedRuleStore { store, kubernetes: kubernetes.clone() }),
             None => store,
@@ -151,14 +149,12 @@ impl Ruler {
             config: config.clone(),
             limits,
             rules,
-            state_store: context.state_store.clone(),
             tenants: Mutex::default(),
             monitor_lag: Default::default(),
             memory,
             // A concurrency of 0 means one job per core.
             pool: Arc::new(WorkPool::new(0)),
             kubernetes,
-            ownership,
             query_client,
             external,
             context,
@@ -199,7 +195,7 @@ impl Ruler {
         let ruler = self.clone();
         tasks.spawn_every("ruler-state", SAVE_CHECK_INTERVAL, move || {
             let ruler = ruler.clone();
-            async move { ruler.save_state(ruler.state_store.take_due()).await }
+            async move { ruler.save_state(ruler.context.state_store.take_due()).await }
         });
 
         let ruler = self.clone();
@@ -220,7 +216,7 @@ impl Ruler {
             });
         }
 
-        let state_store = self.state_store.clone();
+        let state_store = self.context.state_store.clone();
         tasks
             .spawn_every("ruler-state-expiry", EXPIRY_INTERVAL, move || state_store.clone().delete_expired());
     }
@@ -233,7 +229,7 @@ impl Ruler {
     /// Stops all evaluations and persists their state.
     pub async fn stop(&self) {
         self.evaluations.shutdown(SHUTDOWN_TIMEOUT).await;
-        self.save_state(self.state_store.take_unsaved()).await;
+        self.save_state(self.context.state_store.take_unsaved()).await;
     }
 
     /// Syncs the tenant's rules immediately instead of at the next poll.
@@ -306,7 +302,7 @@ impl Ruler {
     fn stop_group(&self, loaded: &LoadedGroup) {
         if let Some(stop) = &loaded.stop {
             stop.cancel();
-            self.state_store.mark_changed(&loaded.group.id.tenant);
+            self.context.state_store.mark_changed(&loaded.group.id.tenant);
         }
     }
 
@@ -388,12 +384,12 @@ impl Ruler {
             if !knows_deletes
                 && snapshots.iter().any(|snapshot| snapshot.state.outbox.pending().next().is_some())
             {
-                self.state_store.mark_changed(&tenant);
+                self.context.state_store.mark_changed(&tenant);
                 continue;
             }
 
             let groups: Vec<_> = snapshots.into_iter().map(StoredGroup::from).collect();
-            if let Err(error) = self.state_store.save(&tenant, &groups).await {
+            if let Err(error) = self.context.state_store.save(&tenant, &groups).await {
                 tracing::warn!(%tenant, %error, "failed to persist alert state, will retry");
             }
         }
@@ -410,7 +406,7 @@ impl Ruler {
                 }
                 // A later save redacts this state after a delete request, and finally drops it. If this ruler
                 // stops before then, the state expires like that of a ruler that crashed.
-                self.state_store.mark_evaluated(tenant);
+                self.context.state_store.mark_evaluated(tenant);
             }
 
             let state = loaded.group.state.lock().clone();
@@ -433,7 +429,7 @@ impl Ruler {
         let running = selected.flat_map(|(_, groups)| groups.values()).filter(|loaded| loaded.is_running());
         let groups =
             running.map(|loaded| &loaded.group).filter(|group| !group.state.lock().outbox.is_empty());
-        groups.filter(|group| self.ownership.owns(&group.owner_key())).cloned().collect()
+        groups.filter(|group| self.context.ownership.owns(&group.owner_key())).cloned().collect()
     }
 
     /// Returns a copy of the tenant's groups as of the last sync.

@@ -390,7 +390,7 @@ impl Ruler {
         request: &Request,
         unknown: UnknownState,
     ) -> Result<StoredStates> {
-        let load = self.state_store.load(tenant, &request.reservation).map_ok(StoredStates::Loaded);
+        let load = self.context.state_store.load(tenant, &request.reservation).map_ok(StoredStates::Loaded);
         let fallback = match unknown {
             UnknownState::Show => Some(StoredStates::Unavailable),
             UnknownState::Fail => None,

@@ -334,7 +334,7 @@ impl<'a> Dispatcher<'a> {
             has_changed |= state.outbox.record(ids, outcome, now);
         }
         if has_changed {
-            self.ruler.state_store.mark_changed(tenant);
+            self.ruler.context.state_store.mark_changed(tenant);
         }
     }
 

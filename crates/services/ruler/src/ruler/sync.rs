@@ -44,7 +44,7 @@ struct FinishedSync {
 impl Ruler {
     /// Syncs tenants concurrently, so that one whose rules are slow to compile does not delay the others.
     pub(super) async fn run_sync_loop(&self) {
-        let mut members = self.ownership.subscribe();
+        let mut members = self.context.ownership.subscribe();
         let permits = Semaphore::new(MAX_CONCURRENT_SYNCS);
         let mut syncs = FuturesUnordered::new();
         let mut syncing = BTreeSet::new();
@@ -97,7 +97,7 @@ impl Ruler {
         self.tenants_with_runs.lock().remove(tenant);
         // The series of its rules get no stale markers, which would have their labels.
         self.reconcile(tenant, GroupsByName::new(), None);
-        self.state_store.save(tenant, &[]).await?;
+        self.context.state_store.save(tenant, &[]).await?;
         let erased = self.context.writer.erase(tenant).await;
         erased.map_err(|error| Error::internal(format!("failed to delete the ruler's WAL: {error}")))
     }
@@ -137,7 +137,7 @@ impl Ruler {
             && self.config.notify_runs
             && !self.context.channels.for_tenant(tenant).is_empty()
         {
-            let states = self.load_persisted_states(tenant, &self.state_store.reservation()).await?;
+            let states = self.load_persisted_states(tenant, &self.context.state_store.reservation()).await?;
             if states.keys().any(|name| name.namespace == BUILT_IN_NAMESPACE) {
                 self.tenants_with_runs.lock().insert(tenant.clone());
             }
@@ -146,7 +146,7 @@ impl Ruler {
         let definitions = self.read_definitions(tenant, as_of).await?;
         let RuleSet { groups, errors } = self.compile(tenant, definitions).await?;
 
-        let memory = self.state_store.reservation();
+        let memory = self.context.state_store.reservation();
         let states = if self.starts_any(tenant, &groups) {
             // Another ruler may have owned these groups until now.
             Some(self.load_persisted_states(tenant, &memory).await?)
@@ -238,7 +238,7 @@ impl Ruler {
         tenant: &TenantId,
         memory: &Reservation,
     ) -> Result<HashMap<GroupName, GroupState>> {
-        match self.state_store.load(tenant, memory).await {
+        match self.context.state_store.load(tenant, memory).await {
             Err(error) if error.kind == Kind::LimitExceeded => {
                 tracing::error!(%tenant, %error, "failed to load ruler state, resetting its alerts");
                 Ok(HashMap::new())
@@ -327,7 +327,7 @@ impl Ruler {
     }
 
     fn owns(&self, group: &Group) -> bool {
-        self.ownership.owns(&group.owner_key())
+        self.context.ownership.owns(&group.owner_key())
     }
 }
 
