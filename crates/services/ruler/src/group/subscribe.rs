@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skald_analysis::{Analyzer, Page, Pager, Selection};
 use skald_model::time::{MINUTE, TimestampExt as _};
-use skald_model::{Direction, Error, Kind, Labels, Result, TimeRange, rfc3339};
+use skald_model::{Direction, Error, Kind, Result, TimeRange, rfc3339};
 use skald_monitor::{Backlogs, Novelty, Source};
 use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use tokio::time::Instant;
@@ -21,6 +21,7 @@ use crate::channels::ALERTMANAGER_CHANNEL;
 use crate::compiled::CompiledRule;
 use crate::outbox::{Notification, Outbox, Room};
 use crate::routing::Route;
+use crate::serde_helpers::pairs_to_labels;
 use crate::state::GroupState;
 use crate::subscription::{Ledger, Mode, Occurrence, Reference, Subscription, has_precedent};
 
@@ -102,8 +103,7 @@ impl GroupRunner {
         }
 
         let receivers = self.context.receivers(self.tenant());
-        let labels =
-            Labels::from_pairs(rule.rule.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let labels = pairs_to_labels(&rule.rule.labels);
         let mut channels = Vec::from_iter(
             (receivers.has_alertmanager && !self.group.id.is_built_in())
                 .then(|| ALERTMANAGER_CHANNEL.to_owned()),

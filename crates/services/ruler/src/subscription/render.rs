@@ -153,9 +153,7 @@ impl<'r> Renderer<'r> {
         is_partial: bool,
     ) -> Result<bool> {
         let selection = Selection { query: self.subscription.query.clone(), range: reference.times() };
-        let entries = skald_analysis::Pager::new(&self.analyzer, selection, Direction::Backward)
-            .next(PAGE_EVENTS)
-            .await?;
+        let entries = Pager::new(&self.analyzer, selection, Direction::Backward).next(PAGE_EVENTS).await?;
         let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
 
         let mut kinds = HashSet::new();
