@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::Registry;
-use skald_cluster::{Ownership, Role, Topology, View};
+use skald_cluster::{Ownership, Role, Topology};
 use skald_model::limits::TenantLimits;
 use skald_model::{Error, Result, TenantId};
 use skald_rpc::Distributor;
@@ -83,13 +83,9 @@ impl Context {
         (Instant::now() < deadline).then_some(turn)
     }
 
-    pub(crate) fn view(&self) -> Arc<View> {
-        self.services.topology.view()
-    }
-
     /// Returns the rulers that share the tenants.
     pub(crate) fn rulers(&self) -> Vec<String> {
-        self.view().active(Role::Ruler).to_vec()
+        self.services.topology.view().active(Role::Ruler).to_vec()
     }
 
     pub(crate) fn owns(&self, tenant: &TenantId) -> bool {
