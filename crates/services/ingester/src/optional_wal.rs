@@ -8,7 +8,6 @@ use skald_runtime::memory::Reservation;
 use crate::wal::{Ack, EncodedRecord, Lsn, Wal, WalWatermark, WriteOutcome};
 
 /// The WAL, or an LSN counter if the WAL is disabled.
-#[derive(Debug)]
 pub(crate) enum OptionalWal {
     Enabled(Wal),
     /// Holds the next LSN. Unflushed entries do not survive a crash.
@@ -69,10 +68,7 @@ impl OptionalWal {
 
     /// Returns the failure reason if the WAL has failed and rejects writes.
     pub(crate) fn failure(&self) -> Option<String> {
-        match self {
-            OptionalWal::Enabled(wal) => wal.failure(),
-            OptionalWal::Disabled(_) => None,
-        }
+        self.get()?.failure()
     }
 
     /// Returns the WAL, or `None` if it is disabled.

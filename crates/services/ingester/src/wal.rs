@@ -116,7 +116,6 @@ impl Default for WalConfig {
 }
 
 /// An open WAL. Dropping it stops the writer without waiting; [`Wal::close`] waits.
-#[derive(Debug)]
 pub struct Wal {
     queue: Arc<WriteQueue>,
     files: Arc<SegmentFiles>,
@@ -149,16 +148,6 @@ impl WriterMode {
         #[expect(clippy::disallowed_methods, reason = "the WAL owns this thread and joins it on close")]
         let thread = std::thread::Builder::new().name("skald-wal".into()).spawn(move || writer.run())?;
         Ok(Self::Thread(thread))
-    }
-}
-
-impl std::fmt::Debug for WriterMode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            WriterMode::Thread(_) => "Thread",
-            WriterMode::Inline(_) => "Inline",
-            WriterMode::Closed => "Closed",
-        })
     }
 }
 
