@@ -136,7 +136,15 @@ impl Feed {
             changes.add(arrivals, selector, cursor.time);
         }
         if round.has_gap(cursor) {
-            for (arrival, first_received) in self.flushed_since(tenant, cursor.time).await? {
+            let blocks = self.flushed_since(tenant, cursor.time).await?;
+            // The table is newer than the round, and only the ingesters know which of its entries are imports.
+            if !blocks.is_empty() && !selector.names_events() {
+                let later = self.round(&changes.cursor, TIMEOUT).await;
+                for arrivals in later.arrivals().filter(|arrivals| arrivals.tenant == *tenant) {
+                    changes.add_imports(arrivals, cursor.time);
+                }
+            }
+            for (arrival, first_received) in blocks {
                 changes.arrivals.push(arrival);
                 changes.late.push(LateArrival {
                     labels: None,
@@ -282,7 +290,7 @@ impl Changes {
                 .arrivals
                 .extend(arrivals.event_ranges.iter().map(|times| arrival(*times, Source::Push)));
         }
-        self.arrivals.extend(arrivals.history_ranges.iter().map(|times| arrival(*times, Source::Import)));
+        self.add_imports(arrivals, received);
 
         let streams = arrivals.streams.iter().filter(|stream| selector.matches(stream.labels.as_ref()));
         let mut matched = streams.clone().map(|stream| stream.times).reduce(|all, times| all.hull(&times));
@@ -302,6 +310,11 @@ impl Changes {
             received: stream.late_at,
             oldest: stream.times.start.max(received.minus(stream.lateness)),
         }));
+    }
+
+    fn add_imports(&mut self, arrivals: &Arrivals, received: Timestamp) {
+        let import = |times: &TimeRange| Arrival { times: *times, received, source: Source::Import };
+        self.arrivals.extend(arrivals.history_ranges.iter().map(import));
     }
 }
 

@@ -234,6 +234,28 @@ fn a_line_is_sent_among_pages_of_others_with_its_timestamp() {
 }
 
 #[test]
+fn an_import_is_not_sent_if_the_table_has_it_before_the_feed() {
+    let webhook = Webhook::start();
+    let (_dir, server) = Server::start_temp(&[&webhook.flag]);
+    // The next subscription shares the answer that this one gets from the ingester, which precedes the import.
+    let rule = json!({ "alert": "Other", "expr": r#"{app="bank"}"#, "annotations": { "skald_subscription": "all" } });
+    let group = json!({ "name": "other", "interval": "2s", "rules": [rule] });
+    assert_eq!(server.post("/loki/api/v1/rules/team", "application/yaml", &group.to_string()).0, 202);
+    let rules = || server.get_json("/prometheus/api/v1/rules").to_string();
+    poll_until(|| rules().contains(r#""health":"ok""#), rules);
+
+    let values = [[(now() + MINUTE).to_string(), "ERROR imported".to_owned()]];
+    let body = json!({ "streams": [{ "stream": { "app": "shop" }, "values": values }] }).to_string();
+    assert_eq!(server.post_with_headers("/loki/api/v1/push", &[("X-Skald-Import", "true")], &body).0, 204);
+    server.flush();
+    subscribe_to_shop(&server, "Any");
+
+    server.push_lines(&json!({ "app": "shop" }), now() + 2 * MINUTE, 1, ["ERROR canary"]);
+    webhook.wait_for_text("canary");
+    assert_eq!(server.get_json("/api/v1/notifications")["total_notifications"], 1);
+}
+
+#[test]
 fn a_message_waits_for_alertmanager_across_a_rename_and_a_restart() {
     let (dir, server) = Server::start_temp(&["--set=ruler.alertmanager_url=http://127.0.0.1:1"]);
     subscribe_to_shop(&server, "Any");

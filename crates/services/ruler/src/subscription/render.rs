@@ -156,6 +156,8 @@ impl<'r> Renderer<'r> {
         let entries = Pager::new(&self.analyzer, selection, Direction::Backward).next(PAGE_EVENTS).await?;
         let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
 
+        // The range can also have entries of an earlier summary.
+        let max_examples = if is_partial { MAX_DETAILED } else { MAX_DETAILED.min(reference.count as usize) };
         let mut kinds = HashSet::new();
         let mut examples = Vec::new();
         for (occurrence, entry) in occurrences.iter().zip(entries.iter()) {
@@ -166,7 +168,7 @@ impl<'r> Renderer<'r> {
                 }
                 None => String::from_utf8_lossy(&entry.line).into_owned(),
             };
-            if examples.len() < MAX_DETAILED && kinds.insert(occurrence.kind) {
+            if examples.len() < max_examples && kinds.insert(occurrence.kind) {
                 examples.push(excerpt(&example, ""));
             }
         }
