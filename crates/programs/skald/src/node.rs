@@ -25,7 +25,7 @@ mod standalone;
 mod tests;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -100,7 +100,8 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
         tracing::info!(signal, "shutting down; send a second signal to exit immediately");
         signals.exit_on_next();
     }
-    node.stop().await;
+    // The watchdog also covers the rest of the process.
+    std::mem::forget(node.stop().await);
     tracing::info!("stopped");
     telemetry.shutdown(TRACE_FLUSH_TIMEOUT).await;
     stop_reason.map(|_| ())
@@ -453,14 +454,14 @@ impl Node {
 
     /// Shuts down gracefully, in the order of the data flow: leave the cluster, stop accepting requests,
     /// drain in-flight requests, stop the roles so that they persist their data, and cancel background tasks.
-    async fn stop(self) {
+    async fn stop(self) -> Watchdog {
         let Self { process, tasks, http, running, shutdown_timeout, .. } = self;
         process.set_phase(Phase::Stopping);
         if let Some(running) = &running {
             running.leave_cluster().await;
         }
 
-        exit_after(shutdown_timeout);
+        let watchdog = Watchdog::start(shutdown_timeout);
         http.stop_accepting();
         if let Some(running) = &running {
             running.stop_accepting();
@@ -472,6 +473,7 @@ impl Node {
             None => http.drained().await,
         }
         tasks.shutdown(TASK_SHUTDOWN_TIMEOUT).await;
+        watchdog
     }
 }
 
@@ -521,16 +523,27 @@ impl RunningState {
     }
 }
 
-/// Starts a watchdog thread that exits the process after `timeout`. The ingester then recovers from its WAL
-/// at the next start.
-fn exit_after(timeout: Duration) {
-    #[expect(clippy::disallowed_methods, reason = "the watchdog must run even if the runtime is stuck")]
-    // Without a thread, the service manager has to end a stuck process.
-    let _ = std::thread::Builder::new().spawn(move || {
-        std::thread::sleep(timeout);
-        tracing::error!(?timeout, "graceful shutdown timed out, exiting (server.graceful_shutdown_timeout)");
-        std::process::exit(1);
-    });
+/// Exits the process unless it is dropped in time. The ingester then recovers from its WAL at the next start.
+struct Watchdog {
+    _armed: mpsc::SyncSender<()>,
+}
+
+impl Watchdog {
+    fn start(timeout: Duration) -> Self {
+        let (armed, dropped) = mpsc::sync_channel(0);
+        #[expect(clippy::disallowed_methods, reason = "the watchdog must run even if the runtime is stuck")]
+        // Without a thread, the service manager has to end a stuck process.
+        let _ = std::thread::Builder::new().spawn(move || {
+            if dropped.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Timeout) {
+                tracing::error!(
+                    ?timeout,
+                    "graceful shutdown timed out, exiting (server.graceful_shutdown_timeout)"
+                );
+                std::process::exit(1);
+            }
+        });
+        Self { _armed: armed }
+    }
 }
 
 /// The signals that stop the process.
