@@ -100,7 +100,10 @@ pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> R
     let mut found = Vec::new();
     let mut bytes = 0;
     for _ in 0..MAX_WINDOWS {
-        let Some(&anchor) = wanted.first().filter(|_| bytes < max_bytes) else { break };
+        if bytes >= max_bytes {
+            break;
+        }
+        let Some(&anchor) = wanted.first() else { break };
         let keys: BTreeSet<_> = wanted.iter().copied().map(key).collect();
         let (mut groups, _window) = groups_around(analyzer, anchor).await?;
         groups.retain(|group| {

@@ -380,7 +380,7 @@ impl Limits {
 
     /// Returns the [warning](Self::levels_warning) for the LogQL `query`, if it reads the detected level.
     pub fn levels_warning_for(&self, query: &str) -> Option<String> {
-        self.levels_warning().filter(|_| query.contains("detected_level"))
+        if query.contains("detected_level") { self.levels_warning() } else { None }
     }
 
     /// Parses `run_selectors`.

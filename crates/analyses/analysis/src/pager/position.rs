@@ -100,7 +100,8 @@ impl Position {
             Direction::Backward if split.is_none() => *end = timestamp.min(*end),
             Direction::Backward => *end = timestamp.saturating_add(1).min(*end),
         }
-        self.split = split.filter(|_| self.range.contains(timestamp)).map(|split| (timestamp, split));
+        self.split =
+            if self.range.contains(timestamp) { split.map(|split| (timestamp, split)) } else { None };
     }
 
     pub(super) fn finish(&mut self) {
