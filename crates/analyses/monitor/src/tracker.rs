@@ -141,6 +141,10 @@ impl Tracker {
         self.since = self.since.min(times.start);
         self.line_at = arrived;
         self.has_new_lines = true;
+        // No line is written after it has arrived, so one such line proves that its clock is ahead.
+        if self.newest.since(arrived) > LONG_SILENCE / 2 {
+            self.skew = self.skew.min(arrived - self.newest);
+        }
         if self.records.values().all(|record| record.phase.status != Status::Running) {
             self.request(arrived.plus(interval.mul_f64(SETTLING)));
         }
@@ -283,6 +287,18 @@ mod tests {
 
     const FAILED: Phase = Phase { status: Status::Failed, has_ended: true };
     const STOPPED: Phase = Phase { status: Status::Stopped, has_ended: true };
+
+    #[test]
+    fn one_arrival_from_the_future_sets_the_clock_of_the_run() {
+        const HOUR: i64 = 3_600_000_000_000;
+        let times = TimeRange::inclusive(3 * HOUR, 3 * HOUR);
+        let mut tracker = Tracker::default();
+        tracker.add_found(times, Duration::from_secs(10), HOUR);
+        assert_eq!(tracker.own_time(HOUR + 5), 3 * HOUR + 5);
+
+        tracker.add_found(times, Duration::from_secs(10), 2 * HOUR);
+        assert_eq!(tracker.own_time(2 * HOUR), 4 * HOUR, "finding the line again does not end the silence");
+    }
 
     #[test]
     fn only_an_end_that_a_delete_has_changed_is_retold() {
