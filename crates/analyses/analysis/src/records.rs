@@ -92,13 +92,15 @@ pub(crate) struct Group {
 /// Fails if the query changes stream labels, or as [`Analyzer::entries`] does.
 pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> Result<RecordList> {
     let page = analyzer.entries(selection, Direction::Backward, limit).await?;
-    let mut list = RecordList { records: Vec::new(), warnings: Vec::new(), memory: analyzer.reservation() };
+    let mut list =
+        RecordList { records: Vec::new(), warnings: page.warnings.clone(), memory: analyzer.reservation() };
     // The other half is for the response.
     let max_bytes = analyzer.memory.max_query_bytes() / 2;
 
     let mut wanted: Vec<_> = page.iter().collect();
     let mut found = Vec::new();
     let mut bytes = 0;
+    let mut may_be_cut = false;
     for _ in 0..MAX_WINDOWS {
         if bytes >= max_bytes {
             break;
@@ -110,12 +112,7 @@ pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> R
             group.has(anchor)
                 || (!group.may_be_cut && group.entries.iter().any(|entry| keys.contains(&key(entry))))
         });
-        if groups.iter().any(|group| group.may_be_cut) && list.warnings.is_empty() {
-            list.warnings.push(format!(
-                "a record may reach beyond the lines that were read, which are at most {} on each side",
-                WINDOW_LINES[1]
-            ));
-        }
+        may_be_cut |= groups.iter().any(|group| group.may_be_cut);
 
         groups.sort_by_key(|group| Reverse(group.entries[0].timestamp));
         let mut done = BTreeSet::new();
@@ -130,6 +127,12 @@ pub async fn list(analyzer: &Analyzer, selection: &Selection, limit: usize) -> R
         list.memory.resize(bytes).await?;
     }
 
+    if may_be_cut {
+        list.warnings.push(format!(
+            "a record may reach beyond the lines that were read, which are at most {} on each side",
+            WINDOW_LINES[1]
+        ));
+    }
     if page.is_short || (bytes >= max_bytes && !wanted.is_empty()) {
         list.warnings.push(format!(
             "the lines are too long, so only the records of {} entries were read",
