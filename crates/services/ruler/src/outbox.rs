@@ -139,6 +139,14 @@ impl Outbox {
             .filter(move |waiting| waiting.finished_at.is_none() && waiting.channel == channel)
     }
 
+    /// Returns a notification of `rule` that was given up, unless its channel has received a later one of that rule.
+    pub(crate) fn last_loss(&self, rule: &str) -> Option<&Notification> {
+        let mut channels = BTreeSet::new();
+        let finished =
+            self.notifications.iter().rev().filter(|own| own.rule == rule && own.finished_at.is_some());
+        finished.filter(|own| channels.insert(&own.channel)).find(|last| last.status == Status::Failed)
+    }
+
     pub(crate) fn told_events(&self) -> impl Iterator<Item = u64> {
         self.told_events.iter().map(|(key, _)| *key)
     }

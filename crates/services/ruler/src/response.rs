@@ -10,7 +10,7 @@ use crate::alerts::{Alert, Alerts};
 use crate::compiled::CompiledRule;
 use crate::group::{Group, GroupSnapshot};
 use crate::notifier::format_time;
-use crate::outbox::Status;
+use crate::outbox::{Outbox, Status};
 use crate::routing::Receivers;
 use crate::rules::{Pairs, Rule};
 use crate::schedule::seconds;
@@ -117,8 +117,17 @@ struct Evaluation {
 }
 
 impl Evaluation {
-    fn new(rule: &Rule, state: &RuleState) -> Self {
-        let health = if !state.error.is_empty() {
+    fn new(rule: &Rule, state: &RuleState, outbox: &Outbox) -> Self {
+        let last_error = match outbox.last_loss(rule.name()) {
+            Some(lost) if state.error.is_empty() => {
+                format!(
+                    "the last notification for the receiver {} was given up: {}",
+                    lost.channel, lost.error
+                )
+            }
+            _ => state.error.clone(),
+        };
+        let health = if !last_error.is_empty() {
             "err"
         } else if state.evaluated_at.is_some() {
             "ok"
@@ -128,7 +137,7 @@ impl Evaluation {
 
         Self {
             health,
-            last_error: state.error.clone(),
+            last_error,
             kind: if rule.is_alerting() { "alerting" } else { "recording" },
             last_evaluation: time_or_never(state.evaluated_at),
             evaluation_time: state.duration_seconds,
@@ -175,7 +184,7 @@ pub(crate) fn group_response<'g>(
         .iter()
         .zip(&state.rules)
         .filter(|(rule, _)| matches_filter(&rule.rule, filter, selectors))
-        .map(|(rule, state)| rule_response(rule, state, filter))
+        .map(|(rule, own)| rule_response(rule, own, &state.outbox, filter))
         .collect();
     if rules.is_empty() {
         return None;
@@ -247,11 +256,16 @@ fn is_allowed(names: &[String], name: &str) -> bool {
     names.is_empty() || names.iter().any(|allowed| allowed == name)
 }
 
-fn rule_response<'g>(rule: &'g CompiledRule, state: &'g RuleState, filter: &RuleFilter) -> RuleResponse<'g> {
+fn rule_response<'g>(
+    rule: &'g CompiledRule,
+    state: &'g RuleState,
+    outbox: &Outbox,
+    filter: &RuleFilter,
+) -> RuleResponse<'g> {
     let name = rule.rule.name();
     let query = rule.display_query.as_str();
     let labels = &rule.rule.labels;
-    let evaluation = Evaluation::new(&rule.rule, state);
+    let evaluation = Evaluation::new(&rule.rule, state, outbox);
     if !rule.rule.is_alerting() {
         return RuleResponse::Recording { name, query, labels, evaluation };
     }

@@ -20,7 +20,7 @@ use skald_model::time::TimestampExt as _;
 use skald_model::{Error, LabelPolicy, Labels, Limits, Result, TenantId, TimeRange, Timestamp};
 use skald_rpc::Rules as _;
 use skald_rpc::deletes::{DeleteRequests, DeleteStatus, NewDeleteRequest};
-use skald_rpc::rules::Change;
+use skald_rpc::rules::{Change, RuleFilter};
 use skald_ruler::store::BucketRuleStore;
 use skald_ruler::{Config, Dependencies, QueryClient, Ruler, Sample};
 use skald_runtime::{Clock, SystemClock, Tasks};
@@ -198,6 +198,12 @@ impl Process {
         let body: Value = serde_json::from_str(&body).unwrap();
         let notifications = body["notifications"].as_array().unwrap();
         notifications.iter().map(|notification| notification["status"].as_str().unwrap().to_owned()).collect()
+    }
+
+    async fn last_error(&self) -> String {
+        let body = self.ruler.group_states(&tenant(), &LabelPolicy::default(), &RuleFilter::default()).await;
+        let groups: Value = serde_json::from_str(&body.unwrap()).unwrap();
+        groups[0]["rules"][0]["lastError"].as_str().unwrap().to_owned()
     }
 
     async fn set_rule(&self, annotations: Value) {
@@ -402,11 +408,13 @@ async fn refused_message_does_not_hold_up_later_ones() {
     cluster.set_receiver(Receiver::Refusing);
     cluster.world.fail_jobs(1, MINUTE).await;
     sleep(MINUTE).await;
+    assert!(ruler.last_error().await.contains("was given up"));
 
     cluster.set_receiver(Receiver::Up);
     cluster.world.fail_jobs(1, MINUTE).await;
     sleep(MINUTE).await;
     assert_eq!(ruler.statuses().await, ["sent", "failed"]);
+    assert_eq!(ruler.last_error().await, "");
 }
 
 #[tokio::test(start_paused = true)]
