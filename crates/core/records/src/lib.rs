@@ -13,6 +13,7 @@
 //!
 //! [`Record::read`] takes all of that apart, and a [`Joiner`] finds the lines that belong together. Code that runs for each
 //! entry asks only for the part that it needs: the [`level`], the [time](line_time), the [`rank`] or the fields of an [`access`] log.
+//! The [`origin`] of an entry is in its labels and its structured metadata.
 //!
 //! Formats are rows of data in `headers.txt` and `traces.txt`, each with an example that is tested. The crate does no I/O,
 //! never changes a stored line, and takes time and memory in proportion to its input.
@@ -37,6 +38,7 @@ mod joiner;
 pub mod launcher;
 pub mod level;
 pub mod line_time;
+pub mod origin;
 pub mod pattern;
 pub mod progress_bar;
 pub mod rank;
