@@ -166,7 +166,8 @@ impl Inbox<'_> {
     fn check_restart(&self, events: &[Event]) -> Option<Fault> {
         let program = self.program;
         let has_event = events.iter().any(|event| {
-            event.kind == "interrupted" && event.run.contains(&program.name) && !event.is_history()
+            let is_stored_news = !event.is_unacknowledged && !event.is_history();
+            event.kind == "interrupted" && event.run.contains(&program.name) && is_stored_news
         });
         let is_due =
             self.is_calm || (has_event && self.deleted_at.is_none() && !program.is_late(program.end));
