@@ -100,6 +100,15 @@ pub(super) fn find_error_below(line: &[u8], fields: &LevelFields) -> Option<Leve
     unindented.filter_map(|row| find_level(prefix(row), fields)).find(|level| level.is_error())
 }
 
+/// Returns the level in what follows `PHP` in its error log.
+fn php_level(rest: &[u8]) -> Option<Level> {
+    match &rest[..memchr::memchr(b':', rest)?] {
+        b" Fatal error" | b" Parse error" | b" Recoverable fatal error" => Some(Level::Error),
+        b" Warning" | b" Deprecated" => Some(Level::Warn),
+        _ => None,
+    }
+}
+
 fn prefix(line: &[u8]) -> &[u8] {
     &line[..line.len().min(MAX_HEADER_BYTES)]
 }
@@ -178,6 +187,7 @@ impl<'a> Header<'a> {
             Shape::Timestamp => level_after_logger(token.rest),
             Shape::Number => self.syslog_priority(token),
             Shape::Uppercase if token.text.len() == 1 => self.level_letter(token),
+            Shape::Uppercase if token.text == b"PHP" => php_level(token.rest),
             Shape::Uppercase => self.level_name(token),
             Shape::Lowercase | Shape::MixedCase => {
                 self.level_name(token).or_else(|| self.crash_report_level(token))
