@@ -4,6 +4,8 @@
 //!    flood hides no rare error.
 //! 2. `survey` reads the lines, and joins the stack traces that are stored line by line. A record counts once, by its *lead* line.
 //! 3. `catalog` tells the kind of each record, and describes the kinds.
+//!
+//! Subscriptions use the last two steps through [`identify`], so that they and the report cannot disagree.
 
 mod catalog;
 mod strata;
@@ -16,7 +18,7 @@ use std::time::Duration;
 use serde::Serialize;
 use skald_logql::syntax::quote;
 use skald_model::time::{TimestampExt as _, nanos};
-use skald_model::{Direction, Result, TimeRange};
+use skald_model::{Direction, LogEntry, Result, TimeRange, Timestamp};
 
 use self::strata::Stratum;
 use self::survey::Survey;
@@ -27,6 +29,8 @@ use crate::{Analyzer, Rfc3339, Selection};
 const ERROR_LEVELS: &str = "(?i)error|err|critical|crit|fatal|panic";
 /// The lines around errors that are read to find their stack traces.
 const CONTEXT_LINES: usize = 150_000;
+/// The same for the entries of one call of [`identify`].
+const PAGE_CONTEXT_LINES: usize = 60_000;
 /// The similar lines of the past among which a kind is looked for, and the lines around them.
 const PRECEDENT_LINES: usize = 100;
 const PRECEDENT_CONTEXT_LINES: usize = 3000;
@@ -85,6 +89,21 @@ pub struct ErrorKind {
     phrases: Vec<String>,
 }
 
+/// A record of which some lines are among given entries.
+#[derive(Clone, Copy, Debug)]
+pub struct Identified {
+    /// The index of its lead line among the entries.
+    pub lead: usize,
+    /// The time of its first line, which need not be among them.
+    pub start: Timestamp,
+    /// A hash of its service and its signature.
+    pub kind: u64,
+    /// A hash of its stream and its [writer](skald_records::origin::Origin::writer).
+    pub writer: u64,
+    /// Whether it may have other lines than the lead.
+    pub has_more_lines: bool,
+}
+
 impl Report {
     /// Keeps `limit` kinds. New ones are mostly rare, so they come first.
     pub fn truncate(&mut self, limit: usize) {
@@ -112,10 +131,18 @@ pub async fn report(analyzer: &Analyzer, selection: &Selection, step: Duration) 
     Ok(report)
 }
 
-/// Returns the lines with the level of an error, and the other entries that have a whole stack trace. Stored line by line, such
-/// a trace would have an error line too.
+/// Returns each record that `entries` are lines of once, in their order. They may have any level.
+///
+/// # Errors
+/// Fails if the lines around them cannot be read.
+pub async fn identify(analyzer: &Analyzer, entries: &[LogEntry]) -> Result<Vec<Identified>> {
+    let survey = Survey::for_entries(analyzer, entries, PAGE_CONTEXT_LINES).await?;
+    Ok(survey.identify(entries))
+}
+
+/// Returns the lines with the level of an error, and the others that have a stack trace or may begin one.
 fn error_lines(selection: &Selection) -> [Selection; 2] {
-    let traces = r#"|= "Exception" or "Error" or "Traceback" |= "\n\tat " or "\n    at " or "\n  File ""#;
+    let traces = r#"|= "Exception" or "Error" or "Traceback" |~ `\n(?:\t| {3,4})at |\n  File "|\w(?:Error|Exception): `"#;
     [format!("| {LEVEL}=~`{ERROR_LEVELS}`"), format!("{traces} | {LEVEL}!~`{ERROR_LEVELS}`")]
         .map(|stages| selection.with_stages(&stages))
 }

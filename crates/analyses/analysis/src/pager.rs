@@ -288,7 +288,7 @@ impl<'a> IntoIterator for &'a Page {
 }
 
 /// Returns `entry` with only its stream labels and the first KiB of its line. An event stays whole, as it must be parsed.
-pub fn abridge(entry: &LogEntry) -> LogEntry {
+fn abridge(entry: &LogEntry) -> LogEntry {
     let stream = entry.labels.stream.clone();
     if stream.get(events::LABEL).is_some() {
         return entry.clone();

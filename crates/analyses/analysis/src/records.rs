@@ -1,6 +1,6 @@
 //! Returns the whole [record](skald_records) of each entry, also if its stack trace is stored line by line.
 //!
-//! An entry's *window* is the lines around it in its stream. They are joined as the collector would have joined them.
+//! An entry's *window* is the lines around it of the same [writer](Origin::writer) in its stream. They are joined as the collector would have joined them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,11 @@ use serde::Serialize;
 use skald_logql::syntax::quote;
 use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Direction, EntryHash, Error, Labels, LogEntry, Result, StreamId, TimeRange, Timestamp};
+use skald_model::{
+    Direction, EntryHash, EntryLabels, Error, Labels, LogEntry, Result, StreamId, TimeRange, Timestamp,
+};
 use skald_records::envelope::Contents;
+use skald_records::origin::{Origin, Part};
 use skald_records::{Exception, Joiner, MAX_PAUSE, Record, Scope};
 
 use crate::memory::Reservation;
@@ -205,12 +208,24 @@ async fn groups_around(analyzer: &Analyzer, anchor: &LogEntry) -> Result<(Vec<Gr
 
 async fn join_window(analyzer: &Analyzer, anchor: &LogEntry, lines: usize) -> Result<(Vec<Group>, Window)> {
     let reach = Reach { lines_before: lines, lines_after: lines, until: anchor.timestamp, stages: "" };
-    let window = Window::read(analyzer, &anchor.labels.stream, anchor.timestamp, reach).await?;
+    let window = Window::read(analyzer, &anchor.labels, anchor.timestamp, reach).await?;
     analyzer.compute(move |_| Ok((window.join(), window))).await
 }
 
 fn unsharded(labels: &Labels) -> impl Iterator<Item = (&str, &str)> {
     labels.iter().filter(|(name, _)| *name != SHARD_LABEL)
+}
+
+/// Returns the metadata of the [writer](Origin::writer). In a query, a stream label hides metadata of the same name.
+pub(crate) fn writer(labels: &EntryLabels) -> impl Iterator<Item = (&str, &str)> {
+    let origin = Origin::new(labels.stream.as_ref(), labels.structured_metadata.as_ref());
+    origin.writer().filter(|(name, _)| labels.stream.get(name).is_none())
+}
+
+/// Returns the record that is stored in `entries`, and its text.
+pub(crate) fn read_record(entries: &[LogEntry]) -> (Record, String) {
+    let text = Vec::from_iter(entries.iter().map(|entry| String::from_utf8_lossy(&entry.line))).join("\n");
+    (Record::read(&text, entries[0].labels.structured_metadata.as_ref()), text)
 }
 
 fn serialize_stream<S: serde::Serializer>(
@@ -221,15 +236,17 @@ fn serialize_stream<S: serde::Serializer>(
 }
 
 impl Window {
+    /// Reads the lines around `time` that have the stream and the writer of `labels`.
     pub(crate) async fn read(
         analyzer: &Analyzer,
-        stream: &Labels,
+        labels: &EntryLabels,
         time: Timestamp,
         reach: Reach,
     ) -> Result<Self> {
-        let matchers: Vec<_> =
-            unsharded(stream).map(|(name, value)| format!("{name}={}", quote(value))).collect();
-        let query = format!("{{{}}}{}", matchers.join(", "), reach.stages);
+        let equals = |(name, value): (&str, &str)| format!("{name}={}", quote(value));
+        let matchers = Vec::from_iter(unsharded(&labels.stream).map(equals)).join(", ");
+        let filters = String::from_iter(writer(labels).map(|pair| format!(" | {}", equals(pair))));
+        let query = format!("{{{matchers}}}{filters}{}", reach.stages);
         let margin = 6 * MAX_PAUSE;
 
         let before = Selection { query: query.clone(), range: TimeRange::new(time.minus(margin), time) };
@@ -237,8 +254,11 @@ impl Window {
         let earlier = analyzer.entries(&before, Direction::Backward, reach.lines_before).await?;
         let later = analyzer.entries(&after, Direction::Forward, reach.lines_after).await?;
 
-        // The selector also matches the streams that have further labels.
-        let is_own = |entry: &&LogEntry| unsharded(&entry.labels.stream).eq(unsharded(stream));
+        // The query also matches the entries that have further labels.
+        let is_own = |entry: &&LogEntry| {
+            unsharded(&entry.labels.stream).eq(unsharded(&labels.stream))
+                && writer(&entry.labels).eq(writer(labels))
+        };
         Ok(Self {
             entries: earlier.iter().rev().chain(&later).filter(is_own).cloned().collect(),
             range: TimeRange::new(before.range.start, after.range.end),
@@ -256,7 +276,7 @@ impl Window {
                 |last| entry.timestamp.since(self.entries[*last].timestamp) > MAX_PAUSE,
                 &mut groups,
             );
-            let rank = entry.labels.structured_metadata.get("rank").unwrap_or_default();
+            let rank = Origin::for_entry(entry).get(Part::Rank).unwrap_or_default();
             if !joiner.push_from(rank, &entry.line, || index, &mut groups) {
                 groups.push(vec![index]);
             }
@@ -274,7 +294,7 @@ impl Window {
     fn rank_count(&self) -> usize {
         let ranks = self.entries.iter().filter_map(|entry| {
             let metadata = entry.labels.structured_metadata.as_ref();
-            let stated = metadata.get("rank").and_then(|rank| rank.parse().ok());
+            let stated = Origin::for_entry(entry).rank();
             stated.or_else(|| Contents::new(&String::from_utf8_lossy(&entry.line), metadata).rank())
         });
         ranks.collect::<BTreeSet<_>>().len()
@@ -304,25 +324,23 @@ impl Group {
     }
 
     fn read(&self) -> StoredRecord {
-        let labels = &self.entries[0].labels;
-        let lines: Vec<_> = self.entries.iter().map(|entry| String::from_utf8_lossy(&entry.line)).collect();
-        let record = Record::read(&lines.join("\n"), labels.structured_metadata.as_ref());
+        let first = &self.entries[0];
+        let (record, _) = read_record(&self.entries);
 
         let mut fields = BTreeMap::new();
         for (name, value) in record.fields.iter() {
             fields.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
         StoredRecord {
-            stream: labels.stream.clone(),
+            stream: first.labels.stream.clone(),
             values: self
                 .entries
                 .iter()
-                .zip(lines)
-                .map(|(entry, line)| [entry.timestamp.to_string(), line.into_owned()])
+                .map(|entry| [entry.timestamp.to_string(), String::from_utf8_lossy(&entry.line).into_owned()])
                 .collect(),
-            signature: (record.level.is_error() || !record.exceptions.is_empty()).then(|| record.signature()),
+            signature: (record.is_error() || !record.exceptions.is_empty()).then(|| record.signature()),
             level: record.level.as_str(),
-            rank: record.rank,
+            rank: Origin::for_entry(first).rank().or(record.rank),
             message: record.message,
             fields,
             exceptions: record.exceptions,

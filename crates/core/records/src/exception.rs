@@ -7,6 +7,7 @@ use crate::trace::{self, INNER_EXCEPTION, Language, Part, Syntax};
 
 const MAX_EXCEPTIONS: usize = 32;
 const MAX_FRAMES: usize = 256;
+const MAX_DETAILS: usize = 16;
 
 /// An exception, a panic or an abort.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -16,6 +17,9 @@ pub struct Exception {
     pub kind: String,
     /// The first row of its message.
     pub message: String,
+    /// Up to 16 further rows of its message.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub details: Vec<String>,
     /// Up to 256 frames, innermost first.
     pub frames: Vec<Frame>,
     /// Whether it was only being handled when the previous one of its chain occurred, and need not be its cause.
@@ -44,6 +48,8 @@ pub(crate) struct Chain {
     position: usize,
     /// The exception that was read last.
     current: usize,
+    /// Whether the rows since that exception have been its message.
+    is_in_message: bool,
     is_in_group: bool,
     is_suppressed: bool,
 }
@@ -79,6 +85,7 @@ impl Chain {
             return;
         }
 
+        self.is_in_message &= !matches!(syntax.part, Part::Start | Part::Link | Part::Context | Part::Frame);
         match syntax.part {
             Part::Start | Part::Member => self.start_traceback(),
             Part::Link | Part::Context => {
@@ -95,18 +102,19 @@ impl Chain {
             Part::Exception
                 if earlier.len() == 1 && earlier[0].header.has_fields && !text.starts_with(' ') =>
             {
-                self.exceptions = vec![Exception::new(text)];
+                self.exceptions.clear();
+                self.push(Exception::new(text));
             }
             Part::Cause => self.push(Exception::new(text)),
             Part::Frame | Part::Filler => self.add_frame(text, syntax, earlier),
-            Part::Reason => self.complete_message(trace::groups(text).get("message")),
-            _ if earlier.last().is_some_and(|row| row.text.ends_with(':')) => self.complete_message(text),
-            _ => {}
+            Part::Reason => self.extend_message(trace::groups(text).get("message"), true),
+            _ => self.extend_message(text, earlier.last().is_some_and(|row| row.text.ends_with(':'))),
         }
     }
 
     fn push(&mut self, exception: Exception) {
         self.current = self.exceptions.len();
+        self.is_in_message = true;
         self.exceptions.push(exception);
     }
 
@@ -121,15 +129,22 @@ impl Chain {
     fn end_traceback(&mut self, exception: Exception) {
         let frames = self.traceback.take().into_iter().flatten().rev().take(MAX_FRAMES).collect();
         self.current = self.position;
+        self.is_in_message = true;
         self.exceptions.insert(self.position, Exception { frames, ..exception });
     }
 
-    fn complete_message(&mut self, text: &str) {
-        if let Some(exception) = self.exceptions.get_mut(self.current)
-            && exception.message.is_empty()
-            && text.contains(char::is_alphanumeric)
-        {
-            trace::beginning(text.trim()).clone_into(&mut exception.message);
+    /// Adds a row to the message of the last exception. Only a row that `is_announced` can be its first.
+    fn extend_message(&mut self, text: &str, is_announced: bool) {
+        let Some(exception) = self.exceptions.get_mut(self.current) else { return };
+        if !text.contains(char::is_alphanumeric) {
+            return;
+        }
+
+        let row = trace::beginning(text.trim()).to_owned();
+        if exception.message.is_empty() && is_announced {
+            exception.message = row;
+        } else if self.is_in_message && exception.details.len() < MAX_DETAILS {
+            exception.details.push(row);
         }
     }
 
@@ -139,6 +154,7 @@ impl Chain {
                 self.start_traceback();
             } else {
                 self.push(Exception::above_frames(earlier));
+                self.is_in_message = false;
             }
         }
 
@@ -175,13 +191,19 @@ fn function_above<'t>(file: &str, row: &'t str) -> &'t str {
 }
 
 impl Exception {
+    /// Returns all rows of its message, with line feeds between them.
+    pub fn whole_message(&self) -> String {
+        let rows = std::iter::once(&self.message).chain(&self.details);
+        rows.map(String::as_str).collect::<Vec<_>>().join("\n")
+    }
+
     fn new(text: &str) -> Self {
         let groups = trace::groups(text);
         Self {
             kind: groups.get("type").to_owned(),
             message: groups.get("message").trim().to_owned(),
             frames: Vec::from_iter(Frame::new(groups.get("file"), "")),
-            is_context: false,
+            ..Self::default()
         }
     }
 

@@ -26,8 +26,9 @@ const MAX_CANDIDATES: usize = 64;
 
 /// Every line with which a record can begin has a match. Few others do, and so most lines are not read any further.
 static OPENER: Pattern = Pattern::new(concat!(
-    r#"rror|ERR|xception|WARN|warn|FATAL|SEVERE|CRIT|[Ff]ail|nable to|ould not|annot|panic|Traceback|terminat|Throwable|Interrupt|SIG|File \\*""#,
+    r#"rror|ERR|xception|WARN|WRN|warn|FATAL|FTL|fatal|EMERG|SEVERE|CRIT|[Ff]ail|nable to|ould not|annot|panic|Traceback|terminat|Throwable|Interrupt|SIG|File \\*""#,
     r"|(?:\s\s|\t|\\t|#011)at |[EWF]\d{3,8} |goroutine |[Bb]acktrace|stack trace|most recent|frame #|[ \[]0x|Aborted|[jt]s:\d|node:|\.[A-Z][\w$]*(?:: |$)",
+    r#"|[:{\[]\s*(?:$|\\n")"#,
 ));
 
 /// What a [`Joiner`] joins.
@@ -35,7 +36,8 @@ static OPENER: Pattern = Pattern::new(concat!(
 pub enum Scope {
     /// The lines of each stack trace.
     Trace,
-    /// Also the *statement* that logged it, such as `ERROR Request failed`. Errors and warnings then wait for the next line.
+    /// Also the *statement* that logged it, such as `ERROR Request failed`, and the further rows of an error that begins with a time and a
+    /// level. Errors and warnings then wait for the next line.
     Record,
 }
 

@@ -1,6 +1,6 @@
 //! Tells where an entry came from.
 //!
-//! An entry's *origin* is its service, namespace, pod, container, node and rank. Agents differ in what they call these, and in whether
+//! An entry's *origin* is its service, namespace, pod, container, node, rank and file. Agents differ in what they call these, and in whether
 //! they send them as stream labels or as structured metadata. These three entries have the same origin:
 //!
 //! ```text
@@ -25,9 +25,8 @@ use skald_model::{LabelsRef, LogEntry};
 /// The label in which Alloy names a container as `namespace/pod:container`. Other agents put a host or its address there.
 pub const INSTANCE: &str = "instance";
 
-/// What else tells the processes and files of one stream apart, if it is structured metadata.
-const OTHER_WRITER_NAMES: [&str; 6] =
-    [INSTANCE, "service_instance_id", "stream", "log_iostream", "filename", "log_file_path"];
+/// What else tells the processes of one stream apart, if it is structured metadata.
+const OTHER_WRITER_NAMES: [&str; 4] = [INSTANCE, "service_instance_id", "stream", "log_iostream"];
 
 /// The stream labels and the structured metadata of an entry, read as its origin.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +50,8 @@ pub enum Part {
     Node,
     /// The number of a process in a distributed job.
     Rank,
+    /// The file that an agent has read.
+    File,
 }
 
 /// Where a part of an origin is stated.
@@ -85,6 +86,7 @@ impl Part {
                 "host_name",
             ],
             Self::Rank => &["rank"],
+            Self::File => &["filename", "log_file_path"],
         }
     }
 }
@@ -132,7 +134,7 @@ impl<'a> Origin<'a> {
 
     /// Returns `true` if structured metadata with this `name` is a part of the [writer](Self::writer).
     pub fn names_writer(name: &str) -> bool {
-        let parts = [Part::Namespace, Part::Pod, Part::Container, Part::Node];
+        let parts = [Part::Namespace, Part::Pod, Part::Container, Part::Node, Part::File];
         parts.iter().any(|part| part.names().contains(&name)) || OTHER_WRITER_NAMES.contains(&name)
     }
 
@@ -153,7 +155,7 @@ fn part_of_instance(instance: &str, part: Part) -> Option<&str> {
         Part::Namespace => Some(namespace),
         Part::Pod => Some(pod),
         Part::Container => Some(container),
-        Part::Service | Part::Node | Part::Rank => None,
+        Part::Service | Part::Node | Part::Rank | Part::File => None,
     }
 }
 

@@ -7,6 +7,7 @@ use crate::envelope::{Contents, ERROR_KEYS, Fields};
 use crate::exception::Chain;
 use crate::level::{DETECTED_LEVEL, Level};
 use crate::line_time::{self, LineTime};
+use crate::origin::Origin;
 use crate::{Exception, rank, rows, signature};
 
 /// What a program logged in one call.
@@ -30,7 +31,7 @@ impl Record {
     /// Reads an entry, or the lines that a [`Joiner`](crate::Joiner) has grouped. `attributes` is the structured metadata of the first.
     pub fn read(line: &str, attributes: LabelsRef<'_>) -> Self {
         let mut contents = Contents::new(line, attributes);
-        let rank = attributes.get("rank").and_then(|rank| rank.parse().ok()).or_else(|| contents.rank());
+        let rank = Origin::new(LabelsRef::EMPTY, attributes).rank().or_else(|| contents.rank());
         let mut fields = std::mem::take(&mut contents.fields);
         let text = contents.into_text();
         for (name, value) in Request::parse(text.as_bytes()).iter().flat_map(Request::fields) {
@@ -57,17 +58,26 @@ impl Record {
         Self { time, level, rank, message, fields, exceptions }
     }
 
+    /// Returns `true` if it has the level of an error, or a stack trace.
+    pub fn is_error(&self) -> bool {
+        self.level.is_error() || self.exceptions.iter().any(|exception| !exception.frames.is_empty())
+    }
+
     /// Returns its [signature](crate::signature).
     pub fn signature(&self) -> String {
+        let fields = String::from_iter(self.fields.iter().map(|(name, value)| format!("{name}={value} ")));
         // The shape of JSON without a message would be its braces alone.
-        if self.exceptions.is_empty() && self.message.starts_with('{') && self.fields.iter().next().is_some()
-        {
+        if self.exceptions.is_empty() && self.message.starts_with('{') && !fields.is_empty() {
             let error = self.fields.iter().find(|(name, _)| ERROR_KEYS.contains(name));
             let names =
                 || self.fields.iter().map(|(name, _)| format!("{name}=…")).collect::<Vec<_>>().join(" ");
-            return signature::for_message(&error.map_or_else(names, |(_, error)| error.to_owned()));
+            return signature::for_record(
+                &error.map_or_else(names, |(_, error)| error.to_owned()),
+                &[],
+                &fields,
+            );
         }
-        signature::for_record(&self.message, &self.exceptions)
+        signature::for_record(&self.message, &self.exceptions, &fields)
     }
 }
 

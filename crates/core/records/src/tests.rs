@@ -70,6 +70,31 @@ fn a_trace_is_one_record_with_one_signature_in_any_envelope() {
 }
 
 #[test]
+fn rows_without_a_time_and_a_level_continue_a_record() {
+    for (first, rest, is_continued) in [
+        ("ERROR no answer", "from the database", true),
+        ("[6] ERROR Shop.Orders - failed", "System.Exception: no answer\n   at Shop.Orders.Save()", true),
+        ("ERROR no view at C:\resources", "#0 {main}", true),
+        ("WARN failed", "2027-01-02 03:04:06 INFO 71 --- [main] shop.Report :", false),
+        ("INFO 71 --- [main] shop.Report :", "\nError starting the context", true),
+        (
+            "ERROR: cannot load",
+            "/app/cart.js:3\nconst a\nSyntaxError: bad\n    at load (/app/a.js:1:2)",
+            true,
+        ),
+        ("INFO loading", "Error: no such file", false),
+        ("WARNING slow disk", "Saving the model", false),
+        ("ERROR no answer", "step=7 loss=0.4", false),
+        ("ERROR no answer", "Killed", false),
+        ("ERROR no answer", "WARNING:root:trying again", false),
+        ("INFO settings:", "Traceback (most recent call last):", false),
+    ] {
+        let text = format!("2027-01-02 03:04:05 {first}\n{rest}");
+        assert_eq!(join(&text).len() == 1, is_continued, "{text}");
+    }
+}
+
+#[test]
 fn learns_an_unknown_header() {
     let trace = "<7> ~ oops: Traceback (most recent call last):\n<8> ~   File \"a.py\", line 1, in f\n<9> ~ KeyError: 3";
     assert_eq!(join(&format!("{trace}\n<10> ~ next")), [trace, "<10> ~ next"]);
@@ -236,15 +261,16 @@ proptest! {
     }
 
     #[test]
-    fn interleaving_ranks_changes_no_record(turns in prop::collection::vec(0..9usize, 0..200)) {
+    fn interleaving_ranks_changes_no_record(turns in prop::collection::vec(0..12usize, 0..200)) {
         let traces = samples(TRACES).enumerate().map(|(rank, (_, trace))| map_lines(trace, |line| format!("[rank{rank}]: {line}")));
-        let expected: Vec<_> = traces.collect();
+        let mut expected: Vec<_> = traces.collect();
         let mut queues: Vec<_> = expected.iter().map(|trace| trace.lines()).collect();
         let mut lines: Vec<_> = turns.iter().filter_map(|rank| queues[*rank].next()).collect();
         lines.extend(queues.into_iter().flatten());
 
         let mut records = join(&lines.join("\n"));
         records.sort();
+        expected.sort();
         prop_assert_eq!(records, expected);
     }
 }
@@ -266,6 +292,20 @@ fn signature_keeps_what_names_the_error() {
             &format!("{wrappers}desc = certificate has expired"),
         ],
         ["Request failed; client went away", "Request failed; disk 7 is on fire"],
+        ["ERROR upstream answered with status 503", "ERROR upstream answered with status 404"],
+        [r#"{"msg":"task failed","exitCode":2}"#, r#"{"msg":"task failed","exitCode":137}"#],
+        [
+            "error: deadlock detected\n    at Parser.parse (/app/node_modules/pg/parser.js:2:9)",
+            "error: column \"total\" does not exist\n    at Parser.parse (/app/node_modules/pg/parser.js:2:9)",
+        ],
+        [
+            &format!("{wrappers}No instances available for ts-basic-service] with root cause"),
+            &format!("{wrappers}No instances available for ts-payment-service] with root cause"),
+        ],
+        [
+            r#"cannot patch {"a":1} of the pod: not found"#,
+            r#"cannot patch {"a":1} of the pod: access denied"#,
+        ],
         ["ERROR S3UploadFailed", "ERROR OAuth2TokenExpired"],
         ["Command '['git', 'pull']' failed", "Command '['tar', 'x']' failed"],
         ["refused (400, 'mapping_exception')", "refused (400, 'parse_exception')"],
@@ -276,5 +316,18 @@ fn signature_keeps_what_names_the_error() {
     ] {
         let [one, other] = pair.map(|line| read(line).signature());
         assert_ne!(one, other);
+    }
+}
+
+#[test]
+fn signature_leads_with_the_exception() {
+    for (line, signature) in [
+        ("10:00:00 ERROR a.b.Servlet#175 TraceID: 4bf92f3577b34da6 no route", "no route"),
+        (
+            "ERROR the servlet threw [nested: java.lang.IllegalStateException: no route",
+            "IllegalStateException: no route",
+        ),
+    ] {
+        assert_eq!(read(line).signature(), signature);
     }
 }

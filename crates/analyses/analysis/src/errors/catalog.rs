@@ -1,6 +1,7 @@
 //! Tells the kinds of records, and finds the words by which a search tells them.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::hash::Hasher as _;
 
 use rustc_hash::{FxHashMap, FxHasher};
@@ -8,10 +9,13 @@ use skald_model::{LabelsRef, LogEntry};
 use skald_records::Record;
 use skald_records::envelope::EXCEPTION_ATTRIBUTES;
 use skald_records::level::Level;
-use skald_records::signature::{shape, title};
+use skald_records::origin::{Origin, Part};
+use skald_records::signature::{error_code, shape, title};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::ErrorKind;
 use crate::patterns::{LEVEL, SERVICE, service};
+use crate::records::read_record;
 
 /// Further kinds are left out.
 const MAX_BYTES: usize = 12 << 20;
@@ -21,27 +25,40 @@ const MAX_MESSAGE_CHARS: usize = 500;
 const MAX_PHRASES: usize = 6;
 const MIN_PHRASE_BYTES: usize = 3;
 
+/// The kinds of the records that were classified. A kind is known by the hash of its service and its signature.
 #[derive(Default)]
 pub(super) struct Catalog {
-    kinds: Vec<Described>,
-    by_name: FxHashMap<[String; 2], usize>,
-    by_outline: FxHashMap<u64, Option<usize>>,
+    /// Whether it is for a report, which has only errors, and describes them. Otherwise any record has a kind.
+    pub(super) is_for_report: bool,
+    described: BTreeMap<u64, Described>,
+    by_outline: FxHashMap<u64, Option<Class>>,
     pub(super) bytes: usize,
+}
+
+/// What the text of a record says about it.
+#[derive(Clone, Copy)]
+pub(super) struct Class {
+    pub(super) kind: u64,
+    /// Whether it looks like a part of a stack trace.
+    pub(super) is_fragment: bool,
 }
 
 struct Described {
     kind: ErrorKind,
     /// What all lead lines contain besides the signature. It stands in for the frame, which is on another line.
     wording: Vec<String>,
-    starts_trace: bool,
     /// Whether all lead lines have the level of an error.
     has_level: bool,
 }
 
-/// Returns a hash in which the records of a service agree that differ only in numbers and IDs.
+/// Returns a hash in which the records of a service agree that differ only in IDs, and in numbers other than an error code.
 pub(super) fn outline(entries: &[LogEntry]) -> u64 {
     let mut hasher = FxHasher::default();
-    hasher.write(service(&entries[0].labels.stream).as_bytes());
+    hasher.write(Origin::for_entry(&entries[0]).get(Part::Service).unwrap_or_default().as_bytes());
+    hasher.write_u8(has_error_level(&entries[0]).into());
+    for entry in entries {
+        hasher.write(error_code(&line(entry)).unwrap_or_default().as_bytes());
+    }
 
     let texts = entries.iter().map(|entry| &entry.line[..]).chain(attributes(&entries[0]).map(str::as_bytes));
     let is_separator = |byte: &u8| !byte.is_ascii_alphanumeric();
@@ -73,63 +90,73 @@ impl Catalog {
         self.bytes > MAX_BYTES
     }
 
-    /// Returns `true` if the lines of `kind` look like a part of a stack trace.
-    pub(super) fn starts_trace(&self, kind: usize) -> bool {
-        self.kinds[kind].starts_trace
-    }
-
-    /// Returns the number of the kind of the record that is stored in `entries`, or `None` if there is no room for it.
-    pub(super) fn classify(&mut self, outline: u64, entries: &[LogEntry], lead: &LogEntry) -> Option<usize> {
+    /// Classifies the record that is stored in `entries`. Returns `None` if it does not count, or if a report has no room for its kind.
+    pub(super) fn classify(&mut self, outline: u64, entries: &[LogEntry], lead: &LogEntry) -> Option<Class> {
         if let Some(known) = self.by_outline.get(&outline) {
             return *known;
         }
-        let kind = self.add(entries, lead);
-        self.by_outline.insert(outline, kind);
-        kind
+        let class = self.add(entries, lead);
+        self.by_outline.insert(outline, class);
+        class
     }
 
-    fn add(&mut self, entries: &[LogEntry], lead: &LogEntry) -> Option<usize> {
-        let labels = &entries[0].labels;
-        let text = entries.iter().map(line).collect::<Vec<_>>().join("\n");
-        let record = Record::read(&text, labels.structured_metadata.as_ref());
-        let name = [service(&labels.stream).to_owned(), record.signature()];
-        let lead_text = with_attributes(&line(lead), lead);
+    fn add(&mut self, entries: &[LogEntry], lead: &LogEntry) -> Option<Class> {
+        let (record, text) = read_record(entries);
+        let signature = record.signature();
+        let owner = Origin::for_entry(lead).get(Part::Service).unwrap_or_default();
+        let class = Class {
+            kind: xxh3_64_with_seed(signature.as_bytes(), xxh3_64(owner.as_bytes())),
+            is_fragment: !record.exceptions.is_empty()
+                && record.exceptions.iter().all(|exception| exception.frames.len() <= 1)
+                && !with_attributes(&text, &entries[0]).trim_end().contains('\n'),
+        };
+        if !self.is_for_report {
+            return Some(class);
+        }
+        if !record.is_error() && !has_error_level(&entries[0]) {
+            return None;
+        }
 
-        if !self.by_name.contains_key(&name) && !self.is_full() {
-            let mut described = Described::new(name.clone(), &record, with_attributes(&text, &entries[0]));
+        let lead_text = with_attributes(&line(lead), lead);
+        if !self.described.contains_key(&class.kind) && !self.is_full() {
+            let example = with_attributes(&text, &entries[0]);
+            let mut described = Described::new(service(&lead.labels.stream), signature, &record, example);
             if entries.len() > 1 {
                 described.wording = phrases(&shape(&Record::read(&lead_text, LabelsRef::EMPTY).message));
             }
             self.bytes += KIND_BYTES + described.kind.example.len();
-            self.by_name.insert(name.clone(), self.kinds.len());
-            self.kinds.push(described);
+            self.described.insert(class.kind, described);
         }
 
-        let number = *self.by_name.get(&name)?;
-        let Described { kind, wording, has_level, .. } = &mut self.kinds[number];
-        *has_level &= lead
-            .labels
-            .structured_metadata
-            .get(LEVEL)
-            .and_then(Level::from_name)
-            .is_some_and(Level::is_error);
+        let Described { kind, wording, has_level } = self.described.get_mut(&class.kind)?;
+        *has_level &= has_error_level(lead);
         if entries.len() > 1 {
             kind.exact_term.clear();
         }
         for phrases in [&mut kind.phrases, wording] {
             phrases.retain(|phrase| lead_text.contains(phrase));
         }
-        Some(number)
+        Some(class)
     }
 
-    /// Returns the kinds by their numbers, without counts and times.
-    pub(super) fn into_kinds(self) -> impl Iterator<Item = ErrorKind> {
-        self.kinds.into_iter().map(|described| ErrorKind { search: described.search(), ..described.kind })
+    /// Returns the kinds with their hashes, without counts and times.
+    pub(super) fn into_kinds(self) -> impl Iterator<Item = (u64, ErrorKind)> {
+        let described = self.described.into_iter();
+        described.map(|(hash, described)| (hash, ErrorKind { search: described.search(), ..described.kind }))
     }
 }
 
+pub(super) fn level(entry: &LogEntry) -> Level {
+    let stated = entry.labels.structured_metadata.get(LEVEL).or_else(|| entry.labels.stream.get(LEVEL));
+    stated.and_then(Level::from_name).unwrap_or(Level::Unknown)
+}
+
+pub(super) fn has_error_level(entry: &LogEntry) -> bool {
+    level(entry).is_error()
+}
+
 impl Described {
-    fn new([service, signature]: [String; 2], record: &Record, example: String) -> Self {
+    fn new(service: &str, signature: String, record: &Record, example: String) -> Self {
         let causes = record.exceptions.iter().take_while(|exception| !exception.is_context);
         let titles = causes.map(|exception| first_row(&title(&exception.kind, &exception.message)));
         // The words around a frame are not in the log.
@@ -137,9 +164,6 @@ impl Described {
             if record.exceptions.is_empty() { signature.clone() } else { signature.replace(" in ", "…") };
 
         Self {
-            starts_trace: !record.exceptions.is_empty()
-                && record.exceptions.iter().all(|exception| exception.frames.len() <= 1)
-                && !example.trim_end().contains('\n'),
             wording: Vec::new(),
             has_level: true,
             kind: ErrorKind {
@@ -148,7 +172,7 @@ impl Described {
                 phrases: phrases(&quoted),
                 exact_term: skald_logql::pipeline::signature_condition(&signature),
                 signature,
-                service,
+                service: service.to_owned(),
                 example,
                 ..ErrorKind::default()
             },

@@ -1,18 +1,22 @@
-//! Reads error lines, and counts their records by kind.
+//! Finds the records of lines, and counts them by kind.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use skald_model::{Direction, Kind, Labels, LogEntry, Result, StreamId, Timestamp};
+use skald_model::{Direction, EntryLabels, Kind, LogEntry, Result, Timestamp};
 use skald_patterns::{Extent, LineStats};
+use skald_records::Joiner;
+use skald_records::level::Level;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::catalog::{Catalog, outline};
+use super::catalog::{Catalog, has_error_level, level, outline};
 use super::strata::Stratum;
-use super::{ErrorKind, Report};
+use super::{ErrorKind, Identified, Report};
 use crate::memory::Reservation;
 use crate::patterns::seconds;
-use crate::records::{Group, Key, Reach, Window, key};
+use crate::records::{Group, Key, Reach, Window, key, writer};
 use crate::{Analyzer, Pager, Rfc3339};
 
 /// No line of an error has these levels. Without them, one window covers many errors.
@@ -22,27 +26,34 @@ const LINES_BEFORE: usize = 250;
 const LINES_AFTER: usize = 2000;
 /// The queries for a window cost about as much as this many lines.
 const WINDOW_COST_LINES: usize = 500;
-/// A search may match only the statements before traces, so this many streams get a window without a sign of one.
+/// A search may match only the statements before traces, so this many writers get a window without a sign of one.
 const MAX_PROBES: usize = 8;
 /// The memory of a [`Hit`], with its entries in maps.
-const HIT_BYTES: usize = 160;
+const HIT_BYTES: usize = 200;
 /// The memory of one step of a histogram, in a [`Tally`] and in the report.
 const STEP_BYTES: usize = 48;
 
-/// An error line.
+/// A line whose record is wanted.
 struct Hit {
     stratum: usize,
+    writer: u64,
     outline: u64,
-    /// The kind of the record that it leads. Until it `is_joined`, the line is taken for a whole record.
-    kind: Option<usize>,
-    is_joined: bool,
+    /// The kind of the record that it leads. Until it is joined, the line is taken for a whole record.
+    kind: Option<u64>,
+    /// Whether its text and its level allow other lines in its record.
+    may_be_part: bool,
+    /// The time of the first line of its record, and the number of its lines, once it is joined.
+    record: Option<(Timestamp, usize)>,
 }
 
-struct Stream {
-    labels: Labels,
+/// The lines of one stream that have the same [writer](skald_records::origin::Origin::writer).
+struct Writer {
+    labels: Arc<EntryLabels>,
     hits: Extent,
     /// Whether it has traces that are stored line by line.
     is_loose: bool,
+    /// Whether a hit is a routine line, or continues one.
+    needs_routine: bool,
 }
 
 #[derive(Default)]
@@ -52,11 +63,13 @@ pub(super) struct Survey {
     sample_sizes: BTreeMap<usize, usize>,
     catalog: Catalog,
     hits: BTreeMap<Key, Hit>,
-    streams: FxHashMap<StreamId, Stream>,
+    writers: FxHashMap<u64, Writer>,
     /// The kinds of the hits that were joined, by their outline.
-    outcomes: FxHashMap<u64, Vec<Option<usize>>>,
+    outcomes: FxHashMap<u64, Vec<Option<u64>>>,
+    /// The outlines of the hits that were found in a record of several lines.
+    parts: FxHashSet<u64>,
     context_lines: usize,
-    /// The size of the labels of `streams`.
+    /// The size of the labels of `writers`.
     label_bytes: usize,
     memory: Reservation,
 }
@@ -79,9 +92,23 @@ impl Survey {
         max_context_lines: usize,
     ) -> Result<Self> {
         let mut survey = Self { strata, memory: analyzer.reservation(), ..Self::default() };
+        survey.catalog.is_for_report = true;
         for stratum in 0..survey.strata.len() {
             survey = survey.read_stratum(analyzer, stratum).await?;
         }
+        survey.join(analyzer, max_context_lines).await
+    }
+
+    /// Reads about `max_context_lines` around `entries`.
+    pub(super) async fn for_entries(
+        analyzer: &Analyzer,
+        entries: &[LogEntry],
+        max_context_lines: usize,
+    ) -> Result<Self> {
+        let survey = Self { memory: analyzer.reservation(), ..Self::default() };
+        // The copies share their lines and labels with the caller, which has reserved them.
+        let survey =
+            survey.update(analyzer, entries.to_vec(), |survey, page| survey.add_hits(page, 0)).await?;
         survey.join(analyzer, max_context_lines).await
     }
 
@@ -106,25 +133,32 @@ impl Survey {
     async fn join(mut self, analyzer: &Analyzer, max_lines: usize) -> Result<Self> {
         let keys: Vec<_> = self.hits.keys().copied().collect();
         let mut probed = FxHashSet::default();
-        for (turn, anchor @ (time, id, _)) in keys.iter().chain(&keys).copied().enumerate() {
+        for (turn, anchor @ (time, ..)) in keys.iter().chain(&keys).copied().enumerate() {
             if self.context_lines >= max_lines {
                 break;
             }
             let hit = &self.hits[&anchor];
-            let stream = &self.streams[&id];
-            let is_due = !hit.is_joined && (turn >= keys.len() || !self.outcomes.contains_key(&hit.outline));
-            if !is_due || !(stream.is_loose || (probed.len() < MAX_PROBES && probed.insert(id))) {
+            let is_first_of_outline = !self.outcomes.contains_key(&hit.outline);
+            if hit.record.is_some() || (turn < keys.len() && !is_first_of_outline) {
+                continue;
+            }
+            if !self.is_doubtful(hit)
+                && !(hit.may_be_part && probed.len() < MAX_PROBES && probed.insert(hit.writer))
+            {
                 continue;
             }
 
+            // Without its first line, the rows of a routine record would seem to continue the error before them.
+            let writer = &self.writers[&hit.writer];
+            let stages = if is_first_of_outline || writer.needs_routine { "" } else { WITHOUT_ROUTINE };
             let reach = Reach {
                 lines_before: LINES_BEFORE,
                 lines_after: LINES_AFTER,
-                until: stream.hits.last,
-                stages: WITHOUT_ROUTINE,
+                until: writer.hits.last,
+                stages,
             };
             self.context_lines += WINDOW_COST_LINES;
-            match Window::read(analyzer, &stream.labels, time, reach).await {
+            match Window::read(analyzer, &writer.labels, time, reach).await {
                 Ok(window) => {
                     self = self
                         .update(analyzer, window, move |survey, window| survey.add_window(window, anchor))
@@ -136,6 +170,12 @@ impl Survey {
             }
         }
         Ok(self)
+    }
+
+    /// Returns `true` if `hit` is not joined, and there is a sign that its record has other lines.
+    fn is_doubtful(&self, hit: &Hit) -> bool {
+        let has_sign = self.writers[&hit.writer].is_loose || self.parts.contains(&hit.outline);
+        hit.record.is_none() && hit.may_be_part && has_sign
     }
 
     /// Makes a `change` on the work pool, and reserves its memory before it frees the `lines` that cause it.
@@ -161,27 +201,45 @@ impl Survey {
         for entry in page {
             let alone = std::slice::from_ref(entry);
             let outline = outline(alone);
-            let kind = self.catalog.classify(outline, alone, entry);
-            self.hits.insert(key(entry), Hit { stratum, outline, kind, is_joined: false });
-
-            let stream = self.streams.entry(entry.stream).or_insert_with(|| {
-                self.label_bytes += entry.labels.stream.packed().len();
-                Stream { labels: entry.labels.stream.clone(), hits: Extent::default(), is_loose: false }
+            let class = self.catalog.classify(outline, alone, entry);
+            let id = writer(&entry.labels).fold(xxh3_64(entry.labels.stream.packed()), |hash, (_, value)| {
+                xxh3_64_with_seed(value.as_bytes(), hash)
             });
-            stream.hits.add(entry.timestamp);
-            stream.is_loose |= kind.is_some_and(|kind| self.catalog.starts_trace(kind));
+            let may_be_part = !is_routine(entry) || Joiner::<()>::may_hold(&entry.line);
+            let kind = class.map(|class| class.kind);
+            self.hits
+                .insert(key(entry), Hit { stratum, writer: id, outline, kind, may_be_part, record: None });
+
+            let writer = self.writers.entry(id).or_insert_with(|| {
+                self.label_bytes +=
+                    entry.labels.stream.packed().len() + entry.labels.structured_metadata.packed().len();
+                Writer {
+                    labels: entry.labels.clone(),
+                    hits: Extent::default(),
+                    is_loose: false,
+                    needs_routine: false,
+                }
+            });
+            writer.hits.add(entry.timestamp);
+            writer.is_loose |= class.is_some_and(|class| class.is_fragment);
+            writer.needs_routine |= may_be_part && is_routine(entry);
         }
     }
 
     fn add_window(&mut self, window: &Window, anchor: Key) {
+        let id = self.hits[&anchor].writer;
         for Group { entries, may_be_cut } in window.join() {
             self.context_lines += entries.len();
-            if entries.len() > 1 {
-                self.streams.entry(anchor.1).and_modify(|stream| stream.is_loose = true);
+            let has_news = entries
+                .iter()
+                .any(|entry| self.hits.get(&key(entry)).is_some_and(|hit| hit.record.is_none()));
+            if entries.len() > 1
+                && let Some(writer) = self.writers.get_mut(&id)
+            {
+                writer.is_loose = true;
+                writer.needs_routine |= has_news && is_routine(&entries[0]);
             }
 
-            let has_news =
-                entries.iter().any(|entry| self.hits.get(&key(entry)).is_some_and(|hit| !hit.is_joined));
             if has_news && (!may_be_cut || entries.iter().any(|entry| key(entry) == anchor)) {
                 self.add_record(&entries);
             }
@@ -190,12 +248,18 @@ impl Survey {
 
     fn add_record(&mut self, entries: &[LogEntry]) {
         let Some(lead) = self.lead(entries) else { return };
-        let kind = self.catalog.classify(outline(entries), entries, lead);
+        let kind = match entries {
+            // The query of the hit may have formatted its line.
+            [_] => self.hits.get(&key(lead)).and_then(|hit| hit.kind),
+            _ => self.catalog.classify(outline(entries), entries, lead).map(|class| class.kind),
+        };
+
         for entry in entries {
             if let Some(hit) = self.hits.get_mut(&key(entry)) {
                 hit.kind = if key(entry) == key(lead) { kind } else { None };
-                hit.is_joined = true;
+                hit.record = Some((entries[0].timestamp, entries.len()));
                 self.outcomes.entry(hit.outline).or_default().push(hit.kind);
+                self.parts.extend((entries.len() > 1).then_some(hit.outline));
             }
         }
     }
@@ -203,13 +267,48 @@ impl Survey {
     /// Returns the last error line of a record, which tends to name the cause, but one that is not sampled if there is any. The
     /// choice must not depend on which lines are in the samples, or the record would count in several strata.
     fn lead<'e>(&self, entries: &'e [LogEntry]) -> Option<&'e LogEntry> {
-        let stratum = |entry: &LogEntry| self.hits.get(&key(entry)).map(|hit| &self.strata[hit.stratum]);
-        let is_rare = |entry: &&LogEntry| stratum(entry).is_some_and(|stratum| stratum.pattern.is_none());
+        let is_sampled =
+            |hit: &Hit| self.strata.get(hit.stratum).is_some_and(|stratum| stratum.pattern.is_some());
+        let is_rare = |entry: &&LogEntry| self.hits.get(&key(entry)).is_some_and(|hit| !is_sampled(hit));
         let is_frequent = |entry: &&LogEntry| {
             let mut patterns = self.strata.iter().filter_map(|stratum| stratum.pattern.as_ref());
-            stratum(entry).is_some() || patterns.any(|pattern| pattern.matches(&entry.line))
+            self.hits.contains_key(&key(entry)) || patterns.any(|pattern| pattern.matches(&entry.line))
         };
-        entries.iter().rfind(is_rare).or_else(|| entries.iter().rfind(is_frequent))
+
+        let mut rare = entries.iter().filter(is_rare);
+        let error = rare.clone().rfind(|entry| has_error_level(entry));
+        error.or_else(|| rare.next()).or_else(|| entries.iter().rfind(is_frequent))
+    }
+
+    /// Returns the hits that lead a record, oldest first, with its kind. One whose window was not read counts as those that it resembles.
+    fn leads(&self) -> impl Iterator<Item = (&Key, &Hit, u64)> {
+        let mut outcomes: FxHashMap<_, _> =
+            self.outcomes.iter().map(|(outline, kinds)| (outline, kinds.iter().cycle())).collect();
+        self.hits.iter().filter_map(move |(key, hit)| {
+            let imputed = if self.is_doubtful(hit) {
+                outcomes.get_mut(&hit.outline).and_then(Iterator::next)
+            } else {
+                None
+            };
+            Some((key, hit, imputed.copied().unwrap_or(hit.kind)?))
+        })
+    }
+
+    /// Returns the records of `entries`, for which it was created.
+    pub(super) fn identify(&self, entries: &[LogEntry]) -> Vec<Identified> {
+        let mut leads: BTreeMap<_, _> = self.leads().map(|(key, hit, kind)| (*key, (hit, kind))).collect();
+        let identified = entries.iter().enumerate().filter_map(|(lead, entry)| {
+            let (hit, kind) = leads.remove(&key(entry))?;
+            let (start, lines) = hit.record.unwrap_or((entry.timestamp, 1));
+            Some(Identified {
+                lead,
+                start,
+                kind,
+                writer: hit.writer,
+                has_more_lines: lines > 1 || self.is_doubtful(hit),
+            })
+        });
+        identified.collect()
     }
 
     pub(super) fn into_report(mut self, step_nanos: i64) -> Result<Report> {
@@ -223,9 +322,9 @@ impl Survey {
         }
 
         let is_full = self.catalog.is_full();
-        let described = self.catalog.into_kinds().enumerate();
+        let described = self.catalog.into_kinds();
         let mut kinds: Vec<_> =
-            described.filter_map(|(number, kind)| Some(tallies.remove(&number)?.complete(kind))).collect();
+            described.filter_map(|(hash, kind)| Some(tallies.remove(&hash)?.complete(kind))).collect();
         kinds.sort_by_key(|kind| Reverse((kind.count, kind.last)));
 
         let is_sampled = is_full || !self.sample_sizes.is_empty() || kinds.iter().any(|kind| kind.is_sampled);
@@ -240,20 +339,13 @@ impl Survey {
         })
     }
 
-    /// Returns the tallies by the number of their kind. A hit whose window was not read counts as those that it resembles.
-    fn tally(&self, step_nanos: i64) -> BTreeMap<usize, Tally> {
+    /// Returns the tallies by their kind.
+    fn tally(&self, step_nanos: i64) -> BTreeMap<u64, Tally> {
         let mut tallies = BTreeMap::<_, Tally>::new();
-        let mut outcomes: FxHashMap<_, _> =
-            self.outcomes.iter().map(|(outline, kinds)| (outline, kinds.iter().cycle())).collect();
-        for ((time, stream, _), hit) in &self.hits {
-            let is_imputed = !hit.is_joined && self.streams[stream].is_loose;
-            let imputed =
-                if is_imputed { outcomes.get_mut(&hit.outline).and_then(Iterator::next) } else { None };
-            let Some(kind) = imputed.copied().unwrap_or(hit.kind) else { continue };
-
+        for ((time, ..), hit, kind) in self.leads() {
             let tally = tallies.entry(kind).or_default();
             tally.extent.add(*time);
-            tally.is_imputed |= is_imputed;
+            tally.is_imputed |= self.is_doubtful(hit);
             if self.sample_sizes.contains_key(&hit.stratum) {
                 *tally.sampled.entry(hit.stratum).or_default() += 1;
             } else {
@@ -262,6 +354,10 @@ impl Survey {
         }
         tallies
     }
+}
+
+fn is_routine(entry: &LogEntry) -> bool {
+    matches!(level(entry), Level::Info | Level::Debug | Level::Trace)
 }
 
 impl Tally {

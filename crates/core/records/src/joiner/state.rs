@@ -2,6 +2,9 @@
 //!
 //! Nothing marks the end of a message, and only its frames show that a line was an exception. So a doubtful line is *held*: it joins the
 //! record if more of the trace follows, and otherwise stays by itself.
+//!
+//! A record is *framed* if it begins with a time and a level. The next call of its logger would begin so too, so the rows without either
+//! continue it, whatever their language. Many jobs also print beside their logger, so a routine record must announce its rows.
 
 use super::Scope;
 use crate::envelope::Contents;
@@ -21,12 +24,19 @@ const MAX_PASSED: usize = 20;
 const MAX_HELD_ABOVE_FRAMES: usize = 100;
 const MAX_HELD_BELOW_FRAMES: usize = 16;
 const MAX_HELD_STATEMENT: usize = 4;
+/// The consecutive rows of no known kind that continue a framed record.
+const MAX_BARE_ROWS: usize = 1000;
 /// The line before and after torchrun's failure report.
 const REPORT_RULE: &str = "==========";
 
 /// Words with which a statement introduces an exception. `error 0.3` is a metric.
 static COMPLAINT: Pattern = Pattern::new(
     r"(?i)exception|\berror(?:\W*$|\W+[a-z])|\bfail(?:ed|ure)\b(?:[^=]|$)|unable to|could not|cannot|panic",
+);
+
+/// What a job and its scheduler print beside the logger: progress, and the end of a process.
+static PRINTED: Pattern = Pattern::new(
+    r"(?i:\b(?:step|epoch|iter|iteration|loss)\W{0,3}\d)|^(?:slurmstepd|srun: )|\b(?:Killed|Segmentation fault|core dumped)\b",
 );
 
 /// What becomes of a line.
@@ -68,6 +78,9 @@ pub(super) struct State {
     /// Whether a logger puts its header, with this `level`, before every line.
     is_relayed: bool,
     level: Option<Level>,
+    is_framed: bool,
+    /// Whether the first line is an error, or announces further rows.
+    may_go_on: bool,
     /// Whether the last line calls for another, as one does that ends with a colon.
     expects_more: bool,
     /// The tracebacks of processes without a prefix that have run into this one, and still lack their exceptions.
@@ -104,8 +117,11 @@ enum Admits {
 
 impl<'l> Line<'l> {
     pub(super) fn new(text: &'l str, rank: &str, contents: &Contents<'_>) -> Self {
-        // A progress bar may precede the line.
-        let whole = text.trim_end().rsplit('\r').next().unwrap_or_default();
+        // A progress bar may precede the line, but an error may also quote a carriage return.
+        let whole = match text.trim_end().rsplit_once('\r') {
+            Some((before, last)) if !Level::in_line(before.as_bytes()).is_error() => last,
+            _ => text.trim_end(),
+        };
         let mut header = Header { process: contents.writer, parent: contents.writer, ..Header::default() };
         let mut rest = whole;
         match Prefix::parse_outermost(whole.as_bytes()) {
@@ -172,19 +188,46 @@ impl<'l> Line<'l> {
             || (self.syntax.part == Part::Other && line_time::find(self.body.as_bytes()).is_some())
     }
 
+    fn level(&self) -> Level {
+        self.header.level.unwrap_or_else(|| Level::in_line(self.body.as_bytes()))
+    }
+
+    fn is_framed(&self) -> bool {
+        let has_time = || self.header.has_time || line_time::find(self.body.as_bytes()).is_some();
+        self.is_logged() && !self.is_structured && self.level() != Level::Unknown && has_time()
+    }
+
+    fn announces_rows(&self) -> bool {
+        (self.is_blank() || self.text.ends_with([':', '{', '['])) && self.is_framed()
+    }
+
+    /// Returns `true` if it cannot be the output of another call than the row before it.
+    fn is_bare(&self) -> bool {
+        // Node's prelude is also a part of the stack of a syntax error that a program logs.
+        let begins_crash = matches!(self.syntax.part, Part::Start | Part::Crash)
+            || (matches!(self.syntax.part, Part::Frame | Part::Prelude)
+                && self.syntax.language == Language::Python);
+        let has_header = self.header.has_time || self.header.level.is_some() || self.is_structured;
+        !(begins_crash
+            || (self.is_logged() && (has_header || self.is_framed()))
+            || PRINTED.is_match(beginning(self.text))
+            || progress_bar::has_bar(self.text.as_bytes()))
+    }
+
     /// Returns what may follow it, if it can be the statement of a record.
     fn admits(&self, scope: Scope) -> Option<Admits> {
         let is_complaint = COMPLAINT.is_match(self.text);
         if scope == Scope::Trace || self.is_structured {
             return (!self.is_structured && INNER_EXCEPTION.is_match(self.text)).then_some(Admits::Frames);
         }
-        match self.header.level.unwrap_or_else(|| Level::in_line(self.body.as_bytes())) {
+        match self.level() {
             // torchrun says this of a worker, and then crashes by itself.
             _ if self.text.starts_with("failed (exitcode") => None,
             level if level.is_error() => Some(Admits::Traceback),
             Level::Warn | Level::Unknown if is_complaint => Some(Admits::Traceback),
             Level::Warn => Some(Admits::Exception),
-            _ => (is_complaint || INNER_EXCEPTION.is_match(self.text)).then_some(Admits::Exception),
+            _ if is_complaint || self.announces_rows() => Some(Admits::Exception),
+            _ => INNER_EXCEPTION.is_match(self.text).then_some(Admits::Exception),
         }
     }
 
@@ -225,6 +268,8 @@ impl State {
             margin: None,
             is_relayed: false,
             level: line.header.level,
+            is_framed: line.is_framed(),
+            may_go_on: line.level().is_error() || line.announces_rows(),
             expects_more: part != Part::Start && line.text.ends_with(':'),
             mixed: 0,
             held: 0,
@@ -265,7 +310,9 @@ impl State {
             _ => *line,
         };
 
-        if line.is_blank() && !line.body.starts_with("  ") {
+        let may_be_relayed =
+            self.is_relayed || (self.head.is_some() && !matches!(self.section, Section::Statement { .. }));
+        if line.is_blank() && !line.body.starts_with("  ") && (may_be_relayed || !line.is_framed()) {
             self.blanks += 1;
             return if self.blanks > MAX_BLANKS { Step::End } else { Step::Hold };
         }
@@ -275,10 +322,11 @@ impl State {
         }
 
         let step = if self.is_foreign(&line) { self.interrupt(&line) } else { self.step(&line) };
+        let is_continuation = matches!(step, Step::Hold | Step::End) && self.is_continued_by(&line);
         match step {
             Step::Take => self.held = 0,
-            Step::Hold => self.held += 1,
-            Step::Pass | Step::End => return step,
+            Step::Pass | Step::End if !is_continuation => return step,
+            _ => self.held += 1,
         }
         self.blanks = 0;
         self.expects_more = match self.section {
@@ -286,7 +334,20 @@ impl State {
             Section::Traceback { .. } => line.is_frame() && !line.text.starts_with(' '),
             _ => line.text.ends_with(':') || line.text.ends_with("\"\"\""),
         };
-        step
+        if is_continuation { Step::Take } else { step }
+    }
+
+    /// Returns `true` if `line` belongs to the record although no syntax of a trace says so.
+    fn is_continued_by(&self, line: &Line<'_>) -> bool {
+        let is_statement = matches!(self.section, Section::Statement { .. });
+        let has_trace = !is_statement && self.section != Section::Exception;
+        let is_open = if self.is_framed {
+            self.may_go_on || has_trace
+        } else {
+            self.may_go_on && is_statement && self.is_indented(line)
+        };
+        let is_late_prelude = line.syntax.part == Part::Prelude && !(is_statement && self.held == 0);
+        is_open && !is_late_prelude && !self.is_relayed && self.held < MAX_BARE_ROWS && line.is_bare()
     }
 
     /// Returns `true` if `line` is another call of a logger.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skald_analysis::{Analyzer, Page, Pager, Selection};
 use skald_model::time::{MINUTE, TimestampExt as _};
-use skald_model::{Direction, Error, Kind, Result, TimeRange, rfc3339};
+use skald_model::{Direction, Error, Kind, Result, TimeRange, Timestamp, rfc3339};
 use skald_monitor::{Backlogs, Novelty, Source};
 use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use tokio::time::Instant;
@@ -32,6 +32,8 @@ const READING_TIME: Duration = Duration::from_secs(10);
 const START_MARGIN: Duration = skald_rpc::ingester::ON_TIME;
 /// An evaluation reads this many pages of doubtful lines. A summary only names the time of the rest.
 const MAX_DOUBTFUL_PAGES: usize = 10;
+/// The rest of a record may arrive this long after its first line, in the next batch of the agent.
+const SETTLING_TIME: Duration = Duration::from_secs(3);
 /// A later save only means more to read again after a crash.
 const PROGRESS_SAVE_DELAY: Duration = Duration::from_mins(10);
 
@@ -41,6 +43,7 @@ struct Pass<'r> {
     index: usize,
     subscription: &'r Subscription,
     channels: Vec<String>,
+    started_at: Timestamp,
     /// What went wrong without ending the evaluation.
     problem: Option<Error>,
 }
@@ -80,8 +83,14 @@ impl GroupRunner {
     pub(super) async fn follow(&self, index: usize, subscription: &Subscription) {
         let started = Instant::now();
         let rule = &self.group.rules[index];
-        let mut pass =
-            Pass { runner: self, index, subscription, channels: self.channels(rule), problem: None };
+        let mut pass = Pass {
+            runner: self,
+            index,
+            subscription,
+            channels: self.channels(rule),
+            started_at: self.now(),
+            problem: None,
+        };
         let result = pass.run().await;
         self.group.watchdog.lock().record(index, Outcome::from_result(&result), Instant::now());
         self.metrics.evaluations.inc();
@@ -167,7 +176,7 @@ impl Pass<'_> {
         let mut stride = Stride { nanos: i64::MAX, is_skipping: false };
         let mut pages = 0;
 
-        while let Some(first) = self.ledger(|ledger| ledger.backlogs.get(novelty).first()) {
+        while let Some(first) = self.first_settled(novelty) {
             let rooms = self.rooms(&mut group.state.lock().outbox);
             if let Some((channel, _)) =
                 self.channels.iter().zip(rooms).find(|(_, room)| *room == Room::Draining)
@@ -222,6 +231,18 @@ impl Pass<'_> {
         Ok(())
     }
 
+    /// Returns the oldest range of a backlog, without the lines of the seconds around the start of the evaluation.
+    fn first_settled(&self, novelty: Novelty) -> Option<TimeRange> {
+        let mut backlog = self.ledger(|ledger| ledger.backlogs.get(novelty).clone());
+        if !self.subscription.selector.names_events() {
+            backlog.remove(TimeRange::new(
+                self.started_at.minus(SETTLING_TIME),
+                self.started_at.plus(SETTLING_TIME),
+            ));
+        }
+        backlog.first()
+    }
+
     /// Tells the operator, the rule's owner and, once an hour, the receivers that the entries of `range` are skipped.
     fn report_unreadable(&mut self, range: TimeRange, error: &Error) {
         let GroupRunner { group, context, .. } = self.runner;
@@ -251,29 +272,28 @@ impl Pass<'_> {
         novelty: Novelty,
     ) -> Result<TimeRange> {
         let entries = read(analyzer, &self.subscription.query, &mut range).await?;
-        let occurrences = Occurrence::read(analyzer, &entries, self.subscription.mode).await?;
+        let occurrences = Occurrence::read(analyzer, &entries).await?;
         if let Some(warning) =
             entries.warnings.iter().find(|warning| warning.starts_with(PARTIAL_RESULT_WARNING))
         {
             self.report_unreadable(range, &Error::unavailable(warning.clone()));
         }
         let mode = self.subscription.mode;
-        let lines = occurrences.iter().zip(&entries).filter(|(occurrence, _)| occurrence.event.is_none());
+        let lines = occurrences.iter().filter(|occurrence| occurrence.event.is_none());
 
         let mut asked = BTreeSet::new();
-        for (line, entry) in lines.clone() {
+        for line in lines.clone() {
             if mode == Mode::New
                 && novelty == Novelty::News
                 && asked.insert(line.kind)
                 && let Some(end) = self.ledger(|ledger| ledger.unknown_until(line, self.runner.now()))
-                && has_precedent(analyzer, self.subscription, entry, line.kind, end)
+                && has_precedent(analyzer, self.subscription, &entries[line.index], line.kind, end)
                     .await
                     .or_else(none_if_too_costly)?
             {
                 self.ledger(|ledger| ledger.learn(line));
             }
         }
-        let lines = lines.map(|(line, _)| line);
         if novelty == Novelty::News {
             self.tell(|ledger| ledger.add_lines(lines, mode, self.runner.now()));
         } else {
@@ -292,12 +312,8 @@ impl Pass<'_> {
         matches: &[Occurrence],
         range: &mut TimeRange,
     ) -> Result<()> {
-        let recoveries = Occurrence::read(
-            analyzer,
-            &read(analyzer, &self.subscription.recovery_query(), range).await?,
-            Mode::All,
-        )
-        .await?;
+        let recoveries = read(analyzer, &self.subscription.recovery_query(), range).await?;
+        let recoveries = Occurrence::read(analyzer, &recoveries).await?;
 
         let mut events: Vec<_> = matches
             .iter()

@@ -29,7 +29,7 @@ pub(super) const CAPACITY: usize = 5000;
 /// A service may have this many new kinds at once, and as many in each [`DIGEST_PERIOD`]. Further ones count as one, so that they
 /// do not hold up those of others.
 const MAX_BURST_KINDS: u32 = 200;
-const MAX_STREAMS_PER_KIND: usize = 8;
+const MAX_WRITERS_PER_KIND: usize = 8;
 /// The memory for each of them, with the copies that a save makes.
 const ITEM_BYTES: usize = 768;
 
@@ -69,7 +69,7 @@ struct Summary {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Kind {
-    /// The time of its newest line in each of the streams that last had one.
+    /// The start of its newest record from each of the writers that last had one.
     newest: BTreeMap<u64, Timestamp>,
     /// The repeats that wait for the digest.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -97,6 +97,12 @@ pub(crate) struct Reference {
     pub(crate) first: Timestamp,
     /// The time of the entry that is shown.
     pub(crate) last: Timestamp,
+    /// See [`Occurrence::line`].
+    #[serde(default)]
+    pub(crate) line: u64,
+    /// See [`Occurrence::has_more_lines`].
+    #[serde(default)]
+    pub(crate) has_more_lines: bool,
     pub(crate) count: u64,
     pub(crate) news: News,
 }
@@ -387,32 +393,32 @@ impl Kind {
 
     /// Returns `false` if `line`, or a later one that covers it, has been counted.
     fn advance(&mut self, line: &Occurrence) -> bool {
-        let is_full = self.newest.len() >= MAX_STREAMS_PER_KIND;
-        let replaced = match self.newest.get_key_value(&line.stream) {
+        let is_full = self.newest.len() >= MAX_WRITERS_PER_KIND;
+        let replaced = match self.newest.get_key_value(&line.writer) {
             None if is_full => self.newest.iter().min_by_key(|(_, time)| **time),
             own => own,
         };
-        if let Some((&stream, &time)) = replaced {
-            if line.time <= time {
+        if let Some((&writer, &time)) = replaced {
+            if line.start <= time {
                 return false;
             }
-            self.newest.remove(&stream);
+            self.newest.remove(&writer);
         }
-        self.newest.insert(line.stream, line.time);
+        self.newest.insert(line.writer, line.start);
         true
     }
 }
 
 impl Reference {
     fn new(occurrence: &Occurrence, news: News) -> Self {
-        Self { kind: occurrence.kind, first: occurrence.time, last: occurrence.time, count: 0, news }
+        let Occurrence { kind, time, line, has_more_lines, .. } = *occurrence;
+        Self { kind, first: time, last: time, line, has_more_lines, count: 0, news }
     }
 
     fn add(&mut self, line: &Occurrence) {
         self.first = self.first.min(line.time);
         if line.time >= self.last {
-            self.last = line.time;
-            self.kind = line.kind;
+            *self = Self { first: self.first, count: self.count, ..Self::new(line, self.news) };
         }
         self.count += 1;
     }
@@ -457,7 +463,16 @@ mod tests {
     const START: Timestamp = 1000 * DAY;
 
     fn line(offset: i64, kind: u64, stream: u64) -> Occurrence {
-        Occurrence { time: START + offset, kind, service: !kind, stream, event: None }
+        let time = START + offset;
+        Occurrence {
+            time,
+            start: time,
+            kind,
+            service: !kind,
+            stream,
+            writer: stream,
+            ..Occurrence::default()
+        }
     }
 
     proptest! {

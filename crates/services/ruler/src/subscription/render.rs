@@ -3,33 +3,32 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use skald_analysis::pager::abridge;
 use skald_analysis::records::{self, StoredRecord};
 use skald_analysis::{Analyzer, Page, Pager, Selection};
 use skald_diagnosis::{RetryVerdict, Run, Status};
 use skald_literals::units::format_prometheus_duration;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events, rfc3339};
-use skald_records::Exception;
+use skald_model::{Direction, Labels, LabelsRef, LogEntry, Result, TimeRange, Timestamp, events, rfc3339};
+use skald_records::origin::{Origin, Part};
 use skald_records::signature::title;
+use skald_records::{Exception, Record};
 use skald_runs::events::{EventKind, RunEvent};
 use url::form_urlencoded;
 
 use super::ledger::{CAPACITY, News};
-use super::occurrence::{record, service};
+use super::occurrence::entry_key;
 use super::{Mode, Occurrence, Reference, Subscription};
 use crate::outbox::Notification;
 use crate::routing::VIEW_ANNOTATION;
 use crate::rules::Rule;
 
-/// The notifications of one message for which further lines are read: a whole trace, or the last metrics.
+/// The notifications of one message for which the last metrics are read, and the examples of a summary.
 const MAX_DETAILED: usize = 10;
 const PAGE_EVENTS: usize = 500;
 const EXCERPT_BYTES: usize = 260;
 /// A link shows this much around the lines.
 const LINK_MARGIN: Duration = Duration::from_mins(1);
 const LATE_ADVICE: &str = "Unless somebody has sent old logs, an agent was cut off, or a clock is wrong.";
-const PLACE_KEYS: [&str; 5] = ["pod", "k8s_pod_name", "host", "instance", "filename"];
 
 /// Renders the notifications of one subscription, best in the order of their times.
 pub(crate) struct Renderer<'r> {
@@ -38,7 +37,7 @@ pub(crate) struct Renderer<'r> {
     subscription: &'r Subscription,
     /// The entries that were read last.
     page: Page,
-    /// The positions in `page`, by time and kind.
+    /// The positions in `page`, by time and [key](entry_key).
     positions: HashMap<(Timestamp, u64), usize>,
     rendered: usize,
     /// The signatures whose incidents have been counted.
@@ -102,16 +101,20 @@ impl<'r> Renderer<'r> {
             }
         } else {
             // If its trace cannot be read, the entry alone must do.
-            let whole =
-                if is_detailed { records::containing(&self.analyzer, &entry).await.ok() } else { None };
+            let whole = if reference.has_more_lines {
+                records::containing(&self.analyzer, &entry).await.ok()
+            } else {
+                None
+            };
             self.describe_lines(notification, reference, &entry, whole);
         }
         Ok(true)
     }
 
     async fn find(&mut self, reference: &Reference) -> Result<Option<LogEntry>> {
-        let Reference { last, kind, .. } = *reference;
-        if !self.positions.contains_key(&(last, kind)) {
+        let last = reference.last;
+        let wanted = (last, if reference.is_for_run() { reference.kind } else { reference.line });
+        if !self.positions.contains_key(&wanted) {
             let selection = if reference.is_for_run() {
                 Selection {
                     query: self.subscription.selector.to_string(),
@@ -121,28 +124,20 @@ impl<'r> Renderer<'r> {
                 Selection { query: self.subscription.query.clone(), range: TimeRange::inclusive(last, last) }
             };
             let mut pager = Pager::new(&self.analyzer, selection, Direction::Forward);
-            while pager.remaining().contains(last) && !self.positions.contains_key(&(last, kind)) {
+            while pager.remaining().contains(last) && !self.positions.contains_key(&wanted) {
                 // One page is in memory at a time.
                 self.positions.clear();
                 self.page = Page::default();
                 self.page = pager.next(PAGE_EVENTS).await?;
 
-                self.index(self.page.to_vec()).await?;
-                if !self.positions.contains_key(&(last, kind)) {
-                    // The subscription may have seen the entry in this form.
-                    self.index(self.page.iter().map(abridge).collect()).await?;
-                }
+                let entries = self.page.to_vec();
+                let keys = self.analyzer.compute(move |_| {
+                    Ok(entries.iter().map(|entry| (entry.timestamp, entry_key(entry))).zip(0..).collect())
+                });
+                self.positions = keys.await?;
             }
         }
-        Ok(self.positions.get(&(last, kind)).map(|position| self.page[*position].clone()))
-    }
-
-    /// Adds the positions of `entries`, which correspond to those of the page.
-    async fn index(&mut self, entries: Vec<LogEntry>) -> Result<()> {
-        let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
-        self.positions
-            .extend(occurrences.iter().map(|occurrence| (occurrence.time, occurrence.kind)).zip(0..));
-        Ok(())
+        Ok(self.positions.get(&wanted).map(|position| self.page[*position].clone()))
     }
 
     /// Describes the summary of doubtful entries, with the newest of them as examples. Returns `false` if all its lines are gone.
@@ -154,19 +149,19 @@ impl<'r> Renderer<'r> {
     ) -> Result<bool> {
         let selection = Selection { query: self.subscription.query.clone(), range: reference.times() };
         let entries = Pager::new(&self.analyzer, selection, Direction::Backward).next(PAGE_EVENTS).await?;
-        let occurrences = Occurrence::read(&self.analyzer, &entries, self.subscription.mode).await?;
+        let occurrences = Occurrence::read(&self.analyzer, &entries).await?;
 
         // The range can also have entries of an earlier summary.
         let max_examples = if is_partial { MAX_DETAILED } else { MAX_DETAILED.min(reference.count as usize) };
         let mut kinds = HashSet::new();
         let mut examples = Vec::new();
-        for (occurrence, entry) in occurrences.iter().zip(entries.iter()) {
+        for occurrence in &occurrences {
             let example = match occurrence.event.as_deref() {
                 Some(RunEvent { is_late: false, .. }) => continue,
                 Some(RunEvent { run, .. }) => {
                     format!("Run {} ({}){}", run.title(), run.status, phrase(": ", &run.cause))
                 }
-                None => String::from_utf8_lossy(&entry.line).into_owned(),
+                None => String::from_utf8_lossy(&entries[occurrence.index].line).into_owned(),
             };
             if examples.len() < max_examples && kinds.insert(occurrence.kind) {
                 examples.push(excerpt(&example, ""));
@@ -210,19 +205,13 @@ impl<'r> Renderer<'r> {
         entry: &LogEntry,
         whole: Option<StoredRecord>,
     ) {
-        let labels = &entry.labels.stream;
-        let (_, service) = service(labels).unwrap_or_default();
-        let (place_key, place) =
-            PLACE_KEYS.into_iter().find_map(|key| Some((key, labels.get(key)?))).unwrap_or_default();
-        let own = record(entry);
-        let signature =
-            whole.as_ref().and_then(|whole| whole.signature.clone()).unwrap_or_else(|| own.signature());
-        // The lines of one trace are shown once.
-        let cause = whole
-            .as_ref()
-            .and_then(|whole| whole.values.get(1))
-            .map_or_else(|| reference.kind.to_string(), |[time, _]| time.clone());
-        let exceptions = whole.map_or(own.exceptions, |whole| whole.exceptions);
+        let origin = Origin::for_entry(entry);
+        let service = origin.get(Part::Service).unwrap_or_default();
+        let line = match whole {
+            Some(whole) => Vec::from_iter(whole.values.iter().map(|[_, line]| &**line)).join("\n"),
+            None => String::from_utf8_lossy(&entry.line).into_owned(),
+        };
+        let own = Record::read(&line, entry.labels.structured_metadata.as_ref());
 
         let count = reference.count;
         let noun = if count == 1 { "line" } else { "lines" };
@@ -234,20 +223,20 @@ impl<'r> Renderer<'r> {
         };
         notification.annotate(
             "summary",
-            format!("{amount}{}{}", phrase(" from ", service), phrase(" in ", &place_in_namespace(labels))),
+            format!("{amount}{}{}", phrase(" from ", service), phrase(" in ", &place_in_namespace(origin))),
         );
         if reference.news == (News::NewKind { may_be_forgotten: true }) {
             notification.annotate("description", format!("It may not be new: this search has over {CAPACITY} kinds of line, more than are remembered."));
         }
 
-        let line = String::from_utf8_lossy(&entry.line);
         let filters = self.subscription.query.split_once('}').unwrap_or_default().1;
         // The fields of a long line would displace its message.
         let message = (line.len() > EXCERPT_BYTES
             && !excerpt(&line, filters)
                 .contains(&own.message[..own.message.floor_char_boundary(EXCERPT_BYTES / 4)]))
         .then(|| excerpt(&own.message, filters));
-        let mut shown: Vec<_> = exceptions
+        let mut shown: Vec<_> = own
+            .exceptions
             .last()
             .map(describe_exception)
             .into_iter()
@@ -257,8 +246,8 @@ impl<'r> Renderer<'r> {
         shown.dedup_by(|later, earlier| earlier.starts_with(&**later));
         notification.annotate("lines", shown.join("\n"));
 
-        notification.set_labels(&[("service_name", service), (place_key, place), ("signature", &signature)]);
-        notification.cause = cause;
+        notification.set_labels(&[("service_name", service), place(origin), ("signature", &own.signature())]);
+        notification.cause = reference.kind.to_string();
         notification.view = self.view(reference);
     }
 
@@ -299,7 +288,7 @@ fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labe
         ("Last loss: ", run.facts.loss.map(|loss| loss.to_string())),
         ("Owner: ", Some(run.usage.owner.clone())),
         ("Service: ", Some(run.service.clone()).filter(|name| name != "unknown_service")),
-        ("In: ", Some(place_in_namespace(labels))),
+        ("In: ", Some(place_in_namespace(Origin::new(labels.as_ref(), LabelsRef::EMPTY)))),
         ("Node: ", Some(run.node.clone())),
         ("GPU hours: ", (run.usage.gpus > 0).then(|| run.usage.gpu_hours.to_string())),
     ];
@@ -340,9 +329,15 @@ fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labe
     ]);
 }
 
-fn place_in_namespace(labels: &Labels) -> String {
-    let parts = [labels.get("namespace"), PLACE_KEYS.into_iter().find_map(|key| labels.get(key))];
-    Vec::from_iter(parts.into_iter().flatten().filter(|part| *part != events::MIXED)).join("/")
+/// Returns the pod, or else the node or the file, with the name of its label in a notification.
+fn place(origin: Origin<'_>) -> (&'static str, &str) {
+    let places = [("pod", Part::Pod), ("host", Part::Node), ("filename", Part::File)];
+    places.into_iter().find_map(|(name, part)| Some((name, origin.get(part)?))).unwrap_or_default()
+}
+
+fn place_in_namespace(origin: Origin<'_>) -> String {
+    let parts = [origin.get(Part::Namespace).unwrap_or_default(), place(origin).1];
+    Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty() && *part != events::MIXED)).join("/")
 }
 
 fn describe_exception(exception: &Exception) -> String {
