@@ -1,13 +1,15 @@
 //! The `traceback` stage, which merges the lines of each stack trace into one entry. Promtail has no equivalent.
 //!
-//! Each stream that is within a trace has a [`Joiner`], which decides what belongs together.
+//! Each [writer](Origin::writer) of a stream that is within a trace has a [`Joiner`], which decides what belongs together.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
+use skald_model::labels::pack_pair_bytes;
 use skald_model::time::TimestampExt as _;
+use skald_records::origin::Origin;
 use skald_records::{Joiner, Scope};
 
 use super::buffer::{Buffer, BufferView, ClockTime, Pending, Release};
@@ -29,7 +31,8 @@ pub(super) struct TracebackStage {
     max_wait: Duration,
     scope: Scope,
     rank: NameId,
-    /// The key is the encoded labels.
+    names: NameInterner,
+    /// The key is the encoded labels and writer.
     streams: Buffer<Stream>,
     /// Scratch buffer for the key of the current line.
     key: Vec<u8>,
@@ -53,6 +56,7 @@ impl TracebackStage {
             max_wait: parse_max_wait(config.max_wait_time)?,
             scope: if config.include_statement { Scope::Record } else { Scope::Trace },
             rank: names.intern(RANK),
+            names: names.clone(),
             streams: Buffer::new(),
             key: vec![],
         })
@@ -82,6 +86,12 @@ impl Stage for TracebackStage {
         }
 
         entry.write_label_key(&mut self.key);
+        for (name, value) in entry.metadata() {
+            let name = self.names.resolve(name);
+            if Origin::names_writer(&name) {
+                pack_pair_bytes(&mut self.key, name.as_bytes(), value);
+            }
+        }
         let (key, mut stream) = match self.streams.take(&self.key) {
             Some(open) => open,
             None if !may_open => return Flow::Next,

@@ -99,6 +99,18 @@ fn multiline_keeps_one_entry_per_rank() {
     assert_eq!(entries, ["Traceback:\nKeyError rank:0", "Traceback:\nOSError rank:1"]);
 }
 
+#[test]
+fn traceback_keeps_the_pods_of_a_stream_apart() {
+    let stages = "[regex: {expression: '^(?P<pod>.) (?P<text>.*)'}, structured_metadata: {pod: }, \
+                  output: {source: text}, traceback: ]";
+    let rows = [HEADER, "  File \"t.py\", line 1, in main", "KeyError: 1"];
+    let lines = rows.map(|row| ["a", "b"].map(|pod| format!("{pod} {row}"))).concat();
+
+    let mut entries = run(stages, &Vec::from_iter(lines.iter().map(String::as_str)));
+    entries.sort();
+    assert_eq!(entries, ["a", "b"].map(|pod| format!("{} pod:{pod}", rows.join("\n"))));
+}
+
 const TRACEBACKS: [&str; 5] = [
     "Traceback (most recent call last):
   File \"a.py\", line 1, in f
