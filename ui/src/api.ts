@@ -102,6 +102,8 @@ export interface Entry {
   stream: Labels
   /** Structured metadata and labels extracted by the query's parsers. */
   fields: Labels
+  /** Only the structured metadata, unless the entry is tailed. */
+  metadata?: Labels
   /** True for an entry from the WebSocket, whose split into `stream` and `fields` is a guess. */
   isTailed?: boolean
 }
@@ -200,6 +202,7 @@ export async function queryLogs(query: LogQuery, abort?: AbortSignal): Promise<E
       line,
       stream: toLabels(result.stream),
       fields: toLabels(extra?.structuredMetadata, extra?.parsed),
+      metadata: extra?.structuredMetadata,
     })),
   )
   const sign = query.direction === 'forward' ? 1 : -1
@@ -229,6 +232,7 @@ export async function fetchEntries(
         line: logLine,
         stream: toLabels(labels),
         fields: toLabels(metadata, parsed),
+        metadata,
       }
     })
   return { entries, next }

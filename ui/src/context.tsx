@@ -1,17 +1,18 @@
-/** The context panel: the lines around one line in its stream, oldest first, beside the search. */
+/** The context panel: the lines around one line from the same writer in its stream, oldest first, beside the search. */
 
 import { useEffect, useMemo } from 'preact/hooks'
 import { type Entry, fetchEntries } from './api'
 import { Feed } from './feed'
 import { Icon } from './icons'
 import { ViewLink } from './link'
-import { parseQuery, streamQuery } from './logql'
+import { filterBy, parseQuery, streamQuery } from './logql'
 import { SearchProgress } from './progress'
 import { Pending } from './report'
 import { Rows, closeContext } from './rows'
 import { navigate, query, view } from './state'
 import { plainText } from './terminal'
 import { SECOND, now, parseTime } from './time'
+import { writerPairs } from './writer'
 
 /** How far the context reaches before and after its line. */
 const MARGIN = 86400n * SECOND
@@ -37,9 +38,16 @@ export async function categorize(entry: Entry): Promise<Entry> {
   return entries.find(isSame) ?? entry
 }
 
+/** Returns the query for the lines of the pod or file that wrote `entry`. */
+export function contextQuery({ stream, metadata }: Entry): string {
+  return writerPairs(metadata).reduce(
+    (text, [name, value]) => filterBy(text, { name, value, isLabel: false }),
+    streamQuery(stream, query.value),
+  )
+}
+
 export async function showContext(entry: Entry) {
-  const { stream } = await categorize(entry)
-  navigate({ context: streamQuery(stream, query.value), contextAt: entry.ts })
+  navigate({ context: contextQuery(await categorize(entry)), contextAt: entry.ts })
 }
 
 export function ContextPanel() {

@@ -4,14 +4,14 @@ import { type Signal, useSignal } from '@preact/signals'
 import { Component } from 'preact'
 import { useEffect, useLayoutEffect, useMemo, useRef } from 'preact/hooks'
 import type { Entry } from './api'
-import { showContext } from './context'
+import { contextQuery, showContext } from './context'
 import { Details } from './details'
 import { revealMatch } from './excerpt'
 import type { Feed } from './feed'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { condenseHeader, entryLevel, fieldValue, parseEntry, sourceLabel, visiblePairs } from './line'
-import { highlightPattern, streamQuery } from './logql'
+import { highlightPattern } from './logql'
 import { LogText } from './logtext'
 import { parseQuantity } from './numbers'
 import { replacedEntries, useRecords } from './records'
@@ -202,7 +202,7 @@ export function Rows({ feed, order = 'newest', target: at = '', isContext = fals
   const findCurrent = () => ordered.findIndex((entry) => entryKey(entry) === current.value)
   const currentIndex = findCurrent()
   const isContextOpener = (entry: Entry) =>
-    !isContext && entry.ts === contextAt && streamQuery(entry.stream, query.value) === view.value.context
+    !isContext && entry.ts === contextAt && contextQuery(entry) === view.value.context
   useLayoutEffect(() => {
     const onKeyDown = (event: KeyboardEvent) => {
       const focused = event.target as Element

@@ -1,12 +1,14 @@
 //! Context lines (`-A`, `-B`, `-C`). Like `grep -C`, prints the neighboring entries of each match from the
-//! same stream, oldest first.
+//! same [writer](Origin::writer) in its stream, oldest first.
 
 use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use skald_model::Matcher;
 use skald_model::time::{Direction, TimeRange, TimestampExt as _};
+use skald_records::origin::Origin;
 
 use crate::flags::OutputFormat;
 use crate::http::{Client, RetryMode};
@@ -138,7 +140,7 @@ async fn fetch_following(client: &Client, matched: &Entry, count: u64) -> Result
     Ok(entries)
 }
 
-/// Fetches up to `limit` entries from the stream of `matched`.
+/// Fetches up to `limit` entries from the writer of `matched`.
 async fn fetch_entries(
     client: &Client,
     matched: &Entry,
@@ -146,7 +148,7 @@ async fn fetch_entries(
     range: TimeRange,
     limit: u64,
 ) -> Result<Vec<Entry>> {
-    let stream = format_label_map(&matched.labels);
+    let stream = format_label_map(&matched.labels) + &writer_filters(matched);
     let mut pager = Pager::new(direction, range, limit, limit);
     let Some(page) = fetch_next_page(client, &mut pager, &stream, &[], RetryMode::FailFast).await? else {
         return Ok(Vec::new());
@@ -159,14 +161,23 @@ async fn fetch_entries(
     Ok(entries)
 }
 
-/// Merges overlapping windows of the same stream. `windows` must be sorted by the timestamp of their match.
+/// Returns the stages that select the writer of `entry` in its stream.
+fn writer_filters(entry: &Entry) -> String {
+    let pairs = entry.metadata.iter().filter(|(name, _)| Origin::names_writer(name));
+    Vec::from_iter(pairs.map(|(name, value)| format!(" | {}", Matcher::equal(name, value)))).concat()
+}
+
+/// Merges overlapping windows of the same writer. `windows` must be sorted by the timestamp of their match.
 fn merge_overlapping(windows: Vec<Window>) -> Vec<Window> {
     let mut merged: Vec<Window> = Vec::new();
     for window in windows {
         let Some(Row { entry: first, .. }) = window.first() else { continue };
-        let last_of_stream = merged.iter_mut().rfind(|existing| existing[0].entry.labels == first.labels);
+        let filters = writer_filters(first);
+        let last_of_writer = merged.iter_mut().rfind(|existing| {
+            existing[0].entry.labels == first.labels && writer_filters(&existing[0].entry) == filters
+        });
 
-        if let Some(existing) = last_of_stream
+        if let Some(existing) = last_of_writer
             && existing.last().is_some_and(|last| last.entry.timestamp >= first.timestamp)
         {
             merge_into(existing, window);
