@@ -180,17 +180,16 @@ impl Tenant {
         let selectors =
             self.context.services.limits.for_tenant(&self.id).parse_run_selectors().unwrap_or_default();
         for (arrival, novelty) in std::mem::take(&mut inbox.streams) {
-            let Some(identity) =
-                Identity::new(&arrival.labels, run_file(&arrival.labels).as_ref(), &selectors)
-            else {
+            let StreamArrival { labels, substream, .. } = &arrival;
+            let Some(identity) = Identity::new(substream, run_file(substream).as_ref(), &selectors) else {
                 continue;
             };
             let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
             if (identity.is_declared
                 || (arrival.has_step && !identity.is_service)
                 || self.watched.contains_key(&key))
-                && let Some(tracker) =
-                    self.admit(Tracker::new(Locator::new(&identity, arrival.times)), novelty)
+                && let Some(tracker) = self
+                    .admit(Tracker::new(Locator::new(&identity, labels, substream, arrival.times)), novelty)
             {
                 tracker.add_arrival(&arrival, interval, now);
             }
@@ -200,7 +199,9 @@ impl Tenant {
     /// Returns the tracker of the run, which is `new` unless it has one. Without room, the run waits in the backlog.
     fn admit(&mut self, new: Tracker, novelty: Novelty) -> Option<&mut Tracker> {
         let key = new.locator.key.clone();
-        if !self.watched.contains_key(&key) {
+        if let Some(watch) = self.watched.get_mut(&key) {
+            watch.tracker.locator.widen(&new.locator);
+        } else {
             let has_room = self.watched.len() < MAX_WATCHED_RUNS;
             let memory = if has_room { self.context.watch_memory.try_reserve(WATCH_BYTES) } else { None };
             let Some(memory) = memory else {

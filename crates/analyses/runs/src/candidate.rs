@@ -14,19 +14,20 @@ use skald_diagnosis::{Level, MAX_PAUSE_LABEL, Rfc3339, Run, parse_pause};
 use skald_formats::job_facts;
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt;
-use skald_model::{Labels, MatchOp, TimeRange, Timestamp};
+use skald_model::{Labels, MatchOp, Matcher, TimeRange, Timestamp};
 use skald_patterns::Extent;
+use skald_records::origin::{INSTANCE, Part};
+
+use crate::substreams::Substream;
 
 pub(super) const JOB_ID: &str = "job_id";
 pub(super) const JOB_NAME: &str = "job_name";
 pub(super) const NAMESPACE: &str = "namespace";
 pub(super) const CLUSTER: &str = "cluster";
-pub(super) const RANK: &str = "rank";
+pub(super) const RANK: &str = Part::Rank.names()[0];
 pub(super) const SERVICE: &str = "service_name";
-/// Labels that tell processes apart. The service comes first.
-pub(super) const PROCESS_KEYS: [&str; 6] = [SERVICE, "job", "pod", "k8s_pod_name", "host", "instance"];
 /// The widest selector under `loki_strict`, which adds nothing to the matchers of a run.
-const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
+pub(super) const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
 /// If at most this many lines per process or rank have the ID, the run only announces its ID instead of putting it
 /// on every line.
 const MAX_ANNOUNCEMENTS: u64 = 2;
@@ -45,8 +46,12 @@ pub(super) struct Candidate {
     pub(super) id: String,
     /// The matchers that select exactly its streams, if its identity gives them.
     pub(super) matchers: Vec<String>,
-    /// Its streams, by the label and the name of their node.
-    pub(super) senders: BTreeMap<(&'static str, String), BTreeSet<Labels>>,
+    /// The stages that select its substreams in those, with a leading space.
+    pub(super) filters: String,
+    /// Whether its identity is that of a stream with a pod.
+    pub(super) has_pod: bool,
+    /// Its substreams, by the label and the name of their node.
+    pub(super) senders: BTreeMap<(&'static str, String), Vec<Substream>>,
     /// The longest pause that its labels state.
     pub(super) max_pause: Option<Duration>,
     /// All its lines, including the scheduler's facts.
@@ -74,20 +79,16 @@ pub(super) struct Candidate {
 /// A writer of lines, such as a pod or a log file. It normally works on one run at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Process {
-    /// The values of [`PROCESS_KEYS`].
-    pub(super) labels: [String; PROCESS_KEYS.len()],
+    /// See [`process_labels`].
+    pub(super) labels: Labels,
     /// See [`RunFile::run`]. Empty for lines that are not from a file.
     pub(super) path: String,
 }
 
 impl Process {
-    pub(super) fn service(&self) -> &str {
-        &self.labels[0]
-    }
-
-    /// Returns the values of `job` and `pod`.
-    pub(super) fn job_and_pod(&self) -> [&str; 2] {
-        [&self.labels[1], &self.labels[2]]
+    /// Returns the value of a label, which may be empty.
+    pub(super) fn get(&self, name: &str) -> &str {
+        self.labels.get(name).unwrap_or_default()
     }
 }
 
@@ -127,8 +128,18 @@ pub(super) fn facts_matcher(op: MatchOp) -> String {
     format!("{}{}{}", job_facts::LABEL, op.as_str(), quote(job_facts::LABEL_VALUE))
 }
 
-pub(super) fn process_labels(labels: &Labels) -> [&str; PROCESS_KEYS.len()] {
-    PROCESS_KEYS.map(|name| labels.get(name).unwrap_or_default())
+/// Returns the names of the labels that tell processes apart. The service comes first.
+pub(super) fn process_keys() -> impl Iterator<Item = &'static str> {
+    [SERVICE, "job"].into_iter().chain(Part::Pod.names().iter().copied()).chain(["host", INSTANCE])
+}
+
+pub(super) fn process_labels(labels: &Labels) -> Labels {
+    Labels::from_pairs(process_keys().filter_map(|name| Some((name, labels.get(name)?))))
+}
+
+/// Returns a stage for each of `matchers`, with a leading space.
+pub(super) fn label_filters(matchers: &[Matcher]) -> String {
+    Vec::from_iter(matchers.iter().map(|matcher| format!(" | {matcher}"))).concat()
 }
 
 impl Source {
@@ -174,7 +185,7 @@ impl Candidate {
         self.ranks.extend(labels.get(RANK).map(str::to_owned));
 
         let process = Process {
-            labels: process_labels(labels).map(str::to_owned),
+            labels: process_labels(labels),
             path: file.map(|file| file.run.clone()).unwrap_or_default(),
         };
         self.processes.entry(process).or_default().merge(extent);
@@ -211,7 +222,12 @@ impl Candidate {
     pub(super) fn facts_query(&self) -> Option<String> {
         let has_own_facts = self.selects_streams && self.extent.lines > self.output.lines;
         if has_own_facts {
-            return Some(format!("{{{}, {}}}", self.condition(), facts_matcher(MatchOp::Equal)));
+            return Some(format!(
+                "{{{}, {}}}{}",
+                self.condition(),
+                facts_matcher(MatchOp::Equal),
+                self.filters
+            ));
         }
         self.facts_selector.clone()
     }
@@ -253,15 +269,18 @@ impl Candidate {
     pub(super) fn service(&self) -> &str {
         let mut lines = BTreeMap::<&str, u64>::new();
         for (process, extent) in &self.processes {
-            *lines.entry(process.service()).or_default() += extent.lines;
+            *lines.entry(process.get(SERVICE)).or_default() += extent.lines;
         }
         lines.into_iter().max_by_key(|(_, lines)| *lines).map_or("", |(service, _)| service)
     }
 
     /// Returns the query for the lines that name this run.
     pub(super) fn query(&self, selection: &Selection) -> String {
-        let query = self.narrow(&selection.query);
         let condition = self.condition();
+        if !self.filters.is_empty() {
+            return add_matcher(&selection.query, &condition) + &self.filters;
+        }
+        let query = self.narrow(&selection.query);
         if self.selects_streams {
             return add_matcher(&query, &condition);
         }
@@ -297,7 +316,7 @@ impl Candidate {
             Scope { context: Selection { query: query.clone(), range }, query, shares_processes: false };
 
         let service = self.service();
-        let own: Vec<_> = self.processes.keys().filter(|process| process.service() == service).collect();
+        let own: Vec<_> = self.processes.keys().filter(|process| process.get(SERVICE) == service).collect();
         if self.is_label || own.len() > MAX_MATCHER_VALUES {
             return strict;
         }
@@ -338,8 +357,8 @@ impl Candidate {
     /// Returns a label filter for the lines of the `own` processes that name no run.
     fn unnamed_lines_filter(&self, own: &[&Process]) -> String {
         let mut unnamed = format!("{}=\"\"", self.key);
-        for (index, name) in PROCESS_KEYS.iter().enumerate() {
-            let values: BTreeSet<_> = own.iter().map(|process| process.labels[index].as_str()).collect();
+        for name in process_keys() {
+            let values: BTreeSet<_> = own.iter().map(|process| process.get(name)).collect();
             if values.iter().any(|value| !value.is_empty()) {
                 unnamed += &format!(" and {}", any_of(name, &values));
             }
@@ -353,13 +372,10 @@ impl Candidate {
     /// Restricts the selector of `query` to the run's services and pods, so that no other stream is read.
     pub(super) fn narrow(&self, query: &str) -> String {
         let needs_processes = self.has_stream_processes && !self.selects_streams;
-        // The first process key is the service.
-        let names = if needs_processes { &PROCESS_KEYS[..] } else { &PROCESS_KEYS[..1] };
 
         let mut matchers = Vec::new();
-        for (index, name) in names.iter().enumerate() {
-            let values: BTreeSet<_> =
-                self.processes.keys().map(|process| process.labels[index].as_str()).collect();
+        for name in process_keys().filter(|name| needs_processes || *name == SERVICE) {
+            let values: BTreeSet<_> = self.processes.keys().map(|process| process.get(name)).collect();
             let matcher = any_of(name, &values);
             if !values.contains("") && values.len() <= MAX_MATCHER_VALUES && !query.contains(&matcher) {
                 matchers.push(matcher);

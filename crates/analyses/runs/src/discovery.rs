@@ -7,16 +7,15 @@ use serde::{Deserialize, Serialize};
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identity::{self, FILENAME, Identity, TRAINING, run_file};
 use skald_diagnosis::paths::{RunFile, join_task_files};
-use skald_logql::Expr;
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Error, Labels, Limits, Result, Selector, SummarySpec, TimeRange, Timestamp};
-use skald_patterns::Extent;
+use skald_model::{Labels, Limits, Matcher, Result, Selector, SummarySpec, TimeRange, Timestamp};
+use skald_records::origin::Part;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
-use skald_rpc::tasks::StreamStats;
 
-use crate::candidate::{SERVICE, add_matcher};
+use crate::candidate::{SERVICE, add_matcher, any_of, label_filters};
 use crate::resolve::MARGIN;
+use crate::substreams::{self, LabelIndex, Substream, has_stages, stream_selector};
 
 /// Reading more than this takes a querier most of the default query timeout.
 const MAX_SCANNED_BYTES: u64 = 16 << 30;
@@ -40,7 +39,7 @@ pub struct RunKey {
 pub struct Locator {
     /// The run.
     pub key: RunKey,
-    /// A selector for its streams, including future ones. It may select others too.
+    /// A selector for its streams, including future ones. It may select others too. Label filters follow if it has substreams.
     pub query: String,
     /// The time of the oldest line that it is known to have.
     pub first: Timestamp,
@@ -70,9 +69,9 @@ pub struct Found {
     pub lines: u64,
 }
 
-/// A stream, and what it is a part of.
+/// A substream, and what it is a part of.
 pub(crate) struct Member<'s> {
-    pub(crate) stream: &'s StreamStats,
+    pub(crate) stream: &'s Substream,
     pub(crate) file: Option<RunFile>,
     pub(crate) identity: Identity,
 }
@@ -85,20 +84,18 @@ struct Matches(Vec<Labels>);
 /// # Errors
 /// See [`Analyzer::summarize`].
 pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selection) -> Result<Discovery> {
-    let Expr::Log(log) = skald_logql::parse(&selection.query)? else {
-        return Err(Error::invalid("expected a log query, got a metric query"));
-    };
     let range = selection.range;
-    let streams =
-        analyzer.frontend.series(analyzer.metadata_request(range, vec![log.selector.to_string()])).await?;
+    let mut plain = Selection { query: stream_selector(&selection.query)?.to_string(), range };
+    let mut streams = substreams::list(analyzer, &plain).await?;
     if streams.is_empty() {
         return Ok(Discovery::default());
     }
-    let filtered = if log.stages.is_empty() { None } else { Some(Matches::read(analyzer, selection).await?) };
+    let filtered =
+        if has_stages(&selection.query) { Some(Matches::read(analyzer, selection).await?) } else { None };
 
     // The steps of a pod may lie before the range, which has only its crash.
     let mut around = Selection {
-        query: log.selector.to_string(),
+        query: plain.query.clone(),
         range: TimeRange::new(range.start.minus(MARGIN), range.end.plus(MARGIN)),
     };
     let own = analyzer.for_skald();
@@ -115,6 +112,16 @@ pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selectio
     };
 
     let selectors = limits.parse_run_selectors().unwrap_or_default();
+    if is_from_labels {
+        let services = services_with_unknown_pods(&identify(&streams, &selectors));
+        if !services.is_empty() {
+            plain.query = add_matcher(&plain.query, &any_of(SERVICE, &services));
+            streams = substreams::split(&own, &plain, streams).await?;
+        }
+    } else {
+        streams = substreams::split(&own, &plain, streams).await?;
+    }
+
     let choose = move |_: &_| {
         let members = identify(&streams, &selectors);
         let mut chosen = training.runs(&members);
@@ -129,7 +136,7 @@ pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selectio
         let keys = crate::grouping::known_keys()
             .filter(|key| streams.iter().any(|stream| stream.labels.get(key).is_some()));
         Ok(Discovery {
-            runs: collect(&members, &chosen, range),
+            runs: collect(&members, &chosen),
             keys: keys.map(str::to_owned).collect(),
             is_from_labels,
         })
@@ -137,16 +144,24 @@ pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selectio
     analyzer.compute(choose).await
 }
 
-fn collect(members: &[Member<'_>], chosen: &BTreeSet<(&str, &str)>, range: TimeRange) -> Vec<Found> {
+/// Returns the services of the declared processes without a pod. Only their lines tell whether they are several runs.
+fn services_with_unknown_pods(members: &[Member<'_>]) -> BTreeSet<String> {
+    let unknown = members.iter().filter(|Member { identity, stream, .. }| {
+        identity.is_declared && identity::is_process(identity.by) && !identity::has_pod(&stream.labels)
+    });
+    unknown.map(|member| member.stream.labels.get(SERVICE).unwrap_or_default().to_owned()).collect()
+}
+
+fn collect(members: &[Member<'_>], chosen: &BTreeSet<(&str, &str)>) -> Vec<Found> {
     let mut runs = BTreeMap::new();
     for member in members.iter().filter(|member| chosen.contains(&member.key())) {
-        let Extent { lines, first, last } = member.extent(range);
-        let times = TimeRange::inclusive(first, last);
-        let found = runs
-            .entry(member.key())
-            .or_insert_with(|| Found { locator: Locator::new(&member.identity, times), lines: 0 });
+        let Substream { stream, labels, extent } = member.stream;
+        let times = TimeRange::inclusive(extent.first, extent.last);
+        let locator = Locator::new(&member.identity, stream, labels, times);
+        let found = runs.entry(member.key()).or_insert_with(|| Found { locator: locator.clone(), lines: 0 });
+        found.locator.widen(&locator);
         found.locator.extend(times);
-        found.lines += if identity::is_facts(&member.stream.labels) { 0 } else { lines };
+        found.lines += if identity::is_facts(labels) { 0 } else { extent.lines };
     }
 
     let mut runs: Vec<_> = runs.into_values().collect();
@@ -154,7 +169,7 @@ fn collect(members: &[Member<'_>], chosen: &BTreeSet<(&str, &str)>, range: TimeR
     runs
 }
 
-pub(crate) fn identify<'s>(streams: &'s [StreamStats], selectors: &[Selector]) -> Vec<Member<'s>> {
+pub(crate) fn identify<'s>(streams: &'s [Substream], selectors: &[Selector]) -> Vec<Member<'s>> {
     let mut files: Vec<_> = streams.iter().map(|stream| run_file(&stream.labels)).collect();
     join_task_files(files.iter_mut().flatten().collect());
 
@@ -168,15 +183,6 @@ impl Member<'_> {
     pub(crate) fn key(&self) -> (&str, &str) {
         (self.identity.by, &self.identity.run)
     }
-
-    /// Returns the part of the stream that is within `range`. It may count lines outside.
-    pub(crate) fn extent(&self, range: TimeRange) -> Extent {
-        Extent {
-            lines: self.stream.entries,
-            first: self.stream.min_ts.max(range.start),
-            last: self.stream.max_ts.min(range.end - 1),
-        }
-    }
 }
 
 impl Matches {
@@ -189,39 +195,55 @@ impl Matches {
     }
 
     /// Returns the runs to which the entries belong.
-    ///
-    /// A summary does not tell stream labels from structured metadata. An entry is taken to be from the stream that has the most of its labels.
     fn runs<'m>(&self, members: &'m [Member<'_>]) -> BTreeSet<(&'m str, &'m str)> {
-        let mut by_names = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for member in members {
+        let index = LabelIndex::new(members.iter().map(|member| {
             let pairs =
                 identity::label_names().filter_map(|name| Some((name, member.stream.labels.get(name)?)));
-            let (names, values): (Vec<_>, Vec<_>) = pairs.unzip();
-            by_names.entry((Reverse(names.len()), names)).or_default().insert(values, member.key());
-        }
-
-        let runs = self.0.iter().filter_map(|labels| {
-            by_names.iter().find_map(|((_, names), streams)| {
-                let values: Option<Vec<_>> = names.iter().map(|name| labels.get(name)).collect();
-                streams.get(&values?).copied()
-            })
-        });
-        runs.collect()
+            (pairs, member.key())
+        }));
+        self.0.iter().filter_map(|labels| index.find(labels)).collect()
     }
 }
 
 impl Locator {
-    /// Creates the locator of what has lines at `times`.
-    pub fn new(identity: &Identity, times: TimeRange) -> Self {
-        let query = if identity.by == FILENAME {
-            identity.matchers.iter().fold(file_selector(&identity.name), |query, matcher| {
+    /// Creates the locator of what has lines at `times` in the `substream` of a `stream`.
+    pub fn new(identity: &Identity, stream: &Labels, substream: &Labels, times: TimeRange) -> Self {
+        let (mut matchers, mut filters): (Vec<_>, Vec<_>) =
+            identity.matchers.iter().cloned().partition(|matcher| stream.get(&matcher.name).is_some());
+        // Only a query with a filter is searched for substreams.
+        if filters.is_empty() && stream != substream {
+            filters.extend(matchers.first().cloned());
+        }
+
+        let selector = if identity.by == FILENAME {
+            matchers.iter().fold(file_selector(&identity.name), |query, matcher| {
                 add_matcher(&query, &matcher.to_string())
             })
         } else {
-            Selector::new(identity.matchers.clone()).to_string()
+            if matchers.is_empty() {
+                let service =
+                    identity::origin(stream).source(Part::Service).map(|label| (label.name, label.value));
+                matchers.extend(
+                    service.or(stream.iter().next()).map(|(name, value)| Matcher::equal(name, value)),
+                );
+            }
+            Selector::new(matchers).to_string()
         };
         let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
-        Self { key, query, first: times.start, last: times.end - 1, ranks: 0 }
+        Self {
+            key,
+            query: selector + &label_filters(&filters),
+            first: times.start,
+            last: times.end - 1,
+            ranks: 0,
+        }
+    }
+
+    /// Takes the query of another locator of the run if only that finds substreams. The facts of such a pod have it as a label.
+    pub fn widen(&mut self, other: &Self) {
+        if self.query != other.query && has_stages(&other.query) && !has_stages(&self.query) {
+            self.query.clone_from(&other.query);
+        }
     }
 
     /// Notes that it also has lines at `times`.
@@ -253,7 +275,7 @@ fn file_selector(run: &str) -> String {
 /// Returns `true` if `selection` is a plain stream selector with more than [`MAX_SCANNED_BYTES`] or
 /// [`MAX_SCANNED_BLOCKS`].
 pub(crate) async fn is_too_large(analyzer: &Analyzer, selection: &Selection) -> bool {
-    if !selection.query.trim_end().ends_with('}') {
+    if has_stages(&selection.query) {
         return false;
     }
 

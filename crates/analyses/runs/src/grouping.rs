@@ -9,23 +9,26 @@ use skald_analysis::patterns::LEVEL;
 use skald_analysis::{Analyzer, Selection, Summaries};
 use skald_diagnosis::paths::{Content, RunFile, join_task_files, short_names};
 use skald_formats::job_facts;
-use skald_logql::Expr;
 use skald_logql::syntax::quote;
-use skald_model::{Error, Labels, MatchOp, Result, SummarySpec};
+use skald_model::{Labels, MatchOp, Result, SummarySpec};
 use skald_patterns::{Extent, Summary};
+use skald_records::origin::Part;
 use skald_rpc::tasks::StreamStats;
 
 use super::candidate::{
-    CLUSTER, Candidate, FILENAME, JOB_ID, JOB_NAME, NAMESPACE, PROCESS_KEYS, Process, RANK, SERVICE, Source,
-    any_of, facts_matcher, is_facts, process_labels, qualifier, run_file,
+    CLUSTER, Candidate, FILENAME, JOB_ID, JOB_NAME, NAMESPACE, RANK, SERVICE, Source, any_of, facts_matcher,
+    is_facts, process_keys, process_labels, qualifier, run_file,
 };
+use crate::substreams::stream_selector;
 
 /// Keys that name a run, as a label, as structured metadata or in the line. Earlier ones take precedence.
 const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_id"];
 /// Labels by which schedulers name a job.
 const JOB_KEYS: [&str; 4] = [JOB_ID, JOB_NAME, "k8s_job_name", FILENAME];
 /// Labels that may name a job, but that long-running services have too.
-const FALLBACK_KEYS: [&str; 3] = ["job", "pod", SERVICE];
+const FALLBACK_KEYS: [&str; 3] = ["job", POD, SERVICE];
+/// The name that the collector gives to the pod of its facts.
+const POD: &str = Part::Pod.names()[0];
 
 /// Lines with the same labels.
 struct Group<'a> {
@@ -72,10 +75,8 @@ impl Scan {
         let parsed = analyzer.summarize(&selection.with_stages(&stages), spec(&keys_and_fields)).await?;
         let stored = analyzer.summarize(selection, spec(&keys)).await?;
 
-        let Expr::Log(log) = skald_logql::parse(&selection.query)? else {
-            return Err(Error::invalid("expected a log query, got a metric query"));
-        };
-        let request = analyzer.metadata_request(selection.range, vec![log.selector.to_string()]);
+        let selector = stream_selector(&selection.query)?.to_string();
+        let request = analyzer.metadata_request(selection.range, vec![selector]);
         let streams = analyzer.frontend.series(request).await?;
         let names: BTreeSet<_> =
             streams.iter().flat_map(|stream| stream.labels.iter()).map(|(name, _)| name).collect();
@@ -115,7 +116,7 @@ fn spec(keys: &[String]) -> SummarySpec {
     let names: BTreeSet<_> = keys
         .iter()
         .map(String::as_str)
-        .chain(PROCESS_KEYS)
+        .chain(process_keys().map(|key| key as &str))
         .chain([RANK, LEVEL, NAMESPACE, CLUSTER, job_facts::LABEL])
         .collect();
     SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() }
@@ -221,10 +222,7 @@ fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
 
     for run in runs {
         let id = (run.key.as_str(), Cow::Borrowed(run.value.as_str()));
-        let processes = run
-            .processes
-            .keys()
-            .map(|process| ids_by_process.get(&process.labels.each_ref().map(String::as_str)));
+        let processes = run.processes.keys().map(|process| ids_by_process.get(&process.labels));
         let Some(ids) = processes.collect::<Option<Vec<_>>>() else { continue };
 
         run.has_stream_processes = run.files.keys().all(|path| files.contains(path.as_str()));
@@ -239,14 +237,17 @@ fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
 /// Gives the runs whose ID is only in their lines the facts of their pods.
 fn find_facts_of_pods(runs: &mut [Candidate], streams: &[StreamStats]) {
     let facts = streams.iter().map(|stream| &stream.labels).filter(|labels| is_facts(labels));
-    let pods: BTreeSet<_> =
-        facts.filter_map(|labels| Some([labels.get("job")?, labels.get("pod")?])).collect();
+    let pods: BTreeSet<_> = facts.filter_map(|labels| Some([labels.get("job")?, labels.get(POD)?])).collect();
 
     for run in runs.iter_mut().filter(|run| !run.is_label) {
-        let own = run.processes.keys().map(Process::job_and_pod).filter(|pod| pods.contains(pod));
+        let own = run
+            .processes
+            .keys()
+            .map(|process| [process.get("job"), process.get(POD)])
+            .filter(|pod| pods.contains(pod));
         let (jobs, pods): (BTreeSet<_>, BTreeSet<_>) = own.map(|[job, pod]| (job, pod)).unzip();
         if !pods.is_empty() {
-            let matchers = [any_of("job", &jobs), any_of("pod", &pods), facts_matcher(MatchOp::Equal)];
+            let matchers = [any_of("job", &jobs), any_of(POD, &pods), facts_matcher(MatchOp::Equal)];
             run.facts_selector = Some(format!("{{{}}}", matchers.join(", ")));
         }
     }

@@ -27,6 +27,7 @@ mod grouping;
 mod reader;
 mod resolve;
 mod site;
+mod substreams;
 pub mod watch;
 
 use std::cmp::Reverse;

@@ -82,7 +82,14 @@ struct Read {
 impl Examined {
     /// Returns the run, without its name and queries.
     pub(super) fn to_run(&self) -> Run {
-        self.diagnosis.to_run(&self.collected.evidence)
+        let Self { collected, diagnosis, .. } = self;
+        let cause = diagnosis.findings.first();
+        let culprit = diagnosis
+            .workers
+            .iter()
+            .find(|(id, _)| cause.is_some_and(|cause| id.to_string() == cause.worker));
+        let pod = collected.pod(culprit.map(|(_, stats)| stats)).unwrap_or_default();
+        Run { pod, ..diagnosis.to_run(&collected.evidence) }
     }
 }
 

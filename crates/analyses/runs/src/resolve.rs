@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use skald_analysis::search::widest_selector;
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::identity::{self, FILENAME, ID_KEYS, POD_KEYS, run_file};
+use skald_diagnosis::identity::{self, FILENAME, ID_KEYS, run_file};
 use skald_diagnosis::paths::short_names;
+use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Kind, Limits, Matcher, Result, TimeRange};
-use skald_rpc::tasks::StreamStats;
+use skald_model::{Kind, Limits, Matcher, Result, TimeRange, events};
+use skald_records::origin::Part;
 
-use crate::candidate::{Candidate, Scope};
+use crate::candidate::{Candidate, Scope, label_filters};
 use crate::discovery::{Locator, Member, RunKey, identify};
 use crate::grouping::Scan;
+use crate::substreams::{self, Substream, has_stages};
 
 /// How far around its known lines a run is first looked for.
 pub(crate) const MARGIN: Duration = Duration::from_hours(24);
 /// How far a run and its events are followed.
 pub const MAX_REACH: Duration = Duration::from_hours(28 * 24);
-/// The labels that name the machine whose agent sends a stream.
-const SENDER_KEYS: [&str; 4] = ["node_name", "k8s_node_name", "node", "host"];
 /// A process with more IDs mentions them, and does not execute them.
 const MAX_TRIALS: usize = 5000;
 
@@ -47,10 +47,14 @@ pub(crate) async fn resolve(
     let earliest = locator.last.minus(MAX_REACH);
     let mut range = TimeRange::new(locator.first.minus(MARGIN).max(earliest), locator.last.plus(MARGIN));
     let (key, mut whole) = loop {
-        let streams =
-            analyzer.frontend.series(analyzer.metadata_request(range, vec![locator.query.clone()])).await?;
+        let selection = Selection { query: locator.query.clone(), range };
+        let mut streams = substreams::list(analyzer, &selection).await?;
+        // The pods that share the stream of a process are no part of it.
+        if identity::is_process(&locator.key.by) && !has_stages(&locator.query) {
+            streams = substreams::split(analyzer, &selection, streams).await?;
+        }
         let key = locator.key.clone();
-        let Some((key, run)) = analyzer.compute(move |_| Ok(assemble(&key, &streams, range))).await? else {
+        let Some((key, run)) = analyzer.compute(move |_| Ok(assemble(&key, &streams))).await? else {
             return Ok(Vec::new());
         };
 
@@ -84,7 +88,7 @@ pub(crate) async fn resolve(
 }
 
 /// Returns the run `key` among `streams`. The file of a task turns out to be a part of its job here.
-fn assemble(key: &RunKey, streams: &[StreamStats], range: TimeRange) -> Option<(RunKey, Candidate)> {
+fn assemble(key: &RunKey, streams: &[Substream]) -> Option<(RunKey, Candidate)> {
     let members = identify(streams, &[]);
     let is_task = |member: &&Member<'_>| {
         key.by == FILENAME && run_file(&member.stream.labels).is_some_and(|file| key.run.ends_with(&file.run))
@@ -100,14 +104,14 @@ fn assemble(key: &RunKey, streams: &[StreamStats], range: TimeRange) -> Option<(
         is_label: true,
         selects_streams: true,
         has_stream_processes: true,
+        has_pod: identity::has_pod(&first.stream.labels),
         ..Candidate::new(identity.by, &identity.run)
     };
     for member in &own {
-        run.add(&member.stream.labels, member.file.as_ref(), member.extent(range));
-        let labels = &member.stream.labels;
-        if let Some(sender) = SENDER_KEYS.into_iter().find_map(|key| Some((key, labels.get(key)?.to_owned())))
-        {
-            run.senders.entry(sender).or_default().insert(labels.clone());
+        let Substream { labels, extent, .. } = member.stream;
+        run.add(labels, member.file.as_ref(), *extent);
+        if let Some(node) = identity::origin(labels).source(Part::Node) {
+            run.senders.entry((node.name, node.value.to_owned())).or_default().push(member.stream.clone());
         }
     }
 
@@ -124,8 +128,17 @@ fn assemble(key: &RunKey, streams: &[StreamStats], range: TimeRange) -> Option<(
         )
     };
     let exclusions = (&names(&others) - &names(&own)).into_iter().map(|name| Matcher::equal(name, ""));
-    run.matchers =
-        identity.matchers.iter().cloned().chain(exclusions).map(|matcher| matcher.to_string()).collect();
+    let (filters, mut matchers): (Vec<_>, Vec<_>) = (identity.matchers.iter().cloned().chain(exclusions))
+        .partition(|matcher| members.iter().any(|member| member.stream.has_metadata(&matcher.name)));
+    // Events get the labels of all streams that the selector matches, so it should match no others.
+    if !filters.is_empty() {
+        let shared = events::shared_labels(own.iter().map(|member| &member.stream.stream));
+        matchers.retain(|matcher| shared.get(&matcher.name) != Some(&*matcher.value));
+        let pairs = shared.iter().filter(|(name, value)| *value != events::MIXED && *name != SHARD_LABEL);
+        matchers.extend(pairs.map(|(name, value)| Matcher::equal(name, value)));
+    }
+    run.matchers = matchers.iter().map(Matcher::to_string).collect();
+    run.filters = label_filters(&filters);
     Some((RunKey { by: identity.by.to_owned(), run: identity.run.clone() }, run))
 }
 
@@ -147,8 +160,8 @@ impl Resolved {
     /// Names a process after its only trial, or splits it into those of its trials that have lines in `active`.
     fn split(mut self, mut trials: Vec<Candidate>, active: TimeRange) -> Vec<Self> {
         // Without a pod, many processes may share a stream, and tell themselves apart in structured metadata.
-        let is_pod = POD_KEYS.contains(&self.candidate.key.as_str());
-        let keys = if is_pod { ID_KEYS.to_vec() } else { [&[FILENAME][..], &ID_KEYS, &POD_KEYS].concat() };
+        let is_pod = self.candidate.has_pod;
+        let keys = if is_pod { ID_KEYS.to_vec() } else { [&[FILENAME][..], &ID_KEYS].concat() };
         let key = keys.into_iter().find(|key| trials.iter().any(|trial| trial.key == *key));
         trials.retain(|trial| Some(trial.key.as_str()) == key);
         trials.sort_by_key(|trial| trial.extent.first);

@@ -5,7 +5,6 @@ use std::time::Duration;
 use skald_analysis::Analyzer;
 use skald_diagnosis::Run;
 use skald_formats::job_facts::REPEAT_INTERVAL;
-use skald_logql::Expr;
 use skald_model::limits::TenantLimits;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
@@ -13,6 +12,7 @@ use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
 use crate::reader::job::ACCOUNTING_FILES;
 use crate::reader::{Depth, Examined};
 use crate::resolve::{MARGIN, resolve};
+use crate::substreams::stream_selector;
 use crate::{Evaluator, Locator, describe_run, name_run};
 
 // These keep an event well below the 64 KiB up to which delete requests evaluate a line.
@@ -79,7 +79,7 @@ pub async fn examine(
 /// See [`Analyzer::summarize`].
 pub async fn event_labels(analyzer: &Analyzer, examination: &Examination) -> Result<Labels> {
     let Examination { run, locator, .. } = examination;
-    let mut selectors = vec![stream_selector(&run.context_query)?];
+    let mut selectors = vec![stream_selector(&run.context_query)?.to_string()];
     if examination.uses_accounting {
         selectors.push(ACCOUNTING_FILES.to_owned());
     }
@@ -91,13 +91,6 @@ pub async fn event_labels(analyzer: &Analyzer, examination: &Examination) -> Res
         return Err(Error::unavailable("the lines of a run were deleted while it was examined"));
     }
     Ok(events::shared_labels(streams.iter().map(|stream| &stream.labels)))
-}
-
-fn stream_selector(query: &str) -> Result<String> {
-    match skald_logql::parse(query)? {
-        Expr::Log(log) => Ok(log.selector.to_string()),
-        Expr::Metric(_) => Err(Error::internal("the query of a run is no log query")),
-    }
 }
 
 impl Examination {

@@ -108,11 +108,13 @@ pub struct ArrivalReport {
 /// An entry that is older than this when it arrives is *late*.
 pub const ON_TIME: Duration = Duration::from_secs(10);
 
-/// The new entries of one stream.
+/// The new entries of one stream, or of one of the pods that share it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamArrival {
     /// The stream.
     pub labels: skald_model::Labels,
+    /// The same labels, and the structured metadata of the pod if they name none.
+    pub substream: skald_model::Labels,
     /// Covers their timestamps, and ends with the newest.
     pub times: TimeRange,
     /// Whether one shows training.

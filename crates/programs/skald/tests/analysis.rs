@@ -5,6 +5,7 @@ mod cost;
 mod curves;
 mod errors;
 mod events;
+mod origin;
 mod patterns;
 mod runs;
 mod search;

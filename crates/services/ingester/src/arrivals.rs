@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skald_diagnosis::has_nan;
-use skald_diagnosis::identity::{TRAINING, is_facts, shows_training};
+use skald_diagnosis::identity::{POD_NAME, TRAINING, has_pod, is_facts, shows_training, substream};
 use skald_formats::job_facts::REPETITION_TEXT;
 use skald_model::time::{DAY, MINUTE, SECOND, TimestampExt as _};
-use skald_model::{Batch, BatchStream, Labels, PushStamp, StreamId, TenantId, TimeRange, Timestamp, events};
+use skald_model::{
+    Batch, BatchStream, EntryRef, Labels, PushStamp, StreamId, TenantId, TimeRange, Timestamp, events,
+};
 use skald_records::level::DETECTED_LEVEL;
+use skald_records::origin::Origin;
 use skald_rpc::ingester::{ArrivalReport, Arrivals, ON_TIME, StreamArrival};
 use tokio::time::Instant;
 
@@ -41,7 +44,8 @@ struct Tenant {
     slots: Slots,
     event_slots: Slots,
     history_slots: Slots,
-    notes: BTreeMap<StreamId, Note>,
+    /// By stream, and by the labels of the substream if those are others.
+    notes: BTreeMap<(StreamId, Option<Labels>), Note>,
     /// When a stream last found no room for its note.
     overflowed: Option<Instant>,
 }
@@ -53,6 +57,7 @@ struct Slots(BTreeMap<(Timestamp, Timestamp), Instant>);
 /// When a stream last got each kind of line. Notes merge by maximum, so replicas and replays are harmless.
 struct Note {
     labels: Labels,
+    substream: Option<Labels>,
     times: TimeRange,
     line: Instant,
     step: Option<Instant>,
@@ -90,9 +95,19 @@ impl ArrivalLog {
         let may_train = TRAINING[0].is_match_in_bytes(&batch.entries.body);
         // A replay of the WAL does not make its entries late.
         let received = now.min((stamp.second + 1).saturating_mul(SECOND));
-        let notes: Vec<_> = logs
-            .filter_map(|stream| Some((stream.id, Note::new(batch, stream, may_train, received)?)))
-            .collect();
+        let may_have_pods = POD_NAME.is_match_in_bytes(&batch.entries.metadata);
+        let mut notes = Vec::new();
+        for stream in logs {
+            let note = |entries: &[EntryRef]| Note::new(batch, stream, entries, may_train, received);
+            if !may_have_pods || has_pod(&stream.labels) {
+                notes.extend(note(batch.stream_entries(stream)).map(|note| (stream.id, note)));
+                continue;
+            }
+            for (labels, entries) in substreams(batch, stream) {
+                let substream = (labels != stream.labels).then_some(labels);
+                notes.extend(note(&entries).map(|note| (stream.id, Note { substream, ..note })));
+            }
+        }
 
         let state = &mut *self.state.lock();
         let arrived = Instant::now();
@@ -105,11 +120,12 @@ impl ArrivalLog {
             if stamp.is_history {
                 note = Note { live: None, lateness: Duration::ZERO, late_at: 0, ..note };
             }
-            if let Some(known) = tenant.notes.get_mut(&id) {
+            let key = (id, note.substream.clone());
+            if let Some(known) = tenant.notes.get_mut(&key) {
                 known.merge(&note);
             } else if state.note_bytes < MAX_NOTE_BYTES {
                 state.note_bytes += note.bytes();
-                tenant.notes.insert(id, note);
+                tenant.notes.insert(key, note);
             } else {
                 tenant.overflowed = Some(arrived);
             }
@@ -137,6 +153,7 @@ impl ArrivalLog {
                 spare_bytes -= bytes;
                 streams.extend(notes.map(|note| StreamArrival {
                     labels: note.labels.clone(),
+                    substream: note.substream.as_ref().unwrap_or(&note.labels).clone(),
                     times: TimeRange::new(
                         note.times.start.max(oldest).min(note.times.end - 1),
                         note.times.end,
@@ -157,8 +174,13 @@ impl ArrivalLog {
 
 impl Note {
     /// Returns `None` for a stream without entries.
-    fn new(batch: &Batch, stream: &BatchStream, may_train: bool, received: Timestamp) -> Option<Self> {
-        let entries = batch.stream_entries(stream);
+    fn new(
+        batch: &Batch,
+        stream: &BatchStream,
+        entries: &[EntryRef],
+        may_train: bool,
+        received: Timestamp,
+    ) -> Option<Self> {
         let line = |entry| batch.entries.line(entry);
         let times = entries.iter().map(|entry| entry.timestamp);
         let step =
@@ -181,6 +203,7 @@ impl Note {
         let now = Instant::now();
         Some(Self {
             labels: stream.labels.clone(),
+            substream: None,
             times,
             line: now,
             step: step.map(|_| now),
@@ -204,7 +227,8 @@ impl Note {
     }
 
     fn bytes(&self) -> usize {
-        size_of::<(StreamId, Self)>() + self.labels.as_ref().packed().len()
+        let substream = self.substream.as_ref().map_or(0, |labels| labels.packed().len());
+        size_of::<(StreamId, Option<Labels>, Self)>() + self.labels.packed().len() + substream
     }
 }
 
@@ -242,6 +266,22 @@ impl Slots {
     }
 }
 
+/// Returns the entries of `stream` by the labels of their substream.
+fn substreams(batch: &Batch, stream: &BatchStream) -> BTreeMap<Labels, Vec<EntryRef>> {
+    let writer =
+        |entry: &EntryRef| Origin::new(stream.labels.as_ref(), batch.entries.metadata(entry)).writer();
+    let is_same_writer = |a: &EntryRef, b: &EntryRef| {
+        batch.entries.metadata(a) == batch.entries.metadata(b) || writer(a).eq(writer(b))
+    };
+
+    let mut substreams = BTreeMap::<_, Vec<_>>::new();
+    for entries in batch.stream_entries(stream).chunk_by(is_same_writer) {
+        let labels = substream(&stream.labels, batch.entries.metadata(&entries[0]));
+        substreams.entry(labels).or_default().extend_from_slice(entries);
+    }
+    substreams
+}
+
 fn slots<'b>(
     batch: &Batch,
     streams: impl Iterator<Item = &'b BatchStream>,
@@ -271,7 +311,6 @@ fn slot(timestamp: Timestamp, now: Timestamp) -> TimeRange {
 #[cfg(test)]
 mod tests {
     use skald_model::batch::Entries;
-    use skald_model::{BatchStream, EntryRef, Labels, StreamId};
 
     use super::*;
 

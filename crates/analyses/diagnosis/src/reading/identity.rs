@@ -3,6 +3,8 @@
 //! Its labels give its [`Identity`]: a scheduler's job, or else a file, a pod or a process. That is a run if it is *declared* to be
 //! one, or if one of its lines [shows training](shows_training). IDs in lines never create or merge runs.
 //!
+//! If the pod is structured metadata, the entries of each pod are a *substream*, which counts as a stream with [further labels](substream).
+//!
 //! ```
 //! use skald_diagnosis::identity::Identity;
 //! use skald_model::Labels;
@@ -13,7 +15,8 @@
 //! ```
 
 use skald_formats::job_facts;
-use skald_model::{Labels, Matcher, Selector};
+use skald_model::{Labels, LabelsRef, MatchOp, Matcher, Selector};
+use skald_records::origin::{INSTANCE, Origin, Part};
 use skald_records::pattern::Pattern;
 
 use crate::reading::paths::{Content, RunFile};
@@ -22,11 +25,11 @@ use crate::reading::paths::{Content, RunFile};
 pub const FILENAME: &str = "filename";
 /// The labels and fields in which a program names its run.
 pub const ID_KEYS: [&str; 3] = ["run_id", "mlflow_run_id", "run_name"];
-/// The labels that name a pod.
-pub const POD_KEYS: [&str; 2] = ["pod", "k8s_pod_name"];
 const WORKLOAD_KEYS: [&str; 2] = ["job_name", "k8s_job_name"];
 const JOB_ID: &str = "job_id";
 /// The labels that together tell other processes apart. The first that a stream has is its name.
+///
+/// They are a part of [`Identity::run`], so they cannot follow the names of [`Origin`].
 const PROCESS_KEYS: [&str; 11] = [
     "dag_id",
     "experiment_id",
@@ -37,11 +40,9 @@ const PROCESS_KEYS: [&str; 11] = [
     "service_name",
     "app",
     "host",
-    "instance",
+    INSTANCE,
     "service_instance_id",
 ];
-/// A scheduler's names are unique within these.
-const NAMESPACE_KEYS: [&str; 4] = ["__tenant_id__", "cluster", "namespace", "k8s_namespace_name"];
 /// The names that people choose are unique only within these too.
 const OWNER_KEYS: [&str; 4] = ["team", "owner", "user", "dag_id"];
 /// Only the processes of jobs have these labels.
@@ -59,6 +60,8 @@ pub static TRAINING: [Pattern; 2] = [
     )),
     Pattern::new(r"(?i)step|epoch|iter|batch|train|\blr\b|%\||\[ *\d+/ *\d+\]|\[rank|MLLOG"),
 ];
+/// Occurs in each name under which a pod can be sent.
+pub static POD_NAME: Pattern = Pattern::new("pod|instance");
 /// A Deployment names its pods after a hash of their template, in an alphabet without vowels.
 static DEPLOYED_POD: Pattern = Pattern::new("-[4-9bcdf]{8,10}-[b-df-hj-np-tv-xz24-9]{5}$");
 
@@ -89,21 +92,44 @@ pub fn shows_training(line: &[u8]) -> bool {
 
 /// Returns the names of the labels on which the `run` of an [`Identity`] depends.
 pub fn label_names() -> impl Iterator<Item = &'static str> {
-    let groups: [&[&str]; 7] = [
-        &WORKLOAD_KEYS,
-        &ID_KEYS,
-        &[JOB_ID, FILENAME],
-        &POD_KEYS,
-        &PROCESS_KEYS,
-        &NAMESPACE_KEYS,
-        &OWNER_KEYS,
-    ];
-    groups.into_iter().flatten().copied()
+    let groups: [&[&str]; 6] =
+        [&WORKLOAD_KEYS, &ID_KEYS, &[JOB_ID, FILENAME], Part::Pod.names(), &PROCESS_KEYS, &OWNER_KEYS];
+    groups.into_iter().flatten().copied().chain(namespace_keys())
+}
+
+/// A scheduler's names are unique within these labels.
+fn namespace_keys() -> impl Iterator<Item = &'static str> {
+    ["__tenant_id__", "cluster"].into_iter().chain(Part::Namespace.names().iter().copied())
+}
+
+/// Returns the names of the structured metadata that tells substreams apart.
+pub fn substream_names() -> impl Iterator<Item = &'static str> {
+    let parts = [Part::Namespace, Part::Pod, Part::Container, Part::Node];
+    parts.into_iter().flat_map(Part::names).copied().chain([INSTANCE])
+}
+
+/// Returns the labels of the substream of an entry. They are those of its `stream`, unless only its `metadata` names a pod.
+pub fn substream(stream: &Labels, metadata: LabelsRef<'_>) -> Labels {
+    if has_pod(stream) || Origin::new(LabelsRef::EMPTY, metadata).get(Part::Pod).is_none() {
+        return stream.clone();
+    }
+    let pairs = substream_names().filter_map(|name| Some((name, metadata.get(name)?)));
+    Labels::from_pairs(pairs.map(|(name, value)| (name as &str, value)).chain(stream.iter()))
+}
+
+/// Returns the origin of a stream or substream.
+pub fn origin(labels: &Labels) -> Origin<'_> {
+    Origin::new(labels.as_ref(), LabelsRef::EMPTY)
+}
+
+/// Returns `true` if `labels` name a pod.
+pub fn has_pod(labels: &Labels) -> bool {
+    origin(labels).get(Part::Pod).is_some()
 }
 
 /// Returns `true` if `by` names what may execute several trials, as opposed to a job or a file.
 pub fn is_process(by: &str) -> bool {
-    POD_KEYS.contains(&by) || PROCESS_KEYS.contains(&by)
+    Part::Pod.names().contains(&by) || PROCESS_KEYS.contains(&by)
 }
 
 /// Returns `true` for the labels of a scheduler's facts.
@@ -122,8 +148,7 @@ pub fn run_file(labels: &Labels) -> Option<RunFile> {
     }
 
     let file = RunFile::new(path);
-    let has_pod = labels.get("pod").or(labels.get("k8s_pod_name")).is_some();
-    (file.is_scheduled || !has_pod).then_some(file)
+    (file.is_scheduled || !has_pod(labels)).then_some(file)
 }
 
 impl Identity {
@@ -132,8 +157,7 @@ impl Identity {
     pub fn new(labels: &Labels, file: Option<&RunFile>, selectors: &[Selector]) -> Option<Self> {
         let find = |keys: &[&'static str]| keys.iter().copied().find(|key| labels.get(key).is_some());
         // A model server may have the labels of the run that has made its model.
-        let is_deployed =
-            POD_KEYS.iter().filter_map(|key| labels.get(key)).any(|pod| DEPLOYED_POD.is_match(pod));
+        let is_deployed = origin(labels).get(Part::Pod).is_some_and(|pod| DEPLOYED_POD.is_match(pod));
 
         if let Some(by) = find(&WORKLOAD_KEYS) {
             return Some(Self::for_label(labels, by, &[]));
@@ -150,7 +174,7 @@ impl Identity {
         }
 
         // The events of a Job or a Deployment are not those of a process.
-        let is_about_workload = labels.get("stream") == Some("events") && find(&POD_KEYS).is_none();
+        let is_about_workload = labels.get("stream") == Some("events") && !has_pod(labels);
         let is_selected =
             !is_about_workload && selectors.iter().any(|selector| selector.matches(labels.as_ref()));
         let is_declared =
@@ -163,18 +187,28 @@ impl Identity {
             });
         }
 
-        let identity = match find(&POD_KEYS) {
-            Some(by) => Self::for_label(labels, by, &[]),
+        let identity = match origin(labels).source(Part::Pod) {
+            Some(source) if source.name == INSTANCE => Self::for_instance(labels)?,
+            Some(source) => Self::for_label(labels, source.name, &[]),
             None => Self::for_label(labels, find(&PROCESS_KEYS)?, &[&OWNER_KEYS[..], &PROCESS_KEYS].concat()),
         };
         Some(Self { is_declared, is_service: is_deployed && !is_selected, ..identity })
     }
 
+    /// Identifies the pod in `namespace/pod:container`.
+    fn for_instance(labels: &Labels) -> Option<Self> {
+        let (path, container) = labels.get(INSTANCE)?.split_once(':')?;
+        let mut identity = Self::for_label(labels, INSTANCE, &[]);
+        identity.run.truncate(identity.run.len() - container.len() - 1);
+        origin(labels).get(Part::Pod)?.clone_into(&mut identity.name);
+        identity.matchers[0] = Matcher::new(INSTANCE, MatchOp::Match, &(regex::escape(path) + ":.*")).ok()?;
+        Some(identity)
+    }
+
     fn for_file(labels: &Labels, file: &RunFile) -> Option<Self> {
         // The files of a scheduler or of ranks may come from several hosts.
         let is_local = !file.is_scheduled && file.rank.is_none() && labels.get("rank").is_none();
-        let scope =
-            NAMESPACE_KEYS.into_iter().chain(["team", "owner", "user"]).chain(is_local.then_some("host"));
+        let scope = namespace_keys().chain(["team", "owner", "user"]).chain(is_local.then_some("host"));
         let pairs: Vec<_> = scope.filter_map(|key| Some((key, labels.get(key)?))).collect();
 
         (Content::from_path(&file.source.file) == Content::Log).then(|| Self {
@@ -188,10 +222,10 @@ impl Identity {
     }
 
     /// The value of `by` is unique within its namespace and the values of `scope`.
-    fn for_label(labels: &Labels, by: &'static str, scope: &[&str]) -> Self {
+    fn for_label(labels: &Labels, by: &'static str, scope: &[&'static str]) -> Self {
         let value = labels.get(by).unwrap_or_default();
-        let qualifiers = NAMESPACE_KEYS.iter().chain(scope).filter(|key| **key != by);
-        let pairs: Vec<_> = qualifiers.filter_map(|key| Some((*key, labels.get(key)?))).collect();
+        let qualifiers = namespace_keys().chain(scope.iter().copied()).filter(|key| *key != by);
+        let pairs: Vec<_> = qualifiers.filter_map(|key| Some((key, labels.get(key)?))).collect();
         let path = Vec::from_iter(pairs.iter().map(|(_, value)| *value)).join("/");
 
         let has_slash = !path.is_empty() || [JOB_ID, WORKLOAD_KEYS[0]].contains(&by);
@@ -228,6 +262,8 @@ mod tests {
             ("namespace=a run_name=baseline service_name=bert", "a/bert/baseline true"),
             ("experiment_id=1 namespace=a pod=sweep-0", "a/sweep-0 true"),
             ("namespace=a pod=ranker-5c8d7f6b9-q9zt4 run_id=9f2c", "a/ranker-5c8d7f6b9-q9zt4 false"),
+            ("instance=ml/bert-0:train job=pods", "ml/bert-0 false"),
+            ("app=a host=h job=j node_name=n", "a/h/j false"),
             ("filename=/a/481516_2_log.err", "/a/481516 true"),
             ("filename=/var/log/web.log", "/var/log/web false"),
             ("filename=/var/log/web.log job=files", "/var/log/web false"),
@@ -236,6 +272,11 @@ mod tests {
             let identity = Identity::new(&labels, run_file(&labels).as_ref(), &[]).unwrap();
             assert_eq!(format!("{} {}", identity.run, identity.is_declared), expected);
         }
+    }
+
+    #[test]
+    fn every_name_of_a_pod_is_searched_for() {
+        assert!(Part::Pod.names().iter().chain([&INSTANCE]).all(|name| POD_NAME.is_match(name)));
     }
 
     #[test]

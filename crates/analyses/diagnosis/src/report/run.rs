@@ -64,6 +64,9 @@ pub struct Run {
     /// The node on which the cause occurred, or empty. The node itself need not be at fault.
     #[serde(default)]
     pub node: String,
+    /// The pod in which the cause occurred, or else its only pod, or empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub pod: String,
     /// The nodes that its lines, its labels or the accounting name.
     #[serde(default)]
     pub nodes: BTreeSet<String>,

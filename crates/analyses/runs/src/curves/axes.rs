@@ -184,7 +184,8 @@ fn find_value(fields: &[Field], name: &str) -> Option<f64> {
 
 #[inline]
 fn find_rank(fields: &[Field], labels: &EntryLabels) -> Option<u64> {
-    let rank = find_value(fields, "rank").or_else(|| labels.stream.get("rank")?.parse().ok())?;
+    let rank = find_value(fields, "rank")
+        .or_else(|| skald_diagnosis::identity::origin(&labels.stream).rank().map(f64::from))?;
     Some(rank as u64 % MAX_RANKS)
 }
 

@@ -11,19 +11,18 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use skald_analysis::Summaries;
 use skald_analysis::memory::Reservation;
 use skald_analysis::patterns::LEVEL;
+use skald_diagnosis::identity;
 use skald_diagnosis::{Activity, Evidence, Level, Line, Origin, Source, WorkerId, WorkerStats};
 use skald_logql::syntax::quote;
 use skald_model::digest::EntryHash;
 use skald_model::{EntryLabels, Labels, LogEntry, Result, StreamId, SummarySpec, Timestamp};
 use skald_patterns::Extent;
 use skald_records::envelope::{Contents, LEAD_PATTERN};
+use skald_records::origin::Part;
 use skald_records::rank;
 
 use crate::candidate::{Candidate, FILENAME, RANK, SERVICE, any_of, none_of, run_file};
 
-const HOST_KEYS: [&str; 4] = ["pod", "k8s_pod_name", "host", "instance"];
-/// Labels that name the node of a pod.
-pub(super) const NODE_KEYS: [&str; 3] = ["node_name", "k8s_node_name", "node"];
 /// Takes the place of the host if a run has several tasks.
 const TASK: &str = "task_id";
 /// Labels that change when a container restarts, apart from [`FILENAME`].
@@ -49,6 +48,10 @@ pub(crate) struct Collected {
     only_named: Option<String>,
     /// The label that tells the hosts of the run apart.
     host_key: &'static str,
+    /// What its hosts are, unless they are tasks.
+    host_part: Option<Part>,
+    /// The values of `host_key` for each host.
+    host_values: BTreeMap<String, BTreeSet<String>>,
     sources: BTreeMap<Arc<Source>, Extent>,
     /// The files of the workers that only paths tell apart.
     files: BTreeMap<Origin, BTreeSet<String>>,
@@ -108,13 +111,8 @@ impl Collected {
     }
 
     fn label_names(&self) -> impl Iterator<Item = &str> {
-        let names = [RANK, LEVEL, TASK, FILENAME, SERVICE, "container", "stream"];
-        names
-            .into_iter()
-            .chain(HOST_KEYS)
-            .chain(NODE_KEYS)
-            .chain(INSTANCE_KEYS)
-            .chain(self.only_named.as_deref())
+        let names = [RANK, LEVEL, TASK, FILENAME, SERVICE, "stream"].into_iter().chain(INSTANCE_KEYS);
+        names.chain(identity::substream_names()).map(|name| name as &str).chain(self.only_named.as_deref())
     }
 
     /// Returns only those of an entry's labels that the diagnosis uses.
@@ -147,23 +145,35 @@ impl Collected {
     }
 
     fn count(&mut self, groups: &[Group]) {
-        self.host_key = self.choose_host_key(groups);
+        self.choose_hosts(groups);
         for group in groups {
             self.count_group(group);
         }
     }
 
-    /// Returns the label that tells the hosts of the run apart.
-    fn choose_host_key(&self, groups: &[Group]) -> &'static str {
+    /// Decides whether the hosts of the run are its tasks, its pods or its nodes.
+    fn choose_hosts(&mut self, groups: &[Group]) {
         let tasks: BTreeSet<_> =
             groups.iter().map(|group| self.line_template(&group.labels).source.task.clone()).collect();
         if tasks.len() > 1 {
-            return TASK;
+            self.host_key = TASK;
+            return;
         }
 
-        let host_key =
-            HOST_KEYS.into_iter().find(|key| groups.iter().any(|group| group.labels.get(key).is_some()));
-        host_key.unwrap_or(HOST_KEYS[0])
+        let label = |part| {
+            groups.iter().filter_map(|group| Some(identity::origin(&group.labels).source(part)?.name)).min()
+        };
+        let part = if label(Part::Pod).is_some() { Part::Pod } else { Part::Node };
+        self.host_key = label(part).unwrap_or(part.names()[0]);
+        self.host_part = Some(part);
+    }
+
+    /// Returns the pod of the `culprit`, or else the only pod.
+    pub(super) fn pod(&self, culprit: Option<&WorkerStats>) -> Option<String> {
+        let pods = Vec::from_iter(self.host_values.keys().filter(|host| !host.is_empty()));
+        let pod =
+            pods.iter().find(|pod| pods.len() == 1 || culprit.is_some_and(|stats| stats.host == ***pod));
+        pod.filter(|_| self.host_part == Some(Part::Pod)).map(|pod| (*pod).clone())
     }
 
     fn count_group(&mut self, group: &Group) {
@@ -173,7 +183,7 @@ impl Collected {
         let is_named_by_path = (origin.rank.or(srun_task).is_some() && labels.get(RANK).is_none())
             || (self.host_key == TASK && labels.get(TASK).is_none());
         origin.rank = origin.rank.or(*parsed_rank).or(srun_task);
-        self.record_node(&origin.host, labels);
+        self.record_host(&origin.host, labels);
         if is_named_by_path {
             self.files.entry(origin.clone()).or_default().insert(source.file.clone());
         }
@@ -185,7 +195,7 @@ impl Collected {
         }
         if is_counted || level.is_error() {
             let service = labels.get(SERVICE).unwrap_or_default();
-            let container = labels.get("container").unwrap_or_default();
+            let container = identity::origin(labels).get(Part::Container).unwrap_or_default();
             self.evidence.activities.push(Activity {
                 origin,
                 container: [service, container, &source.task].join("/"),
@@ -200,16 +210,17 @@ impl Collected {
         self.srun_tasks.get(&source.file).copied()
     }
 
-    fn record_node(&mut self, host: &str, labels: &Labels) {
-        let named = NODE_KEYS.iter().find_map(|key| labels.get(key));
+    fn record_host(&mut self, host: &str, labels: &Labels) {
+        let value = labels.get(self.host_key).unwrap_or(host);
+        self.host_values.entry(host.to_owned()).or_default().insert(value.to_owned());
+
+        let node = identity::origin(labels).get(Part::Node);
         if host.is_empty() || self.host_key == TASK {
-            self.evidence.nodes.extend(named.map(|node| (node.to_owned(), node.to_owned())));
+            self.evidence.nodes.extend(node.map(|node| (node.to_owned(), node.to_owned())));
             return;
         }
-
-        let machine = if self.host_key.contains("pod") { labels.get("host") } else { Some(host) };
         let known = self.evidence.nodes.entry(host.to_owned()).or_default();
-        if let Some(node) = named.or(machine) {
+        if let Some(node) = node {
             node.clone_into(known);
         }
     }
@@ -222,12 +233,9 @@ impl Collected {
             labels.get(TASK).unwrap_or_default().clone_into(&mut source.task);
         }
 
-        let host =
-            if self.host_key == TASK { &source.task } else { labels.get(self.host_key).unwrap_or_default() };
-        let origin = Origin {
-            host: host.to_owned(),
-            rank: labels.get(RANK).and_then(|rank| rank.parse().ok()).or(file.rank),
-        };
+        let stated = identity::origin(labels);
+        let host = self.host_part.map_or(source.task.as_str(), |part| stated.get(part).unwrap_or_default());
+        let origin = Origin { host: host.to_owned(), rank: stated.rank().or(file.rank) };
         Line { origin, source: Arc::new(source), level: Level::new(labels.get(LEVEL)), ..Line::default() }
     }
 
@@ -307,10 +315,12 @@ impl Collected {
         }
 
         let hosts: BTreeSet<_> = own.iter().map(|origin| &origin.host).collect();
+        let values: BTreeSet<_> =
+            hosts.iter().filter_map(|host| self.host_values.get(*host)).flatten().collect();
         if !others.iter().any(|origin| hosts.contains(&origin.host)) {
-            return WorkerQueries::by_label(query, self.host_key, &hosts);
+            return WorkerQueries::by_label(query, self.host_key, &values);
         }
-        let by_host = WorkerQueries::by_label(parsed, self.host_key, &hosts);
+        let by_host = WorkerQueries::by_label(parsed, self.host_key, &values);
         WorkerQueries {
             own: format!("{} | {}", by_host.own, any_of(RANK, &ranks)),
             others: format!("{} or {}", by_host.others, none_of(RANK, &ranks)),

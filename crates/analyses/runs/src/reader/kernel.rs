@@ -4,19 +4,17 @@ use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::Diagnosis;
 use skald_diagnosis::kernel::{KEYWORDS, KernelLine, PROGRAM_ERRORS, short_name};
 use skald_logql::syntax::quote;
-use skald_model::{Direction, LogEntry, Result};
+use skald_model::{Direction, LogEntry, MatchOp, Result};
+use skald_records::origin::{INSTANCE, Part};
 
-use super::collected::NODE_KEYS;
 use crate::candidate::{FILENAME, run_file};
+use crate::substreams::pod_matchers;
 
-/// The labels by which collectors name the host of a journal or syslog stream, besides [`NODE_KEYS`].
-const HOST_KEYS: [&str; 5] = ["host", "hostname", "host_name", "nodename", "instance"];
 /// With more nodes, a query selects all hosts, and its result is filtered.
 const MAX_SELECTED_NODES: usize = 256;
 const MAX_LINES: usize = 500;
-/// Excludes the streams of containers and runs.
-const NO_WORKLOAD: &str =
-    r#"pod="", k8s_pod_name="", container="", container_name="", run_id="", job_id="", job_name="""#;
+/// Excludes the streams of runs.
+const NO_RUN: &str = r#"run_id="", job_id="", job_name="""#;
 
 /// Returns what the kernels logged when the run failed or hung.
 pub(super) async fn search(analyzer: &Analyzer, diagnosis: &Diagnosis) -> Result<Vec<KernelLine>> {
@@ -24,12 +22,16 @@ pub(super) async fn search(analyzer: &Analyzer, diagnosis: &Diagnosis) -> Result
     let labels = analyzer.frontend.label_names(analyzer.metadata_request(range, Vec::new())).await?;
     let hosts = quote(&host_pattern(diagnosis));
     let keywords = KEYWORDS.map(quote).join(" or ");
+    let mut no_container = pod_matchers(MatchOp::NotMatch);
+    no_container.extend(Part::Container.names().iter().map(|name| format!(r#"{name}="""#)));
+    // Only the filter applies to structured metadata.
+    let [matchers, filter] = [", ", " and "].map(|separator| no_container.join(separator));
 
     let mut lines = Vec::new();
-    for key in
-        labels.iter().filter(|key| HOST_KEYS.contains(&key.as_str()) || NODE_KEYS.contains(&key.as_str()))
-    {
-        let query = format!("{{{key}=~{hosts}, {NO_WORKLOAD}}} |= {keywords} !~ `{PROGRAM_ERRORS}`");
+    for key in labels.iter().filter(|key| Part::Node.names().contains(&key.as_str()) || *key == INSTANCE) {
+        let query = format!(
+            "{{{key}=~{hosts}, {NO_RUN}, {matchers}}} |= {keywords} !~ `{PROGRAM_ERRORS}` | {filter}"
+        );
         let entries =
             analyzer.all_entries(&Selection { query, range }, Direction::Forward, MAX_LINES).await?;
         lines.extend(entries.iter().filter_map(|entry| kernel_line(entry, key)));

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use skald_analysis::Selection;
 use skald_diagnosis::identity::is_facts;
 use skald_diagnosis::{Diagnosis, MIN_HANG_TIME, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Matcher, Result, TimeRange};
 
 use super::Reader;
+use crate::candidate::MATCH_ALL;
+use crate::substreams::{self, Substream};
 
 /// Streams have stopped together if their last lines are at most this far apart.
 const MAX_SPREAD: Duration = Duration::from_mins(2);
@@ -24,12 +27,22 @@ pub(super) async fn explain_silence(reader: &Reader<'_>, diagnosis: &mut Diagnos
     };
 
     let range = TimeRange::new(last.minus(MAX_SPREAD), last.plus(MIN_HANG_TIME));
-    let request = analyzer.metadata_request(range, vec![format!("{{{}}}", Matcher::equal(label, node))]);
-    let mut streams = analyzer.frontend.series(request).await?;
+    let matcher = Matcher::equal(label, node);
+    let query = if own.iter().any(|own| own.has_metadata(label)) {
+        format!("{MATCH_ALL} | {matcher}")
+    } else if own.iter().any(|own| own.labels != own.stream) {
+        format!("{{{matcher}}} | {matcher}")
+    } else {
+        format!("{{{matcher}}}")
+    };
+    let mut streams = substreams::list(analyzer, &Selection { query, range }).await?;
     streams.retain(|stream| stream.labels.get("stream") != Some("events"));
 
-    let has_witness = streams.iter().any(|stream| !own.contains(&stream.labels) && !is_facts(&stream.labels));
-    if has_witness && streams.iter().all(|stream| stream.max_ts.since(last) <= MAX_SPREAD) {
+    let is_witness =
+        |other: &Substream| own.iter().all(|own| own.labels != other.labels) && !is_facts(&other.labels);
+    if streams.iter().any(is_witness)
+        && streams.iter().all(|stream| stream.extent.last.since(last) <= MAX_SPREAD)
+    {
         diagnosis.blame_sender(node);
     }
     Ok(())

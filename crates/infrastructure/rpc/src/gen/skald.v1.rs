@@ -903,6 +903,8 @@ pub struct StreamArrival {
     pub lateness_millis: u64,
     #[prost(sfixed64, tag = "8")]
     pub late_at: i64,
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    pub substream: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailTask {

@@ -301,6 +301,7 @@ fn arrivals_to_proto(arrivals: Arrivals) -> proto::TenantArrivals {
     let encode = |ranges: Vec<TimeRange>| ranges.into_iter().filter_map(convert::range_to_proto).collect();
     let streams = arrivals.streams.into_iter().map(|stream| proto::StreamArrival {
         labels: convert::encode_labels(&stream.labels),
+        substream: (stream.substream != stream.labels).then(|| convert::encode_labels(&stream.substream)),
         times: convert::range_to_proto(stream.times),
         has_step: stream.has_step,
         ends_with_step: stream.ends_with_step,
@@ -325,6 +326,7 @@ fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
     let streams = arrivals.streams.into_iter().map(|stream| {
         Ok(StreamArrival {
             labels: convert::decode_labels(&stream.labels)?,
+            substream: convert::decode_labels(stream.substream.as_ref().unwrap_or(&stream.labels))?,
             times: convert::range_from_proto(stream.times)?,
             has_step: stream.has_step,
             ends_with_step: stream.ends_with_step,
