@@ -74,6 +74,9 @@ struct Kind {
     /// The repeats that wait for the digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     repeats: Option<Reference>,
+    /// Whether a receiver has refused its last notification.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_untold: bool,
 }
 
 /// What was last said about a run.
@@ -173,9 +176,9 @@ impl Ledger {
         self.kinds.entry(line.kind).or_default().advance(line);
     }
 
-    /// Makes the next line of a kind news again.
+    /// Makes the next line of a kind news again. The earlier ones stay known, because they can be read again.
     pub(crate) fn forget(&mut self, kind: u64) {
-        self.kinds.remove(&kind);
+        self.kinds.entry(kind).and_modify(|kind| kind.is_untold = true);
     }
 
     fn is_in_burst(&self, line: &Occurrence, now: Timestamp) -> bool {
@@ -388,7 +391,7 @@ impl Kind {
     }
 
     fn is_new(&self, line: &Occurrence, mode: Mode) -> bool {
-        self.newest.is_empty() || line.time.since(self.last()) > mode.memory()
+        self.newest.is_empty() || self.is_untold || line.time.since(self.last()) > mode.memory()
     }
 
     /// Returns `false` if `line`, or a later one that covers it, has been counted.
@@ -405,6 +408,7 @@ impl Kind {
             self.newest.remove(&writer);
         }
         self.newest.insert(line.writer, line.start);
+        self.is_untold = false;
         true
     }
 }
@@ -473,6 +477,17 @@ mod tests {
             writer: stream,
             ..Occurrence::default()
         }
+    }
+
+    #[test]
+    fn a_refused_kind_is_told_with_its_next_line_and_not_with_the_same() {
+        let mut ledger = Ledger::new(START, START);
+        ledger.add_lines([line(1, 7, 1)].iter(), Mode::New, START);
+        ledger.forget(7);
+
+        let told =
+            [1, 2, 3].map(|offset| ledger.add_lines([line(offset, 7, 1)].iter(), Mode::New, START).len());
+        assert_eq!(told, [0, 1, 0]);
     }
 
     proptest! {
