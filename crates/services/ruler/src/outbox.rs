@@ -139,12 +139,16 @@ impl Outbox {
             .filter(move |waiting| waiting.finished_at.is_none() && waiting.channel == channel)
     }
 
-    /// Returns a notification of `rule` that was given up, unless its channel has received a later one of that rule.
-    pub(crate) fn last_loss(&self, rule: &str) -> Option<&Notification> {
+    /// Returns a notification of `rule` that waits after a failed attempt, or else one that was given up, unless its channel has
+    /// received a later one of that rule.
+    pub(crate) fn last_failure(&self, rule: &str) -> Option<&Notification> {
         let mut channels = BTreeSet::new();
         let finished =
             self.notifications.iter().rev().filter(|own| own.rule == rule && own.finished_at.is_some());
-        finished.filter(|own| channels.insert(&own.channel)).find(|last| last.status == Status::Failed)
+        let mut last_of_each = finished.filter(|own| channels.insert(&own.channel));
+
+        let waiting = self.pending().find(|own| own.rule == rule && !own.error.is_empty());
+        waiting.or_else(|| last_of_each.find(|last| last.status == Status::Failed))
     }
 
     pub(crate) fn told_events(&self) -> impl Iterator<Item = u64> {

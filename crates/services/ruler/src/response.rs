@@ -10,7 +10,7 @@ use crate::alerts::{Alert, Alerts};
 use crate::compiled::CompiledRule;
 use crate::group::{Group, GroupSnapshot};
 use crate::notifier::format_time;
-use crate::outbox::{Outbox, Status};
+use crate::outbox::{Notification, Outbox, Status};
 use crate::routing::Receivers;
 use crate::rules::{Pairs, Rule};
 use crate::schedule::seconds;
@@ -118,12 +118,10 @@ struct Evaluation {
 
 impl Evaluation {
     fn new(rule: &Rule, state: &RuleState, outbox: &Outbox) -> Self {
-        let last_error = match outbox.last_loss(rule.name()) {
-            Some(lost) if state.error.is_empty() => {
-                format!(
-                    "the last notification for the receiver {} was given up: {}",
-                    lost.channel, lost.error
-                )
+        let last_error = match outbox.last_failure(rule.name()) {
+            Some(Notification { channel, error, finished_at, .. }) if state.error.is_empty() => {
+                let fate = if finished_at.is_some() { "was given up" } else { "is being retried" };
+                format!("a notification for the receiver {channel} {fate}: {error}")
             }
             _ => state.error.clone(),
         };

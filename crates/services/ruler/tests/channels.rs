@@ -434,9 +434,10 @@ async fn objection_to_one_notification_holds_up_no_other() {
 
 #[tokio::test(start_paused = true)]
 async fn channel_that_is_mended_gets_its_backlog_in_few_messages() {
-    let (cluster, _ruler) = Cluster::start().await;
+    let (cluster, ruler) = Cluster::start().await;
     cluster.set_receiver(Receiver::Revoked);
     cluster.world.fail_jobs(60, 60 * MINUTE).await;
+    assert!(ruler.last_error().await.contains("is being retried"));
 
     cluster.set_receiver(Receiver::Up);
     sleep(5 * MINUTE).await;

@@ -51,7 +51,11 @@ pub(super) enum Remedy {
 }
 
 impl Remedy {
-    fn for_response(status: StatusCode, retry_after: Option<Duration>, notifications: usize) -> Self {
+    pub(super) fn for_response(
+        status: StatusCode,
+        retry_after: Option<Duration>,
+        notifications: usize,
+    ) -> Self {
         let may_be_about_content = status.is_client_error() || status == StatusCode::INTERNAL_SERVER_ERROR;
         match status {
             StatusCode::PAYLOAD_TOO_LARGE if notifications > 1 => Self::Isolate,

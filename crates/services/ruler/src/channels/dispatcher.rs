@@ -296,10 +296,16 @@ impl<'a> Dispatcher<'a> {
             }
         };
 
+        let count = notifications.len();
         let alerts = notifications.into_iter().map(to_alert).collect();
-        context.notifier.deliver(tenant, alerts).await.map_err(|error| Failure {
-            reason: error.to_string(),
-            ..Failure::transient("no Alertmanager has accepted it")
+        context.notifier.deliver(tenant, alerts).await.map_err(|error| {
+            let status = error.downcast_ref().and_then(skald_http_client::Error::status);
+            Failure {
+                message: "no Alertmanager has accepted it".to_owned(),
+                reason: error.to_string(),
+                remedy: status
+                    .map_or(Remedy::Retry(None), |status| Remedy::for_response(status, None, count)),
+            }
         })
     }
 
