@@ -21,6 +21,8 @@
 
 mod agent;
 mod check;
+#[cfg(test)]
+mod forms;
 mod messages;
 mod program;
 mod receivers;

@@ -138,15 +138,7 @@ fn uncorrected(events: &[&Event]) -> Option<String> {
 
 /// Returns the status of the program in its last stored event, and if asked, in the list of a range that has only one of its lines.
 async fn answers(cluster: &Cluster, program: &Program, with_list: bool) -> Result<Vec<Option<String>>> {
-    let tenant = cluster.0.tenant.clone();
-    let analyzer = Analyzer {
-        frontend: Arc::new(cluster.0.frontend.clone()),
-        pool: Arc::new(WorkPool::new(1)),
-        memory: RequestMemory::new(QueryMemory::default().new_tenant_reservation(&tenant)),
-        tenant,
-        policy: LabelPolicy::default(),
-        requester: Requester::default(),
-    };
+    let analyzer = analyzer(cluster);
     // A list knows no times of arrival, so only the program's own clock shows it a silence.
     let now = cluster.now() + program.skew.max(0);
 
@@ -179,4 +171,16 @@ async fn answers(cluster: &Cluster, program: &Program, with_list: bool) -> Resul
         );
     }
     Ok(answers)
+}
+
+pub(super) fn analyzer(cluster: &Cluster) -> Analyzer {
+    let tenant = cluster.0.tenant.clone();
+    Analyzer {
+        frontend: Arc::new(cluster.0.frontend.clone()),
+        pool: Arc::new(WorkPool::new(1)),
+        memory: RequestMemory::new(QueryMemory::default().new_tenant_reservation(&tenant)),
+        tenant,
+        policy: LabelPolicy::default(),
+        requester: Requester::default(),
+    }
 }

@@ -74,7 +74,7 @@ fn default_subscription(tenant: &TenantId) -> RuleGroup {
     if rng::chance(0.5) { restricted(tenant, group) } else { group }
 }
 
-fn subscription(channel: &str, expr: &str) -> Value {
+pub(super) fn subscription(channel: &str, expr: &str) -> Value {
     json!({
         "alert": channel,
         "expr": expr,
@@ -83,7 +83,7 @@ fn subscription(channel: &str, expr: &str) -> Value {
     })
 }
 
-fn group(name: &str, interval: &str, rule: &Value) -> RuleGroup {
+pub(super) fn group(name: &str, interval: &str, rule: &Value) -> RuleGroup {
     parse_group(&json!({ "name": name, "interval": interval, "rules": [rule] }).to_string())
         .expect("the group is valid")
 }
