@@ -1,4 +1,5 @@
 # The built-in known failures, in the form that docs/analyses.md describes. The first that matches a cause applies.
+# An entry has advice only if that is right for all that it matches, and says more than the cause does.
 
 - name: preemption
   pattern: '(?i)preempt|JOB REQUEUE|reason=Evicted'
@@ -55,7 +56,6 @@
   - '(?i)out.?of.?me|\boom(\b|_|kill)|MemoryError|bad_alloc|ALLOC_FAILED|RESOURCE_?EXHAUSTED|(can''t|cannot|failed to|unable to) (cuda )?c?alloc(ate)? ([^r]|r[^e])|low on memory'
   - '(?i)fit in(to)? memory|(not enough|insufficient|no available) (\w+ )?memory'
   category: out_of_memory
-  advice: Find out what else used the memory, or ask for more.
   example: 'MemoryError'
 
 - name: faulty GPU
@@ -104,19 +104,24 @@
   example: 'OSError: [Errno 28] No space left on device'
 
 - name: missing module or program
-  pattern:
-  - '^(\w+\.)*(ModuleNotFound|Import|PackageNotFound)Error|can''t open file ''|\.(sh|py): No such file|shared libraries|cannot open shared object|undefined symbol|execve|failed to run .*: No such'
-  - '(?i)no module named|(command|:) not found$|bad interpreter|exec format error|Error while finding module'
+  pattern: '^(\w+\.)*(ModuleNotFound|PackageNotFound)Error|(?i:no module named|command not found$)'
   category: code
   verdict: fix_first
   advice: Correct the name, or install it in the job's environment.
   example: 'ModuleNotFoundError: No module named ''timm'''
 
+- name: code that does not load
+  pattern:
+  - '^(\w+\.)*ImportError|can''t open file ''|\.(sh|py): No such file|shared libraries|cannot open shared object|undefined symbol|execve|failed to run .*: No such'
+  - '(?i): not found$|bad interpreter|exec format error|Error while finding module'
+  category: code
+  verdict: fix_first
+  example: 'ImportError: libfit.so: undefined symbol: step'
+
 - name: mistake in the program
   pattern: '^(\w+\.)*(Name|UnboundLocal|Attribute|Type|Syntax|Indentation|Tab|Recursion|NotImplemented)Error|(?i:unbound variable|syntax error)'
   category: code
   verdict: fix_first
-  advice: Correct the line that the traceback names.
   example: 'NameError: name ''modle'' is not defined'
 
 - name: wrong arguments
@@ -125,14 +130,12 @@
   - 'Misconfiguration|Config\w*(Error|Exception)|omegaconf\.errors|ValidationError|UnrecognizedFlag|Could not override|Duplicate GPU detected'
   category: code
   verdict: fix_first
-  advice: Correct the command line or the configuration.
   example: 'train.py: error: unrecognized arguments: --lrr'
 
 - name: access denied
   pattern: '(?i)gated ?repo|40[134] Client Error|HTTP Error 40[134]|RepositoryNotFound|is not a local folder|permission ?(denied|error)|AccessDenied|NoCredentials'
   category: data
   verdict: fix_first
-  advice: Check the name, the token and the permissions.
   example: 'OSError: You are trying to access a gated repo.'
 
 - name: port in use
@@ -154,7 +157,6 @@
   category: network
   guess: true
   verdict: retry
-  advice: Look at the rank that stopped first.
   example: 'Watchdog caught collective operation timeout'
 
 - name: unreachable service
@@ -163,7 +165,6 @@
   - '(?i)name or service not known|name resolution|unreachable|no route to host|max retries|socket|\bssl|HTTP ?Error|URLError|UnknownHost|ReadTimeout|IncompleteRead|Service Unavailable|Too Many Requests|RateLimit'
   category: network
   verdict: retry
-  advice: If it recurs, check that the nodes can reach the service.
   example: 'ConnectionRefusedError: [Errno 111] Connection refused'
 
 - name: timeout
@@ -171,11 +172,15 @@
   category: network
   guess: true
   verdict: retry
-  advice: Find out what it waited for.
   example: 'TimeoutError: no answer in 60 s'
 
+- name: lost run
+  pattern: '^lost: '
+  verdict: retry
+  example: 'lost: no output for 9 minutes after step 7'
+
 - name: hang
-  pattern: '^hung: |^lost: |^went silent|^only heartbeats|(?i:watchdog timeout)'
+  pattern: '^hung: |^went silent|^only heartbeats|(?i:watchdog timeout)'
   verdict: retry
   advice: If it recurs, take the stacks of all ranks with py-spy.
   example: 'hung: no output for 9 minutes after step 7'
@@ -183,7 +188,6 @@
 - name: missing temporary file
   pattern: 'FileExistsError|FileNotFoundError.*(/tmp/|\.tmp|/\.cache/|\.triton|/dev/shm|\.lock|\.nfs|directory$)'
   category: data
-  advice: Check whether processes share a cache, or something cleans it.
   example: 'FileNotFoundError: [Errno 2] No such file or directory: ''kernel.json.tmp'''
 
 - name: missing input
@@ -192,7 +196,6 @@
   - '(?i)not exist|doesn''t exist|(is|not) a directory|Missing ?(input|output)|cannot be opened|does not appear to have a file'
   category: data
   verdict: fix_first
-  advice: Correct the path, or create the input first.
   example: 'FileNotFoundError: [Errno 2] No such file or directory: ''train.csv'''
 
 - name: invalid input
@@ -200,7 +203,6 @@
   - '(?i)(Decode|Parser|EmptyData|Unpickling|EOF|Integrity|Data|UnidentifiedImage|DatasetGeneration|Safetensor)Error|Bad\w*zipFile|ArrowInvalid|PytorchStreamReader'
   - '(?i)\bcorrupt(ed)?\b|truncated|duplicate key|violates|decompress|could not convert|Failure in test'
   category: data
-  advice: Check the file that it was reading.
   example: 'UnicodeDecodeError: invalid start byte'
 
 - name: divergence
@@ -210,7 +212,6 @@
 
 - name: fault outside the program
   pattern: '(?i)\b(timed out|timeout|died|is dead|unavailable|temporar\w+|try again|killed by|no (cuda )?gpus?|(cuda|gpu) (is )?not available|cuda\.is_available)\b'
-  advice: Look for an earlier error in the other processes, or on the node.
   example: 'ValueError: the worker has died'
 
 - name: misuse of tensors
@@ -219,19 +220,16 @@
   - '(?i)(Error|Exception)\b.*\b(expect(ed|s)|must|should be|only support\w*|not (supported|implemented|compatible)|unsupported|mismatch|no kernel image)\b'
   category: code
   verdict: fix_first
-  advice: Check the shapes, types and devices at the line that the traceback names.
   example: 'RuntimeError: mat1 and mat2 shapes cannot be multiplied (4x8 and 9x2)'
 
 - name: failed check
   pattern: '\b(Key|Index|Value|Assertion|ZeroDivision|Overflow|Lookup|InvalidArgument)Error\b|\b(NullPointer|IllegalArgument|ClassCast|ClassNotFound|\w*IndexOutOfBounds|NumberFormat|Arithmetic|Analysis)Exception\b|^StopIteration'
   category: code
   verdict: fix_first
-  advice: Check the values at the line that the traceback names.
   example: 'KeyError: ''label'''
 
 - name: crash
   pattern: '^Error in |^\w+ Error\b|(?i:free\(\)|double free|not found|invalid device ordinal|segmentation|SIGSEGV|assert|panic|syntax|compilation|illegal)'
   category: code
   guess: true
-  advice: If it recurs on another node, debug it.
   example: 'Segmentation fault (core dumped)'

@@ -42,6 +42,19 @@ fn a_default_is_not_given_as_knowledge() {
 }
 
 #[test]
+fn advice_is_specific_to_the_cause_or_absent() {
+    for (log, verdict) in [
+        ("!IndexError: tuple index out of range", "fix first."),
+        ("!ValueError: the port must be a number", "fix first."),
+        ("!ImportError: libfit.so: undefined symbol: step", "fix first."),
+        ("!BrokenPipeError: [Errno 32] Broken pipe", "retry."),
+        ("!OSError: [Errno 28] No space left on device", "unknown. Free some space, or write elsewhere."),
+    ] {
+        assert_eq!(diagnose(log).describe_verdict().unwrap(), verdict, "{log}");
+    }
+}
+
+#[test]
 fn the_same_crash_twice_without_progress_needs_a_fix() {
     let attempt =
         |step| format!("hello\nstep={step} loss=1\n!acme.FrobError: no frob\nCommand exited with code 1\n");
