@@ -28,7 +28,7 @@ use crate::outcome::finding::{Confidence, Finding, FindingKind, Status};
 use crate::outcome::recovery::Faults;
 use crate::outcome::timeline::{MAX_SHUTDOWN_LINES, Timeline};
 use crate::outcome::{Ending, Outcome, completion, divergence, silent_workers};
-use crate::reading::known::Category;
+use crate::reading::known::{self, Category};
 use crate::reading::times::MAX_CLOCK_SKEW;
 use crate::reading::workers::WorkerId;
 
@@ -135,14 +135,18 @@ impl<'s, 'a> Suspects<'s, 'a> {
     ) -> Self {
         // What a worker says after it has lost a peer is a consequence.
         let mut without_peer = BTreeSet::new();
+        let exits: Vec<_> =
+            all.standing.iter().copied().filter(|fault| fault.is_exit() || fault.is_stop_signal()).collect();
         let mut faults = all.standing.clone();
         faults.retain(|fault| {
             let is_consequence = without_peer.contains(&fault.worker);
             if fault.has_role(Role::Peer) && fault.is_at_least(Severity::Caught) && fault.worker.is_known() {
                 without_peer.insert(&fault.worker);
             }
-            !is_consequence
+            !is_consequence && !is_outranked(fault, &exits)
         });
+
+        let end = if is_outranked(end, &exits) { exits[0] } else { end };
 
         let mut by_worker = BTreeMap::new();
         for fault in &faults {
@@ -394,17 +398,10 @@ impl<'s, 'a> Suspects<'s, 'a> {
             text: self.text_up_to_end(error),
             ..error.to_finding(FindingKind::Error)
         }];
-        // Of uncaught exceptions of different kinds, the first is only the likeliest.
-        let category = error.category();
-        let is_rival = |other: &&Event<'_>| {
-            is_crash(other)
-                && other.is_at_least(Severity::Fatal)
-                && ![category, Category::Unknown].contains(&other.category())
-        };
+        // Of different uncaught exceptions, the first is only the likeliest.
         if findings[0].confidence == Confidence::High
             && !error.is_known_cause
-            && !category.is_local()
-            && self.faults.iter().take(MAX_FOLLOW_UPS).any(is_rival)
+            && self.faults.iter().take(MAX_FOLLOW_UPS).any(|other| is_rival(error, other))
         {
             findings[0].confidence = Confidence::Medium;
         }
@@ -507,6 +504,38 @@ impl<'s, 'a> Suspects<'s, 'a> {
 
 fn is_crash(fault: &Event<'_>) -> bool {
     fault.has_role(Role::Specific) && fault.is_at_least(Severity::Caught)
+}
+
+/// Returns `true` if a cause is only guessed from a word of `fault`, and one of `exits` states another. The word `Killed` alone
+/// yields to any exit, and an error line to a signal that kills.
+fn is_outranked(fault: &Event<'_>, exits: &[&Event<'_>]) -> bool {
+    let is_word = !fault.text.contains([' ', '\n']);
+    let is_weak = fault.has_role(Role::Specific) && (is_word || !fault.is_at_least(Severity::Caught));
+    if !is_weak || exits.is_empty() {
+        return false;
+    }
+
+    let Some(guess) = known::built_in(&fault.message()).filter(|known| known.guess) else { return false };
+    let mut stated =
+        exits.iter().filter(|exit| is_word || exit.has_role(Role::Killed)).take(MAX_FOLLOW_UPS).peekable();
+    stated.peek().is_some() && stated.all(|exit| Some(exit.category()) != guess.category)
+}
+
+/// Returns `true` if the uncaught exception `other` may be the cause as well as `error`.
+fn is_rival(error: &Event<'_>, other: &Event<'_>) -> bool {
+    if !is_crash(other) || !other.is_at_least(Severity::Fatal) {
+        return false;
+    }
+
+    let words = |crash: &Event<'_>| crash.message().replace(|c: char| c.is_ascii_digit(), "");
+    let crashed_twice = other.worker == error.worker
+        && [error, other].iter().all(|crash| crash.text.contains('\n'))
+        && words(other) != words(error);
+    if error.category().is_local() {
+        // It explains the other errors, unless they are plainly mistakes of their own.
+        return crashed_twice && matches!(other.category(), Category::Code | Category::Data);
+    }
+    crashed_twice || ![error.category(), Category::Unknown].contains(&other.category())
 }
 
 /// Orders faults by how little they say about why a worker ended.

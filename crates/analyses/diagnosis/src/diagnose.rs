@@ -77,21 +77,24 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
 
     let mut restarts = replacements.len();
     let mut outcomes = Vec::new();
+    let mut repeated = None;
+    let was_requeued = evidence.job.as_ref().is_some_and(|job| job.latest().requeues > 0);
     for events in &tasks {
         let starts = attempts::starts(events, evidence, &replacements);
         restarts = restarts.max(starts.len() - 1);
+        repeated =
+            repeated.or_else(|| attempts::repeated_crash(events, &starts, restarts > 0 || was_requeued));
         outcomes.push(context.explain_task(events, &starts));
     }
 
     // The worst status sorts first, and among equals, the earliest cause.
     outcomes.sort_by_key(|outcome| (outcome.status, outcome.findings.first().map(|finding| finding.time)));
     let status = outcomes.first().map_or(Status::Stopped, |outcome| outcome.status);
-    let has_restarted = restarts > 0 || evidence.job.as_ref().is_some_and(|job| job.latest().requeues > 0);
     let findings = outcomes.into_iter().flat_map(|outcome| outcome.findings).take(MAX_FINDINGS).collect();
     Diagnosis {
         status,
         category: None,
-        repeated: tasks.iter().find_map(|events| attempts::repeated_crash(events, has_restarted)),
+        repeated,
         findings,
         workers,
         restarts,

@@ -5,6 +5,7 @@ use skald_model::LabelsRef;
 use skald_model::time::SECOND;
 use skald_records::rank::parse as parse_rank;
 
+mod attempts;
 mod clusters;
 mod envelopes;
 mod jobs;

@@ -201,6 +201,14 @@ impl Event<'_> {
         self.source == other.source && self.index > other.index
     }
 
+    /// Returns `true` if the worker of the routine line `earlier` writes it again here, apart from its values.
+    pub(crate) fn repeats(&self, earlier: &Self) -> bool {
+        self.is_routine()
+            && self.index > earlier.index
+            && self.worker == earlier.worker
+            && signature(&self.text) == signature(&earlier.text)
+    }
+
     /// Returns a description in one line.
     pub(crate) fn message(&self) -> String {
         self.headline

@@ -2,6 +2,9 @@
 //!
 //! A *run* is one execution of a job or workflow. A workflow has several *tasks*, and each restart of a task begins
 //! a new *attempt*.
+//!
+//! One rule covers what follows a fault: a process that has crashed makes no steps, so its steps after a crash are those of
+//! a new attempt. An attempt without steps shows only by how it opens, by a new container, or because the scheduler announces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +15,9 @@ use skald_records::pattern::Pattern;
 use crate::events::event::{Claim, Event, Kind, Role, Severity, Verdict, signature};
 use crate::events::messages::{Meaning, Meanings};
 use crate::outcome::recovery::Faults;
-use crate::outcome::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, after};
+use crate::outcome::timeline::{
+    Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, MIN_RESTART_TIME, Timeline, after,
+};
 use crate::reading::evidence::{ACCOUNTING_FILE, Evidence};
 use crate::reading::known::Category;
 use crate::reading::paths::RunFile;
@@ -56,9 +61,8 @@ fn verdict_task<'a>(event: &Event<'a>) -> Option<&'a str> {
 pub(crate) fn starts(events: &[Event<'_>], evidence: &Evidence, replacements: &[Timestamp]) -> Vec<usize> {
     let restarts = [
         announced_starts(events),
-        relaunches(events, evidence),
-        if replacements.is_empty() { appended_runs(events) } else { Vec::new() },
-        resubmissions(events),
+        resumptions(events, evidence),
+        reopenings(events, !replacements.is_empty()),
         new_containers(events, replacements),
     ];
 
@@ -112,34 +116,101 @@ fn announced_starts(events: &[Event<'_>]) -> Vec<usize> {
     starts
 }
 
-/// Returns where a program that crashed writes its first line again. `nohup` appends all runs to one file. In any other
-/// file, a script may have gone on to its next program, so time must have passed, and the file must not be that of one job.
-fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
-    let file = events.first().map_or("", |first| &first.line.source.file);
-    let is_nohup = file.contains("nohup");
-    if !has_one_source(events) || (!is_nohup && RunFile::new(file).is_scheduled) {
+/// Returns where the attempts begin that made steps after a crash, an exit or a requeue.
+fn resumptions(events: &[Event<'_>], evidence: &Evidence) -> Vec<usize> {
+    let ends: Vec<_> = events.iter().filter(|event| is_end(event)).collect();
+    if ends.is_empty() || !has_one_source(events) {
         return Vec::new();
     }
-    let Some(first) = events.iter().find(|event| event.is_routine()) else {
-        return Vec::new();
-    };
-    let opening = signature(&first.text);
+
+    let timeline = Timeline::new(events);
+    let faults = Faults::new(&timeline, Liveness::Final);
+    let next_step = |end| next_step(&timeline, &faults, evidence, end);
+
+    // All that ends before the same step is one failure, such as the crashes of all ranks and their exits.
+    let last_end = |step: usize| ends[ends.partition_point(|end| end.index < step) - 1];
+    let steps = ends.iter().copied().filter_map(next_step);
+    let mut starts: BTreeSet<_> = steps.map(|step| last_end(step).index + 1).collect();
+
+    // A script that requeues itself has nothing left to stop, so what follows is the next attempt.
+    let own_requeues = events.windows(3).filter(|three| {
+        three[0].has_role(Role::Exit)
+            && Meanings::details(&three[1].text).has(Meaning::Requeue)
+            && !three[2].is_exit()
+            && !matches!(three[2].kind, Kind::Verdict(_))
+    });
+    starts.extend(own_requeues.map(|three| three[2].index));
+    starts.into_iter().collect()
+}
+
+fn is_end(event: &Event<'_>) -> bool {
+    event.is_at_least(Severity::Fatal) || event.kind == Kind::Verdict(Verdict::Ended)
+}
+
+/// Returns the index of the first step of the attempt that follows `end`, if there is one.
+fn next_step<'a>(
+    timeline: &Timeline<'a>,
+    faults: &Faults<'a>,
+    evidence: &Evidence,
+    end: &'a Event<'a>,
+) -> Option<usize> {
+    let source = timeline.source(end);
+    let is_overtaken = faults.overtaken.binary_search_by_key(&end.index, |fault| fault.index).is_ok();
+    if end.fault().is_none() || end.is_exit() {
+        let is_requeued = end.fault().is_none()
+            && (is_resumed(timeline, end) || (is_outlived(end, evidence) && source.advances_after(end)));
+        return after(&source.progress, end)
+            .first()
+            .filter(|_| is_overtaken || is_requeued)
+            .map(|step| step.index);
+    }
+
+    // The steps of another worker say nothing about the one that crashed, and a restart of one worker mends no other.
+    let own = timeline.process(end);
+    let step = after(&own.progress, end).first().filter(|_| is_overtaken)?;
+    let is_still_down = |fault: &&Event<'_>| fault.is_at_least(Severity::Fatal) && fault.worker != end.worker;
+    let has_casualty = faults.standing.iter().take_while(|fault| fault.index < step.index).any(is_still_down);
+    // If the steps go on at once, the crash was that of a helper or a sidecar.
+    let is_unbroken = own.has_real_times() && step.since(end) < MIN_RESTART_TIME && own.counts_on_after(end);
+    (!has_casualty && !is_unbroken).then_some(step.index)
+}
+
+/// Returns where a program opens again after a crash: with its first line, in a new pod, or in a stream with its next crash.
+fn reopenings(events: &[Event<'_>], has_new_containers: bool) -> Vec<usize> {
+    let output = events.iter().filter(|event| event.is_routine() || event.fault().is_some());
+    let Some(first) = output.clone().next() else { return Vec::new() };
+    let last_lines: BTreeMap<_, _> =
+        output.clone().map(|event| (&event.line.origin.host, event.index)).collect();
+    let opening = events.iter().find(|event| event.is_routine());
     let last_crash =
         events.iter().rfind(|event| event.is_at_least(Severity::Fatal) && event.has_role(Role::Specific));
 
+    // `nohup` appends all runs to one file. In any other, a script may have gone on to its next program, so time must have passed.
+    let file = &first.line.source.file;
+    let is_nohup = file.contains("nohup");
+    let is_appended =
+        !has_new_containers && has_one_source(events) && (is_nohup || !RunFile::new(file).is_scheduled);
+
     let mut starts = Vec::new();
-    let mut crash = None;
-    for event in events {
-        // In a stream, a process that crashes again is a new one, whatever its first words.
-        let crashes_again = file.is_empty()
-            && may_open_job(event)
-            && [crash, last_crash].iter().flatten().all(|crash| crash.worker == event.worker)
-            && last_crash.is_some_and(|crash| crash.index >= event.index);
-        let may_start = crash.is_some_and(|crash| is_nohup || event.since(crash) > MAX_SHUTDOWN_TIME);
-        if may_start
-            && event.worker == first.worker
-            && event.index > first.index
-            && (crashes_again || signature(&event.text) == opening)
+    let mut busy_until = 0;
+    let mut ranks = BTreeSet::from([0]);
+    let mut crash: Option<&Event<'_>> = None;
+    for event in output {
+        let has_host = !event.line.origin.host.is_empty();
+        let is_late = crash.is_some_and(|crash| event.since(crash) > MAX_SHUTDOWN_TIME);
+        // The error of a rank that has not logged before may be a late one of the old job.
+        let is_new_rank = event.worker.rank.is_some_and(|rank| ranks.insert(rank));
+        let is_new_pod = has_host && event.index > busy_until && !(is_new_rank && event.fault().is_some());
+        let crashes_again = is_appended
+            && file.is_empty()
+            && [crash, last_crash, opening].iter().flatten().all(|other| other.worker == event.worker)
+            && last_crash.is_some_and(|last| last.index >= event.index);
+        let may_reopen = is_appended
+            && (is_late || is_nohup)
+            && crash.is_some_and(|crash| crash.worker == event.worker || event.progress.is_none());
+
+        if (is_late && (is_new_pod || crashes_again) && may_open_job(event))
+            || (may_reopen && opening.is_some_and(|opening| event.repeats(opening)))
         {
             starts.push(event.index);
             crash = None;
@@ -147,36 +218,9 @@ fn appended_runs(events: &[Event<'_>]) -> Vec<usize> {
         if event.is_at_least(Severity::Fatal) {
             crash = Some(event);
         }
-    }
-    starts
-}
-
-/// Returns where a new pod begins, after all earlier ones have ended and one of them has crashed.
-fn resubmissions(events: &[Event<'_>]) -> Vec<usize> {
-    let output = events.iter().filter(|event| {
-        !event.line.origin.host.is_empty() && (event.is_routine() || event.fault().is_some())
-    });
-    let last_lines: BTreeMap<_, _> =
-        output.clone().map(|event| (&event.line.origin.host, event.index)).collect();
-
-    let mut starts = Vec::new();
-    let mut busy_until = 0;
-    let mut ranks = BTreeSet::from([0]);
-    let mut crash = None;
-    for event in output {
-        let is_over = crash.is_some_and(|crash| event.since(crash) > MAX_SHUTDOWN_TIME);
-        // The error of a rank that has not logged before may be a late one of the old job.
-        let is_late_rank =
-            event.fault().is_some() && event.worker.rank.is_some_and(|rank| !ranks.contains(&rank));
-        if is_over && event.index > busy_until && may_open_job(event) && !is_late_rank {
-            starts.push(event.index);
-            crash = None;
+        if has_host {
+            busy_until = busy_until.max(last_lines[&event.line.origin.host]);
         }
-        if event.is_at_least(Severity::Fatal) {
-            crash = Some(event);
-        }
-        ranks.extend(event.worker.rank);
-        busy_until = busy_until.max(last_lines[&event.line.origin.host]);
     }
     starts
 }
@@ -191,44 +235,6 @@ fn may_open_job(event: &Event<'_>) -> bool {
 /// The order of lines across files is unknown, so a restart in one file cannot be located in another.
 fn has_one_source(events: &[Event<'_>]) -> bool {
     events.iter().all(|event| event.source == events[0].source || event.line.source.file == ACCOUNTING_FILE)
-}
-
-/// Returns where work resumed after an exit or a requeue.
-fn relaunches(events: &[Event<'_>], evidence: &Evidence) -> Vec<usize> {
-    if !has_one_source(events) || !events.iter().any(|event| event.is_exit() || is_requeue(event)) {
-        return Vec::new();
-    }
-
-    let timeline = Timeline::new(events);
-    // The overtaken faults are those after which the work went on.
-    let mut ends = Faults::new(&timeline, Liveness::Final).overtaken;
-    ends.retain(|fault| fault.is_exit());
-    ends.extend(events.iter().filter(|event| is_requeue(event) && is_resumed(&timeline, event)));
-    ends.extend(
-        events
-            .iter()
-            .filter(|event| is_outlived(event, evidence) && timeline.source(event).advances_after(event)),
-    );
-    // A script that requeues itself has nothing left to stop, so what follows is the next attempt.
-    let own_requeues = events.windows(3).filter(|three| {
-        three[0].has_role(Role::Exit)
-            && Meanings::details(&three[1].text).has(Meaning::Requeue)
-            && !three[2].is_exit()
-            && !matches!(three[2].kind, Kind::Verdict(_))
-    });
-    ends.extend(own_requeues.map(|three| &three[1]));
-    ends.sort_by_key(|end| end.index);
-
-    // Ranks that exit together count once.
-    let failures = ends.chunk_by(|earlier, later| {
-        later.since(earlier) < MAX_SHUTDOWN_TIME
-            && events[earlier.index..later.index].iter().all(|event| event.progress.is_none())
-    });
-    failures.filter_map(|ends| Some(ends.last()?.index + 1)).collect()
-}
-
-fn is_requeue(event: &Event<'_>) -> bool {
-    event.kind == Kind::Verdict(Verdict::Ended)
 }
 
 /// Returns `true` if `event` put the job back into the queue, and the accounting shows that it left it again.
@@ -251,28 +257,21 @@ pub(crate) fn is_resumed(timeline: &Timeline<'_>, verdict: &Event<'_>) -> bool {
 }
 
 /// Returns the signature of the last crash of a task, if an earlier attempt ended with the same and got as far.
-pub(crate) fn repeated_crash(events: &[Event<'_>], has_restarted: bool) -> Option<String> {
-    let mut crashes = events
-        .iter()
-        .rev()
-        .filter(|event| event.is_at_least(Severity::Crash) && event.has_role(Role::Specific));
-    let last = crashes.next()?;
+pub(crate) fn repeated_crash(events: &[Event<'_>], starts: &[usize], has_restarted: bool) -> Option<String> {
+    let is_crash = |event: &&Event<'_>| event.is_at_least(Severity::Crash) && event.has_role(Role::Specific);
+    let last = events.iter().rfind(is_crash)?;
     let wanted = signature(&last.message());
 
     // The ranks of one attempt crash alike, too.
-    let opening = signature(&events.first()?.text);
-    let exit = events[..last.index]
+    let end =
+        events[..last.index].iter().rfind(|event| event.is_exit() || starts.contains(&(event.index + 1)))?;
+    let starts_again = events[end.index..last.index].iter().any(|event| event.repeats(&events[0]));
+    let earlier = events[..=end.index]
         .iter()
-        .rfind(|event| event.is_exit() || event.line.source.attempt < last.line.source.attempt)?;
-    let starts_again = events[exit.index..last.index]
-        .iter()
-        .any(|event| event.is_routine() && signature(&event.text) == opening);
-    let earlier = crashes.find(|crash| {
-        crash.index <= exit.index
-            && (crash.source == last.source || crash.line.source.attempt < last.line.source.attempt)
-    })?;
+        .filter(is_crash)
+        .rfind(|crash| crash.source == last.source || crash.line.source.attempt < last.line.source.attempt)?;
 
-    let (before, after) = events.split_at(exit.index);
+    let (before, after) = events.split_at(end.index + 1);
     let has_progressed = position(after) > position(before)
         || (position(after).is_none() && after.iter().any(|event| event.progress.is_some()));
     ((has_restarted || starts_again) && !has_progressed && signature(&earlier.message()) == wanted)

@@ -12,17 +12,13 @@
 //! A script that logs an error and then raises it writes the same. Only what follows tells the two apart.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use skald_records::pattern::Pattern;
 
 use crate::events::event::{Claim, Event, Kind, Severity, signature};
 use crate::events::progress::Progress;
 use crate::outcome::recovery::{MAX_LAST_WORDS, is_overtaken};
-use crate::outcome::timeline::{MAX_SHUTDOWN_LINES, Timeline, after};
-
-/// The least time in which a script starts again and makes a step.
-const MIN_RESTART_TIME: Duration = Duration::from_secs(10);
+use crate::outcome::timeline::{MAX_SHUTDOWN_LINES, MIN_RESTART_TIME, Timeline, after};
 
 static LEVEL: Pattern = Pattern::new(r"\b(?:INFO|SUCCESS|WARNING|ERROR|CRITICAL)\b");
 
@@ -88,15 +84,12 @@ pub(crate) fn announcement<'a>(events: &'a [Event<'a>], fault: &Event<'_>) -> Op
 /// Returns `true` if the process makes its next step after `fault`, with no sign of a restart and no time for one.
 fn steps_on<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
     let own = timeline.process(fault);
-    let (earlier, later) = own.progress.split_at(own.progress.len() - after(&own.progress, fault).len());
-    let Some((last, next)) = earlier.last().zip(later.first()) else { return false };
+    let Some(next) = after(&own.progress, fault).first() else { return false };
 
-    let advances =
-        next.progress.as_ref().zip(last.progress.as_ref()).is_some_and(|(next, last)| next.advances(last));
     let is_next_line = after(&own.routine, fault).first().is_some_and(|line| line.index == next.index);
     let shows_restart =
         |event: &Event<'_>| event.is_exit() || matches!(event.kind, Kind::Start | Kind::Verdict(_));
-    advances
+    own.counts_on_after(fault)
         && (is_next_line || next.since(fault) < MIN_RESTART_TIME)
         && !timeline.events[fault.index..next.index].iter().take(MAX_SHUTDOWN_LINES).any(shows_restart)
         && is_overtaken(timeline, fault)

@@ -111,7 +111,7 @@ pub(crate) fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) ->
         own.progress.is_empty() && source.trains_after(fault) && source.outlasts(fault);
     if fault.is_at_least(Severity::Fatal) {
         // Only training counts here, because after a crash, a script may run other commands that show progress bars.
-        return (own.trains_after(fault) && !is_followed_by_flush(own, fault)) || others_keep_training;
+        return (own.trains_after(fault) && !is_followed_by_flush(timeline, fault)) || others_keep_training;
     }
 
     // Another file counts only if its timestamps are real.
@@ -122,18 +122,29 @@ pub(crate) fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) ->
 }
 
 /// Returns `true` if the steps after `crash` were in the buffer of its process, which wrote them as it exited.
-fn is_followed_by_flush(own: &Trail<'_>, crash: &Event<'_>) -> bool {
+fn is_followed_by_flush<'a>(timeline: &Timeline<'a>, crash: &'a Event<'a>) -> bool {
     const BUFFER_BYTES: usize = 8 << 10;
     const FLUSH_TIME: Duration = Duration::from_secs(1);
 
+    let own = timeline.process(crash);
     let later = after(&own.routine, crash);
-    let last_step = own.progress.iter().rfind(|step| step.index < crash.index);
-    let goes_on = last_step.is_none_or(|last| later.first().is_some_and(|next| next.step() > last.step()));
+    let [first, .., last] = *later else { return false };
+    let goes_on = match own.progress.iter().rfind(|step| step.index < crash.index) {
+        Some(step) => first.step() > step.step(),
+        None => !first.repeats(own.routine[0]),
+    };
+    // A flush is the last that a process writes.
+    let crashes_again = |event: &Event<'_>| {
+        let is_own = event.has_role(Role::Specific) || event.has_role(Role::LostConnection);
+        is_own && event.is_at_least(Severity::Fatal) && event.follows(last) && event.worker == crash.worker
+    };
     goes_on
         && !crash.is_exit()
         && !own.completes_after(crash, Claim::Word)
-        && later.last().is_some_and(|last| last.progress.is_some() && last.since(crash) < FLUSH_TIME)
+        && last.progress.is_some()
+        && last.since(crash) < FLUSH_TIME
         && later.iter().map(|line| line.text.len()).sum::<usize>() <= BUFFER_BYTES
+        && !timeline.events.iter().any(crashes_again)
 }
 
 /// The more severe `fault` is, the stronger the sign of survival that it takes to excuse it.
@@ -200,14 +211,16 @@ fn is_handled<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
             && later.iter().any(|line| line.since(fault) > MAX_SHUTDOWN_TIME / 4))
 }
 
-/// Returns `true` if the process wrote more after `fault` than a dying one would.
+/// Returns `true` if the process logged on after `fault` for longer than a dying one would, or to the end of its work. The number
+/// of lines alone proves nothing, because a dying process may dump its state, and its script may print a long epilogue.
 fn keeps_logging<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) -> bool {
-    let later = after(&timeline.process(fault).routine, fault);
+    let own = timeline.process(fault);
+    let later = after(&own.routine, fault);
     let beyond_last_words = later.iter().rev().nth(MAX_LAST_WORDS);
     let is_late = beyond_last_words.is_some_and(|line| line.since(fault) >= MAX_SHUTDOWN_TIME);
-    let has_outlived = !fault.is_at_least(Severity::Crash)
-        && later.last().is_some_and(|line| line.since(fault) >= 5 * MAX_SHUTDOWN_TIME);
-    has_outlived || later.len() > MAX_SHUTDOWN_LINES || (is_late && timeline.last_progress().is_none())
+    let has_outlived = later.last().is_some_and(|line| line.since(fault) >= 5 * MAX_SHUTDOWN_TIME)
+        || (later.len() > MAX_SHUTDOWN_LINES && own.completes_after(fault, Claim::Word));
+    (has_outlived && !fault.is_at_least(Severity::Crash)) || (is_late && timeline.last_progress().is_none())
 }
 
 /// Returns `true` for a connection that broke because the run had completed.

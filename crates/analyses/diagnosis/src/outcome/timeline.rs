@@ -13,7 +13,9 @@ use crate::reading::workers::WorkerId;
 
 /// A process that still logs this long after an error has survived it.
 pub(crate) const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(60);
-/// A process that writes more routine lines than this after an error has also survived it.
+/// The least time in which a script starts again and makes a step.
+pub(crate) const MIN_RESTART_TIME: Duration = Duration::from_secs(10);
+/// An event is near the end of its process if at most this many routine lines follow it.
 pub(crate) const MAX_SHUTDOWN_LINES: usize = 40;
 
 /// Whether the last lines of a log are its end.
@@ -179,6 +181,14 @@ impl<'a> Trail<'a> {
 
     pub(crate) fn trains_after(&self, event: &Event<'_>) -> bool {
         self.trained.is_some_and(|from| from.index > event.index)
+    }
+
+    /// Returns `true` if the first step after `event` advances from the last one before it.
+    pub(crate) fn counts_on_after(&self, event: &Event<'_>) -> bool {
+        let next = self.progress.partition_point(|step| step.index <= event.index);
+        let progress = |index: usize| self.progress.get(index)?.progress.as_ref();
+        let last = next.checked_sub(1).and_then(progress);
+        progress(next).zip(last).is_some_and(|(next, last)| next.advances(last))
     }
 
     /// Returns `true` if there is progress well after `event`, by the clock.

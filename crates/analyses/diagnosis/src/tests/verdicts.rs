@@ -10,7 +10,7 @@ const SITE: &str = "
 - {name: probe, pattern: ProbeError, role: harmless, example: 'ProbeError: no sensor'}";
 
 /// `!` stands for the frames of a traceback.
-fn diagnose(log: &str) -> Run {
+pub(super) fn diagnose(log: &str) -> Run {
     let log = log.replace(
         '!',
         "Traceback (most recent call last):\n  File \"t.py\", line 3, in <module>\n    main()\n",
