@@ -2,12 +2,17 @@
 
 use serde::Serialize;
 
+use crate::pattern::Pattern;
 use crate::rows::Row;
 use crate::trace::{self, INNER_EXCEPTION, Language, Part, Syntax};
 
 const MAX_EXCEPTIONS: usize = 32;
 const MAX_FRAMES: usize = 256;
 const MAX_DETAILS: usize = 16;
+
+/// Signs that several processes have written into one row, and the repeated names that are then removed.
+static GARBLED: Pattern = Pattern::new(r#"^[\w.]*Error[\w.]*Error|^[\w.]*Error[: ]*$|\^\^|\^$|File ""#);
+static DEBRIS: Pattern = Pattern::new(r"^([\w.]+?Error)[\w.]*Error[:^ ]*(: )");
 
 /// An exception, a panic or an abort.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -44,12 +49,15 @@ pub(crate) struct Chain {
     pub(crate) first_row: Option<usize>,
     /// The frames of a Python traceback that still lacks its exception.
     traceback: Option<Vec<Frame>>,
+    /// The tracebacks of other processes that have run into that one, and still lack their exceptions.
+    mixed: usize,
     /// Where the next of Python's exceptions goes. It prints causes first, but quoted tracebacks last.
     position: usize,
     /// The exception that was read last.
     current: usize,
     /// Whether the rows since that exception have been its message.
     is_in_message: bool,
+    is_garbled: bool,
     is_in_group: bool,
     is_suppressed: bool,
 }
@@ -85,6 +93,16 @@ impl Chain {
             return;
         }
 
+        // Ray quotes the traceback of a worker without its first row.
+        let is_python_frame = syntax.part == Part::Frame && syntax.language == Language::Python;
+        if is_python_frame && self.is_in_message && !text.ends_with(':') {
+            self.start_traceback();
+        }
+        if syntax.part == Part::Start && self.traceback.is_some() {
+            let previous = earlier.last().map(|row| Part::new(&row.text));
+            self.mixed += usize::from(!matches!(previous, Some(Part::Link | Part::Context | Part::Member)));
+        }
+
         self.is_in_message &= !matches!(syntax.part, Part::Start | Part::Link | Part::Context | Part::Frame);
         match syntax.part {
             Part::Start | Part::Member => self.start_traceback(),
@@ -95,9 +113,11 @@ impl Chain {
                 self.traceback = Some(Vec::new());
             }
             Part::Exception | Part::Name if self.traceback.is_some() => {
-                self.end_traceback(Exception::new(text));
+                self.is_garbled = GARBLED.is_match(text);
+                self.end_traceback(Exception::new(&DEBRIS.replace_all(text, "$1$2")));
             }
             Part::Exception | Part::Crash if self.exceptions.is_empty() => self.push(Exception::new(text)),
+            Part::Exception if self.mixed > 0 => self.add_mixed(text),
             // The statement has quoted the exception that follows it.
             Part::Exception
                 if earlier.len() == 1 && earlier[0].header.has_fields && !text.starts_with(' ') =>
@@ -133,6 +153,23 @@ impl Chain {
         self.exceptions.insert(self.position, Exception { frames, ..exception });
     }
 
+    /// Adds the exception of another process. It replaces a garbled one, because nobody interferes with the last to write.
+    fn add_mixed(&mut self, text: &str) {
+        self.mixed -= 1;
+        if GARBLED.is_match(text) {
+            return;
+        }
+
+        let exception = Exception::new(text);
+        match self.exceptions.get_mut(self.current) {
+            Some(garbled) if self.is_garbled => {
+                *garbled = Exception { frames: std::mem::take(&mut garbled.frames), ..exception };
+                self.is_garbled = false;
+            }
+            _ => self.push(Exception { is_context: true, ..exception }),
+        }
+    }
+
     /// Adds a row to the message of the last exception. Only a row that `is_announced` can be its first.
     fn extend_message(&mut self, text: &str, is_announced: bool) {
         let Some(exception) = self.exceptions.get_mut(self.current) else { return };
@@ -143,7 +180,10 @@ impl Chain {
         let row = trace::beginning(text.trim()).to_owned();
         if exception.message.is_empty() && is_announced {
             exception.message = row;
-        } else if self.is_in_message && exception.details.len() < MAX_DETAILS {
+        } else if self.is_in_message
+            && (self.mixed == 0 || is_announced)
+            && exception.details.len() < MAX_DETAILS
+        {
             exception.details.push(row);
         }
     }

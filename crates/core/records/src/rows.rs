@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::iter::repeat;
 
 pub use crate::header::Header;
 use crate::level::Level;
@@ -29,6 +30,8 @@ pub(crate) static RICH_COLUMNS: Pattern =
 pub struct Row {
     /// The position of its text among those that were split.
     pub index: usize,
+    /// The position of its line within that text.
+    pub line: usize,
     /// Whether its text begins with it.
     pub is_first: bool,
     /// The rank that a later row of a text states.
@@ -52,10 +55,13 @@ pub fn split<'t>(texts: impl IntoIterator<Item = &'t str>) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut column = None;
     for (index, text) in texts.into_iter().enumerate() {
-        for (position, piece) in without_colors(text).lines().flat_map(split_bars).enumerate() {
+        let text = without_colors(text);
+        let pieces =
+            text.lines().enumerate().flat_map(|(line, text)| split_bars(text).into_iter().zip(repeat(line)));
+        for (position, (piece, line)) in pieces.enumerate() {
             let Some(piece) = unwrap_column(piece.trim_end(), &mut column, rows.last_mut()) else { continue };
             let previous = if position == 0 { None } else { rows.last() };
-            rows.push(Row::new(index, &piece, previous));
+            rows.push(Row::new(index, line, &piece, previous));
         }
     }
     strip_margins(&mut rows);
@@ -160,11 +166,11 @@ fn strip_margins(rows: &mut [Row]) {
 
 impl Row {
     /// `previous` is the row before it in the same text.
-    fn new(index: usize, piece: &str, previous: Option<&Self>) -> Self {
+    fn new(index: usize, line: usize, piece: &str, previous: Option<&Self>) -> Self {
         let mut header = Header::default();
         let text = header.strip(piece).to_owned();
         let Some(previous) = previous else {
-            return Self { index, is_first: true, rank: None, header, text };
+            return Self { index, line, is_first: true, rank: None, header, text };
         };
 
         // A text may have its process prefix only on the first row.
@@ -172,7 +178,7 @@ impl Row {
             header.process = previous.header.process;
         }
         let rank = if rank::has_bare_prefix(piece) { None } else { rank::parse(piece) };
-        Self { index, is_first: false, rank, header, text }
+        Self { index, line, is_first: false, rank, header, text }
     }
 
     fn split_off_interjection(&mut self) -> Option<Self> {

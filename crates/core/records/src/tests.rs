@@ -95,6 +95,40 @@ fn rows_without_a_time_and_a_level_continue_a_record() {
 }
 
 #[test]
+fn indented_rows_of_a_later_line_continue_no_error() {
+    assert_eq!(
+        join("ERROR no route\n  to gpu7\nsettings\n  lr 3"),
+        ["ERROR no route\n  to gpu7", "settings", "  lr 3"]
+    );
+}
+
+#[test]
+fn reads_quoted_and_mixed_tracebacks() {
+    let start = "Traceback (most recent call last):";
+    let frame = "  File \"a.py\", line 1, in f";
+    for (rows, expected) in [
+        (
+            vec![start, frame, "RayTaskError: ray::run()", frame, "KeyError: 1"],
+            vec!["RayTaskError: ray::run()", "KeyError: 1"],
+        ),
+        (
+            vec![start, start, frame, "KeyError: 1", "    go()", "OSError: 2"],
+            vec!["KeyError: 1", "OSError: 2"],
+        ),
+        (vec![start, start, frame, "KeyErrorKeyError: : 1"], vec!["KeyError: 1"]),
+        (
+            vec![start, start, frame, "KeyError^^^", frame, "KeyError: ^^1", "KeyError: 1"],
+            vec!["KeyError: 1"],
+        ),
+    ] {
+        let exceptions = read(&rows.join("\n")).exceptions;
+        let titles =
+            exceptions.iter().map(|exception| format!("{}: {}", exception.kind, exception.whole_message()));
+        assert_eq!(Vec::from_iter(titles), expected);
+    }
+}
+
+#[test]
 fn learns_an_unknown_header() {
     let trace = "<7> ~ oops: Traceback (most recent call last):\n<8> ~   File \"a.py\", line 1, in f\n<9> ~ KeyError: 3";
     assert_eq!(join(&format!("{trace}\n<10> ~ next")), [trace, "<10> ~ next"]);

@@ -328,6 +328,8 @@ impl State {
             Step::Pass | Step::End if !is_continuation => return step,
             _ => self.held += 1,
         }
+        // Only adjacent rows continue an error that is not framed.
+        self.may_go_on &= self.is_framed || is_continuation || step == Step::Take;
         self.blanks = 0;
         self.expects_more = match self.section {
             // Syslog removes the indentation of the code that follows a frame.
