@@ -315,16 +315,6 @@ impl<'s, 'a> Suspects<'s, 'a> {
 
     /// A program that exits without an exception usually says why just before.
     fn message_before_the_end(&self) -> Option<Cause<'a>> {
-        // Buffered output can put steps between an uncaught exception and its exit.
-        let uncaught = self
-            .all
-            .overtaken
-            .iter()
-            .copied()
-            .rfind(|fault| is_crash(fault) && fault.is_at_least(Severity::Fatal));
-        if uncaught.is_some() && self.end.is_exit() {
-            return uncaught.map(Cause::Error);
-        }
         if let Some(signal) = self.best_with_role(Role::Terminated).filter(|signal| !signal.follows(self.end))
         {
             return Some(Cause::Error(signal));

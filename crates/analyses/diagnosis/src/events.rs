@@ -1,14 +1,13 @@
 //! Stage 2 takes the rows of a run, and gives its [events](Event): errors, progress and verdicts.
 //!
 //! The *meanings* of a [row](crate::reading::normalize) are the sections of `messages.txt` that match it. Most rows
-//! become one event each. A row that reports an error also opens a *trace* for its process, which absorbs the
-//! following stack frames and details into the same event.
+//! become one event each. The rows of a stack trace, or of an error line and its details, become one event together.
 
+mod errors;
 pub(crate) mod event;
 mod exits;
 pub(crate) mod messages;
 pub(crate) mod progress;
-mod traces;
 
 use std::collections::VecDeque;
 
@@ -16,11 +15,11 @@ use rustc_hash::FxHashMap;
 use skald_model::LabelsRef;
 use skald_records::pattern::Pattern;
 
+use self::errors::{Announcement, ErrorRows};
 use self::event::{Claim, Event, Fault, Kind, Role, Severity, Verdict};
 use self::exits::ExitReader;
 use self::messages::{Meaning, Meanings};
 use self::progress::Progress;
-use self::traces::{Announcement, Offer, Trace};
 use crate::reading::known::{self, KnownFailures};
 use crate::reading::length::Length;
 use crate::reading::line::{Level, Line, Origin};
@@ -48,7 +47,8 @@ static QUALITY: Pattern =
 /// What the previous rows of one process mean for its next row.
 #[derive(Default)]
 struct Process {
-    trace: Option<Trace>,
+    /// The event of the error that the last row was a part of.
+    error: Option<usize>,
     announcement: Announcement,
     /// Whether the last row was a warning of Python, which the statement that caused it follows.
     has_warned: bool,
@@ -59,6 +59,8 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster, site: &KnownFailur
     let mut events = Vec::with_capacity(rows.len());
     let mut sources = FxHashMap::default();
     let mut processes = FxHashMap::<_, Process>::default();
+    let mut errors = FxHashMap::<usize, ErrorRows<'_>>::default();
+    let mut trace_events = FxHashMap::default();
     let mut exits = ExitReader::default();
 
     let mut rows = VecDeque::from(rows);
@@ -71,7 +73,7 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster, site: &KnownFailur
         let process = processes.entry((source, &line.origin.host, row.rank, row.process)).or_default();
 
         let had_warned = std::mem::replace(&mut process.has_warned, meanings.has(Meaning::QuotesStatement));
-        if had_warned && is_statement(&row.text, meanings) {
+        if had_warned && row.trace.is_none() && is_statement(&row.text, meanings) {
             continue;
         }
 
@@ -85,12 +87,27 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster, site: &KnownFailur
 
         // Reports of a launcher or a scheduler are never part of a trace.
         let stands_alone = exit.is_some() || matches!(kind, Some(Kind::Verdict(_) | Kind::Start));
-        if !stands_alone && process.extend_trace(&row, meanings, &mut events) {
+        let may_be_detail = |index: &usize| progress.is_none() && errors[index].has_detail(&row, meanings);
+        let trace_event = row.trace.and_then(|trace| trace_events.get(&trace).copied());
+        process.error = trace_event.or(process.error.filter(may_be_detail)).filter(|_| !stands_alone);
+        if let Some(error) = process.error.and_then(|index| errors.get_mut(&index)) {
+            error.rows.push(row);
             continue;
         }
-        let Some(kind) = kind else { continue };
+
+        let Some(kind) = kind.or(row.trace.map(|_| Kind::Ordinary)) else { continue };
+        let is_trace = row.trace.is_some() || meanings.has_any(&[Meaning::TraceHeader, Meaning::Exception]);
         if !stands_alone {
-            process.begin(&row, meanings, kind, &mut events);
+            if is_trace || matches!(kind, Kind::Fault(_)) {
+                trace_events.extend(row.trace.map(|trace| (trace, events.len())));
+                errors.insert(
+                    events.len(),
+                    ErrorRows { rows: vec![row.clone()], announcement: process.announcement },
+                );
+                process.error = Some(events.len());
+            }
+            process.announcement =
+                if is_trace { Announcement::None } else { Announcement::new(&row, meanings) };
         }
 
         let origin = Origin { host: line.origin.host.clone(), rank: row.rank };
@@ -111,8 +128,8 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster, site: &KnownFailur
         });
     }
 
-    for process in processes.values_mut() {
-        process.end_trace(&mut events);
+    for (index, error) in errors {
+        error.finish(&mut events[index]);
     }
     for event in &mut events {
         apply_site(site, event);
@@ -168,36 +185,6 @@ fn join_unfinished(row: &mut Row<'_>, later: &mut VecDeque<Row<'_>>) -> Meanings
         meanings = Meanings::for_row(&row.text);
     }
     meanings
-}
-
-impl Process {
-    /// Returns `true` if `row` has become a part of the open traceback.
-    fn extend_trace(&mut self, row: &Row<'_>, meanings: Meanings, events: &mut [Event<'_>]) -> bool {
-        let Some(trace) = &mut self.trace else { return false };
-        let offer = trace.offer(row, meanings);
-        if offer == Offer::Ended {
-            self.end_trace(events);
-        }
-        offer == Offer::Taken
-    }
-
-    /// Opens a trace if `row`, which is about to become the next event, starts a traceback or reports an error. A plain
-    /// error does not interrupt an open traceback.
-    fn begin(&mut self, row: &Row<'_>, meanings: Meanings, kind: Kind, events: &mut [Event<'_>]) {
-        let is_trace = meanings.has_any(&[Meaning::TraceHeader, Meaning::Frame, Meaning::Exception]);
-        let is_outside_traceback = self.trace.as_ref().is_none_or(|trace| !trace.is_traceback());
-        if is_trace || (is_outside_traceback && matches!(kind, Kind::Fault(_))) {
-            self.end_trace(events);
-            self.trace = Some(Trace::new(events.len(), row, meanings, self.announcement));
-        }
-        self.announcement = if is_trace { Announcement::None } else { Announcement::new(row, meanings) };
-    }
-
-    fn end_trace(&mut self, events: &mut [Event<'_>]) {
-        if let Some(trace) = self.trace.take() {
-            trace.finish(events);
-        }
-    }
 }
 
 /// Returns what a row is on its own, or `None` for noise.

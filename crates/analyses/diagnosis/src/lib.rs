@@ -4,6 +4,7 @@
 //!
 //! 1. `reading` gathers the [`Evidence`] of a run. [`identity`] finds the run to which a stream belongs, and [`paths`] that of a file.
 //! 2. `events` turns its lines into errors, progress and verdicts. What each framework prints is in `events/messages.txt`.
+//!    Stack traces are joined and read by [`skald_records`].
 //! 3. `outcome` splits the events into attempts, and decides the [`Status`] of each: which errors it survived, and whether it hangs.
 //! 4. `cause` ranks the remaining errors, and finds the category and the node of the first. [`kernel`] adds what that node's kernel logged.
 //! 5. `report` makes a [`Run`] of the [`Diagnosis`], and says whether to retry. [`summary`] adds up many runs by node, owner or category.

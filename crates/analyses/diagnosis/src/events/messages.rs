@@ -38,9 +38,7 @@ pub(crate) enum Meaning {
     TraceHeader,
     Frame,
     Exception,
-    Name,
     Reason,
-    Chain,
     Unfinished,
     DiscardsNext,
     DiesOfNext,
@@ -95,11 +93,8 @@ impl Meanings {
         let in_trace: &[_] = match Part::new(text) {
             Part::Start => &[Meaning::TraceHeader],
             Part::Frame | Part::Filler => &[Meaning::Frame],
-            Part::Exception | Part::Reason => &[Meaning::Exception],
-            Part::Cause => &[Meaning::Exception, Meaning::Chain],
-            Part::Link | Part::Context | Part::Member => &[Meaning::Chain],
-            Part::Name => &[Meaning::Name],
-            Part::Prelude | Part::Crash | Part::Numbered | Part::Note | Part::Other => &[],
+            Part::Exception | Part::Reason | Part::Cause => &[Meaning::Exception],
+            _ => &[],
         };
         Self::collect(MEANINGS.find(text).chain(in_trace.iter().copied()))
     }

@@ -9,12 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skald_model::Timestamp;
+use skald_model::{LabelsRef, Timestamp};
+use skald_records::Record;
 use skald_records::pattern::Pattern;
 
 use crate::events::event::{Claim, Event, Kind, Role, Severity, Verdict, signature};
 use crate::events::messages::{Meaning, Meanings};
-use crate::outcome::recovery::Faults;
+use crate::outcome::recovery::{Faults, shared_step};
 use crate::outcome::timeline::{
     Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, MIN_RESTART_TIME, Timeline, after,
 };
@@ -167,7 +168,11 @@ fn next_step<'a>(
 
     // The steps of another worker say nothing about the one that crashed, and a restart of one worker mends no other.
     let own = timeline.process(end);
-    let step = after(&own.progress, end).first().filter(|_| is_overtaken)?;
+    let step = after(&own.progress, end)
+        .first()
+        .copied()
+        .filter(|_| is_overtaken)
+        .or_else(|| shared_step(timeline, end))?;
     let is_still_down = |fault: &&Event<'_>| fault.is_at_least(Severity::Fatal) && fault.worker != end.worker;
     let has_casualty = faults.standing.iter().take_while(|fault| fault.index < step.index).any(is_still_down);
     // If the steps go on at once, the crash was that of a helper or a sidecar.
@@ -256,11 +261,10 @@ pub(crate) fn is_resumed(timeline: &Timeline<'_>, verdict: &Event<'_>) -> bool {
     source.advances_after(verdict) && (!is_stop || goes_far || goes_long)
 }
 
-/// Returns the signature of the last crash of a task, if an earlier attempt ended with the same and got as far.
+/// Returns the signature of the last crash of a task, if an earlier attempt ended with the same kind of error and got as far.
 pub(crate) fn repeated_crash(events: &[Event<'_>], starts: &[usize], has_restarted: bool) -> Option<String> {
     let is_crash = |event: &&Event<'_>| event.is_at_least(Severity::Crash) && event.has_role(Role::Specific);
     let last = events.iter().rfind(is_crash)?;
-    let wanted = signature(&last.message());
 
     // The ranks of one attempt crash alike, too.
     let end =
@@ -274,8 +278,9 @@ pub(crate) fn repeated_crash(events: &[Event<'_>], starts: &[usize], has_restart
     let (before, after) = events.split_at(end.index + 1);
     let has_progressed = position(after) > position(before)
         || (position(after).is_none() && after.iter().any(|event| event.progress.is_some()));
-    ((has_restarted || starts_again) && !has_progressed && signature(&earlier.message()) == wanted)
-        .then_some(wanted)
+    let kind = |crash: &Event<'_>| Record::read(&crash.text, LabelsRef::EMPTY).signature();
+    let is_repeated = (has_restarted || starts_again) && !has_progressed && kind(earlier) == kind(last);
+    is_repeated.then(|| signature(&last.message()))
 }
 
 /// Returns the counters of the last step, outermost first.

@@ -111,7 +111,9 @@ pub(crate) fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) ->
         own.progress.is_empty() && source.trains_after(fault) && source.outlasts(fault);
     if fault.is_at_least(Severity::Fatal) {
         // Only training counts here, because after a crash, a script may run other commands that show progress bars.
-        return (own.trains_after(fault) && !is_followed_by_flush(timeline, fault)) || others_keep_training;
+        return (own.trains_after(fault) && !is_followed_by_flush(timeline, fault))
+            || others_keep_training
+            || shared_step(timeline, fault).is_some();
     }
 
     // Another file counts only if its timestamps are real.
@@ -119,6 +121,29 @@ pub(crate) fn is_overtaken<'a>(timeline: &Timeline<'a>, fault: &'a Event<'a>) ->
         .other_sources(fault)
         .any(|other| other.has_real_times() && other.advances_after(fault) && other.outlasts(fault));
     own.advances_after(fault) || others_keep_training || (goes_on_elsewhere && own.progress.is_empty())
+}
+
+/// Returns the first step after the `crash` of a rank that logs none, if it is known to be that of a new attempt.
+///
+/// PyTorch puts the rank only before tracebacks. Steps without one may be those of another rank, unless a worker has ended before them
+/// and there is a crash after them, of the same worker or after an exit.
+pub(crate) fn shared_step<'a>(timeline: &Timeline<'a>, crash: &'a Event<'a>) -> Option<&'a Event<'a>> {
+    let source = timeline.source(crash);
+    let step = after(&source.progress, crash).first().filter(|step| step.worker.rank.is_none())?;
+    if crash.worker.rank.is_none() || !source.trains_after(crash) {
+        return None;
+    }
+
+    let ends = timeline.faults().filter(|fault| fault.is_at_least(Severity::Fatal));
+    let again = ends.clone().find(|end| end.follows(step) && is_own_crash(end))?;
+    let has_ended =
+        |end: &Event<'_>| end.worker == again.worker || (end.is_exit() && end.index >= crash.index);
+    ends.take_while(|end| end.index < step.index).any(has_ended).then_some(step)
+}
+
+/// Returns `true` for a fault that is not known to be the effect of another.
+fn is_own_crash(fault: &Event<'_>) -> bool {
+    fault.has_role(Role::Specific) || fault.has_role(Role::LostConnection)
 }
 
 /// Returns `true` if the steps after `crash` were in the buffer of its process, which wrote them as it exited.
@@ -129,22 +154,23 @@ fn is_followed_by_flush<'a>(timeline: &Timeline<'a>, crash: &'a Event<'a>) -> bo
     let own = timeline.process(crash);
     let later = after(&own.routine, crash);
     let [first, .., last] = *later else { return false };
+    if crash.is_exit()
+        || last.since(crash) >= FLUSH_TIME
+        || later.iter().map(|line| line.text.len()).sum::<usize>() > BUFFER_BYTES
+    {
+        return false;
+    }
+
+    // A flush is the last that a process writes, so its exit may follow, but no other crash.
+    let next_end = timeline.faults().find(|fault| fault.follows(last) && fault.is_at_least(Severity::Fatal));
+    let exits = next_end.is_some_and(|end| end.has_role(Role::Exit));
     let goes_on = match own.progress.iter().rfind(|step| step.index < crash.index) {
-        Some(step) => first.step() > step.step(),
+        Some(step) => first.step() > step.step() || (exits && own.counts_on_after(crash)),
         None => !first.repeats(own.routine[0]),
     };
-    // A flush is the last that a process writes.
-    let crashes_again = |event: &Event<'_>| {
-        let is_own = event.has_role(Role::Specific) || event.has_role(Role::LostConnection);
-        is_own && event.is_at_least(Severity::Fatal) && event.follows(last) && event.worker == crash.worker
-    };
     goes_on
-        && !crash.is_exit()
-        && !own.completes_after(crash, Claim::Word)
-        && last.progress.is_some()
-        && last.since(crash) < FLUSH_TIME
-        && later.iter().map(|line| line.text.len()).sum::<usize>() <= BUFFER_BYTES
-        && !timeline.events.iter().any(crashes_again)
+        && !next_end.is_some_and(|end| end.worker == crash.worker && is_own_crash(end))
+        && (exits || (last.progress.is_some() && !own.completes_after(crash, Claim::Word)))
 }
 
 /// The more severe `fault` is, the stronger the sign of survival that it takes to excuse it.

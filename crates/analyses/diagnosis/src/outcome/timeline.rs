@@ -115,7 +115,7 @@ impl<'a> Timeline<'a> {
             .map(|source| &self.sources[source])
     }
 
-    pub(crate) fn faults(&self) -> impl DoubleEndedIterator<Item = &'a Event<'a>> + use<'a> {
+    pub(crate) fn faults(&self) -> impl DoubleEndedIterator<Item = &'a Event<'a>> + Clone + use<'a> {
         self.events.iter().filter(|event| event.fault().is_some())
     }
 

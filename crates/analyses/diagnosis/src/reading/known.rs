@@ -39,7 +39,7 @@ pub struct KnownFailures(Vec<(Regex, KnownFailure)>);
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KnownFailure {
-    name: String,
+    pub(crate) name: String,
     pattern: Patterns,
     example: String,
     #[serde(default)]

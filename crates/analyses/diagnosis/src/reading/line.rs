@@ -31,7 +31,7 @@ pub struct Line {
 }
 
 /// The process that wrote a line, as the line and its labels state it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// The pod or host, or empty.
     pub host: String,

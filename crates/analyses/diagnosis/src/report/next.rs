@@ -3,8 +3,9 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use skald_model::rfc3339;
-use skald_records::trace::Part;
+use skald_model::{LabelsRef, rfc3339};
+use skald_records::Record;
+use skald_records::signature::title;
 
 use crate::cause::diagnosis::{Diagnosis, look_up};
 use crate::events::event::signature;
@@ -45,8 +46,10 @@ impl Diagnosis {
         let known = look_up(cause, site);
         let mut advice = known.map(|known| known.advice.clone()).unwrap_or_default();
         // A bug in the handling of a passing fault shows only with that fault.
-        let mut chain =
-            cause.text.lines().filter(|row| Part::new(row) == Part::Exception).filter_map(known::built_in);
+        let exceptions = Record::read(&cause.text, LabelsRef::EMPTY).exceptions;
+        let mut chain = exceptions
+            .iter()
+            .filter_map(|exception| known::built_in(&title(&exception.kind, &exception.whole_message())));
         let has_passing_root =
             chain.any(|known| matches!(known.verdict, RetryVerdict::Retry | RetryVerdict::RetryElsewhere));
         let is_certain = (cause.confidence == Confidence::High && !has_passing_root)

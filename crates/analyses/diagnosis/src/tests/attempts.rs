@@ -45,10 +45,46 @@ fn steps_after_the_opening_line_were_not_in_a_buffer() {
 }
 
 #[test]
+fn buffered_steps_do_not_part_a_crash_from_its_exit() {
+    let run = diagnose("!KeyError: 7\nstep=1 loss=3\nstep=2 loss=2\nsaving\nCommand exited with code 1");
+    assert_eq!((run.cause.as_str(), run.restarts), ("KeyError: 7", 0));
+
+    let run =
+        diagnose("hello\n!KeyError: 7\nhello\nstep=1 loss=3\nstep=2 loss=2\nCommand exited with code 1");
+    assert_eq!((run.cause.as_str(), run.restarts), ("exited with code 1", 1));
+}
+
+#[test]
 fn steps_of_another_rank_are_no_new_attempt() {
     let mut log = Log::default();
     log.steps(&[0], 0..200).steps(&[1], 0..9).crash(9.0, 1, "KeyError: 3").crash(200.0, 0, CLOSED);
     assert_eq!(log.expect(Status::Failed, "rank 1: KeyError").restarts, 0);
+}
+
+#[test]
+fn steps_without_a_rank_are_a_new_attempt_if_the_ranks_had_ended() {
+    let crash = |rank, exception| {
+        Vec::from_iter(format!("{UNCAUGHT}{exception}").lines().map(|row| format!("[rank{rank}]: {row}\n")))
+            .concat()
+    };
+    let exit = "failed (exitcode: 1) local_rank: 0 (pid: 7)\n";
+    for (between, rank, cause) in [
+        (String::new(), 0, "rank 0: OSError"),
+        (crash(1, "KeyError: 3"), 1, "rank 1: OSError"),
+        (exit.to_owned(), 1, "rank 1: OSError"),
+        (String::new(), 1, "rank 0: KeyError"),
+    ] {
+        let log = [
+            &crash(0, "KeyError: 3"),
+            &between,
+            "step=1 loss=3\nstep=2 loss=2\n",
+            &crash(rank, "OSError: busy"),
+        ]
+        .concat();
+        let run = diagnose(&log);
+        assert!(run.cause.starts_with(cause), "{log}{}", run.cause);
+        assert_eq!(run.restarts, usize::from(cause.ends_with("OSError")), "{log}");
+    }
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! How a log has traveled changes neither the status, nor the cause, nor its rank.
 
+use std::iter::repeat_n;
+
+use proptest::prelude::*;
 use serde_json::json;
 use skald_model::{Labels, LabelsRef};
 use skald_records::{Joiner, Scope};
@@ -117,4 +120,66 @@ fn another_writer_is_no_part_of_the_cause() {
     let answer =
         answer(lines.map(|text| rewrite(&Line::default(), &format!("Jan  2 08:00:05 n1 {text}"))).into());
     assert!(answer.ends_with("2:5: disk full"), "{answer}");
+}
+
+/// `!` stands for the frames of a traceback.
+const TRACES: [&str; 9] = [
+    "!KeyError: 'label'",
+    "!AssertionError",
+    "!RuntimeError: Connection closed by peer [10.0.0.7]:4410",
+    "ERROR the step failed\n!torch.OutOfMemoryError: CUDA out of memory",
+    "!OSError: No space left on device\n\nDuring handling of the above exception, another exception occurred:\n\n!RuntimeError: no file",
+    "!DistBackendError: NCCL error, invalid usage\nncclInvalidUsage: This is a misuse\nLast error:\nDuplicate GPU detected",
+    "terminate called after throwing an instance of 'c10::Error'\n  what():  CUDA error: unknown error\nframe #0: clone + 0x43",
+    "Exception in thread \"main\" java.lang.IllegalStateException: closed\n\tat a.B.c(B.java:7)\nCaused by: java.io.IOException: Stale file handle\n\tat a.B.d(B.java:9)",
+    "thread 'main' panicked at src/main.rs:2:5:\nno shards",
+];
+
+/// What tells the lines of the workers apart.
+#[derive(Clone, Copy, Debug)]
+enum Mark {
+    Prefix,
+    Rank,
+    Pod,
+}
+
+fn entry(mark: Mark, worker: usize, text: &str) -> Line {
+    let mut line = Line::default();
+    let mut text = text.to_owned();
+    match mark {
+        Mark::Prefix => {
+            text = Vec::from_iter(text.split('\n').map(|row| format!("[rank{worker}]: {row}"))).join("\n");
+        }
+        Mark::Rank => line.origin.rank = Some(worker as u32),
+        Mark::Pod => line.origin.host = format!("fit-{worker}"),
+    }
+    line.with_entry(text.as_bytes(), LabelsRef::EMPTY)
+}
+
+proptest! {
+    #[test]
+    fn a_trace_has_one_diagnosis_whole_or_in_interleaved_lines(
+        traces in prop::collection::vec(prop::sample::select(&TRACES[..]), 1..4),
+        mark in prop::sample::select(&[Mark::Prefix, Mark::Rank, Mark::Pod][..]),
+        turns in prop::collection::vec(0..3usize, 0..40),
+    ) {
+        let frames = "Traceback (most recent call last):\n  File \"t.py\", line 3, in <module>\n    main()\n";
+        let traces = Vec::from_iter(traces.iter().map(|trace| trace.replace('!', frames)));
+        let whole = traces.iter().enumerate().map(|(worker, trace)| entry(mark, worker, trace));
+
+        // The traces begin in the same order, because the first crash is the cause.
+        let mut queues = Vec::from_iter(traces.iter().map(|trace| trace.split('\n')));
+        let openings = traces.iter().enumerate().flat_map(|(worker, trace)| repeat_n(worker, 1 + usize::from(trace.starts_with("ERROR"))));
+        let turns = openings.chain(turns).chain((0..3).flat_map(|worker| repeat_n(worker, 20)));
+        let lines = turns.filter_map(|worker| Some(entry(mark, worker, queues.get_mut(worker)?.next()?)));
+
+        let [expected, actual] = [Vec::from_iter(whole), Vec::from_iter(lines)].map(|lines| {
+            let evidence = Evidence::from_lines(lines);
+            let diagnosis = evidence.diagnose(i64::MAX);
+            let run = diagnosis.to_run(&evidence);
+            json!([run.status, run.category, run.signature, run.next, diagnosis.findings])
+        });
+        prop_assert_eq!(&expected[0], "failed");
+        prop_assert_eq!(actual, expected);
+    }
 }

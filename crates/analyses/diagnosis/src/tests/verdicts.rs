@@ -55,11 +55,56 @@ fn advice_is_specific_to_the_cause_or_absent() {
 }
 
 #[test]
+fn a_known_failure_matches_the_whole_message() {
+    let nccl = "torch.distributed.DistBackendError: NCCL error in: group.cpp:7, unhandled system error, NCCL version 2.21\n\
+                ncclSystemError: System call (e.g. socket, malloc) or external library call failed or device error.\nLast error:";
+    let abort = format!("terminate called after throwing an instance of 'c10::Error'\n  what():  {nccl}");
+    let other = "acme.StepError: the step was given up\n  after 3 tries\n  in the first stage";
+    for head in [&format!("!{nccl}"), nccl, &abort, &format!("!{other}"), other] {
+        for (reason, category, verdict) in [
+            (
+                "nvmlInit_v2() failed: Driver/library version mismatch",
+                Category::Hardware,
+                RetryVerdict::RetryElsewhere,
+            ),
+            (
+                "Duplicate GPU detected : rank 3 and rank 2 both on CUDA device 1a",
+                Category::Code,
+                RetryVerdict::FixFirst,
+            ),
+            ("Cuda failure 2 'out of memory'", Category::OutOfMemory, RetryVerdict::Unknown),
+            ("cannot extend /dev/shm/nccl-x: No space left on device", Category::Data, RetryVerdict::Unknown),
+            ("Net : Connection closed by remote peer n7", Category::Network, RetryVerdict::Retry),
+        ] {
+            let indent = if head.ends_with(':') { "" } else { "  " };
+            let run = diagnose(&format!("{head}\n{indent}{reason}"));
+            assert!(run.cause.contains(reason), "{head}: {}", run.cause);
+            assert_eq!((run.category, run.next.verdict), (Some(category), Some(verdict)), "{}", run.cause);
+        }
+    }
+}
+
+#[test]
+fn advice_on_debugging_is_no_part_of_a_cause() {
+    let run = diagnose(
+        "!RuntimeError: CUDA error: odd\nCompile with `TORCH_USE_CUDA_DSA` to enable device-side assertions.",
+    );
+    assert_eq!(
+        (run.cause.as_str(), run.category),
+        ("RuntimeError: CUDA error: odd", Some(Category::Unknown))
+    );
+}
+
+#[test]
 fn the_same_crash_twice_without_progress_needs_a_fix() {
     let attempt =
         |step| format!("hello\nstep={step} loss=1\n!acme.FrobError: no frob\nCommand exited with code 1\n");
     assert_eq!(diagnose(&(attempt(7) + &attempt(7))).next.verdict, Some(RetryVerdict::FixFirst));
     assert_eq!(diagnose(&(attempt(7) + &attempt(9))).next.verdict, Some(RetryVerdict::Unknown));
+
+    let elsewhere =
+        attempt(7).replace('!', "Traceback (most recent call last):\n  File \"u.py\", line 3, in <module>\n");
+    assert_eq!(diagnose(&(attempt(7) + &elsewhere)).next.verdict, Some(RetryVerdict::Unknown));
 }
 
 #[test]
