@@ -8,7 +8,7 @@ use skald_analysis::{Analyzer, Page, Pager, Selection};
 use skald_diagnosis::{RetryVerdict, Run, Status};
 use skald_literals::units::format_prometheus_duration;
 use skald_model::time::{SECOND, TimestampExt as _};
-use skald_model::{Direction, Labels, LabelsRef, LogEntry, Result, TimeRange, Timestamp, events, rfc3339};
+use skald_model::{Direction, Labels, LogEntry, Result, TimeRange, Timestamp, events, rfc3339};
 use skald_records::origin::{Origin, Part};
 use skald_records::signature::title;
 use skald_records::{Exception, Record};
@@ -279,6 +279,8 @@ fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labe
         .facts
         .duration_seconds
         .map(|seconds| format_prometheus_duration((seconds as i64).saturating_mul(SECOND)));
+    // The labels of an event have only what all its streams share.
+    let pod = Labels::from_pairs((!run.pod.is_empty()).then_some(("pod", &*run.pod)));
     let facts = [
         ("Cause: ", (run.status.is_incident() || is_restart).then(|| run.cause.clone())),
         ("Verdict: ", run.describe_verdict()),
@@ -288,7 +290,7 @@ fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labe
         ("Last loss: ", run.facts.loss.map(|loss| loss.to_string())),
         ("Owner: ", Some(run.usage.owner.clone())),
         ("Service: ", Some(run.service.clone()).filter(|name| name != "unknown_service")),
-        ("In: ", Some(place_in_namespace(Origin::new(labels.as_ref(), LabelsRef::EMPTY)))),
+        ("In: ", Some(place_in_namespace(Origin::new(pod.as_ref(), labels.as_ref())))),
         ("Node: ", Some(run.node.clone())),
         ("GPU hours: ", (run.usage.gpus > 0).then(|| run.usage.gpu_hours.to_string())),
     ];
