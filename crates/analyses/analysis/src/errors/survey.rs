@@ -142,9 +142,9 @@ impl Survey {
             if hit.record.is_some() || (turn < keys.len() && !is_first_of_outline) {
                 continue;
             }
-            if !self.is_doubtful(hit)
-                && !(hit.may_be_part && probed.len() < MAX_PROBES && probed.insert(hit.writer))
-            {
+            let is_due = self.is_doubtful(hit)
+                || (hit.may_be_part && probed.len() < MAX_PROBES && probed.insert(hit.writer));
+            if !is_due {
                 continue;
             }
 

@@ -52,7 +52,7 @@ fn a_trace_counts_once_however_it_is_stored() {
             let report =
                 server.get_json(&url("/api/v1/errors", &[("query", &format!("{{app={app:?}}} {stages}"))]));
             let expected = json!([
-                ["IOException in shop.Cart.save (Cart.java)", 300, true],
+                ["IOException: full in shop.Cart.save (Cart.java)", 300, true],
                 ["request … timed out", 200, true],
                 ["KeyError in refund (shop.py)", 100, true],
                 ["KeyError in pay (shop.py)", 400, false],
@@ -131,7 +131,7 @@ fn a_flood_hides_no_rare_error() {
     let expected = json!([
         ["busy …", 50_000, null],
         ["KeyError in pay (shop.py)", 15_000, null],
-        ["MemoryError in pay (shop.py)", 1, null]
+        ["MemoryError: ledger in pay (shop.py)", 1, null]
     ]);
     assert_eq!(kinds(&report), expected);
     assert_eq!(report["is_sampled"], true);

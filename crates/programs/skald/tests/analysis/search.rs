@@ -133,6 +133,6 @@ fn an_entry_leads_to_its_whole_record() {
             server.get_json(&url("/api/v1/records", &[("query", &format!("{{app=\"a\"}} |= \"{text}\""))]));
         let [record] = &response["records"].as_array().unwrap()[..] else { panic!("{response}") };
         assert_eq!(record["values"], json!(values[1..values.len() - 1]));
-        assert_eq!(record["signature"], "IOException in shop.Cart.save (Cart.java)");
+        assert_eq!(record["signature"], "IOException: full in shop.Cart.save (Cart.java)");
     }
 }

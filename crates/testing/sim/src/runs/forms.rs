@@ -8,7 +8,7 @@ use skald_analysis::{Selection, errors, records};
 use skald_model::batch::Entries;
 use skald_model::time::{MINUTE, SECOND};
 use skald_model::{EntryRef, Labels, Push, PushLabels, PushStream, TimeRange, Timestamp};
-use skald_rpc::{Distributor as _, Precondition};
+use skald_rpc::Precondition;
 use skald_ruler::store::{BucketRuleStore, RuleStore as _};
 use tokio::time::sleep;
 
@@ -78,7 +78,8 @@ async fn observe(form: Form) -> Vec<String> {
 
     let scenario = async {
         sleep(Duration::from_secs(65)).await;
-        cluster.distributor().push(&cluster.0.tenant, to_push(&calls, form)).await.unwrap();
+        let rejections = cluster.distributor().push(&cluster.0.tenant, to_push(&calls, form)).await.unwrap();
+        assert!(rejections.is_empty());
         sleep(Duration::from_mins(2)).await;
     };
     tokio::select! {
