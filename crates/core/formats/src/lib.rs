@@ -26,6 +26,7 @@ pub mod loki;
 mod metadata;
 pub mod otlp;
 mod protobuf;
+pub mod state_report;
 pub mod syslog;
 pub mod terminal;
 pub mod ties;

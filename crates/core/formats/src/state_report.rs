@@ -1,0 +1,200 @@
+//! A *state report* is what a platform says about a run, as a log line. Kubernetes, Slurm, Docker and `skald push --exec` are platforms.
+//!
+//! A report is a JSON object in a stream that has the labels of the run's output and `stream="run_state"`, so a job cannot forge one by
+//! printing it. A source writes a report when the state changes, and repeats it every [`REPEAT_INTERVAL`] until the state is final.
+//!
+//! A report without a [`part`](StateReport::part) is about the whole run, and decides how the run ends. A report about a part, such as a pod,
+//! says what that part does. The parts decide only if nobody reports on the whole run.
+//!
+//! # Example
+//! ```
+//! use skald_formats::state_report::{State, StateReport};
+//!
+//! let report = StateReport::parse(br#"{"id":"raysubmit_7","state":"failed","exit_code":1}"#).unwrap();
+//! assert_eq!((report.state, report.exit_code), (State::Failed, Some(1)));
+//!
+//! let error = StateReport::parse(br#"{"id":"raysubmit_7","state":"broken"}"#).unwrap_err();
+//! assert!(error.to_string().contains("unknown variant `broken`"));
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde::de::Error as _;
+use serde::{Deserialize, Serialize};
+
+/// The name of the label that marks a stream of reports.
+pub const LABEL: &str = "stream";
+/// The value of that label. The server refuses any other line in such a stream.
+pub const LABEL_VALUE: &str = "run_state";
+/// How often a report is repeated while its state is not final. A reader thus knows that it still holds.
+pub const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
+/// Text that only the lines of an [`Occasion::Repetition`] contain.
+pub const REPETITION_TEXT: &str = r#""level":"debug""#;
+/// The maximum size of a report. It keeps the event of a run small.
+pub const MAX_BYTES: usize = 16 << 10;
+
+/// The state of one attempt of a run, or of one of its parts. Only `id` and `state` are required.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StateReport {
+    /// The platform's identity of the run: the UID of a Job, the number of a Slurm job, or one invocation of `skald push --exec`.
+    pub id: String,
+    /// Its state.
+    pub state: State,
+    /// The name of the platform, such as `Kubernetes`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub platform: String,
+    /// The platform's word for why it is in that state, such as `ImagePullBackOff`, `DeadlineExceeded` or `TIMEOUT`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub reason: String,
+    /// The platform's sentence for that reason.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub message: String,
+    /// Whether it will go on waiting until a person acts, as for a missing image. A place in a queue needs no action.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub needs_action: bool,
+    /// The exit code of its process. A signal counts as 128 plus its number.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub exit_code: Option<i32>,
+    /// The pod or task that the report is about, or empty for the whole run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub part: String,
+    /// How often the run or the part was started again before this attempt.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub attempt: u32,
+    /// The name of the run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub name: String,
+    /// The CronJob or DAG that has started the run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub schedule: String,
+    /// The person who submitted it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub owner: String,
+    /// Slurm's account, or the namespace.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub account: String,
+    /// Where it runs, as a host list such as `gpu[01-04,9]`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub nodes: String,
+    /// Those of its nodes whose failure has ended the attempt, as a host list.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub down_nodes: String,
+    /// The number of GPUs on all its nodes. The GPUs of a run and of its parts are added up.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gpus: u32,
+    /// When it got its nodes, in Unix seconds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub start_second: Option<i64>,
+    /// When it released them, in Unix seconds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub end_second: Option<i64>,
+    /// The HTTP or HTTPS addresses of its pages in other tools, by the name of the tool.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub links: BTreeMap<String, String>,
+}
+
+/// What a platform says of a run or a part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    /// It was submitted, and does not run yet. It may also be suspended.
+    #[default]
+    Waiting,
+    /// It holds its nodes.
+    Running,
+    /// This attempt has failed or was preempted, and the platform will start another.
+    Retrying,
+    /// It is over, and the platform no longer knows how. Its lines decide.
+    Ended,
+    /// A person has ended it.
+    Cancelled,
+    /// It has done its work.
+    Succeeded,
+    /// It has failed, and the platform has given up on it.
+    Failed,
+}
+
+/// Why a line is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion {
+    /// The report is new.
+    Change,
+    /// [`REPEAT_INTERVAL`] has passed.
+    Repetition,
+}
+
+impl StateReport {
+    /// Reads a line. Unknown fields are ignored.
+    ///
+    /// # Errors
+    /// Says what is wrong with the line: its size, its syntax, an empty `id`, or a link that is not HTTP or HTTPS.
+    pub fn parse(line: &[u8]) -> serde_json::Result<Self> {
+        if line.len() > MAX_BYTES {
+            return Err(serde_json::Error::custom(format!(
+                "it has {} bytes, and the limit is {MAX_BYTES}",
+                line.len()
+            )));
+        }
+
+        let report: Self = serde_json::from_slice(line)?;
+        let is_web_page = |link: &String| link.starts_with("https://") || link.starts_with("http://");
+        if report.id.is_empty() {
+            Err(serde_json::Error::custom("its `id` is empty"))
+        } else if !report.links.values().all(is_web_page) {
+            Err(serde_json::Error::custom("one of its `links` is not HTTP or HTTPS"))
+        } else {
+            Ok(report)
+        }
+    }
+
+    /// Returns the report with the `state` and the `reason` for a state as `squeue` and `sacct` print it, such as `CANCELLED by 1000`.
+    /// Returns `None` for one that says nothing about the job, such as `COMPLETING`.
+    pub fn with_slurm_state(self, text: &str) -> Option<Self> {
+        let word = text.split(' ').next()?;
+        let (state, reason) = match word {
+            "PENDING" | "CONFIGURING" => (State::Waiting, ""),
+            "SUSPENDED" | "STOPPED" => (State::Waiting, word),
+            "RUNNING" => (State::Running, ""),
+            "REQUEUED" | "REQUEUE_HOLD" | "REQUEUE_FED" | "SPECIAL_EXIT" => (State::Retrying, "REQUEUED"),
+            "CANCELLED" => (State::Cancelled, word),
+            "COMPLETED" => (State::Succeeded, word),
+            "FAILED" | "TIMEOUT" | "DEADLINE" | "OUT_OF_MEMORY" | "NODE_FAIL" | "BOOT_FAIL" | "PREEMPTED" => {
+                (State::Failed, word)
+            }
+            _ => return None,
+        };
+        Some(Self { state, reason: reason.to_owned(), platform: "Slurm".to_owned(), ..self })
+    }
+
+    /// Returns the report as a JSON object.
+    pub fn to_line(&self, occasion: Occasion) -> String {
+        #[derive(Serialize)]
+        struct Line<'a> {
+            level: &'a str,
+            #[serde(flatten)]
+            report: &'a StateReport,
+        }
+
+        let level = if occasion == Occasion::Change { "info" } else { "debug" };
+        serde_json::to_string(&Line { level, report: self }).expect("strings and numbers are serializable")
+    }
+}
+
+impl State {
+    /// Returns `true` if the run or the part will not run again by itself.
+    pub fn is_final(self) -> bool {
+        self >= Self::Ended
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
