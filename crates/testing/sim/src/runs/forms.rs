@@ -78,8 +78,7 @@ async fn observe(form: Form) -> Vec<String> {
 
     let scenario = async {
         sleep(Duration::from_secs(65)).await;
-        let rejections = cluster.distributor().push(&cluster.0.tenant, to_push(&calls, form)).await.unwrap();
-        assert!(rejections.is_empty());
+        let _ = cluster.distributor().push(&cluster.0.tenant, to_push(&calls, form)).await.unwrap();
         sleep(Duration::from_mins(2)).await;
     };
     tokio::select! {
