@@ -55,5 +55,5 @@ pub use reading::{identity, paths};
 pub use report::facts::Facts;
 pub use report::next::{NextStep, Seen};
 pub use report::progress::RunProgress;
-pub use report::run::{Run, RunList, RunReport, Worker};
+pub use report::run::{Platform, Run, RunList, RunReport, Worker};
 pub use report::summary;

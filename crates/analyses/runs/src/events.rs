@@ -38,8 +38,10 @@ const PAGE_EVENTS: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
-    /// It has its first line.
+    /// It has its first line or report.
     Started,
+    /// It waits to start, or to be tried again.
+    Waiting,
     /// It hangs, or is lost.
     Stalled,
     /// It runs again, after a hang or after its end.
@@ -175,7 +177,7 @@ impl RunEvent {
         let RunKey { by, run } = &self.locator.key;
         let subject = if self.run.is_lost_with_node() { String::new() } else { format!("{by}={run}") };
         let hash = xxhash_rust::xxh3::xxh3_64(format!("{subject}\n{status}\n{signature}").as_bytes());
-        status.is_incident().then(|| format!("{hash:016x}"))
+        self.run.is_incident().then(|| format!("{hash:016x}"))
     }
 
     /// Reads an entry, or returns `None` if a later release wrote a kind of event that this one does not know.
@@ -290,7 +292,7 @@ impl EventReader {
 /// # Errors
 /// See [`Analyzer::summarize`].
 pub async fn seen(analyzer: &Analyzer, run: &Run, now: Timestamp) -> Result<Option<Seen>> {
-    if !run.status.is_incident() {
+    if !run.is_incident() {
         return Ok(None);
     }
 

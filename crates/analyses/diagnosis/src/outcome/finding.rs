@@ -27,7 +27,11 @@ pub enum Status {
     Lost,
     /// A person stopped it.
     Cancelled,
-    /// It logged recently.
+    /// An attempt has failed, and its platform will start another.
+    Retrying,
+    /// It was submitted, and does not run yet.
+    Waiting,
+    /// Its platform says that it runs, or it logged recently.
     Running,
     /// It no longer logs, and no line says why.
     Stopped,

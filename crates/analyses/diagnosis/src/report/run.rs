@@ -1,8 +1,9 @@
 //! The results of a diagnosis, as the HTTP API and the command line present them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skald_formats::state_report::State;
 use skald_patterns::Extent;
 
 use crate::cause::diagnosis::Diagnosis;
@@ -55,6 +56,9 @@ pub struct Run {
     pub service: String,
     /// How it ended.
     pub status: Status,
+    /// What its platform says. Without one, the status is inferred from its lines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub platform: Option<Platform>,
     /// The first finding in one line, or empty.
     pub cause: String,
     /// The kind of the cause, if the run failed.
@@ -102,6 +106,30 @@ pub struct Run {
     pub query: String,
     /// Like `query`, but includes lines of the same processes that do not name a run, such as tracebacks.
     pub context_query: String,
+}
+
+/// What a platform has last [reported](skald_formats::state_report) about a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Platform {
+    /// Its name, such as `Kubernetes`, or empty.
+    pub name: String,
+    /// Its identity of the run.
+    pub id: String,
+    /// The state of the run.
+    pub state: State,
+    /// Its word for why the run is in that state, or empty.
+    pub reason: String,
+    /// Its sentence for that reason, or empty.
+    pub message: String,
+    /// The exit code of the run, or of the part that has failed.
+    pub exit_code: Option<i32>,
+    /// Whether the run will wait until a person acts.
+    pub needs_action: bool,
+    /// The CronJob or DAG that has started the run, or empty.
+    pub schedule: String,
+    /// The run's pages in other tools, by the name of the tool.
+    pub links: BTreeMap<String, String>,
 }
 
 /// A rank of a run, or a pod whose lines have no rank.
@@ -204,6 +232,12 @@ impl Run {
                 .trim_end()
                 .to_owned(),
         )
+    }
+
+    /// Returns `true` if its owner should be told.
+    pub fn is_incident(&self) -> bool {
+        let needs_action = self.platform.as_ref().is_some_and(|platform| platform.needs_action);
+        self.status.is_incident() || (self.status == Status::Waiting && needs_action)
     }
 
     /// Returns `true` if it is lost along with everything else on its node.
