@@ -195,6 +195,49 @@ impl fmt::Display for State {
     }
 }
 
+/// Returns the number of GPUs in one of Slurm's lists of trackable resources, such as `cpu=8,gres/gpu=4` or `gres:gpu:a100:4`.
+pub fn count_gpus(resources: &str) -> u32 {
+    let mut total = None;
+    let mut by_type = 0u32;
+    for resource in resources.split(',') {
+        let name = resource.trim_start_matches("gres").trim_start_matches([':', '/']);
+        let mut parts = name.split([':', '=']);
+        if parts.next() != Some("gpu") {
+            continue;
+        }
+
+        let parts: Vec<_> = parts.collect();
+        let count = parts.last().and_then(|count| count.parse().ok());
+        match (parts.len(), count) {
+            (0, _) => total = Some(1),
+            (1, Some(count)) => total = Some(count),
+            _ => by_type = by_type.saturating_add(count.unwrap_or(1)),
+        }
+    }
+    // An allocation lists both the total and each type.
+    total.unwrap_or(by_type)
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_gpus_in_each_notation() {
+        for (resources, gpus) in [
+            ("cpu=8,gres/gpu:a100=4,gres/gpu=4,gres/gpumem=80", 4),
+            ("gres:gpu:2", 2),
+            ("gres/gpu:a100:2,gres/gpu:v100:1", 3),
+            ("gres:gpu", 1),
+            ("gpu:a100", 1),
+            ("cpu=1,node=1", 0),
+            ("N/A", 0),
+        ] {
+            assert_eq!(count_gpus(resources), gpus, "{resources}");
+        }
+    }
 }
