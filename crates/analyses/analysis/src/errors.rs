@@ -142,7 +142,7 @@ pub async fn identify(analyzer: &Analyzer, entries: &[LogEntry]) -> Result<Vec<I
 
 /// Returns the lines with the level of an error, and the others that have a stack trace or may begin one.
 fn error_lines(selection: &Selection) -> [Selection; 2] {
-    let traces = r#"|= "Exception" or "Error" or "Traceback" |~ `\n(?:\t| {3,4})at |\n  File "|\w(?:Error|Exception): `"#;
+    let traces = r#"|= "Exception" or "Error" or "Traceback" |~ `\n(?:\t| {3,})at |\n  File "|\w(?:Error|Exception): `"#;
     [format!("| {LEVEL}=~`{ERROR_LEVELS}`"), format!("{traces} | {LEVEL}!~`{ERROR_LEVELS}`")]
         .map(|stages| selection.with_stages(&stages))
 }

@@ -8,7 +8,12 @@ use crate::exception::Chain;
 use crate::level::{DETECTED_LEVEL, Level};
 use crate::line_time::{self, LineTime};
 use crate::origin::Origin;
+use crate::pattern::Pattern;
 use crate::{Exception, rank, rows, signature};
+
+/// The header of ASP.NET Core's console or of `java.util.logging`, which is a row of its own.
+static HEADER_ROW: Pattern =
+    Pattern::new(r"^(?:[a-z]{4}: \S+\[\d+\]|\w{3} \d+, \d{4} [\d:]+.{1,3}[AP]M \S+ \S+)$");
 
 /// What a program logged in one call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +45,11 @@ impl Record {
 
         let rows = rows::split([&*text]);
         let Chain { exceptions, first_row, .. } = Chain::new(&rows);
-        let statement: Vec<_> =
+        let mut statement: Vec<_> =
             rows[..first_row.unwrap_or(rows.len())].iter().map(|row| row.text.trim()).collect();
+        if statement.len() > 1 && HEADER_ROW.is_match(statement[0]) {
+            statement.remove(0);
+        }
         let message = match exceptions.first() {
             Some(exception) if statement.is_empty() => signature::title(&exception.kind, &exception.message),
             _ => statement.join("\n"),

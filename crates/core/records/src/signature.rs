@@ -25,7 +25,7 @@ static VARIABLE: Pattern = Pattern::new(concat!(
 ));
 /// The value of a key, and a quoted name, unless it names a part of the program, a command or a kind of error.
 static VALUE: Pattern = Pattern::new(concat!(
-    r#"(?<keep>(?:Error:|\b(?i:named?|attribute|argument|class|method|property|variable|column|field|table|relation|constraint):?) (?:'[^' ]*'|"[^" ]*")"#,
+    r#"(?<keep>(?:Error:|\b(?i:named?|module|attribute|argument|class|method|property|variable|column|field|table|relation|constraint):?) (?:'[^' ]*'|"[^" ]*")"#,
     r#"|Command '\['[^' ]*'|['"]\w+(?i:error|exception)['"])"#,
     r#"|(?<before>\w=)[^\s"',)\]]+|\B'[^' ]+'\B|\B"[^" ]+"\B"#,
 ));

@@ -52,8 +52,6 @@ struct Writer {
     hits: Extent,
     /// Whether it has traces that are stored line by line.
     is_loose: bool,
-    /// Whether a hit is a routine line, or continues one.
-    needs_routine: bool,
 }
 
 #[derive(Default)]
@@ -68,6 +66,8 @@ pub(super) struct Survey {
     outcomes: FxHashMap<u64, Vec<Option<u64>>>,
     /// The outlines of the hits that were found in a record of several lines.
     parts: FxHashSet<u64>,
+    /// Whether a hit is a routine line, or continues one.
+    needs_routine: bool,
     context_lines: usize,
     /// The size of the labels of `writers`.
     label_bytes: usize,
@@ -150,7 +150,7 @@ impl Survey {
 
             // Without its first line, the rows of a routine record would seem to continue the error before them.
             let writer = &self.writers[&hit.writer];
-            let stages = if is_first_of_outline || writer.needs_routine { "" } else { WITHOUT_ROUTINE };
+            let stages = if is_first_of_outline || self.needs_routine { "" } else { WITHOUT_ROUTINE };
             let reach = Reach {
                 lines_before: LINES_BEFORE,
                 lines_after: LINES_AFTER,
@@ -213,16 +213,11 @@ impl Survey {
             let writer = self.writers.entry(id).or_insert_with(|| {
                 self.label_bytes +=
                     entry.labels.stream.packed().len() + entry.labels.structured_metadata.packed().len();
-                Writer {
-                    labels: entry.labels.clone(),
-                    hits: Extent::default(),
-                    is_loose: false,
-                    needs_routine: false,
-                }
+                Writer { labels: entry.labels.clone(), hits: Extent::default(), is_loose: false }
             });
             writer.hits.add(entry.timestamp);
             writer.is_loose |= class.is_some_and(|class| class.is_fragment);
-            writer.needs_routine |= may_be_part && is_routine(entry);
+            self.needs_routine |= may_be_part && is_routine(entry);
         }
     }
 
@@ -237,7 +232,7 @@ impl Survey {
                 && let Some(writer) = self.writers.get_mut(&id)
             {
                 writer.is_loose = true;
-                writer.needs_routine |= has_news && is_routine(&entries[0]);
+                self.needs_routine |= has_news && is_routine(&entries[0]);
             }
 
             if has_news && (!may_be_cut || entries.iter().any(|entry| key(entry) == anchor)) {

@@ -26,6 +26,9 @@ const MAX_HELD_BELOW_FRAMES: usize = 16;
 const MAX_HELD_STATEMENT: usize = 4;
 /// The consecutive rows of no known kind that continue a framed record.
 const MAX_BARE_ROWS: usize = 1000;
+/// How much of an exception's row is compared with another, and how much of such rows a record keeps.
+const LEAD_BYTES: usize = 200;
+const MAX_NAMED_BYTES: usize = 4096;
 /// The line before and after torchrun's failure report.
 const REPORT_RULE: &str = "==========";
 
@@ -38,6 +41,8 @@ static COMPLAINT: Pattern = Pattern::new(
 static PRINTED: Pattern = Pattern::new(
     r"(?i:\b(?:step|epoch|iter|iteration|loss)\W{0,3}\d)|^(?:slurmstepd|srun: )|\b(?:Killed|Segmentation fault|core dumped)\b",
 );
+
+static PRINTED_ERROR: Pattern = Pattern::new("^(?i:error|fatal): ");
 
 /// What becomes of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +84,8 @@ pub(super) struct State {
     is_relayed: bool,
     level: Option<Level>,
     is_framed: bool,
+    /// The beginnings of the first line, and of the exceptions before the first frame.
+    named: String,
     /// Whether the first line is an error, or announces further rows.
     may_go_on: bool,
     /// Whether the last line calls for another, as one does that ends with a colon.
@@ -269,6 +276,7 @@ impl State {
             is_relayed: false,
             level: line.header.level,
             is_framed: line.is_framed(),
+            named: beginning(line.text).to_owned(),
             may_go_on: line.level().is_error() || line.announces_rows(),
             expects_more: part != Part::Start && line.text.ends_with(':'),
             mixed: 0,
@@ -330,8 +338,13 @@ impl State {
         }
         // Only adjacent rows continue an error that is not framed.
         self.may_go_on &= self.is_framed || is_continuation || step == Step::Take;
+        if self.head.is_some() && line.is_exception() && self.named.len() < MAX_NAMED_BYTES {
+            self.named.push_str(lead(line.text));
+        }
         self.blanks = 0;
         self.expects_more = match self.section {
+            // Node points at the code before it names the exception.
+            Section::Statement { .. } if line.syntax.part == Part::Filler => true,
             // Syslog removes the indentation of the code that follows a frame.
             Section::Traceback { .. } => line.is_frame() && !line.text.starts_with(' '),
             _ => line.text.ends_with(':') || line.text.ends_with("\"\"\""),
@@ -341,15 +354,24 @@ impl State {
 
     /// Returns `true` if `line` belongs to the record although no syntax of a trace says so.
     fn is_continued_by(&self, line: &Line<'_>) -> bool {
-        let is_statement = matches!(self.section, Section::Statement { .. });
-        let has_trace = !is_statement && self.section != Section::Exception;
+        let has_trace = !matches!(self.section, Section::Statement { .. } | Section::Exception);
         let is_open = if self.is_framed {
             self.may_go_on || has_trace
         } else {
-            self.may_go_on && is_statement && self.is_indented(line)
+            self.may_go_on && !has_trace && self.is_indented(line)
         };
-        let is_late_prelude = line.syntax.part == Part::Prelude && !(is_statement && self.held == 0);
-        is_open && !is_late_prelude && !self.is_relayed && self.held < MAX_BARE_ROWS && line.is_bare()
+
+        // Another error that the program has printed must not be hidden in this record. Some loggers print one exception twice.
+        let is_awaited =
+            !has_trace && (self.held == 0 || self.expects_more) && self.level.is_none_or(Level::is_error);
+        let is_exception = has_trace && line.is_exception() && !self.is_indented(line);
+        let begins_error = line.syntax.part == Part::Prelude
+            || ((is_exception || PRINTED_ERROR.is_match(line.text)) && !self.named.contains(lead(line.text)));
+        is_open
+            && (is_awaited || !begins_error)
+            && !self.is_relayed
+            && self.held < MAX_BARE_ROWS
+            && line.is_bare()
     }
 
     /// Returns `true` if `line` is another call of a logger.
@@ -513,6 +535,10 @@ impl State {
     fn hold(&self, max: usize) -> Step {
         if self.held < max { Step::Hold } else { Step::End }
     }
+}
+
+fn lead(text: &str) -> &str {
+    &text[..text.floor_char_boundary(LEAD_BYTES)]
 }
 
 /// Python's dumps of threads have a heading, and no exception.

@@ -230,10 +230,11 @@ impl<'r> Renderer<'r> {
         }
 
         let filters = self.subscription.query.split_once('}').unwrap_or_default().1;
-        // The fields of a long line would displace its message.
-        let message = (line.len() > EXCERPT_BYTES
+        // The fields of a long line would displace its message, and so would a header that is a row of its own.
+        let first_row = own.message.lines().next().unwrap_or_default();
+        let message = ((line.len() > EXCERPT_BYTES || (own.exceptions.is_empty() && line.contains('\n')))
             && !excerpt(&line, filters)
-                .contains(&own.message[..own.message.floor_char_boundary(EXCERPT_BYTES / 4)]))
+                .contains(&first_row[..first_row.floor_char_boundary(EXCERPT_BYTES / 4)]))
         .then(|| excerpt(&own.message, filters));
         let mut shown: Vec<_> = own
             .exceptions
