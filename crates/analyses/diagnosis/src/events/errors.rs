@@ -191,6 +191,10 @@ impl Message {
 
         let (kind, rest) =
             head.split_once(": ").filter(|(kind, _)| !kind.contains(' ')).unwrap_or(("", head));
+        // NCCL only passes this on, so its own words would make it seem a fault of the network.
+        if reason.starts_with("Cuda failure") {
+            return Self { role: Role::Specific, headline: Length::Headline.shorten(&title(kind, reason)) };
+        }
         let headline = Length::Headline.shorten(&format!("{} ({rest})", title(kind, reason)));
         let is_own = !matches!(known::category(reason), Category::Network | Category::Unknown);
         Self { role: if is_own { Role::Specific } else { Role::for_message(&headline) }, headline }

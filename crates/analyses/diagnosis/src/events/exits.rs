@@ -11,6 +11,7 @@ use crate::reading::workers::{Roster, WorkerId};
 const SIGINT: i32 = 2;
 const SIGABRT: i32 = 6;
 const SIGKILL: i32 = 9;
+const SIGSEGV: i32 = 11;
 const SIGTERM: i32 = 15;
 /// Shells and container runtimes report a signal as this exit code plus its number.
 const SIGNAL_EXIT_BASE: i32 = 128;
@@ -23,12 +24,12 @@ const SIGNALS: [(i32, &str); 9] = [
     (7, "SIGBUS"),
     (8, "SIGFPE"),
     (SIGKILL, "SIGKILL"),
-    (11, "SIGSEGV"),
+    (SIGSEGV, "SIGSEGV"),
     (SIGTERM, "SIGTERM"),
 ];
 
 static CODE: Pattern = Pattern::new(r"(?i)^.*(?:code|status|return value|\brc)[ =:]+(-?\d{1,9})");
-static SIGNAL: Pattern = Pattern::new(r"signal (\w+)|: (Killed|Out Of Memory|Terminated)");
+static SIGNAL: Pattern = Pattern::new(r"signal (\w+)|: (Killed|Out Of Memory|Terminated|Segmentation fault)");
 static RANK: Pattern = Pattern::new(r"(?:[Pp]rocess|rank|task) (\d+)[ :]");
 static LOCAL_RANK: Pattern = Pattern::new(r"local_rank: (\d+)");
 /// The row of torchrun's report that precedes the exit code.
@@ -116,6 +117,7 @@ fn signal_from_text(text: &str) -> Option<i32> {
     match SIGNAL.capture(text)? {
         "Killed" | "Out Of Memory" => Some(SIGKILL),
         "Terminated" => Some(SIGTERM),
+        "Segmentation fault" => Some(SIGSEGV),
         name => match SIGNALS.iter().find(|(_, known)| *known == name) {
             Some((number, _)) => Some(*number),
             None => name.parse().ok(),

@@ -38,7 +38,7 @@
   example: 'torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2.00 GiB'
 
 - name: full shared memory
-  pattern: '(?i)(out of|insufficient) shared memory'
+  pattern: '(?i)(workers are out of|insufficient) shared memory|/dev/shm.*no space left'
   category: out_of_memory
   verdict: fix_first
   advice: Enlarge /dev/shm, or use fewer workers.

@@ -135,6 +135,8 @@ fn a_stated_end_outranks_a_guess_from_a_word() {
         ("Killed\nCommand exited with code 143", "ended by SIGTERM", Category::Unknown),
         ("Killed\nCommand exited with code 3", "exited with code 3", Category::Unknown),
         ("Killed\nCommand exited with code 137", "Killed", Category::OutOfMemory),
+        ("Killed\nCommand terminated by signal 11", "ended by SIGSEGV", Category::Code),
+        ("Process finished with exit code 139", "ended by SIGSEGV", Category::Code),
         ("ERROR no libcuda.so here\nCommand exited with code 139", "ended by SIGSEGV", Category::Code),
     ] {
         let run = diagnose(log);

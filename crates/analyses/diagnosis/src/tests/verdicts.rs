@@ -55,6 +55,13 @@ fn advice_is_specific_to_the_cause_or_absent() {
 }
 
 #[test]
+fn a_failure_of_cuda_within_nccl_is_not_one_of_the_network() {
+    let run =
+        diagnose("!DistBackendError: NCCL error\nLast error:\nCuda failure 'the driver is insufficient'");
+    assert_eq!(run.category, Some(Category::Unknown), "{}", run.cause);
+}
+
+#[test]
 fn a_known_failure_matches_the_whole_message() {
     let nccl = "torch.distributed.DistBackendError: NCCL error in: group.cpp:7, unhandled system error, NCCL version 2.21\n\
                 ncclSystemError: System call (e.g. socket, malloc) or external library call failed or device error.\nLast error:";
