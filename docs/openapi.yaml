@@ -1342,7 +1342,10 @@ components:
     Run:
       type: object
       properties: {id: {type: string}, by: {type: string}, service: {type: string},
-        status: {enum: [running, succeeded, failed, diverged, stalled, lost, cancelled, stopped, unknown]}, cause: {type: string},
+        status: {enum: [waiting, running, retrying, succeeded, failed, diverged, stalled, lost, cancelled, stopped, unknown]}, cause: {type: string},
+        platform: {type: object, properties: {name: {type: string}, id: {type: string}, reason: {type: string}, message: {type: string},
+          state: {enum: [waiting, running, retrying, ended, cancelled, succeeded, failed]}, exit_code: {type: [integer, "null"]},
+          needs_action: {type: boolean}, schedule: {type: string}, links: {$ref: "#/components/schemas/Labels"}}},
         category: {enum: [out_of_memory, hardware, network, code, data, time_limit, preempted, unknown, null]}, signature: {type: string},
         confidence: {enum: [high, medium, low, null]}, node: {type: string}, nodes: {$ref: "#/components/schemas/Strings"},
         verdict: {enum: [retry, retry_elsewhere, fix_first, unknown, null]}, advice: {type: string}, link: {type: string},

@@ -10,6 +10,8 @@ export interface Run {
   by: string
   service: string
   status: string
+  /** Absent if the status is inferred from the log. */
+  platform?: Platform
   cause: string
   category: string | null
   confidence: 'high' | 'medium' | 'low' | null
@@ -39,6 +41,17 @@ export interface Run {
   ranks: number
   query: string
   context_query: string
+}
+
+export interface Platform {
+  name: string
+  state: string
+  reason: string
+  message: string
+  exit_code: number | null
+  needs_action: boolean
+  schedule: string
+  links: Record<string, string>
 }
 
 export const STATES = {

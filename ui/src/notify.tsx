@@ -22,6 +22,7 @@ import {
   groupName,
   grouping,
   isPerOccurrence,
+  outcomeName,
   runEventsQuery,
   toRuleGroup,
 } from './subscription'
@@ -62,7 +63,7 @@ function fromView(): Subscription {
   const hasStatus = RUN_STATUSES.includes(runStatus)
   return {
     ...runs,
-    name: `${hasStatus ? `Runs that ${runStatus}` : 'Problems of runs'}${filter && `: ${filter}`}`,
+    name: `${hasStatus ? `Runs that ${outcomeName(runStatus)}` : 'Problems of runs'}${filter && `: ${filter}`}`,
     search: filter,
     selector: text && extractSelector(query.value),
     statuses: hasStatus ? runStatus : DEFAULTS.statuses,
@@ -311,7 +312,7 @@ function Outcomes({ statuses, onChange }: { statuses: string; onChange: (statuse
       {RUN_STATUSES.map((status) => (
         <label class="checkbox">
           <input type="checkbox" checked={chosen.includes(status)} onChange={() => onChange(toggle(status))} />
-          {status}
+          {outcomeName(status)}
         </label>
       ))}
     </div>

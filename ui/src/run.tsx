@@ -18,6 +18,8 @@ import { Timeline } from './timeline'
 /** A run that has failed may be retried. */
 const REFRESH_INTERVALS_MS: Record<string, number> = {
   running: 5000,
+  waiting: 15_000,
+  retrying: 15_000,
   diverged: 15_000,
   stalled: 15_000,
   lost: 60_000,
@@ -46,6 +48,7 @@ export function RunPage() {
       ) : (
         <>
           <Actions report={report} />
+          <PlatformState report={report} />
           <Warnings warnings={error ? [`not up to date: ${error}`] : report.warnings} />
           <Findings report={report} span={span} />
           {report.findings.every(({ recovered }) => recovered) && <LastLines report={report} />}
@@ -66,6 +69,41 @@ export function RunPage() {
         </>
       )}
     </div>
+  )
+}
+
+/** Whoever can push logs can name a link, so only web pages are linked, and each shows its host. */
+function PlatformState({ report: { platform } }: { report: Report }) {
+  if (!platform)
+    return (
+      <p class="muted">
+        This status is inferred from the log. With <code>skald push --exec</code> or the collector, the platform
+        reports it.
+      </p>
+    )
+  const { name, state, reason, message, exit_code, schedule, links } = platform
+  const words = [state, reason, exit_code != null && `exit code ${exit_code}`].filter(Boolean).join(', ')
+  const pages = Object.entries(links).filter(([, url]) => /^https?:\/\//.test(url) && URL.canParse(url))
+  return (
+    <p class="run-actions">
+      <span>
+        <b>{name || 'Platform'}:</b> {words}
+        {message && `. ${message}`}
+      </span>
+      {schedule && (
+        <ViewLink
+          title="List the runs of this schedule"
+          change={{ ...pageView('runs'), sums: '', runStatus: '', runCategory: '', runSearch: schedule }}
+        >
+          Schedule {schedule}
+        </ViewLink>
+      )}
+      {pages.map(([tool, url]) => (
+        <a href={url} target="_blank" rel="noopener noreferrer">
+          <bdi>{tool}</bdi> ({new URL(url).host})
+        </a>
+      ))}
+    </p>
   )
 }
 

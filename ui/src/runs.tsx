@@ -27,6 +27,7 @@ import {
   STATUSES,
   type SortValue,
   categoryName,
+  causeOrReason,
   differingSettings,
   groupRuns,
   matchesSearch,
@@ -349,7 +350,11 @@ function Header({ column, direction }: { column: Column; direction: number }) {
 
 export const Outcome = ({ run, text }: { run: Run; text: string }) => (
   <span title={text}>
-    <b class={`run-status is-${run.status}`}>{run.status}</b>{' '}
+    <b
+      class={`run-status is-${run.status}${run.status === 'waiting' && run.platform?.needs_action ? ' needs-action' : ''}`}
+    >
+      {run.status}
+    </b>{' '}
     {run.category && <span class="run-category">{categoryName(run.category)}</span>} {text}
   </span>
 )
@@ -379,7 +384,7 @@ function RunRow({ run, details }: { run: Run; details: Column[] }) {
       </td>
       <td class="outcome" onClick={() => getSelection()?.isCollapsed !== false && navigate(runPage)}>
         <div>
-          <Outcome run={run} text={run.cause} />
+          <Outcome run={run} text={causeOrReason(run)} />
         </div>
       </td>
       {details.map((column) => (

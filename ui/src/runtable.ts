@@ -8,6 +8,8 @@ export const STATUSES = [
   'diverged',
   'stalled',
   'lost',
+  'waiting',
+  'retrying',
   'running',
   'cancelled',
   'stopped',
@@ -25,6 +27,12 @@ const COMMON_SETTINGS = /batch.?size|^lr$|learning.rate/i
 export type SortValue = string | number | null | undefined
 
 export const categoryName = (category: string) => category.replaceAll('_', ' ')
+
+/** Returns the cause, or if the run has none and is held up, its platform's reason for that. */
+export function causeOrReason({ cause, status, platform }: Run): string {
+  if (cause || !platform || !['waiting', 'retrying'].includes(status)) return cause
+  return [platform.reason, platform.message].filter(Boolean).join(': ')
+}
 
 /** Returns the groups of the server's summaries that `run` is in, as `node=gpu1`. */
 function groupNames(run: Run): string[] {
@@ -48,6 +56,8 @@ export function matchesSearch(run: Run, search: string): boolean {
     run.cause,
     run.owner,
     run.job_name,
+    run.platform?.reason,
+    run.platform?.schedule,
     run.service,
     run.files[0],
   ]

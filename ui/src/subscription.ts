@@ -21,9 +21,12 @@ const RUN_EVENTS = {
   stalled: 'stalled',
   lost: 'stalled',
   diverged: 'diverged|ended',
+  waiting: 'waiting',
   succeeded: 'ended',
 }
 export const RUN_STATUSES = Object.keys(RUN_EVENTS)
+/** Of the runs that wait, a subscription has only those that need a person. */
+export const outcomeName = (status: string) => (status === 'waiting' ? 'cannot start' : status)
 
 export interface Subscription {
   name: string
@@ -50,7 +53,7 @@ export const DEFAULTS: Subscription = {
   subject: 'lines',
   search: '',
   selector: '',
-  statuses: 'failed,stalled,lost,diverged',
+  statuses: 'failed,stalled,lost,diverged,waiting',
   view: '',
   condition: 'any',
   threshold: '10',
@@ -112,6 +115,9 @@ export function runEventsQuery({ search, selector, statuses }: Subscription): st
       .map(([label, field]) => `${label}="${field}"`)
       .join(', ')}`,
     `| ${changes.join(' or ')}`,
+    ...(statuses.includes('waiting')
+      ? ['| json e_incident="incident" | e_status!="waiting" or e_incident!=""']
+      : []),
     ...search.split(/\s+/).filter(Boolean).map(runFilter),
   ].join(' ')
 }

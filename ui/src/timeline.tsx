@@ -10,6 +10,7 @@ const MAX_LANES = 16
 const MAX_MOMENTS = 30
 /** The events of the monitor that no line of the run tells. */
 const EVENTS: Record<string, string> = {
+  waiting: 'Waiting for its platform to start it',
   stalled: 'Skald reported it as stalled or lost',
   diverged: 'Skald reported it as diverged',
   interrupted: 'Restarted after a failure',

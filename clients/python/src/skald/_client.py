@@ -33,7 +33,7 @@ RETRY_SECONDS = 30
 MAX_FRAME_BYTES = 64 << 20
 
 Parser = Literal["json", "logfmt"]
-Status = Literal["failed", "diverged", "stalled", "lost", "cancelled", "running", "stopped", "succeeded"]
+Status = Literal["failed", "diverged", "stalled", "lost", "cancelled", "retrying", "waiting", "running", "stopped", "succeeded"]
 GroupBy = Literal["node", "owner", "category"]
 
 

@@ -34,6 +34,8 @@ class Diagnosis:
         self.response = response
         self.id: str = response["id"]
         self.status: str = response["status"]
+        #: What the platform says, with its `reason`, `message`, `schedule` and `links`. `None` if the status is inferred from the log.
+        self.platform: dict[str, Any] | None = response.get("platform")
         self.category: str | None = response["category"]
         self.cause: str = response["cause"]
         #: How sure the cause is: `high`, `medium` or `low`.

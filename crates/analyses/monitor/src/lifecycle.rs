@@ -41,6 +41,7 @@ impl Phase {
         let is_gone = absence > MAX_ABSENCE;
 
         let has_ended = match run.status {
+            Status::Waiting | Status::Retrying => false,
             Status::Failed | Status::Cancelled | Status::Stopped | Status::Unknown => true,
             // A script may go on to its next program.
             Status::Succeeded => is_scheduled != Some(true) || is_gone,

@@ -44,7 +44,7 @@ pub struct Args {
     /// Explain this run
     #[arg(long, value_name = "RUN")]
     run: Option<String>,
-    /// List only runs with a status: failed, diverged, stalled, lost, cancelled, running, stopped, succeeded
+    /// List only runs with a status: failed, diverged, stalled, lost, cancelled, retrying, waiting, running, stopped, succeeded
     #[arg(long, value_delimiter = ',', value_parser = parse_variant::<Status>)]
     status: Vec<Status>,
     #[arg(long, value_delimiter = ',', value_parser = parse_variant::<Category>)]

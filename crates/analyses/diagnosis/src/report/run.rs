@@ -212,6 +212,20 @@ impl Diagnosis {
     }
 }
 
+/// Prints a line such as `Kubernetes: failed, BackoffLimitExceeded, exit code 1. Job has reached the specified backoff limit`.
+impl std::fmt::Display for Platform {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", if self.name.is_empty() { "Platform" } else { &self.name }, self.state)?;
+        if !self.reason.is_empty() {
+            write!(f, ", {}", self.reason)?;
+        }
+        if let Some(code) = self.exit_code {
+            write!(f, ", exit code {code}")?;
+        }
+        self.message.lines().next().map_or(Ok(()), |message| write!(f, ". {message}"))
+    }
+}
+
 impl Run {
     /// Returns its ID, and the name of its job if that says more, as in `4711 (finetune)`.
     pub fn title(&self) -> String {
@@ -232,6 +246,23 @@ impl Run {
                 .trim_end()
                 .to_owned(),
         )
+    }
+
+    /// Returns its cause, or if it has none and does not run yet, the platform's reason for that.
+    pub fn cause_or_reason(&self) -> String {
+        let is_held = self.cause.is_empty() && matches!(self.status, Status::Waiting | Status::Retrying);
+        self.platform.as_ref().filter(|_| is_held).map_or_else(|| self.cause.clone(), ToString::to_string)
+    }
+
+    /// Returns the CronJob or DAG that has started it.
+    pub fn schedule(&self) -> Option<&str> {
+        Some(self.platform.as_ref()?.schedule.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// Unless a platform reports on it, returns a line that says so, and what to do about it.
+    pub fn describe_inference(&self) -> Option<&'static str> {
+        let note = "This status is inferred from the log. With skald push --exec or the collector, the platform reports it.";
+        self.platform.is_none().then_some(note)
     }
 
     /// Returns `true` if its owner should be told.

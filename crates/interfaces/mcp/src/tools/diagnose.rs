@@ -67,6 +67,15 @@ impl Tool for DiagnoseRun {
         if let Some(job) = run.usage.describe() {
             response.row(&lines::indent(&job));
         }
+        if let Some(platform) = &run.platform {
+            response.row(&lines::indent(&platform.to_string()));
+            let links = platform.links.iter().map(|(tool, url)| (tool.as_str(), url.as_str()));
+            for (name, value) in run.schedule().map(|name| ("schedule", name)).into_iter().chain(links) {
+                response.row(&lines::indent(&format!("{name}: {value}")));
+            }
+        } else {
+            response.note("The status is inferred from the log.");
+        }
         if run.status == Status::Stopped {
             response.note("No line was recognized as a success or a failure. Judge by the last lines.");
         }

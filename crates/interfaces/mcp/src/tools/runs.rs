@@ -29,7 +29,7 @@ const MIN_RUNS_PER_SHARED_CAUSE: usize = 2;
 pub(super) struct Runs {
     #[serde(flatten)]
     selection: SelectionArgs,
-    /// failed, diverged, stalled, lost, cancelled, running, stopped (log ends without a verdict) or succeeded
+    /// failed, diverged, stalled, lost, cancelled, retrying, waiting, running, stopped (log ends without a verdict) or succeeded
     #[schemars(with = "Option<String>")]
     status: Option<Status>,
     /// Only runs with this text in their name, cause or category (out_of_memory, time_limit, preempted, hardware, network, data, code)
@@ -165,8 +165,9 @@ pub(super) fn row(run: &Run) -> String {
     if let Some(loss) = run.facts.loss {
         let _ = write!(row, " last loss {}", lines::number(loss));
     }
-    if !run.cause.is_empty() {
-        let _ = write!(row, ": {}", lines::indent(&run.cause));
+    let cause = run.cause_or_reason();
+    if !cause.is_empty() {
+        let _ = write!(row, ": {}", lines::indent(&cause));
     }
     row
 }

@@ -26,7 +26,7 @@ pub(super) fn list(out: &mut impl Write, runs: &[Run], zone: Zone) -> io::Result
             format_minutes(run.last.0, zone),
             or_dash(run.facts.duration_seconds.map(format_duration)),
             or_dash(run.facts.loss.map(format_loss)),
-            printable(&run.cause),
+            printable(&run.cause_or_reason()),
         ]
     });
 
@@ -139,6 +139,13 @@ pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) ->
     writeln!(out, "{}: {}{category}{node}", printable(&run.id), run.status)?;
     if let Some(job) = run.usage.describe() {
         writeln!(out, "{}", printable(&job))?;
+    }
+    if let Some(platform) = &run.platform {
+        writeln!(out, "{}", printable(&platform.to_string()))?;
+        let links = platform.links.iter().map(|(tool, url)| (tool.as_str(), url.as_str()));
+        for (name, value) in run.schedule().map(|name| ("Schedule", name)).into_iter().chain(links) {
+            writeln!(out, "{}", printable(&format!("{name}: {value}")))?;
+        }
     }
     if run.status == Status::Stopped {
         writeln!(out, "The log ends, and no line says whether the run completed or failed.")?;
