@@ -117,12 +117,9 @@ data:
         - __meta_kubernetes_pod_label_training_kubeflow_org_job_name
         - __meta_kubernetes_pod_label_batch_kubernetes_io_job_name
         target_label: job_name
-      - regex: Job;DeadlineExceeded;(.+)
-        source_labels:
-        - __meta_kubernetes_event_kind
-        - __meta_kubernetes_event_reason
-        - __meta_kubernetes_event_name
-        target_label: job_name
+      - source_labels:
+        - __meta_kubernetes_pod_label_batch_kubernetes_io_controller_uid
+        target_label: job_uid
       - regex: (.+);(.+);(.+)
         replacement: $1/$2/$3
         source_labels:
@@ -194,12 +191,9 @@ data:
         - __meta_kubernetes_pod_label_training_kubeflow_org_job_name
         - __meta_kubernetes_pod_label_batch_kubernetes_io_job_name
         target_label: job_name
-      - regex: Job;DeadlineExceeded;(.+)
-        source_labels:
-        - __meta_kubernetes_event_kind
-        - __meta_kubernetes_event_reason
-        - __meta_kubernetes_event_name
-        target_label: job_name
+      - source_labels:
+        - __meta_kubernetes_pod_label_batch_kubernetes_io_controller_uid
+        target_label: job_uid
       - regex: (.+);(.+);(.+)
         replacement: $1/$2/$3
         source_labels:
@@ -1503,7 +1497,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "{__event__=\"run\"} | json id, owner, status, cause | owner=~`$owner` | status=~\"failed|stalled|lost|diverged\" | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
+              "expr": "{__event__=\"run\"} | json id, owner, status, cause, incident | owner=~`$owner` | incident!=`` | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
               "queryType": "range"
             }
           ],
@@ -2630,6 +2624,12 @@ data:
         expr: '{__event__="run"} |= `"status":"diverged"`'
         labels:
           severity: warning
+      - alert: RunCannotStart
+        annotations:
+          skald_subscription: all
+        expr: '{__event__="run"} |= `"status":"waiting"` |= `"incident":`'
+        labels:
+          severity: warning
       - alert: NodeSuspect
         annotations:
           description: 'In the last 7 days: {{ $labels.evidence }}'
@@ -2653,6 +2653,9 @@ rules:
   - apiGroups: [""]
     resources: [pods, events]
     verbs: [get, list, watch]
+  - apiGroups: [batch]
+    resources: [jobs]
+    verbs: [list, watch]
 ---
 # Source: skald/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -2713,7 +2716,7 @@ subjects:
 
 ---
 # Source: skald/templates/collector.yaml
-# Leader election: only the collector that holds the Lease ships the cluster's events.
+# Leader election: only the collector that holds the Lease ships the cluster's events and reports on its Jobs.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -2840,7 +2843,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: f4a727463611a9a82a533579fe4eb0d14b2bf85caf073d17eab459b210fe6727
+        checksum/config: b4eca753c87f0633f55ea50fa9f6448927a781bb035ded3445ac449650c6938b
         checksum/secrets: 7e9a0f0eceb609457af2a8ebefde1cf832ccdd8a0bee6bf48f5cf1f875aa47bb
         prometheus.io/port: "9080"
         prometheus.io/scrape: "true"

@@ -1296,7 +1296,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "{__event__=\"run\"} | json id, owner, status, cause | owner=~`$owner` | status=~\"failed|stalled|lost|diverged\" | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
+              "expr": "{__event__=\"run\"} | json id, owner, status, cause, incident | owner=~`$owner` | incident!=`` | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
               "queryType": "range"
             }
           ],

@@ -10,6 +10,7 @@
 mod ledger;
 mod occurrence;
 pub(crate) mod render;
+mod schedule;
 
 use std::time::Duration;
 
@@ -81,7 +82,8 @@ impl Subscription {
             .any(|matcher| &*matcher.name == events::LABEL && &*matcher.value == events::RUN)
     }
 
-    /// Returns the query for the events in which a run goes on. Who was told of an incident hears of those, whatever the filter.
+    /// Returns the query for the events in which a run goes on. Who was told of an incident of the run or of its schedule hears of
+    /// those, whatever the filter.
     pub(crate) fn recovery_query(&self) -> String {
         format!(r#"{} |= `"event":"resumed"` or `"corrects":` or `"status":"succeeded"`"#, self.selector)
     }

@@ -11,10 +11,11 @@ const MAX_TITLE_CHARS: usize = 140;
 const MAX_SUMMARY_CHARS: usize = 200;
 const MAX_LINE_CHARS: usize = 300;
 const MAX_LINES: usize = 3;
-const MAX_DESCRIPTION_LINES: usize = 12;
+const MAX_DESCRIPTION_LINES: usize = 14;
 const MAX_ITEMS: usize = 20;
 /// A message with more causes shows only the first lines of each.
 const MAX_DETAILED: usize = 3;
+const LINK_ADVICE: &str = "If the links do not open from your machine, set ruler.ui_url · ";
 /// Invisible, and allows no line break.
 const WORD_JOINER: char = '\u{2060}';
 
@@ -27,6 +28,8 @@ pub(super) struct Layout {
     others: u64,
     /// The page that lists all.
     pub(super) link: String,
+    /// What to do if the links do not open, or empty.
+    link_advice: &'static str,
     pub(super) id: String,
 }
 
@@ -55,6 +58,7 @@ impl Layout {
             others: message.count() - items.iter().map(|item| item.alerts).sum::<u64>(),
             items,
             link: message.alerts_link(),
+            link_advice: if message.ui.is_internal() { LINK_ADVICE } else { "" },
             id: message.id.clone(),
         };
 
@@ -102,7 +106,7 @@ impl Layout {
 
     pub(super) fn footer(&self, link: impl Fn(&str, &str) -> String) -> String {
         let more = self.more().map(|label| link(&self.link, &label) + " · ");
-        format!("{}ID {}", more.unwrap_or_default(), self.id)
+        format!("{}{}ID {}", more.unwrap_or_default(), self.link_advice, self.id)
     }
 }
 

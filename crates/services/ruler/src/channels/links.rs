@@ -1,7 +1,7 @@
 //! Links to the web UI.
 
 use skald_model::TenantId;
-use url::form_urlencoded;
+use url::{Host, Url, form_urlencoded};
 
 /// Where the web UI is.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +13,18 @@ pub struct WebUi {
 }
 
 impl WebUi {
+    /// Returns `true` if its address is known only on its own machine or in its cluster, as is the name of a pod or a container.
+    pub(crate) fn is_internal(&self) -> bool {
+        Url::parse(&self.url).is_ok_and(|url| match url.host() {
+            Some(Host::Domain(name)) => {
+                !name.contains('.') || name.ends_with(".svc") || name.contains(".svc.")
+            }
+            Some(Host::Ipv4(address)) => address.is_loopback(),
+            Some(Host::Ipv6(address)) => address.is_loopback(),
+            None => false,
+        })
+    }
+
     /// Returns the URL of `view`, which holds URL parameters. An empty one is the Alerts page.
     ///
     /// The parameters are encoded anew, so whatever log text has got into them, the link leads to the web UI.
@@ -26,5 +38,21 @@ impl WebUi {
         query.extend_pairs(form_urlencoded::parse(view.as_bytes()).filter(|(name, _)| name != "tenant"));
         // An asterisk is markup in Slack.
         format!("{}/?{}", self.url.trim_end_matches('/'), query.finish().replace('*', "%2A"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn knows_the_addresses_that_do_not_open_from_elsewhere() {
+        let is_internal =
+            |host| WebUi { url: format!("http://{host}:3100"), ..WebUi::default() }.is_internal();
+        assert_eq!(
+            ["127.0.0.1", "[::1]", "loki-0", "loki.logging.svc.cluster.local"].map(is_internal),
+            [true; 4]
+        );
+        assert_eq!(["skald.example.com", "192.168.1.4"].map(is_internal), [false; 2]);
     }
 }

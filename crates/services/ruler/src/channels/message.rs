@@ -18,7 +18,7 @@ pub(super) struct Message {
     pub(super) channel: String,
     /// The oldest first. Never empty.
     pub(super) notifications: Vec<Notification>,
-    ui: WebUi,
+    pub(super) ui: WebUi,
 }
 
 impl Message {

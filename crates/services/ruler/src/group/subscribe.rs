@@ -323,13 +323,11 @@ impl Pass<'_> {
         events.retain(|(event, _)| range.contains(event.time));
         events.sort_by_key(|(event, _)| event.time);
         self.tell(|ledger| {
-            let mut news = Vec::new();
-            for (event, is_match) in events {
-                if is_match || ledger.is_recovery(event) {
-                    news.extend(ledger.add_event(event, self.runner.now()));
-                }
-            }
-            news
+            let now = self.runner.now();
+            events
+                .into_iter()
+                .filter_map(|(event, is_match)| ledger.add_event(event, is_match, now))
+                .collect()
         });
         Ok(())
     }

@@ -14,6 +14,7 @@ use skald_runs::events::{EventKind, RunEvent};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::occurrence::hash_stream;
+use super::schedule::Schedule;
 use super::{Mode, Occurrence};
 
 const DIGEST_PERIOD: Duration = Duration::from_mins(15);
@@ -24,7 +25,7 @@ const SUMMARY_QUIET: Duration = Duration::from_secs(30);
 const MAX_SUMMARY_DELAY: Duration = Duration::from_hours(1);
 /// Stands for all streams in [`Ledger::earlier_starts`].
 const ANY_STREAM: u64 = 0;
-/// The kinds, runs and streams that are remembered.
+/// The kinds, runs, schedules and streams that are remembered.
 pub(super) const CAPACITY: usize = 5000;
 /// A service may have this many new kinds at once, and as many in each [`DIGEST_PERIOD`]. Further ones count as one, so that they
 /// do not hold up those of others.
@@ -51,6 +52,8 @@ pub(crate) struct Ledger {
     summary: Option<Summary>,
     kinds: BTreeMap<u64, Kind>,
     runs: BTreeMap<u64, Told>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    schedules: BTreeMap<u64, Schedule>,
     /// When each service will have its whole allowance of new kinds again.
     #[serde(skip)]
     bursts: BTreeMap<u64, Timestamp>,
@@ -89,6 +92,12 @@ pub(crate) struct Told {
     signature: u64,
     /// The number of messages so far.
     sequence: u64,
+    /// Whether it cannot start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) needs_action: bool,
+    /// Whether it was only counted, as a repeat of its schedule's incident.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_repeat: bool,
     /// Whether a message was withdrawn, because its event had been erased. An earlier attempt may have delivered it.
     is_owed: bool,
 }
@@ -127,6 +136,12 @@ pub(crate) enum News {
     Run {
         identity: u64,
         before: Told,
+        /// Whether the run stands for the repeats of its schedule.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_digest: bool,
+        /// If its success closes the incidents of its schedule, the number of their failures.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        closed_failures: Option<u64>,
     },
 }
 
@@ -275,25 +290,52 @@ impl Ledger {
         Vec::from_iter(self.summary.take_if(|summary| summary.due_at <= now).map(|summary| summary.reference))
     }
 
-    /// Returns `true` if `event` says that a run goes on whose incident was told.
-    pub(crate) fn is_recovery(&self, event: &Occurrence) -> bool {
-        self.runs.get(&event.kind).is_some_and(|told| told.is_owed || told.status.is_incident())
-    }
-
-    /// Notes an event, and returns its reference if it is to be told at once.
-    pub(crate) fn add_event(&mut self, occurrence: &Occurrence, now: Timestamp) -> Option<Reference> {
+    /// Notes an event, and returns its reference if it is to be told at once. Unless it `is_match` of the subscription, it can only end an
+    /// incident that was told.
+    pub(crate) fn add_event(
+        &mut self,
+        occurrence: &Occurrence,
+        is_match: bool,
+        now: Timestamp,
+    ) -> Option<Reference> {
         let event = occurrence.event.as_deref()?;
         let before = self.runs.get(&occurrence.kind).copied().unwrap_or_default();
-        let told = Told {
+        let mut told = Told {
             time: event.time,
             last_line: event.run.last.0,
             status: event.run.status,
             signature: xxh3_64(event.run.signature.as_bytes()),
             sequence: before.sequence + 1,
+            needs_action: event.run.status == Status::Waiting && event.run.is_incident(),
+            is_repeat: false,
             is_owed: false,
         };
         if !self.is_news(event, &told, &before) {
             return None;
+        }
+
+        let key = occurrence.schedule.filter(|_| !event.is_late);
+        let succeeded =
+            key.filter(|_| told.status == Status::Succeeded).and_then(|key| self.schedules.get_mut(&key));
+        let closed_failures = succeeded.and_then(|schedule| schedule.add_success(told.last_line));
+        let is_recovery =
+            before.awaits_recovery() && !matches!(told.status, Status::Waiting | Status::Retrying);
+        if !is_match && !is_recovery && closed_failures.is_none() {
+            return None;
+        }
+
+        let identity = xxh3_64(
+            format!("{} {} {} {}", told.status, told.signature, told.sequence, event.locator.first)
+                .as_bytes(),
+        );
+        let news = News::Run { identity, before, is_digest: false, closed_failures };
+        let reference = Reference { count: 1, ..Reference::new(occurrence, news) };
+        if let Some(key) = key.filter(|_| told.is_incident()) {
+            let cause = xxh3_64(format!("{} {}", told.status, told.signature).as_bytes());
+            let schedule = self.schedules.entry(key).or_default();
+            // A message that was withdrawn is owed, although its cause is known.
+            told.is_repeat = !before.is_owed
+                && schedule.add_failure(reference, cause, told.last_line, !before.is_incident());
         }
 
         self.runs.insert(occurrence.kind, told);
@@ -303,12 +345,7 @@ impl Ledger {
             summary.first = summary.first.min(told.last_line);
             return None;
         }
-
-        let identity = xxh3_64(
-            format!("{} {} {} {}", told.status, told.signature, told.sequence, event.locator.first)
-                .as_bytes(),
-        );
-        Some(Reference { count: 1, ..Reference::new(occurrence, News::Run { identity, before }) })
+        (!told.is_repeat).then_some(reference)
     }
 
     fn is_news(&self, event: &RunEvent, told: &Told, before: &Told) -> bool {
@@ -323,11 +360,13 @@ impl Ledger {
 
         let progress = told.last_line.since(before.last_line);
         match told.status {
-            Status::Running if event.kind == EventKind::Interrupted => progress > DIGEST_PERIOD,
-            Status::Running => {
-                event.kind == EventKind::Resumed && (before.status.is_incident() || before.is_owed)
+            Status::Running | Status::Retrying if event.kind == EventKind::Interrupted => {
+                progress > DIGEST_PERIOD
             }
+            Status::Running => event.kind == EventKind::Resumed && before.awaits_recovery(),
             status if status != before.status => true,
+            // The platform's reason may change while it tries again, as from `ErrImagePull` to `ImagePullBackOff`.
+            Status::Waiting => told.needs_action && !before.needs_action,
             Status::Failed if told.signature != before.signature => progress > MIN_ATTEMPT_TIME,
             // A job of the same name has run again, or a crash loop goes on.
             Status::Failed | Status::Succeeded => progress > DIGEST_PERIOD,
@@ -337,16 +376,21 @@ impl Ledger {
 
     /// Returns the repeats, if they are due.
     pub(crate) fn take_digest(&mut self, now: Timestamp) -> Vec<Reference> {
-        if self.digest_at.take_if(|due| *due <= now).is_none() {
-            return Vec::new();
+        let mut due = Vec::new();
+        for (key, schedule) in &mut self.schedules {
+            due.extend(schedule.take_digests(*key, now));
         }
-        self.bursts.retain(|_, rested_at| *rested_at > now);
-        self.kinds.values_mut().filter_map(|kind| kind.repeats.take()).collect()
+        if self.digest_at.take_if(|due| *due <= now).is_some() {
+            self.bursts.retain(|_, rested_at| *rested_at > now);
+            due.extend(self.kinds.values_mut().filter_map(|kind| kind.repeats.take()));
+        }
+        due
     }
 
-    /// Forgets the oldest kinds and runs beyond the capacity, and returns their repeats.
+    /// Forgets the oldest kinds, runs and schedules beyond the capacity, and returns the repeats of those kinds.
     pub(crate) fn shrink(&mut self) -> Vec<Reference> {
         remove_oldest(&mut self.runs, |told| told.time);
+        remove_oldest(&mut self.schedules, |schedule| schedule.failed_at);
         let forgotten = remove_oldest(&mut self.kinds, Kind::last);
         self.forgotten_until = forgotten.iter().map(Kind::last).fold(self.forgotten_until, Timestamp::max);
         forgotten.into_iter().filter_map(|kind| kind.repeats).collect()
@@ -374,7 +418,8 @@ impl Ledger {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        ITEM_BYTES * (self.kinds.len() + self.runs.len() + self.earlier_starts.len())
+        let causes: usize = self.schedules.values().map(Schedule::cause_count).sum();
+        ITEM_BYTES * (self.kinds.len() + self.runs.len() + self.earlier_starts.len() + 2 * causes)
     }
 }
 
@@ -383,6 +428,17 @@ fn remove_oldest<T>(items: &mut BTreeMap<u64, T>, time: impl Fn(&T) -> Timestamp
     let mut keys: Vec<_> = items.iter().map(|(key, item)| (time(item), *key)).collect();
     keys.sort_unstable();
     keys[..excess].iter().filter_map(|(_, key)| items.remove(key)).collect()
+}
+
+impl Told {
+    fn is_incident(&self) -> bool {
+        self.status.is_incident() || self.needs_action
+    }
+
+    /// Returns `true` if somebody may have heard of an incident of this very run.
+    fn awaits_recovery(&self) -> bool {
+        self.is_owed || (self.is_incident() && !self.is_repeat)
+    }
 }
 
 impl Kind {
@@ -432,7 +488,7 @@ impl Reference {
     }
 
     pub(crate) fn is_digest(&self) -> bool {
-        self.news == News::Repeats
+        matches!(self.news, News::Repeats | News::Run { is_digest: true, .. })
     }
 
     pub(crate) fn is_for_run(&self) -> bool {
@@ -441,6 +497,9 @@ impl Reference {
 
     /// Returns a hash in which the notifications of one event agree, whichever subscription has made them.
     pub(crate) fn event_key(&self) -> Option<u64> {
+        if let News::Run { identity, is_digest: true, .. } = self.news {
+            return Some(identity);
+        }
         let is_shared = self.is_for_run() || matches!(self.news, News::Late { .. });
         is_shared
             .then(|| xxh3_64(format!("{} {} {} {}", self.kind, self.first, self.last, self.count).as_bytes()))
@@ -457,9 +516,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;
-    use skald_diagnosis::{Rfc3339, Run};
+    use skald_diagnosis::{Platform, Rfc3339, Run};
     use skald_model::Labels;
-    use skald_model::time::{DAY, SECOND};
+    use skald_model::time::{DAY, MINUTE, SECOND};
     use skald_monitor::{Arrival, LateArrival, Source};
 
     use super::*;
@@ -555,24 +614,125 @@ mod tests {
         assert_eq!(ledger.take_summary(Timestamp::MAX), []);
     }
 
+    /// Returns an event of the run `kind` whose last line is of the same minute.
+    fn event(kind: u64, minute: i64, change: EventKind, status: Status) -> Occurrence {
+        let time = START + minute * MINUTE;
+        let event = RunEvent {
+            time,
+            kind: change,
+            locator: Default::default(),
+            corrects: None,
+            is_history: false,
+            is_late: false,
+            run: Run { status, last: Rfc3339(time), ..Run::default() },
+        };
+        Occurrence { time, kind, event: Some(Box::new(event)), ..Occurrence::default() }
+    }
+
+    fn stuck(kind: u64, minute: i64) -> Occurrence {
+        let mut occurrence = event(kind, minute, EventKind::Waiting, Status::Waiting);
+        occurrence.event.as_mut().unwrap().run.platform =
+            Some(Platform { needs_action: true, ..Platform::default() });
+        occurrence
+    }
+
+    /// Returns the end of the run that a schedule has started in `minute`. Without a `cause`, it has succeeded.
+    fn scheduled(minute: i64, cause: &str) -> Occurrence {
+        let status = if cause.is_empty() { Status::Succeeded } else { Status::Failed };
+        let mut occurrence = event(minute as u64, minute, EventKind::Ended, status);
+        occurrence.event.as_mut().unwrap().run.signature = cause.to_owned();
+        Occurrence { schedule: Some(1), ..occurrence }
+    }
+
+    /// Shows `events` to the built-in rule, each twice and with a restart in between. Returns the minute and the gist of each message.
+    fn messages(events: impl IntoIterator<Item = Occurrence>) -> Vec<String> {
+        let mut ledger = Ledger::new(START, START);
+        let mut told = Vec::new();
+        for occurrence in events.into_iter().flat_map(|occurrence| [occurrence.clone(), occurrence]) {
+            let is_match = occurrence.event.as_ref().unwrap().run.is_incident();
+            told.extend(ledger.add_event(&occurrence, is_match, occurrence.time));
+            told.extend(ledger.take_digest(occurrence.time));
+            ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
+        }
+
+        let describe = |reference: &Reference| {
+            let minute = (reference.last - START) / MINUTE;
+            match reference.news {
+                News::Run { is_digest: true, .. } => format!("{minute}: {} more", reference.count),
+                News::Run { closed_failures: Some(count), .. } => format!("{minute}: closes {count}"),
+                _ => minute.to_string(),
+            }
+        };
+        told.iter().map(describe).collect()
+    }
+
     #[test]
     fn tells_of_retries_as_often_as_of_a_crash_loop() {
         let mut ledger = Ledger::new(START, START);
         let told = [1, 2, 20].map(|minute| {
-            let time = START + minute * 60 * SECOND;
-            let event = RunEvent {
-                time,
-                kind: EventKind::Interrupted,
-                locator: Default::default(),
-                corrects: None,
-                is_history: false,
-                is_late: false,
-                run: Run { status: Status::Running, last: Rfc3339(time), ..Run::default() },
-            };
-            let occurrence = Occurrence { time, event: Some(Box::new(event)), ..Occurrence::default() };
-            ledger.add_event(&occurrence, START).is_some()
+            ledger
+                .add_event(&event(0, minute, EventKind::Interrupted, Status::Running), true, START)
+                .is_some()
         });
         assert_eq!(told, [true, false, true]);
+    }
+
+    #[test]
+    fn a_run_that_cannot_start_is_told_once_and_again_when_it_starts() {
+        let queued = |minute| event(0, minute, EventKind::Waiting, Status::Waiting);
+        let start = event(0, 50, EventKind::Resumed, Status::Running);
+        assert_eq!(messages([queued(1), stuck(0, 3), stuck(0, 30), queued(40), start]), ["3", "50"]);
+    }
+
+    #[test]
+    fn the_digests_of_a_schedule_grow_rarer_until_it_succeeds() {
+        let failures = (1..=80).map(|hour| scheduled(hour * 60, "a"));
+        let told = messages(failures.chain([scheduled(5000, ""), scheduled(5001, ""), scheduled(5002, "a")]));
+        let expected = [
+            "60",
+            "120: 1 more",
+            "240: 2 more",
+            "480: 4 more",
+            "960: 8 more",
+            "1920: 16 more",
+            "3360: 24 more",
+            "4800: 24 more",
+            "5000: closes 80",
+            "5002",
+        ];
+        assert_eq!(told, expected);
+    }
+
+    #[test]
+    fn another_cause_of_a_schedule_is_told_at_once() {
+        assert_eq!(
+            messages(
+                [(1, "a"), (2, "a"), (3, "b"), (4, "a")].map(|(minute, cause)| scheduled(minute, cause))
+            ),
+            ["1", "3"]
+        );
+    }
+
+    #[test]
+    fn the_runs_of_a_schedule_count_in_the_order_of_their_ends() {
+        let ends = [(3, "a"), (2, ""), (4, "a"), (7, ""), (5, "a"), (6, "b"), (8, "")];
+        assert_eq!(messages(ends.map(|(minute, cause)| scheduled(minute, cause))), ["3", "7: closes 2", "6"]);
+    }
+
+    #[test]
+    fn only_the_first_run_of_a_schedule_that_cannot_start_is_told() {
+        let start = |kind, minute| event(kind, minute, EventKind::Resumed, Status::Running);
+        let events = [stuck(1, 1), stuck(2, 2), start(1, 3), start(2, 4), scheduled(5, "")];
+        let events = events.map(|occurrence| Occurrence { schedule: Some(1), ..occurrence });
+        assert_eq!(messages(events), ["1", "3", "5: closes 2"]);
+    }
+
+    #[test]
+    fn reads_what_an_earlier_release_has_told_of_a_run() {
+        let told = r#"{"time":1,"last_line":1,"status":"failed","signature":2,"sequence":1,"is_owed":false}"#;
+        let ledger: Ledger = serde_json::from_str(&format!(r#"{{"runs":{{"7":{told}}}}}"#)).unwrap();
+        assert!(ledger.runs[&7].awaits_recovery());
+        serde_json::from_str::<News>(&format!(r#"{{"run":{{"identity":3,"before":{told}}}}}"#)).unwrap();
     }
 
     #[test]

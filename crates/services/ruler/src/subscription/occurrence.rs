@@ -37,6 +37,8 @@ pub(crate) struct Occurrence {
     pub(crate) stream: u64,
     /// A hash of its stream and its [writer](Origin::writer).
     pub(crate) writer: u64,
+    /// For an event, a hash of the schedule that has started its run, and of its namespace and cluster.
+    pub(crate) schedule: Option<u64>,
     pub(crate) event: Option<Box<RunEvent>>,
 }
 
@@ -57,6 +59,7 @@ impl Occurrence {
             if let Some(event) = event {
                 occurrences.push(Self {
                     kind: run_key(&event),
+                    schedule: schedule_key(&event, entry),
                     event: Some(Box::new(event)),
                     ..Self::new(index, entry)
                 });
@@ -102,6 +105,12 @@ fn parse_event(entry: &LogEntry) -> Option<RunEvent> {
 
 fn run_key(event: &RunEvent) -> u64 {
     xxh3_64(format!("{}={}", event.locator.key.by, event.locator.key.run).as_bytes())
+}
+
+fn schedule_key(event: &RunEvent, entry: &LogEntry) -> Option<u64> {
+    let schedule = event.run.schedule()?;
+    let namespace = Origin::for_entry(entry).get(Part::Namespace).unwrap_or(&event.run.usage.account);
+    Some(xxh3_64(format!("{:?}", (entry.labels.stream.get("cluster"), namespace, schedule)).as_bytes()))
 }
 
 fn line_key(entry: &LogEntry) -> u64 {

@@ -28,6 +28,7 @@ const PAGE_EVENTS: usize = 500;
 const EXCERPT_BYTES: usize = 260;
 /// A link shows this much around the lines.
 const LINK_MARGIN: Duration = Duration::from_mins(1);
+const SCHEDULE_NOTE: &str = "Until it succeeds, failures with this cause go into digests.";
 const LATE_ADVICE: &str = "Unless somebody has sent old logs, an agent was cut off, or a clock is wrong.";
 
 /// Renders the notifications of one subscription, best in the order of their times.
@@ -92,7 +93,7 @@ impl<'r> Renderer<'r> {
                         .await
                         .unwrap_or_default();
             }
-            describe_run(notification, &event, &entry.labels.stream);
+            describe_run(notification, reference, &event, &entry.labels.stream);
             if is_detailed
                 && event.run.status == Status::Succeeded
                 && let Some(line) = self.last_metrics(&event.run).await
@@ -263,17 +264,44 @@ fn with_times(page: &str, reference: &Reference) -> String {
     format!("{page}&from={}&to={}", reference.first.minus(LINK_MARGIN), reference.last.plus(LINK_MARGIN))
 }
 
-fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labels) {
-    let RunEvent { run, locator, .. } = event;
-    let is_restart = event.kind == EventKind::Interrupted;
+fn summarize_run(event: &RunEvent, reference: &Reference) -> String {
+    let run = &event.run;
+    let was_stuck = matches!(reference.news, News::Run { before, .. } if before.needs_action);
     let outcome = match run.status {
-        Status::Running if is_restart => "was restarted after a failure".to_owned(),
+        Status::Running if event.kind == EventKind::Interrupted => "was restarted after a failure".to_owned(),
+        Status::Running if was_stuck => "has started".to_owned(),
         Status::Running => "is running again".to_owned(),
-        Status::Lost => "is lost".to_owned(),
+        Status::Waiting if run.is_incident() => "cannot start".to_owned(),
+        Status::Waiting | Status::Retrying | Status::Lost => format!("is {}", run.status),
         Status::Cancelled => "was cancelled".to_owned(),
         status => format!("has {status}"),
     };
-    notification.annotate("summary", format!("Run {} {outcome}", run.title()));
+
+    let title = run.title();
+    let schedule = run.schedule().unwrap_or_default();
+    let noun = |count| if count == 1 { "run" } else { "runs" };
+    match reference.news {
+        News::Run { is_digest: true, .. } => {
+            let count = reference.count;
+            format!(
+                "Schedule {schedule}: {count} more {} with this problem. The latest, {title}, {outcome}",
+                noun(count)
+            )
+        }
+        News::Run { closed_failures: Some(count), .. } => {
+            format!(
+                "Schedule {schedule} works again, after {count} {} with problems. Run {title} {outcome}",
+                noun(count)
+            )
+        }
+        _ => format!("Run {title} {outcome}"),
+    }
+}
+
+fn describe_run(notification: &mut Notification, reference: &Reference, event: &RunEvent, labels: &Labels) {
+    let RunEvent { run, locator, .. } = event;
+    let is_restart = event.kind == EventKind::Interrupted;
+    notification.annotate("summary", summarize_run(event, reference));
 
     let category = run.category.map(|category| category.to_string()).unwrap_or_default();
     let duration = run
@@ -283,9 +311,14 @@ fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labe
     // The labels of an event have only what all its streams share.
     let pod = Labels::from_pairs((!run.pod.is_empty()).then_some(("pod", &*run.pod)));
     let facts = [
-        ("Cause: ", (run.status.is_incident() || is_restart).then(|| run.cause.clone())),
+        ("Cause: ", (run.is_incident() || is_restart).then(|| run.cause.clone())),
         ("Verdict: ", run.describe_verdict()),
         ("", run.next.seen.map(|seen| seen.to_string())),
+        ("", run.platform.as_ref().map(ToString::to_string)),
+        (
+            "Schedule: ",
+            run.schedule().filter(|_| run.is_incident()).map(|name| format!("{name}. {SCHEDULE_NOTE}")),
+        ),
         ("Category: ", Some(category.clone())),
         ("Duration: ", duration),
         ("Last loss: ", run.facts.loss.map(|loss| loss.to_string())),
@@ -294,6 +327,7 @@ fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labe
         ("In: ", Some(place_in_namespace(Origin::new(pod.as_ref(), labels.as_ref())))),
         ("Node: ", Some(run.node.clone())),
         ("GPU hours: ", (run.usage.gpus > 0).then(|| run.usage.gpu_hours.to_string())),
+        ("", run.describe_inference().map(str::to_owned)),
     ];
     let lines = facts.map(|(lead, value)| phrase(lead, &value.unwrap_or_default()));
     notification.annotate(
@@ -309,20 +343,23 @@ fn describe_run(notification: &mut Notification, event: &RunEvent, labels: &Labe
         ("verdict", &run.next.verdict.map(|verdict| verdict.to_string()).unwrap_or_default()),
         ("owner", &run.usage.owner),
         ("category", &category),
+        ("schedule", run.schedule().unwrap_or_default()),
     ]);
     // Each success has its own results, and a run that has recovered has no signature.
     notification.cause = format!(
         "{status}\n{}",
         if run.status == Status::Succeeded || is_restart { &locator.key.run } else { &run.signature }
     );
-    if run.next.verdict == Some(RetryVerdict::RetryElsewhere) {
+    if reference.is_digest() {
+        notification.cause.clone_from(&notification.id);
+    } else if run.next.verdict == Some(RetryVerdict::RetryElsewhere) {
         notification.cause += &run.node;
     }
     notification.help_link.clone_from(&run.next.link);
     if !run.next.link.is_empty() {
         notification.annotate("runbook_url", run.next.link.clone());
     }
-    notification.is_good_news = !run.status.is_incident();
+    notification.is_good_news = !run.is_incident();
     notification.view = encode(&[
         ("tab", "runs"),
         ("run", &format!("{}={}", run.by, run.id)),
