@@ -2,8 +2,9 @@
 //!
 //! # The invariant of messages
 //! **Every acknowledged kind of error and every failed run reaches every healthy receiver.** A receiver is *healthy* unless it is dead for the
-//! whole seed. The channel `default` hears of failed runs from the built-in rule, whatever other rules the tenant has. There are two exceptions:
+//! whole seed. The channel `default` hears of failed runs from the built-in rule, whatever other rules the tenant has. There are three exceptions:
 //!
+//! - Of the failures of a schedule, only the first is told by itself. A digest or the next success counts the others.
 //! - Lines that arrive more than 26 hours after their timestamp may be told as a summary. That has the label `late="true"`, and its link
 //!   covers those lines, or the last lines of their runs.
 //! - If more than 1,000 notifications wait for a receiver, further ones are only counted.
@@ -13,6 +14,7 @@
 //! A *calm* seed has no faults, so each incident must also be told in time, and each receiver must hear of it only once. The others have these:
 //!
 //! - Agents are late, and the clocks of programs are seconds or hours ahead or behind.
+//! - Collectors restart, and so repeat, delay and reorder state reports.
 //! - Receivers, the Alertmanager among them, are slow, down for a while, or dead.
 //! - Rulers restart, hand over, or are down for hours or days.
 //! - Ingesters crash or are paused, alone, as one of two without replication, or as one of three replicas.
@@ -68,15 +70,19 @@ pub fn run(seed: u64, print_events: bool) -> Outcome {
             // A subscription begins with its first evaluation.
             sleep(Duration::from_secs(25)).await;
             let agents = join_all(programs.iter().map(|program| agent::send_output(&cluster, program)));
+            let restarts =
+                join_all(programs.iter().map(|program| agent::restart_collector(&cluster, program)));
             tokio::join!(
                 agents,
+                restarts,
                 inject_faults(&cluster, &rulers, &programs, if is_calm { 0 } else { 1 + rng::below(6) })
             );
             sleep(SETTLING).await;
             check::all(&cluster, &rulers, &programs, is_calm).await
         };
         let background = async {
-            let schedulers = join_all(programs.iter().map(|program| agent::repeat_facts(&cluster, program)));
+            let schedulers =
+                join_all(programs.iter().map(|program| agent::repeat_reports(&cluster, program)));
             tokio::join!(schedulers, rulers.gossip());
         };
         let violations = tokio::select! {

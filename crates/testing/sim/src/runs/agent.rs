@@ -1,14 +1,15 @@
 //! Sends what a program logs, in order and at least once.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skald_formats::job_facts::{Occasion, REPEAT_INTERVAL, State};
+use skald_formats::state_report::{self, Occasion, REPEAT_INTERVAL};
 use skald_model::batch::Entries;
 use skald_model::time::TimestampExt as _;
 use skald_model::{EntryRef, Push, PushLabels, PushStream, Timestamp};
 use tokio::time::{Instant, sleep};
 
-use super::program::{Fate, Line, Program, Shape};
+use super::program::{Fate, Line, Program};
 use crate::Cluster;
 
 pub(super) const BATCH_WAIT: Duration = Duration::from_secs(4);
@@ -26,15 +27,39 @@ pub(super) async fn send_output(cluster: &Cluster, program: &Program) {
     }
 }
 
-/// Says that the job runs, for as long as it does.
-pub(super) async fn repeat_facts(cluster: &Cluster, program: &Program) {
+/// Repeats the reports that are not final, for as long as the job exists.
+pub(super) async fn repeat_reports(cluster: &Cluster, program: &Program) {
     let mut time = program.start.plus(REPEAT_INTERVAL);
-    while program.shape == Shape::SlurmJob && (time < program.end || program.fate == Fate::Hangs) {
+    while program.is_reported() && (time < program.end || program.fate == Fate::Hangs) {
         wait_until(cluster, program, time).await;
-        let text = program.facts(State::Running).to_line(Occasion::Repetition);
-        send(cluster, program, &[Line { time, stream: "scheduler", text }]).await;
+        send(cluster, program, &current_reports(program, time, Occasion::Repetition)).await;
         time = time.plus(REPEAT_INTERVAL);
     }
+}
+
+/// Says anew how things are, and then sends the earlier reports, the newest first. They may overtake the job's lines.
+pub(super) async fn restart_collector(cluster: &Cluster, program: &Program) {
+    let Some(restart) = program.collector_restart else { return };
+    wait_until(cluster, program, restart).await;
+    send(cluster, program, &current_reports(program, restart, Occasion::Change)).await;
+
+    for (time, report) in program.reports.iter().rev().filter(|(time, _)| *time <= restart) {
+        let line = Line {
+            time: time + 1,
+            stream: state_report::LABEL_VALUE,
+            text: report.to_line(Occasion::Change),
+        };
+        send(cluster, program, &[line]).await;
+    }
+}
+
+/// Returns the latest report of each part at `time`, with that time.
+fn current_reports(program: &Program, time: Timestamp, occasion: Occasion) -> Vec<Line> {
+    let earlier = program.reports.iter().filter(|(written_at, _)| *written_at <= time);
+    let latest: BTreeMap<_, _> = earlier.map(|(_, report)| (&report.part, report)).collect();
+    let due = latest.into_values().filter(|report| occasion == Occasion::Change || !report.state.is_final());
+    due.map(|report| Line { time, stream: state_report::LABEL_VALUE, text: report.to_line(occasion) })
+        .collect()
 }
 
 async fn wait_until(cluster: &Cluster, program: &Program, time: Timestamp) {

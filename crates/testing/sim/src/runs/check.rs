@@ -16,8 +16,6 @@ use super::program::{Fate, Program};
 use super::rulers::Rulers;
 use crate::{Cluster, NO_LIMIT, rng};
 
-const INCIDENTS: [&str; 4] = ["failed", "diverged", "stalled", "lost"];
-
 /// An event of a run, as a client reads it.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Event {
@@ -65,9 +63,15 @@ pub(super) async fn all(
                 .flatten(),
         );
 
+        if let Some(status) = program.interlude
+            && is_calm
+            && own.iter().all(|event| event.status != status)
+        {
+            faults.push(format!("no event says that it was {status}"));
+        }
+
         let answers = answers(cluster, program, index == 1).await;
-        let expected = (!program.is_service())
-            .then(|| program.lasting_incident().map_or("succeeded", |incident| incident.status));
+        let expected = (!program.is_service()).then(|| program.outcome());
         if !answers.as_ref().is_ok_and(|answers| answers.iter().all(|status| status.as_deref() == expected)) {
             faults.push(format!("its last event and the lists say {answers:?}"));
         }
@@ -94,7 +98,7 @@ fn false_alarm(program: &Program, events: &[&Event]) -> Option<String> {
     let is_excused =
         |event: &Event| is_unheard && (event.status == "lost" || program.fate == Fate::RetriesError);
 
-    let mut alarms = events.iter().filter(|event| INCIDENTS.contains(&event.status.as_str()));
+    let mut alarms = events.iter().filter(|event| event.incident.is_some());
     let wrong = alarms.find(|event| !(is_true(event) || is_excused(event)))?;
     Some(format!("false alarm: {}", wrong.cause))
 }
@@ -128,9 +132,7 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
 }
 
 fn uncorrected(events: &[&Event]) -> Option<String> {
-    let last_alarm = events
-        .iter()
-        .rposition(|event| !event.is_unacknowledged && INCIDENTS.contains(&event.status.as_str()))?;
+    let last_alarm = events.iter().rposition(|event| !event.is_unacknowledged && event.incident.is_some())?;
     let later = &events[last_alarm + 1..];
     (!later.is_empty() && later.iter().all(|event| event.corrects.is_none()))
         .then(|| "it went on without a correction".to_owned())

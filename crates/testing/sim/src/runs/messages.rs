@@ -6,7 +6,7 @@ use skald_model::Timestamp;
 use skald_model::time::{MINUTE, SECOND};
 
 use super::check::Event;
-use super::program::{Fate, Program, Shape};
+use super::program::{Fate, Program, SCHEDULE, SCHEDULED_FAILURES, Shape};
 use super::receivers::{ALERTMANAGER, DEFAULT, Delivery, LINES, RESTARTS, RUNS, Receivers};
 
 /// The text of the lines that get deleted.
@@ -70,6 +70,7 @@ pub(super) fn check(
             let faults = match rule {
                 Some(LINES) => inbox.check_lines(),
                 Some(RESTARTS) => Vec::from_iter(inbox.check_restart(events)),
+                _ if program.shape == Shape::ScheduledJob => Vec::from_iter(inbox.check_schedule(programs)),
                 _ => Vec::from_iter(inbox.check_run()),
             };
             for fault in faults {
@@ -140,6 +141,16 @@ impl Inbox<'_> {
             return Some(Fault::Wrong("its incident is told twice"));
         }
 
+        if self.is_calm && self.program.incident.is_none() && !own.is_empty() {
+            return Some(Fault::Wrong("it is told of without an incident"));
+        }
+        if self.is_calm && self.program.fate == Fate::CannotStart {
+            let is_as_designed = matches!(own[..], [first, second]
+                if first.text.contains("cannot start") && second.text.contains("has started"));
+            return (!is_as_designed)
+                .then_some(Fault::Wrong("it is not told once that it cannot start, and once that it has"));
+        }
+
         let Some(incident) = self.program.lasting_incident() else {
             let is_corrected =
                 own.is_empty() || !with_status("running").is_empty() || !with_status("succeeded").is_empty();
@@ -160,6 +171,31 @@ impl Inbox<'_> {
         } else {
             None
         }
+    }
+
+    /// Checks all Jobs of the schedule when it is the turn of the last. Under faults, their events come in any order, and a delete
+    /// request may have a repeat told by itself.
+    fn check_schedule(&self, programs: &[Program]) -> Option<Fault> {
+        if self.program.fate != Fate::Succeeds {
+            return None;
+        }
+
+        let jobs = Vec::from_iter(programs.iter().filter(|program| program.shape == Shape::ScheduledJob));
+        let own =
+            Vec::from_iter(self.deliveries.iter().filter(|delivery| delivery.label("schedule") == SCHEDULE));
+        if self.is_calm {
+            let has_digest = jobs[SCHEDULED_FAILURES - 1].start - jobs[0].start > 60 * MINUTE;
+            let closing = format!("works again, after {SCHEDULED_FAILURES} runs");
+            let expected = [Some("has failed"), has_digest.then_some("2 more runs"), Some(&closing)];
+            let expected = Vec::from_iter(expected.into_iter().flatten());
+            let is_as_designed = own.len() == expected.len()
+                && own.iter().zip(expected).all(|(delivery, words)| delivery.text.contains(words));
+            return (!is_as_designed).then_some(Fault::Wrong("its schedule is not told as one incident"));
+        }
+
+        let is_late = jobs.iter().any(|job| job.is_late(job.end));
+        let is_told = own.iter().any(|delivery| delivery.label("status") == "failed");
+        (!is_told && !is_late).then(|| Fault::Missing("of its schedule's incident".to_owned()))
     }
 
     /// Under faults, the monitor may see the crash alone, or the whole run at once. An erased event is not written again.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use skald_formats::job_facts::{JobFacts, Occasion, State};
+use skald_formats::state_report::{self, Occasion, State, StateReport};
 use skald_model::time::{MINUTE, SECOND};
 use skald_model::{Labels, TimeRange, Timestamp};
 
@@ -16,6 +16,9 @@ pub(super) const LONG_LINES: usize = 100;
 pub(super) const LONG_LINE_BYTES: usize = 32 << 10;
 /// Together, this many services have more kinds of error than can wait for a receiver.
 const FLOODING_SERVICES: usize = 7;
+/// The number of Jobs of the schedule that fail before one succeeds.
+pub(super) const SCHEDULED_FAILURES: usize = 4;
+pub(super) const SCHEDULE: &str = "nightly";
 
 /// How a program is deployed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +27,13 @@ pub(super) enum Shape {
     SelectedPod,
     /// Only its lines show that it trains.
     PlainPod,
+    /// Only its output is collected.
     KubernetesJob,
-    /// The only one with a scheduler's facts.
+    /// Kubernetes reports on the Job and its pod.
+    ReportedJob,
+    /// The same for a Job of the [`SCHEDULE`].
+    ScheduledJob,
+    /// Slurm reports on it.
     SlurmJob,
     File,
     /// All such runs write to the same path, on different hosts.
@@ -42,7 +50,7 @@ pub(super) enum Fate {
     SkipsNan,
     Crashes,
     CrashesAtStart,
-    /// It is started again after its crash, and succeeds.
+    /// It is started again after its crash, and succeeds. If its platform says so, that is no incident.
     Restarts,
     /// The same within seconds, which is an interruption and no incident.
     Retries,
@@ -50,8 +58,17 @@ pub(super) enum Fate {
     Hangs,
     /// It hangs for a quarter of an hour, and succeeds.
     Pauses,
-    /// Its machine is gone, and with it the facts.
+    /// Its machine is gone, and with it the reports.
     Vanishes,
+    /// Its image is missing for a while. Then it succeeds.
+    CannotStart,
+    /// It waits for its turn, and succeeds.
+    Queues,
+    IsCancelled,
+    /// It exits with 0 after a traceback.
+    HidesCrash,
+    /// It crashes, and its platform only knows that it is over.
+    CrashesUnseen,
     /// It is no run, but logs exceptions and the IDs of runs.
     Serves,
     /// A service that logs many kinds of error at once.
@@ -64,6 +81,12 @@ pub(super) struct Program {
     pub(super) shape: Shape,
     pub(super) fate: Fate,
     pub(super) lines: Vec<Line>,
+    /// Its state reports, with their true times.
+    pub(super) reports: Vec<(Timestamp, StateReport)>,
+    /// When its collector restarts, and sends the reports again.
+    pub(super) collector_restart: Option<Timestamp>,
+    /// A status that is no incident, and that it has for long enough to be seen.
+    pub(super) interlude: Option<&'static str>,
     pub(super) start: Timestamp,
     /// The true time of its last line.
     pub(super) end: Timestamp,
@@ -79,6 +102,8 @@ pub(super) struct Program {
     /// Only a service has them, because a diagnosis may hold more lines than the small memory of such a seed.
     pub(super) has_long_lines: bool,
     logs_json: bool,
+    attempt: u32,
+    attempt_start: Timestamp,
     step: u64,
     step_time: i64,
 }
@@ -125,6 +150,7 @@ impl Program {
                 SelectedPod,
                 PlainPod,
                 KubernetesJob,
+                ReportedJob,
                 SlurmJob,
                 SlurmJob,
                 File,
@@ -150,6 +176,18 @@ impl Program {
                 if matches!(shape, PlainPod | LocalFile) && fate == CrashesAtStart { Crashes } else { fate },
             ));
         }
+        for _ in 0..rng::below(3) {
+            let fate = rng::pick(&[CannotStart, Queues, Restarts, IsCancelled, HidesCrash, CrashesUnseen]);
+            kinds.push((rng::pick(&[ReportedJob, ReportedJob, SlurmJob]), fate));
+        }
+        if rng::chance(0.25) {
+            kinds.extend([(ScheduledJob, Crashes); SCHEDULED_FAILURES]);
+            kinds.push((ScheduledJob, Succeeds));
+        }
+        // Its Jobs overlap, or go on until a digest is due.
+        let schedule_period = rng::pick(&[20 * SECOND, 25 * MINUTE]);
+        let mut schedule_time = now + 30 * SECOND;
+
         let mut has_long_lines = false;
         match rng::below(100) {
             _ if is_calm => {}
@@ -161,12 +199,19 @@ impl Program {
 
         let mut programs = Vec::new();
         for (index, (shape, fate)) in kinds.into_iter().enumerate() {
-            let start = now + (30 + rng::below(120) as i64) * SECOND;
+            let mut start = now + (30 + rng::below(120) as i64) * SECOND;
+            if shape == ScheduledJob {
+                start = schedule_time + if fate == Succeeds { 3 * MINUTE } else { 0 };
+                schedule_time += schedule_period;
+            }
             let mut program = Self {
                 name: format!("4711{index:03}"),
                 shape,
                 fate,
                 lines: Vec::new(),
+                reports: Vec::new(),
+                collector_restart: None,
+                interlude: None,
                 start,
                 end: start,
                 incident: None,
@@ -176,13 +221,18 @@ impl Program {
                 agent_outage: TimeRange::new(0, 0),
                 has_long_lines: has_long_lines && fate == Serves,
                 logs_json: rng::chance(0.3),
+                attempt: 0,
+                attempt_start: start,
                 step: 0,
                 step_time: (2 + rng::below(5) as i64) * SECOND,
             };
-            if !is_calm && fate != Floods {
+            if !is_calm && fate != Floods && shape != ScheduledJob {
                 program.add_agent_faults();
             }
             program.play();
+            if !is_calm && program.is_reported() && rng::chance(0.6) {
+                program.add_collector_restart();
+            }
             programs.push(program);
         }
         programs
@@ -201,8 +251,20 @@ impl Program {
         }
     }
 
+    fn add_collector_restart(&mut self) {
+        // The collector of a machine that is gone says nothing more.
+        let margin = if self.fate == Fate::Vanishes { 0 } else { 5 * MINUTE };
+        self.collector_restart =
+            Some(self.start + 1000 + rng::below((self.end - self.start + margin) as u64) as i64);
+        // The first report is then sent only after later ones.
+        if self.reports[0].1.state == State::Waiting && rng::chance(0.5) {
+            self.lines.remove(0);
+        }
+    }
+
     fn play(&mut self) {
-        self.report(State::Running);
+        self.wait_for_start();
+        self.begin_attempt();
         if self.fate == Fate::Retries {
             self.log("INFO", "Starting attempt 1 of 2");
         }
@@ -214,8 +276,9 @@ impl Program {
             self.train(12 + rng::below(12), "0.53");
         }
 
+        let is_reported = self.is_reported();
         match self.fate {
-            Fate::Succeeds => self.complete(),
+            Fate::Succeeds | Fate::CannotStart | Fate::Queues => self.complete(),
             Fate::RetriesError => {
                 self.log("ERROR", "Upload of metrics failed: 503 Service Unavailable");
                 self.end += 2 * MINUTE;
@@ -229,13 +292,28 @@ impl Program {
                 self.crash();
                 self.report(State::Failed);
             }
+            Fate::HidesCrash => {
+                self.crash();
+                self.report(State::Succeeded);
+            }
+            Fate::CrashesUnseen => {
+                self.crash();
+                self.report(State::Ended);
+            }
+            Fate::IsCancelled => {
+                self.print_traceback("KeyboardInterrupt");
+                self.report(State::Cancelled);
+            }
             Fate::Restarts => {
                 self.crash();
+                self.report_failed_attempt();
                 self.end += 3 * MINUTE;
+                self.begin_attempt();
                 self.complete();
             }
             Fate::Retries => {
                 self.crash();
+                self.incident.take_if(|_| is_reported);
                 self.end += 10 * SECOND;
                 self.log("INFO", "Starting attempt 2 of 2");
                 self.train(12, "0.47");
@@ -245,7 +323,7 @@ impl Program {
                 self.train(3, "nan");
                 self.expect("diverged", "NaN", 90 * SECOND);
                 self.train(20, "nan");
-                self.report(State::Completed);
+                self.report(State::Succeeded);
             }
             Fate::Hangs => self.hang(),
             Fate::Pauses => {
@@ -256,6 +334,46 @@ impl Program {
             Fate::Vanishes => self.expect("lost", "", 12 * MINUTE),
             Fate::Serves => self.serve(),
             Fate::Floods => self.flood(),
+        }
+    }
+
+    fn wait_for_start(&mut self) {
+        if self.has_pod_reports() || matches!(self.fate, Fate::CannotStart | Fate::Queues) {
+            self.report(State::Waiting);
+            self.end += 2 * SECOND;
+        }
+
+        let (reason, minutes) = match self.fate {
+            Fate::CannotStart => ("ImagePullBackOff", 8),
+            Fate::Queues => ("Unschedulable", 20),
+            _ => return,
+        };
+        let needs_action = self.fate == Fate::CannotStart;
+        self.write_report(StateReport {
+            reason: reason.to_owned(),
+            needs_action,
+            ..self.part_report(State::Waiting)
+        });
+        if needs_action {
+            self.expect("waiting", reason, 90 * SECOND);
+        } else {
+            self.interlude = Some("waiting");
+        }
+        self.end += minutes * MINUTE;
+    }
+
+    fn begin_attempt(&mut self) {
+        self.attempt_start = self.end;
+        self.report(State::Running);
+    }
+
+    fn report_failed_attempt(&mut self) {
+        if self.is_reported() {
+            let state = if self.has_pod_reports() { State::Failed } else { State::Retrying };
+            self.write_report(StateReport { exit_code: Some(1), ..self.part_report(state) });
+            self.attempt += 1;
+            self.incident = None;
+            self.interlude = Some("retrying");
         }
     }
 
@@ -270,17 +388,18 @@ impl Program {
     fn complete(&mut self) {
         self.train(12, "0.41");
         self.log("INFO", "Training completed");
-        self.report(State::Completed);
+        self.report(State::Succeeded);
     }
 
     fn crash(&mut self) {
-        let exception = rng::pick(&EXCEPTIONS);
+        let exception =
+            if self.shape == Shape::ScheduledJob { EXCEPTIONS[0] } else { rng::pick(&EXCEPTIONS) };
         self.print_traceback(exception);
         self.expect("failed", exception, 90 * SECOND);
     }
 
     fn hang(&mut self) {
-        self.expect(if self.shape == Shape::SlurmJob { "stalled" } else { "lost" }, "", 12 * MINUTE);
+        self.expect(if self.is_reported() { "stalled" } else { "lost" }, "", 12 * MINUTE);
     }
 
     fn serve(&mut self) {
@@ -354,10 +473,21 @@ impl Program {
         self.write("stdout", text);
     }
 
+    /// Reports that the pod, if there is one, and the whole run are in `state`.
     fn report(&mut self, state: State) {
-        if self.shape == Shape::SlurmJob {
-            self.write("scheduler", self.facts(state).to_line(Occasion::Change));
+        let part = self.part_report(state);
+        if self.has_pod_reports() {
+            let job = StateReport { part: String::new(), attempt: 0, start_second: None, ..part.clone() };
+            self.write_report(job);
         }
+        if self.is_reported() {
+            self.write_report(part);
+        }
+    }
+
+    fn write_report(&mut self, report: StateReport) {
+        self.write(state_report::LABEL_VALUE, report.to_line(Occasion::Change));
+        self.reports.push((self.end, report));
     }
 
     fn write(&mut self, stream: &'static str, text: String) {
@@ -365,13 +495,19 @@ impl Program {
         self.lines.push(Line { time: self.end, stream, text });
     }
 
-    pub(super) fn facts(&self, state: State) -> JobFacts {
-        JobFacts {
-            job: self.name.clone(),
+    /// Returns a report about its pod, or else about the whole run.
+    fn part_report(&self, state: State) -> StateReport {
+        let name = &self.name;
+        StateReport {
+            id: name.clone(),
             state,
-            start_second: Some((self.start + self.skew) / SECOND),
-            end_second: (!state.is_active()).then_some((self.end + self.skew) / SECOND),
-            ..JobFacts::default()
+            platform: if self.has_pod_reports() { "Kubernetes" } else { "Slurm" }.to_owned(),
+            part: if self.has_pod_reports() { format!("fit-{name}-x7k2p") } else { String::new() },
+            attempt: self.attempt,
+            schedule: if self.shape == Shape::ScheduledJob { SCHEDULE } else { "" }.to_owned(),
+            start_second: (state != State::Waiting).then_some((self.attempt_start + self.skew) / SECOND),
+            end_second: (state > State::Running).then_some((self.end + self.skew) / SECOND),
+            ..StateReport::default()
         }
     }
 
@@ -381,6 +517,9 @@ impl Program {
             Shape::SelectedPod => format!("namespace=ml app=training pod=bert-{name}"),
             Shape::PlainPod => format!("namespace=ml app=notebook pod=ada-{name}"),
             Shape::KubernetesJob => format!("namespace=ml job_name=fit-{name} pod=fit-{name}-x7k2p"),
+            Shape::ReportedJob | Shape::ScheduledJob => {
+                format!("namespace=ml job_name=fit-{name} job_uid={name} pod=fit-{name}-x7k2p")
+            }
             Shape::SlurmJob => format!("job=slurm job_id={name}"),
             Shape::File => format!("job=varlogs filename=/logs/slurm-{name}.out"),
             Shape::LocalFile => format!("job=varlogs filename=/logs/nohup.out host=h{name}"),
@@ -394,6 +533,20 @@ impl Program {
         Labels::from_pairs(
             text.split(' ').filter_map(|pair| pair.split_once('=')).chain([("stream", stream)]),
         )
+    }
+
+    pub(super) fn is_reported(&self) -> bool {
+        self.shape == Shape::SlurmJob || self.has_pod_reports()
+    }
+
+    fn has_pod_reports(&self) -> bool {
+        matches!(self.shape, Shape::ReportedJob | Shape::ScheduledJob)
+    }
+
+    /// Returns the status that it has in the end.
+    pub(super) fn outcome(&self) -> &'static str {
+        let otherwise = if self.fate == Fate::IsCancelled { "cancelled" } else { "succeeded" };
+        self.lasting_incident().map_or(otherwise, |incident| incident.status)
     }
 
     pub(super) fn is_service(&self) -> bool {
@@ -419,7 +572,7 @@ impl Program {
 
     /// Returns the incident that is not over in the end.
     pub(super) fn lasting_incident(&self) -> Option<&Incident> {
-        if matches!(self.fate, Fate::Restarts | Fate::Retries | Fate::Pauses) {
+        if matches!(self.fate, Fate::Restarts | Fate::Retries | Fate::Pauses | Fate::CannotStart) {
             None
         } else {
             self.incident.as_ref()
