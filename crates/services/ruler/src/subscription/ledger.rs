@@ -95,6 +95,9 @@ pub(crate) struct Told {
     /// Whether it cannot start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_action: bool,
+    /// A hash of the platform's identity of the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    platform_id: Option<u64>,
     /// Whether it was only counted, as a repeat of its schedule's incident.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_repeat: bool,
@@ -299,7 +302,13 @@ impl Ledger {
         now: Timestamp,
     ) -> Option<Reference> {
         let event = occurrence.event.as_deref()?;
-        let before = self.runs.get(&occurrence.kind).copied().unwrap_or_default();
+        let platform_id = event.run.platform.as_ref().map(|platform| xxh3_64(platform.id.as_bytes()));
+        let mut before = self.runs.get(&occurrence.kind).copied().unwrap_or_default();
+        if before.platform_id.zip(platform_id).is_some_and(|(old, new)| old != new) {
+            // Another run has taken the name.
+            before = Told { time: before.time, sequence: before.sequence, ..Told::default() };
+        }
+
         let mut told = Told {
             time: event.time,
             last_line: event.run.last.0,
@@ -307,6 +316,7 @@ impl Ledger {
             signature: xxh3_64(event.run.signature.as_bytes()),
             sequence: before.sequence + 1,
             needs_action: event.run.status == Status::Waiting && event.run.is_incident(),
+            platform_id,
             is_repeat: false,
             is_owed: false,
         };
@@ -682,6 +692,13 @@ mod tests {
         let queued = |minute| event(0, minute, EventKind::Waiting, Status::Waiting);
         let start = event(0, 50, EventKind::Resumed, Status::Running);
         assert_eq!(messages([queued(1), stuck(0, 3), stuck(0, 30), queued(40), start]), ["3", "50"]);
+    }
+
+    #[test]
+    fn a_job_that_is_submitted_again_under_its_name_is_told_again() {
+        let mut second = stuck(0, 5);
+        second.event.as_mut().unwrap().run.platform.as_mut().unwrap().id = "second".to_owned();
+        assert_eq!(messages([stuck(0, 1), second, stuck(0, 1)]), ["1", "5"]);
     }
 
     #[test]
