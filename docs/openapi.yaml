@@ -1344,7 +1344,7 @@ components:
       properties: {id: {type: string}, by: {type: string}, service: {type: string},
         status: {enum: [waiting, running, retrying, succeeded, failed, diverged, stalled, lost, cancelled, stopped, unknown]}, cause: {type: string},
         platform: {type: object, properties: {name: {type: string}, id: {type: string}, reason: {type: string}, message: {type: string},
-          state: {enum: [waiting, running, retrying, ended, cancelled, succeeded, failed]}, exit_code: {type: [integer, "null"]},
+          state: {enum: [waiting, running, retrying, ended, cancelled, succeeded, failed]}, exit_code: {type: [integer, "null"]}, restarts: {type: integer},
           needs_action: {type: boolean}, schedule: {type: string}, links: {$ref: "#/components/schemas/Labels"}}},
         category: {enum: [out_of_memory, hardware, network, code, data, time_limit, preempted, unknown, null]}, signature: {type: string},
         confidence: {enum: [high, medium, low, null]}, node: {type: string}, nodes: {$ref: "#/components/schemas/Strings"},

@@ -8,7 +8,7 @@
 use std::io::{self, BufRead as _, Write as _};
 
 use skald_diagnosis::{Evidence, Job, Line, Status};
-use skald_formats::job_facts::{JobFacts, State};
+use skald_formats::state_report::{State, StateReport};
 use skald_model::LabelsRef;
 use skald_model::time::{MINUTE, SECOND, Timestamp};
 use skald_records::line_time;
@@ -49,15 +49,15 @@ fn main() -> io::Result<()> {
 fn status(lines: &[Line], silence: i64) -> Status {
     let [first, .., last] = lines else { return Status::Unknown };
     let now = last.time + silence;
-    let facts = JobFacts {
-        job: "1".into(),
+    let report = StateReport {
+        id: "1".into(),
         state: State::Running,
         start_second: Some(first.time / SECOND),
-        ..JobFacts::default()
+        ..StateReport::default()
     };
 
     let mut evidence = Evidence::from_lines(lines.to_vec());
-    if let Some(job) = Job::new([(first.time, facts.clone()), (now, facts)]) {
+    if let Some(job) = Job::new([(first.time, report.clone()), (now, report)]) {
         evidence.add_job(job, last.time);
     }
     evidence.diagnose(now).status

@@ -100,8 +100,9 @@ pub(crate) fn explain<'a>(
 /// Returns the distinct exceptions that the attempt survived, latest first.
 fn survived_crashes(faults: &Faults<'_>, status: Status) -> Vec<Finding> {
     let mut crashes = faults.overtaken.clone();
-    let hangs_after_fault = status == Status::Stalled && !faults.decisive.is_empty();
-    if !matches!(status, Status::Failed | Status::Cancelled) && !hangs_after_fault {
+    let hangs_after_fault =
+        matches!(status, Status::Stalled | Status::Lost | Status::Waiting) && !faults.decisive.is_empty();
+    if !matches!(status, Status::Failed | Status::Cancelled | Status::Retrying) && !hangs_after_fault {
         crashes.extend(&faults.standing);
     }
     crashes.reverse();

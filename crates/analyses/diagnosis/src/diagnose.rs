@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skald_formats::state_report::State;
 use skald_model::Timestamp;
 
 use crate::cause::diagnosis::Diagnosis;
@@ -16,6 +17,7 @@ use crate::outcome::timeline::Timeline;
 use crate::outcome::usage::Usage;
 use crate::outcome::{attempts, handlers, silent_run};
 use crate::reading::evidence::Evidence;
+use crate::reading::job::Job;
 use crate::reading::normalize;
 use crate::reading::workers::{Roster, WorkerId, WorkerStats};
 use crate::{events, outcome};
@@ -27,6 +29,7 @@ struct Context<'a> {
     evidence: &'a Evidence,
     workers: &'a BTreeMap<WorkerId, WorkerStats>,
     has_several_tasks: bool,
+    reported: Option<State>,
     now: Timestamp,
 }
 
@@ -42,17 +45,11 @@ impl Evidence {
         diagnosis.classify(&self.site);
         diagnosis.hints.extend(silent_run::buffering_hint(self));
         placement.locate(self, &mut diagnosis);
-        if matches!(diagnosis.status, Status::Stalled | Status::Lost)
-            && let [node] = &Vec::from_iter(diagnosis.nodes.clone())[..]
-            && silent_run::has_lost_node(self, diagnosis.last_progress)
-        {
-            diagnosis.blame_sender(node);
-        }
         if let Some(mut job) = self.job.clone() {
             for line in self.lines.iter().filter(|line| line.text.contains("DUE TO NODE FAILURE")) {
                 job.add_node_failure(line.time);
             }
-            diagnosis.restarts = diagnosis.restarts.max(job.latest().requeues as usize);
+            diagnosis.restarts = diagnosis.restarts.max(job.restarts());
             diagnosis.usage = Usage::new(&job, diagnosis.status, &diagnosis.findings, now);
         }
         diagnosis
@@ -67,24 +64,44 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
 
     let last_progress =
         events.iter().rfind(|event| event.progress.is_some()).map_or(Timestamp::MIN, Event::time);
-    let mut tasks = attempts::split_tasks(events);
+    // The pod of a workflow's task succeeds even if the task fails.
+    let is_workflow = events.iter().any(|event| !event.line.source.task.is_empty());
+    let decides =
+        |job: &&Job| job.latest().state != State::Ended && !(is_workflow && job.latest().state.is_final());
+    let job = evidence.job.as_ref().filter(decides);
+    let attempt_starts = job.filter(|_| !is_workflow).map(Job::attempt_starts).unwrap_or_default();
+    let is_past = |event: &Event<'_>| {
+        let start = attempt_starts.get(event.line.origin.host.as_str()).or(attempt_starts.get(""));
+        start.is_some_and(|start| event.time() < *start)
+    };
+
+    let mut tasks = attempts::split_tasks(events, is_past);
     for events in &mut tasks {
         handlers::mark_caught(events);
     }
 
-    let replacements = roster.restarts(&evidence.activities);
-    let context = Context { evidence, workers: &workers, has_several_tasks: tasks.len() > 1, now };
+    let followed = job.filter(|job| job.is_repeated && !is_workflow);
+    let replacements = if followed.is_some() { Vec::new() } else { roster.restarts(&evidence.activities) };
+    let reported = job.map(|job| job.latest().state);
+    let context = Context { evidence, workers: &workers, has_several_tasks: tasks.len() > 1, reported, now };
 
     let mut restarts = replacements.len();
     let mut outcomes = Vec::new();
     let mut repeated = None;
-    let was_requeued = evidence.job.as_ref().is_some_and(|job| job.latest().requeues > 0);
-    for events in &tasks {
-        let starts = attempts::starts(events, evidence, &replacements);
-        restarts = restarts.max(starts.len() - 1);
+    let was_requeued = evidence.job.as_ref().is_some_and(|job| job.restarts() > 0);
+    for mut events in tasks {
+        // The lines only add the restarts within the platform's last attempt.
+        let boundary = events.partition_point(is_past);
+        let mut starts = attempts::starts(&events, &replacements);
+        starts.retain(|start| *start > boundary);
+        restarts = restarts.max(starts.len() + followed.map_or(0, Job::restarts));
+        starts.splice(..0, [0, boundary]);
+        starts.dedup();
+
         repeated =
-            repeated.or_else(|| attempts::repeated_crash(events, &starts, restarts > 0 || was_requeued));
-        outcomes.push(context.explain_task(events, &starts));
+            repeated.or_else(|| attempts::repeated_crash(&events, &starts, restarts > 0 || was_requeued));
+        events.extend(job.map(|job| events::platform::event(job, &evidence.job_line, roster, events.len())));
+        outcomes.push(context.explain_task(&events, &starts));
     }
 
     // The worst status sorts first, and among equals, the earliest cause.
@@ -93,6 +110,7 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
     let findings = outcomes.into_iter().flat_map(|outcome| outcome.findings).take(MAX_FINDINGS).collect();
     Diagnosis {
         status,
+        reported,
         category: None,
         repeated,
         findings,
@@ -129,7 +147,8 @@ impl Context<'_> {
 
         let mut outcome = self.explain_attempt(&events[last..]);
         // A later attempt shows that this one is over.
-        let before = Context { now: Timestamp::MAX, ..*self }.explain_attempt(&events[previous..last]);
+        let before =
+            Context { now: Timestamp::MAX, reported: None, ..*self }.explain_attempt(&events[previous..last]);
         if before.status == Status::Failed
             && let Some(cause) = before.findings.into_iter().next()
         {
@@ -152,8 +171,12 @@ impl Context<'_> {
             }
         });
 
-        let circumstances =
-            Circumstances { workers: workers.collect(), evidence: self.evidence, now: self.now };
+        let circumstances = Circumstances {
+            workers: workers.collect(),
+            evidence: self.evidence,
+            reported: self.reported,
+            now: self.now,
+        };
         let outcome = outcome::decide(&timeline, &circumstances);
         cause::explain(&timeline, &circumstances, outcome)
     }

@@ -7,6 +7,7 @@ mod errors;
 pub(crate) mod event;
 mod exits;
 pub(crate) mod messages;
+pub(crate) mod platform;
 pub(crate) mod progress;
 
 use std::collections::VecDeque;
@@ -28,16 +29,14 @@ use crate::reading::normalize::{self, Row};
 use crate::reading::workers::Roster;
 
 /// In the order of precedence.
-const VERDICTS: [(Meaning, Verdict); 9] = [
+const VERDICTS: [(Meaning, Verdict); 7] = [
     (Meaning::Ended, Verdict::Ended),
     (Meaning::Succeeded, Verdict::Succeeded),
     (Meaning::Cancelled, Verdict::Cancelled),
     (Meaning::Retrying, Verdict::Retrying),
     (Meaning::Failed, Verdict::Failed),
     (Meaning::Paused, Verdict::Paused),
-    (Meaning::Running, Verdict::Running),
     (Meaning::ScriptCompleted, Verdict::ScriptCompleted),
-    (Meaning::ContainerCompleted, Verdict::ContainerCompleted),
 ];
 
 /// A quality metric of a model with its value, such as `accuracy: 0.9`.

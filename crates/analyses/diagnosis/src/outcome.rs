@@ -1,8 +1,8 @@
 //! Stage 3 takes the events of an attempt, and gives its [`Outcome`]: how it ended, and which faults it survived.
 //!
-//! The strongest evidence decides. The kinds are, from strongest to weakest:
+//! If a platform reports on the attempt, its state decides. Otherwise the strongest evidence does. The kinds are, from strongest to weakest:
 //!
-//! 1. A *verdict*: the state that a scheduler reports.
+//! 1. A *verdict*: a line in which a scheduler states the outcome.
 //! 2. A *decisive fault*: an error, exception or exit that the run does not seem to have survived.
 //! 3. The wording and timing of the last lines.
 //!
@@ -21,13 +21,12 @@ pub(crate) mod silent_workers;
 pub(crate) mod timeline;
 pub(crate) mod usage;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use skald_formats::state_report::State;
 use skald_model::time::TimestampExt as _;
-use skald_patterns::Extent;
 
-use self::attempts::{is_outlived, is_resumed};
+use self::attempts::is_resumed;
 use self::circumstances::Circumstances;
 use self::finding::{Finding, FindingKind, Status};
 use self::recovery::Faults;
@@ -38,6 +37,8 @@ use crate::reading::times::{self, MAX_CLOCK_SKEW};
 
 /// An announced retry that has not begun after this time is not coming.
 const MAX_RETRY_DELAY: Duration = Duration::from_hours(6);
+/// Lines of standard output can be read this much later than those of standard error that followed them.
+const MAX_REORDERING: Duration = Duration::from_millis(100);
 
 /// What is decided about an attempt before its cause is known.
 pub(crate) struct Outcome<'a> {
@@ -67,8 +68,9 @@ struct Attempt<'a> {
 
 /// Applies the rules of `docs/analyses.md` in order.
 pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome<'a> {
-    let is_running =
-        silent_workers::is_running(circumstances) || silent_run::awaits_step(timeline, circumstances.now);
+    let is_running = circumstances.reported.is_none_or(|state| state == State::Running)
+        && (silent_workers::is_running(circumstances)
+            || silent_run::awaits_step(timeline, circumstances.now));
     let lines = timeline.events.iter().map(|event| event.line);
     let liveness =
         if is_running && !times::was_loaded_at_once(lines) { Liveness::Live } else { Liveness::Final };
@@ -81,10 +83,14 @@ pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumst
     }
     let attempt = Attempt { timeline, circumstances, faults, is_running, liveness };
 
-    let mut ending =
-        attempt.by_verdict().or_else(|| attempt.by_faults()).unwrap_or_else(|| attempt.by_wording());
+    let mut ending = attempt
+        .by_report()
+        .or_else(|| attempt.by_verdict())
+        .or_else(|| attempt.by_faults())
+        .unwrap_or_else(|| attempt.by_wording());
     let nan = attempt.nan(ending.status);
-    let has_ended = matches!(ending.status, Status::Failed | Status::Cancelled);
+    let has_ended =
+        matches!(ending.status, Status::Failed | Status::Cancelled | Status::Retrying | Status::Waiting);
     if !has_ended && nan.as_ref().is_some_and(|nan| !nan.recovered) {
         ending.status = Status::Diverged;
     }
@@ -92,22 +98,79 @@ pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumst
 }
 
 impl<'a> Attempt<'a> {
+    /// Returns `None` unless a platform has the last word.
+    fn by_report(&self) -> Option<Ending<'a>> {
+        let state = self.circumstances.reported?;
+        let report = self.timeline.events.last()?;
+        let job = self.circumstances.evidence.job.as_ref()?;
+        if !state.is_final() && !job.is_repeated && self.shows_end() {
+            return None;
+        }
+        if matches!(state, State::Waiting | State::Retrying)
+            && let Some(loss) = silent_run::without_signs_of_life(self.timeline, self.circumstances)
+        {
+            return Some(Ending::lost(loss));
+        }
+
+        // The scheduler's own line tells more about a stop, such as its time and its node.
+        let stop = |verdict| {
+            let is_same = |line: &Event<'_>| report.kind != line.kind || report.category() == line.category();
+            self.verdict().filter(|(said, line)| *said == verdict && is_same(line)).map(|(_, line)| line)
+        };
+        let failure = || match stop(Verdict::Ended) {
+            Some(line) => self.stopped_by(line, Status::Failed),
+            None if report.kind == Kind::Verdict(Verdict::Ended) => self.stopped_by(report, Status::Failed),
+            None => self.by_faults().unwrap_or_else(|| Ending::failed(report)),
+        };
+        Some(match state {
+            State::Ended => return None,
+            State::Running => self.while_running(),
+            State::Waiting => {
+                let obstacle = job.latest().needs_action.then(|| report.to_finding(FindingKind::Error));
+                Ending { findings: Vec::from_iter(obstacle), ..Ending::new(Status::Waiting) }
+            }
+            State::Succeeded => self.final_crash().map_or(Ending::new(Status::Succeeded), Ending::failed),
+            State::Retrying => Ending { status: Status::Retrying, ..failure() },
+            State::Failed => Ending { status: Status::Failed, ..failure() },
+            State::Cancelled => {
+                let stop = stop(Verdict::Cancelled).unwrap_or(report);
+                Ending { status: Status::Cancelled, ..self.stopped_by(stop, Status::Cancelled) }
+            }
+        })
+    }
+
+    /// Returns `true` if the lines show an end other than a requeue. The output of `sacct` may be older than that.
+    fn shows_end(&self) -> bool {
+        match self.verdict() {
+            Some((_, line)) => !matches!(line.category(), Category::Preempted | Category::Hardware),
+            None => self.has_crashed() || self.is_complete(Liveness::Live),
+        }
+    }
+
+    /// Returns the crash with which the log ends. Only the closing words of a script may follow it, unless it may have been caught.
+    fn final_crash(&self) -> Option<&'a Event<'a>> {
+        let events = self.timeline.events;
+        let mut crashes = self.faults.decisive.iter().copied().filter(|fault| !fault.is_stop_signal());
+        let crash = crashes.rfind(|fault| fault.is_at_least(Severity::Fatal))?;
+        let may_be_caught = handlers::announcement(events, crash).is_some();
+
+        let goes_on = |line: &Event<'_>| match line.kind {
+            Kind::Fault(_) | Kind::Verdict(_) => false,
+            Kind::Completion(_) => may_be_caught && line.follows(crash),
+            _ if line.follows(crash) => line.progress.is_none() || line.since(crash) > MAX_REORDERING,
+            _ => self.timeline.source(line).has_real_times() && line.since(crash) > MAX_CLOCK_SKEW,
+        };
+        (!events.iter().any(goes_on)).then_some(crash)
+    }
+
     /// Returns `None` if there is no verdict, or if it is too weak to decide.
     fn by_verdict(&self) -> Option<Ending<'a>> {
         let (verdict, event) = self.verdict()?;
-        let has_crashed = self.has_crashed(verdict);
         match verdict {
-            Verdict::ContainerCompleted if self.have_pods_completed() => Some(Ending::new(Status::Succeeded)),
-            Verdict::ContainerCompleted => None,
-            Verdict::ScriptCompleted | Verdict::Paused | Verdict::Running if has_crashed => None,
+            Verdict::ScriptCompleted | Verdict::Paused if self.has_crashed() => None,
             Verdict::ScriptCompleted | Verdict::Succeeded => Some(Ending::new(Status::Succeeded)),
-            Verdict::Paused | Verdict::Running
-                if completion::is_complete(self.timeline, self.circumstances.evidence, Liveness::Live) =>
-            {
-                None
-            }
+            Verdict::Paused if self.is_complete(Liveness::Live) => None,
             Verdict::Paused => Some(Ending::new(Status::Running)),
-            Verdict::Running => Some(self.while_running()),
             Verdict::Retrying if self.circumstances.now.since(event.time()) < MAX_RETRY_DELAY => {
                 Some(Ending::new(Status::Running))
             }
@@ -119,29 +182,23 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Returns `true` if there is a crash that outweighs `verdict`.
-    fn has_crashed(&self, verdict: Verdict) -> bool {
-        // While facts keep coming, they will tell whether an exception has ended the job.
-        let job = self.circumstances.evidence.job.as_ref();
-        let awaits_exit = verdict == Verdict::Running && job.is_some_and(|job| job.is_repeated);
-        // The signals of a requeue ended only an earlier attempt.
-        let was_requeued =
-            self.timeline.events.iter().any(|event| is_outlived(event, self.circumstances.evidence));
-        self.faults.decisive.iter().any(|fault| {
-            let is_signal = fault.is_stop_signal() || fault.has_role(Role::Killed);
-            let may_be_caught = awaits_exit && handlers::announcement(self.timeline.events, fault).is_some();
-            fault.is_at_least(Severity::Fatal) && !(was_requeued && is_signal) && !may_be_caught
-        })
+    fn has_crashed(&self) -> bool {
+        self.faults.decisive.iter().any(|fault| fault.is_at_least(Severity::Fatal))
     }
 
-    /// Returns the outcome of a job that its scheduler calls running, as it does one that hangs.
+    fn is_complete(&self, liveness: Liveness) -> bool {
+        completion::is_complete(self.timeline, self.circumstances.evidence, liveness)
+    }
+
+    /// Returns the outcome of a job that its platform calls running, as it does one that hangs.
     fn while_running(&self) -> Ending<'a> {
         let crash = self.faults.decisive.iter().copied().find(|fault| fault.is_at_least(Severity::Crash));
         let mut findings = silent_workers::stalls(self.timeline, self.circumstances);
         findings.extend(silent_run::while_running(self.timeline, self.circumstances));
-        if findings.is_empty() {
+        // After its training, a script may go on to silent work.
+        if findings.is_empty() || (crash.is_none() && self.is_complete(Liveness::Live)) {
             return match silent_run::without_signs_of_life(self.timeline, self.circumstances) {
-                Some(loss) => crash.map_or(Ending::lost(loss), Ending::failed),
+                Some(loss) => Ending { failure: crash, ..Ending::lost(loss) },
                 None => Ending::new(Status::Running),
             };
         }
@@ -155,10 +212,10 @@ impl<'a> Attempt<'a> {
     /// Returns the most informative verdict since the last success.
     fn verdict(&self) -> Option<(Verdict, &'a Event<'a>)> {
         let mut best = None;
-        for event in self.timeline.events {
+        let lines = self.timeline.events.len() - usize::from(self.circumstances.reported.is_some());
+        for event in &self.timeline.events[..lines] {
             if let Kind::Verdict(verdict) = event.kind
                 && !is_resumed(self.timeline, event)
-                && !is_outlived(event, self.circumstances.evidence)
                 && (verdict == Verdict::Succeeded
                     || best.is_none_or(|(best, _)| verdict > best || verdict == Verdict::Retrying))
             {
@@ -166,53 +223,6 @@ impl<'a> Attempt<'a> {
             }
         }
         best
-    }
-
-    /// Returns `true` if the main container of each pod has exited with 0. Once the run has stopped logging, one pod is
-    /// enough, because worker pods are deleted without such an exit when their launcher completes.
-    fn have_pods_completed(&self) -> bool {
-        let completed = self.completed_hosts();
-        let has_failed = self.faults.decisive.iter().any(|fault| {
-            // Sidecars are terminated when the work is done.
-            let is_harmless = completed.contains(&fault.line.origin.host) || fault.has_role(Role::Terminated);
-            fault.is_exit() || !is_harmless
-        });
-        if completed.is_empty() || has_failed {
-            return false;
-        }
-
-        !self.is_running
-            || self.timeline.events.iter().all(|event| completed.contains(&event.line.origin.host))
-    }
-
-    fn completed_hosts(&self) -> BTreeSet<&'a String> {
-        self.timeline
-            .events
-            .iter()
-            .filter(|event| event.kind == Kind::Verdict(Verdict::ContainerCompleted))
-            .filter(|exit| !self.is_init_container_exit(exit))
-            .map(|exit| &exit.line.origin.host)
-            .collect()
-    }
-
-    /// Returns `true` if another container of the pod began after `exit`, or a process went on long after it.
-    fn is_init_container_exit(&self, exit: &Event<'_>) -> bool {
-        let mut containers = BTreeMap::<&str, Extent>::new();
-        for activity in &self.circumstances.evidence.activities {
-            if activity.origin.host == exit.line.origin.host && activity.instance.is_some() {
-                containers.entry(&activity.container).or_default().merge(activity.extent);
-            }
-        }
-
-        // The time of an exit is rounded down to a second, so the exited container itself may seem to start after it.
-        // It is therefore excluded by name.
-        let name =
-            exit.text.split("container=").nth(1).and_then(|rest| rest.split(' ').next()).unwrap_or_default();
-        containers.iter().any(|(container, extent)| {
-            let is_other = container.split('/').all(|part| part != name);
-            (is_other && extent.first >= exit.time())
-                || (containers.len() == 1 && extent.last.since(exit.time()) > MAX_CLOCK_SKEW)
-        })
     }
 
     fn by_faults(&self) -> Option<Ending<'a>> {
@@ -298,14 +308,13 @@ impl<'a> Attempt<'a> {
     }
 
     fn by_wording(&self) -> Ending<'a> {
-        if completion::is_complete(self.timeline, self.circumstances.evidence, self.liveness) {
+        if self.is_complete(self.liveness) {
             return Ending::new(Status::Succeeded);
         }
 
         let findings = silent_workers::stalls(self.timeline, self.circumstances);
         if findings.is_empty()
-            && (silent_run::is_short_of_end(self.timeline)
-                || silent_run::lacks_ending(self.timeline, self.circumstances.evidence))
+            && (silent_run::is_short_of_end(self.timeline) || silent_run::lacks_ending(self.timeline))
             && self.circumstances.evidence.job.is_none()
         {
             return match silent_run::without_scheduler(self.timeline, self.circumstances) {

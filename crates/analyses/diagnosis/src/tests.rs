@@ -9,6 +9,7 @@ mod attempts;
 mod clusters;
 mod envelopes;
 mod jobs;
+mod reports;
 mod verdicts;
 
 use crate::{Diagnosis, Evidence, Finding, FindingKind, Level, Line, Origin, Status};

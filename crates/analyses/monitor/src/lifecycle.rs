@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_diagnosis::{Rfc3339, Run, Status, Usage};
+use skald_diagnosis::{Platform, Rfc3339, Run, Status, Usage};
+use skald_formats::state_report;
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
 use skald_runs::Locator;
@@ -24,6 +25,9 @@ const MAX_SHUTDOWN_TIME: Duration = Duration::from_mins(5);
 pub(crate) struct Phase {
     pub(crate) status: Status,
     pub(crate) has_ended: bool,
+    /// Whether it waits for a person.
+    #[serde(default)]
+    pub(crate) needs_action: bool,
 }
 
 /// A run in a phase.
@@ -36,18 +40,17 @@ pub(crate) struct State<'a> {
 impl Phase {
     pub(crate) fn new(examination: &Examination, now: Timestamp) -> Self {
         let Examination { run, observed, .. } = examination;
-        let is_scheduled = run.usage.job_state.map(|state| state.is_active());
+        let is_scheduled = run.platform.as_ref().map(|platform| !platform.state.is_final());
         let absence = now.since(run.last.0.max(observed.unwrap_or(Timestamp::MIN)));
         let is_gone = absence > MAX_ABSENCE;
 
         let has_ended = match run.status {
-            Status::Waiting | Status::Retrying => false,
             Status::Failed | Status::Cancelled | Status::Stopped | Status::Unknown => true,
             // A script may go on to its next program.
             Status::Succeeded => is_scheduled != Some(true) || is_gone,
             Status::Diverged if is_scheduled.is_none() => absence > MAX_ABSENCE_AFTER_DIVERGENCE,
             Status::Diverged | Status::Stalled | Status::Lost => is_scheduled == Some(false) || is_gone,
-            // A job can wait in the queue for days, and its facts are not repeated meanwhile.
+            Status::Waiting | Status::Retrying => false,
             Status::Running => is_scheduled == Some(false) || (is_gone && run.usage.is_allocated()),
         };
 
@@ -56,40 +59,54 @@ impl Phase {
             Status::Running if has_ended => Status::Stopped,
             status => status,
         };
-        Self { status, has_ended }
+        Self { status, has_ended, needs_action: needs_action(run) }
+    }
+
+    pub(crate) fn is_incident(self) -> bool {
+        self.status.is_incident() || self.needs_action
     }
 }
 
 impl<'a> State<'a> {
     pub(crate) fn from_event(event: &'a RunEvent) -> Self {
-        Self { run: &event.run, phase: Phase { status: event.run.status, has_ended: event.kind.is_final() } }
+        let run = &event.run;
+        Self {
+            run,
+            phase: Phase {
+                status: run.status,
+                has_ended: event.kind.is_final(),
+                needs_action: needs_action(run),
+            },
+        }
     }
 
     /// Returns a hash of all that [`Self::change_from`] compares.
     pub(crate) fn digest(self) -> u64 {
         let end = self.phase.has_ended.then(|| verdict(self.run));
         let interruptions = (self.run.restarts, self.run.usage.failed_nodes.len());
-        xxhash_rust::xxh3::xxh3_64(format!("{:?} {end:?} {interruptions:?}", self.phase).as_bytes())
+        let text = format!("{:?} {end:?} {interruptions:?} {:?}", self.phase, platform_id(self.run));
+        xxhash_rust::xxh3::xxh3_64(text.as_bytes())
     }
 
     /// Returns the event that leads to this state from the `previous` one, or from the start of the run.
     pub(crate) fn change_from(self, previous: Option<State<'_>>) -> Option<EventKind> {
-        let before =
-            previous.map_or(Phase { status: Status::Running, has_ended: false }, |previous| previous.phase);
-        if before != self.phase {
+        let start = Phase { status: Status::Running, has_ended: false, needs_action: false };
+        let known_nodes = previous.map_or(0, |previous| previous.run.usage.failed_nodes.len());
+        let has_lost_node = self.run.usage.failed_nodes.len() > known_nodes;
+        if previous.map_or(start, |previous| previous.phase) != self.phase {
             return Some(match self.phase.status {
                 _ if self.phase.has_ended => EventKind::Ended,
                 Status::Stalled | Status::Lost => EventKind::Stalled,
                 Status::Diverged => EventKind::Diverged,
+                Status::Retrying if has_lost_node => EventKind::Interrupted,
+                Status::Waiting | Status::Retrying => EventKind::Waiting,
                 _ => EventKind::Resumed,
             });
         }
 
         if !self.phase.has_ended {
-            let known_nodes = previous.map_or(0, |previous| previous.run.usage.failed_nodes.len());
-            let known_restarts = previous.map_or(0, |previous| previous.run.restarts);
-            let has_lost_node = self.run.usage.failed_nodes.len() > known_nodes;
-            let was_retried = self.run.restarts > known_restarts && !self.run.cause.is_empty();
+            let known_restarts = previous.map_or(0, |previous| own_restarts(previous.run));
+            let was_retried = own_restarts(self.run) > known_restarts && !self.run.cause.is_empty();
             return (has_lost_node || was_retried).then_some(EventKind::Interrupted);
         }
 
@@ -105,13 +122,26 @@ impl<'a> State<'a> {
     }
 }
 
+fn needs_action(run: &Run) -> bool {
+    run.status == Status::Waiting && run.is_incident()
+}
+
+fn platform_id(run: &Run) -> Option<&str> {
+    run.platform.as_ref().map(|platform| platform.id.as_str())
+}
+
+/// Returns the restarts that its platform has not made. A platform's retry is no news.
+fn own_restarts(run: &Run) -> usize {
+    run.restarts.saturating_sub(run.platform.as_ref().map_or(0, |platform| platform.restarts))
+}
+
 /// Returns the details of a run's end for which an event is revised.
 fn verdict(run: &Run) -> impl PartialEq + std::fmt::Debug {
-    (run.category, &run.signature, &run.node, run.usage.job_state)
+    (run.category, &run.signature, &run.node, &run.usage.job_state)
 }
 
 /// Returns the events to write for `run` in `phase`, whose latest stored event is `stored`. Without a `news_time`, they get the time of
-/// its last line, so that no rule takes them for news. `reported` is the status in its last event, even if that was erased.
+/// its last line, so that no rule takes them for news. `reported` is the status in its last event if that is an incident, even if that was erased.
 pub(crate) fn new_events(
     stored: Option<&RunEvent>,
     state: State<'_>,
@@ -134,19 +164,24 @@ pub(crate) fn new_events(
         });
     }
 
-    let has_resumed = state.phase.status == Status::Running && reported.is_some_and(Status::is_incident);
-    let change =
-        if has_resumed { Some(EventKind::Resumed) } else { state.change_from(stored.map(State::from_event)) };
+    // A platform may give the name of an earlier run to a new one, which corrects nothing.
+    let ids = stored.and_then(|stored| platform_id(&stored.run)).zip(platform_id(state.run));
+    let is_new_run = ids.is_some_and(|(old, new)| old != new);
+    let change = if is_new_run {
+        state.change_from(None).or(Some(EventKind::Started))
+    } else if state.phase.status == Status::Running && reported.is_some() {
+        Some(EventKind::Resumed)
+    } else {
+        state.change_from(stored.map(State::from_event))
+    };
     if let Some(kind) = change {
         let time = news_time.map_or(locator.last, |time| time.max(locator.last));
         let after_previous = stored.map_or(locator.first, |stored| stored.time).saturating_add(1);
 
         let run = Run { status: state.phase.status, ..state.run.clone() };
-        let before = stored.map(|stored| stored.run.status).into_iter().chain(reported).min();
-        let corrects = before.filter(|before| {
-            before.is_incident()
-                && matches!(run.status, Status::Running | Status::Succeeded | Status::Stopped)
-        });
+        let incident = stored.filter(|stored| stored.run.is_incident()).map(|stored| stored.run.status);
+        let before = incident.into_iter().chain(reported).min().filter(|_| !is_new_run);
+        let corrects = before.filter(|_| !state.phase.is_incident() && run.status != Status::Cancelled);
         let mut event = RunEvent {
             time: time.max(after_previous),
             kind,
@@ -176,7 +211,13 @@ fn at_start(run: &Run) -> Run {
         id: run.id.clone(),
         by: run.by.clone(),
         service: run.service.clone(),
-        status: Status::Running,
+        status: if run.status == Status::Waiting { Status::Waiting } else { Status::Running },
+        platform: run.platform.as_ref().map(|platform| Platform {
+            name: platform.name.clone(),
+            id: platform.id.clone(),
+            state: if run.status == Status::Waiting { platform.state } else { state_report::State::Running },
+            ..Platform::default()
+        }),
         nodes: run.nodes.clone(),
         first: run.first,
         last: Rfc3339(run.first.0),
@@ -190,7 +231,7 @@ fn at_start(run: &Run) -> Run {
 
 #[cfg(test)]
 mod tests {
-    use skald_formats::job_facts::State as JobState;
+    use skald_formats::state_report::State as JobState;
     use skald_model::time::{DAY, MINUTE};
 
     use super::*;
@@ -209,7 +250,12 @@ mod tests {
             let run = Run {
                 status,
                 last: Rfc3339(last),
-                usage: Usage { job_state, ..Usage::default() },
+                platform: job_state.map(|state| Platform {
+                    state,
+                    needs_action: true,
+                    ..Platform::default()
+                }),
+                usage: Usage { job_state: job_state.map(|state| state.to_string()), ..Usage::default() },
                 ..Run::default()
             };
             let examination =
@@ -257,10 +303,21 @@ mod tests {
     }
 
     #[test]
+    fn a_run_that_cannot_start_has_one_event_until_it_does() {
+        let waiting = Some(JobState::Waiting);
+        let findings = [
+            (3, 3, Status::Waiting, waiting),
+            (90, 90, Status::Waiting, waiting),
+            (91, 91, Status::Running, Some(JobState::Running)),
+        ];
+        assert_eq!(events(&findings), ["Started waiting 0", "Waiting waiting 3", "Resumed running 91"]);
+    }
+
+    #[test]
     fn completed_stage_does_not_end_a_job_that_still_runs() {
         let findings = [
             (5, 5, Status::Succeeded, Some(JobState::Running)),
-            (9, 9, Status::Succeeded, Some(JobState::Completed)),
+            (9, 9, Status::Succeeded, Some(JobState::Succeeded)),
         ];
         assert_eq!(events(&findings), ["Started running 0", "Ended succeeded 9"]);
     }
@@ -271,7 +328,10 @@ mod tests {
         let crash = "recovered from OSError";
         for (restarts, cause) in [(0, ""), (1, ""), (2, crash), (2, crash), (3, crash)] {
             let run = Run { status: Status::Running, restarts, cause: cause.to_owned(), ..Run::default() };
-            let state = State { run: &run, phase: Phase { status: run.status, has_ended: false } };
+            let state = State {
+                run: &run,
+                phase: Phase { status: run.status, has_ended: false, needs_action: false },
+            };
             stored.extend(new_events(
                 stored.last(),
                 state,

@@ -1,7 +1,7 @@
 //! Follows one run by its arrivals, and decides when its state may have changed. It does no I/O.
 //!
 //! ```text
-//!            an error, a fact, a silence                    the result has held for the settling time
+//!            an error, a report, a silence                  the result has held for the settling time
 //! stepping ──────────────────────────────► examined ───────────────────────────────────────────────► recorded
 //!    ▲                                        │ a step                                                  │ a line
 //!    └────────────────────────────────────────┴─────────────────────────────────────────────────────────┘
@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_diagnosis::identity::{is_facts, is_process};
-use skald_diagnosis::{Run, Status};
+use skald_diagnosis::identity::{is_events, is_process, is_reports};
+use skald_diagnosis::{MIN_HANG_TIME, Run, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{TimeRange, Timestamp};
 use skald_rpc::ingester::StreamArrival;
@@ -58,6 +58,8 @@ pub(crate) struct Tracker {
     line_at: Timestamp,
     step_at: Timestamp,
     alarm_at: Timestamp,
+    /// When a report last changed its state.
+    report_at: Timestamp,
     examined_at: Timestamp,
     ends_with_step: bool,
     has_new_lines: bool,
@@ -103,11 +105,16 @@ impl Tracker {
 
     pub(crate) fn add_arrival(&mut self, arrival: &StreamArrival, interval: Duration, now: Timestamp) {
         self.told_until = self.told_until.map(|told| told.min(arrival.times.start.saturating_sub(1)));
-        if is_facts(&arrival.labels) {
+        if is_reports(&arrival.labels) {
             self.locator.extend(arrival.times);
             if arrival.has_alarm || self.records.values().all(|record| record.phase.status == Status::Lost) {
+                // Its last lines may come from another agent.
+                self.report_at = now;
                 self.request(now.plus(interval / 2));
             }
+            return;
+        }
+        if self.report_at > 0 && is_events(&arrival.labels) && !arrival.has_alarm {
             return;
         }
 
@@ -218,6 +225,17 @@ impl Tracker {
 
         let open = self.records.values().filter(|record| !record.phase.has_ended);
         let Some(oldest_event) = open.clone().map(|record| record.time).min() else { return due };
+        let status_due = oldest_event.plus(STATUS_INTERVAL).max(self.examined_at.plus(interval));
+        let is_idle = |record: &Record| match record.phase.status {
+            Status::Running => self.line_at == 0,
+            status => matches!(status, Status::Waiting | Status::Retrying),
+        };
+        if self.report_at > 0 && open.clone().all(is_idle) {
+            // Only a new report changes its state, or the end of their repetitions.
+            let lost_at = self.locator.last.saturating_add(self.skew).plus(MIN_HANG_TIME + interval);
+            return due.min(status_due).min(lost_at.max(self.examined_at.plus(interval * SILENT_PERIOD)));
+        }
+
         let last_line = self.newest.saturating_add(self.skew).max(self.locator.first);
         let last_work = if self.step_at == 0 { last_line } else { last_line.min(self.step_at) };
         let while_silent = (interval * SILENT_PERIOD).max(self.examined_at.since(last_work) / 20);
@@ -230,7 +248,7 @@ impl Tracker {
 
         due.min(self.examined_at.plus(while_silent).max(last_work.plus(LONG_SILENCE)))
             .min(self.examined_at.plus(routine.max(while_silent)))
-            .min(oldest_event.plus(STATUS_INTERVAL).max(self.examined_at.plus(interval)))
+            .min(status_due)
     }
 
     /// Returns from when on the new `phase` of `run` can be believed. `has_peers` tells whether other trials log beside it.
@@ -245,8 +263,11 @@ impl Tracker {
         let held_at = self.held_at.unwrap_or(now);
         let since = match phase.status {
             Status::Running => return 0,
-            _ if run.usage.job_state.is_some_and(|state| !state.is_active()) => {
-                return self.line_at.min(held_at).plus(interval / 2);
+            _ if run.platform.as_ref().is_some_and(|platform| platform.state.is_final())
+                || matches!(phase.status, Status::Waiting | Status::Retrying) =>
+            {
+                let is_new = self.report_at > self.examined_at;
+                return if is_new { self.report_at } else { self.line_at.min(held_at) }.plus(interval / 2);
             }
             // While old steps arrive, an agent is catching up.
             Status::Stalled | Status::Lost | Status::Stopped
@@ -285,8 +306,8 @@ impl Tracker {
 mod tests {
     use super::*;
 
-    const FAILED: Phase = Phase { status: Status::Failed, has_ended: true };
-    const STOPPED: Phase = Phase { status: Status::Stopped, has_ended: true };
+    const FAILED: Phase = Phase { status: Status::Failed, has_ended: true, needs_action: false };
+    const STOPPED: Phase = Phase { status: Status::Stopped, has_ended: true, needs_action: false };
 
     #[test]
     fn one_arrival_from_the_future_sets_the_clock_of_the_run() {
@@ -298,6 +319,16 @@ mod tests {
 
         tracker.add_found(times, Duration::from_secs(10), 2 * HOUR);
         assert_eq!(tracker.own_time(2 * HOUR), 4 * HOUR, "finding the line again does not end the silence");
+    }
+
+    #[test]
+    fn a_waiting_run_is_examined_only_when_its_reports_stop() {
+        let interval = Duration::from_secs(10);
+        let phase = Phase { status: Status::Waiting, has_ended: false, needs_action: false };
+        let record = Record { phase, time: 1, digest: None, is_doubted: false };
+        let mut tracker = Tracker { report_at: 1, records: [(0, record)].into(), ..Tracker::default() };
+        tracker.locator.last = Timestamp::default().plus(Duration::from_mins(20));
+        assert_eq!(tracker.due_at(interval), tracker.locator.last.plus(MIN_HANG_TIME + interval));
     }
 
     #[test]

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use skald_analysis::Selection;
 use skald_analysis::patterns::LEVEL;
-pub(super) use skald_diagnosis::identity::{FILENAME, is_facts, run_file};
+use skald_diagnosis::identity::REPORT_STREAMS;
+pub(super) use skald_diagnosis::identity::{FILENAME, is_reports, run_file};
 use skald_diagnosis::paths::{self, Content, RunFile};
 use skald_diagnosis::{Level, MAX_PAUSE_LABEL, Rfc3339, Run, parse_pause};
-use skald_formats::job_facts;
+use skald_formats::state_report;
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt;
 use skald_model::{Labels, MatchOp, Matcher, TimeRange, Timestamp};
@@ -54,13 +55,13 @@ pub(super) struct Candidate {
     pub(super) senders: BTreeMap<(&'static str, String), Vec<Substream>>,
     /// The longest pause that its labels state.
     pub(super) max_pause: Option<Duration>,
-    /// All its lines, including the scheduler's facts.
+    /// All its lines, including its state reports.
     pub(super) extent: Extent,
     /// The lines that it has logged itself.
     pub(super) output: Extent,
     pub(super) errors: Extent,
-    /// The selector for the facts of its pods, if those lack its ID.
-    pub(super) facts_selector: Option<String>,
+    /// The selector for the reports of its pods, if those lack its ID.
+    pub(super) reports_selector: Option<String>,
     pub(super) source: Source,
     /// Whether the key describes whole streams, as opposed to single lines.
     pub(super) is_label: bool,
@@ -123,9 +124,9 @@ pub(super) fn qualifier(key: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the matcher for the streams of facts, or with [`MatchOp::NotEqual`], for all others.
-pub(super) fn facts_matcher(op: MatchOp) -> String {
-    format!("{}{}{}", job_facts::LABEL, op.as_str(), quote(job_facts::LABEL_VALUE))
+/// Returns the matcher for the streams of state reports.
+pub(super) fn reports_matcher() -> String {
+    any_of(state_report::LABEL, &REPORT_STREAMS.into())
 }
 
 /// Returns the names of the labels that tell processes apart. The service comes first.
@@ -175,7 +176,7 @@ impl Candidate {
     /// Adds a group of lines.
     pub(super) fn add(&mut self, labels: &Labels, file: Option<&RunFile>, extent: Extent) {
         self.extent.merge(extent);
-        if !is_facts(labels) {
+        if !is_reports(labels) {
             self.output.merge(extent);
         }
         if Level::new(labels.get(LEVEL)).is_error() {
@@ -213,23 +214,18 @@ impl Candidate {
             || (self.is_path() && paths::has_name(&self.value, name))
     }
 
-    /// Returns the lines that it has logged itself, or its facts if it has logged nothing.
+    /// Returns the lines that it has logged itself, or its reports if it has logged nothing.
     pub(super) fn own_extent(&self) -> Extent {
         if self.output.lines > 0 { self.output } else { self.extent }
     }
 
-    /// Returns the selector for its facts, if it has any.
-    pub(super) fn facts_query(&self) -> Option<String> {
-        let has_own_facts = self.selects_streams && self.extent.lines > self.output.lines;
-        if has_own_facts {
-            return Some(format!(
-                "{{{}, {}}}{}",
-                self.condition(),
-                facts_matcher(MatchOp::Equal),
-                self.filters
-            ));
+    /// Returns the selector for its reports, if it has any.
+    pub(super) fn reports_query(&self) -> Option<String> {
+        let has_own_reports = self.selects_streams && self.extent.lines > self.output.lines;
+        if has_own_reports {
+            return Some(format!("{{{}, {}}}{}", self.condition(), reports_matcher(), self.filters));
         }
-        self.facts_selector.clone()
+        self.reports_selector.clone()
     }
 
     /// Returns `true` if `value` is a path. The ID is then a suffix of that path.
@@ -243,7 +239,7 @@ impl Candidate {
             id: self.id.clone(),
             by: self.key.clone(),
             service: self.service().to_owned(),
-            first: Rfc3339(self.own_extent().first),
+            first: Rfc3339(self.extent.first),
             last: Rfc3339(self.own_extent().last),
             lines: self.output.lines,
             errors: self.errors.lines,

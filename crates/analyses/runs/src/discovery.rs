@@ -161,7 +161,8 @@ fn collect(members: &[Member<'_>], chosen: &BTreeSet<(&str, &str)>) -> Vec<Found
         let found = runs.entry(member.key()).or_insert_with(|| Found { locator: locator.clone(), lines: 0 });
         found.locator.widen(&locator);
         found.locator.extend(times);
-        found.lines += if identity::is_facts(labels) { 0 } else { extent.lines };
+        found.lines +=
+            if identity::is_reports(labels) || identity::is_events(labels) { 0 } else { extent.lines };
     }
 
     let mut runs: Vec<_> = runs.into_values().collect();
@@ -239,7 +240,7 @@ impl Locator {
         }
     }
 
-    /// Takes the query of another locator of the run if only that finds substreams. The facts of such a pod have it as a label.
+    /// Takes the query of another locator of the run if only that finds substreams. The reports of such a pod have it as a label.
     pub fn widen(&mut self, other: &Self) {
         if self.query != other.query && has_stages(&other.query) && !has_stages(&self.query) {
             self.query.clone_from(&other.query);

@@ -152,7 +152,7 @@ impl RunEvent {
         let level = match self.run.status {
             Status::Failed | Status::Diverged => "error",
             Status::Stalled | Status::Lost => "warn",
-            _ if self.kind == EventKind::Interrupted => "warn",
+            _ if self.kind == EventKind::Interrupted || self.run.is_incident() => "warn",
             _ => "info",
         };
         let header = Header {
@@ -175,7 +175,8 @@ impl RunEvent {
     pub fn incident(&self) -> Option<String> {
         let Run { status, signature, .. } = &self.run;
         let RunKey { by, run } = &self.locator.key;
-        let subject = if self.run.is_lost_with_node() { String::new() } else { format!("{by}={run}") };
+        let id = self.run.platform.as_ref().map_or("", |platform| &platform.id);
+        let subject = if self.run.is_lost_with_node() { String::new() } else { format!("{by}={run}{id}") };
         let hash = xxhash_rust::xxh3::xxh3_64(format!("{subject}\n{status}\n{signature}").as_bytes());
         self.run.is_incident().then(|| format!("{hash:016x}"))
     }

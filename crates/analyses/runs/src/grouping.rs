@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use skald_analysis::patterns::LEVEL;
 use skald_analysis::{Analyzer, Selection, Summaries};
 use skald_diagnosis::paths::{Content, RunFile, join_task_files, short_names};
-use skald_formats::job_facts;
+use skald_formats::state_report;
 use skald_logql::syntax::quote;
-use skald_model::{Labels, MatchOp, Result, SummarySpec};
+use skald_model::{Labels, Result, SummarySpec};
 use skald_patterns::{Extent, Summary};
 use skald_records::origin::Part;
 use skald_rpc::tasks::StreamStats;
 
 use super::candidate::{
-    CLUSTER, Candidate, FILENAME, JOB_ID, JOB_NAME, NAMESPACE, RANK, SERVICE, Source, any_of, facts_matcher,
-    is_facts, process_keys, process_labels, qualifier, run_file,
+    CLUSTER, Candidate, FILENAME, JOB_ID, JOB_NAME, NAMESPACE, RANK, SERVICE, Source, any_of, is_reports,
+    process_keys, process_labels, qualifier, reports_matcher, run_file,
 };
 use crate::substreams::stream_selector;
 
@@ -27,7 +27,7 @@ const ID_KEYS: [&str; 4] = ["run_id", "mlflow_run_id", "run_name", "experiment_i
 const JOB_KEYS: [&str; 4] = [JOB_ID, JOB_NAME, "k8s_job_name", FILENAME];
 /// Labels that may name a job, but that long-running services have too.
 const FALLBACK_KEYS: [&str; 3] = ["job", POD, SERVICE];
-/// The name that the collector gives to the pod of its facts.
+/// The name that the collector gives to the pod of its reports.
 const POD: &str = Part::Pod.names()[0];
 
 /// Lines with the same labels.
@@ -93,11 +93,11 @@ impl Scan {
     pub(super) fn candidates(&self) -> Vec<Candidate> {
         let stored = groups(&self.stored.groups);
         let mut parsed = groups(&self.parsed.groups);
-        parsed.retain(|group| !is_facts(group.labels));
+        parsed.retain(|group| !is_reports(group.labels));
 
         let mut runs = candidates(&self.keys, &self.label_names, &stored, &parsed);
         find_stream_labels(&mut runs, &self.streams);
-        find_facts_of_pods(&mut runs, &self.streams);
+        find_reports_of_pods(&mut runs, &self.streams);
         // A `filename` in structured metadata is not the path of a log, unless it is a scheduler's, as with Airflow.
         runs.retain(|run| {
             run.key != FILENAME || run.selects_streams || run.files.values().any(|file| file.is_scheduled)
@@ -117,7 +117,7 @@ fn spec(keys: &[String]) -> SummarySpec {
         .iter()
         .map(String::as_str)
         .chain(process_keys().map(|key| key as &str))
-        .chain([RANK, LEVEL, NAMESPACE, CLUSTER, job_facts::LABEL])
+        .chain([RANK, LEVEL, NAMESPACE, CLUSTER, state_report::LABEL])
         .collect();
     SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() }
 }
@@ -234,10 +234,11 @@ fn find_stream_labels(runs: &mut [Candidate], streams: &[StreamStats]) {
     }
 }
 
-/// Gives the runs whose ID is only in their lines the facts of their pods.
-fn find_facts_of_pods(runs: &mut [Candidate], streams: &[StreamStats]) {
-    let facts = streams.iter().map(|stream| &stream.labels).filter(|labels| is_facts(labels));
-    let pods: BTreeSet<_> = facts.filter_map(|labels| Some([labels.get("job")?, labels.get(POD)?])).collect();
+/// Gives the runs whose ID is only in their lines the reports of their pods.
+fn find_reports_of_pods(runs: &mut [Candidate], streams: &[StreamStats]) {
+    let reports = streams.iter().map(|stream| &stream.labels).filter(|labels| is_reports(labels));
+    let pods: BTreeSet<_> =
+        reports.filter_map(|labels| Some([labels.get("job")?, labels.get(POD)?])).collect();
 
     for run in runs.iter_mut().filter(|run| !run.is_label) {
         let own = run
@@ -247,8 +248,8 @@ fn find_facts_of_pods(runs: &mut [Candidate], streams: &[StreamStats]) {
             .filter(|pod| pods.contains(pod));
         let (jobs, pods): (BTreeSet<_>, BTreeSet<_>) = own.map(|[job, pod]| (job, pod)).unzip();
         if !pods.is_empty() {
-            let matchers = [any_of("job", &jobs), any_of(POD, &pods), facts_matcher(MatchOp::Equal)];
-            run.facts_selector = Some(format!("{{{}}}", matchers.join(", ")));
+            let matchers = [any_of("job", &jobs), any_of(POD, &pods), reports_matcher()];
+            run.reports_selector = Some(format!("{{{}}}", matchers.join(", ")));
         }
     }
 }

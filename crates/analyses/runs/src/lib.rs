@@ -31,20 +31,22 @@ mod substreams;
 pub mod watch;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use skald_analysis::{Analyzer, Selection};
+use skald_diagnosis::identity::{EVENT_STREAM, REPORT_STREAMS, is_process};
 use skald_diagnosis::paths::{RunFile, has_name, short_names};
 pub use skald_diagnosis::summary::GroupBy;
 use skald_diagnosis::summary::{RunSummary, Tally};
 use skald_diagnosis::{Accounting, KnownFailures, Run, RunList, RunReport, Status, Worker};
+use skald_formats::state_report::{self, State};
 use skald_logql::limits::apply_range_limits;
-use skald_model::{Cancellation, MatchOp, Result, TenantLimits, Timestamp};
+use skald_model::{Cancellation, Result, TenantLimits, Timestamp};
 use skald_rpc::memory::RequestMemory;
 
-use self::candidate::{Candidate, FILENAME, add_matcher, facts_matcher};
+use self::candidate::{Candidate, FILENAME, JOB_ID, add_matcher, none_of};
 pub use self::discovery::{Discovery, Found, Locator, RunKey, discover};
 use self::events::history::History;
 use self::grouping::Scan;
@@ -173,9 +175,11 @@ impl Request<'_> {
                 .into_iter()
                 .partition(|run| may_be_named(&run.locator.key, id));
         if found.is_empty() {
-            // Only its lines tell the ID of a trial.
+            // Only its lines tell the ID of a trial, and only its labels the name of a job.
             found.extend(
-                others.into_iter().filter(|run| skald_diagnosis::identity::is_process(&run.locator.key.by)),
+                others
+                    .into_iter()
+                    .filter(|run| is_process(&run.locator.key.by) || run.locator.key.by == JOB_ID),
             );
         }
         found.truncate(MAX_SEARCHED_RUNS);
@@ -250,7 +254,7 @@ impl Request<'_> {
         let mut runs: Vec<Resolved> = runs.buffered(MAX_CONCURRENT_DIAGNOSES).try_concat().await?;
 
         // The files of several tasks lead to the same job.
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         runs.retain(|run| seen.insert(run.locator.key.clone()));
         Ok(runs)
     }
@@ -422,13 +426,20 @@ impl Evaluator {
         let Resolved { candidate, scope, .. } = run;
         let mut job = None;
         if !scope.shares_processes {
-            job = job::from_facts(&self.analyzer, candidate, run.range).await?;
+            job = job::from_reports(&self.analyzer, candidate, run.range).await?;
         }
         let job = job.or_else(|| self.accounting.job(candidate.only_job()?));
 
         let mut context = scope.context.clone();
-        if candidate.facts_query().is_some() {
-            context.query = add_matcher(&context.query, &facts_matcher(MatchOp::NotEqual));
+        if candidate.reports_query().is_some() {
+            // Kubernetes' events and the exits of containers only repeat what a report says.
+            let is_reported = job.as_ref().is_some_and(|job| job.latest().state != State::Ended);
+            let streams =
+                BTreeSet::from_iter(REPORT_STREAMS.into_iter().chain(is_reported.then_some(EVENT_STREAM)));
+            context.query = add_matcher(&context.query, &none_of(state_report::LABEL, &streams));
+        }
+        if let Some(submitted) = job.as_ref().and_then(|job| job.reused_at) {
+            context.range.start = context.range.start.max(submitted.min(context.range.end - 1));
         }
         let reader = Reader {
             analyzer: &self.analyzer,

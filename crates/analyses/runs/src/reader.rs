@@ -55,7 +55,7 @@ pub(super) enum Depth {
 pub(super) struct Reader<'a> {
     pub(super) analyzer: &'a Analyzer,
     pub(super) run: &'a Candidate,
-    /// Its lines, and those of its processes that name no run, without the scheduler's facts.
+    /// Its lines, and those of its processes that name no run, without its state reports.
     pub(super) context: &'a Selection,
     /// Whether only the lines with its ID count as its own.
     pub(super) counts_named_lines: bool,
@@ -88,8 +88,12 @@ impl Examined {
             .workers
             .iter()
             .find(|(id, _)| cause.is_some_and(|cause| id.to_string() == cause.worker));
-        let pod = collected.pod(culprit.map(|(_, stats)| stats)).unwrap_or_default();
-        Run { pod, ..diagnosis.to_run(&collected.evidence) }
+        let run = diagnosis.to_run(&collected.evidence);
+        let knows_better = run.pod.is_empty() || culprit.is_some_and(|(id, _)| id.is_known());
+        match collected.pod(culprit.map(|(_, stats)| stats)) {
+            Some(pod) if knows_better => Run { pod, ..run },
+            _ => run,
+        }
     }
 }
 
@@ -143,7 +147,7 @@ impl Reader<'_> {
         let mut reads = self.worker_reads(&collected, &diagnosis);
         match diagnosis.status {
             Status::Running => reads.extend(self.reads_behind_heartbeats(&collected, &diagnosis)),
-            Status::Failed => reads.extend(self.read_before_cause(&collected, &diagnosis)),
+            Status::Failed | Status::Retrying => reads.extend(self.read_before_cause(&collected, &diagnosis)),
             _ => {}
         }
         // The frames of a crash tell whether it was caught, and the lines after it whether the work went on.

@@ -31,7 +31,7 @@ pub(crate) struct Resolved {
     pub(crate) locator: Locator,
     pub(crate) candidate: Candidate,
     pub(crate) scope: Scope,
-    /// Where its facts are.
+    /// Where its reports are.
     pub(crate) range: TimeRange,
     /// Whether its process has gone on to another trial.
     pub(crate) is_superseded: bool,
@@ -115,7 +115,10 @@ fn assemble(key: &RunKey, streams: &[Substream]) -> Option<(RunKey, Candidate)> 
         }
     }
 
-    let id = if identity.by == FILENAME { short_names(&[&identity.name])[0] } else { &identity.name };
+    // Only some streams of a job may have the name that a person gave it.
+    let mut names = own.iter().map(|member| &member.identity.name);
+    let name = names.find(|name| !identity.run.ends_with(*name)).unwrap_or(&identity.name);
+    let id = if identity.by == FILENAME { short_names(&[&identity.name])[0] } else { name };
     id.clone_into(&mut run.id);
 
     // Its namesakes may have further labels.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skald_analysis::Analyzer;
 use skald_diagnosis::Run;
-use skald_formats::job_facts::REPEAT_INTERVAL;
+use skald_formats::state_report::REPEAT_INTERVAL;
 use skald_model::limits::TenantLimits;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
@@ -27,7 +27,7 @@ pub struct Examination {
     pub run: Run,
     /// The run for readers who may not see the kernel logs, if one of those explains it.
     pub without_kernel: Option<Run>,
-    /// Finds all its lines, including the scheduler's facts.
+    /// Finds all its lines, including its state reports.
     pub locator: Locator,
     /// When the scheduler last told about it.
     pub observed: Option<Timestamp>,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skald_diagnosis::has_nan;
-use skald_diagnosis::identity::{POD_NAME, TRAINING, has_pod, is_facts, shows_training, substream};
-use skald_formats::job_facts::REPETITION_TEXT;
+use skald_diagnosis::identity::{POD_NAME, TRAINING, has_pod, is_reports, shows_training, substream};
+use skald_formats::state_report::REPETITION_TEXT;
 use skald_model::time::{DAY, MINUTE, SECOND, TimestampExt as _};
 use skald_model::{
     Batch, BatchStream, EntryRef, Labels, PushStamp, StreamId, TenantId, TimeRange, Timestamp, events,
@@ -186,7 +186,7 @@ impl Note {
         let step =
             if may_train { entries.iter().rposition(|entry| shows_training(line(entry))) } else { None };
 
-        let has_alarm = if is_facts(&stream.labels) {
+        let has_alarm = if is_reports(&stream.labels) {
             entries.iter().any(|entry| !String::from_utf8_lossy(line(entry)).contains(REPETITION_TEXT))
         } else {
             // Entries that have only their level share their metadata.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skald_formats::state_report::State;
 use skald_model::Timestamp;
 
 use crate::outcome::finding::{Confidence, Finding, FindingKind, NO_LOGS, Status};
@@ -14,6 +15,8 @@ use crate::reading::workers::{WorkerId, WorkerStats};
 pub struct Diagnosis {
     /// How it ended.
     pub status: Status,
+    /// What its platform says, unless its lines decide.
+    pub(crate) reported: Option<State>,
     /// The kind of its cause, if it failed.
     pub category: Option<Category>,
     /// The cause first.
@@ -42,7 +45,7 @@ impl Diagnosis {
     /// Sets the category of a failure, and lowers the confidence in a cause whose kind is guessed or unknown.
     pub(crate) fn classify(&mut self, site: &KnownFailures) {
         let Some(cause) = self.findings.first_mut() else { return };
-        if self.status != Status::Failed {
+        if !matches!(self.status, Status::Failed | Status::Retrying | Status::Waiting) || cause.recovered {
             return;
         }
 

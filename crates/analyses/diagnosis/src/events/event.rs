@@ -112,14 +112,10 @@ pub(crate) enum Claim {
 /// What a scheduler says, from least to most informative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
-    /// One container exited with 0. It need not be the last, nor the main one.
-    ContainerCompleted,
     /// The script exited with 0, which says nothing about the commands before its last.
     ScriptCompleted,
     /// The job waits to go on.
     Paused,
-    /// The job holds its resources, but need not make progress.
-    Running,
     Succeeded,
     /// The attempt has failed, and the scheduler will make another.
     Retrying,

@@ -10,7 +10,7 @@ use crate::reading::workers::{Roster, WorkerId};
 
 const SIGINT: i32 = 2;
 const SIGABRT: i32 = 6;
-const SIGKILL: i32 = 9;
+pub(super) const SIGKILL: i32 = 9;
 const SIGSEGV: i32 = 11;
 const SIGTERM: i32 = 15;
 /// Shells and container runtimes report a signal as this exit code plus its number.
@@ -67,12 +67,8 @@ impl ExitReader {
         };
         let role = match signal {
             _ if meanings.has(Meaning::Interrupted) => Role::Interrupted,
-            Some(SIGINT) => Role::Interrupted,
-            Some(SIGTERM) => Role::Terminated,
             Some(SIGKILL) if self.is_forcing => Role::Terminated,
-            // SIGABRT is not a kill from outside: a process raises it itself, usually after logging the reason.
-            None | Some(SIGABRT) => Role::Exit,
-            Some(_) => Role::Killed,
+            _ => role(signal),
         };
         let headline = match signal {
             Some(signal) => describe(signal, text),
@@ -100,14 +96,24 @@ impl Exit {
     }
 }
 
+pub(super) fn role(signal: Option<i32>) -> Role {
+    match signal {
+        Some(SIGINT) => Role::Interrupted,
+        Some(SIGTERM) => Role::Terminated,
+        // SIGABRT is not a kill from outside: a process raises it itself, usually after logging the reason.
+        None | Some(SIGABRT) => Role::Exit,
+        Some(_) => Role::Killed,
+    }
+}
+
 fn number<T: std::str::FromStr>(pattern: &Pattern, text: &str) -> Option<T> {
     pattern.capture(text)?.parse().ok()
 }
 
-fn signal_from_code(code: i32) -> Option<i32> {
+pub(super) fn signal_from_code(code: i32) -> Option<i32> {
     // Python negates the number of a signal.
     if code < 0 {
-        return Some(-code);
+        return code.checked_neg();
     }
     let signal = code - SIGNAL_EXIT_BASE;
     (1..=MAX_SIGNAL).contains(&signal).then_some(signal)
@@ -125,7 +131,7 @@ fn signal_from_text(text: &str) -> Option<i32> {
     }
 }
 
-fn describe(signal: i32, text: &str) -> String {
+pub(super) fn describe(signal: i32, text: &str) -> String {
     match SIGNALS.iter().find(|(number, _)| *number == signal) {
         Some((SIGKILL, _))
             if known::built_in(text)

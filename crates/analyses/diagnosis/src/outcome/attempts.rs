@@ -19,7 +19,6 @@ use crate::outcome::recovery::{Faults, shared_step};
 use crate::outcome::timeline::{
     Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, MIN_RESTART_TIME, Timeline, after,
 };
-use crate::reading::evidence::{ACCOUNTING_FILE, Evidence};
 use crate::reading::known::Category;
 use crate::reading::paths::RunFile;
 
@@ -29,8 +28,11 @@ const MAX_BACKOFF: Duration = Duration::from_mins(10);
 static TASK_ID: Pattern = Pattern::new(r"task_id=([\w.-]*\w)");
 
 /// Returns the events of each task in the order of its attempts. An event whose source names no task belongs to the
-/// task that the next verdict names, so the events are visited backward.
-pub(crate) fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
+/// task that the next verdict names, so the events are visited backward. Those for which `is_past` holds come first.
+pub(crate) fn split_tasks<'a>(
+    events: Vec<Event<'a>>,
+    is_past: impl Fn(&Event<'_>) -> bool,
+) -> Vec<Vec<Event<'a>>> {
     let mut named = events.iter().rev().find_map(verdict_task).unwrap_or_default();
     let mut tasks = BTreeMap::<&str, Vec<Event<'_>>>::new();
     for event in events.into_iter().rev() {
@@ -43,7 +45,7 @@ pub(crate) fn split_tasks(events: Vec<Event<'_>>) -> Vec<Vec<Event<'_>>> {
     let mut tasks: Vec<_> = tasks.into_values().collect();
     for events in &mut tasks {
         events.reverse();
-        events.sort_by_key(|event| event.line.source.attempt);
+        events.sort_by_key(|event| (!is_past(event), event.line.source.attempt));
         for (index, event) in events.iter_mut().enumerate() {
             event.index = index;
         }
@@ -59,10 +61,10 @@ fn verdict_task<'a>(event: &Event<'a>) -> Option<&'a str> {
 }
 
 /// Returns the index of the first event of each attempt of a task. `replacements` are the times at which containers were replaced.
-pub(crate) fn starts(events: &[Event<'_>], evidence: &Evidence, replacements: &[Timestamp]) -> Vec<usize> {
+pub(crate) fn starts(events: &[Event<'_>], replacements: &[Timestamp]) -> Vec<usize> {
     let restarts = [
         announced_starts(events),
-        resumptions(events, evidence),
+        resumptions(events),
         reopenings(events, !replacements.is_empty()),
         new_containers(events, replacements),
     ];
@@ -93,8 +95,7 @@ fn new_containers(events: &[Event<'_>], replacements: &[Timestamp]) -> Vec<usize
 
 fn shows_work(event: &Event<'_>) -> bool {
     match event.kind {
-        Kind::Completion(Claim::Sentence | Claim::Framework)
-        | Kind::Verdict(Verdict::Succeeded | Verdict::ContainerCompleted) => true,
+        Kind::Completion(Claim::Sentence | Claim::Framework) | Kind::Verdict(Verdict::Succeeded) => true,
         _ => event.progress.is_some(),
     }
 }
@@ -118,7 +119,7 @@ fn announced_starts(events: &[Event<'_>]) -> Vec<usize> {
 }
 
 /// Returns where the attempts begin that made steps after a crash, an exit or a requeue.
-fn resumptions(events: &[Event<'_>], evidence: &Evidence) -> Vec<usize> {
+fn resumptions(events: &[Event<'_>]) -> Vec<usize> {
     let ends: Vec<_> = events.iter().filter(|event| is_end(event)).collect();
     if ends.is_empty() || !has_one_source(events) {
         return Vec::new();
@@ -126,21 +127,12 @@ fn resumptions(events: &[Event<'_>], evidence: &Evidence) -> Vec<usize> {
 
     let timeline = Timeline::new(events);
     let faults = Faults::new(&timeline, Liveness::Final);
-    let next_step = |end| next_step(&timeline, &faults, evidence, end);
+    let next_step = |end| next_step(&timeline, &faults, end);
 
     // All that ends before the same step is one failure, such as the crashes of all ranks and their exits.
     let last_end = |step: usize| ends[ends.partition_point(|end| end.index < step) - 1];
     let steps = ends.iter().copied().filter_map(next_step);
-    let mut starts: BTreeSet<_> = steps.map(|step| last_end(step).index + 1).collect();
-
-    // A script that requeues itself has nothing left to stop, so what follows is the next attempt.
-    let own_requeues = events.windows(3).filter(|three| {
-        three[0].has_role(Role::Exit)
-            && Meanings::details(&three[1].text).has(Meaning::Requeue)
-            && !three[2].is_exit()
-            && !matches!(three[2].kind, Kind::Verdict(_))
-    });
-    starts.extend(own_requeues.map(|three| three[2].index));
+    let starts: BTreeSet<_> = steps.map(|step| last_end(step).index + 1).collect();
     starts.into_iter().collect()
 }
 
@@ -149,17 +141,11 @@ fn is_end(event: &Event<'_>) -> bool {
 }
 
 /// Returns the index of the first step of the attempt that follows `end`, if there is one.
-fn next_step<'a>(
-    timeline: &Timeline<'a>,
-    faults: &Faults<'a>,
-    evidence: &Evidence,
-    end: &'a Event<'a>,
-) -> Option<usize> {
+fn next_step<'a>(timeline: &Timeline<'a>, faults: &Faults<'a>, end: &'a Event<'a>) -> Option<usize> {
     let source = timeline.source(end);
     let is_overtaken = faults.overtaken.binary_search_by_key(&end.index, |fault| fault.index).is_ok();
     if end.fault().is_none() || end.is_exit() {
-        let is_requeued = end.fault().is_none()
-            && (is_resumed(timeline, end) || (is_outlived(end, evidence) && source.advances_after(end)));
+        let is_requeued = end.fault().is_none() && is_resumed(timeline, end);
         return after(&source.progress, end)
             .first()
             .filter(|_| is_overtaken || is_requeued)
@@ -239,14 +225,7 @@ fn may_open_job(event: &Event<'_>) -> bool {
 
 /// The order of lines across files is unknown, so a restart in one file cannot be located in another.
 fn has_one_source(events: &[Event<'_>]) -> bool {
-    events.iter().all(|event| event.source == events[0].source || event.line.source.file == ACCOUNTING_FILE)
-}
-
-/// Returns `true` if `event` put the job back into the queue, and the accounting shows that it left it again.
-pub(crate) fn is_outlived(event: &Event<'_>, evidence: &Evidence) -> bool {
-    event.kind == Kind::Verdict(Verdict::Ended)
-        && evidence.job.as_ref().is_some_and(|job| job.has_outlived(event.time()))
-        && matches!(event.category(), Category::Preempted | Category::Hardware)
+    events.iter().all(|event| event.source == events[0].source)
 }
 
 /// Returns `true` if the job ran again after `verdict`. A job that is being stopped may still log a few steps, so

@@ -17,7 +17,7 @@ use crate::outcome::circumstances::Circumstances;
 use crate::outcome::finding::{Confidence, Finding, FindingKind};
 use crate::outcome::silent_workers;
 use crate::outcome::timeline::Timeline;
-use crate::reading::evidence::{ACCOUNTING_FILE, Evidence};
+use crate::reading::evidence::Evidence;
 use crate::reading::job::Job;
 use crate::reading::line::Line;
 use crate::reading::marks::has_progress;
@@ -57,15 +57,15 @@ pub const MAX_PAUSE_LABEL: &str = "max_pause";
 
 static STATED_PAUSE: Pattern = Pattern::new(r"\bmax_pause[=:] ?(\w+)");
 /// What Kubernetes says about a pod is no sign of its life.
-static POD_EVENT: Pattern = Pattern::new(r" reason=(\w+) kind=Pod name=");
+static POD_EVENT: Pattern = Pattern::new(r" reason=\w+ kind=Pod name=");
 static STOP_TIME: Pattern = Pattern::new(r"CANCELLED AT (\S+)");
 
 fn last_output<'a>(timeline: &Timeline<'a>) -> Option<&'a Event<'a>> {
-    timeline.events.iter().rfind(|event| event.is_routine() && !is_pod_event(event.line))
+    timeline.events.iter().rfind(|event| event.is_routine())
 }
 
 fn last_write(circumstances: &Circumstances<'_>) -> Option<Timestamp> {
-    let lines = circumstances.evidence.lines.iter().rev().filter(|line| line.source.file != ACCOUNTING_FILE);
+    let lines = circumstances.evidence.lines.iter().rev();
     if lines.clone().next().is_some_and(is_pod_event) {
         return lines.filter(|line| !is_pod_event(line)).map(|line| line.time).next();
     }
@@ -76,28 +76,12 @@ fn is_pod_event(line: &Line) -> bool {
     POD_EVENT.is_match(line.stored())
 }
 
-/// Returns `true` if Kubernetes has lost touch with a node of the run since `time`.
-pub(crate) fn has_lost_node(evidence: &Evidence, time: Timestamp) -> bool {
-    evidence
-        .lines
-        .iter()
-        .any(|line| line.time > time && POD_EVENT.capture(line.stored()) == Some("NodeNotReady"))
-}
-
-/// Returns `true` if the log ends with a step, although Airflow or the kubelet would have reported the end of its process.
-pub(crate) fn lacks_ending(timeline: &Timeline<'_>, evidence: &Evidence) -> bool {
-    let Some(last) = last_output(timeline)
-        .filter(|last| last.progress.is_some() && timeline.source(last).trained.is_some())
-    else {
-        return false;
-    };
-    let is_task = !last.line.source.task.is_empty() && !last.line.source.file.is_empty();
-    is_task
-        || evidence
-            .head
-            .iter()
-            .chain(&evidence.lines)
-            .any(|line| POD_EVENT.capture(line.stored()) == Some("Started"))
+/// Returns `true` if the log ends with a step, although Airflow would have reported the end of its task.
+pub(crate) fn lacks_ending(timeline: &Timeline<'_>) -> bool {
+    last_output(timeline).is_some_and(|last| {
+        let is_task = !last.line.source.task.is_empty() && !last.line.source.file.is_empty();
+        is_task && last.progress.is_some() && timeline.source(last).trained.is_some()
+    })
 }
 
 /// Returns the hang of a job that its scheduler calls running.
@@ -117,7 +101,7 @@ pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstanc
 
     // A job that was requeued has been waiting, not hanging.
     if let Some(restart) = job.start().filter(|start| *start > last_write)
-        && job.latest().requeues > 0
+        && job.restarts() > 0
     {
         let silence = alive.since(restart);
         return (silence > WITHOUT_RHYTHM).then(|| finding(timeline, last, silence));
@@ -127,7 +111,7 @@ pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstanc
     Some(finding(timeline, last, silence))
 }
 
-/// Returns the loss of a job of which neither lines nor facts arrive any more.
+/// Returns the loss of a job of which neither lines nor reports arrive any more.
 pub(crate) fn without_signs_of_life(
     timeline: &Timeline<'_>,
     circumstances: &Circumstances<'_>,
@@ -345,7 +329,7 @@ fn allowed_silence(
     });
     let restart = ending
         .map(|ending| ending.time().plus(MAX_YOUNG_AGE))
-        .max(evidence.job.as_ref().filter(|job| job.latest().requeues > 0).and_then(Job::start));
+        .max(evidence.job.as_ref().filter(|job| job.restarts() > 0).and_then(Job::start));
     let pauses = pauses
         .iter()
         .copied()

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_formats::job_facts::State;
 use skald_model::Timestamp;
 
 use crate::outcome::finding::{Finding, FindingKind, Status};
@@ -20,8 +19,8 @@ pub struct Usage {
     pub account: String,
     /// The name of the job.
     pub job_name: String,
-    /// The scheduler's state of the job, such as `RUNNING` or `TIMEOUT`.
-    pub job_state: Option<State>,
+    /// The platform's state of the job in capitals, such as `RUNNING`, or Slurm's word for its end, such as `TIMEOUT`.
+    pub job_state: Option<String>,
     /// The number of GPUs.
     pub gpus: u32,
     /// The GPUs of each attempt, times the hours for which it held them.
@@ -48,13 +47,19 @@ impl Usage {
             .map(|part| if part.down_nodes.is_empty() { &part.nodes } else { &part.down_nodes });
 
         let latest = job.latest();
+        let is_slurms_end =
+            latest.platform == "Slurm" && latest.state.is_final() && !latest.reason.is_empty();
         Self {
             failed_nodes: expand_lists(failed.map(String::as_str)),
             owner: latest.owner.clone(),
             account: latest.account.clone(),
             job_name: latest.name.clone(),
-            job_state: Some(latest.state),
-            gpus: job.current_parts().map(|part| part.gpus).fold(0, u32::saturating_add),
+            job_state: Some(if is_slurms_end {
+                latest.reason.clone()
+            } else {
+                latest.state.to_string().to_uppercase()
+            }),
+            gpus: job.gpus(),
             gpu_hours,
             lost_gpu_hours: if status.is_failure() {
                 gpu_hours
@@ -67,7 +72,7 @@ impl Usage {
 
     /// Returns `true` if the job holds its nodes.
     pub fn is_allocated(&self) -> bool {
-        self.job_state == Some(State::Running)
+        self.job_state.as_deref() == Some("RUNNING")
     }
 
     /// Returns a sentence such as `Job fit of ada: 8 GPUs, 12.00 GPU hours, 3.50 of them lost.`, if the owner is known.

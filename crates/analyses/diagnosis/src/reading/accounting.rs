@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skald_formats::job_facts::{JobFacts, State, count_gpus};
+use skald_formats::state_report::{State, StateReport, count_gpus};
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use skald_records::pattern::Pattern;
@@ -11,20 +11,15 @@ use crate::reading::job::Job;
 use crate::reading::paths::{RunFile, suffixes};
 use crate::reading::times::full_time;
 
-/// The states that a narrow column cuts off, by what remains of them.
-const CUT_STATES: [(&str, State); 6] = [
-    ("OUT_OF", State::OutOfMemory),
-    ("CANCEL", State::Cancelled),
-    ("COMPLETE", State::Completed),
-    ("NODE_F", State::NodeFail),
-    ("BOOT_F", State::BootFail),
-    ("PREEMP", State::Preempted),
-];
+/// The states that a narrow column cuts off.
+const CUT_STATES: [&str; 6] =
+    [OUT_OF_MEMORY, "CANCELLED", "COMPLETED", "NODE_FAIL", "BOOT_FAIL", "PREEMPTED"];
+const OUT_OF_MEMORY: &str = "OUT_OF_MEMORY";
 const MAX_FIELD_BYTES: usize = 8 << 10;
 
 static LONG_NUMBER: Pattern = Pattern::new(r"\d{3,}(?:[_-]\d+)?");
 
-/// The facts of Slurm jobs, from the output of `sacct`.
+/// The state reports of Slurm jobs, from the output of `sacct`.
 #[derive(Debug, Default)]
 pub struct Accounting {
     /// By the directory of the file, with a final slash. Clusters number their jobs independently.
@@ -43,9 +38,9 @@ struct Table {
 #[derive(Debug)]
 struct Observation {
     time: Timestamp,
-    facts: JobFacts,
-    /// The attempts before that of `facts`.
-    earlier: Vec<JobFacts>,
+    report: StateReport,
+    /// The attempts before that of `report`.
+    earlier: Vec<StateReport>,
 }
 
 impl Accounting {
@@ -66,7 +61,7 @@ impl Accounting {
         let mut tables =
             self.tables.iter().rev().filter(|(directory, _)| file.source.file.starts_with(*directory));
         let found = tables.find_map(|(_, table)| ids.iter().find_map(|id| table.jobs.get(id)))?;
-        Job::new(found.earlier.iter().chain([&found.facts]).map(|facts| (found.time, facts.clone())))
+        Job::new(found.earlier.iter().chain([&found.report]).map(|report| (found.time, report.clone())))
     }
 
     /// Returns the numbers in the name and the directory of a run that may be its job ID, most specific first.
@@ -115,21 +110,21 @@ impl Table {
         let id = id.trim_end_matches("+0");
         let job = id.split('.').next().unwrap_or(id);
         if job == id {
-            let facts = JobFacts { job: job.to_owned(), state, ..self.details(&fields) };
+            let report = StateReport { id: job.to_owned(), ..self.details(&fields, state) };
             let earlier =
-                self.jobs.remove(job).map(|known| known.attempts_before(&facts)).unwrap_or_default();
-            let facts = JobFacts { requeues: earlier.len() as u32, ..facts };
-            self.jobs.insert(job.to_owned(), Observation { time, facts, earlier });
-        } else if state == State::OutOfMemory
-            && let Some(known) = self.jobs.get_mut(job).filter(|known| known.facts.state == State::Failed)
+                self.jobs.remove(job).map(|known| known.attempts_before(&report)).unwrap_or_default();
+            let report = StateReport { attempt: earlier.len() as u32, ..report };
+            self.jobs.insert(job.to_owned(), Observation { time, report, earlier });
+        } else if state.reason == OUT_OF_MEMORY
+            && let Some(known) = self.jobs.get_mut(job).filter(|known| known.report.reason == "FAILED")
         {
-            known.facts.state = state;
+            known.report.reason = state.reason;
         }
     }
 
-    fn details(&self, fields: &[&str]) -> JobFacts {
+    fn details(&self, fields: &[&str], state: StateReport) -> StateReport {
         let field = |name| self.field(fields, name);
-        JobFacts {
+        StateReport {
             name: field("JobName").to_owned(),
             owner: field("User").to_owned(),
             account: field("Account").to_owned(),
@@ -137,7 +132,7 @@ impl Table {
             gpus: count_gpus(field("AllocTRES")),
             start_second: parse_time(field("Start")),
             end_second: parse_time(field("End")),
-            ..JobFacts::default()
+            ..state
         }
     }
 
@@ -149,23 +144,27 @@ impl Table {
 
 impl Observation {
     /// With `--duplicates`, a job has one row for each attempt, and those of old jobs with the same ID.
-    fn attempts_before(mut self, next: &JobFacts) -> Vec<JobFacts> {
-        let is_requeued = matches!(self.facts.state, State::Requeued | State::NodeFail | State::Preempted);
-        if self.facts.start_second == next.start_second {
+    fn attempts_before(mut self, next: &StateReport) -> Vec<StateReport> {
+        let is_requeued =
+            self.report.state == State::Retrying || matches!(&*self.report.reason, "NODE_FAIL" | "PREEMPTED");
+        if self.report.start_second == next.start_second {
             return self.earlier;
         }
-        if !is_requeued || self.facts.start_second > next.start_second {
+        if !is_requeued || self.report.start_second > next.start_second {
             return Vec::new();
         }
 
-        self.earlier.push(self.facts);
+        self.earlier.push(self.report);
         self.earlier
     }
 }
 
-fn parse_state(field: &str) -> Option<State> {
-    let Some(remainder) = field.strip_suffix('+') else { return State::from_slurm(field) };
-    CUT_STATES.into_iter().find(|(start, _)| remainder.starts_with(start)).map(|(_, state)| state)
+fn parse_state(field: &str) -> Option<StateReport> {
+    let word = match field.strip_suffix('+') {
+        Some(remainder) => CUT_STATES.into_iter().find(|word| remainder.starts_with(&word[..6]))?,
+        None => field,
+    };
+    StateReport::default().with_slurm_state(word)
 }
 
 /// Reads Unix seconds, or a time without a zone as UTC.
@@ -187,10 +186,7 @@ mod tests {
         ] {
             let mut accounting = Accounting::default();
             output.lines().for_each(|row| accounting.add("/a/sacct", row, 0));
-            assert_eq!(
-                accounting.job(&RunFile::new("/a/l/slurm-7.out")).unwrap().latest().state.to_string(),
-                state
-            );
+            assert_eq!(accounting.job(&RunFile::new("/a/l/slurm-7.out")).unwrap().latest().reason, state);
             assert!(accounting.job(&RunFile::new("/b/slurm-7.out")).is_none());
         }
     }
@@ -227,7 +223,7 @@ mod tests {
         );
 
         let job = accounting.job(&RunFile::new("/slurm-7.out")).unwrap();
-        let JobFacts { state, owner, gpus, start_second, end_second, .. } = job.latest();
+        let StateReport { state, owner, gpus, start_second, end_second, .. } = job.latest();
         assert_eq!((*state, owner.as_str(), *gpus), (State::Failed, "ada", 4));
         assert_eq!((*start_second, *end_second), (Some(3600), Some(7200)));
     }

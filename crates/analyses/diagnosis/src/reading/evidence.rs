@@ -9,13 +9,10 @@ use skald_model::{TimeRange, Timestamp};
 use crate::reading::heartbeats::Heartbeats;
 use crate::reading::job::Job;
 use crate::reading::known::KnownFailures;
-use crate::reading::line::{Line, Source};
+use crate::reading::line::Line;
 use crate::reading::ranks;
 use crate::reading::rhythm::{Rhythm, longest_pauses};
 use crate::reading::workers::Activity;
-
-/// The source of the line that stands for the accounting.
-pub(crate) const ACCOUNTING_FILE: &str = "sacct";
 
 /// What is known about a run.
 #[derive(Debug, Default)]
@@ -37,6 +34,8 @@ pub struct Evidence {
     /// The site's own known failures.
     pub site: Arc<KnownFailures>,
     pub(crate) job: Option<Job>,
+    /// Gives the event of the job's state its time.
+    pub(crate) job_line: Line,
     pub(crate) pauses: Vec<TimeRange>,
     pub(crate) step_pauses: Vec<TimeRange>,
 }
@@ -60,16 +59,13 @@ impl Evidence {
         evidence
     }
 
-    /// Adds what the scheduler says about a run whose last line has this `time`.
+    /// Adds what the platform says about a run whose last line has this `time`.
     pub fn add_job(&mut self, job: Job, time: Timestamp) {
-        if let Some(text) = job.verdict() {
-            let source = Source { file: ACCOUNTING_FILE.to_owned(), ..Source::default() };
-            self.lines.push(Line { time, source: source.into(), text, ..Line::default() });
-        }
+        self.job_line.time = job.end().filter(|_| job.is_repeated).map_or(time, |end| end.max(time));
         self.job = Some(job);
     }
 
-    /// Returns what the scheduler says about the run.
+    /// Returns what the platform says about the run.
     pub fn job(&self) -> Option<&Job> {
         self.job.as_ref()
     }

@@ -14,7 +14,7 @@
 //! assert_eq!((identity.by, identity.run.as_str(), identity.is_declared), ("job_name", "ml/fit", true));
 //! ```
 
-use skald_formats::job_facts;
+use skald_formats::state_report;
 use skald_model::{Labels, LabelsRef, MatchOp, Matcher, Selector};
 use skald_records::origin::{INSTANCE, Origin, Part};
 use skald_records::pattern::Pattern;
@@ -27,6 +27,12 @@ pub const FILENAME: &str = "filename";
 pub const ID_KEYS: [&str; 3] = ["run_id", "mlflow_run_id", "run_name"];
 const WORKLOAD_KEYS: [&str; 2] = ["job_name", "k8s_job_name"];
 const JOB_ID: &str = "job_id";
+/// Tells apart the workloads that have had one name.
+const JOB_UID: &str = "job_uid";
+/// The values of the label `stream` for state reports, and for the facts that release 0.3 stored in their place.
+pub const REPORT_STREAMS: [&str; 2] = [state_report::LABEL_VALUE, "scheduler"];
+/// The value of that label for the events of Kubernetes and the exits of containers.
+pub const EVENT_STREAM: &str = "events";
 /// The labels that together tell other processes apart. The first that a stream has is its name.
 ///
 /// They are a part of [`Identity::run`], so they cannot follow the names of [`Origin`].
@@ -92,8 +98,14 @@ pub fn shows_training(line: &[u8]) -> bool {
 
 /// Returns the names of the labels on which the `run` of an [`Identity`] depends.
 pub fn label_names() -> impl Iterator<Item = &'static str> {
-    let groups: [&[&str]; 6] =
-        [&WORKLOAD_KEYS, &ID_KEYS, &[JOB_ID, FILENAME], Part::Pod.names(), &PROCESS_KEYS, &OWNER_KEYS];
+    let groups: [&[&str]; 6] = [
+        &WORKLOAD_KEYS,
+        &ID_KEYS,
+        &[JOB_ID, JOB_UID, FILENAME],
+        Part::Pod.names(),
+        &PROCESS_KEYS,
+        &OWNER_KEYS,
+    ];
     groups.into_iter().flatten().copied().chain(namespace_keys())
 }
 
@@ -132,9 +144,14 @@ pub fn is_process(by: &str) -> bool {
     Part::Pod.names().contains(&by) || PROCESS_KEYS.contains(&by)
 }
 
-/// Returns `true` for the labels of a scheduler's facts.
-pub fn is_facts(labels: &Labels) -> bool {
-    labels.get(job_facts::LABEL) == Some(job_facts::LABEL_VALUE)
+/// Returns `true` for the labels of state reports.
+pub fn is_reports(labels: &Labels) -> bool {
+    labels.get(state_report::LABEL).is_some_and(|stream| REPORT_STREAMS.contains(&stream))
+}
+
+/// Returns `true` for the labels of Kubernetes' events.
+pub fn is_events(labels: &Labels) -> bool {
+    labels.get(state_report::LABEL) == Some(EVENT_STREAM)
 }
 
 /// Identifies the log file of a stream. A container's file is ignored, because the pod's labels already identify it.
@@ -160,9 +177,17 @@ impl Identity {
         let is_deployed = origin(labels).get(Part::Pod).is_some_and(|pod| DEPLOYED_POD.is_match(pod));
 
         if let Some(by) = find(&WORKLOAD_KEYS) {
-            return Some(Self::for_label(labels, by, &[]));
+            let mut identity = Self::for_label(labels, by, &[]);
+            // The UID comes first, because a run is found by the end of its path.
+            if let Some(uid) = labels.get(JOB_UID) {
+                identity.run = format!("{uid}/{}", identity.run.trim_start_matches('/'));
+                identity.matchers.push(Matcher::equal(JOB_UID, uid));
+            }
+            return Some(identity);
         }
-        if let Some(by) = find(&ID_KEYS).or(find(&[JOB_ID]))
+        // In Airflow, a job is one task of a run.
+        let job = find(&[JOB_ID]).filter(|_| labels.get("dag_id").is_none());
+        if let Some(by) = job.or(find(&ID_KEYS)).or(find(&[JOB_ID]))
             && !is_deployed
         {
             let is_number = labels.get(by)?.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
@@ -174,11 +199,11 @@ impl Identity {
         }
 
         // The events of a Job or a Deployment are not those of a process.
-        let is_about_workload = labels.get("stream") == Some("events") && !has_pod(labels);
+        let is_about_workload = is_events(labels) && !has_pod(labels);
         let is_selected =
             !is_about_workload && selectors.iter().any(|selector| selector.matches(labels.as_ref()));
         let is_declared =
-            !is_deployed && (is_selected || is_facts(labels) || find(&DECLARING_KEYS).is_some());
+            !is_deployed && (is_selected || is_reports(labels) || find(&DECLARING_KEYS).is_some());
         if let Some(file) = file {
             let is_named = labels.get("job") == Some(NAMED_FILES);
             return Some(Self {
@@ -233,6 +258,9 @@ impl Identity {
             by,
             run: if has_slash { format!("{path}/{value}") } else { value.to_owned() },
             name: match labels.get("dag_id") {
+                _ if by == JOB_ID => {
+                    ID_KEYS.iter().find_map(|key| labels.get(key)).unwrap_or(value).to_owned()
+                }
                 Some(dag) if ID_KEYS.contains(&by) => format!("{dag}/{value}"),
                 _ => value.to_owned(),
             },
@@ -255,7 +283,9 @@ mod tests {
     fn identifies_streams() {
         for (labels, expected) in [
             ("job_id=7 user=ada", "/7 true"),
+            ("job_id=7 run_name=baseline", "/7 true"),
             ("job_name=fit", "/fit true"),
+            ("job_name=fit job_uid=9f2c namespace=a", "9f2c/a/fit true"),
             ("k8s_job_name=fit", "fit true"),
             ("run_id=9f2c", "9f2c true"),
             ("job_id=fit user=ada", "ada/fit true"),

@@ -1,13 +1,17 @@
-//! What the scheduler knows about a run, from its [facts](skald_formats::job_facts) or its [accounting](crate::Accounting).
+//! What a platform knows about a run: the *fold* of its [state reports](skald_formats::state_report).
+//!
+//! The result depends only on the set of reports, so they may be repeated, late and in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skald_formats::job_facts::{JobFacts, REPEAT_INTERVAL, State};
+use skald_formats::state_report::{REPEAT_INTERVAL, State, StateReport};
 use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_records::pattern::Pattern;
 
+/// The platform whose parts are pods.
+pub(crate) const KUBERNETES: &str = "Kubernetes";
 /// Bounds the expansion of a list such as `gpu[1-999999999]`.
 const MAX_NODES: usize = 16_384;
 const MAX_NODE_NAME_BYTES: usize = 64;
@@ -17,77 +21,101 @@ const MAX_STATE_AGE: Duration = REPEAT_INTERVAL.saturating_add(Duration::from_mi
 /// One name of a host list, with its ranges.
 static HOST_RANGE: Pattern = Pattern::new(r"(?:[^,\[]|\[[^\]]*\])+");
 
-/// A Slurm job with its attempts, or the pods of a run.
-#[derive(Clone, Debug)]
+/// A run as its platform sees it, with its attempts and parts.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// One element for each attempt or pod, the latest last.
-    parts: Vec<JobFacts>,
-    /// When the facts were last known to hold.
+    latest: StateReport,
+    /// The report of the part that has failed first, of those that ran last.
+    pub(crate) failed_part: Option<StateReport>,
+    /// The latest attempts of the whole run, and of the parts that ran last.
+    current: Vec<StateReport>,
+    /// All other attempts.
+    past: Vec<StateReport>,
+    /// When it was submitted, if an earlier run had its labels.
+    pub reused_at: Option<Timestamp>,
+    /// When its state was last known to hold.
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
     pub(crate) was_followed: bool,
-    /// Whether the facts are repeated while it runs, so that their absence means something.
+    /// Whether its reports are repeated until it ends, so that their absence means something.
     pub(crate) is_repeated: bool,
 }
 
+/// The latest report of one attempt, and the Unix seconds at which the attempt and that report appeared.
+struct Attempt {
+    report: StateReport,
+    first_second: i64,
+    last_second: i64,
+}
+
 impl Job {
-    /// Combines `facts`, each with the time at which it was observed, oldest first. Returns `None` if there are none.
-    pub fn new(facts: impl IntoIterator<Item = (Timestamp, JobFacts)>) -> Option<Self> {
-        let mut attempts = BTreeMap::<_, JobFacts>::new();
-        let mut observed = None;
-        let mut was_running = false;
-        let mut was_followed = false;
-        for (time, facts) in facts {
-            was_followed = was_running;
-            was_running |= facts.state == State::Running;
-            observed = Some(time);
-            // Slurm forgets the end of an attempt when it requeues the job.
-            if let Some(previous) = facts.requeues.checked_sub(1)
-                && let Some(previous) = attempts.get_mut(&(facts.job.clone(), previous))
-                && previous.end_second.is_none()
-            {
-                previous.state = State::Requeued;
-                previous.end_second = Some(facts.start_second.unwrap_or(time.div_euclid(SECOND)));
-            }
+    /// Folds `reports`, each with the time at which it was observed. Returns `None` if there are none.
+    pub fn new(reports: impl IntoIterator<Item = (Timestamp, StateReport)>) -> Option<Self> {
+        let mut reports = Vec::from_iter(reports);
+        reports.sort();
+        let reused_at = keep_newest_run(&mut reports);
+        let observed = reports.last()?.0;
+        let was_followed =
+            reports.iter().any(|(time, report)| report.state == State::Running && *time < observed);
 
-            // The end of a pod has the time at which it occurred, which may be before the collector saw the pod run.
-            let key = (facts.job.clone(), facts.requeues);
-            let has_ended =
-                |known: &JobFacts| known.state == State::Ended && known.start_second == facts.start_second;
-            if facts.state != State::Running || !attempts.get(&key).is_some_and(has_ended) {
-                attempts.insert(key, facts);
-            }
+        let mut past = Vec::new();
+        let mut attempts = latest_attempts(reports, &mut past);
+        let whole = attempts.first().filter(|first| first.report.part.is_empty());
+        let end = whole.filter(|whole| whole.report.state.is_final()).map(|whole| whole.last_second);
+        let has_failed = whole.is_some_and(|whole| whole.report.state == State::Failed);
+        past.extend(take_replaced_parts(&mut attempts, has_failed));
+
+        let mut current = Vec::from_iter(attempts.into_iter().map(|attempt| attempt.report));
+        let failed = current.iter().filter(|part| !part.part.is_empty() && is_failure(part));
+        let failed_part = failed.min_by_key(|part| part.end_second.unwrap_or(i64::MAX)).cloned();
+        let mut latest = summarize(&current, &past, failed_part.as_ref())?;
+        latest.end_second = latest.end_second.or(end);
+        for part in current.iter_mut().filter(|part| part.state == State::Running) {
+            part.end_second = part.end_second.or(end);
         }
-
-        let mut parts: Vec<_> = attempts.into_values().collect();
-        parts.sort_by_key(|part| (part.requeues, part.state == State::Running, part.start_second));
-        Some(Self { parts, observed: observed?, was_followed, is_repeated: false })
+        Some(Self {
+            latest,
+            failed_part,
+            current,
+            past,
+            reused_at,
+            observed,
+            was_followed,
+            is_repeated: false,
+        })
     }
 
-    /// Declares that its facts are repeated for as long as it runs.
+    /// Declares that its reports are repeated until it ends.
     #[must_use]
     pub fn repeated(self) -> Self {
         Self { is_repeated: true, ..self }
     }
 
-    /// Returns the facts of the latest attempt, or of the pod that is the last to run.
-    pub fn latest(&self) -> &JobFacts {
-        self.parts.last().expect("a job has facts")
+    /// Returns the state of the whole run. Its `part` is the one that has given it that state, if any has.
+    pub fn latest(&self) -> &StateReport {
+        &self.latest
     }
 
-    /// Returns the state as a line, which `messages.txt` knows as a verdict.
-    pub(crate) fn verdict(&self) -> Option<String> {
-        let JobFacts { job, state, .. } = self.latest();
-        (*state != State::Ended).then(|| format!("Slurm: job {job} has the state {state}"))
+    /// Returns how often the platform has started it again. Parts that restart together count once.
+    pub(crate) fn restarts(&self) -> usize {
+        let replaced = self.past.iter().filter(|part| !part.part.is_empty() && is_failure(part)).count();
+        let parts = self.current.iter().filter(|part| !part.part.is_empty()).count();
+        replaced.div_ceil(parts.max(1)).max(self.latest.attempt as usize)
     }
 
-    /// Returns `true` if the job has gone back to the queue after a requeue, preemption or failure of a node at `time`.
-    pub(crate) fn has_outlived(&self, time: Timestamp) -> bool {
-        match self.latest().state {
-            State::Completed | State::Timeout => true,
-            State::Running | State::Pending | State::Requeued => self.observed >= time,
-            _ => false,
+    /// Returns the time before which the lines of each pod are those of earlier attempts. The empty name stands for any other host.
+    pub(crate) fn attempt_starts(&self) -> BTreeMap<&str, Timestamp> {
+        let mut starts = BTreeMap::new();
+        // The output of `sacct` is about files, whose lines may have any time.
+        for attempt in self.past.iter().chain(&self.current).filter(|_| self.is_repeated) {
+            let host = if attempt.platform == KUBERNETES { attempt.part.as_str() } else { "" };
+            if !host.is_empty() && self.current.binary_search_by_key(&host, |part| &part.part).is_err() {
+                starts.insert(host, Timestamp::MAX);
+            } else if let Some(second) = attempt.start_second.filter(|_| attempt.attempt > 0) {
+                starts.insert(host, second.saturating_mul(SECOND));
+            }
         }
+        starts
     }
 
     /// Returns the latest time up to `now` at which the job is known to have been in its state.
@@ -106,7 +134,7 @@ impl Job {
     }
 
     pub(crate) fn nodes(&self) -> BTreeSet<String> {
-        expand_lists(self.current_parts().map(|part| part.nodes.as_str()))
+        expand_lists(self.current.iter().map(|part| part.nodes.as_str()))
     }
 
     /// Returns the nodes that were down when the latest attempt ended.
@@ -114,40 +142,38 @@ impl Job {
         expand_lists([self.latest().down_nodes.as_str()])
     }
 
-    /// Blames the nodes of the attempt in whose output Slurm reported a failed node at `time`, unless the facts name one. A node
+    /// Blames the nodes of the attempt in whose output Slurm reported a failed node at `time`, unless a report names one. A node
     /// can be back before the collector asks.
     pub(crate) fn add_node_failure(&mut self, time: Timestamp) {
-        let attempt = self.parts.iter_mut().rfind(|part| part.start_second <= Some(time.div_euclid(SECOND)));
+        let attempt = self
+            .past
+            .iter_mut()
+            .chain(&mut self.current)
+            .rfind(|part| part.start_second.is_some_and(|start| start <= time.div_euclid(SECOND)));
         if let Some(attempt) = attempt.filter(|attempt| attempt.down_nodes.is_empty()) {
             attempt.down_nodes.clone_from(&attempt.nodes);
         }
     }
 
     /// Iterates over the attempts that were requeued because a node failed.
-    pub(crate) fn interrupted_parts(&self) -> impl Iterator<Item = &JobFacts> {
-        let latest = self.latest();
+    pub(crate) fn interrupted_parts(&self) -> impl Iterator<Item = &StateReport> {
         let requeued =
-            self.parts.iter().filter(|part| part.requeues < latest.requeues || part.state == State::Requeued);
-        requeued.filter(|part| part.state == State::NodeFail || !part.down_nodes.is_empty())
+            self.past.iter().chain(self.current.iter().filter(|part| part.state == State::Retrying));
+        requeued.filter(|part| part.reason == "NODE_FAIL" || !part.down_nodes.is_empty())
     }
 
-    /// Iterates over the latest attempt, or over the pods that ran beside the latest.
-    pub(crate) fn current_parts(&self) -> impl Iterator<Item = &JobFacts> {
-        let latest = self.latest();
-        self.parts.iter().filter(move |part| {
-            let overlaps = part.end_second.is_none() || part.end_second > latest.start_second;
-            part.requeues == latest.requeues && (part.job == latest.job || overlaps)
-        })
+    pub(crate) fn gpus(&self) -> u32 {
+        self.current.iter().map(|part| part.gpus).fold(0, u32::saturating_add)
     }
 
     /// Returns the GPU hours between `start` and `now`.
     pub(crate) fn gpu_hours(&self, start: Timestamp, now: Timestamp) -> f64 {
-        self.gpu_hours_of(self.parts.iter(), start, now)
+        self.gpu_hours_of(self.past.iter().chain(&self.current), start, now)
     }
 
     pub(crate) fn gpu_hours_of<'a>(
         &self,
-        parts: impl Iterator<Item = &'a JobFacts>,
+        parts: impl Iterator<Item = &'a StateReport>,
         start: Timestamp,
         now: Timestamp,
     ) -> f64 {
@@ -163,6 +189,160 @@ impl Job {
         }
         round(gpu_seconds / 3600.0)
     }
+}
+
+/// Keeps the reports of the run that was submitted last. Returns when that was, if there were others.
+fn keep_newest_run(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timestamp> {
+    let mut ids = BTreeSet::new();
+    let wholes = reports.iter().map(|(_, report)| report).filter(|report| report.part.is_empty());
+    let newest = Vec::from_iter(wholes.filter(|whole| ids.insert(whole.id.clone()))).pop()?.id.clone();
+    reports.retain(|(_, report)| report.id == newest);
+
+    let starts = reports.iter().filter_map(|(_, report)| Some(report.start_second?.saturating_mul(SECOND)));
+    starts.chain([reports.first()?.0]).min().filter(|_| ids.len() > 1)
+}
+
+/// Returns the latest attempt of the whole run and of each part, by name, and adds the others to `past`. `reports` are sorted.
+fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateReport>) -> Vec<Attempt> {
+    // The time of an end may be before that at which its source saw the attempt run.
+    let advance = |report: &StateReport| {
+        let StateReport { start_second, state, end_second, .. } = *report;
+        (start_second, state.is_final(), state != State::Ended, end_second.is_some())
+    };
+
+    let mut attempts = BTreeMap::<_, Attempt>::new();
+    for (time, report) in reports {
+        let key = (report.part.clone(), report.attempt);
+        let known = attempts.get(&key);
+        if known.is_none_or(|known| advance(&report) >= advance(&known.report)) {
+            let last_second = time.div_euclid(SECOND);
+            let first_second =
+                known.map_or(report.start_second.unwrap_or(last_second), |known| known.first_second);
+            attempts.insert(key, Attempt { report, first_second, last_second });
+        }
+    }
+
+    let mut latest = Vec::<Attempt>::new();
+    for mut next in attempts.into_values() {
+        if let Some(Attempt { mut report, .. }) = latest.pop_if(|last| last.report.part == next.report.part) {
+            // Slurm forgets the end of an attempt when it requeues the job.
+            report.end_second.get_or_insert(next.first_second);
+            if next.report.state == State::Waiting
+                && next.report.start_second.is_none()
+                && !next.report.needs_action
+            {
+                next.report.state = State::Retrying;
+                next.report.reason.clone_from(&report.reason);
+                next.report.message.clone_from(&report.message);
+                next.report.exit_code = report.exit_code;
+            }
+            past.push(report);
+        }
+        latest.push(next);
+    }
+    latest
+}
+
+/// Removes the parts that had ended before the last one started. If the run `has_failed`, that is the last one that failed.
+fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<StateReport> {
+    let parts = attempts.iter().filter(|attempt| !attempt.report.part.is_empty());
+    let starts = parts
+        .filter(|part| !has_failed || is_failure(&part.report))
+        .filter_map(|part| part.report.start_second.or(is_failure(&part.report).then_some(part.last_second)));
+    let last_start = starts.max();
+
+    let replaced = attempts.extract_if(.., |Attempt { report, last_second, .. }| {
+        let end = report.end_second.unwrap_or(*last_second).max(report.start_second.unwrap_or(*last_second));
+        !report.part.is_empty() && report.state.is_final() && Some(end) < last_start
+    });
+    replaced.map(|attempt| attempt.report).collect()
+}
+
+/// Returns the state of the run whose latest attempts are `current`.
+fn summarize(
+    current: &[StateReport],
+    past: &[StateReport],
+    failed: Option<&StateReport>,
+) -> Option<StateReport> {
+    let whole = current.first().filter(|first| first.part.is_empty());
+    let parts = &current[usize::from(whole.is_some())..];
+    let find =
+        |state| parts.iter().filter(|part| part.state == state).max_by_key(|part| !part.reason.is_empty());
+    let blocked = current.iter().find(|part| part.needs_action && part.state == State::Waiting);
+    let active = blocked.or(find(State::Running));
+    // A run that gets nodes itself, as a Slurm job does, knows better than the commands in it.
+    let has_nodes =
+        past.iter().chain(whole).any(|report| report.part.is_empty() && report.start_second.is_some());
+    // One rank may have the job requeued, which ends the others.
+    let is_retried = |failed: &StateReport| {
+        parts.iter().any(|part| part.state == State::Retrying || part.attempt > failed.attempt)
+    };
+
+    let decisive = match whole {
+        Some(whole) if whole.state.is_final() || has_nodes => whole,
+        Some(whole) => active.or(failed).or(find(State::Waiting)).unwrap_or(whole),
+        None => {
+            let rest = [
+                State::Retrying,
+                State::Waiting,
+                State::Failed,
+                State::Succeeded,
+                State::Cancelled,
+                State::Ended,
+            ];
+            failed.filter(|failed| !is_retried(failed)).or(active).or(rest.into_iter().find_map(find))?
+        }
+    };
+    let state = match decisive.state {
+        State::Failed if whole.is_some_and(|whole| !whole.state.is_final()) => State::Retrying,
+        // Its parts are done, and the platform is about to say so.
+        State::Waiting
+            if decisive.part.is_empty() && decisive.reason.is_empty() && find(State::Succeeded).is_some() =>
+        {
+            State::Running
+        }
+        state => state,
+    };
+
+    let newest = current.iter().max_by_key(|part| part.start_second)?;
+    let run = whole.unwrap_or(newest).clone();
+    let failed = failed.filter(|_| state == State::Failed);
+    Some(StateReport {
+        state,
+        exit_code: decisive.exit_code.or(failed.and_then(|part| part.exit_code)),
+        part: failed.unwrap_or(decisive).part.clone(),
+        start_second: run.start_second.or(newest.start_second),
+        owner: if run.owner.is_empty() { newest.owner.clone() } else { run.owner },
+        id: run.id,
+        name: run.name,
+        schedule: run.schedule,
+        links: run.links,
+        ..decisive.clone()
+    })
+}
+
+fn is_failure(report: &StateReport) -> bool {
+    matches!(report.state, State::Failed | State::Retrying)
+}
+
+/// Converts a line that release 0.3 has stored under `stream="scheduler"`.
+pub fn read_stored_facts(line: &[u8]) -> Option<StateReport> {
+    let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(line).ok()?;
+    let job = fields.remove("job")?.as_str()?.to_owned();
+    let word = fields.insert("state".into(), "ended".into())?;
+    let attempt = fields.remove("requeues").unwrap_or(0.into());
+    fields.extend([("id".into(), job.as_str().into()), ("attempt".into(), attempt)]);
+
+    let ended: StateReport = serde_json::from_value(fields.into()).ok()?;
+    let report = ended.clone().with_slurm_state(word.as_str()?).unwrap_or(ended);
+    Some(match job.split_once('/') {
+        Some((id, rank)) => {
+            StateReport { id: id.into(), part: rank.into(), platform: String::new(), ..report }
+        }
+        // It is the UID of a pod.
+        None if job.contains('-') => StateReport { part: job, platform: KUBERNETES.into(), ..report },
+        None => report,
+    })
 }
 
 /// Rounds to four decimals, which is less than a second of one GPU.
@@ -216,16 +396,17 @@ mod tests {
 
     const HOUR: i64 = 3600;
 
-    fn running(job: &str, nodes: &str, start: i64) -> (Timestamp, JobFacts) {
-        let facts = JobFacts {
-            job: job.to_owned(),
+    fn running(part: &str, nodes: &str, start: i64) -> (Timestamp, StateReport) {
+        let report = StateReport {
+            id: "7".to_owned(),
+            part: part.to_owned(),
             state: State::Running,
             nodes: nodes.to_owned(),
             gpus: 2,
             start_second: Some(start),
-            ..JobFacts::default()
+            ..StateReport::default()
         };
-        (start * SECOND, facts)
+        (start * SECOND, report)
     }
 
     #[test]
@@ -239,10 +420,10 @@ mod tests {
 
     #[test]
     fn time_in_the_queue_between_attempts_costs_nothing() {
-        let queued = JobFacts { job: "7".into(), state: State::Pending, requeues: 1, ..JobFacts::default() };
-        let (time, second) = running("7", "b", 5 * HOUR);
-        let second = JobFacts { requeues: 1, end_second: Some(7 * HOUR), ..second };
-        let job = Job::new([running("7", "a", 0), (HOUR * SECOND, queued), (time, second)]).unwrap();
+        let queued = StateReport { id: "7".into(), attempt: 1, ..StateReport::default() };
+        let (time, second) = running("", "b", 5 * HOUR);
+        let second = StateReport { attempt: 1, end_second: Some(7 * HOUR), ..second };
+        let job = Job::new([running("", "a", 0), (HOUR * SECOND, queued), (time, second)]).unwrap();
 
         assert_eq!(job.gpu_hours(0, Timestamp::MAX), 2.0 + 4.0);
         assert_eq!(Vec::from_iter(job.nodes()), ["b"]);
@@ -251,9 +432,16 @@ mod tests {
     #[test]
     fn run_of_pods_has_the_nodes_of_those_that_ran_together() {
         let (time, first) = running("a", "n1", 0);
-        let replaced = JobFacts { state: State::Ended, end_second: Some(10), ..first };
+        let replaced = StateReport { state: State::Ended, end_second: Some(10), ..first };
         let job = Job::new([(time, replaced), running("b", "n2", 0), running("c", "n3", 20)]).unwrap();
         assert_eq!(Vec::from_iter(job.nodes()), ["n2", "n3"]);
         assert_eq!(job.latest().state, State::Running);
+    }
+
+    #[test]
+    fn reads_the_facts_that_were_stored_before_reports() {
+        let line = br#"{"level":"info","job":"7","state":"TIMEOUT","gpus":8,"end_second":null,"requeues":1}"#;
+        let StateReport { id, state, reason, attempt, gpus, .. } = read_stored_facts(line).unwrap();
+        assert_eq!((&*id, state, &*reason, attempt, gpus), ("7", State::Failed, "TIMEOUT", 1, 8));
     }
 }

@@ -1,8 +1,14 @@
 # The built-in known failures, in the form that docs/analyses.md describes. The first that matches a cause applies.
 # An entry has advice only if that is right for all that it matches, and says more than the cause does.
 
+- name: run that cannot start
+  pattern: '^cannot start: '
+  category: code
+  verdict: fix_first
+  example: 'cannot start: ImagePullBackOff: Back-off pulling image "fit:v7"'
+
 - name: preemption
-  pattern: '(?i)preempt|JOB REQUEUE|reason=Evicted'
+  pattern: '(?i)preempt|JOB REQUEUE|reason=Evicted|^was evicted'
   category: preempted
   verdict: retry
   advice: Run it again from its last checkpoint.
@@ -11,7 +17,7 @@
 - name: time limit
   pattern:
   - '(?i)DUE TO TIME LIMIT|state\W+(TIMEOUT|DEADLINE)|walltime|TERM_(RUNLIMIT|CPULIMIT|DEADLINE)|reason=DeadlineExceeded|AirflowTaskTimeout|AirflowSensorTimeout'
-  - '(?i)exceeded (allowed \w+ duration|running time limit)|wall time exceeded'
+  - '(?i)exceeded (allowed \w+ duration|running time limit)|wall time exceeded|^reached its time limit'
   category: time_limit
   advice: Resume from a checkpoint, or ask for more time.
   example: '*** JOB 7 ON n1 CANCELLED AT 2026-01-31T12:00:00 DUE TO TIME LIMIT ***'
@@ -45,7 +51,7 @@
   example: 'DataLoader worker (pid 9) is killed by signal: Bus error. It is possible that dataloader''s workers are out of shared memory.'
 
 - name: memory limit
-  pattern: '(?i)oom.?kill event|OOMKilled|state\W+OUT_OF_ME|memory (limit|quota)|MEMLIMIT'
+  pattern: '(?i)oom.?kill event|OOMKilled|(state\W+|\()OUT_OF_ME|memory (limit|quota)|MEMLIMIT'
   category: out_of_memory
   verdict: fix_first
   advice: Ask for more memory, or load less at once.

@@ -9,7 +9,7 @@ use skald_records::signature::title;
 
 use crate::cause::diagnosis::{Diagnosis, look_up};
 use crate::events::event::signature;
-use crate::outcome::finding::{Confidence, Rfc3339};
+use crate::outcome::finding::{Confidence, Rfc3339, Status};
 use crate::reading::known::{self, Category, KnownFailures, RetryVerdict};
 
 /// What to do about a run. It is empty without an incident.
@@ -39,7 +39,7 @@ pub struct Seen {
 impl Diagnosis {
     pub(crate) fn next_step(&self, site: &KnownFailures) -> NextStep {
         let Some(cause) = self.findings.first() else { return NextStep::default() };
-        if !self.status.is_incident() {
+        if !self.status.is_incident() && (self.status != Status::Waiting || cause.recovered) {
             return NextStep::default();
         }
 

@@ -12,6 +12,7 @@ use crate::outcome::finding::{
 };
 use crate::outcome::usage::Usage;
 use crate::reading::evidence::Evidence;
+use crate::reading::job::{Job, KUBERNETES};
 use crate::reading::known::{Category, RetryVerdict};
 use crate::reading::workers::{WorkerId, WorkerStats};
 use crate::report::facts::Facts;
@@ -68,7 +69,7 @@ pub struct Run {
     /// The node on which the cause occurred, or empty. The node itself need not be at fault.
     #[serde(default)]
     pub node: String,
-    /// The pod in which the cause occurred, or else its only pod, or empty.
+    /// The pod in which the cause occurred, or else the one that has failed or waits, or its only pod, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub pod: String,
     /// The nodes that its lines, its labels or the accounting name.
@@ -126,6 +127,8 @@ pub struct Platform {
     pub exit_code: Option<i32>,
     /// Whether the run will wait until a person acts.
     pub needs_action: bool,
+    /// How often the platform has started the run or its parts again.
+    pub restarts: usize,
     /// The CronJob or DAG that has started the run, or empty.
     pub schedule: String,
     /// The run's pages in other tools, by the name of the tool.
@@ -163,11 +166,24 @@ impl Diagnosis {
             extent.merge(stats.extent);
         }
         let cause = self.findings.first();
+        let is_hidden = self.status == Status::Failed && self.reported == Some(State::Succeeded);
+        let lead = match cause.filter(|_| is_hidden).map(|cause| cause.kind) {
+            Some(FindingKind::Error) => "exited with code 0, but its log ends with an uncaught exception: ",
+            Some(_) => "exited with code 0, but its log ends with a crash: ",
+            None => "",
+        };
+        let job = evidence.job.as_ref();
+        let blamed =
+            job.map(Job::latest).filter(|run| run.platform == KUBERNETES && run.state != State::Running);
 
         Run {
             status: self.status,
             category: self.category,
-            cause: cause.map(Finding::summary).unwrap_or_default(),
+            platform: job
+                .filter(|job| self.reported.is_some() || job.latest().state == State::Ended)
+                .map(Platform::new),
+            pod: blamed.filter(|_| self.reported.is_some()).map(|run| run.part.clone()).unwrap_or_default(),
+            cause: cause.map(|cause| format!("{lead}{}", cause.summary())).unwrap_or_default(),
             signature: cause.filter(|cause| !cause.recovered).map(Finding::signature).unwrap_or_default(),
             confidence: cause.filter(|cause| !cause.recovered).map(|cause| cause.confidence),
             node: self.node.clone(),
@@ -223,6 +239,24 @@ impl std::fmt::Display for Platform {
             write!(f, ", exit code {code}")?;
         }
         self.message.lines().next().map_or(Ok(()), |message| write!(f, ". {message}"))
+    }
+}
+
+impl Platform {
+    fn new(job: &Job) -> Self {
+        let run = job.latest().clone();
+        Self {
+            name: run.platform,
+            id: run.id,
+            state: run.state,
+            reason: run.reason,
+            message: run.message,
+            exit_code: run.exit_code,
+            needs_action: run.needs_action,
+            restarts: job.restarts(),
+            schedule: run.schedule,
+            links: run.links,
+        }
     }
 }
 

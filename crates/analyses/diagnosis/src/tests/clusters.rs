@@ -214,7 +214,7 @@ fn a_restart_from_a_late_checkpoint_is_no_handler() {
 }
 
 #[test]
-fn facts_that_keep_coming_decide_whether_a_logged_exception_was_caught() {
+fn reports_that_keep_coming_decide_whether_a_logged_exception_was_caught() {
     let mut log = Log::default();
     log.steps(&[0], 0..9).handle(9.0);
     let mut accounting = Accounting::default();
@@ -228,5 +228,5 @@ fn facts_that_keep_coming_decide_whether_a_logged_exception_was_caught() {
     };
     assert_eq!(status(job.clone(), 90), Status::Failed);
     assert_eq!(status(job.clone().repeated(), 90), Status::Running);
-    assert_eq!(status(job.repeated(), 900), Status::Failed);
+    assert_eq!(status(job.repeated(), 900), Status::Lost);
 }

@@ -140,14 +140,3 @@ fn a_dump_of_stacks_is_no_recovery() {
 fn buffered_steps_do_not_undo_a_crash() {
     assert_eq!(diagnose("!KeyError: 7\nstep=1 loss=3\nstep=2 loss=2\nstep=3 loss=1").status, Status::Failed);
 }
-
-#[test]
-fn the_attempt_after_an_own_requeue_decides() {
-    let exit = "srun: error: n1: task 0: Exited with exit code 1";
-    let requeue =
-        "slurmstepd: error: *** JOB 1 ON n1 CANCELLED AT 2026-01-02T10:40:19 DUE TO JOB REQUEUE ***";
-    let run = diagnose(&format!(
-        "!RuntimeError: uncorrectable ECC error\n{exit}\nskald: warning: verdict: retry.\n{requeue}\n!NameError: x\n{exit}"
-    ));
-    assert_eq!(run.next.verdict, Some(RetryVerdict::FixFirst), "{}", run.cause);
-}

@@ -44,8 +44,11 @@ impl Tenant {
         let mut since = tracker.locator.last;
         for examination in &examinations {
             let Examination { run, locator, .. } = examination;
-            let state = State { run, phase: Phase::new(examination, tracker.own_time(now)) };
+            let mut state = State { run, phase: Phase::new(examination, tracker.own_time(now)) };
             let record = tracker.records.get(&trial(examination)).copied();
+            // What keeps a run from starting is over only when it starts.
+            state.phase.needs_action |= state.phase.status == Status::Waiting
+                && record.is_some_and(|record| record.phase.needs_action);
             tracker.locator.extend(locator.times());
             tracker.locator.ranks = locator.ranks;
 
@@ -133,7 +136,7 @@ impl Tenant {
             stored.as_ref(),
             state,
             locator,
-            record.map(|record| record.phase.status),
+            record.filter(|record| record.phase.is_incident()).map(|record| record.phase.status),
             erased.map(|record| record.time).or(news_time),
             novelty,
         );
@@ -180,7 +183,7 @@ impl Tenant {
         self.has_events = true;
         (self.context.services.on_runs)(&self.id);
         // If a delete request erases an incident, only the checkpoint knows that a correction is owed.
-        self.request_save(if last.run.status.is_incident() {
+        self.request_save(if last.run.is_incident() {
             Duration::ZERO
         } else {
             self.context.interval * super::SAVE_AFTER_EVENT

@@ -350,7 +350,7 @@ pub(super) fn source_filter(source: &Source) -> String {
 
 /// See [`Activity::instance`].
 fn container_instance(labels: &Labels) -> Option<String> {
-    if labels.get("stream") == Some("events") {
+    if identity::is_events(labels) {
         return None;
     }
 

@@ -1,8 +1,8 @@
-//! Reads what the scheduler says about a run: the facts that the collector writes, or the output of `sacct`.
+//! Reads what the platform says about a run: its state reports, or the output of `sacct`.
 
 use skald_analysis::{Analyzer, Page, Selection};
-use skald_diagnosis::{Accounting, Job};
-use skald_formats::job_facts::{JobFacts, REPEAT_INTERVAL, REPETITION_TEXT};
+use skald_diagnosis::{Accounting, Job, read_stored_facts};
+use skald_formats::state_report::{REPEAT_INTERVAL, REPETITION_TEXT, StateReport};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, LogEntry, Result, TimeRange, Timestamp};
@@ -16,24 +16,24 @@ pub(crate) const ACCOUNTING_FILES: &str = r#"{filename=~".*sacct[^/]*"}"#;
 const ACCOUNTING_ROWS: usize = 50_000;
 /// How many are read for one run, and how many headers.
 const OWN_ROWS: usize = 100;
-/// How many of the latest lines of facts are read for each process.
-const FACTS_PER_PROCESS: usize = 16;
-/// The maximum number of changes of facts that are read.
+/// How many of the latest reports are read for each process.
+const REPORTS_PER_PROCESS: usize = 16;
+/// The maximum number of changes of state that are read.
 const MAX_CHANGES: usize = 10_000;
 
-/// Returns the job in the facts of `run` up to the end of `range`.
-pub(crate) async fn from_facts(
+/// Returns the job in the reports of `run` up to the end of `range`.
+pub(crate) async fn from_reports(
     analyzer: &Analyzer,
     run: &Candidate,
     range: TimeRange,
 ) -> Result<Option<Job>> {
-    let Some(query) = run.facts_query() else { return Ok(None) };
+    let Some(query) = run.reports_query() else { return Ok(None) };
     let analyzer = &analyzer.for_skald();
-    // The facts of a pod precede the first line with the ID of its run.
+    // The reports of a pod precede the first line with the ID of its run.
     let range = TimeRange::new(run.extent.first.minus(REPEAT_INTERVAL), range.end);
     let all = Selection { query, range };
 
-    let limit = MAX_CHANGES.min(FACTS_PER_PROCESS * run.processes.len());
+    let limit = MAX_CHANGES.min(REPORTS_PER_PROCESS * run.processes.len());
     let mut entries = analyzer.all_entries(&all, Direction::Backward, limit).await?;
     if let Some(oldest) = entries.get(limit - 1) {
         let mut changes = all.with_stages(&format!("!= {}", quote(REPETITION_TEXT)));
@@ -41,15 +41,18 @@ pub(crate) async fn from_facts(
         entries.append(analyzer.all_entries(&changes, Direction::Backward, MAX_CHANGES).await?).await?;
     }
 
-    analyzer
-        .compute(move |_| {
-            let oldest_first = entries.iter().rev();
-            Ok(Job::new(
-                oldest_first.filter_map(|entry| Some((entry.timestamp, JobFacts::parse(&entry.line)?))),
-            )
-            .map(Job::repeated))
-        })
-        .await
+    analyzer.compute(move |_| Ok(fold(&entries))).await
+}
+
+fn fold(entries: &[LogEntry]) -> Option<Job> {
+    let read = |parse: fn(&[u8]) -> Option<StateReport>| {
+        Job::new(entries.iter().filter_map(|entry| Some((entry.timestamp, parse(&entry.line)?))))
+    };
+    read(|line| StateReport::parse(line).ok()).map(Job::repeated).or_else(|| {
+        // After an upgrade, a pod has further labels, so the end of its facts means nothing.
+        let job = read(read_stored_facts)?;
+        Some(if job.latest().platform == "Kubernetes" { job } else { job.repeated() })
+    })
 }
 
 /// Reads the rows of the accounting that `runs` may need.
@@ -66,7 +69,7 @@ pub(crate) async fn accounting(analyzer: &Analyzer, runs: &[Resolved], now: Time
     let mut jobs = runs
         .iter()
         .map(|run| &run.candidate)
-        .filter(|run| run.facts_query().is_none())
+        .filter(|run| run.reports_query().is_none())
         .filter_map(|run| run.only_job());
 
     let rows = match (jobs.next(), jobs.next()) {

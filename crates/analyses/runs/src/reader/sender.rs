@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skald_analysis::Selection;
-use skald_diagnosis::identity::is_facts;
+use skald_diagnosis::identity::{is_events, is_reports};
 use skald_diagnosis::{Diagnosis, MIN_HANG_TIME, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Matcher, Result, TimeRange};
@@ -36,10 +36,10 @@ pub(super) async fn explain_silence(reader: &Reader<'_>, diagnosis: &mut Diagnos
         format!("{{{matcher}}}")
     };
     let mut streams = substreams::list(analyzer, &Selection { query, range }).await?;
-    streams.retain(|stream| stream.labels.get("stream") != Some("events"));
+    streams.retain(|stream| !is_events(&stream.labels));
 
     let is_witness =
-        |other: &Substream| own.iter().all(|own| own.labels != other.labels) && !is_facts(&other.labels);
+        |other: &Substream| own.iter().all(|own| own.labels != other.labels) && !is_reports(&other.labels);
     if streams.iter().any(is_witness)
         && streams.iter().all(|stream| stream.extent.last.since(last) <= MAX_SPREAD)
     {

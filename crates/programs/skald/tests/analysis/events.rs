@@ -46,17 +46,19 @@ impl Server {
         assert_eq!(self.post("/loki/api/v1/push", "application/json", &body).0, 204);
     }
 
-    fn push_facts(&self, job: &str, state: &str, start: i64, end: Option<i64>) {
-        let facts = json!({
-            "job": job, "state": state, "owner": "ada", "nodes": "gpu1", "gpus": 6,
+    fn push_report(&self, job: &str, slurm_state: &str, start: i64, end: Option<i64>) {
+        let (state, reason) = match slurm_state {
+            "RUNNING" => ("running", ""),
+            "REQUEUED" => ("retrying", slurm_state),
+            "CANCELLED" => ("cancelled", slurm_state),
+            _ => ("failed", slurm_state),
+        };
+        let report = json!({
+            "id": job, "platform": "Slurm", "state": state, "reason": reason, "owner": "ada", "nodes": "gpu1", "gpus": 6,
             "start_second": start / SECOND, "end_second": end.map(|end| end / SECOND),
         });
-        self.push_lines(
-            &json!({ "job": "slurm", "job_id": job, "stream": "scheduler" }),
-            now(),
-            1,
-            [facts.to_string()],
-        );
+        let labels = json!({ "job": "slurm", "job_id": job, "stream": "run_state" });
+        self.push_lines(&labels, now(), 1, [report.to_string()]);
     }
 }
 
@@ -64,14 +66,14 @@ impl Server {
 fn a_hang_is_recorded_once_across_a_crash_of_the_server() {
     let (dir, server) = Server::start_temp(&[FAST]);
     let start = now() - 30 * MINUTE;
-    server.push_facts("7", "RUNNING", start, None);
+    server.push_report("7", "RUNNING", start, None);
     server.push_job("7", start + 10 * MINUTE, &["step=101 loss=0.5"]);
     server.wait_for_events("7", &["started running", "stalled stalled"]);
     server.kill();
 
     // What happens while no monitor runs is recorded later.
     let server = Server::start(dir.path(), &["--set=ruler.run_monitor_interval=0s"]);
-    server.push_facts("7", "TIMEOUT", start, Some(start + 30 * MINUTE));
+    server.push_report("7", "TIMEOUT", start, Some(start + 30 * MINUTE));
     server.push_job("8", now() - MINUTE, &CRASH);
     server.kill();
 
@@ -133,7 +135,7 @@ fn a_job_can_hang_in_its_first_seconds() {
     let steps = (1..=30).map(|step| format!("step={step} loss=0.5"));
     server.push_lines(&json!({ "job": "slurm", "job_id": "7" }), start + SECOND, SECOND / 5, steps);
     for _ in 0..2 {
-        server.push_facts("7", "RUNNING", start, None);
+        server.push_report("7", "RUNNING", start, None);
     }
     server.wait_for_events("7", &["started running", "stalled stalled"]);
 }
@@ -173,7 +175,7 @@ fn start_with_bundled_rule(alert: &str) -> (tempfile::TempDir, Server, Webhook) 
 fn a_failure_is_sent_with_its_owner_cause_and_page() {
     let (_dir, server, webhook) = start_with_bundled_rule("RunFailed");
     let end = now() - MINUTE;
-    server.push_facts("7", "FAILED", end - 10 * MINUTE, Some(end));
+    server.push_report("7", "FAILED", end - 10 * MINUTE, Some(end));
     server.push_job("7", end, &CRASH);
 
     let alert = webhook.wait_for_alert("RunFailed");
@@ -324,6 +326,7 @@ fn a_node_that_fails_the_jobs_of_many_is_reported() {
     let mut streams = Vec::new();
     for job in 0..48 {
         let is_on_bad_node = job % 8 == 0;
+        // These are the facts that release 0.3 stored.
         let facts = json!({
             "job": job.to_string(), "owner": format!("user{}", job / 8), "nodes": format!("gpu{}", job % 8),
             "state": if is_on_bad_node { "FAILED" } else { "COMPLETED" },
@@ -448,7 +451,7 @@ fn a_job_keeps_its_name_whatever_ids_it_prints() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = now() - 5 * MINUTE;
     for (job, printed) in [("7", "exp1"), ("8", "7")] {
-        server.push_facts(job, "RUNNING", start, None);
+        server.push_report(job, "RUNNING", start, None);
         server.push_lines(
             &json!({ "job": "slurm", "job_id": job }),
             start,
@@ -471,11 +474,11 @@ fn a_job_keeps_its_name_whatever_ids_it_prints() {
 fn a_hang_remains_the_cause_when_its_job_is_cancelled() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = now() - 30 * MINUTE;
-    server.push_facts("7", "RUNNING", start, None);
+    server.push_report("7", "RUNNING", start, None);
     server.push_job("7", start + 10 * MINUTE, &["step=101 loss=0.5"]);
     let stop = "slurmstepd-gpu1: error: *** JOB 7 ON gpu1 CANCELLED AT 2026-01-01T00:00:00 ***";
     server.push_lines(&json!({ "job": "slurm", "job_id": "7" }), start + 30 * MINUTE, 1, [stop]);
-    server.push_facts("7", "CANCELLED", start, Some(start + 30 * MINUTE));
+    server.push_report("7", "CANCELLED", start, Some(start + 30 * MINUTE));
 
     let run =
         &server.get_json(&url("/api/v1/runs", &[("query", r#"{job="slurm"}"#), ("since", "1h")]))["runs"][0];
@@ -486,13 +489,13 @@ fn a_hang_remains_the_cause_when_its_job_is_cancelled() {
 fn a_node_that_is_back_at_once_has_still_interrupted_its_job() {
     let (_dir, server) = Server::start_temp(&[FAST]);
     let start = now() - 5 * MINUTE;
-    server.push_facts("7", "REQUEUED", start, Some(start + 3 * MINUTE));
+    server.push_report("7", "REQUEUED", start, Some(start + 3 * MINUTE));
     server.push_job(
         "7",
         start + 2 * MINUTE,
         &["slurmstepd: error: *** JOB 7 ON gpu1 CANCELLED AT 2026-01-01T00:00:00 DUE TO NODE FAILURE ***"],
     );
-    server.wait_for_events("7", &["started running", "interrupted running"]);
+    server.wait_for_events("7", &["started running", "interrupted retrying"]);
 }
 
 #[test]

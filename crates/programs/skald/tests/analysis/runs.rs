@@ -402,33 +402,22 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
 }
 
 #[test]
-fn a_job_ends_with_its_main_containers() {
+fn a_name_that_is_used_again_is_a_new_run() {
     let (_dir, server) = Server::start_temp(&[]);
-    // Each step is a pod, a container, and a line or an exit code.
-    let jobs = [
-        ("init", "a fetch copying, a fetch 0, a main loading", "running"),
-        ("one", "a main loading, b main loading, a main loading, a main 0", "running"),
-        ("retry", "a main KeyError, a main 1, b main loading, b main 0", "succeeded"),
-        ("sidecar", "a proxy ready, a main loading, a main 0, a proxy 143", "succeeded"),
-        ("crash", "a proxy ready, a main loading, a main 137, a proxy 0", "failed"),
-    ];
-    for (namespace, steps, _) in jobs {
-        for (step, index) in steps.split(", ").zip(0..) {
-            let [pod, container, text] = step.split(' ').collect::<Vec<_>>()[..] else { panic!("{step}") };
-            let (stream, line) = match text.parse::<u8>() {
-                Ok(code) => {
-                    ("events", format!("reason=Ended exit_code={code} pod={pod} container={container}"))
-                }
-                Err(_) => ("stdout", text.to_owned()),
-            };
-            let labels = json!({"app": "t", "namespace": namespace, "job_name": "j", "pod": pod, "container": container, "stream": stream});
-            server.push_lines(&labels, now() - (60 - 5 * index) * SECOND, SECOND, [line]);
-        }
-    }
-    assert_eq!(server.runs(&[]).len(), jobs.len());
-    for (namespace, _, status) in jobs {
-        assert_eq!(server.diagnosis(&format!("{namespace}/j"))["status"], status, "{namespace}");
-    }
+    let push = |uid: &str, stream: &str, age: i64, line: String| {
+        let labels =
+            json!({"app": "t", "namespace": "ml", "job_name": "j", "job_uid": uid, "stream": stream});
+        server.push_lines(&labels, now() - age * SECOND, SECOND, [line]);
+    };
+    push("a", "stdout", 60, "KeyError: 7".to_owned());
+    push("a", "events", 55, "reason=Error exit_code=137".to_owned());
+    push("a", "run_state", 50, json!({"id": "a", "state": "failed", "exit_code": 1}).to_string());
+    push("b", "run_state", 40, json!({"id": "b", "state": "waiting"}).to_string());
+
+    let runs = server.runs(&[]);
+    assert_eq!(columns(&runs, &["status", "lines"]), ["waiting 0", "failed 1"]);
+    assert_eq!(runs[1]["cause"], "KeyError: 7");
+    assert_eq!(server.diagnosis("ml/j")["platform"]["id"], "b");
 }
 
 #[test]

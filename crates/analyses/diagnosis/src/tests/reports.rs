@@ -1,0 +1,197 @@
+//! The platform says whether a run has failed, and its lines say why.
+
+use skald_formats::state_report::{State, StateReport};
+
+use super::*;
+use crate::{Job, Run};
+
+const CRASH: [&str; 3] =
+    ["Traceback (most recent call last):", "  File \"t.py\", line 3, in <module>", "KeyError: 'label'"];
+
+fn whole(second: i64, state: State, reason: &str) -> (i64, StateReport) {
+    let report = StateReport {
+        id: "9f2c".into(),
+        platform: "Kubernetes".into(),
+        state,
+        reason: reason.into(),
+        ..StateReport::default()
+    };
+    (second * SECOND, report)
+}
+
+/// The pod starts at `start`, and exits ten seconds later if it has an `exit_code`.
+fn pod(name: &str, start: i64, reason: &str, exit_code: Option<i32>) -> (i64, StateReport) {
+    let state =
+        exit_code.map_or(State::Running, |code| if code == 0 { State::Succeeded } else { State::Failed });
+    let end_second = exit_code.map(|_| start + 10);
+    let (time, report) = whole(end_second.unwrap_or(start), state, reason);
+    (time, StateReport { part: name.into(), start_second: Some(start), end_second, exit_code, ..report })
+}
+
+impl Log {
+    fn reported(&self, reports: &[(i64, StateReport)], second: i64) -> Run {
+        let mut evidence = Evidence::from_lines(self.0.clone());
+        let last = self.0.last().map_or(0, |line| line.time);
+        evidence.add_job(Job::new(reports.to_vec()).unwrap().repeated(), last);
+        evidence.diagnose(second * SECOND).to_run(&evidence)
+    }
+
+    fn crash(&mut self, second: f64, host: &str) -> &mut Self {
+        for row in CRASH {
+            self.line(second, host, row);
+        }
+        self
+    }
+}
+
+#[track_caller]
+fn assert_run(run: &Run, expected: &str) {
+    let category = run.category.map(|category| format!(" {category}")).unwrap_or_default();
+    let answer = format!("{}{category}: {}", run.status, run.cause);
+    assert!(answer.starts_with(expected), "{answer}");
+}
+
+#[test]
+fn a_job_retries_until_its_platform_gives_up_or_a_pod_succeeds() {
+    let mut log = Log::default();
+    log.crash(9.0, "a");
+    let mut reports = vec![whole(0, State::Running, ""), pod("a", 0, "Error", Some(1))];
+    assert_run(&log.reported(&reports, 15), "retrying code: KeyError");
+
+    let failed =
+        log.reported(&[&reports[..], &[whole(12, State::Failed, "BackoffLimitExceeded")]].concat(), 15);
+    assert_run(&failed, "failed code: KeyError");
+    assert_eq!((&*failed.pod, failed.platform.unwrap().exit_code), ("a", Some(1)));
+
+    log.line(21.0, "b", "copying");
+    reports.extend([pod("b", 20, "", Some(0)), whole(31, State::Succeeded, "")]);
+    let run = log.reported(&reports, 35);
+    assert_run(&run, "succeeded: recovered from a: KeyError");
+    assert_eq!((run.is_incident(), run.restarts), (false, 1));
+}
+
+#[test]
+fn the_last_error_is_the_cause_although_the_exit_is_rounded_down() {
+    let mut log = Log::default();
+    log.line(1.0, "a", "Scoring the batch").line(10.4, "a", "psql: error: Connection refused");
+    let reports = [pod("a", 0, "Error", Some(2)), whole(11, State::Failed, "BackoffLimitExceeded")];
+    assert_run(&log.reported(&reports, 15), "failed network: psql");
+}
+
+#[test]
+fn without_an_error_the_platform_gives_the_cause() {
+    for (job_reason, pod_reason, code, expected) in [
+        ("DeadlineExceeded", "Error", 137, "failed time_limit: reached its time limit"),
+        ("BackoffLimitExceeded", "OOMKilled", 137, "failed out_of_memory: killed because"),
+        ("BackoffLimitExceeded", "Error", 137, "failed unknown: ended by SIGKILL"),
+        ("BackoffLimitExceeded", "Evicted", 137, "failed preempted: was evicted"),
+        ("BackoffLimitExceeded", "StartError", 128, "failed code: cannot start: StartError"),
+    ] {
+        let reports = [pod("a", 0, pod_reason, Some(code)), whole(11, State::Failed, job_reason)];
+        assert_run(&Log::default().line(1.0, "a", "hello").reported(&reports, 15), expected);
+        assert_run(&Log::default().reported(&reports, 15), expected);
+    }
+}
+
+#[test]
+fn success_hides_only_a_crash_with_which_the_log_ends() {
+    let reports = [whole(11, State::Succeeded, "")];
+    let mut log = Log::default();
+    log.crash(9.0, "a");
+    assert_run(
+        &log.reported(&reports, 15),
+        "failed code: exited with code 0, but its log ends with an uncaught exception: KeyError",
+    );
+    assert_run(&log.line(9.0, "a", "using the default").reported(&reports, 15), "succeeded");
+}
+
+#[test]
+fn lines_do_not_end_a_run_that_is_reported() {
+    let mut log = Log::default();
+    log.crash(9.0, "a");
+    assert_run(&log.reported(&[whole(90, State::Running, "")], 99), "running");
+    assert_run(&log.reported(&[whole(90, State::Cancelled, "")], 99), "cancelled");
+}
+
+#[test]
+fn a_run_waits_until_its_reports_stop() {
+    let (time, queued) = whole(9000, State::Waiting, "ImagePullBackOff");
+    let blocked = StateReport { part: "a".into(), needs_action: true, ..queued.clone() };
+    assert!(!Log::default().reported(&[(time, queued)], 9001).is_incident());
+
+    let reports = [whole(0, State::Running, ""), (time, blocked)];
+    let run = Log::default().reported(&reports, 9001);
+    assert_run(&run, "waiting code: cannot start: ImagePullBackOff");
+    assert!(run.is_incident());
+    assert_run(&Log::default().reported(&reports, 9900), "lost");
+}
+
+#[test]
+fn the_newest_run_of_a_name_counts() {
+    let (time, second) = whole(20, State::Running, "");
+    let job = Job::new([
+        whole(0, State::Running, ""),
+        (time, StateReport { id: "1".into(), ..second }),
+        whole(30, State::Failed, ""),
+    ]);
+    assert_eq!(job.map(|job| (job.latest().state, job.reused_at)), Some((State::Running, Some(time))));
+}
+
+fn any_report() -> impl Strategy<Value = (i64, StateReport)> {
+    let states = [
+        State::Waiting,
+        State::Running,
+        State::Retrying,
+        State::Ended,
+        State::Cancelled,
+        State::Succeeded,
+        State::Failed,
+    ];
+    let seconds = || prop::option::of(0..5i64);
+    (
+        0..9i64,
+        "[12]",
+        "[ab]?",
+        0..2u32,
+        prop::sample::select(states.to_vec()),
+        seconds(),
+        seconds(),
+        any::<bool>(),
+    )
+        .prop_map(|(second, id, part, attempt, state, start_second, end_second, needs_action)| {
+            let report = StateReport {
+                id,
+                part,
+                attempt,
+                state,
+                start_second,
+                end_second,
+                needs_action,
+                ..StateReport::default()
+            };
+            (second * SECOND, report)
+        })
+}
+
+proptest! {
+    #[test]
+    fn duplicates_and_the_order_of_reports_do_not_matter(reports in prop::collection::vec(any_report(), 1..9), seed: u64) {
+        let mut mixed = [&reports[..], &reports[..reports.len() / 2]].concat();
+        fastrand::Rng::with_seed(seed).shuffle(&mut mixed);
+        let job = Job::new(reports);
+        prop_assert!(job.is_some());
+        prop_assert_eq!(job, Job::new(mixed));
+    }
+
+    #[test]
+    fn a_late_repetition_does_not_undo_an_end(delay in 0..999i64, code in 0..2i32, has_job: bool) {
+        let start = [whole(0, State::Running, ""), pod("a", 0, "", None)];
+        let end = [whole(11, State::Cancelled, ""), pod("a", 0, "", Some(code))];
+        let from = usize::from(!has_job);
+        let reports = [&start[from..], &end[from..]].concat();
+        let late = start[from..].iter().map(|(_, report)| (delay * SECOND, report.clone()));
+
+        let state = |job: Option<Job>| job.unwrap().latest().state;
+        prop_assert_eq!(state(Job::new(reports.iter().cloned().chain(late))), state(Job::new(reports)));
+    }
+}
