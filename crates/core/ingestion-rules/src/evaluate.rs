@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use skald_formats::job_facts;
+use skald_formats::state_report;
 use skald_logql::PipelineTask;
 use skald_model::labels::pack_pair_bytes;
 use skald_model::{Labels, LabelsRef, Timestamp};
@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::MASK;
 use crate::credentials::{self, AnchorMap, PreviousLine};
 use crate::regex_mask::RegexMask;
+use crate::reports;
 use crate::rules::{Effect, Rule, RuleSet};
 use crate::spans;
 
@@ -47,7 +48,7 @@ pub struct Evaluator<'a> {
     pipelines: Vec<Option<PipelineTask>>,
     counts: Vec<Count>,
     stream: Labels,
-    may_have_facts: bool,
+    has_reports: bool,
     /// The rules whose selector matches `stream`: those that discard, and then the masks.
     selected: Vec<usize>,
     previous_line: PreviousLine,
@@ -88,7 +89,7 @@ impl<'a> Evaluator<'a> {
             pipelines: rules.iter().map(|_| None).collect(),
             counts: vec![Count::default(); rules.len()],
             stream: Labels::empty(),
-            may_have_facts: false,
+            has_reports: false,
             selected: Vec::new(),
             previous_line: PreviousLine::default(),
         }
@@ -101,7 +102,7 @@ impl<'a> Evaluator<'a> {
             self.previous_line = PreviousLine::default();
         }
         self.stream = labels.clone();
-        self.may_have_facts = labels.get(job_facts::LABEL) == Some(job_facts::LABEL_VALUE);
+        self.has_reports = labels.get(state_report::LABEL) == Some(state_report::LABEL_VALUE);
         self.selected.clear();
         self.selected.extend(
             (0..rules.len()).filter(|index| rules[*index].compiled.selector.matches(labels.as_ref())),
@@ -128,14 +129,12 @@ impl<'a> Evaluator<'a> {
 
     #[inline]
     pub(crate) fn evaluate_entry(&mut self, entry: &Entry<'_>) -> Outcome {
-        // The state of a run rests on its scheduler's facts.
-        let free_text = if self.may_have_facts { job_facts::free_text(entry.line) } else { None };
-
         let mut findings = Findings::default();
         for position in 0..self.selected.len() {
             let index = self.selected[position];
             let bytes = match &self.rules[index].effect {
-                Effect::Discard { .. } if free_text.is_some() => 0,
+                // The status of a run rests on its reports.
+                Effect::Discard { .. } if self.has_reports => 0,
                 Effect::Discard { rate, seed } => {
                     if !is_sampled(entry, *rate, *seed) && self.passes_filters(index, entry) == Some(true) {
                         self.count(index, entry.line.len());
@@ -153,8 +152,8 @@ impl<'a> Evaluator<'a> {
             }
         }
 
-        if let Some(values) = free_text {
-            findings.confine_to(&values, entry.line);
+        if self.has_reports {
+            findings.line = reports::confine_to_free_text(&findings.line, entry.line);
         }
         if findings.line.is_empty() && findings.metadata.is_empty() {
             return Outcome::Keep;
@@ -234,18 +233,6 @@ impl Findings {
             }
         }
         bytes
-    }
-
-    /// Keeps what is within the JSON string `values` of `line`. A value with an escape is masked whole, so that it stays valid.
-    fn confine_to(&mut self, values: &[Range<usize>], line: &[u8]) {
-        for span in std::mem::take(&mut self.line) {
-            for value in values {
-                let part = span.start.max(value.start)..span.end.min(value.end);
-                if !part.is_empty() {
-                    self.line.push(if line[value.clone()].contains(&b'\\') { value.clone() } else { part });
-                }
-            }
-        }
     }
 
     fn mask(mut self, entry: &Entry<'_>) -> Outcome {

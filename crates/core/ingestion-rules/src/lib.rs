@@ -33,6 +33,7 @@ mod batch;
 pub mod credentials;
 mod evaluate;
 mod regex_mask;
+mod reports;
 mod rules;
 mod spans;
 

@@ -151,27 +151,22 @@ fn masks_a_value_on_the_line_after_its_name() {
 }
 
 #[test]
-fn facts_lose_only_their_free_text() {
-    use skald_formats::job_facts::{JobFacts, Occasion};
-
+fn reports_lose_only_their_free_text() {
     let rules = rule_set(&json!([
         {"name": "debug", "query": r#"{job="slurm"} |= "debug""#, "action": "drop"},
-        {"name": "numbers", "query": r#"{job="slurm"}"#, "action": "mask", "regex": r"\d+"},
+        {"name": "numbers", "query": r#"{job="slurm"}"#, "action": "mask", "regex": r"\d+|http"},
     ]))
     .unwrap();
     let mut evaluator = Evaluator::new(&rules);
-    evaluator.start_stream(&Labels::from_pairs([("job", "slurm"), ("stream", "scheduler")]));
-    let mut evaluate = |line: &str| evaluator.evaluate(0, line.as_bytes(), skald_model::LabelsRef::EMPTY);
+    evaluator.start_stream(&Labels::from_pairs([("job", "slurm"), ("stream", "run_state")]));
 
-    let facts = JobFacts {
-        job: "4711".into(),
-        name: "fit-77".into(),
-        owner: "a\u{1}".into(),
-        gpus: 8,
-        ..JobFacts::default()
-    };
-    let masked = JobFacts { name: "fit-<masked>".into(), owner: "<masked>".into(), ..facts.clone() };
-    let line = masked.to_line(Occasion::Repetition).into_bytes();
-    assert_eq!(evaluate(&facts.to_line(Occasion::Repetition)), Outcome::Mask { line, metadata: Vec::new() });
-    assert_eq!(evaluate(r#"{"level":"debug","job":"1","note":"no facts"}"#), Outcome::Drop);
+    // The markers enclose what must be masked.
+    let line = r#"{"level": "debug", "id": "4711", "state": "running", "gpus": 8, "name": "fit-«77»", "owner": "«a\u0001»",
+        "message": "no \"key\" in shard «3»", "links": {"id": "https://ray/«5»"}, "note2": ["«6»"]}"#;
+    let masked = Vec::from_iter(line.split(['«', '»']).step_by(2)).join(MASK).into_bytes();
+    assert!(skald_formats::state_report::StateReport::parse(&masked).is_ok());
+    assert_eq!(
+        evaluator.evaluate(0, line.replace(['«', '»'], "").as_bytes(), skald_model::LabelsRef::EMPTY),
+        Outcome::Mask { line: masked, metadata: Vec::new() }
+    );
 }

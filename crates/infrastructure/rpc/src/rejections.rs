@@ -172,6 +172,7 @@ discard_reasons! {
     StreamLimit = 14, "stream_limit", "too many active streams (limits_config.max_global_streams_per_user)";
     PerStreamRateLimit = 15, "per_stream_rate_limit",
         "the stream exceeds its rate limit (limits_config.per_stream_rate_limit)";
+    InvalidStateReport = 16, "invalid_state_report", "the line is not a state report, though its stream is run_state";
 }
 
 impl DiscardReason {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use skald_formats::utf8;
+use skald_formats::{state_report, utf8};
 use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited, parse_pushed_labels};
 use skald_model::limits::PushDecoding;
 use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId, events};
@@ -31,6 +31,8 @@ pub(crate) struct Stream {
     pub(crate) level: Option<Level>,
     /// The policy from `policy_stream_mapping` that matches the labels.
     pub(crate) policy: Option<Arc<str>>,
+    /// Whether each of its lines must be a [state report](state_report).
+    pub(crate) has_reports: bool,
 }
 
 #[derive(PartialEq, Eq, Hash)]
@@ -188,6 +190,9 @@ fn parse(tenant: &TenantId, labels: &PushLabels, prepared: &PreparedLimits) -> R
             .as_ref()
             .and_then(|detector| detector.detect_in_labels(labels.as_ref())),
         policy,
+        // The events of a run that has only reports inherit their label.
+        has_reports: labels.get(state_report::LABEL) == Some(state_report::LABEL_VALUE)
+            && labels.get(events::LABEL).is_none(),
         labels,
     })
 }
@@ -216,6 +221,7 @@ impl Stream {
             pushed_label_count: 0,
             level: None,
             policy: None,
+            has_reports: false,
         }
     }
 

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use skald_formats::detected_level::add_detected_levels;
+use skald_formats::state_report::StateReport;
 use skald_ingestion_rules::{Applied, Leftovers};
 use skald_model::batch::Entries;
 use skald_model::limits::{PushDecoding, RuleAction};
@@ -135,6 +136,10 @@ impl<'a> Validator<'a> {
     fn add_stream(&mut self, stream: Stream, range: Range<usize>) {
         let first = self.kept;
         for index in range {
+            if stream.has_reports && self.reject_invalid_report(&stream, index) {
+                continue;
+            }
+
             let mut entry = self.refs[index];
             match check_entry(&mut entry, &self.entries, &self.window, self.limits) {
                 Ok(()) => {
@@ -162,6 +167,16 @@ impl<'a> Validator<'a> {
         let entries = first as u32..self.kept as u32;
         self.streams.push(BatchStream { id: stream.id, labels: stream.labels, entries });
         self.levels.push(stream.level);
+    }
+
+    /// Returns `true` if it has rejected the entry at `index`.
+    #[cold]
+    fn reject_invalid_report(&mut self, stream: &Stream, index: usize) -> bool {
+        let Err(error) = StateReport::parse(self.entries.line(&self.refs[index])) else { return false };
+        self.reject_stream(index..index + 1, DiscardReason::InvalidStateReport, || {
+            format!("entry for stream '{}' is not a valid state report: {error}", stream.labels)
+        });
+        true
     }
 
     fn finish(mut self, prepared: &PreparedLimits) -> Result<ValidatedPush> {
@@ -457,6 +472,17 @@ mod tests {
         assert_eq!(lines, ["a ok", "a fine", "c x"]);
         let error = error.unwrap();
         assert!(error.starts_with("2 errors: max entry size '4' bytes exceeded for stream '{app=\"a\""));
+    }
+
+    #[test]
+    fn rejects_only_malformed_state_reports() {
+        let valid = r#"{"id":"7","state":"failed"}"#;
+        let mut p = push(&[("a", &[(0, r#"{"id":"7","state":"broken"}"#), (0, valid)]), ("b", &[(0, "x")])]);
+        p.streams[0].labels = PushLabels::Text(r#"{app="a", stream="run_state"}"#.into());
+
+        let (lines, error) = lines_and_error(p, Limits::default());
+        assert_eq!(lines, [format!("a {valid}"), "b x".to_owned()]);
+        assert!(error.unwrap().contains("is not a valid state report: unknown variant `broken`"));
     }
 
     #[test]
