@@ -519,7 +519,9 @@ impl State {
 
         let mut text = "positions:\n".to_owned();
         for (path, position) in &entries {
-            text.extend(["  ", &*yaml_key(path), ": \"", position, "\"\n"]);
+            // A cursor can have quotes of its own.
+            let quoted = serde_json::to_string(position).unwrap_or_default();
+            text.extend(["  ", &*yaml_key(path), ": ", &quoted, "\n"]);
         }
         text
     }

@@ -140,3 +140,14 @@ fn target_prefers_own_records_and_new_targets_share_others() {
     };
     assert_eq!([3, 1, 2].map(claim), [[9], [6], [9]]);
 }
+
+#[test]
+fn a_cursor_with_quotes_leaves_the_file_valid() {
+    let fixture = Fixture::new();
+    let positions = fixture.load();
+    positions.set_cursor("cursor-x", r#"{"a":"\n"}"#);
+    assert!(positions.save());
+
+    let entries = parse_positions(&std::fs::read(&fixture.config.filename).unwrap()).ok().unwrap();
+    assert_eq!(entries["cursor-x"], r#"{"a":"\n"}"#);
+}
