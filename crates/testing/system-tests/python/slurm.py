@@ -195,7 +195,7 @@ def requeue(site):
 
     event, _ = site.wait_for(job, event="ended", status="succeeded")
     statuses = [event["status"] for event in site.events(job)]
-    assert event["restarts"] == 1 and set(statuses) == {"running", "succeeded"}, site.events(job)
+    assert event["restarts"] == 1 and set(statuses[:-1]) <= {"waiting", "running", "retrying"}, site.events(job)
     return f"events: {statuses}"
 
 
@@ -215,7 +215,7 @@ def wrapped(site):
     runs = json.loads(site.get("/api/v1/runs", query='{job="skald-push"}'))["runs"]
     statuses = [event["status"] for event in site.events(job)]
     assert [(run["id"], run["status"]) for run in runs] == [(job, "succeeded")], runs
-    assert set(statuses[:-1]) == {"running"}, site.events(job)
+    assert set(statuses[:-1]) <= {"waiting", "running", "retrying"}, site.events(job)
     return f"events: {statuses}"
 
 

@@ -1,4 +1,4 @@
-//! The Slurm source (`slurm`): follows the output files of batch jobs, and writes their [facts](skald_formats::job_facts).
+//! The Slurm source (`slurm`): follows the output files of batch jobs, and writes their [state reports](skald_formats::state_report).
 //!
 //! It asks `squeue`, which also lists a job for some minutes after its end. The jobs that it knows are saved in the positions
 //! file, so that after a longer outage it reads the rest of their files and asks `sacct` how they ended.
@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use prometheus::IntCounter;
-use skald_formats::job_facts::{self, Occasion, State};
+use skald_formats::state_report::{self, Occasion, State};
 use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{Clock as _, SystemClock};
@@ -24,7 +24,7 @@ use super::groups::GroupSink;
 use crate::config::Slurm;
 use jobs::{Job, Jobs};
 
-/// Publishes a target for each job, and sends its facts to `outbox`.
+/// Publishes a target for each job, and sends its reports to `outbox`.
 pub(crate) struct SlurmDiscoverer {
     pub(crate) job_name: String,
     pub(crate) config: Slurm,
@@ -43,6 +43,7 @@ impl SlurmDiscoverer {
     pub(super) async fn run(self, sink: GroupSink) {
         let cursor_key = format!("cursor-{}-slurm-jobs", self.job_name);
         let saved = self.positions.cursor(&cursor_key);
+        // The jobs that version 0.3 has saved are in another format. Those that `squeue` still lists are found again.
         let mut jobs: Jobs = saved.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default();
 
         let mut groups = Groups::new();
@@ -65,34 +66,36 @@ impl SlurmDiscoverer {
     }
 
     async fn refresh(&self, jobs: &mut Jobs) -> std::io::Result<()> {
-        let queue = commands::queue().await?;
+        let queue = commands::queue(jobs.admission()).await?;
         let endings = commands::endings(&jobs.missing_from(&queue)).await;
 
         let now = SystemClock.now();
         jobs.retire(self.registry.unacknowledged_since().unwrap_or(now));
         let mut down_nodes = HashMap::new();
         for (mut job, occasion) in jobs.update(queue, &endings, now) {
-            let facts = &mut job.facts;
-            if matches!(facts.state, State::Requeued | State::NodeFail) {
-                if !down_nodes.contains_key(&facts.nodes) {
-                    down_nodes.insert(facts.nodes.clone(), commands::down_nodes(&facts.nodes).await);
+            let report = &mut job.report;
+            let is_interrupted = report.state == State::Retrying || report.reason == "NODE_FAIL";
+            if is_interrupted && occasion == Occasion::Change && !report.nodes.is_empty() {
+                if !down_nodes.contains_key(&report.nodes) {
+                    down_nodes.insert(report.nodes.clone(), commands::down_nodes(&report.nodes).await);
                 }
-                facts.down_nodes.clone_from(&down_nodes[&facts.nodes]);
+                report.down_nodes.clone_from(&down_nodes[&report.nodes]);
+                jobs.set_down_nodes(report);
             }
-            self.send_facts(&job, occasion, now).await;
+            self.send_report(&job, occasion, now).await;
         }
         Ok(())
     }
 
-    async fn send_facts(&self, job: &Job, occasion: Occasion, now: Timestamp) {
+    async fn send_report(&self, job: &Job, occasion: Occasion, now: Timestamp) {
         let mut labels = self.labels(job, files::pattern(&job.outputs));
         if !self.relabeling.apply(&mut labels) {
             return;
         }
         labels.retain(|name, value| !name.starts_with("__") && !value.is_empty());
-        labels.insert(job_facts::LABEL.into(), job_facts::LABEL_VALUE.into());
+        labels.insert(state_report::LABEL.into(), state_report::LABEL_VALUE.into());
 
-        let text = job.facts.to_line(occasion).into_bytes();
+        let text = job.report.to_line(occasion).into_bytes();
         let lines = vec![IncomingLine { timestamp: Some(now), text, metadata: vec![] }];
         let labels = labels.into_iter().collect();
         self.outbox.send(LineBatch { labels, lines, ack: None, time_source: TimeSource::Upstream }).await;
@@ -104,8 +107,8 @@ impl SlurmDiscoverer {
             labels.extend(job.shared_by_array.clone().map(|array| ("job_id".to_owned(), array)));
 
             let group = TargetGroup { targets: vec![], labels };
-            let unchanged = previous.get(&job.facts.job).filter(|previous| ***previous == group);
-            (job.facts.job.clone(), unchanged.cloned().unwrap_or_else(|| Arc::new(group)))
+            let unchanged = previous.get(&job.report.id).filter(|previous| ***previous == group);
+            (job.report.id.clone(), unchanged.cloned().unwrap_or_else(|| Arc::new(group)))
         });
         groups.collect()
     }
@@ -114,11 +117,11 @@ impl SlurmDiscoverer {
     fn labels(&self, job: &Job, pattern: String) -> TargetLabels {
         let labels = [
             ("job", "slurm".to_owned()),
-            ("job_id", job.facts.job.clone()),
-            ("user", job.facts.owner.clone()),
-            ("account", job.facts.account.clone()),
+            ("job_id", job.report.id.clone()),
+            ("user", job.report.owner.clone()),
+            ("account", job.report.account.clone()),
             ("__meta_slurm_cluster", job.cluster.clone()),
-            ("__meta_slurm_job_name", job.facts.name.clone()),
+            ("__meta_slurm_job_name", job.report.name.clone()),
             ("__meta_slurm_partition", job.partition.clone()),
         ];
         let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());

@@ -5,7 +5,7 @@ use std::io;
 use std::process::Command;
 use std::time::Duration;
 
-use skald_formats::job_facts::{JobFacts, State, count_gpus};
+use skald_formats::state_report::{State, StateReport, count_gpus};
 use skald_runtime::process::Process;
 
 use super::files::Naming;
@@ -14,16 +14,39 @@ use super::jobs::{Ending, Job, QueuedJob};
 const TIMEOUT: Duration = Duration::from_mins(1);
 const MAX_OUTPUT_BYTES: u64 = 256 << 20;
 const IDS_PER_CALL: usize = 1000;
-/// Longer job names are cut off.
-const MAX_NAME_BYTES: usize = 256;
+/// Longer job names and reasons are cut off.
+const MAX_TEXT_BYTES: usize = 256;
+/// A longer host list would make a report too large, and loses its last nodes.
+const MAX_NODES_BYTES: usize = 6 << 10;
+/// Greater numbers are Slurm's own codes, such as 125 for a lack of memory.
+const MAX_SIGNAL: i32 = 64;
+
+/// Parts of the reasons for which a job waits until a person acts (see `man squeue`). `PerJob` and `QOSMin` are in those of the limits
+/// that a job violates alone. A hold by the job's owner is deliberate, and is not among them.
+const LASTING_REASONS: [&str; 12] = [
+    "DependencyNeverSatisfied",
+    "PartitionTimeLimit",
+    "PartitionNodeLimit",
+    "PartitionConfig",
+    "BadConstraints",
+    "AccountNotAllowed",
+    "QOSNotAllowed",
+    "PerJob",
+    "QOSMin",
+    "JobHeldAdmin",
+    "JobHoldMaxRequeue",
+    "failed requeued held",
+];
 
 /// The columns of `squeue --Format`.
-const COLUMNS: [&str; 26] = [
+const COLUMNS: [&str; 28] = [
     "JobArrayID",
     "JobID",
     "ArrayJobID",
     "ArrayTaskID",
     "State",
+    "Reason",
+    "exit_code",
     "BatchFlag",
     "BatchHost",
     "Name",
@@ -50,8 +73,8 @@ const COLUMNS: [&str; 26] = [
 /// The values of [`COLUMNS`] for one job.
 struct Row<'a>(&'a [&'a str]);
 
-/// Returns the batch jobs that the controller knows.
-pub(super) async fn queue() -> io::Result<Vec<QueuedJob>> {
+/// Returns the batch jobs that the controller knows, and that `admit` accepts.
+pub(super) async fn queue(admit: impl FnMut(&QueuedJob) -> bool) -> io::Result<Vec<QueuedJob>> {
     // A job's owner chooses its name and paths, and could forge a row if the delimiter were known.
     let delimiter = format!("|{:016x}|", skald_runtime::random());
     let format = COLUMNS.map(|column| format!("{column}:{delimiter}")).join(",");
@@ -62,7 +85,7 @@ pub(super) async fn queue() -> io::Result<Vec<QueuedJob>> {
         .args(["--noheader", "--all", "--states=all"])
         .env_remove("SQUEUE_FORMAT")
         .env("SQUEUE_FORMAT2", format);
-    parse_queue(&run(command).await?, &delimiter)
+    parse_queue(&run(command).await?, &delimiter, admit)
 }
 
 /// Returns how the jobs with `ids` ended, as far as the cluster keeps an accounting.
@@ -74,7 +97,7 @@ pub(super) async fn endings(ids: &[String]) -> HashMap<String, Ending> {
             "--noheader",
             "--parsable2",
             "--allocations",
-            "--format=JobID,State,End",
+            "--format=JobID,State,End,ExitCode",
             "--jobs",
             &ids.join(","),
         ]);
@@ -99,29 +122,80 @@ pub(super) async fn down_nodes(nodes: &str) -> String {
         tracing::warn!(%error, "failed to ask sinfo whether a node has failed");
         String::new()
     });
-    output.split_whitespace().collect::<Vec<_>>().join(",")
+    cut_nodes(&output.split_whitespace().collect::<Vec<_>>().join(","))
 }
 
 async fn run(mut command: Command) -> io::Result<String> {
-    let process = Process::spawn(command.env("SLURM_TIME_FORMAT", "%s"))?;
+    // By default, the list of an array's tasks is cut off after 64 characters.
+    let process = Process::spawn(command.env("SLURM_TIME_FORMAT", "%s").env("SLURM_BITSTR_LEN", "0"))?;
     let output = process.output(TIMEOUT, MAX_OUTPUT_BYTES).await?;
     Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
 fn parse_ending(row: &str) -> Option<(String, Ending)> {
-    let (id, rest) = row.split_once('|')?;
-    let (state, end) = rest.split_once('|')?;
-    let state = State::from_slurm(state).filter(|state| !state.is_active())?;
-    Some((id.to_owned(), Ending { state, second: end.parse().ok()? }))
+    let [id, state, end, exit] = row.split('|').collect::<Vec<_>>().try_into().ok()?;
+    let StateReport { state, reason, .. } = StateReport::default().with_slurm_state(state)?;
+    let ending = Ending { state, reason, exit_code: exit_code(state, exit), second: end.parse().ok()? };
+    state.is_final().then(|| (job_id(id), ending))
 }
 
-fn parse_queue(output: &str, delimiter: &str) -> io::Result<Vec<QueuedJob>> {
-    let values: Vec<_> = output.split(delimiter).collect();
-    let rows = values.chunks_exact(COLUMNS.len());
-    if !matches!(rows.remainder(), [rest] if rest.trim().is_empty()) {
+fn parse_queue(
+    output: &str,
+    delimiter: &str,
+    mut admit: impl FnMut(&QueuedJob) -> bool,
+) -> io::Result<Vec<QueuedJob>> {
+    let mut queue = Vec::new();
+    let mut values = Vec::new();
+    for value in output.split(delimiter) {
+        values.push(value);
+        if values.len() == COLUMNS.len() {
+            queue.extend(Row(&values).to_job().filter(&mut admit));
+            values.clear();
+        }
+    }
+
+    if !matches!(values[..], [rest] if rest.trim().is_empty()) {
         return Err(io::Error::other("its output does not have the requested columns"));
     }
-    Ok(rows.filter_map(|values| Row(values).to_job()).collect())
+    Ok(queue)
+}
+
+/// The tasks of an array that have not started are one row, such as `7_[3-900%4]`. The last of them stands for all, since it starts last.
+fn job_id(text: &str) -> String {
+    let Some((array, tasks)) = text.trim().split_once("_[") else { return text.trim().to_owned() };
+    let last_range = tasks.rsplit([',', '-']).next().unwrap_or_default();
+    format!("{array}_{}", last_range.split([':', '%', ']']).next().unwrap_or_default())
+}
+
+/// Reads how the batch script has exited: as `code:signal`, or as the status of `wait`, which `squeue` prints in Slurm 22.05.
+fn exit_code(state: State, text: &str) -> Option<i32> {
+    let (code, signal) = if let Some((code, signal)) = text.split_once(':') {
+        (code.parse().ok()?, signal.parse().ok()?)
+    } else {
+        let status: i32 = text.parse().ok()?;
+        (status >> 8, status & 0x7f)
+    };
+
+    match signal {
+        _ if !state.is_final() => None,
+        // A job that Slurm has ended may have no code of its own.
+        0 => (code != 0 || state == State::Succeeded).then_some(code),
+        1..=MAX_SIGNAL if code == 0 => Some(128 + signal),
+        _ => None,
+    }
+}
+
+fn cut(text: &str, max_bytes: usize) -> &str {
+    &text[..text.floor_char_boundary(max_bytes)]
+}
+
+/// Cuts a host list at a comma, so that it stays valid.
+fn cut_nodes(list: &str) -> String {
+    if list.len() <= MAX_NODES_BYTES {
+        return list.to_owned();
+    }
+    let (kept, _) = cut(list, MAX_NODES_BYTES).rsplit_once(',').unwrap_or_default();
+    if kept.rfind('[') > kept.rfind(']') { format!("{kept}]") } else { kept.to_owned() }
 }
 
 impl Row<'_> {
@@ -130,32 +204,17 @@ impl Row<'_> {
             return None;
         }
 
-        let state = State::from_slurm(self.text("State"));
-        let has_ended = state.is_some_and(|state| !state.is_active());
-        let name = self.text("Name");
-        let facts = JobFacts {
-            job: self.text("JobArrayID").trim().to_owned(),
-            state: state.unwrap_or_default(),
-            name: name[..name.floor_char_boundary(MAX_NAME_BYTES)].to_owned(),
-            owner: self.text("UserName").to_owned(),
-            account: self.text("Account").to_owned(),
-            nodes: self.text("NodeList").to_owned(),
-            down_nodes: String::new(),
-            gpus: self.gpus(),
-            start_second: self.text("StartTime").parse().ok(),
-            // For an active job, this is its time limit.
-            end_second: if has_ended { self.text("EndTime").parse().ok() } else { None },
-            requeues: self.number("RestartCnt").unwrap_or(0),
-        };
-
+        let verdict = StateReport::default().with_slurm_state(self.text("State"));
+        let is_in_transition = verdict.is_none();
+        let report = self.to_report(verdict.unwrap_or_default());
         let naming = Naming {
             id: self.text("JobID"),
             array: self.number("ArrayTaskID").map(|_| [self.text("ArrayJobID"), self.text("ArrayTaskID")]),
-            name,
-            user: &facts.owner,
+            name: self.text("Name"),
+            user: &report.owner,
             first_node: self.text("BatchHost"),
             directory: self.text("WorkDir"),
-            requeues: facts.requeues,
+            requeues: report.attempt,
             has_many_tasks: self.number("NumTasks").max(self.number("NumNodes")) > Some(1),
         };
         let job = Job {
@@ -164,9 +223,37 @@ impl Row<'_> {
             partition: self.text("Partition").to_owned(),
             shared_by_array: naming.sharing_array(self.text("StdOut")).map(str::to_owned),
             outputs: naming.outputs([self.text("StdOut"), self.text("StdErr")]),
-            facts,
+            has_started: !report.nodes.is_empty(),
+            report,
         };
-        Some(QueuedJob { job, is_in_transition: state.is_none() })
+        Some(QueuedJob { job, is_in_transition })
+    }
+
+    fn to_report(&self, mut verdict: StateReport) -> StateReport {
+        let state = verdict.state;
+        let reason = self.text("Reason");
+        let is_queued = self.text("State") == "PENDING" || state == State::Retrying;
+        if is_queued && reason != "None" {
+            cut(reason, MAX_TEXT_BYTES).clone_into(&mut verdict.reason);
+            verdict.needs_action = LASTING_REASONS.iter().any(|part| reason.contains(part));
+        }
+
+        // A queued job has an estimated start, and one that runs has its time limit as its end.
+        let nodes = if is_queued { String::new() } else { cut_nodes(self.text("NodeList")) };
+        StateReport {
+            id: job_id(self.text("JobArrayID")),
+            state: if is_queued { State::Waiting } else { state },
+            exit_code: exit_code(state, self.text("exit_code")),
+            attempt: self.number("RestartCnt").unwrap_or(0),
+            name: cut(self.text("Name"), MAX_TEXT_BYTES).to_owned(),
+            owner: self.text("UserName").to_owned(),
+            account: self.text("Account").to_owned(),
+            gpus: self.gpus(),
+            start_second: self.text("StartTime").parse().ok().filter(|_| !nodes.is_empty()),
+            end_second: self.text("EndTime").parse().ok().filter(|_| state.is_final()),
+            nodes,
+            ..verdict
+        }
     }
 
     /// The allocation lists GPUs only if the accounting tracks them. Otherwise, they are counted from the request.
@@ -201,24 +288,59 @@ mod tests {
     use super::*;
 
     /// A row of Slurm 22.05, with `NAME` for the name of the job.
-    const ROW: &str = "7_3#9#7#3#RUNNING#1#gpu1#NAME#1001#ada#(null)#lab#main#gpu[1-2]#2#2#cpu=2,node=2#N/A#gres:gpu:4#N/A#100#3700#0#/w#\
+    const ROW: &str = "7_3#9#7#3#RUNNING#None#0#1#gpu1#NAME#1001#ada#(null)#lab#main#gpu[1-2]#2#2#cpu=2,node=2#N/A#gres:gpu:4#N/A#100#3700#0#/w#\
                        /w/slurm-9.out#/w/slurm-9.out#\n";
 
     #[test]
     fn a_name_cannot_forge_a_row() {
         let forged = format!("a\n{}", ROW.replace('#', "|"));
-        let queue = parse_queue(&ROW.replace("NAME", &forged).repeat(2), "#").unwrap();
+        let queue = parse_queue(&ROW.replace("NAME", &forged).repeat(2), "#", |_| true).unwrap();
 
         assert_eq!(queue.len(), 2);
-        let Job { facts, user_id, outputs, .. } = &queue[1].job;
-        assert_eq!((facts.job.as_str(), facts.account.as_str(), *user_id), ("7_3", "", 1001));
-        assert_eq!((facts.gpus, facts.start_second, facts.end_second), (8, Some(100), None));
+        let Job { report, user_id, outputs, .. } = &queue[1].job;
+        assert_eq!((report.id.as_str(), report.account.as_str(), *user_id), ("7_3", "", 1001));
+        assert_eq!((report.gpus, report.start_second, report.end_second), (8, Some(100), None));
         assert_eq!(outputs[0], "/w/slurm-7_3.out");
     }
 
     #[test]
+    fn reads_states_reasons_and_exit_codes() {
+        // Recorded from Slurm 22.05.
+        let queue = parse_queue(include_str!("squeue.txt"), "#", |_| true).unwrap();
+        let reports = queue.iter().map(|queued| {
+            let StateReport { id, state, reason, needs_action, exit_code, start_second, .. } =
+                &queued.job.report;
+            format!("{id} {state} {reason} {needs_action} {exit_code:?} {}", start_second.is_some())
+        });
+        assert_eq!(
+            Vec::from_iter(reports),
+            [
+                "7_9 cancelled CANCELLED false None false",
+                "1 failed FAILED false Some(3) true",
+                "3 failed FAILED false Some(139) true",
+                "8 failed FAILED false None true",
+                "4 failed OUT_OF_MEMORY false None true",
+                "2 waiting DependencyNeverSatisfied true None false",
+                "10 waiting Licenses false None false",
+                "6 waiting JobHeldAdmin true None false",
+                "5_900 waiting JobHeldUser false None false",
+                "9 running  false None true",
+            ]
+        );
+    }
+
+    #[test]
+    fn reads_endings_from_the_accounting() {
+        let code = |row| parse_ending(row).map(|(_, ending)| ending.exit_code);
+        assert_eq!(code("1|FAILED|1799067660|3:0"), Some(Some(3)));
+        assert_eq!(code("3|FAILED|1799067660|0:11"), Some(Some(139)));
+        assert_eq!(code("4|OUT_OF_MEMORY|1799067660|0:125"), Some(None));
+        assert_eq!(code("9|RUNNING|Unknown|0:0"), None);
+    }
+
+    #[test]
     fn other_output_is_not_an_empty_queue() {
-        assert!(parse_queue("", "#").unwrap().is_empty());
-        assert!(parse_queue("7 main fit ada R\n", "#").is_err());
+        assert!(parse_queue("", "#", |_| true).unwrap().is_empty());
+        assert!(parse_queue("7 main fit ada R\n", "#", |_| true).is_err());
     }
 }

@@ -20,8 +20,8 @@ const STEPS_PER_LINE: i64 = 50;
 /// A hang lasts longer than the time between two, so that one job is always stalled.
 const HANG_PERIOD_JOBS: i64 = 40;
 const TIME_LIMIT_SECONDS: i64 = 4500;
-/// How often the collector repeats the facts of a running job.
-const FACTS_PERIOD_SECONDS: i64 = 300;
+/// How often the collector repeats the report of a running job.
+const REPORT_PERIOD_SECONDS: i64 = 300;
 
 /// Owners and the names of their jobs. The count is prime to [`NODES`], so that each visits every node.
 const PROGRAMS: [(&str, &str); 5] = [
@@ -80,9 +80,9 @@ impl Job {
         let (owner, name) = self.program();
         let file = format!("/scratch/{owner}/{name}/slurm-{id}.out");
         let output = self.output(elapsed).into_iter().map(|line| (("filename", file.as_str()), line));
-        let facts = self.facts(elapsed).map(|line| (("stream", "scheduler"), line));
+        let report = self.report(elapsed).map(|line| (("stream", "run_state"), line));
 
-        let entries = output.chain(facts).zip(0..).map(|((source, line), index)| Event {
+        let entries = output.chain(report).zip(0..).map(|((source, line), index)| Event {
             timestamp: now * SECOND + index * 1_000_000,
             labels: Labels::from_pairs([
                 ("app", "slurm"),
@@ -204,23 +204,26 @@ impl Job {
     }
 
     /// Returns what the collector's Slurm source would write.
-    fn facts(&self, elapsed: i64) -> Option<String> {
+    fn report(&self, elapsed: i64) -> Option<String> {
         let has_ended = elapsed == self.duration_seconds();
-        if !has_ended && elapsed % FACTS_PERIOD_SECONDS != 0 {
+        if !has_ended && elapsed % REPORT_PERIOD_SECONDS != 0 {
             return None;
         }
 
-        let state = match self.fate() {
-            _ if !has_ended => "RUNNING",
-            Fate::Succeeds | Fate::Diverges => "COMPLETED",
-            Fate::RunsOutOfMemory | Fate::LosesItsGpu => "FAILED",
-            Fate::Hangs => "TIMEOUT",
+        let (state, reason, exit_code) = match self.fate() {
+            _ if !has_ended => ("running", "", None),
+            Fate::Succeeds | Fate::Diverges => ("succeeded", "COMPLETED", Some(0)),
+            Fate::RunsOutOfMemory | Fate::LosesItsGpu => ("failed", "FAILED", Some(1)),
+            Fate::Hangs => ("failed", "TIMEOUT", None),
         };
         let (owner, name) = self.program();
-        let facts = serde_json::json!({
+        let report = serde_json::json!({
             "level": if has_ended || elapsed == 0 { "info" } else { "debug" },
-            "job": self.id(),
+            "id": self.id(),
             "state": state,
+            "platform": "Slurm",
+            "reason": reason,
+            "exit_code": exit_code,
             "name": name,
             "owner": owner,
             "nodes": self.node(),
@@ -228,6 +231,6 @@ impl Job {
             "start_second": self.start(),
             "end_second": has_ended.then(|| self.start() + elapsed),
         });
-        Some(facts.to_string())
+        Some(report.to_string())
     }
 }
