@@ -19,6 +19,9 @@ scrape_configs:
       - source_labels: [__meta_docker_container_name]
         regex: /(.*)
         target_label: container
+      # A container that runs to completion is a run, named by its short ID. Services do not get this label.
+      - source_labels: [__meta_docker_job_id]
+        target_label: job_id
       - source_labels: [__meta_docker_container_label_com_docker_compose_project]
         target_label: project
       # The alerts and dashboards select by `namespace`, as on Kubernetes.

@@ -44,8 +44,8 @@ impl Receivers<'_> {
         if let Some(config) = scrape.journal {
             self.start_journal(config);
         }
-        for config in scrape.docker_sd_configs {
-            self.start_docker(config)?;
+        for (index, config) in scrape.docker_sd_configs.into_iter().enumerate() {
+            self.start_docker(index, config)?;
         }
         if let Some(config) = scrape.kubernetes_events {
             self.start_kubernetes_events(config)?;
@@ -109,8 +109,9 @@ impl Receivers<'_> {
         self.spawn("journal", move |stop| journal.run(outbox, stop));
     }
 
-    fn start_docker(&self, config: DockerDiscovery) -> Result<()> {
+    fn start_docker(&self, index: usize, config: DockerDiscovery) -> Result<()> {
         let docker = DockerSource::new(
+            &format!("{}-{index}", self.job_name),
             config,
             self.relabeling.clone(),
             self.outbox.clone(),

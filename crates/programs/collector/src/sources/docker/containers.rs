@@ -42,6 +42,11 @@ objects! {
 
     HostConfig {
         network_mode: String,
+        restart_policy: RestartPolicy,
+    }
+
+    RestartPolicy {
+        name: String,
     }
 
     NetworkSettings {
@@ -67,10 +72,48 @@ objects! {
     /// The response of the container inspect endpoint, `/containers/{id}/json`.
     Details {
         config: DetailsConfig,
+        host_config: HostConfig,
+        state: DetailsState,
+        restart_count: u32,
+    }
+
+    DetailsState {
+        running: bool,
+        restarting: bool,
+        #[serde(rename = "OOMKilled")]
+        oom_killed: bool,
+        exit_code: i32,
+        started_at: String,
+        finished_at: String,
+    }
+
+    /// An object of the stream `/events`.
+    Event {
+        action: String,
+        actor: Actor,
+        #[serde(rename = "timeNano")]
+        time: i64,
+    }
+
+    Actor {
+        #[serde(rename = "ID")]
+        id: String,
+        /// The container's labels, its `name` and `image`, and the details of the event.
+        attributes: BTreeMap<String, String>,
     }
 
     DetailsConfig {
         tty: bool,
+    }
+}
+
+impl Event {
+    /// Returns what the event tells of its container.
+    pub(super) fn container(&self) -> Container {
+        let mut labels = self.actor.attributes.clone();
+        labels.remove("image");
+        let names = Vec::from_iter(labels.remove("name").map(|name| format!("/{name}")));
+        Container { id: self.actor.id.clone(), names, labels, ..Container::default() }
     }
 }
 
