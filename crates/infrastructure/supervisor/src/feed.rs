@@ -50,6 +50,8 @@ pub enum Message {
     Skipped(usize),
     /// The job was sent `SIGTERM`. Its exit follows.
     Terminated,
+    /// The job was sent `SIGINT`, as by Ctrl-C. Its exit follows.
+    Interrupted,
     /// The job has ended with this code, or with 128 plus the number of a signal. Always the last event.
     Exit(u8),
 }
@@ -177,7 +179,8 @@ impl Event {
             Message::Output { stream, .. } => [0, stream as i64],
             Message::Skipped(bytes) => [1, bytes as i64],
             Message::Terminated => [2, 0],
-            Message::Exit(code) => [3, code.into()],
+            Message::Interrupted => [3, 0],
+            Message::Exit(code) => [4, code.into()],
         };
         let header = [self.time, kind, number, self.payload().len() as i64].map(i64::to_ne_bytes);
         writer.write_all(&[header.as_flattened(), self.payload()].concat())
@@ -194,6 +197,7 @@ impl Event {
             0 => Message::Output { stream: number as usize, bytes },
             1 => Message::Skipped(number as usize),
             2 => Message::Terminated,
+            3 => Message::Interrupted,
             _ => Message::Exit(number as u8),
         };
         Ok(Self { time, message })

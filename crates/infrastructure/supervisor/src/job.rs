@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use libc::{
     SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGWINCH,
@@ -21,6 +22,8 @@ const NOT_EXECUTABLE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 /// The signals that ask a process to end.
 pub(crate) const TERMINATING: [Signal; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
+/// A job that runs this long after `SIGINT` has ignored it.
+const MAX_INTERRUPTION: Duration = Duration::from_mins(10);
 
 /// How the job ended.
 #[derive(Clone, Copy)]
@@ -64,6 +67,7 @@ pub(crate) struct Job {
     is_stop_requested: bool,
     is_terminated: bool,
     pub(crate) has_got_sigterm: bool,
+    interrupted_at: Option<Instant>,
 }
 
 impl Job {
@@ -76,6 +80,7 @@ impl Job {
             is_stop_requested: false,
             is_terminated: false,
             has_got_sigterm: false,
+            interrupted_at: None,
         };
 
         // Even those that went to the whole group came too early for the job.
@@ -115,10 +120,19 @@ impl Job {
         self.is_terminated || os::pending_signals().iter().any(|signal| TERMINATING.contains(signal))
     }
 
+    /// Returns `true` if the job has lately got `SIGINT`.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.interrupted_at.is_some_and(|time| time.elapsed() <= MAX_INTERRUPTION)
+    }
+
     /// Delivers a signal to whoever would have got it without the supervisor, unless they have it already.
+    #[expect(clippy::disallowed_methods, reason = "the supervisor has no asynchronous runtime")]
     fn forward(&mut self, Received { signal, sender }: Received, standby: &Standby) {
         self.is_terminated |= TERMINATING.contains(&signal);
         self.has_got_sigterm |= signal == SIGTERM;
+        if signal == SIGINT {
+            self.interrupted_at = Some(Instant::now());
+        }
         if matches!(signal, SIGTSTP | SIGTTIN | SIGTTOU | SIGCONT) {
             self.is_stop_requested = signal != SIGCONT;
         }

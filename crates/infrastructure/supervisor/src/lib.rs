@@ -116,6 +116,9 @@ fn run(command: &mut Command, inheritance: &Inheritance, ship: impl FnOnce(Feed)
             if job.has_got_sigterm {
                 shipper.send(Message::Terminated);
             }
+            if job.is_interrupted() {
+                shipper.send(Message::Interrupted);
+            }
             exit
         }
         Err(error) => {

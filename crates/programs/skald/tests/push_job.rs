@@ -245,8 +245,10 @@ fn next_job_sends_the_private_spool_of_its_own_tenant() {
 
     wrap(&server, dir.path(), &["--tenant=fake"], "true").output().unwrap();
     poll_until(|| segments() == 1, || "one spool".into());
-    let lines = server.lines().into_iter().filter(|line| !line.starts_with('{'));
-    assert_eq!(Vec::from_iter(lines), ["fake", "Command exited with code 3"]);
+    let (reports, lines): (Vec<_>, Vec<_>) =
+        server.lines().into_iter().partition(|line| line.starts_with('{'));
+    assert_eq!(lines, ["fake"]);
+    assert!(reports.iter().any(|report| report.contains(r#""exit_code":3"#)), "{reports:?}");
 }
 
 #[test]
@@ -265,7 +267,7 @@ fn tasks_of_a_slurm_job_are_one_run() {
             .unwrap();
     }
 
-    poll_until(|| server.lines().len() == 15, || format!("{:?}", server.lines()));
+    poll_until(|| server.lines().len() == 13, || format!("{:?}", server.lines()));
     let runs = &server.get_json("/api/v1/runs?query={app=%22test%22}")["runs"];
     assert!(runs[1].is_null() && runs[0]["id"] == "48" && runs[0]["status"] == "failed", "{runs}");
     assert_contains(runs[0]["cause"].as_str().unwrap(), &["rank 1", "out of memory"]);

@@ -14,7 +14,6 @@ mod server;
 mod spools;
 mod transcript;
 
-use std::ffi::OsString;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,21 +62,21 @@ pub(crate) fn supervise(args: &Args, configure_process: fn()) {
     let identity = Identity::for_process(words);
     skald_supervisor::supervise(command, |feed| {
         configure_process();
-        if let Err(error) = run_shipper(args, words, identity, &feed) {
+        if let Err(error) = run_shipper(args, identity, &feed) {
             write_stderr(&format!("the command runs on, but its logs are not sent: {error:#}"));
         }
     })
 }
 
-fn run_shipper(args: &Args, command: &[OsString], identity: Identity, feed: &Feed) -> Result<()> {
+fn run_shipper(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
     let runtime = skald_runtime::threads::build_runtime(1)?;
-    let result = runtime.block_on(ship(args, command, identity, feed));
+    let result = runtime.block_on(ship(args, identity, feed));
     runtime.shutdown_background();
     result
 }
 
-async fn ship(args: &Args, command: &[OsString], identity: Identity, feed: &Feed) -> Result<()> {
-    let judge = args.verdict.exit_verdict.then(|| start_judge(args, feed));
+async fn ship(args: &Args, identity: Identity, feed: &Feed) -> Result<()> {
+    let judge = args.verdict.exit_verdict.then(|| start_judge(args, &identity, feed));
     let client = connect(args).await;
     let spools = Spools::new(args, client.as_ref().ok());
     let spool = spools.create();
@@ -88,7 +87,7 @@ async fn ship(args: &Args, command: &[OsString], identity: Identity, feed: &Feed
         Ok(client) => timeout(LIMITS_WAIT, ServerLimits::fetch(client)).await.unwrap_or_default(),
         Err(_) => ServerLimits::default(),
     };
-    let transcript = Transcript::new(&args.input, limits, command, identity);
+    let transcript = Transcript::new(&args.input, limits, identity);
 
     let (sender, worker) = Sender::open(vec![(server.clone(), spools.send_settings(spool.as_ref().ok()))]);
     let producer = sender.producer("", InputKind::Unblockable);
@@ -134,12 +133,13 @@ async fn connect(args: &Args) -> Result<Client> {
     args.input.push_client(&client, &reporter, false).await
 }
 
-fn start_judge(args: &Args, feed: &Feed) -> Judge {
+fn start_judge(args: &Args, identity: &Identity, feed: &Feed) -> Judge {
     feed.set_exit_code(None);
     let site = args.verdict.load_known_failures();
     Judge::new(
         site.inspect_err(|error| write_stderr(&format!("using only the built-in known failures: {error:#}")))
             .unwrap_or_default(),
+        identity,
     )
 }
 

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::path::Path;
 
-use skald_formats::job_facts::{JobFacts, State};
+use skald_formats::state_report::{State, StateReport};
 use skald_model::time::SECOND;
 use skald_model::{Labels, Timestamp};
 use skald_runtime::{Clock as _, SystemClock};
@@ -41,8 +41,10 @@ const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/name
 pub(super) struct Identity {
     /// `job_id`, and what tells the processes of one run apart.
     pub(super) labels: Labels,
-    pub(super) facts: JobFacts,
-    pub(super) has_peers: bool,
+    /// The first report, as if the command were the whole run.
+    pub(super) report: StateReport,
+    /// Whether a scheduler or a launcher has named the run, which may then have other commands and other reports.
+    pub(super) is_nested: bool,
     pub(super) start: Timestamp,
 }
 
@@ -70,7 +72,9 @@ impl Identity {
     }
 
     fn new(command: &[OsString], environment: &Environment<'_>, start: Timestamp) -> Self {
-        let id = environment.run().unwrap_or_else(|| new_id(start));
+        let outer_run = environment.run();
+        let is_nested = outer_run.is_some();
+        let id = outer_run.unwrap_or_else(|| new_id(start));
         let rank = environment.rank();
         let is_launcher = command.iter().any(|word| LAUNCHERS.contains(&file_name(Path::new(word)).as_str()));
 
@@ -82,10 +86,11 @@ impl Identity {
                 ("host", &environment.host),
             ]);
         }
+        let labels = Labels::from_pairs(labels);
 
-        let facts = JobFacts {
-            // The facts that the collector writes under the bare ID must stay apart.
-            job: format!("{id}/{}", rank.as_deref().unwrap_or("0")),
+        let report = StateReport {
+            id,
+            platform: "skald push".to_owned(),
             state: State::Running,
             name: environment
                 .get("SLURM_JOB_NAME")
@@ -98,13 +103,10 @@ impl Identity {
             account: environment.get("SLURM_JOB_ACCOUNT").unwrap_or_default(),
             nodes: environment.get("SLURMD_NODENAME").unwrap_or_else(|| environment.host.clone()),
             start_second: Some(start.div_euclid(SECOND)),
-            requeues: environment
-                .get("SLURM_RESTART_COUNT")
-                .and_then(|count| count.parse().ok())
-                .unwrap_or(0),
-            ..JobFacts::default()
+            attempt: environment.get("SLURM_RESTART_COUNT").and_then(|count| count.parse().ok()).unwrap_or(0),
+            ..StateReport::default()
         };
-        Self { labels: Labels::from_pairs(labels), facts, has_peers: rank.is_some(), start }
+        Self { labels, report, is_nested, start }
     }
 }
 

@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
-use skald_diagnosis::{Category, Evidence, KnownFailures, Line, NextStep, RetryVerdict, Run};
+use skald_diagnosis::{Category, Evidence, Job, KnownFailures, Line, NextStep, RetryVerdict, Run};
 use skald_formats::lines::{LineAssembler, MAX_LINE_BYTES};
+use skald_formats::state_report::{State, StateReport};
+use skald_model::time::SECOND;
 use skald_model::{LabelsRef, Timestamp};
 use skald_supervisor::{Event, MAX_STREAMS, Message};
 
+use super::identity::Identity;
+use super::transcript::INTERRUPTED;
 use crate::runs::excerpt::Excerpt;
 
 const KILLED: u8 = 128 + 9;
@@ -17,21 +21,29 @@ pub(super) struct Judge {
     /// The streams are read apart, as files are, because buffering decides their order.
     streams: Vec<(LineAssembler, Excerpt)>,
     is_terminated: bool,
+    start: Timestamp,
+    first_report: StateReport,
 }
 
 impl Judge {
-    pub(super) fn new(site: Arc<KnownFailures>) -> Self {
+    pub(super) fn new(site: Arc<KnownFailures>, identity: &Identity) -> Self {
         let streams = (0..MAX_STREAMS)
             .map(|_| (LineAssembler::new(MAX_LINE_BYTES), Excerpt::new(EXCERPT_BYTES, false)));
-        Self { site, streams: streams.collect(), is_terminated: false }
+        Self {
+            site,
+            streams: streams.collect(),
+            is_terminated: false,
+            start: identity.start,
+            first_report: identity.report.clone(),
+        }
     }
 
     /// Returns the run when it has failed. A job that was told to stop has not.
     pub(super) fn add(&mut self, Event { time, message }: &Event) -> Option<Run> {
         match *message {
             Message::Output { stream, ref bytes } => self.write(stream, bytes, *time),
-            Message::Terminated => self.is_terminated = true,
-            Message::Exit(code) if code != 0 && !self.is_terminated => {
+            Message::Terminated | Message::Interrupted => self.is_terminated = true,
+            Message::Exit(code) if code != 0 && code != INTERRUPTED && !self.is_terminated => {
                 return Some(self.diagnose(code, *time));
             }
             Message::Exit(_) | Message::Skipped(_) => {}
@@ -54,11 +66,9 @@ impl Judge {
     }
 
     fn diagnose(&mut self, code: u8, time: Timestamp) -> Run {
-        let last = self.streams.iter().rposition(|(_, excerpt)| !excerpt.is_empty()).unwrap_or(0);
         for stream in 0..MAX_STREAMS {
             self.write(stream, b"\n", time);
         }
-        self.write(last, format!("Command exited with code {code}\n").as_bytes(), time);
 
         let mut evidence = Evidence::default();
         evidence.site = self.site.clone();
@@ -67,6 +77,16 @@ impl Judge {
         }
         evidence.lines.sort_by_key(|line| line.time);
         evidence.drop_doubtful_ranks();
+
+        let last_report = StateReport {
+            state: State::Failed,
+            exit_code: Some(code.into()),
+            end_second: Some(time / SECOND),
+            ..self.first_report.clone()
+        };
+        if let Some(job) = Job::new([(self.start, self.first_report.clone()), (time, last_report)]) {
+            evidence.add_job(job, time);
+        }
 
         let mut run = evidence.diagnose(Timestamp::MAX).to_run(&evidence);
         // The script has outlived whatever bug its output shows.

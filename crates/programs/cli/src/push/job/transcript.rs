@@ -1,12 +1,9 @@
 //! Turns the events of a job into entries, and reports on it as a scheduler would. Performs no I/O.
 //!
-//! Output alone does not show whether a silent program hangs or is gone. The [facts](job_facts) of the job do.
+//! Output alone does not show whether a silent program hangs or is gone. Its [state reports](state_report) do.
 
-use std::ffi::OsString;
-use std::path::Path;
-
-use skald_formats::job_facts::{self, JobFacts, Occasion, REPEAT_INTERVAL, State};
 use skald_formats::lines::{Line, LineAssembler};
+use skald_formats::state_report::{self, Occasion, REPEAT_INTERVAL, State, StateReport};
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_supervisor::{Event, MAX_STREAMS, Message};
@@ -16,40 +13,42 @@ use crate::push::entry::InputEntry;
 use crate::push::input::{InputFlags, Parser};
 use crate::push::limits::ServerLimits;
 
+/// The exit code for `SIGINT`.
+pub(super) const INTERRUPTED: u8 = 128 + 2;
+
 pub(super) struct Transcript {
     /// One for each stream, so that a line of one does not cut into a progress bar of the other.
     assemblers: [LineAssembler; MAX_STREAMS],
     parser: Parser,
-    /// Whether its success proves that every traceback was caught. That of a shell script, or of one rank, does not.
-    is_python: bool,
-    is_terminated: bool,
-    facts: JobFacts,
-    facts_labels: Labels,
-    facts_due: Timestamp,
+    /// The state in which a signal leaves the run, unless the job fails after `SIGTERM`.
+    state_after_signal: Option<State>,
+    report: StateReport,
+    report_labels: Labels,
+    report_due: Timestamp,
 }
 
 impl Transcript {
-    pub(super) fn new(
-        flags: &InputFlags,
-        limits: ServerLimits,
-        command: &[OsString],
-        identity: Identity,
-    ) -> Self {
+    pub(super) fn new(flags: &InputFlags, limits: ServerLimits, identity: Identity) -> Self {
         let flags = flags.clone().with_default_labels(&identity.labels);
-        let mut facts_labels = LabelsBuilder::from_labels(&flags.labels(None));
-        facts_labels.set(job_facts::LABEL, job_facts::LABEL_VALUE);
+        let labels = flags.labels(None);
+        let mut report_labels = LabelsBuilder::from_labels(&labels);
+        report_labels.set(state_report::LABEL, state_report::LABEL_VALUE);
+
+        // The user's own labels can name the run and the rank, too.
+        let id = labels.get("job_id").map_or(identity.report.id.clone(), str::to_owned);
+        let rank =
+            ["rank", "task"].into_iter().find_map(|name| Some(format!("{name} {}", labels.get(name)?)));
+        let part = rank.or_else(|| identity.is_nested.then(|| "command".to_owned())).unwrap_or_default();
 
         let mut transcript = Self {
             assemblers: std::array::from_fn(|_| LineAssembler::new(limits.max_line_bytes)),
             parser: Parser::for_job(flags, limits),
-            is_python: !identity.has_peers
-                && command.first().is_some_and(|program| is_python(Path::new(program))),
-            is_terminated: false,
-            facts: identity.facts,
-            facts_labels: facts_labels.build(),
-            facts_due: identity.start,
+            state_after_signal: None,
+            report: StateReport { id, part, ..identity.report },
+            report_labels: report_labels.build(),
+            report_due: identity.start,
         };
-        transcript.add_facts(Occasion::Change, identity.start);
+        transcript.add_report(Occasion::Change, identity.start);
         transcript
     }
 
@@ -64,7 +63,10 @@ impl Transcript {
             Message::Skipped(bytes) => {
                 self.end_lines(Some(format!("skald: skipped {bytes} bytes of output")), time);
             }
-            Message::Terminated => self.is_terminated = true,
+            // Lightning exits with 0 when it runs out of time.
+            Message::Terminated => _ = self.state_after_signal.get_or_insert(State::Ended),
+            Message::Interrupted if self.state_after_signal == Some(State::Retrying) => {}
+            Message::Interrupted => self.state_after_signal = Some(State::Cancelled),
             Message::Exit(code) => self.end(code, time),
         }
     }
@@ -72,7 +74,7 @@ impl Transcript {
     /// Returns when to call [`Transcript::advance`] unless an event arrives.
     pub(super) fn deadline(&self) -> Timestamp {
         let progress = self.assemblers.iter().filter_map(LineAssembler::progress_deadline);
-        progress.chain(self.parser.deadline()).fold(self.facts_due, Timestamp::min)
+        progress.chain(self.parser.deadline()).fold(self.report_due, Timestamp::min)
     }
 
     /// Adds what is due at `now`.
@@ -84,13 +86,14 @@ impl Transcript {
         self.parser.add_lines(lines, now);
         self.parser.handle_idle(now);
 
-        if self.facts_due <= now {
-            self.add_facts(Occasion::Repetition, now);
+        if self.report_due <= now {
+            self.add_report(Occasion::Repetition, now);
         }
     }
 
     pub(super) fn mark_requeued(&mut self) {
-        self.facts.state = State::Requeued;
+        self.state_after_signal = Some(State::Retrying);
+        "REQUEUED".clone_into(&mut self.report.reason);
     }
 
     pub(super) fn take_entries(&mut self) -> Vec<InputEntry> {
@@ -98,37 +101,30 @@ impl Transcript {
     }
 
     fn end(&mut self, code: u8, now: Timestamp) {
-        self.facts.state = match code {
-            _ if self.facts.state == State::Requeued => State::Requeued,
-            // Lightning exits with 0 when it runs out of time.
-            0 if self.is_terminated => State::Ended,
-            0 => State::Completed,
-            _ => State::Failed,
+        self.report.state = match (self.state_after_signal, code) {
+            (None, 0) => State::Succeeded,
+            (None, INTERRUPTED) => State::Cancelled,
+            (None | Some(State::Ended), 1..) => State::Failed,
+            (Some(state), _) => state,
         };
-        let remark = match self.facts.state {
-            State::Completed if self.is_python => Some("Python exited with code 0".to_owned()),
-            State::Failed => Some(format!("Command exited with code {code}")),
-            State::Requeued => Some("Command ended due to job requeue".to_owned()),
-            _ => None,
-        };
-        self.end_lines(remark, now);
+        self.report.exit_code = Some(code.into());
+        self.end_lines(None, now);
         self.parser.end_source(now);
 
-        self.facts.end_second = Some(now.div_euclid(SECOND));
+        self.report.end_second = Some(now.div_euclid(SECOND));
         let last_line = self.parser.entries.last().map_or(now, |entry| entry.timestamp);
-        self.add_facts(Occasion::Change, last_line.max(now));
+        self.add_report(Occasion::Change, last_line.max(now));
 
         // The next attempt takes precedence over what the other tasks say of this one.
-        if self.facts.state == State::Requeued {
-            let requeues = self.facts.requeues + 1;
-            self.facts = JobFacts {
-                state: State::Pending,
-                requeues,
+        if self.report.state == State::Retrying {
+            self.report = StateReport {
+                attempt: self.report.attempt + 1,
+                exit_code: None,
                 start_second: None,
                 end_second: None,
-                ..self.facts.clone()
+                ..self.report.clone()
             };
-            self.add_facts(Occasion::Change, last_line.max(now) + 1);
+            self.add_report(Occasion::Change, last_line.max(now) + 1);
         }
     }
 
@@ -142,19 +138,65 @@ impl Transcript {
         self.parser.add_lines(lines, now);
     }
 
-    fn add_facts(&mut self, occasion: Occasion, timestamp: Timestamp) {
-        let line = self.facts.to_line(occasion);
+    fn add_report(&mut self, occasion: Occasion, timestamp: Timestamp) {
+        let line = self.report.to_line(occasion);
         self.parser.entries.push(InputEntry {
             timestamp,
             line,
-            labels: self.facts_labels.clone(),
+            labels: self.report_labels.clone(),
             metadata: Vec::new(),
         });
-        self.facts_due = timestamp.plus(REPEAT_INTERVAL);
+        self.report_due = timestamp.plus(REPEAT_INTERVAL);
     }
 }
 
-fn is_python(program: &Path) -> bool {
-    let name = program.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with("python") || name.ends_with(".py") || name == "torchrun"
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[derive(clap::Parser)]
+    struct Flags {
+        #[command(flatten)]
+        input: InputFlags,
+    }
+
+    fn last_report(labels: &[(&str, &str)], is_nested: bool, messages: Vec<Message>) -> StateReport {
+        let report = StateReport { id: "7".into(), ..StateReport::default() };
+        let identity = Identity { labels: Labels::from_pairs(labels.to_vec()), report, is_nested, start: 0 };
+        let mut transcript =
+            Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), identity);
+        for message in messages {
+            transcript.add(Event { time: 1, message });
+        }
+
+        let entries = transcript.take_entries();
+        assert_eq!(entries.len(), 2, "it adds no lines but its reports");
+        StateReport::parse(entries[1].line.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn the_exit_and_the_signals_give_the_state() {
+        for (signal, code, state) in [
+            (None, 0, State::Succeeded),
+            (None, 3, State::Failed),
+            (None, INTERRUPTED, State::Cancelled),
+            (Some(Message::Interrupted), 1, State::Cancelled),
+            (Some(Message::Terminated), 0, State::Ended),
+            (Some(Message::Terminated), 143, State::Failed),
+        ] {
+            let report = last_report(&[], false, signal.into_iter().chain([Message::Exit(code)]).collect());
+            assert_eq!((report.state, report.exit_code), (state, Some(code.into())));
+        }
+    }
+
+    #[test]
+    fn only_a_command_that_runs_alone_reports_on_the_whole_run() {
+        let part = |labels, is_nested| last_report(labels, is_nested, vec![Message::Exit(0)]).part;
+        assert_eq!(
+            [part(&[], false), part(&[], true), part(&[("rank", "3")], false)],
+            ["", "command", "rank 3"]
+        );
+    }
 }
