@@ -55,6 +55,10 @@ data:
         regex         = ";*([^;]+).*"
         target_label  = "job_name"
       }
+      rule {
+        source_labels = ["__meta_kubernetes_pod_label_batch_kubernetes_io_controller_uid"]
+        target_label  = "job_uid"
+      }
 
       // The last rule that matches sets `job`.
       rule {

@@ -63,9 +63,9 @@ data:
           match: kube.*
           host: loki.logging.svc
           port: 3100
-          label_keys: $namespace, $pod, $container, $app, $job, $job_name, $stream, $filename
+          label_keys: $namespace, $pod, $container, $app, $job, $job_name, $job_uid, $stream, $filename
           # Only `log` is left, and is sent as the application wrote it.
-          remove_keys: namespace, pod, container, app, job, job_name, stream, filename
+          remove_keys: namespace, pod, container, app, job, job_name, job_uid, stream, filename
           drop_single_key: raw
           compress: gzip
           retry_limit: no_limits
@@ -119,6 +119,7 @@ data:
         job_name = label(pod, "jobset.sigs.k8s.io/jobset-name")
           or label(pod, "training.kubeflow.org/job-name")
           or label(pod, "batch.kubernetes.io/job-name"),
+        job_uid = label(pod, "batch.kubernetes.io/controller-uid"),
         stream = record.stream,
         filename = record.filename,
       }

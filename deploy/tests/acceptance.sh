@@ -44,14 +44,14 @@ check_queries
 section "runs"
 jq -n --arg name "oom-$run" --arg image "$image" '{
     apiVersion: "batch/v1", kind: "Job", metadata: {name: $name, namespace: "ml-platform"},
-    spec: {backoffLimit: 0, ttlSecondsAfterFinished: 300, template: {spec: {restartPolicy: "Never", containers: [{
+    spec: {backoffLimit: 0, ttlSecondsAfterFinished: 300, template: {metadata: {labels: {owner: "ada"}}, spec: {restartPolicy: "Never", containers: [{
         name: "main", image: $image, imagePullPolicy: "IfNotPresent", resources: {limits: {memory: "32Mi"}},
         command: ["sh", "-c", "echo step=1 loss=0.9; sleep 5; text=x; while true; do text=$text$text; done"]}]}}}
 }' | kubectl apply -f - >/dev/null
 has_oom_event() {
     local node
     node=$(kubectl get pods -n ml-platform -l "job-name=oom-$run" -o 'jsonpath={.items[0].spec.nodeName}')
-    has_results "{__event__=\"run\", job_name=\"oom-$run\"} | json | category=\"out_of_memory\" | node=\"${node%%.*}\" | owner=\"default\""
+    has_results "{__event__=\"run\", job_name=\"oom-$run\"} | json | category=\"out_of_memory\" | node=\"${node%%.*}\" | owner=\"ada\""
 }
 check "a Job that is killed for memory has an event with its node" within 90 has_oom_event
 

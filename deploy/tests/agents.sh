@@ -101,14 +101,14 @@ failing_rank() {
         exit 1"
 }
 
-has_only_events() { get /loki/api/v1/label/stream/values | jq -e '.data == ["events"]'; }
+has_only_events() { get /loki/api/v1/label/stream/values | jq -e '.data - ["run_state"] == ["events"]'; }
 
 # check_labels NAME NAMESPACE POD LABELS: the pod's output is one stream, with the common labels and LABELS.
 check_labels() { check "$1" within 60 has_labels "${@:2}"; }
 has_labels() {
     get /loki/api/v1/series --data-urlencode \
         "match[]={namespace=\"$1\", pod=~\"$2\", container=\"main\", stream=\"stdout\", filename=~\".+/main/0.log\"}" |
-        jq -r '.data[] | del(.namespace, .pod, .container, .stream, .filename, .service_name) |
+        jq -r '.data[] | del(.namespace, .pod, .container, .stream, .filename, .service_name, .job_uid) |
             to_entries | map("\(.key)=\(.value)") | sort | join(" ")' | diff - <(echo "$3")
 }
 

@@ -60,10 +60,9 @@ scrape_configs:
           - __meta_kubernetes_pod_label_batch_kubernetes_io_job_name
         regex: ;*([^;]+).*
         target_label: job_name
-      # Only an event of the Job itself says that it ran out of time.
-      - source_labels: [__meta_kubernetes_event_kind, __meta_kubernetes_event_reason, __meta_kubernetes_event_name]
-        regex: Job;DeadlineExceeded;(.+)
-        target_label: job_name
+      # job_uid tells apart the Jobs that have had one name.
+      - source_labels: [__meta_kubernetes_pod_label_batch_kubernetes_io_controller_uid]
+        target_label: job_uid
       # For Airflow task pods, use namespace/DAG/task.
       - source_labels:
           - __meta_kubernetes_namespace
@@ -95,7 +94,7 @@ scrape_configs:
         target_label: host
 
   # Kubernetes events, and container terminations with their reason (such as OOMKilled) and exit code. The streams have
-  # the pod's labels and stream="events". Those with the facts of batch pods have stream="scheduler".
+  # the pod's labels and stream="events". The state reports of Jobs and batch pods have stream="run_state".
   # Promtail does not support this source.
   - job_name: kubernetes-events
     kubernetes_events: {}

@@ -134,6 +134,9 @@ rules:
   - apiGroups: [""]
     resources: [pods, events]
     verbs: [get, list, watch]
+  - apiGroups: [batch]
+    resources: [jobs]
+    verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -147,7 +150,7 @@ subjects:
     name: {{ $values.serviceAccountName | default $name }}
     namespace: {{ .Release.Namespace }}
 ---
-# Leader election: only the collector that holds the Lease ships the cluster's events.
+# Leader election: only the collector that holds the Lease ships the cluster's events and reports on its Jobs.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 {{ include "skald.metadata" (list . $name) }}

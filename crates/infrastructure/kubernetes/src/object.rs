@@ -33,6 +33,12 @@ pub struct Metadata {
     /// When the object was created, in RFC 3339 format.
     #[serde(skip_serializing)]
     pub creation_timestamp: Option<String>,
+    /// When the grace period of a deleted object ends, in RFC 3339 format.
+    #[serde(skip_serializing)]
+    pub deletion_timestamp: Option<String>,
+    /// The length of that period.
+    #[serde(skip_serializing)]
+    pub deletion_grace_period_seconds: Option<u64>,
     /// The labels.
     #[serde(deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -44,6 +50,13 @@ pub struct Metadata {
     pub owner_references: Vec<Owner>,
 }
 
+impl Metadata {
+    /// Returns the owner that manages the object.
+    pub fn controller(&self) -> Option<&Owner> {
+        self.owner_references.iter().find(|owner| owner.controller)
+    }
+}
+
 /// The subset of `OwnerReference` that Skald reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -52,6 +65,9 @@ pub struct Owner {
     pub kind: String,
     /// The owner's name.
     pub name: String,
+    /// The owner's UID.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub uid: String,
     /// Whether the owner is the object's managing controller.
     #[serde(deserialize_with = "or_default")]
     pub controller: bool,

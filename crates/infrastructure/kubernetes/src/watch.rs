@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use http::StatusCode;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::core::DynamicResourceScope;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client};
@@ -55,9 +55,23 @@ impl Selection {
         Ok(found.map(|versioned| versioned.object))
     }
 
+    /// Fetches the selected objects, which should be few.
+    ///
+    /// # Errors
+    /// Fails if the request fails or times out.
+    pub async fn list<T: Object>(&self, client: Client) -> Result<Vec<T>, Error> {
+        let parameters = ListParams::default().fields(&self.fields).labels(&self.labels);
+        let list = with_timeout(self.api::<Versioned<T>>(client).list(&parameters)).await?;
+        Ok(list.items.into_iter().map(|versioned| versioned.object).collect())
+    }
+
     /// Returns an untyped API handle for the resource and namespace.
     pub fn dynamic_api(&self, client: Client) -> Api<DynamicObject> {
         self.api(client)
+    }
+
+    fn watcher_config(&self) -> watcher::Config {
+        watcher::Config::default().fields(&self.fields).labels(&self.labels).timeout(WATCH_TIMEOUT_SECONDS)
     }
 
     fn api<K>(&self, client: Client) -> Api<K>
@@ -93,17 +107,29 @@ pub struct Watch<T>(BoxStream<'static, Change<T>>);
 impl<T: Object> Watch<T> {
     /// Creates a watch. No request is sent until the first call to [`Watch::next`].
     pub fn new(client: Client, selection: &Selection) -> Self {
-        let mut config = watcher::Config::default().fields(&selection.fields).labels(&selection.labels);
-        config.timeout = Some(WATCH_TIMEOUT_SECONDS);
         // The first list is unpaginated and accepts any resource version, so the API server answers it from
-        // its cache instead of etcd. Later lists use `config` and read the latest state, because a stale
-        // cache could undo changes that were already reported.
-        let cached = watcher::Config { page_size: None, ..config.clone().any_semantic() };
+        // its cache instead of etcd. Later lists read the latest state, because a stale cache could undo
+        // changes that were already reported.
+        let cached = watcher::Config { page_size: None, ..selection.watcher_config().any_semantic() };
+        Self::start(client, selection, cached, Box::new(Some))
+    }
 
+    /// Creates a watch of many objects. Its lists are read in pages, and hold only what `reduce` leaves of each object.
+    pub fn paged(
+        client: Client,
+        selection: &Selection,
+        reduce: impl Fn(T) -> Option<T> + Send + 'static,
+    ) -> Self {
+        Self::start(client, selection, selection.watcher_config(), Box::new(reduce))
+    }
+
+    fn start(client: Client, selection: &Selection, first: watcher::Config, reduce: Reduce<T>) -> Self {
+        let config = selection.watcher_config();
         let api = selection.api(client);
         let watcher = Watcher {
-            events: watcher::watcher(api.clone(), cached).boxed(),
+            events: watcher::watcher(api.clone(), first).boxed(),
             relist: Box::new(move || watcher::watcher(api.clone(), config.clone()).boxed()),
+            reduce,
             resource: selection.plural,
         };
 
@@ -126,12 +152,14 @@ impl<T: Object> Watch<T> {
 }
 
 type Events<T> = BoxStream<'static, watcher::Result<Event<Versioned<T>>>>;
+type Reduce<T> = Box<dyn Fn(T) -> Option<T> + Send>;
 
 /// Adds backoff and a list timeout to a `kube` watcher, and collects its lists.
 struct Watcher<T> {
     events: Events<T>,
     /// Starts a new event stream, which begins with a consistent list.
     relist: Box<dyn Fn() -> Events<T> + Send>,
+    reduce: Reduce<T>,
     resource: &'static str,
 }
 
@@ -142,6 +170,7 @@ impl<T> Watcher<T> {
         // idle.
         let mut listed: Option<Vec<T>> = None;
         let mut failures = 0;
+        let mut was_forbidden = false;
 
         loop {
             let timeout = if listed.is_some() { REQUEST_TIMEOUT } else { Duration::MAX };
@@ -153,7 +182,9 @@ impl<T> Watcher<T> {
 
             match event? {
                 Ok(Event::Init) => listed = Some(vec![]),
-                Ok(Event::InitApply(versioned)) => listed.get_or_insert_default().push(versioned.object),
+                Ok(Event::InitApply(versioned)) => {
+                    listed.get_or_insert_default().extend((self.reduce)(versioned.object))
+                }
                 Ok(Event::InitDone) => return Some(Change::All(listed.unwrap_or_default())),
                 Ok(Event::Apply(versioned)) => return Some(Change::Applied(versioned.object)),
                 Ok(Event::Delete(versioned)) => return Some(Change::Deleted(versioned.object)),
@@ -171,7 +202,12 @@ impl<T> Watcher<T> {
                     }
 
                     let delay = BACKOFF.delay(failures);
-                    tracing::warn!(resource, %error, ?delay, "failed to watch Kubernetes objects, will retry");
+                    // A missing permission lasts until a person grants it, so it is logged once.
+                    let is_forbidden = error.status == Some(StatusCode::FORBIDDEN.as_u16());
+                    if !(is_forbidden && was_forbidden) {
+                        tracing::warn!(resource, %error, ?delay, "failed to watch Kubernetes objects, will retry");
+                    }
+                    was_forbidden = is_forbidden;
                     tokio::time::sleep(delay).await;
                 }
             }

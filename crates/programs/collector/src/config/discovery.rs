@@ -27,15 +27,15 @@ with_http! {
 }
 
 with_http! {
-    /// A source that emits Kubernetes events and container terminations as log lines (`kubernetes_events`).
+    /// A source that emits Kubernetes events, container terminations and state reports as log lines (`kubernetes_events`).
     pub(crate) struct KubernetesEvents {
         #[serde(skip_serializing_if = "SecretUrl::is_empty")]
         api_server: SecretUrl = SecretUrl::default(),
         #[serde(skip_serializing_if = "String::is_empty")]
         kubeconfig_file: String = String::new(),
-        /// The namespaces to watch. Empty means all.
+        /// The namespaces whose events are collected. Empty means all.
         namespaces: Vec<String> = vec![],
-        /// Labels to add to every line, in addition to `stream="events"`.
+        /// Labels to add to every line, in addition to `stream`.
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         labels: BTreeMap<String, String> = BTreeMap::new(),
         /// The name of the Lease used for leader election among collectors.

@@ -1,6 +1,6 @@
 //! Leader election among collectors with a Kubernetes `Lease`, as in client-go's `leaderelection` package.
 //!
-//! The leader collects the cluster's events. The lease also stores a watermark, so that the next leader can
+//! The leader collects the cluster's events, and reports on its Jobs. The lease also stores watermarks, so that the next leader can
 //! resume there.
 
 use std::time::Duration;
@@ -21,8 +21,16 @@ const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// Interval between attempts to acquire or renew the lease.
 const RETRY_PERIOD: Duration = Duration::from_secs(4);
 
-/// The lease annotation that holds the watermark, in nanoseconds since the Unix epoch.
-const WATERMARK_ANNOTATION: &str = "skald-collector/done-until";
+/// The lease annotations that hold the watermarks, in nanoseconds since the Unix epoch.
+const EVENTS_ANNOTATION: &str = "skald-collector/done-until";
+const JOBS_ANNOTATION: &str = "skald-collector/jobs-done-until";
+
+/// Up to when the leaders' entries are acknowledged. Storing `None` keeps the stored value.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Watermarks {
+    pub(crate) events: Option<Timestamp>,
+    pub(crate) jobs: Option<Timestamp>,
+}
 
 /// A candidate in the leader election.
 pub(crate) struct LeaderElector {
@@ -41,17 +49,17 @@ struct Observation {
 
 /// The outcome of one attempt to become the leader.
 enum Attempt {
-    Acquired { watermark: Option<Timestamp> },
+    Acquired(Watermarks),
     HeldByOther,
 }
 
 impl LeaderElector {
-    /// Waits until this collector is the leader. Returns the previous leaders' watermark. Cancel safe.
-    pub(crate) async fn acquire(&self) -> Option<Timestamp> {
+    /// Waits until this collector is the leader. Returns the previous leaders' watermarks. Cancel safe.
+    pub(crate) async fn acquire(&self) -> Watermarks {
         let mut observed = None;
         loop {
             match self.try_acquire(&mut observed).await {
-                Ok(Attempt::Acquired { watermark }) => return watermark,
+                Ok(Attempt::Acquired(watermarks)) => return watermarks,
                 Ok(Attempt::HeldByOther) => {}
                 Err(error) => self.log_error(&error),
             }
@@ -62,7 +70,7 @@ impl LeaderElector {
     async fn try_acquire(&self, observed: &mut Option<Observation>) -> Result<Attempt, Error> {
         let Some(lease) = self.get_lease().await? else {
             self.create_lease().await?;
-            return Ok(Attempt::Acquired { watermark: None });
+            return Ok(Attempt::Acquired(Watermarks::default()));
         };
 
         let since = match observed {
@@ -74,13 +82,14 @@ impl LeaderElector {
             return Ok(Attempt::HeldByOther);
         }
 
-        let watermark = lease.annotations().get(WATERMARK_ANNOTATION).and_then(|value| value.parse().ok());
-        self.update_lease(lease, watermark).await?;
-        Ok(Attempt::Acquired { watermark })
+        let read = |name: &str| lease.annotations().get(name).and_then(|value| value.parse().ok());
+        let watermarks = Watermarks { events: read(EVENTS_ANNOTATION), jobs: read(JOBS_ANNOTATION) };
+        self.update_lease(lease, watermarks).await?;
+        Ok(Attempt::Acquired(watermarks))
     }
 
-    /// Renews the lease until leadership is lost. Each renewal stores the current result of `watermark`.
-    pub(crate) async fn renew_until_lost(&self, watermark: impl Fn() -> Option<Timestamp>) {
+    /// Renews the lease until leadership is lost. Each renewal stores the current result of `watermarks`.
+    pub(crate) async fn renew_until_lost(&self, watermarks: impl Fn() -> Watermarks) {
         let mut last_renewal = Instant::now();
         // Step down one retry period before the lease expires for the other candidates.
         while last_renewal.elapsed() < LEASE_DURATION - RETRY_PERIOD {
@@ -88,7 +97,7 @@ impl LeaderElector {
 
             let result = match self.get_lease().await {
                 Ok(Some(lease)) if is_held_by(&lease, &self.identity) => {
-                    self.update_lease(lease, watermark()).await
+                    self.update_lease(lease, watermarks()).await
                 }
                 Ok(_) => break,
                 Err(error) => Err(error),
@@ -116,14 +125,14 @@ impl LeaderElector {
     async fn create_lease(&self) -> Result<(), Error> {
         let mut lease = Lease::default();
         lease.metadata.name = Some(self.lease_name.clone());
-        set_holder(&mut lease, &self.identity, None);
+        set_holder(&mut lease, &self.identity, Watermarks::default());
         with_timeout(self.leases.create(&PostParams::default(), &lease)).await?;
         Ok(())
     }
 
     /// Updates the lease with this collector as its holder. A concurrent modification causes a conflict.
-    async fn update_lease(&self, mut lease: Lease, watermark: Option<Timestamp>) -> Result<(), Error> {
-        set_holder(&mut lease, &self.identity, watermark);
+    async fn update_lease(&self, mut lease: Lease, watermarks: Watermarks) -> Result<(), Error> {
+        set_holder(&mut lease, &self.identity, watermarks);
         with_timeout(self.leases.replace(&self.lease_name, &PostParams::default(), &lease)).await?;
         Ok(())
     }
@@ -141,7 +150,7 @@ fn can_acquire(lease: &Lease, identity: &str, unchanged_for: Duration) -> bool {
         || unchanged_for > seconds.map_or(LEASE_DURATION, Duration::from_secs)
 }
 
-fn set_holder(lease: &mut Lease, identity: &str, watermark: Option<Timestamp>) {
+fn set_holder(lease: &mut Lease, identity: &str, watermarks: Watermarks) {
     let now = jiff::Timestamp::from_nanosecond(SystemClock.now().into()).ok().map(MicroTime);
     let is_transition = !is_held_by(lease, identity);
 
@@ -154,8 +163,8 @@ fn set_holder(lease: &mut Lease, identity: &str, watermark: Option<Timestamp>) {
     spec.holder_identity = Some(identity.to_owned());
     spec.lease_duration_seconds = Some(LEASE_DURATION.as_secs() as i32);
 
-    if let Some(watermark) = watermark {
-        lease.annotations_mut().insert(WATERMARK_ANNOTATION.into(), watermark.to_string());
+    for (name, watermark) in [(EVENTS_ANNOTATION, watermarks.events), (JOBS_ANNOTATION, watermarks.jobs)] {
+        lease.annotations_mut().extend(watermark.map(|time| (name.to_owned(), time.to_string())));
     }
 }
 
@@ -168,13 +177,13 @@ mod tests {
         let mut lease = Lease::default();
         assert!(can_acquire(&lease, "b", Duration::ZERO));
         // `a` takes the lease and stores the watermark 5.
-        set_holder(&mut lease, "a", Some(5));
+        set_holder(&mut lease, "a", Watermarks { events: Some(5), jobs: None });
         assert!(can_acquire(&lease, "a", Duration::ZERO));
         assert!(!can_acquire(&lease, "b", LEASE_DURATION));
         assert!(can_acquire(&lease, "b", LEASE_DURATION + Duration::from_secs(1)));
         // `b` takes over without a watermark of its own, so the stored one remains.
-        set_holder(&mut lease, "b", None);
+        set_holder(&mut lease, "b", Watermarks::default());
         assert_eq!(lease.spec.as_ref().unwrap().lease_transitions, Some(1));
-        assert_eq!(lease.annotations()[WATERMARK_ANNOTATION], "5");
+        assert_eq!(lease.annotations()[EVENTS_ANNOTATION], "5");
     }
 }

@@ -28,7 +28,6 @@ objects! {
     PodSpec {
         node_name: String,
         restart_policy: String,
-        service_account_name: String,
         containers: Vec<Container>,
         init_containers: Vec<Container>,
     }
@@ -69,19 +68,33 @@ objects! {
         #[serde(rename = "type")]
         kind: String,
         status: String,
+        reason: String,
+        message: String,
+        last_transition_time: String,
     }
 
     ContainerStatus {
         name: String,
         #[serde(rename = "containerID")]
         container_id: String,
-        restart_count: u64,
+        restart_count: u32,
         state: ContainerState,
         last_state: ContainerState,
     }
 
     ContainerState {
+        waiting: Option<Waiting>,
+        running: Option<Running>,
         terminated: Option<Termination>,
+    }
+
+    Waiting {
+        reason: String,
+        message: String,
+    }
+
+    Running {
+        started_at: String,
     }
 
     /// The state of a terminated container (`ContainerStateTerminated`).
@@ -90,9 +103,34 @@ objects! {
         signal: i64,
         reason: String,
         message: String,
+        started_at: String,
         finished_at: String,
         #[serde(rename = "containerID")]
         container_id: String,
+    }
+
+    /// A `batch/v1` Job.
+    Job {
+        metadata: Metadata,
+        spec: JobSpec,
+        status: JobStatus,
+    }
+
+    JobSpec {
+        suspend: bool,
+        template: PodTemplate,
+    }
+
+    PodTemplate {
+        metadata: Metadata,
+        spec: PodSpec,
+    }
+
+    JobStatus {
+        active: u32,
+        ready: u32,
+        failed: u32,
+        conditions: Vec<Condition>,
     }
 
     /// A `core/v1` Event.
@@ -280,4 +318,4 @@ macro_rules! impl_object {
     };
 }
 
-impl_object! { Pod Event Node Namespace Service Ingress Endpoints EndpointSlice }
+impl_object! { Pod Job Event Node Namespace Service Ingress Endpoints EndpointSlice }

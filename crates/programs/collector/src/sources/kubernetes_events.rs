@@ -1,23 +1,27 @@
-//! Kubernetes events source: writes events, container exits and scheduler facts to the log streams of their pods.
+//! Kubernetes events source: writes events, container exits and state reports to the log streams of their pods.
 //!
-//! Every collector reports the container exits and facts on its own node. Cluster events are reported by a single
-//! collector, chosen by leader election. Entries carry the time of the occurrence, so the store deduplicates
-//! those that are sent twice.
+//! Every collector writes the container exits and the reports of the pods on its own node. A single collector, chosen by leader
+//! election, writes the cluster's events, and the reports of whole Jobs and of pods without a node. Events and ends carry the time
+//! of the occurrence, so the store deduplicates those that are sent twice.
 //!
-//! Both watches resume from a *watermark*: the timestamp up to which their entries are acknowledged. The
-//! watermark of container exits is saved in the positions file, and that of cluster events in the leader
-//! election lease.
+//! The watches resume from a *watermark*: the timestamp up to which their entries are acknowledged. The
+//! watermark of the node's pods is saved in the positions file, and those of the leader in its lease.
 
-mod facts;
+mod jobs;
 mod lines;
+mod pods;
+mod reports;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
 use kube::{Api, Client};
-use skald_formats::job_facts;
+use skald_formats::state_report;
 use skald_kubernetes::{Change, Metadata, Selection, Watch};
 use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
@@ -28,9 +32,13 @@ use skald_scraper::{AckPosition, Checkpoint, IncomingLine, LineBatch, Outbox, Po
 use crate::config::KubernetesEvents;
 use crate::discovery::pod_labels;
 use crate::kubernetes::ApiServerConfig;
-use crate::kubernetes::leader_election::LeaderElector;
-use crate::kubernetes::objects::{Event, Pod};
-use facts::{Report, Reports};
+use crate::kubernetes::leader_election::{LeaderElector, Watermarks};
+use crate::kubernetes::objects::{Event, Job, Pod};
+use jobs::Jobs;
+use reports::{Line, Reports};
+
+/// The labels of a stream. There are none if relabeling has dropped it.
+type StreamLabels = Vec<(String, String)>;
 
 /// The `stream` label of events and container exits.
 const EVENTS: &str = "events";
@@ -42,12 +50,18 @@ const LOOKBACK: Duration = Duration::from_hours(1);
 const MAX_OUT_OF_ORDER: Duration = Duration::from_mins(5);
 
 /// The pod label cache is cleared when it reaches this size.
-const MAX_CACHED_PODS: usize = 10_000;
+const MAX_CACHED_PODS: usize = 2_000;
 
 /// The watermark of container exits is saved after this long without a pod change.
 const WATERMARK_SAVE_DELAY: Duration = Duration::from_secs(5);
 
-/// Watches the cluster's events and the pods on this node.
+/// How often the leader writes the reports that are due.
+const REPORT_PERIOD: Duration = Duration::from_secs(1);
+
+/// How long a new leader waits for the events, which explain why Jobs and pods wait, before it reports without them.
+const EVENTS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Watches the cluster's events and Jobs, and the pods on this node.
 pub(crate) struct EventSource {
     client: Client,
     config: KubernetesEvents,
@@ -80,7 +94,7 @@ impl EventSource {
         Ok(Self { client, config, node, relabeling, outbox, positions, cursor_key })
     }
 
-    /// Emits container exits and events until `stop` is cancelled.
+    /// Emits entries until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             biased;
@@ -89,7 +103,7 @@ impl EventSource {
         }
     }
 
-    /// Emits the container exits and the facts of the pods on this node.
+    /// Emits the container exits and the reports of the pods on this node.
     async fn watch_pods(&self) {
         let watermark = self.positions.cursor(&self.cursor_key).and_then(|text| text.parse::<i64>().ok());
         let mut emitter = Emitter::resume(watermark);
@@ -99,7 +113,13 @@ impl EventSource {
         let mut watch: Watch<Pod> = Watch::new(self.client.clone(), &selection);
 
         let mut seen_exits: HashMap<String, HashSet<String>> = HashMap::new();
-        let mut reports = Reports::default();
+        let mut reports = Reports::new(emitter.since);
+        let labeler = |pod: &Pod| self.report_labels(pod);
+        let update = |reports: &mut Reports, pod: &Pod, now| {
+            if pod.spec.node_name == self.node {
+                reports.update_pod(pod, now, &labeler);
+            }
+        };
         loop {
             let change = tokio::select! {
                 change = watch.next() => Some(change),
@@ -107,26 +127,25 @@ impl EventSource {
             };
 
             let now = SystemClock.now();
-            let mut due = Vec::new();
             match change {
                 Some(Change::All(pods)) => {
                     let uids: HashSet<&str> = pods.iter().map(|pod| pod.metadata.uid.as_str()).collect();
                     seen_exits.retain(|uid, _| uids.contains(uid.as_str()));
-                    due.extend(reports.remove(now, |uid| !uids.contains(uid)));
+                    reports.delete_unlisted(|uid| uids.contains(uid), now);
                     for pod in &pods {
                         self.emit_new_exits(pod, &mut seen_exits, &mut emitter).await;
-                        due.extend(reports.update(pod, now, || self.facts_labels(pod)));
+                        update(&mut reports, pod, now);
                     }
                 }
                 Some(Change::Applied(pod)) => {
                     self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await;
-                    due.extend(reports.update(&pod, now, || self.facts_labels(&pod)));
+                    update(&mut reports, &pod, now);
                 }
                 Some(Change::Deleted(pod)) => {
                     self.emit_new_exits(&pod, &mut seen_exits, &mut emitter).await;
                     seen_exits.remove(&pod.metadata.uid);
-                    due.extend(reports.update(&pod, now, || self.facts_labels(&pod)));
-                    due.extend(reports.remove(now, |uid| uid == pod.metadata.uid));
+                    update(&mut reports, &pod, now);
+                    reports.delete(&pod.metadata.uid, now);
                 }
                 None => {
                     if let Some(timestamp) = emitter.watermark() {
@@ -135,17 +154,27 @@ impl EventSource {
                 }
             }
 
-            due.extend(reports.repeat(now));
-            for Report { labels, timestamp, facts, occasion } in due {
-                emitter.emit(&self.outbox, labels, timestamp, facts.to_line(occasion)).await;
+            self.explain_waiting_pods(&mut reports, now).await;
+            emitter.emit_all(&self.outbox, reports.take_due(now)).await;
+        }
+    }
+
+    /// Reads the events of the pods that are slow to start. A watch would send all events of the cluster to every node.
+    async fn explain_waiting_pods(&self, reports: &mut Reports, now: Timestamp) {
+        while let Some((uid, namespace)) = reports.next_lookup(now) {
+            let fields = format!("involvedObject.uid={uid}");
+            let selection = Selection { fields, ..Selection::new("v1", "events") }.in_namespace(&namespace);
+            match selection.list(self.client.clone()).await {
+                Ok(events) => reports.read_events(&uid, &events, now),
+                Err(error) => return tracing::warn!(%error, "failed to list the events of a waiting pod"),
             }
         }
     }
 
-    /// The facts of a pod get the labels of its first container.
-    fn facts_labels(&self, pod: &Pod) -> Vec<(String, String)> {
+    /// The reports of a pod get the labels of its first container.
+    fn report_labels(&self, pod: &Pod) -> StreamLabels {
         let container = pod.spec.containers.first().map(|container| container.name.as_str());
-        self.relabel(pod_labels(pod, container.unwrap_or_default()), job_facts::LABEL_VALUE)
+        self.relabel(pod_labels(pod, container.unwrap_or_default()), state_report::LABEL_VALUE)
     }
 
     /// Emits the pod's container exits that are not yet in `seen_exits` (container IDs by pod UID).
@@ -164,14 +193,14 @@ impl EventSource {
         // The pod status holds only the last two exits of each container.
         seen_ids.retain(|id| exits.iter().any(|exit| exit.container_id == *id));
         for exit in exits {
-            if seen_ids.insert(exit.container_id.to_owned()) {
+            if seen_ids.insert(exit.container_id.to_owned()) && exit.timestamp >= emitter.since {
                 let labels = self.relabel(pod_labels(pod, exit.container), EVENTS);
                 emitter.emit(&self.outbox, labels, exit.timestamp, exit.line).await;
             }
         }
     }
 
-    /// Takes part in leader election, and emits cluster events while this collector is the leader.
+    /// Takes part in leader election, and emits cluster events and the reports of Jobs while this collector is the leader.
     async fn run_leader_election(&self) {
         let leases = match self.config.lease_namespace.as_str() {
             "" => Api::default_namespaced(self.client.clone()),
@@ -182,15 +211,68 @@ impl EventSource {
         let elector = LeaderElector { leases, lease_name, identity };
 
         loop {
-            let watermark = elector.acquire().await;
+            let watermarks = elector.acquire().await;
             tracing::info!(lease = elector.lease_name, "elected leader for collecting Kubernetes events");
 
-            let mut emitter = Emitter::resume(watermark);
+            let mut emitter = Emitter::resume(watermarks.events);
             let checkpoint = emitter.checkpoint.clone();
-            // Losing the lease cancels the watch. Each renewal stores the current watermark in the lease.
+            let jobs_watermark = AtomicI64::new(0);
+            let current = || Watermarks {
+                events: read_watermark(&checkpoint),
+                jobs: Some(jobs_watermark.load(Ordering::Relaxed)).filter(|timestamp| *timestamp > 0),
+            };
+            // Losing the lease cancels the watches. Each renewal stores the current watermarks in the lease.
             tokio::select! {
                 () = self.watch_events(&mut emitter) => {}
-                () = elector.renew_until_lost(|| read_watermark(&checkpoint).or(watermark)) => {}
+                () = self.watch_jobs(watermarks.jobs.or(watermarks.events), &jobs_watermark) => {}
+                () = elector.renew_until_lost(current) => {}
+            }
+        }
+    }
+
+    /// Emits the reports of Jobs and unscheduled pods from the `previous` watermark on, and advances `watermark`.
+    async fn watch_jobs(&self, previous: Option<Timestamp>, watermark: &AtomicI64) {
+        let select =
+            |plural, fields: &str| Selection { fields: fields.to_owned(), ..Selection::new("v1", plural) };
+        let selection = select("events", "source!=kubelet,source!=default-scheduler");
+        let mut events =
+            Watch::paged(self.client.clone(), &selection, |event| Some(event).filter(jobs::is_relevant));
+        let selection = select("pods", "spec.nodeName=");
+        let mut pods =
+            Watch::paged(self.client.clone(), &selection, |pod| Some(pod).filter(pods::runs_to_completion));
+        let mut jobs =
+            Watch::paged(self.client.clone(), &Selection::new("batch/v1", "jobs"), |mut job: Job| {
+                // `kubectl apply` keeps a copy of the whole Job in an annotation.
+                job.metadata.annotations.retain(|name, _| pods::OWNER_KEYS.contains(&name.as_str()));
+                Some(job)
+            });
+
+        let mut emitter = Emitter::resume(previous);
+        let labeler = |pod: &Pod| self.report_labels(pod);
+        let mut state = Jobs::new(emitter.since, previous, &labeler);
+        if let Ok(change) = tokio::time::timeout(EVENTS_TIMEOUT, events.next()).await {
+            state.apply_event(change, SystemClock.now());
+        }
+
+        let mut has_listed_jobs = false;
+        let mut ticks = tokio::time::interval(REPORT_PERIOD);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                change = events.next() => state.apply_event(change, SystemClock.now()),
+                change = pods.next() => state.apply_pod(change, SystemClock.now()),
+                change = jobs.next() => {
+                    state.apply_job(change, SystemClock.now());
+                    has_listed_jobs = true;
+                }
+                _ = ticks.tick() => {
+                    let now = SystemClock.now();
+                    emitter.emit_all(&self.outbox, state.take_due(now)).await;
+                    // The watermark also advances in a quiet cluster, so that no leader sends the last ends again days later.
+                    let acknowledged = if emitter.is_idle() { Some(now) } else { emitter.watermark() };
+                    let acknowledged = acknowledged.filter(|_| has_listed_jobs).max(previous);
+                    watermark.fetch_max(acknowledged.unwrap_or(0), Ordering::Relaxed);
+                }
             }
         }
     }
@@ -203,8 +285,12 @@ impl EventSource {
         } else {
             names.iter().map(|name| all.clone().in_namespace(name)).collect()
         };
-        let mut watches: Vec<Watch<Event>> =
-            selections.iter().map(|selection| Watch::new(self.client.clone(), selection)).collect();
+        let since = emitter.since;
+        let keep_new = move |event: Event| (lines::event_timestamp(&event, since) >= since).then_some(event);
+        let mut watches: Vec<Watch<Event>> = selections
+            .iter()
+            .map(|selection| Watch::paged(self.client.clone(), selection, keep_new))
+            .collect();
 
         let mut pod_cache = HashMap::new();
         while !watches.is_empty() {
@@ -221,13 +307,13 @@ impl EventSource {
 
             let now = SystemClock.now();
             events.sort_by_cached_key(|event| lines::event_timestamp(event, now));
-            for event in &events {
-                let timestamp = lines::event_timestamp(event, now);
+            for event in events {
+                let timestamp = lines::event_timestamp(&event, now);
                 if timestamp < emitter.since {
                     continue;
                 }
-                let labels = self.event_labels(event, &mut pod_cache).await;
-                emitter.emit(&self.outbox, labels, timestamp, lines::format_event(event)).await;
+                let labels = self.event_labels(&event, &mut pod_cache).await;
+                emitter.emit(&self.outbox, labels, timestamp, lines::format_event(&event)).await;
             }
         }
     }
@@ -237,7 +323,7 @@ impl EventSource {
         &self,
         event: &Event,
         pod_cache: &mut HashMap<String, TargetLabels>,
-    ) -> Vec<(String, String)> {
+    ) -> StreamLabels {
         let object = &event.involved_object;
         let mut labels = TargetLabels::new();
         if object.kind == "Pod" {
@@ -276,11 +362,11 @@ impl EventSource {
     }
 
     /// Relabels, then adds the configured static labels. Returns no labels if relabeling drops the entry.
-    fn relabel(&self, mut labels: TargetLabels, stream: &str) -> Vec<(String, String)> {
+    fn relabel(&self, mut labels: TargetLabels, stream: &str) -> StreamLabels {
         if !self.relabeling.apply(&mut labels) {
             return vec![];
         }
-        labels.insert(job_facts::LABEL.into(), stream.into());
+        labels.insert(state_report::LABEL.into(), stream.into());
         labels.extend(self.config.labels.clone());
         labels.retain(|name, value| !name.starts_with("__") && !value.is_empty());
         labels.into_iter().collect()
@@ -296,6 +382,7 @@ fn default_relabeling() -> Relabeling {
         rule(&["pod_label_app"], "(.*)", "app"),
         rule(&["namespace", "pod_name"], "(.+/.+)", "job"),
         rule(&["event_kind", "event_name"], "Job/(.+)", "job"),
+        rule(&["pod_label_batch_kubernetes_io_job_name"], "(.*)", "job_name"),
     ];
     Relabeling::compile(&rules).expect("the default rules are valid")
 }
@@ -316,7 +403,7 @@ fn rule(sources: &[&str], regex: &str, target: &str) -> RelabelConfig {
 struct Emitter {
     /// Holds the watermark as its position; 0 until the first acknowledgement.
     checkpoint: Arc<Checkpoint>,
-    /// Earlier entries are skipped, because they were already sent or are too old.
+    /// Callers skip earlier entries, because they were already sent or are too old.
     since: Timestamp,
     /// The newest timestamp sent. Used as the ack position, which must not decrease.
     max_timestamp: u64,
@@ -331,15 +418,8 @@ impl Emitter {
         Self { checkpoint: Checkpoint::new(0), since, max_timestamp: 0 }
     }
 
-    async fn emit(
-        &mut self,
-        outbox: &Outbox,
-        labels: Vec<(String, String)>,
-        timestamp: Timestamp,
-        line: String,
-    ) {
-        // Empty labels mean that relabeling dropped the entry.
-        if timestamp < self.since || labels.is_empty() {
+    async fn emit(&mut self, outbox: &Outbox, labels: StreamLabels, timestamp: Timestamp, line: String) {
+        if labels.is_empty() {
             return;
         }
 
@@ -351,6 +431,17 @@ impl Emitter {
         let batch =
             LineBatch { labels, lines: vec![line], ack: Some(ack), time_source: TimeSource::Upstream };
         outbox.send(batch).await;
+    }
+
+    async fn emit_all(&mut self, outbox: &Outbox, lines: Vec<Line>) {
+        for Line { labels, timestamp, text } in lines {
+            self.emit(outbox, labels, timestamp, text).await;
+        }
+    }
+
+    /// Returns `true` if all entries are acknowledged.
+    fn is_idle(&self) -> bool {
+        self.checkpoint.position() == self.max_timestamp
     }
 
     fn watermark(&self) -> Option<Timestamp> {

@@ -113,7 +113,7 @@ pub(super) fn add_pod_labels(labels: &mut TargetLabels, pod: &Pod) {
         set_meta_label(labels, name, value);
     }
 
-    if let Some(owner) = pod.metadata.owner_references.iter().find(|owner| owner.controller) {
+    if let Some(owner) = pod.metadata.controller() {
         set_meta_label(labels, "pod_controller_kind", &owner.kind);
         set_meta_label(labels, "pod_controller_name", &owner.name);
     }

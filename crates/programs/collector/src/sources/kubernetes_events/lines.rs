@@ -97,9 +97,14 @@ pub(super) fn event_labels(event: &Event) -> TargetLabels {
         ("event_reason", &event.reason),
         ("event_type", &event.kind),
     ];
-    // Rules that derive `job` from the controller of a pod then give the events of a Job the same label.
+    // Rules that derive `job`, `job_name` and `job_uid` from a pod then give the events of its Job the same labels.
     if object.kind == "Job" {
-        labels.extend([("pod_controller_kind", "Job"), ("pod_controller_name", &object.name)]);
+        labels.extend([
+            ("pod_controller_kind", "Job"),
+            ("pod_controller_name", &object.name),
+            ("pod_label_batch_kubernetes_io_job_name", &object.name),
+            ("pod_label_batch_kubernetes_io_controller_uid", &object.uid),
+        ]);
     }
 
     let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
