@@ -99,7 +99,7 @@ function PlatformState({ report: { platform } }: { report: Report }) {
         </ViewLink>
       )}
       {pages.map(([tool, url]) => (
-        <a href={url} target="_blank" rel="noopener noreferrer">
+        <a class="link" href={url} target="_blank" rel="noopener noreferrer">
           <bdi>{tool}</bdi> ({new URL(url).host})
         </a>
       ))}
