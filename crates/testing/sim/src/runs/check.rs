@@ -134,7 +134,7 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
 fn uncorrected(events: &[&Event]) -> Option<String> {
     let last_alarm = events.iter().rposition(|event| !event.is_unacknowledged && event.incident.is_some())?;
     let later = &events[last_alarm + 1..];
-    (!later.is_empty() && later.iter().all(|event| event.corrects.is_none()))
+    (!later.is_empty() && later.iter().all(|event| event.corrects.is_none() && event.status != "cancelled"))
         .then(|| "it went on without a correction".to_owned())
 }
 

@@ -154,7 +154,8 @@ impl Inbox<'_> {
         let Some(incident) = self.program.lasting_incident() else {
             let is_corrected =
                 own.is_empty() || !with_status("running").is_empty() || !with_status("succeeded").is_empty();
-            return (!is_corrected).then(|| Fault::Missing("that it went on".to_owned()));
+            let has_gone_on = self.program.fate != Fate::IsCancelled;
+            return (has_gone_on && !is_corrected).then(|| Fault::Missing("that it went on".to_owned()));
         };
         let Some(first) = told.first() else {
             let is_summarized = self.program.last_lines().any(|line| self.is_summarized(line.time));
