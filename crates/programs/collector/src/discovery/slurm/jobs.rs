@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     fn queued(id: &str, state: State, nodes: &str, output: &str) -> QueuedJob {
-        let start_second = id.parse().ok();
+        let start_second = id.parse().ok().filter(|_| !nodes.is_empty());
         let report =
             StateReport { id: id.into(), state, nodes: nodes.into(), start_second, ..StateReport::default() };
         QueuedJob {
