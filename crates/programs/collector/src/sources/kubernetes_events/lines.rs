@@ -97,12 +97,12 @@ pub(super) fn event_labels(event: &Event) -> TargetLabels {
         ("event_reason", &event.reason),
         ("event_type", &event.kind),
     ];
-    // Rules that derive `job`, `job_name` and `job_uid` from a pod then give the events of its Job the same labels.
+    // Rules that derive `job` and `job_uid` from a pod then give the events of its Job the same labels. They get no `job_name`,
+    // which may be that of a JobSet, and would make them a run of their own.
     if object.kind == "Job" {
         labels.extend([
             ("pod_controller_kind", "Job"),
             ("pod_controller_name", &object.name),
-            ("pod_label_batch_kubernetes_io_job_name", &object.name),
             ("pod_label_batch_kubernetes_io_controller_uid", &object.uid),
         ]);
     }
