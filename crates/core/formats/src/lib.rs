@@ -5,7 +5,7 @@
 //! - Byte streams: [`compression`], [`lines`], [`syslog`], [`utf16`] and [`utf8`] repair.
 //! - Timestamps: issued on [`arrival`], and made distinct by [`ties`].
 //! - The [level](detected_level) of each entry, as [`skald_records`] reads it.
-//! - The [facts](job_facts) that a scheduler has about a job.
+//! - The [reports](state_report) in which a platform gives the state of a run.
 //!
 //! It also makes log text safe for a [`terminal`] and for a spreadsheet ([`csv`]).
 //!
@@ -19,7 +19,6 @@ pub mod compression;
 pub mod csv;
 pub mod detected_level;
 pub mod documents;
-pub mod job_facts;
 mod json;
 pub mod lines;
 pub mod loki;
