@@ -87,7 +87,8 @@ impl Usage {
         let failed = Vec::from_iter(self.failed_nodes.iter().map(String::as_str)).join(", ");
         let requeue =
             if failed.is_empty() { failed } else { format!(" It was requeued after a failure of {failed}.") };
-        (!owner.is_empty()).then(|| format!("Job {job_name} of {owner}{hours}.{requeue}"))
+        let job = format!("Job {job_name}");
+        (!owner.is_empty()).then(|| format!("{} of {owner}{hours}.{requeue}", job.trim_end()))
     }
 
     /// Adds the hours of a run with `status` that has gone on unchanged for `elapsed`.

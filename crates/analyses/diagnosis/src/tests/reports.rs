@@ -36,7 +36,7 @@ impl Log {
         evidence.diagnose(second * SECOND).to_run(&evidence)
     }
 
-    fn crash(&mut self, second: f64, host: &str) -> &mut Self {
+    fn fail(&mut self, second: f64, host: &str) -> &mut Self {
         for row in CRASH {
             self.line(second, host, row);
         }
@@ -54,7 +54,7 @@ fn assert_run(run: &Run, expected: &str) {
 #[test]
 fn a_job_retries_until_its_platform_gives_up_or_a_pod_succeeds() {
     let mut log = Log::default();
-    log.crash(9.0, "a");
+    log.fail(9.0, "a");
     let mut reports = vec![whole(0, State::Running, ""), pod("a", 0, "Error", Some(1))];
     assert_run(&log.reported(&reports, 15), "retrying code: KeyError");
 
@@ -97,7 +97,7 @@ fn without_an_error_the_platform_gives_the_cause() {
 fn success_hides_only_a_crash_with_which_the_log_ends() {
     let reports = [whole(11, State::Succeeded, "")];
     let mut log = Log::default();
-    log.crash(9.0, "a");
+    log.fail(9.0, "a");
     assert_run(
         &log.reported(&reports, 15),
         "failed code: exited with code 0, but its log ends with an uncaught exception: KeyError",
@@ -108,7 +108,7 @@ fn success_hides_only_a_crash_with_which_the_log_ends() {
 #[test]
 fn lines_do_not_end_a_run_that_is_reported() {
     let mut log = Log::default();
-    log.crash(9.0, "a");
+    log.fail(9.0, "a");
     assert_run(&log.reported(&[whole(90, State::Running, "")], 99), "running");
     assert_run(&log.reported(&[whole(90, State::Cancelled, "")], 99), "cancelled");
 }

@@ -379,7 +379,7 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
         );
         runs.sort();
         let expected = [
-            "42_1 failed time_limit 3000 2.0 Slurm: job 42_1 has the state TIMEOUT",
+            "42_1 failed time_limit 3000 2.0 reached its time limit (TIMEOUT)",
             "fit-41 failed unknown 3004 2.0 RuntimeError: bad batch",
             "old cancelled null 3002 2.0 KeyboardInterrupt",
             "r failed unknown 7 null b: RuntimeError: bad batch",
