@@ -42,6 +42,7 @@ pub(super) async fn restart_collector(cluster: &Cluster, program: &Program) {
     let Some(restart) = program.collector_restart else { return };
     wait_until(cluster, program, restart).await;
     send(cluster, program, &current_reports(program, restart, Occasion::Change)).await;
+    *program.restart_delivered_at.lock() = cluster.now();
 
     for (time, report) in program.reports.iter().rev().filter(|(time, _)| *time <= restart) {
         let line = Line {

@@ -116,7 +116,7 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
     let ids: BTreeSet<_> = told.iter().map(|event| &event.incident).collect();
     let kinds: BTreeSet<_> = told.iter().map(|event| &event.kind).collect();
 
-    let is_late = program.last_lines().any(|line| program.is_late(line.time));
+    let is_late = program.last_times().any(|time| program.is_late(time));
     let fault = if ids.len() > 1 || first.incident.is_none() {
         "its incident does not have one ID"
     } else if !is_late && told.iter().all(|event| event.is_history()) {

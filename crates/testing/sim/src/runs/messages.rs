@@ -158,7 +158,7 @@ impl Inbox<'_> {
             return (has_gone_on && !is_corrected).then(|| Fault::Missing("that it went on".to_owned()));
         };
         let Some(first) = told.first() else {
-            let is_summarized = self.program.last_lines().any(|line| self.is_summarized(line.time));
+            let is_summarized = self.program.last_times().any(|time| self.is_summarized(time));
             return (!is_summarized).then(|| Fault::Missing("of its incident".to_owned()));
         };
 

@@ -85,6 +85,8 @@ pub(super) struct Program {
     pub(super) reports: Vec<(Timestamp, StateReport)>,
     /// When its collector restarts, and sends the reports again.
     pub(super) collector_restart: Option<Timestamp>,
+    /// When the first of those were acknowledged.
+    pub(super) restart_delivered_at: parking_lot::Mutex<Timestamp>,
     /// A status that is no incident, and that it has for long enough to be seen.
     pub(super) interlude: Option<&'static str>,
     pub(super) start: Timestamp,
@@ -211,6 +213,7 @@ impl Program {
                 lines: Vec::new(),
                 reports: Vec::new(),
                 collector_restart: None,
+                restart_delivered_at: Default::default(),
                 interlude: None,
                 start,
                 end: start,
@@ -555,6 +558,9 @@ impl Program {
 
     /// Returns when the line that was written at the true `time` was acknowledged.
     pub(super) fn acknowledged_at(&self, time: Timestamp) -> Timestamp {
+        if Some(time) == self.collector_restart {
+            return *self.restart_delivered_at.lock();
+        }
         let pushes = self.delivered_at.lock();
         pushes.iter().find(|[until, _]| *until >= time).expect("the agent has sent all lines")[1]
     }
@@ -564,10 +570,14 @@ impl Program {
         self.acknowledged_at(time) - (time + self.skew) > MAX_LATENESS
     }
 
-    /// Returns the lines that can have been the last of the run when its incident was found.
-    pub(super) fn last_lines(&self) -> impl Iterator<Item = &Line> {
+    /// Returns the true times of the lines that can have been the last of the run when its incident was found.
+    pub(super) fn last_times(&self) -> impl Iterator<Item = Timestamp> {
         let since = self.incident.as_ref().map_or(self.end, |incident| incident.time);
-        self.lines.iter().filter(move |line| line.time >= since)
+        self.lines
+            .iter()
+            .map(|line| line.time)
+            .chain(self.collector_restart)
+            .filter(move |time| *time >= since)
     }
 
     /// Returns the incident that is not over in the end.
