@@ -244,8 +244,10 @@ impl Tenant {
     /// Returns the runs to examine: news first, and then those that have waited longest.
     fn due_runs(&self) -> Vec<RunKey> {
         let now = self.now();
-        let trackers =
-            self.watched.values().map(|watch| &watch.tracker).filter(|tracker| tracker.retry_at <= now);
+        // A search can find lines before the ingesters have reported them, and only their arrival makes them news.
+        let seen_until = self.progress.as_ref().map_or(0, |progress| progress.seen_until);
+        let is_ready = |run: &&Tracker| run.retry_at <= now && (run.is_news || run.found_at <= seen_until);
+        let trackers = self.watched.values().map(|watch| &watch.tracker).filter(is_ready);
         let mut due: Vec<_> =
             trackers.filter(|tracker| tracker.due_at(self.context.interval) <= now).collect();
         due.sort_by_cached_key(|tracker| (!tracker.is_news, tracker.due_at(self.context.interval)));

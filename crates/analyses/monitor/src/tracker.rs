@@ -67,6 +67,9 @@ pub(crate) struct Tracker {
     requested_at: Option<Timestamp>,
     /// Since when a change has waited to settle.
     held_at: Option<Timestamp>,
+    /// When a search last found its lines.
+    #[serde(skip)]
+    pub(crate) found_at: Timestamp,
     /// When to try again after a failure.
     #[serde(skip)]
     pub(crate) retry_at: Timestamp,
@@ -136,6 +139,7 @@ impl Tracker {
 
     /// Notes lines that a search of the table has found.
     pub(crate) fn add_found(&mut self, times: TimeRange, interval: Duration, now: Timestamp) {
+        self.found_at = now;
         self.ends_with_step = false;
         self.newest = self.newest.max(times.end - 1);
         self.add_lines(times, interval, self.line_at.max(times.end.min(now)));
