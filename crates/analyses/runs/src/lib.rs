@@ -450,7 +450,7 @@ impl Evaluator {
             depth,
             now: self.now,
         };
-        let mut examined = reader.examine(job).await?;
+        let mut examined = Box::pin(reader.examine(job)).await?;
         if !examined.collected.is_complete {
             examined.collected.warnings.extend(self.levels_warning.clone());
         }

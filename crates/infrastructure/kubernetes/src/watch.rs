@@ -183,7 +183,7 @@ impl<T> Watcher<T> {
             match event? {
                 Ok(Event::Init) => listed = Some(vec![]),
                 Ok(Event::InitApply(versioned)) => {
-                    listed.get_or_insert_default().extend((self.reduce)(versioned.object))
+                    listed.get_or_insert_default().extend((self.reduce)(versioned.object));
                 }
                 Ok(Event::InitDone) => return Some(Change::All(listed.unwrap_or_default())),
                 Ok(Event::Apply(versioned)) => return Some(Change::Applied(versioned.object)),

@@ -390,7 +390,7 @@ impl Follower {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!(container = container.id, %error, "failed to inspect a container")
+                    tracing::warn!(container = container.id, %error, "failed to inspect a container");
                 }
             }
         }
