@@ -284,7 +284,7 @@ fn collector_sends_credentials_and_never_shows_them() {
     let sent = receiver.wait_for_canaries(&config.to_string());
     let has_failed = || {
         let log = process.log();
-        let discoveries = ["failed to refresh Consul", "failed to list Docker", "API server returned 401"];
+        let discoveries = ["failed to refresh Consul", "failed to ask Docker", "API server returned 401"];
         log.matches("error sending batch").count() >= clients.len()
             && discoveries.iter().all(|text| log.contains(text))
     };
