@@ -143,12 +143,12 @@ fn record_event(workers: &mut BTreeMap<WorkerId, WorkerStats>, event: &Event<'_>
 impl Context<'_> {
     /// Returns the outcome of the last attempt. If the previous attempt failed, adds its cause as a recovered finding.
     fn explain_task(&self, events: &[Event<'_>], starts: &[usize]) -> Explanation {
-        let [.., previous, last] = *starts else { return self.explain_attempt(events) };
+        let [.., previous, last] = *starts else { return self.explain_attempt(events, Timestamp::MAX) };
 
-        let mut outcome = self.explain_attempt(&events[last..]);
+        let mut outcome = self.explain_attempt(&events[last..], Timestamp::MAX);
         // A later attempt shows that this one is over.
-        let before =
-            Context { now: Timestamp::MAX, reported: None, ..*self }.explain_attempt(&events[previous..last]);
+        let over = Context { now: Timestamp::MAX, reported: None, ..*self };
+        let before = over.explain_attempt(&events[previous..last], events[last - 1].time());
         if before.status == Status::Failed
             && let Some(cause) = before.findings.into_iter().next()
         {
@@ -157,7 +157,8 @@ impl Context<'_> {
         outcome
     }
 
-    fn explain_attempt(&self, events: &[Event<'_>]) -> Explanation {
+    /// A pod whose first line is after `until` is no part of the attempt.
+    fn explain_attempt(&self, events: &[Event<'_>], until: Timestamp) -> Explanation {
         let timeline = Timeline::new(events);
         let since = match events.first() {
             Some(first) if first.index > 0 => first.time(),
@@ -167,7 +168,7 @@ impl Context<'_> {
             if self.has_several_tasks {
                 timeline.workers.contains_key(worker)
             } else {
-                worker.rank.is_some() || stats.extent.last >= since
+                worker.rank.is_some() || (stats.extent.last >= since && stats.extent.first <= until)
             }
         });
 

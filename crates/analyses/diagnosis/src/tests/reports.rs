@@ -71,6 +71,20 @@ fn a_job_retries_until_its_platform_gives_up_or_a_pod_succeeds() {
 }
 
 #[test]
+fn the_next_pod_is_no_silent_peer_of_the_failed_one() {
+    let mut log = Log::default();
+    for (second, host, step) in [(1.0, "a", 1), (2.0, "a", 2), (21.0, "b", 1), (22.0, "b", 2)] {
+        log.line(second, host, &format!("step={step} loss=0.5"));
+    }
+    for row in [CRASH[0], CRASH[1], "ConnectionResetError: [Errno 104] Connection reset by peer"] {
+        log.line(9.0, "a", row);
+    }
+
+    let reports = [pod("a", 0, "Error", Some(1)), pod("b", 20, "", Some(0)), whole(31, State::Succeeded, "")];
+    assert_run(&log.reported(&reports, 35), "succeeded: recovered from a: ConnectionResetError");
+}
+
+#[test]
 fn the_last_error_is_the_cause_although_the_exit_is_rounded_down() {
     let mut log = Log::default();
     log.line(1.0, "a", "Scoring the batch").line(10.4, "a", "psql: error: Connection refused");
