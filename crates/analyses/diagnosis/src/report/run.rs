@@ -232,7 +232,7 @@ impl Diagnosis {
 impl std::fmt::Display for Platform {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}", if self.name.is_empty() { "Platform" } else { &self.name }, self.state)?;
-        if !self.reason.is_empty() {
+        if !self.reason.is_empty() && !self.reason.eq_ignore_ascii_case(&self.state.to_string()) {
             write!(f, ", {}", self.reason)?;
         }
         if let Some(code) = self.exit_code {

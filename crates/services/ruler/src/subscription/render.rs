@@ -314,7 +314,8 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
         ("Cause: ", (run.is_incident() || is_restart).then(|| run.cause.clone())),
         ("Verdict: ", run.describe_verdict()),
         ("", run.next.seen.map(|seen| seen.to_string())),
-        ("", run.platform.as_ref().map(ToString::to_string)),
+        // The cause of a run that cannot start already has the platform's words.
+        ("", run.platform.as_ref().filter(|platform| !platform.needs_action).map(ToString::to_string)),
         (
             "Schedule: ",
             run.schedule().filter(|_| run.is_incident()).map(|name| format!("{name}. {SCHEDULE_NOTE}")),
