@@ -117,9 +117,12 @@ fn untold(program: &Program, events: &[&Event], is_calm: bool) -> Option<String>
     let kinds: BTreeSet<_> = told.iter().map(|event| &event.kind).collect();
 
     let is_late = program.last_times().any(|time| program.is_late(time));
+    // After an outage, a state report can arrive minutes before the lines. The failure is then told without their cause, and not again.
+    let mut news = events.iter().filter(|event| event.status == incident.status && !event.is_history());
+    let is_news = news.any(|event| !is_calm || event.cause.contains(incident.cause));
     let fault = if ids.len() > 1 || first.incident.is_none() {
         "its incident does not have one ID"
-    } else if !is_late && told.iter().all(|event| event.is_history()) {
+    } else if !is_late && !is_news {
         "its incident is recorded as history"
     } else if is_calm && first.written_at > incident.deadline {
         "its incident was told late"
