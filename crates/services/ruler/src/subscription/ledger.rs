@@ -23,6 +23,8 @@ const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(10);
 /// A summary of doubtful entries waits until no new kind or run has been found for this time, but no longer than [`MAX_SUMMARY_DELAY`].
 const SUMMARY_QUIET: Duration = Duration::from_secs(30);
 const MAX_SUMMARY_DELAY: Duration = Duration::from_hours(1);
+/// An event that is written again after a delete request is dated at most this long after the erased one, or after the present.
+const MAX_REWRITE_LEAD: Duration = Duration::from_hours(24);
 /// Stands for all streams in [`Ledger::earlier_starts`].
 const ANY_STREAM: u64 = 0;
 /// The kinds, runs, schedules and streams that are remembered.
@@ -417,8 +419,8 @@ impl Ledger {
             if let Some(told) =
                 self.runs.get_mut(&reference.kind).filter(|told| told.sequence > before.sequence)
             {
-                // An event that is written again may get the time of the run's last line.
-                range.start = range.start.min(told.last_line);
+                // An event that is written again may get the time of the run's last line, by a clock that is behind or ahead.
+                range = TimeRange::new(range.start.min(told.last_line), range.end.plus(MAX_REWRITE_LEAD));
                 *told = Told { is_owed: true, ..before };
             }
         } else if let Some(Kind { repeats: Some(repeats), .. }) = self.kinds.remove(&reference.kind) {
