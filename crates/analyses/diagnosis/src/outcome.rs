@@ -68,7 +68,9 @@ struct Attempt<'a> {
 
 /// Applies the rules of `docs/analyses.md` in order.
 pub(crate) fn decide<'a>(timeline: &'a Timeline<'a>, circumstances: &'a Circumstances<'a>) -> Outcome<'a> {
-    let is_running = circumstances.reported.is_none_or(|state| state == State::Running)
+    let is_over = circumstances.evidence.job().is_some_and(|job| job.latest().state == State::Ended);
+    let is_running = !is_over
+        && circumstances.reported.is_none_or(|state| state == State::Running)
         && (silent_workers::is_running(circumstances)
             || silent_run::awaits_step(timeline, circumstances.now));
     let lines = timeline.events.iter().map(|event| event.line);

@@ -40,10 +40,11 @@ use skald_diagnosis::identity::{EVENT_STREAM, REPORT_STREAMS, is_process};
 use skald_diagnosis::paths::{RunFile, has_name, short_names};
 pub use skald_diagnosis::summary::GroupBy;
 use skald_diagnosis::summary::{RunSummary, Tally};
-use skald_diagnosis::{Accounting, KnownFailures, Run, RunList, RunReport, Status, Worker};
+use skald_diagnosis::{Accounting, Job, KnownFailures, Run, RunList, RunReport, Status, Worker};
 use skald_formats::state_report::{self, State};
 use skald_logql::limits::apply_range_limits;
 use skald_model::{Cancellation, Result, TenantLimits, Timestamp};
+use skald_records::origin::Part;
 use skald_rpc::memory::RequestMemory;
 
 use self::candidate::{Candidate, FILENAME, JOB_ID, add_matcher, none_of};
@@ -437,6 +438,11 @@ impl Evaluator {
             let streams =
                 BTreeSet::from_iter(REPORT_STREAMS.into_iter().chain(is_reported.then_some(EVENT_STREAM)));
             context.query = add_matcher(&context.query, &none_of(state_report::LABEL, &streams));
+        }
+        if let Some(sidecars) = job.as_ref().map(Job::sidecars).filter(|sidecars| !sidecars.is_empty()) {
+            for name in Part::Container.names() {
+                context = context.with_stages(&format!("| {}", none_of(name, sidecars)));
+            }
         }
         if let Some(submitted) = job.as_ref().and_then(|job| job.reused_at) {
             context.range.start = context.range.start.max(submitted.min(context.range.end - 1));

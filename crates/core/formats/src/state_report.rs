@@ -17,7 +17,7 @@
 //! assert!(error.to_string().contains("unknown variant `broken`"));
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub struct StateReport {
     /// The platform's sentence for that reason.
     #[serde(default, skip_serializing_if = "is_default")]
     pub message: String,
-    /// Whether it will go on waiting until a person acts, as for a missing image. A place in a queue needs no action.
+    /// Whether it will go on waiting or retrying until a person acts, as for a missing image. A place in a queue needs no action.
     #[serde(default, skip_serializing_if = "is_default")]
     pub needs_action: bool,
     /// The exit code of its process. A signal counts as 128 plus its number.
@@ -60,6 +60,9 @@ pub struct StateReport {
     /// The pod or task that the report is about, or empty for the whole run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub part: String,
+    /// The containers of the part whose lines do not explain its state, such as a proxy, or an init container that has succeeded.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sidecars: BTreeSet<String>,
     /// How often the run or the part was started again before this attempt.
     #[serde(default, skip_serializing_if = "is_default")]
     pub attempt: u32,

@@ -48,7 +48,8 @@ fn describe(report: &StateReport, has_lines: bool) -> (Kind, String) {
     let details = if message.is_empty() { String::new() } else { format!(": {message}") };
     let words = format!("{}{details}", if reason.is_empty() { state.to_string() } else { reason.clone() });
 
-    if report.needs_action || matches!(reason.as_str(), "StartError" | "ContainerCannotRun") {
+    let is_blocked = report.needs_action && *state == State::Waiting;
+    if is_blocked || matches!(reason.as_str(), "StartError" | "ContainerCannotRun") {
         return (fatal(Role::Specific), format!("cannot start: {words}"));
     }
     if !matches!(state, State::Failed | State::Retrying) {
@@ -82,6 +83,9 @@ fn describe_stop(report: &StateReport) -> Option<&'static str> {
             "ended by a node failure"
         }
         "PREEMPTED" | "Preempted" | "Preempting" | "PreemptionByScheduler" => "was preempted",
+        "Evicted" if report.message.contains("exceed") && !report.message.contains("node was low") => {
+            "used more disk space than its limit"
+        }
         "Evicted" | "EvictionByEvictionAPI" | "TerminationByKubelet" => "was evicted",
         _ => return None,
     })

@@ -62,7 +62,10 @@ impl Job {
         let mut attempts = latest_attempts(reports, &mut past);
         let whole = attempts.first().filter(|first| first.report.part.is_empty());
         let end = whole.filter(|whole| whole.report.state.is_final()).map(|whole| whole.last_second);
-        let has_failed = whole.is_some_and(|whole| whole.report.state == State::Failed);
+        // A deadline ends the parts that run, however earlier ones have failed.
+        let has_failed = whole.is_some_and(|whole| {
+            whole.report.state == State::Failed && whole.report.reason != "DeadlineExceeded"
+        });
         past.extend(take_replaced_parts(&mut attempts, has_failed));
 
         let mut current = Vec::from_iter(attempts.into_iter().map(|attempt| attempt.report));
@@ -94,6 +97,12 @@ impl Job {
     /// Returns the state of the whole run. Its `part` is the one that has given it that state, if any has.
     pub fn latest(&self) -> &StateReport {
         &self.latest
+    }
+
+    /// Returns the containers whose lines do not explain its state.
+    pub fn sidecars(&self) -> &BTreeSet<String> {
+        let newest = || self.current.iter().max_by_key(|part| part.start_second);
+        &self.failed_part.as_ref().or_else(newest).unwrap_or(&self.latest).sidecars
     }
 
     /// Returns how often the platform has started it again. Parts that restart together count once.
@@ -211,9 +220,12 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
     };
 
     let mut attempts = BTreeMap::<_, Attempt>::new();
-    for (time, report) in reports {
+    for (time, mut report) in reports {
         let key = (report.part.clone(), report.attempt);
         let known = attempts.get(&key);
+        if report.state.is_final() {
+            report.start_second = report.start_second.or(known.and_then(|known| known.report.start_second));
+        }
         if known.is_none_or(|known| advance(&report) >= advance(&known.report)) {
             let last_second = time.div_euclid(SECOND);
             let first_second =
@@ -294,6 +306,7 @@ fn summarize(
         }
     };
     let state = match decisive.state {
+        State::Retrying if decisive.needs_action => State::Failed,
         State::Failed if whole.is_some_and(|whole| !whole.state.is_final()) => State::Retrying,
         // Its parts are done, and the platform is about to say so.
         State::Waiting
@@ -309,6 +322,7 @@ fn summarize(
     let failed = failed.filter(|_| state == State::Failed);
     Some(StateReport {
         state,
+        needs_action: decisive.needs_action && state == State::Waiting,
         exit_code: decisive.exit_code.or(failed.and_then(|part| part.exit_code)),
         part: failed.unwrap_or(decisive).part.clone(),
         start_second: run.start_second.or(newest.start_second),

@@ -52,6 +52,37 @@ fn assert_run(run: &Run, expected: &str) {
 }
 
 #[test]
+fn a_deadline_is_not_blamed_on_a_pod_that_was_replaced() {
+    let mut log = Log::default();
+    log.fail(9.0, "a").line(21.0, "b", "copying");
+    let reports =
+        [pod("a", 0, "Error", Some(1)), pod("b", 20, "", None), whole(50, State::Failed, "DeadlineExceeded")];
+    assert_run(&log.reported(&reports, 60), "failed time_limit");
+}
+
+#[test]
+fn a_retry_that_needs_action_is_a_failure() {
+    let mut log = Log::default();
+    log.fail(9.0, "a");
+    let (time, crash) = pod("a", 0, "Error", Some(1));
+    for (needs_action, expected) in [(false, "retrying code: KeyError"), (true, "failed code: KeyError")] {
+        let crash = StateReport { state: State::Retrying, needs_action, ..crash.clone() };
+        assert_run(&log.reported(&[whole(0, State::Waiting, ""), (time, crash)], 150), expected);
+    }
+}
+
+#[test]
+fn an_end_need_not_repeat_the_start_or_know_the_outcome() {
+    let mut log = Log::default();
+    log.line(1.0, "", "copying");
+    let (time, running) = whole(0, State::Running, "");
+    let running = (time, StateReport { start_second: Some(0), ..running });
+    for (state, expected) in [(State::Failed, "failed"), (State::Ended, "stopped")] {
+        assert_run(&log.reported(&[running.clone(), whole(5, state, "")], 6), expected);
+    }
+}
+
+#[test]
 fn a_job_retries_until_its_platform_gives_up_or_a_pod_succeeds() {
     let mut log = Log::default();
     log.fail(9.0, "a");

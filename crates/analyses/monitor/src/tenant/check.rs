@@ -35,9 +35,9 @@ impl Tenant {
         let limits = self.context.services.limits.clone();
         let now = self.now();
         self.context.metrics.examinations.inc();
+        let own_time = tracker.own_time(now);
         let examinations =
-            watch::examine(&analyzer, &*limits, &tracker.locator, tracker.since, tracker.own_time(now))
-                .await?;
+            Box::pin(watch::examine(&analyzer, &*limits, &tracker.locator, tracker.since, own_time)).await?;
 
         let mut held_until = None;
         let mut needs_second_look = false;

@@ -421,6 +421,24 @@ fn a_name_that_is_used_again_is_a_new_run() {
 }
 
 #[test]
+fn the_lines_of_a_sidecar_do_not_explain_a_run() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let push = |container: &str, stream: &str, age: i64, line: String| {
+        let labels =
+            json!({"app": "t", "job_name": "j", "pod": "j-0", "container": container, "stream": stream});
+        server.push_lines(&labels, now() - age * SECOND, SECOND, [line]);
+    };
+    push("main", "stdout", 60, "KeyError: 7".to_owned());
+    push("proxy", "stdout", 55, "ConnectionResetError: upstream".to_owned());
+    let report = json!({"id": "a", "part": "j-0", "state": "failed", "exit_code": 1, "sidecars": ["proxy"]});
+    push("main", "run_state", 50, report.to_string());
+
+    let runs = server.runs(&[]);
+    assert_eq!(columns(&runs, &["status", "lines"]), ["failed 1"]);
+    assert_eq!(runs[0]["cause"], "KeyError: 7");
+}
+
+#[test]
 fn finds_dag_runs_whose_paths_are_structured_metadata() {
     let (_dir, server) = Server::start_temp(&[]);
     let values = [("a", "FAILED", 20), ("b", "SUCCESS", 10)].map(|(run, state, age)| {

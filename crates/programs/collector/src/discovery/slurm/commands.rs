@@ -243,7 +243,7 @@ impl Row<'_> {
         StateReport {
             id: job_id(self.text("JobArrayID")),
             state: if is_queued { State::Waiting } else { state },
-            exit_code: exit_code(state, self.text("exit_code")),
+            exit_code: exit_code(state, self.text("exit_code")).filter(|_| !nodes.is_empty()),
             attempt: self.number("RestartCnt").unwrap_or(0),
             name: cut(self.text("Name"), MAX_TEXT_BYTES).to_owned(),
             owner: self.text("UserName").to_owned(),

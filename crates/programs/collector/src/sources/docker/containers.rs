@@ -47,6 +47,7 @@ objects! {
 
     RestartPolicy {
         name: String,
+        maximum_retry_count: u32,
     }
 
     NetworkSettings {

@@ -20,6 +20,8 @@ const SHORT_ID_LENGTH: usize = 12;
 const STOP_SIGNALS: [&str; 4] = ["2", "3", "9", "15"];
 /// A container that runs this long after such a signal has ignored it.
 const MAX_STOP_DURATION: Duration = Duration::from_mins(10);
+/// If Docker never gives up on a container, a crash after this many restarts is a failure.
+const MAX_RESTARTS: u32 = 2;
 const EXIT_BY_CTRL_C: i32 = 128 + 2;
 const EXITS_BY_STOP: [i32; 2] = [128 + 9, 128 + 15];
 
@@ -122,7 +124,11 @@ impl Runs {
                 return Some(run.clone());
             }
             "die" if run.report.state == State::Running => {
-                let will_restart = details.is_some_and(|details| {
+                let may_recover = |details: &&Details| {
+                    details.host_config.restart_policy.maximum_retry_count > 0
+                        || run.report.attempt < MAX_RESTARTS
+                };
+                let will_restart = details.filter(may_recover).is_some_and(|details| {
                     details.state.restarting
                         || (details.restart_count > 0 && start_time(details) > Some(event.time))
                 });

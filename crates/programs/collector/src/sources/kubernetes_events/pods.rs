@@ -1,5 +1,6 @@
 //! Reads the state of a pod that runs to completion, as a part of its run. This module is pure.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skald_formats::state_report::{State, StateReport};
@@ -16,6 +17,10 @@ pub(super) const PLATFORM: &str = "Kubernetes";
 /// The labels and annotations that may name the person behind a Job or a pod.
 pub(super) const OWNER_KEYS: [&str; 3] = ["owner", "user", "created-by"];
 const MAX_OWNER_BYTES: usize = 253;
+/// The annotation that names the main container of a pod, if that is not the first.
+const MAIN_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+/// Keeps a report within its size.
+const MAX_SIDECARS: usize = 32;
 
 /// A kubelet alternates between this reason and `ErrImagePull`. Reports have only this one.
 const PULL_FAILURE: &str = "ImagePullBackOff";
@@ -52,7 +57,15 @@ pub(super) fn observe(pod: &Pod, now: Timestamp) -> Option<Observation> {
         let is_of_job = pod.metadata.controller().is_some_and(|owner| owner.kind == "Job");
         let state = if is_of_job || report.attempt < MAX_RESTARTS { State::Retrying } else { State::Failed };
         let end = parse_time(&crash.finished_at).unwrap_or(now);
-        StateReport { state, end_second: Some(end / SECOND), ..with_exit(report, crash) }
+        StateReport { state, end_second: Some(end / SECOND), ..with_exit(pod, report, crash) }
+    } else if let Some(crash) = main_crash(pod) {
+        let end = parse_time(&crash.finished_at).unwrap_or(now);
+        let report = StateReport {
+            state: State::Retrying,
+            end_second: Some(end / SECOND),
+            ..with_exit(pod, report, crash)
+        };
+        return Some(Observation { report, blocked_since: Some(end) });
     } else if let Some(Cause { reason, message, blocked_since }) = waiting_cause(pod, now) {
         return Some(Observation { report: StateReport { reason, message, ..report }, blocked_since });
     } else {
@@ -80,6 +93,11 @@ fn describe(pod: &Pod) -> StateReport {
         id: if id.is_empty() { metadata.uid.clone() } else { id.clone() },
         platform: PLATFORM.to_owned(),
         part: metadata.name.clone(),
+        sidecars: if status.phase == "Pending" {
+            BTreeSet::new()
+        } else {
+            names(&status.init_container_statuses)
+        },
         attempt: restarted().map(|container| container.restart_count).fold(0, u32::saturating_add),
         name: name.clone(),
         owner: owner(metadata).unwrap_or_default(),
@@ -124,7 +142,7 @@ fn ended(pod: &Pod, report: StateReport, now: Timestamp) -> StateReport {
 
     let report = StateReport { state: State::Failed, end_second: Some(end / SECOND), ..report };
     let report = match failure {
-        Some(exit) => with_exit(report, exit),
+        Some(exit) => with_exit(pod, report, exit),
         None => report,
     };
     let is_killed =
@@ -158,9 +176,30 @@ fn crash(pod: &Pod) -> Option<&Termination> {
     })
 }
 
-fn with_exit(report: StateReport, exit: &Termination) -> StateReport {
-    let exit_code = i32::try_from(exit.exit_code).ok();
-    StateReport { reason: exit.reason.clone(), message: exit.message.clone(), exit_code, ..report }
+/// Returns the exit of a main container that has failed for good. The pod and its Job go on for as long as another container runs.
+fn main_crash(pod: &Pod) -> Option<&Termination> {
+    let name = pod.metadata.annotations.get(MAIN_CONTAINER).or(Some(&pod.spec.containers.first()?.name));
+    let main = pod.status.container_statuses.iter().find(|container| Some(&container.name) == name)?;
+    let goes_on = pod.metadata.deletion_timestamp.is_none()
+        && pod.status.container_statuses.iter().any(|container| container.state.running.is_some());
+    main.state.terminated.as_ref().filter(|exit| exit.exit_code != 0 && goes_on)
+}
+
+/// Returns `report` for a pod that has failed with `exit`, which only the lines of that container explain.
+fn with_exit(pod: &Pod, report: StateReport, exit: &Termination) -> StateReport {
+    let has_exit =
+        |container: &&ContainerStatus| last_exit(container).is_some_and(|own| std::ptr::eq(own, exit));
+    StateReport {
+        reason: exit.reason.clone(),
+        message: exit.message.clone(),
+        exit_code: i32::try_from(exit.exit_code).ok(),
+        sidecars: names(containers(pod).filter(|container| !has_exit(container))),
+        ..report
+    }
+}
+
+fn names<'p>(containers: impl IntoIterator<Item = &'p ContainerStatus>) -> BTreeSet<String> {
+    containers.into_iter().take(MAX_SIDECARS).map(|container| container.name.clone()).collect()
 }
 
 /// Returns `None` if the pod runs.
@@ -204,7 +243,10 @@ fn waiting_cause(pod: &Pod, now: Timestamp) -> Option<Cause> {
 /// Returns `true` if the scheduler's `message` says that no node would take the pod, even without its other pods. Of a node that is only
 /// busy, it says `No preemption victims found` instead.
 fn fits_no_node(message: &str) -> bool {
-    let Some((obstacles, preemption)) = message.split_once("preemption: ") else { return false };
+    // It does not try preemption if a PersistentVolumeClaim is missing.
+    let Some((obstacles, preemption)) = message.split_once("preemption: ") else {
+        return message.contains("\" not found");
+    };
     preemption.split(", ").all(|finding| finding.contains("Preemption is not helpful"))
         && !PASSING_OBSTACLES.iter().any(|obstacle| obstacles.contains(obstacle))
 }

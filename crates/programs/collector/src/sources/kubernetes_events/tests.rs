@@ -151,6 +151,20 @@ fn pod_has_the_reason_of_its_exit() {
 }
 
 #[test]
+fn crash_beside_a_container_that_goes_on_needs_action() {
+    let mut pod = objects::<Pod>(&recording!("oom"), "Pod").pop().unwrap();
+    "Running".clone_into(&mut pod.status.phase);
+    pod.status
+        .container_statuses
+        .push(from_value(json!({"name": "proxy", "state": {"running": {}}})).unwrap());
+
+    let observation = pods::observe(&pod, 0).unwrap();
+    assert!(observation.blocked_since.is_some());
+    assert_eq!(observation.report.state, State::Retrying);
+    assert_eq!(Vec::from_iter(observation.report.sidecars), ["proxy"]);
+}
+
+#[test]
 fn deletion_cancels_only_what_has_not_ended() {
     for part in ["", "t8g5n"] {
         assert_eq!(history(&recording!("deleted"), part).last().unwrap(), "cancelled Deleted");
