@@ -129,10 +129,6 @@ impl Tracker {
         self.ends_with_step = arrival.ends_with_step && (self.ends_with_step || self.line_at < now);
         self.add_lines(arrival.times, interval, now);
         if arrival.has_step {
-            // Only the steps after an error show whether the program has restarted.
-            if self.alarm_at >= self.step_at.max(1) {
-                self.request(now.plus(interval.mul_f64(SETTLING)));
-            }
             self.step_at = now;
         }
         if arrival.has_alarm {

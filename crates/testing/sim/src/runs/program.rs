@@ -319,7 +319,8 @@ impl Program {
                 self.incident.take_if(|_| is_reported);
                 self.end += 10 * SECOND;
                 self.log("INFO", "Starting attempt 2 of 2");
-                self.train(12, "0.47");
+                // It outlasts the time for which a crash settles, or the monitor would only see that it has succeeded.
+                self.train(24, "0.47");
                 self.complete();
             }
             Fate::Diverges => {
