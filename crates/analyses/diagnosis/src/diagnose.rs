@@ -69,7 +69,8 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
     let decides =
         |job: &&Job| job.latest().state != State::Ended && !(is_workflow && job.latest().state.is_final());
     let job = evidence.job.as_ref().filter(decides);
-    let attempt_starts = job.filter(|_| !is_workflow).map(Job::attempt_starts).unwrap_or_default();
+    let attempt_starts =
+        if is_workflow { BTreeMap::new() } else { job.map(Job::attempt_starts).unwrap_or_default() };
     let is_past = |event: &Event<'_>| {
         let start = attempt_starts.get(event.line.origin.host.as_str()).or(attempt_starts.get(""));
         start.is_some_and(|start| event.time() < *start)

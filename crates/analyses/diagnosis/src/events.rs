@@ -88,7 +88,7 @@ pub(crate) fn events<'a>(rows: Vec<Row<'a>>, roster: &Roster, site: &KnownFailur
         let stands_alone = exit.is_some() || matches!(kind, Some(Kind::Verdict(_) | Kind::Start));
         let may_be_detail = |index: &usize| progress.is_none() && errors[index].has_detail(&row, meanings);
         let trace_event = row.trace.and_then(|trace| trace_events.get(&trace).copied());
-        process.error = trace_event.or(process.error.filter(may_be_detail)).filter(|_| !stands_alone);
+        process.error = if stands_alone { None } else { trace_event.or(process.error.filter(may_be_detail)) };
         if let Some(error) = process.error.and_then(|index| errors.get_mut(&index)) {
             error.rows.push(row);
             continue;

@@ -180,8 +180,9 @@ pub(crate) fn new_events(
 
         let run = Run { status: state.phase.status, ..state.run.clone() };
         let incident = stored.filter(|stored| stored.run.is_incident()).map(|stored| stored.run.status);
-        let before = incident.into_iter().chain(reported).min().filter(|_| !is_new_run);
-        let corrects = before.filter(|_| !state.phase.is_incident() && run.status != Status::Cancelled);
+        let before = if is_new_run { None } else { incident.into_iter().chain(reported).min() };
+        let corrects =
+            if state.phase.is_incident() || run.status == Status::Cancelled { None } else { before };
         let mut event = RunEvent {
             time: time.max(after_previous),
             kind,

@@ -18,7 +18,7 @@ const MEMORY_WATCHERS: [&str; 3] = [KUBERNETES, "Docker", "Slurm"];
 pub(crate) fn event<'a>(job: &Job, line: &'a Line, roster: &Roster, index: usize) -> Event<'a> {
     let run = job.latest();
     let is_explained = !matches!(run.state, State::Failed | State::Retrying) || describe_stop(run).is_some();
-    let report = job.failed_part.as_ref().filter(|_| !is_explained).unwrap_or(run);
+    let report = if is_explained { run } else { job.failed_part.as_ref().unwrap_or(run) };
     let (kind, text) = describe(report, index > 0);
 
     let origin = Origin {

@@ -146,19 +146,16 @@ fn next_step<'a>(timeline: &Timeline<'a>, faults: &Faults<'a>, end: &'a Event<'a
     let is_overtaken = faults.overtaken.binary_search_by_key(&end.index, |fault| fault.index).is_ok();
     if end.fault().is_none() || end.is_exit() {
         let is_requeued = end.fault().is_none() && is_resumed(timeline, end);
-        return after(&source.progress, end)
-            .first()
-            .filter(|_| is_overtaken || is_requeued)
-            .map(|step| step.index);
+        let step = after(&source.progress, end).first()?;
+        return (is_overtaken || is_requeued).then_some(step.index);
     }
 
     // The steps of another worker say nothing about the one that crashed, and a restart of one worker mends no other.
     let own = timeline.process(end);
-    let step = after(&own.progress, end)
-        .first()
-        .copied()
-        .filter(|_| is_overtaken)
-        .or_else(|| shared_step(timeline, end))?;
+    let step = match after(&own.progress, end).first() {
+        Some(&step) if is_overtaken => step,
+        _ => shared_step(timeline, end)?,
+    };
     let is_still_down = |fault: &&Event<'_>| fault.is_at_least(Severity::Fatal) && fault.worker != end.worker;
     let has_casualty = faults.standing.iter().take_while(|fault| fault.index < step.index).any(is_still_down);
     // If the steps go on at once, the crash was that of a helper or a sidecar.

@@ -61,7 +61,7 @@ impl Evidence {
 
     /// Adds what the platform says about a run whose last line has this `time`.
     pub fn add_job(&mut self, job: Job, time: Timestamp) {
-        self.job_line.time = job.end().filter(|_| job.is_repeated).map_or(time, |end| end.max(time));
+        self.job_line.time = if job.is_repeated { job.end().map_or(time, |end| end.max(time)) } else { time };
         self.job = Some(job);
     }
 

@@ -186,7 +186,7 @@ impl Identity {
             return Some(identity);
         }
         // In Airflow, a job is one task of a run.
-        let job = find(&[JOB_ID]).filter(|_| labels.get("dag_id").is_none());
+        let job = if labels.get("dag_id").is_none() { find(&[JOB_ID]) } else { None };
         if let Some(by) = job.or(find(&ID_KEYS)).or(find(&[JOB_ID]))
             && !is_deployed
         {

@@ -116,11 +116,17 @@ impl Job {
     pub(crate) fn attempt_starts(&self) -> BTreeMap<&str, Timestamp> {
         let mut starts = BTreeMap::new();
         // The output of `sacct` is about files, whose lines may have any time.
-        for attempt in self.past.iter().chain(&self.current).filter(|_| self.is_repeated) {
+        if !self.is_repeated {
+            return starts;
+        }
+
+        for attempt in self.past.iter().chain(&self.current) {
             let host = if attempt.platform == KUBERNETES { attempt.part.as_str() } else { "" };
             if !host.is_empty() && self.current.binary_search_by_key(&host, |part| &part.part).is_err() {
                 starts.insert(host, Timestamp::MAX);
-            } else if let Some(second) = attempt.start_second.filter(|_| attempt.attempt > 0) {
+            } else if attempt.attempt > 0
+                && let Some(second) = attempt.start_second
+            {
                 starts.insert(host, second.saturating_mul(SECOND));
             }
         }
@@ -208,7 +214,7 @@ fn keep_newest_run(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timest
     reports.retain(|(_, report)| report.id == newest);
 
     let starts = reports.iter().filter_map(|(_, report)| Some(report.start_second?.saturating_mul(SECOND)));
-    starts.chain([reports.first()?.0]).min().filter(|_| ids.len() > 1)
+    if ids.len() > 1 { starts.chain([reports.first()?.0]).min() } else { None }
 }
 
 /// Returns the latest attempt of the whole run and of each part, by name, and adds the others to `past`. `reports` are sorted.
@@ -319,7 +325,7 @@ fn summarize(
 
     let newest = current.iter().max_by_key(|part| part.start_second)?;
     let run = whole.unwrap_or(newest).clone();
-    let failed = failed.filter(|_| state == State::Failed);
+    let failed = if state == State::Failed { failed } else { None };
     Some(StateReport {
         state,
         needs_action: decisive.needs_action && state == State::Waiting,

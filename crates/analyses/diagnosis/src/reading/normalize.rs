@@ -78,7 +78,7 @@ fn traces(entries: &[Line]) -> FxHashMap<Place, usize> {
     let mut joiners = BTreeMap::new();
     let mut groups = Vec::new();
     for (index, entry) in entries.iter().enumerate() {
-        let rank = entry.origin.rank.filter(|_| labeled.contains(&entry.origin));
+        let rank = if labeled.contains(&entry.origin) { entry.origin.rank } else { None };
         let writer = (&entry.source, &entry.origin.host, entry.writer, rank);
         let joiner = joiners.entry(writer).or_insert_with(|| Joiner::new(Scope::Trace, MAX_TRACE_BYTES));
         joiner
@@ -109,7 +109,7 @@ impl<'a> Row<'a> {
             is_debug: header.level == Some(Declared::Debug),
             has_header: header.has_fields || (is_first && line.is_structured),
             // A progress bar may share its line with a row of a trace.
-            trace: trace.filter(|_| !progress_bar::has_bar(text.as_bytes())),
+            trace: if trace.is_some() && progress_bar::has_bar(text.as_bytes()) { None } else { trace },
             text: Length::Row.shorten(&text),
         }
     }

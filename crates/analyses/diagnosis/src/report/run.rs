@@ -167,7 +167,8 @@ impl Diagnosis {
         }
         let cause = self.findings.first();
         let is_hidden = self.status == Status::Failed && self.reported == Some(State::Succeeded);
-        let lead = match cause.filter(|_| is_hidden).map(|cause| cause.kind) {
+        let lead = match cause.map(|cause| cause.kind) {
+            _ if !is_hidden => "",
             Some(FindingKind::Error) => "exited with code 0, but its log ends with an uncaught exception: ",
             Some(_) => "exited with code 0, but its log ends with a crash: ",
             None => "",
@@ -182,7 +183,7 @@ impl Diagnosis {
             platform: job
                 .filter(|job| self.reported.is_some() || job.latest().state == State::Ended)
                 .map(Platform::new),
-            pod: blamed.filter(|_| self.reported.is_some()).map(|run| run.part.clone()).unwrap_or_default(),
+            pod: self.reported.and(blamed).map(|run| run.part.clone()).unwrap_or_default(),
             cause: cause.map(|cause| format!("{lead}{}", cause.summary())).unwrap_or_default(),
             signature: cause.filter(|cause| !cause.recovered).map(Finding::signature).unwrap_or_default(),
             confidence: cause.filter(|cause| !cause.recovered).map(|cause| cause.confidence),
@@ -285,7 +286,10 @@ impl Run {
     /// Returns its cause, or if it has none and does not run yet, the platform's reason for that.
     pub fn cause_or_reason(&self) -> String {
         let is_held = self.cause.is_empty() && matches!(self.status, Status::Waiting | Status::Retrying);
-        self.platform.as_ref().filter(|_| is_held).map_or_else(|| self.cause.clone(), ToString::to_string)
+        match &self.platform {
+            Some(platform) if is_held => platform.to_string(),
+            _ => self.cause.clone(),
+        }
     }
 
     /// Returns the CronJob or DAG that has started it.

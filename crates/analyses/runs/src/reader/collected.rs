@@ -172,8 +172,8 @@ impl Collected {
     pub(super) fn pod(&self, culprit: Option<&WorkerStats>) -> Option<String> {
         let pods = Vec::from_iter(self.host_values.keys().filter(|host| !host.is_empty()));
         let pod =
-            pods.iter().find(|pod| pods.len() == 1 || culprit.is_some_and(|stats| stats.host == ***pod));
-        pod.filter(|_| self.host_part == Some(Part::Pod)).map(|pod| (*pod).clone())
+            pods.iter().find(|pod| pods.len() == 1 || culprit.is_some_and(|stats| stats.host == ***pod))?;
+        (self.host_part == Some(Part::Pod)).then(|| (*pod).clone())
     }
 
     fn count_group(&mut self, group: &Group) {

@@ -47,6 +47,7 @@ impl Tool for DiagnoseRun {
         if run.id != self.run {
             response.note("No run has exactly this ID. One has it in its name or path.");
         }
+
         response.note(format!(
             "The run has {} lines, {} errors, {} ranks and {} restarts:",
             run.lines, run.errors, run.ranks, run.restarts
@@ -61,6 +62,7 @@ impl Tool for DiagnoseRun {
         if let Some(seen) = run.next.seen {
             response.note(format!("{seen}."));
         }
+
         if !run.node.is_empty() {
             response.row(&format!("node of the cause: {}", run.node));
         }

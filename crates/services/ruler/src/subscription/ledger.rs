@@ -326,10 +326,11 @@ impl Ledger {
             return None;
         }
 
-        let key = occurrence.schedule.filter(|_| !event.is_late);
-        let succeeded =
-            key.filter(|_| told.status == Status::Succeeded).and_then(|key| self.schedules.get_mut(&key));
-        let closed_failures = succeeded.and_then(|schedule| schedule.add_success(told.last_line));
+        let key = if event.is_late { None } else { occurrence.schedule };
+        let closed_failures = match key.and_then(|key| self.schedules.get_mut(&key)) {
+            Some(schedule) if told.status == Status::Succeeded => schedule.add_success(told.last_line),
+            _ => None,
+        };
         let is_recovery =
             before.awaits_recovery() && !matches!(told.status, Status::Waiting | Status::Retrying);
         if !is_match && !is_recovery && closed_failures.is_none() {
@@ -342,7 +343,9 @@ impl Ledger {
         );
         let news = News::Run { identity, before, is_digest: false, closed_failures };
         let reference = Reference { count: 1, ..Reference::new(occurrence, news) };
-        if let Some(key) = key.filter(|_| told.is_incident()) {
+        if told.is_incident()
+            && let Some(key) = key
+        {
             let cause = xxh3_64(format!("{} {}", told.status, told.signature).as_bytes());
             let schedule = self.schedules.entry(key).or_default();
             // A message that was withdrawn is owed, although its cause is known.

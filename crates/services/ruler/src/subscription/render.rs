@@ -318,7 +318,11 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
         ("", run.platform.as_ref().filter(|platform| !platform.needs_action).map(ToString::to_string)),
         (
             "Schedule: ",
-            run.schedule().filter(|_| run.is_incident()).map(|name| format!("{name}. {SCHEDULE_NOTE}")),
+            if run.is_incident() {
+                run.schedule().map(|name| format!("{name}. {SCHEDULE_NOTE}"))
+            } else {
+                None
+            },
         ),
         ("Category: ", Some(category.clone())),
         ("Duration: ", duration),

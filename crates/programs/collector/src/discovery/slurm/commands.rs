@@ -243,14 +243,14 @@ impl Row<'_> {
         StateReport {
             id: job_id(self.text("JobArrayID")),
             state: if is_queued { State::Waiting } else { state },
-            exit_code: exit_code(state, self.text("exit_code")).filter(|_| !nodes.is_empty()),
+            exit_code: if nodes.is_empty() { None } else { exit_code(state, self.text("exit_code")) },
             attempt: self.number("RestartCnt").unwrap_or(0),
             name: cut(self.text("Name"), MAX_TEXT_BYTES).to_owned(),
             owner: self.text("UserName").to_owned(),
             account: self.text("Account").to_owned(),
             gpus: self.gpus(),
-            start_second: self.text("StartTime").parse().ok().filter(|_| !nodes.is_empty()),
-            end_second: self.text("EndTime").parse().ok().filter(|_| state.is_final()),
+            start_second: if nodes.is_empty() { None } else { self.text("StartTime").parse().ok() },
+            end_second: if state.is_final() { self.text("EndTime").parse().ok() } else { None },
             nodes,
             ..verdict
         }

@@ -265,7 +265,8 @@ fn job_report(job: &Job, now: Timestamp) -> StateReport {
     if let Some((state, condition, end)) = verdict
         && deletion.is_none_or(|time| end <= time)
     {
-        let (reason, message) = (condition.reason.clone(), condition.message.clone());
+        let reason = condition.reason.clone();
+        let message = condition.message.clone();
         StateReport { state, reason, message, end_second: Some(end / SECOND), ..report }
     } else if let Some(time) = deletion {
         cancelled(report, time)

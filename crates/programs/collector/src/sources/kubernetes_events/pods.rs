@@ -126,9 +126,8 @@ fn ended(pod: &Pod, report: StateReport, now: Timestamp) -> StateReport {
     let finish = |exit: &Termination| parse_time(&exit.finished_at);
     // Sidecars are killed after the container that has failed.
     let failures = containers(pod).filter_map(last_exit).filter(|exit| exit.exit_code != 0);
-    let failure = failures
-        .min_by_key(|exit| finish(exit).unwrap_or(Timestamp::MAX))
-        .filter(|_| status.phase == "Failed");
+    let first_failure = failures.min_by_key(|exit| finish(exit).unwrap_or(Timestamp::MAX));
+    let failure = if status.phase == "Failed" { first_failure } else { None };
 
     let exits = status.container_statuses.iter().filter_map(last_exit).chain(failure);
     let transitions =

@@ -229,8 +229,8 @@ impl Tracked {
 /// A final report has the time of the end, so a restarted collector repeats the same entry, or skips it as old. Kubernetes rounds that
 /// time down.
 fn end_timestamp(report: &StateReport) -> Option<Timestamp> {
-    let second = report.end_second.filter(|_| report.state.is_final())?;
-    Some(second.saturating_add(1).saturating_mul(SECOND))
+    let second = report.end_second?;
+    report.state.is_final().then_some(second.saturating_add(1).saturating_mul(SECOND))
 }
 
 /// Returns `report` for an object that was deleted at `time`, before its end.
