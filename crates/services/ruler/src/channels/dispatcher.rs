@@ -154,7 +154,7 @@ impl<'a> Dispatcher<'a> {
     async fn attempt(&self, channel: ChannelId, eligible: Ids) -> Attempt {
         self.drop_duplicates(&channel.tenant);
         let batches = self.next_notifications(&channel, &eligible);
-        let ids: Ids = batches
+        let mut ids: Ids = batches
             .iter()
             .flat_map(|batch| &batch.notifications)
             .map(|notification| notification.id.clone())
@@ -167,7 +167,11 @@ impl<'a> Dispatcher<'a> {
             Ok(notifications) if notifications.is_empty() => {
                 return Attempt { channel, ids: Ids::new(), result: Ok(()) };
             }
-            Ok(notifications) => self.send(&channel, notifications).await,
+            Ok(notifications) => {
+                // A notification that was withdrawn can return with the same ID while this message is on its way.
+                ids = notifications.iter().map(|notification| notification.id.clone()).collect();
+                self.send(&channel, notifications).await
+            }
             Err(failure) => Err(failure),
         };
         self.report(&channel, ids.len(), &result);
