@@ -95,8 +95,8 @@ fn false_alarm(program: &Program, events: &[&Event]) -> Option<String> {
         program.agent_outage.end - program.agent_outage.start > 5 * MINUTE || program.skew < -5 * MINUTE;
 
     // Nor an error that is the last word from one that was fatal.
-    let is_excused =
-        |event: &Event| is_unheard && (event.status == "lost" || program.fate == Fate::RetriesError);
+    let may_be_fatal = program.fate == Fate::RetriesError && (is_unheard || program.is_late(program.end));
+    let is_excused = |event: &Event| may_be_fatal || (is_unheard && event.status == "lost");
 
     let mut alarms = events.iter().filter(|event| event.incident.is_some());
     let wrong = alarms.find(|event| !(is_true(event) || is_excused(event)))?;

@@ -6,7 +6,7 @@ use skald_model::Timestamp;
 use skald_model::time::{MINUTE, SECOND};
 
 use super::check::Event;
-use super::program::{Fate, Program, SCHEDULE, SCHEDULED_FAILURES, Shape};
+use super::program::{Fate, MAX_LATENESS, Program, SCHEDULE, SCHEDULED_FAILURES, Shape};
 use super::receivers::{ALERTMANAGER, DEFAULT, Delivery, LINES, RESTARTS, RUNS, Receivers};
 
 /// The text of the lines that get deleted.
@@ -152,8 +152,10 @@ impl Inbox<'_> {
         }
 
         let Some(incident) = self.program.lasting_incident() else {
-            let is_corrected =
-                own.is_empty() || !with_status("running").is_empty() || !with_status("succeeded").is_empty();
+            let is_corrected = own.is_empty()
+                || !with_status("running").is_empty()
+                || !with_status("succeeded").is_empty()
+                || self.is_summarized(self.program.end);
             let has_gone_on = self.program.fate != Fate::IsCancelled;
             return (has_gone_on && !is_corrected).then(|| Fault::Missing("that it went on".to_owned()));
         };
@@ -213,10 +215,12 @@ impl Inbox<'_> {
             .then(|| Fault::Missing("of its restart".to_owned()))
     }
 
-    /// Returns `true` if the line that was written at the true `time` has arrived late, and a summary covers it.
+    /// Returns `true` if the line that was written at the true `time` has arrived late, or was first read after an outage of that
+    /// length, and a summary covers it.
     fn is_summarized(&self, time: Timestamp) -> bool {
-        self.program.is_late(time)
-            && self.deliveries.iter().any(|delivery| delivery.summarizes(time + self.program.skew))
+        let timestamp = time + self.program.skew;
+        let mut summaries = self.deliveries.iter().filter(|delivery| delivery.summarizes(timestamp));
+        summaries.any(|summary| self.program.is_late(time) || summary.time - time > MAX_LATENESS)
     }
 
     /// Returns the deliveries whose label `name` names the program.

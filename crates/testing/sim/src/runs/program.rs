@@ -10,7 +10,7 @@ use crate::rng;
 
 const HOUR: i64 = 60 * MINUTE;
 /// A line that arrives at most this long after its timestamp is news. A later one is *late*, and may only be summarized.
-const MAX_LATENESS: i64 = 26 * HOUR;
+pub(super) const MAX_LATENESS: i64 = 26 * HOUR;
 /// The long lines of a service. Together they exceed the memory of a query.
 pub(super) const LONG_LINES: usize = 100;
 pub(super) const LONG_LINE_BYTES: usize = 32 << 10;
