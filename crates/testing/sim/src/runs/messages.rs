@@ -112,8 +112,10 @@ impl Inbox<'_> {
                 continue;
             }
 
-            let is_told =
-                told.any(|delivery| delivery.newest_line() >= Some(timestamp)) || self.is_summarized(*time);
+            // A line stands for the earlier ones of its kind.
+            let mut repeats = program.errors.iter().filter(|(later, other)| later >= time && other == text);
+            let is_told = told.any(|delivery| delivery.newest_line() >= Some(timestamp))
+                || repeats.any(|(later, _)| self.is_summarized(*later));
             if !is_told && untold.insert(text) {
                 faults.push(Fault::Missing(format!("of the error {text:?} at {timestamp}")));
             }
