@@ -271,7 +271,9 @@ fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<Sta
 
     let replaced = attempts.extract_if(.., |Attempt { report, last_second, .. }| {
         let end = report.end_second.unwrap_or(*last_second).max(report.start_second.unwrap_or(*last_second));
-        !report.part.is_empty() && report.state.is_final() && Some(end) < last_start
+        // A rank keeps its name when it is started again, and may crash before the last of its peers has started.
+        let can_be_replaced = !report.part.is_empty() && !report.part.starts_with("rank ");
+        can_be_replaced && report.state.is_final() && Some(end) < last_start
     });
     replaced.map(|attempt| attempt.report).collect()
 }
@@ -456,6 +458,14 @@ mod tests {
         let job = Job::new([(time, replaced), running("b", "n2", 0), running("c", "n3", 20)]).unwrap();
         assert_eq!(Vec::from_iter(job.nodes()), ["n2", "n3"]);
         assert_eq!(job.latest().state, State::Running);
+    }
+
+    #[test]
+    fn rank_that_starts_late_replaces_no_other() {
+        let (time, first) = running("rank 0", "n1", 0);
+        let crashed = StateReport { state: State::Failed, end_second: Some(1), ..first };
+        let job = Job::new([(time, crashed), running("rank 1", "n2", 2)]).unwrap();
+        assert_eq!(job.latest().state, State::Failed);
     }
 
     #[test]

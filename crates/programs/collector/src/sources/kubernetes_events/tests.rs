@@ -154,6 +154,8 @@ fn pod_has_the_reason_of_its_exit() {
 fn crash_beside_a_container_that_goes_on_needs_action() {
     let mut pod = objects::<Pod>(&recording!("oom"), "Pod").pop().unwrap();
     "Running".clone_into(&mut pod.status.phase);
+    pod.spec.containers = from_value(json!([{"name": "main"}, {"name": "proxy"}])).unwrap();
+    "main".clone_into(&mut pod.status.container_statuses[0].name);
     pod.status
         .container_statuses
         .push(from_value(json!({"name": "proxy", "state": {"running": {}}})).unwrap());
