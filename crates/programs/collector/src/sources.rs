@@ -8,3 +8,7 @@ pub(crate) mod kubernetes_events;
 pub(crate) mod push;
 pub(crate) mod stdin;
 pub(crate) mod syslog;
+
+/// If a platform never gives up on a container, a crash after this many restarts is a failure. That applies to a pod outside a Job, and to
+/// Docker's policy `on-failure` without a maximum.
+const MAX_RESTARTS: u32 = 2;

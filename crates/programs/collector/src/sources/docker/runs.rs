@@ -10,6 +10,7 @@ use skald_model::{Timestamp, rfc3339};
 
 use super::MAX_CONTAINERS;
 use super::containers::{Container, Details, Event};
+use crate::sources::MAX_RESTARTS;
 
 /// With `true` or `false`, this label of a container says whether it is a run.
 const RUN_LABEL: &str = "skald.run";
@@ -20,8 +21,6 @@ const SHORT_ID_LENGTH: usize = 12;
 const STOP_SIGNALS: [&str; 4] = ["2", "3", "9", "15"];
 /// A container that runs this long after such a signal has ignored it.
 const MAX_STOP_DURATION: Duration = Duration::from_mins(10);
-/// If Docker never gives up on a container, a crash after this many restarts is a failure.
-const MAX_RESTARTS: u32 = 2;
 const EXIT_BY_CTRL_C: i32 = 128 + 2;
 const EXITS_BY_STOP: [i32; 2] = [128 + 9, 128 + 15];
 

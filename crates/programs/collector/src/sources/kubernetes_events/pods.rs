@@ -11,6 +11,7 @@ use skald_model::time::{SECOND, TimestampExt as _};
 use super::lines::event_timestamp;
 use super::reports::{Cause, Observation, cancelled, parse_time};
 use crate::kubernetes::objects::{Condition, ContainerStatus, Event, Pod, Termination};
+use crate::sources::MAX_RESTARTS;
 
 pub(super) const PLATFORM: &str = "Kubernetes";
 
@@ -30,8 +31,6 @@ const STARTING_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 const EVENT_REASONS: [&str; 2] = ["FailedMount", "FailedCreatePodSandBox"];
 /// A pull that has not failed after this long is taken to be under way.
 const PULL_TIMEOUT: Duration = Duration::from_secs(45);
-/// Only a Job is sure to give up on a container. In other pods, a crash after this many restarts is a failure.
-const MAX_RESTARTS: u32 = 2;
 /// The scheduler's words for what passes by itself, although preemption does not help.
 const PASSING_OBSTACLES: [&str; 6] =
     ["not-ready", "unreachable", "-pressure", "were unschedulable", "allocate all claims", "pod affinity"];
