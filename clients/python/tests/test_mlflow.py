@@ -30,8 +30,15 @@ def test_link_logs_tags_run():
     tags = mlflow.get_run(run.info.run_id).data.tags
     assert tags["logs"] == link and tags["mlflow.note.content"] == f"A forest.\n\n[Logs of this run]({link})"
     parameters = urllib.parse.parse_qs(urllib.parse.urlsplit(link).query)
-    assert parameters["query"] == [f'{{app="mlflow"}} |= "{run.info.run_id}"']
+    assert (parameters["tab"], parameters["run"], parameters["query"]) == (["runs"], [run.info.run_id], ['{app="mlflow"}'])
     assert parameters["from"] == [f"{run.info.start_time}000000"]
+
+
+def test_link_logs_logs_the_address_of_the_run(caplog, monkeypatch):
+    with mlflow.start_run(run_name="forest") as run, monkeypatch.context() as patch:
+        patch.setattr(mlflow, "get_tracking_uri", lambda: "https://ada:secret@example.com/mlflow/")
+        skald.mlflow.link_logs("http://skald:3100")
+    assert f"View run forest at: https://example.com/mlflow/#/experiments/{run.info.experiment_id}/runs/{run.info.run_id}" in caplog.messages
 
 
 def test_link_logs_requires_active_run():

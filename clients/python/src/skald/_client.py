@@ -147,7 +147,7 @@ class Client:
     def diagnose(
         self, run: str, query: str = "", *, since: Duration = "7d", start: Time | None = None, end: Time | None = None, by: str | None = None
     ) -> Diagnosis:
-        """Explains how the run with the ID `run` ended."""
+        """Explains how the run with the ID or alias `run` ended."""
         return Diagnosis(self._json("/api/v1/runs/diagnosis", {**self._selection(query, since, start, end), "run": run, "by": by}))
 
     def curves(

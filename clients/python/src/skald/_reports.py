@@ -34,8 +34,13 @@ class Diagnosis:
         self.response = response
         self.id: str = response["id"]
         self.status: str = response["status"]
-        #: What the platform says, with its `reason`, `message`, `schedule` and `links`. `None` if the status is inferred from the log.
+        #: What the platform says, with its `reason`, `message` and `schedule`. `None` if the status is inferred from the log.
         self.platform: dict[str, Any] | None = response.get("platform")
+        #: Its IDs and names in other tools, and by the name of the tool, its pages there. They may come from its own lines.
+        self.aliases: list[str] = response.get("aliases", [])
+        self.links: dict[str, str] = response.get("links", {})
+        #: The tasks of a DAG run, each with its `name`, `cause`, `query` and `tries`.
+        self.tasks: list[dict[str, Any]] = response.get("tasks", [])
         self.category: str | None = response["category"]
         self.cause: str = response["cause"]
         #: How sure the cause is: `high`, `medium` or `low`.
@@ -64,13 +69,16 @@ class Diagnosis:
         workers = [[worker[name] for name in names] for worker in self.response["workers"]]
         if len(workers) > 1:
             parts.append(_html_table(names, workers))
+        if self.tasks:
+            tasks = [[task["name"], ", ".join(each["status"] for each in task["tries"]), task["cause"]] for task in self.tasks]
+            parts.append(_html_table(["task", "tries", "cause"], tasks))
         return CONTAINER.format("".join(parts))
 
     def _next_step(self) -> list[str]:
         lines = [f"Verdict: {self.verdict.replace('_', ' ')}. {self.advice} {self.response['link']}".strip()] if self.verdict else []
         if seen := self.response.get("seen"):
             lines.append(f"Seen {seen['times']} times, first on {seen['first'][:10]}.")
-        return lines
+        return lines + [f"{tool}: {url}" for tool, url in self.links.items()]
 
     def _title(self) -> str:
         category = f" ({self.category.replace('_', ' ')})" if self.category else ""

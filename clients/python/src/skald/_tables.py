@@ -18,6 +18,7 @@ RUN_SCHEMA = pa.schema({
     "owner": pa.string(), "account": pa.string(), "job_name": pa.string(), "gpus": pa.int64(), "gpu_hours": pa.float64(),
     "lost_gpu_hours": pa.float64(), "hung_gpu_hours": pa.float64(), "failed_nodes": pa.list_(pa.string()),
     "verdict": pa.string(), "advice": pa.string(), "link": pa.string(),
+    "task": pa.string(), "aliases": pa.list_(pa.string()), "links": pa.map_(pa.string(), pa.string()),
     "platform": pa.struct({
         "name": pa.string(), "id": pa.string(), "state": pa.string(), "reason": pa.string(), "message": pa.string(), "exit_code": pa.int64(),
         "needs_action": pa.bool_(), "schedule": pa.string(),
