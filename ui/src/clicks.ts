@@ -1,6 +1,5 @@
 /** The fields of an expanded line, and the queries that clicking them builds. Each query finds the line again. */
 
-import { accessFields } from './access'
 import type { Entry, Labels } from './api'
 import { type Pair, parseEntry, textPairs } from './line'
 import { appendStage, approximate, escapeRegExp, filterBy, quote, transformingStages } from './logql'
@@ -37,19 +36,17 @@ export function entryFields(entry: Entry, search: Search): Record<'parsed' | 'me
   const inText = textPairs(entry).map(({ key, name, value, source }): EntryField => {
     const filter = (exclude: boolean) =>
       narrowByTerm(search, { name: key, value, exclude, isLabel: false }) ??
-      appendStage(query, `${exclude ? '!' : '|'}= ${quote(source)}`)
-    return { key, name, value, parser: 'logfmt', filter }
-  })
-  const ofRequest = accessFields(entry.line).map(([name, value]): EntryField => {
-    const filter = (exclude: boolean) => narrow(search, { name, value, exclude, isLabel: false, parser: 'regexp' })
-    return { key: name, name, value, parser: 'regexp', filter }
+      (source && entry.line.includes(source)
+        ? appendStage(query, `${exclude ? '!' : '|'}= ${quote(source)}`)
+        : filterBy(query, { name, value, exclude, isLabel: false, parser: 'field' }))
+    return { key, name, value, parser: 'field', filter }
   })
   // The query's parsers add the line's pairs to the metadata. List those once.
   const listed = new Set(
     transformingStages(query).length ? parsed.map(({ name, value }) => `${name}=${value}`) : [],
   )
   const metadata = fromLabels(entry.fields, false).filter(({ name, value }) => !listed.has(`${name}=${value}`))
-  return { parsed: [...parsed, ...ofRequest, ...inText], metadata, labels: fromLabels(entry.stream, true) }
+  return { parsed: [...parsed, ...inText], metadata, labels: fromLabels(entry.stream, true) }
 }
 
 /** Uses a label filter if the label is certain to have the pair's value, and otherwise a line filter. */

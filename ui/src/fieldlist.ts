@@ -18,12 +18,15 @@ export interface FieldInfo {
   parser?: string
   /** Set for a numeric field. */
   unit?: Unit
+  isInteger?: boolean
   /** True if `name` differs from the key in the line by more than separators. */
   isRenamed?: boolean
 }
 
 /** Listed first, in this order. */
 export const PREFERRED_LABELS = ['app', 'service_name', 'job', 'namespace', 'container', 'filename']
+/** The first that finds a field counts. Within prose, `logfmt` may misread a value that `field` reads. */
+const PARSERS = ['json', 'field', 'logfmt']
 const UNITS: Record<string, Unit> = { int: 'number', float: 'number', duration: 'duration', bytes: 'bytes' }
 
 const rank = (name: string) => PREFERRED_LABELS.indexOf(name) + 1 || 99
@@ -48,9 +51,7 @@ async function loadFields(): Promise<FieldInfo[]> {
 
   const slots = slotNames(view.value.query)
   const names = new Set(merged.map(({ name }) => name))
-  // The logfmt parser also takes a URL before a `=` for a key.
-  const isOdd = ({ label }: api.DetectedField) => Number(label.length > 40 || label.includes('___'))
-  for (const { label, cardinality, parsers, type, jsonPath } of fields.toSorted((a, b) => isOdd(a) - isOdd(b))) {
+  for (const { label, cardinality, parsers, type, jsonPath } of fields) {
     const isRenamed = jsonPath?.some((key) => /[^\w.-]/.test(key))
     // Skip `level`: `detected_level` has the same information in normalized form.
     if (!names.has(label) && label !== 'level')
@@ -58,8 +59,11 @@ async function loadFields(): Promise<FieldInfo[]> {
         name: label,
         cardinality,
         isLabel: false,
-        parser: slots.includes(label) ? undefined : parsers?.toSorted().join('+') || undefined,
+        parser: slots.includes(label)
+          ? undefined
+          : PARSERS.filter((name) => parsers?.includes(name)).join('+') || undefined,
         unit: UNITS[type],
+        isInteger: type === 'int',
         isRenamed,
       })
   }
@@ -77,8 +81,9 @@ export function currentFields(): Promise<FieldInfo[]> {
 /** Returns the fields of the previous search until those of the current one are known. */
 export const useFields = () => useLoad(currentFields, [query.value, view.value.range]).value
 
-/** Returns true for a number that measures something, as opposed to a code or an ID. */
-export const isMeasurement = ({ name, unit, cardinality }: FieldInfo) =>
+/** Returns true for a number that measures something, as opposed to a code, an ID or a point in time. */
+export const isMeasurement = ({ name, unit, cardinality, isInteger }: FieldInfo) =>
   !!unit &&
   (unit !== 'number' || cardinality > 10) &&
-  !/((^|_)(id|pid|port|code|status|line|ts|time(stamp)?)|Id|ID)$/.test(name)
+  !(isInteger && /(^|_)time$/.test(name)) &&
+  !/((^|_)(id|pid|port|code|status|line|ts|timestamp)|Id|ID)$/.test(name)

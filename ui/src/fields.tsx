@@ -35,7 +35,9 @@ export function Fields() {
 
   /** A field whose name collides with a label has an `_extracted` suffix, but its column does not. */
   const hasFieldColumn = ({ name, parser }: FieldInfo) =>
-    !!parser && (coverage?.[name.replace(/(_extracted)+$/, '')] ?? 0) >= MIN_COLUMN_COVERAGE
+    !!parser &&
+    !parser.includes('field') &&
+    (coverage?.[name.replace(/(_extracted)+$/, '')] ?? 0) >= MIN_COLUMN_COVERAGE
   const matching = (allFields ?? []).filter(({ name }) =>
     name.toLowerCase().includes(nameFilter.value.toLowerCase()),
   )

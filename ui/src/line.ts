@@ -1,8 +1,8 @@
 /** Parses JSON and logfmt lines into a message and key-value pairs for display. */
 
-import { accessFields } from './access'
 import type { Entry, Labels } from './api'
 import { type Level, parseLevel } from './logql'
+import { textFields } from './textfields'
 
 export interface Pair {
   /** The key as written. The keys of nested objects are joined with dots. */
@@ -221,30 +221,15 @@ export function fieldValue(entry: Entry, name: string): string {
     entry.stream[name] ??
     entry.fields[name] ??
     parseEntry(entry).pairs.find((pair) => pair.name === name)?.value ??
-    accessFields(entry.line).find(([field]) => field === name)?.[1] ??
-    findInText(entry, name)
+    textFields(entry.line).find((field) => field.name === name)?.value ??
+    ''
   )
 }
 
-const TEXT_PAIR =
-  /(?<![\w./?&=-])([A-Za-z][\w.-]{0,60})=(?:"([^"\\]+)"|([^\s,;&|()[\]{}<>"'\\]*[^\s,;&|()[\]{}<>"'\\.:!]))/g
-const MAX_TEXT_PAIRS = 50
-
-/** Returns the `key=value` pairs within a line that is not structured as a whole, such as one of klog. */
-export function textPairs(entry: Entry): Pair[] {
-  if (parseEntry(entry).parser || entry.line.length > MAX_PARSED_LENGTH) return []
-  return [...entry.line.matchAll(TEXT_PAIR)].slice(0, MAX_TEXT_PAIRS).map(([source, key, quoted, bare]) => {
-    return { key, name: labelName([key]), value: quoted ?? bare, source, isExtracted: false }
-  })
-}
-
-/** Finds `name=value` or `name: value` in a line that is not structured as a whole, as a search does. */
-function findInText(entry: Entry, name: string): string {
-  if (parseEntry(entry).parser || !/^\w+$/.test(name)) return ''
-  const pair = new RegExp(
-    `(?<!\\w)${name.replaceAll('_', '[_.-]')}["']? ?[=:] ?(?:"([^"]*)"|'([^']*)'|([^\\s,;)}\\]]+))`,
-  )
-  return entry.line.match(pair)?.slice(1).find(Boolean) ?? ''
+/** Returns the fields in the text of a line, which for JSON and logfmt is the message. */
+export function textPairs(entry: Entry) {
+  const { parser, message } = parseEntry(entry)
+  return textFields(parser ? message : entry.line)
 }
 
 const SOURCE_LABELS = [

@@ -1,6 +1,5 @@
 /** Parses and edits LogQL queries. Every filter control works by rewriting the query text. */
 
-import { accessStage } from './access'
 import { signal } from '@preact/signals'
 import { KEYWORD, scanQuery } from './stages'
 
@@ -108,7 +107,7 @@ export function parseQuery(query: string): ParsedQuery {
   for (const { from, to } of stages) {
     const stage = query.slice(from, to)
     const text = stage.replace(/^\|(?![=~>])\s*/, '')
-    if (KEYWORD.test(text.match(/^\w*/)![0]))
+    if (KEYWORD.test(text.match(/^\w*/)![0]) || /^field\s*\(/i.test(text))
       filters.push({ kind: 'stage', text, description: 'stage', value: text, from, to })
     else filters.push({ kind: text === stage ? 'text' : 'field', text, ...describeFilter(text), from, to })
   }
@@ -176,10 +175,10 @@ export function approximate(value: string): string | undefined {
 export function exposeField(query: string, name: string, parser?: string): { query: string; label: string } {
   const stages = transformingStages(query)
   const lastChange = stages
-    .map((stage) => !/^(json|logfmt|regexp|pattern|label_format)\b/.test(stage))
+    .map((stage) => !/^(json|logfmt|regexp|pattern|field|label_format)\b/.test(stage))
     .lastIndexOf(true)
   for (const kind of parser ? parser.split('+') : []) {
-    const parse = kind === 'regexp' ? accessStage(name) : kind
+    const parse = kind === 'json' || kind === 'logfmt' ? kind : `field(${quote(name)})`
     if (stages.lastIndexOf(parse.toLowerCase()) <= lastChange) query = appendStage(query, `| ${parse}`)
   }
   if (!KEYWORD.test(name)) return { query, label: name }

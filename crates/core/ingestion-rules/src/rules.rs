@@ -136,7 +136,9 @@ impl Rule {
 fn only_selects(stage: &Stage) -> bool {
     match stage {
         Stage::LineFilter(_) | Stage::LabelFilter(_) => true,
-        Stage::Json(_) | Stage::Logfmt { .. } | Stage::Regexp(_) | Stage::Pattern(_) => true,
+        Stage::Json(_) | Stage::Logfmt { .. } | Stage::Regexp(_) | Stage::Pattern(_) | Stage::Field(_) => {
+            true
+        }
         Stage::LineFormat(_) | Stage::Unpack | Stage::Decolorize => false,
         Stage::LabelFormat(_) | Stage::Drop(_) | Stage::Keep(_) => false,
     }

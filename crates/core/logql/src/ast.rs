@@ -69,6 +69,8 @@ pub enum Stage {
     Regexp(String),
     /// `| pattern "…"`.
     Pattern(String),
+    /// `| field("…")`, which extracts the [field in the text](skald_records::text_fields) that has this name.
+    Field(String),
     /// `| unpack`.
     Unpack,
     /// `| level="error" and …`.

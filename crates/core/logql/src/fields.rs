@@ -1,9 +1,9 @@
 //! Field detection for Loki's `detected_fields` and `detected_field/{name}/values` endpoints.
 //!
 //! A field is a structured metadata pair, a label produced by the query's pipeline, or a label that `json`
-//! extracts from the line. Lines that are not JSON fall back to `logfmt`, unless they are from an access log.
-//! Fields are named as those parsers
-//! would name them. Cardinality is counted with 64-bit hashes, so it is exact except for hash collisions.
+//! extracts from the line. Lines that are not JSON fall back to `logfmt`. Unless the dialect is Loki's, [`text_fields`] adds what a
+//! search finds in the text, and alone decides about a line that does not begin with a pair. Fields are named as
+//! those parsers would name them. Cardinality is counted with 64-bit hashes, so it is exact except for hash collisions.
 //! Detection stops early once the [current](Cancellation::current) work is cancelled.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +12,11 @@ use std::sync::Arc;
 use rustc_hash::FxHashSet;
 use skald_model::limits::Dialect;
 use skald_model::{Cancellation, EntryLabels, LabelsRef, LogEntry};
-use skald_records::access::Request;
+use skald_records::text_fields;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ast::Stage;
-use crate::pipeline::{DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, Pipeline, PipelineTask, json_paths};
+use crate::pipeline::{DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, Pipeline, PipelineTask, json_paths, sanitize};
 use crate::units;
 
 /// Maximum total size of the names of the fields, and of the values returned for one field.
@@ -129,7 +129,7 @@ pub fn values(entries: &[LogEntry], name: &str, limit: usize, dialect: Dialect) 
 
 const JSON: &str = "json";
 const LOGFMT: &str = "logfmt";
-const REGEXP: &str = "regexp";
+const FIELD: &str = "field";
 
 /// The fields detected so far.
 struct Detector {
@@ -244,18 +244,9 @@ impl FieldExtractor {
             visit(name, value, None);
         }
 
-        let request = if self.dialect == Dialect::Loki { None } else { Request::parse(&entry.line) };
-        for (name, value) in
-            request.iter().flat_map(Request::fields).filter(|(name, _)| stream.get(name).is_none())
-        {
-            visit(name, &String::from_utf8_lossy(value), Some(REGEXP));
-        }
-
         let from_json = run_parser(&mut self.json, entry);
         let parser = if from_json.is_some() { JSON } else { LOGFMT };
-        // In an access log, `logfmt` finds only scraps of URLs.
-        let from_line =
-            from_json.or_else(|| if request.is_some() { None } else { run_parser(&mut self.logfmt, entry) });
+        let from_line = from_json.or_else(|| run_parser(&mut self.logfmt, entry));
         let line_labels = from_line.as_ref().map_or(LabelsRef::EMPTY, |labels| labels.parsed.as_ref());
 
         let is_field =
@@ -263,12 +254,34 @@ impl FieldExtractor {
         for (name, value) in parsed.iter().filter(is_field) {
             visit(name, value, Some(parser));
         }
+
+        // In other lines, `logfmt` also takes scraps of URLs and prose for keys.
+        let is_structured = self.dialect == Dialect::Loki || parser == JSON || begins_with_pair(&entry.line);
         for (name, value) in line_labels.iter().filter(is_field) {
-            if stream.get(name).is_none() {
+            if is_structured && stream.get(name).is_none() {
                 visit(name, value, Some(parser));
             }
         }
+        if self.dialect == Dialect::Loki {
+            return;
+        }
+
+        let mut seen = FxHashSet::default();
+        for (key, value) in text_fields::read(&entry.line) {
+            let name = sanitize(key);
+            let value = String::from_utf8_lossy(value);
+            let extracted = line_labels.get(&name);
+            let is_known = stream.get(&name).is_some() || (is_structured && extracted.is_some());
+            if !is_known && seen.insert(name.to_ascii_lowercase()) {
+                // `logfmt` is preferred where it agrees, because it can read field columns, and Grafana knows it.
+                visit(&name, &value, Some(if extracted == Some(&value) { LOGFMT } else { FIELD }));
+            }
+        }
     }
+}
+
+fn begins_with_pair(line: &[u8]) -> bool {
+    line.iter().find(|byte| byte.is_ascii_whitespace() || b"=:?\"[".contains(byte)) == Some(&b'=')
 }
 
 fn parser_task(stage: Stage) -> PipelineTask {
@@ -371,6 +384,33 @@ mod tests {
             )),
             expected
         );
+    }
+
+    #[test]
+    fn adds_the_fields_in_the_text_unless_the_dialect_is_lokis() {
+        let stored: [StoredEntry<'_>; 2] =
+            [("p", &[], "GET /a?b=c took: 5ms n=1"), ("p", &[], r#"{"log":"user=eve"}"#)];
+        let entries = run_query(SELECTOR, &stored);
+        let dialect = skald_model::Limits::default().behavior.dialect;
+        assert_eq!(
+            format_fields(&detect(&entries, 9, dialect)),
+            [
+                "log string 1 [json] log",
+                "n int 1 [logfmt] ",
+                "took duration 1 [field] ",
+                "user string 1 [field] "
+            ]
+        );
+        assert!(detect(&entries, 9, Dialect::Loki).iter().all(|field| !field.parsers.contains(&FIELD)));
+    }
+
+    #[test]
+    fn the_stage_extracts_one_field() {
+        let entries = run_query(r#"{app="a"} | field("a.b") != "x""#, &[("p", &[], "n=1 A-B: 2, a_b=3")]);
+        assert_eq!(entries[0].labels.parsed, Labels::from_pairs([("a_b", "2")]));
+        for stage in [r#"field("a=1")"#, r#"field("")"#, r#"line("a")"#] {
+            assert!(crate::parse(&format!("{SELECTOR} | {stage}")).is_err(), "{stage}");
+        }
     }
 
     #[test]

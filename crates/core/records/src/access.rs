@@ -1,4 +1,5 @@
-//! Reads the access logs of web servers: the common and the combined format, and that of ingress-nginx, which extends them.
+//! Reads the access logs of web servers: the common and the combined format, that of ingress-nginx, which extends them,
+//! and any line with a quoted request and its status, as uvicorn and OpenStack write it.
 //!
 //! Each value is a part of the stored line, also within an envelope, so the indexes of lines can look it up.
 //!
@@ -10,7 +11,14 @@
 //! assert_eq!([request.get("path"), request.get("status")], [Some(&b"/a"[..]), Some(b"404")]);
 //! ```
 
-use memchr::{memchr, memchr_iter, memrchr};
+use std::net::IpAddr;
+
+use memchr::{memchr, memchr_iter, memmem, memrchr};
+
+/// What follows the target of a request.
+const PROTOCOL: &[u8] = b" HTTP/";
+/// The length of the longest IPv6 address.
+const MAX_ADDRESS_BYTES: usize = 45;
 
 /// The names of the fields, in the order of the line.
 pub const FIELDS: [&str; 19] = [
@@ -64,29 +72,47 @@ pub fn field_name(name: &str) -> Option<&'static str> {
     alias.map(|(field, _)| *field).or_else(|| FIELDS.into_iter().find(|field| *field == name))
 }
 
-/// Returns `false` if `text` is no line of an access log. It looks at no letter or digit, so it also applies to line templates.
+/// Returns `false` if `text` is no line of an access log. It looks at no digit, so it also applies to line templates.
 pub fn may_be_request(text: &[u8]) -> bool {
-    time_end(text).is_some()
+    time_end(text).is_some() || memmem::find(text, PROTOCOL).is_some()
 }
 
 fn time_end(line: &[u8]) -> Option<usize> {
     memchr_iter(b']', line).find(|end| matches!(line[end + 1..], [b' ', b'"', ..] | [b' ', b'\\', b'"', ..]))
 }
 
+/// Returns the IP address at the end of `text`, without the port that uvicorn appends.
+fn trailing_address(text: &[u8]) -> Option<&[u8]> {
+    let text = match text.strip_suffix(b" - ") {
+        Some(with_port) => &with_port[..memrchr(b':', with_port)?],
+        None => text.trim_ascii_end(),
+    };
+    let is_start = |start: &usize| !text[..*start].last().is_some_and(u8::is_ascii_alphanumeric);
+    let starts = (text.len().saturating_sub(MAX_ADDRESS_BYTES)..text.len()).filter(is_start);
+    starts
+        .map(|start| &text[start..])
+        .find(|end| str::from_utf8(end).is_ok_and(|end| end.parse::<IpAddr>().is_ok()))
+}
+
+/// Skips color codes, which an envelope may have escaped.
+fn skip_colors(mut text: &[u8]) -> &[u8] {
+    while let Some(code) = text.strip_prefix(b"\x1b[").or_else(|| text.strip_prefix(br"\u001b[")) {
+        text = &code[memchr(b'm', code).map_or(code.len(), |end| end + 1)..];
+    }
+    text
+}
+
+/// Splits `text` at a space, a quote, an escape or a color code.
+fn split_word(text: &[u8]) -> (&[u8], &[u8]) {
+    text.split_at(text.iter().take_while(|byte| !b" \"\\\r\n\x1b".contains(byte)).count())
+}
+
 impl<'l> Request<'l> {
     /// Returns `None` if `line` is not from an access log.
     pub fn parse(line: &'l [u8]) -> Option<Self> {
-        let end = time_end(line)?;
-        let start = memrchr(b'[', &line[..end])?;
-        if !matches!(line[start + 1..end], [b'0'..=b'3', b'0'..=b'9', b'/' | b'\\', ..]) {
-            return None;
-        }
-
-        let rest = &line[end + "] ".len()..];
-        let mut request =
-            Self { values: [&[]; FIELDS.len()], count: 0, rest, quote: &rest[..=memchr(b'"', rest)?] };
-        request.read_client(&line[..start]);
-        request.read_common()?;
+        let mut request = Self { values: [&[]; FIELDS.len()], count: 0, rest: line, quote: &[] };
+        let request_line = request.after_time().or_else(|| request.around_protocol())?;
+        request.read_common(request_line)?;
         request.read_extensions();
         Some(request)
     }
@@ -101,31 +127,58 @@ impl<'l> Request<'l> {
         FIELDS.into_iter().zip(self.values).filter(|(_, value)| !matches!(value, [] | [b'-']))
     }
 
-    fn read_client(&mut self, before_time: &'l [u8]) {
-        let mut words = before_time.trim_ascii_end().rsplit(|byte| b" \"".contains(byte));
+    /// Reads the client of the common format, and returns the request line. A client may send anything in place of that.
+    fn after_time(&mut self) -> Option<&'l [u8]> {
+        let line = self.rest;
+        let end = time_end(line)?;
+        let start = memrchr(b'[', &line[..end])?;
+        if !matches!(line[start + 1..end], [b'0'..=b'3', b'0'..=b'9', b'/' | b'\\', ..]) {
+            return None;
+        }
+
+        let mut words = line[..start].trim_ascii_end().rsplit(|byte| b" \"".contains(byte));
         let user = words.next();
         let address = words
             .nth(1)
             .filter(|word| word.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.:-".contains(byte)));
+        self.rest = &line[end + "] ".len()..];
+        self.quote = &self.rest[..=memchr(b'"', self.rest)?];
+        let request_line = self.quoted()?;
         self.push(address.unwrap_or_default());
         self.push(address.and(user).unwrap_or_default());
+        Some(request_line)
     }
 
-    fn read_common(&mut self) -> Option<()> {
-        // A client may send anything in place of a request.
-        let line = self.quoted()?;
-        let mut words = line.splitn(3, |byte| *byte == b' ');
+    /// Reads the client of any other format, and returns the request line. Its target may have quotes, but no space.
+    fn around_protocol(&mut self) -> Option<&'l [u8]> {
+        let line = self.rest;
+        let protocol = memmem::find(line, PROTOCOL)?;
+        let open = memrchr(b'"', &line[..memrchr(b' ', &line[..protocol])?])?;
+        let close = protocol + memchr(b'"', &line[protocol..])?;
+        let before = line[..open].strip_suffix(b"\\").unwrap_or(&line[..open]);
+
+        self.quote = &line[before.len()..=open];
+        self.rest = &line[close + 1..];
+        self.push(trailing_address(before).unwrap_or_default());
+        self.push(&[]);
+        Some(&line[open + 1..close])
+    }
+
+    fn read_common(&mut self, request_line: &'l [u8]) -> Option<()> {
+        let mut words = skip_colors(request_line).splitn(3, |byte| *byte == b' ');
         let method = words.next().filter(|method| method.iter().all(u8::is_ascii_uppercase));
         let mut target = words.next().unwrap_or_default().splitn(2, |byte| *byte == b'?');
-        for value in [method, target.next(), target.next(), words.next()] {
+        let protocol = words.next().map(|protocol| split_word(protocol).0);
+        for value in [method, target.next(), target.next(), protocol] {
             self.push(method.and(value).unwrap_or_default());
         }
 
+        self.rest = self.rest.strip_prefix(b" status:").unwrap_or(self.rest);
         let status =
             self.word().filter(|status| status.len() == 3 && status.iter().all(u8::is_ascii_digit))?;
         self.push(status);
-        let bytes = self.word().unwrap_or_default();
-        self.push(bytes);
+        let bytes = self.word().filter(|bytes| bytes.iter().all(u8::is_ascii_digit));
+        self.push(bytes.unwrap_or_default());
         Some(())
     }
 
@@ -153,8 +206,7 @@ impl<'l> Request<'l> {
     }
 
     fn word(&mut self) -> Option<&'l [u8]> {
-        let text = self.rest.strip_prefix(b" ")?;
-        let (word, rest) = text.split_at(text.iter().take_while(|byte| !b" \"\\\r\n".contains(byte)).count());
+        let (word, rest) = split_word(skip_colors(self.rest.strip_prefix(b" ")?));
         self.rest = rest;
         Some(word)
     }

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! [`Record::read`] takes all of that apart, and a [`Joiner`] finds the lines that belong together. Code that runs for each
-//! entry asks only for the part that it needs: the [`level`], the [time](line_time), the [`rank`] or the fields of an [`access`] log.
+//! entry asks only for the part that it needs: the [`level`], the [time](line_time), the [`rank`] or the [fields in its text](text_fields).
 //! The [`origin`] of an entry is in its labels and its structured metadata.
 //!
 //! Formats are rows of data in `headers.txt` and `traces.txt`, each with an example that is tested. The crate does no I/O,
@@ -48,6 +48,7 @@ pub mod signature;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod text_fields;
 pub mod trace;
 
 pub use exception::{Exception, Frame};

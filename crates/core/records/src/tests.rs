@@ -204,30 +204,20 @@ fn a_file_has_one_order_of_dates() {
     }
 }
 
+/// The browser tests check the same lines against searches and the web UI.
 #[test]
-fn the_web_ui_reads_access_logs_alike() {
-    let source = include_str!("../../../../ui/src/access.ts");
-    let parts = source.lines().filter_map(|line| line.split_once("String.raw`")?.1.strip_suffix("`,"));
-    let pattern = parts.map(str::to_owned).rev().reduce(|rest, part| format!("{part}(?:{rest})?")).unwrap();
-    let regex = regex::bytes::Regex::new(&pattern).unwrap();
+fn reads_the_fields_in_the_text() {
+    let mut rows = include_str!("tests/text_fields.txt").lines().filter(|row| !row.starts_with('#'));
+    while let Some(line) = rows.next() {
+        let line = line.replace('␛', "\x1b");
+        let fields = crate::text_fields::read(line.as_bytes());
+        let found = fields.map(|(name, value)| format!(" {name}={}", String::from_utf8_lossy(value)));
+        assert_eq!(format!(">{}", String::from_iter(found)), rows.next().unwrap(), "{line}");
 
-    for (rest, count) in [
-        (r#""GET /a?b=1 HTTP/1.1" 404 -"#, 7),
-        (r#""-" 400 0 "-" "-""#, 4),
-        (
-            r#""PUT / HTTP/2.0" 502 7 "http://a/" "b (c)" 91 0.5 [web-80] [] 10.0.0.1:80, 10.0.0.2:80 0, 7 0.1, 0.4 504, 502 ab12"#,
-            17,
-        ),
-    ] {
-        let bare = format!("::1 - eve [02/Jan/2027:03:04:05 +0000] {rest}");
-        for line in [json!({ "log": bare }).to_string(), bare] {
-            let found = regex.captures(line.as_bytes()).unwrap();
-            let groups =
-                regex.capture_names().flatten().filter_map(|name| Some((name, found.name(name)?.as_bytes())));
-            let expected: Vec<_> = groups.filter(|(_, value)| !value.is_empty()).collect();
-            assert_eq!(Vec::from_iter(Request::parse(line.as_bytes()).unwrap().fields()), expected, "{line}");
-            assert_eq!(expected.len(), count);
-        }
+        let wrapped = json!({ "log": line }).to_string();
+        let [bare, wrapped] =
+            [&line, &wrapped].map(|line| Some(Vec::from_iter(Request::parse(line.as_bytes())?.fields())));
+        assert!(bare == wrapped || line.contains(r#"?q=""#), "{line}");
     }
 }
 
@@ -250,6 +240,7 @@ fn survives_repetition() {
     ] {
         let text = unit.repeat((256 << 10) / unit.len());
         assert!(read(&text).signature().len() < MAX_RECORD_BYTES);
+        assert!(crate::text_fields::read(text.as_bytes()).count() <= 256);
         assert_eq!(join(&text).join("\n"), text.trim_end_matches('\n'));
     }
 }

@@ -268,7 +268,8 @@ impl Generator {
             metadata.push(("exception_message", std::mem::replace(&mut line, "failed".to_owned())));
         } else if self.chance(2) {
             line = format!(
-                r#"::1 - - [02/Jan/2027:03:04:05 +0000] "GET / HTTP/1.1" {} 404"#,
+                r#"{} "GET / HTTP/1.1" {} 404"#,
+                self.pick(&["::1 - - [02/Jan/2027:03:04:05 +0000]", "INFO:     ::1:47974 -"]),
                 self.pick(&[200, 404, 503])
             );
         }

@@ -186,7 +186,11 @@ fn prefers_label(choice: &Choice<'_>) -> bool {
 
 /// Returns `name`, and the names that other tools mean by it.
 fn names(name: &str) -> Vec<String> {
-    let alias = if name == "service" { Some("service_name") } else { name.strip_prefix('@') };
+    let alias = match name {
+        "service" => Some("service_name"),
+        "status" => Some("status_code"),
+        _ => name.strip_prefix('@'),
+    };
     let is_valid = |name: &&str| name.starts_with(|c: char| c.is_ascii_alphabetic());
     [name].into_iter().chain(alias.filter(is_valid)).map(str::to_owned).collect()
 }

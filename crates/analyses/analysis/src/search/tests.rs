@@ -81,6 +81,12 @@ fn sees_messages_access_logs_and_escapes() {
             r#"{"message":"Port 1\/0 is down"}"#,
             r#"{"message":"down","at":"port 1/0"}"#,
         ),
+        (
+            "status:500",
+            r#"INFO:     127.0.0.1:40220 - "POST /get-online-features HTTP/1.1" 500 Internal Server Error"#,
+            r#"INFO:     127.0.0.1:40218 - "GET /health?status=500 HTTP/1.1" 200 OK"#,
+        ),
+        ("status:204", "method=PATCH query= status_code=204", "method=GET query= status_code=200"),
         ("status>=500", &request("500 1"), &request(r#"404 1 "-" "a status=500 b""#)),
         ("-status:200", &request(r#"500 1 "/?status=200" "-""#), &request("200 1")),
         ("status:(400 401 402 403 404 405 406 407 408 409 410 411)", "status=411", &request("200 1")),

@@ -201,6 +201,7 @@ pub(crate) fn unsupported_stage(stage: &Stage) -> Option<Unsupported> {
         Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => {
             Some(Unsupported("regexp, pattern and unpack need the line"))
         }
+        Stage::Field(_) => Some(Unsupported("field needs the line")),
         Stage::Decolorize => None,
         Stage::LineFilter(filter) if filter.is_entry_filter() => None,
         Stage::LineFilter(_) | Stage::LineFormat(_) => Some(Unsupported(REWRITES_LINE)),

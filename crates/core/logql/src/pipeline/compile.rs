@@ -121,6 +121,10 @@ impl Compiler {
                 let names = pattern.names().iter().map(|n| self.intern(n)).collect();
                 self.parser_op(Parser::Pattern(pattern, names))?
             }
+            Stage::Field(name) => {
+                let label = self.intern(&sanitize(name));
+                self.parser_op(Parser::Field(name.clone(), label))?
+            }
             Stage::Unpack => self.parser_op(Parser::Unpack)?,
             Stage::LabelFilter(filter) => Op::Filter(Filter::compile(filter, &mut |name| self.intern(name))?),
             Stage::LineFormat(text) => {
@@ -363,7 +367,7 @@ pub(crate) fn may_change_label(stage: &Stage, name: &str) -> bool {
         Stage::Json(extractions) | Stage::Logfmt { extractions, .. } => {
             extractions.iter().any(|e| source_names(name).any(|source| source == e.name))
         }
-        Stage::Regexp(_) | Stage::Pattern(_) | Stage::Unpack => false,
+        Stage::Regexp(_) | Stage::Pattern(_) | Stage::Field(_) | Stage::Unpack => false,
         Stage::LineFilter(_) | Stage::LabelFilter(_) | Stage::LineFormat(_) | Stage::Decolorize => false,
     }
 }

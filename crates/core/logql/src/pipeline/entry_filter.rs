@@ -12,6 +12,7 @@ use skald_literals::strings::to_bytes;
 use skald_model::line_fields::is_same_name;
 use skald_model::line_template::{Match, TemplateFilter};
 use skald_model::{LabelsRef, LinePredicate, ValuePlace, ValueText, ansi, token};
+use skald_records::text_fields::{Value, is_value_end, trim_unit, value_after_name};
 use skald_regex::Regex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -34,8 +35,6 @@ const MIN_INFIX_BYTES: usize = 6;
 const MAX_NAME_BYTES: usize = 128;
 /// Only this much of a value is read as a quantity, so that a line is searched in linear time.
 const MAX_QUANTITY_BYTES: usize = 64;
-/// Likewise for a value without quotes that a regular expression tests.
-const MAX_UNQUOTED_BYTES: usize = 1024;
 /// The length of an ANSI code that sets two 24-bit colors and a style.
 const MAX_COLOR_BYTES: usize = 40;
 /// The characters between the words of a field name.
@@ -312,6 +311,11 @@ pub fn is_field_condition(text: &str) -> bool {
     Field::parse(text).is_some()
 }
 
+/// Returns `true` if `text` is a valid argument of the stage `field("…")`.
+pub(crate) fn is_field_name(text: &str) -> bool {
+    Field::new(text, Condition::Equals(Vec::new())).is_some()
+}
+
 fn value_contains(value: &[u8], text: &Finder<'_>) -> bool {
     let value = value.to_ascii_lowercase();
     let len = text.needle().len();
@@ -390,26 +394,23 @@ impl Field {
 
     /// Tests the value at the start of `text`, which may be quoted and is followed by the rest of the line.
     fn accepts_start(&self, text: &[u8]) -> bool {
-        let quote = [&b"\""[..], b"'", b"\\\""].into_iter().find(|quote| text.starts_with(quote));
-        let unquoted = &text[quote.map_or(0, <[u8]>::len)..];
-
-        if let Condition::Equals(expected) = &self.condition {
-            if let Some(quote) = quote
-                && let Some(after) = unquoted.strip_prefix(&expected[..])
-                && after.starts_with(quote)
-            {
-                return true;
+        let value = Value::new(text);
+        let unquoted = value.rest;
+        match &self.condition {
+            Condition::Equals(expected) => {
+                let after = unquoted.strip_prefix(&expected[..]);
+                value.quote.zip(after).is_some_and(|(quote, after)| after.starts_with(quote))
+                    || text.strip_prefix(&expected[..]).is_some_and(is_value_end)
             }
-            return text.strip_prefix(&expected[..]).is_some_and(is_value_end);
+            Condition::Matches(regex) => regex.is_match(value.text()),
+            Condition::Compares { .. } => {
+                // A quantity extends to the first delimiter.
+                let mut lengths = 0..=unquoted.len().min(MAX_QUANTITY_BYTES);
+                lengths
+                    .find(|len| is_value_end(&unquoted[*len..]))
+                    .is_some_and(|len| self.accepts(&unquoted[..len]))
+            }
         }
-
-        if let Condition::Matches(regex) = &self.condition {
-            return regex.is_match(&unquoted[..value_len(unquoted, quote)]);
-        }
-
-        // A quantity extends to the first delimiter.
-        let mut lengths = 0..=unquoted.len().min(MAX_QUANTITY_BYTES);
-        lengths.find(|len| is_value_end(&unquoted[*len..])).is_some_and(|len| self.accepts(&unquoted[..len]))
     }
 
     /// Tests the members of a JSON object whose path is `name`, such as `http.status` or `http_status`.
@@ -467,42 +468,6 @@ impl Quantity {
     }
 }
 
-/// Returns the length of the value at the start of `text`, which follows the opening `quote` if there is one.
-fn value_len(text: &[u8], quote: Option<&[u8]>) -> usize {
-    let Some(quote) = quote else {
-        let max_len = text.len().min(MAX_UNQUOTED_BYTES);
-        return (0..max_len).find(|len| is_value_end(&text[*len..])).unwrap_or(max_len);
-    };
-
-    let mut len = 0;
-    while len < text.len() && !text[len..].starts_with(quote) {
-        len += if text[len] == b'\\' { 2 } else { 1 };
-    }
-    len.min(text.len())
-}
-
-fn trim_unit(text: &str) -> &str {
-    text.trim_end_matches(|c: char| c.is_alphabetic() || c == '%')
-}
-
-/// Skips the closing quote and the `=`, `==` or `:` that follow a name.
-fn value_after_name(text: &[u8]) -> Option<&[u8]> {
-    // The quote takes two bytes if it is escaped, as in JSON within a JSON string.
-    let quotes = text.iter().take(2).take_while(|b| b"\\\"'".contains(b)).count();
-    match skip_blanks(&text[quotes..]) {
-        [b'=', b'=', rest @ ..] | [b'=' | b':', rest @ ..] => Some(skip_blanks(rest)),
-        _ => None,
-    }
-}
-
-/// Skips whitespace and ANSI color codes.
-fn skip_blanks(mut text: &[u8]) -> &[u8] {
-    while let Some(rest) = ansi::skip_color(text.trim_ascii_start()) {
-        text = rest;
-    }
-    text.trim_ascii_start()
-}
-
 /// Returns `true` if `text` ends with a word character other than the `m` of a color code.
 #[inline]
 fn ends_with_word(text: &[u8]) -> bool {
@@ -514,20 +479,6 @@ fn ends_with_color(text: &[u8]) -> bool {
     memchr::memrchr(ansi::ESCAPE, tail)
         .and_then(|start| ansi::skip_color(&tail[start..]))
         .is_some_and(<[u8]>::is_empty)
-}
-
-/// Returns `true` if an unquoted value ends before `rest`. A period or colon ends it only at the end of a
-/// word, so `500` is not the value in `500.5`.
-fn is_value_end(rest: &[u8]) -> bool {
-    match rest {
-        [b'.' | b':' | b'!', after @ ..] => after.first().is_none_or(is_delimiter),
-        _ => rest.first().is_none_or(is_delimiter),
-    }
-}
-
-#[inline]
-fn is_delimiter(byte: &u8) -> bool {
-    *byte <= b' ' || b",;&|()]}<>\"'\\".contains(byte)
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
-//! The parser stages: `json`, `logfmt`, `regexp`, `pattern` and `unpack`.
+//! The parser stages: `json`, `logfmt`, `regexp`, `pattern`, `field` and `unpack`.
 //!
 //! Parsers pass labels to a [`LabelSink`], which knows the labels that the query *requires* and the filters that
 //! follow. The sink ends a parse early by returning a [`Stop`]: `Complete` once it has all required labels, or
 //! `Drop` once a value fails a filter. Only `Stop::Error` is a syntax error.
 
+use skald_model::line_fields::is_same_name;
+use skald_records::text_fields;
 use skald_regex::Regex;
 
 use super::ParserHints;
@@ -38,6 +40,8 @@ pub(crate) enum Parser {
     /// The regex, with the index and target label of each named capture group.
     Regexp(Regex, Vec<(usize, NameId)>),
     Pattern(Pattern, Vec<NameId>),
+    /// The name of the field, and its target label.
+    Field(String, NameId),
     Unpack,
 }
 
@@ -111,6 +115,13 @@ impl Parser {
                     None => Ok(()),
                 })
             }
+            Parser::Field(name, label) => {
+                let field =
+                    text_fields::read(line).find(|(key, _)| is_same_name(key.as_bytes(), name.as_bytes()));
+                field
+                    .zip(extractor.target_label(*label))
+                    .map_or(Ok(()), |((_, value), id)| extractor.set(id, value))
+            }
             Parser::Unpack => return unpack(line, &mut extractor, cache, new_line),
         };
         to_outcome(result, state)
@@ -122,7 +133,11 @@ impl Parser {
             Parser::JsonPaths(paths) => paths.iter().any(|(id, _)| is_required(*id, hints, state)),
             Parser::LogfmtKeys { keys, .. } => keys.iter().any(|(id, _)| is_required(*id, hints, state)),
             Parser::Unpack => true,
-            Parser::Json | Parser::Logfmt { .. } | Parser::Regexp(..) | Parser::Pattern(..) => false,
+            Parser::Json
+            | Parser::Logfmt { .. }
+            | Parser::Regexp(..)
+            | Parser::Pattern(..)
+            | Parser::Field(..) => false,
         }
     }
 }

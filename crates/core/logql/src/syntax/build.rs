@@ -240,6 +240,7 @@ impl<'a> AstBuilder<'a> {
             Action::Logfmt => logfmt(children),
             Action::Regexp => self.regexp(children),
             Action::Pattern => self.pattern(children),
+            Action::Field => self.field(children),
             Action::Unpack => Node::Stage(Stage::Unpack),
             Action::Extraction => extraction(children),
 
@@ -305,6 +306,20 @@ impl<'a> AstBuilder<'a> {
             self.record_error(format!("invalid pattern parser: {e}"));
         }
         Node::Stage(Stage::Pattern(text))
+    }
+
+    fn field(&mut self, children: Children) -> Node {
+        match entry_operand(children) {
+            Node::EntryOperand(EntryOperand::Field(name)) if crate::pipeline::is_field_name(&name) => {
+                Node::Stage(Stage::Field(name))
+            }
+            _ => {
+                self.record_error(
+                    r#"expected a stage such as field("status"); an entry filter follows |= or !="#,
+                );
+                Node::Stage(Stage::Field(String::new()))
+            }
+        }
     }
 
     fn range_aggregation(&mut self, mut children: Children) -> Node {

@@ -125,6 +125,7 @@ impl Printer {
             }
             Stage::Regexp(expression) => format!("| regexp {}", quote(expression)),
             Stage::Pattern(expression) => format!("| pattern {}", quote(expression)),
+            Stage::Field(name) => format!("| field({})", quote(name)),
             Stage::Unpack => "| unpack".into(),
             Stage::LabelFilter(filter) => {
                 let text = self.print_label_filter(filter);

@@ -8,8 +8,9 @@ use skald_model::DictionaryColumn;
 use skald_model::line_template::{
     Match, NameSearch, TemplateColumn, WordSearch, is_wildcard, verbatim_fragments,
 };
+use skald_records::text_fields::is_delimiter;
 
-use super::{Condition, Field, MAX_QUANTITY_BYTES, Operand, Test, is_delimiter};
+use super::{Condition, Field, MAX_QUANTITY_BYTES, Operand, Test};
 
 impl Operand {
     /// Returns the name of the field that [`Self::match_lines`] can use.
