@@ -20,6 +20,12 @@ pub fn find_epoch(fields: &[Field]) -> Option<&Field> {
     counters(fields, EPOCH_NAMES).next()
 }
 
+/// Returns the step and the epoch of a record, or `None` if it has neither.
+pub fn find_position(fields: &[Field]) -> Option<[Option<f64>; 2]> {
+    let position = [find_step(fields), find_epoch(fields)].map(|field| Some(field?.number.value));
+    (position != [None; 2]).then_some(position)
+}
+
 /// Returns the fields that have one of `names`, in the order of those.
 fn counters<'a>(fields: &'a [Field], names: &[&str]) -> impl Iterator<Item = &'a Field> {
     names.iter().flat_map(move |name| fields.iter().filter(move |field| has_name(&field.name, name)))

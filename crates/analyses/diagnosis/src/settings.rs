@@ -23,6 +23,10 @@ const NOT_SETTINGS: &str = "id pid tid uid uuid hash seed run job task attempt r
     eta ms s sec secs seconds minutes loss acc accuracy score ppl perplexity reward norm mean avg throughput speed \
     mem memory free used usage util available allocated bytes count total error warning fatal";
 
+/// The keys with which loggers and Airflow describe a record or a task.
+static RECORD_KEY: Pattern = Pattern::new(
+    r"(?i)^(?:message|msg|event|log|level(?:name|no)?|severity|logger(?:.?name)?|lineno|module|func.?name|(?:thread|process)(?:.?name)?|stream|chan|category|map_index|try_number|state|status|exitcode|was|bundle_version|dep_context|AIRFLOW_CTX_\w+)$",
+);
 static OTHER_WORDS: LazyLock<FxHashSet<&str>> = LazyLock::new(|| NOT_SETTINGS.split(' ').collect());
 static VERSION: Pattern = Pattern::new(r"^v?\d{1,2}\.\d{1,2}\.\d{1,3}(\.?[a-z+-].*)?$");
 /// A choice such as `adamw` or `bf16`.
@@ -116,7 +120,7 @@ fn assignment<'a>(words: &[Word<'a>]) -> Option<Assignment<'a>> {
 
     // In `timeout: 30 seconds`, a unit or prose follows, so the first word is not the whole value.
     let continues = value_word.gap == " "
-        && name_word.gap.contains(':')
+        && name_word.gap.contains([':', '"', '\''])
         && later.first().is_some_and(|next| !assigns(next.gap));
     let is_whole = !continues && !value_word.gap.starts_with([':', '=', '(', '[']);
     Some(Assignment { name, value, is_setting: is_whole && looks_like_setting(name, value) })
@@ -130,7 +134,8 @@ fn is_version(name: &str, value: &str) -> bool {
 fn looks_like_setting(name: &str, value: &str) -> bool {
     let is_chosen = !names_something_else(name) && (is_round(value) || CHOICE.is_match(value));
     let is_known = (is_hyperparameter(name) && value.parse::<f64>().is_ok()) || NAMED_INPUT.is_match(name);
-    is_chosen || is_known
+    // `context=context` is source code.
+    (is_chosen || is_known) && name != value && !RECORD_KEY.is_match(name)
 }
 
 fn names_something_else(name: &str) -> bool {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use skald_analysis::patterns::mine_groups;
 use skald_analysis::{Analyzer, Pager, Selection};
-use skald_diagnosis::metrics::{MAX_NAME_BYTES, PROGRESS, Survey, push_name};
+use skald_diagnosis::metrics::{FieldStats, MAX_NAME_BYTES, PROGRESS, Survey, push_name};
 use skald_model::{
     Cancellation, Direction, EntryLabels, Labels, LogEntry, Result, SummarySpec, Timestamp, rfc3339,
 };
@@ -43,7 +43,7 @@ pub struct Report {
     pub field: String,
     /// The [name](Axis::name) of the horizontal axis.
     pub x: String,
-    /// The most frequent numeric fields of the runs, sorted by name. Constants come last.
+    /// The most frequent [metrics](Survey::metrics) of the runs, sorted by name. Constants come last.
     pub fields: Vec<String>,
     /// One curve for each run, in the order of the request.
     pub series: Vec<Series>,
@@ -101,7 +101,8 @@ pub async fn report(
         let name = if is_exact { wanted } else { survey.loss().unwrap_or(wanted) };
         let lines = lines_with_field(run, survey, name);
 
-        let tracks = Tracks::new(name.to_owned(), &axes);
+        let mut tracks = Tracks::new(name.to_owned(), &axes);
+        tracks.needs_step = survey.fields.get(name).is_some_and(FieldStats::needs_step);
         let Scanned { tracks, unread_from } =
             scan(analyzer, lines, tracks, MAX_SCAN_BYTES / runs.len()).await?;
         if let Some(unread_from) = unread_from {
@@ -226,7 +227,7 @@ struct FieldTotal {
 /// Returns [`Report::fields`].
 fn field_names(surveys: &[Survey]) -> Vec<String> {
     let mut totals = BTreeMap::<&str, FieldTotal>::new();
-    for (name, stats) in surveys.iter().flat_map(|survey| &survey.fields) {
+    for (name, stats) in surveys.iter().flat_map(Survey::metrics) {
         let total = totals.entry(name).or_default();
         total.varies |= stats.varies;
         total.count += stats.count;

@@ -17,8 +17,13 @@ use std::sync::LazyLock;
 
 use regex::bytes::Regex;
 use skald_model::EntryLabels;
+use skald_records::Joiner;
+use skald_records::level::DETECTED_LEVEL;
+use skald_records::progress_bar::MARK;
 
 use super::names::{PROGRESS, is_counter};
+use crate::reading::line::{Level, Line};
+use crate::reading::marks::has_nan;
 
 /// The maximum length of a name.
 pub const MAX_NAME_BYTES: usize = 128;
@@ -105,8 +110,17 @@ pub struct Extractor {
 
 impl Extractor {
     /// Calls `visit` with the fields of each record of an entry. Each redraw of a progress bar is a record. If a
-    /// name occurs twice, the first number counts.
+    /// name occurs twice, the first number counts. An error or a trace has no fields, unless it reports a loss that is not finite.
     pub fn extract(&mut self, line: &[u8], labels: &EntryLabels, mut visit: impl FnMut(&[Field])) {
+        let level = Level::new(labels.structured_metadata.get(DETECTED_LEVEL));
+        if level.is_error() || Joiner::<()>::may_hold(line) {
+            let line =
+                Line { level, ..Line::default() }.with_entry(line, labels.structured_metadata.as_ref());
+            if line.is_failure() && !has_nan(&line.text) {
+                return;
+            }
+        }
+
         let mut text = std::mem::take(&mut self.text);
         remove_escapes(line, &mut text);
         let labeled_split = split_from_labels(labels);
@@ -516,7 +530,8 @@ fn number(text: &[u8]) -> Option<(Number, &[u8])> {
     let (unit, rest) = rest.split_at(count_leading(rest, u8::is_ascii_alphabetic));
 
     let continues = matches!(rest, [b'0'..=b'9' | b'_', ..] | [b'.' | b':' | b'-' | b'/', b'0'..=b'9', ..]);
-    if continues || unit.len() > MAX_UNIT_BYTES {
+    // The description of a progress bar does not name its percentage.
+    if continues || unit.len() > MAX_UNIT_BYTES || rest.starts_with(MARK.as_bytes()) {
         return None;
     }
     let number = Number { value: apply_unit(value, unit), total };
@@ -688,6 +703,7 @@ mod tests {
             ("iter 100: loss 2.4, time 125ms, mfu 35.1%", "iter=100 loss=2.4 time=0.125 mfu=35.1"),
             // Words of a message are not part of a name.
             ("INFO loss: 1, step 5 acc: 2, finished val acc: 3", "loss=1 step=5 acc=2 val_acc=3"),
+            ("Loading shards:  50%|#| 1/2 [", "progress=1"),
             ("step done loss=1, all good lr=2", "loss=1 lr=2"),
             ("| INFO | step done loss: 1 lr: 2", "loss=1 lr=2"),
         ];

@@ -21,7 +21,8 @@ pub(super) const STEP_NAMES: &[&str] = &[
 ];
 pub(super) const EPOCH_NAMES: &[&str] = &["epoch", "epoch_num"];
 /// The names of numbers that say where or when a line was written.
-const ORIGIN_NAMES: &[&str] = &["rank", "pid", "ts", "timestamp"];
+pub(super) const ORIGIN_NAMES: &[&str] =
+    &["rank", "pid", "ts", "timestamp", "lineno", "map_index", "try_number"];
 /// Words that turn a counter into a rate or a setting, as in `max_steps`.
 const MODIFIERS: &[&str] = &["per", "max", "best", "warmup", "accumulation", "accum", "total"];
 

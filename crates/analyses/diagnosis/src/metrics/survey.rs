@@ -6,12 +6,16 @@ use std::collections::BTreeMap;
 use skald_model::EntryLabels;
 
 use super::extract::{EVALUATIONS, Extractor, Field};
-use super::names::is_counter;
+use super::find_position;
+use super::names::{ORIGIN_NAMES, has_name, is_counter};
 
 /// The maximum number of names that a survey tracks.
 const MAX_NAMES: usize = 20_000;
 /// A loss is rare if another is more than this many times as frequent.
 const RARITY_FACTOR: u64 = 4;
+/// Words in the names of measures of quality.
+const QUALITIES: &[&str] =
+    &["accuracy", "acc", "reward", "rew", "perplexity", "ppl", "score", "f1", "auc", "rmse"];
 
 /// The fields of some lines of a run.
 #[derive(Debug, Default)]
@@ -22,39 +26,41 @@ pub struct Survey {
 }
 
 /// How a field occurs in the lines of a [`Survey`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct FieldStats {
     /// The number of values.
     pub count: u64,
     /// Whether an entry has the field only as a label, so that a line filter would miss it.
     pub is_label: bool,
-    /// The number of values that were the only number of their record.
-    lone_count: u64,
+    /// The number of values whose record has a step or an epoch.
+    stepped_count: u64,
+    first_position: Option<[Option<f64>; 2]>,
+    /// Whether it has values at two steps or epochs.
+    recurs: bool,
     first_value: f64,
-    /// The last value, apart from a summary such as `Lowest loss: 0.1`, which lacks the step and the other fields of the series.
+    /// The last value, apart from a summary such as `Lowest loss: 0.1`, which lacks the step of the series.
     pub(crate) last_value: f64,
     /// Whether the values differ.
     pub varies: bool,
 }
 
 impl FieldStats {
-    fn new(value: f64) -> Self {
-        Self {
-            count: 0,
-            is_label: false,
-            lone_count: 0,
-            first_value: value,
-            last_value: value,
-            varies: false,
-        }
+    /// Returns `true` if a value without a step is a summary or a quotation: most others have a step, or all are the same.
+    pub fn needs_step(&self) -> bool {
+        2 * self.stepped_count >= self.count || !self.varies
     }
 
-    fn add(&mut self, field: &Field, is_alone: bool) {
+    fn add(&mut self, field: &Field, position: Option<[Option<f64>; 2]>) {
         let value = field.number.value;
+        if self.count == 0 {
+            self.first_value = value;
+        }
         self.count += 1;
-        self.lone_count += u64::from(is_alone);
+        self.stepped_count += u64::from(position.is_some());
+        self.first_position = self.first_position.or(position);
+        self.recurs |= position.is_some() && position != self.first_position;
 
-        let is_summary = is_alone && value.is_finite() && 2 * self.lone_count < self.count;
+        let is_summary = position.is_none() && value.is_finite() && 2 * self.stepped_count >= self.count;
         if !is_summary {
             self.last_value = value;
         }
@@ -67,22 +73,32 @@ impl Survey {
     /// Adds an entry.
     pub fn add(&mut self, line: &[u8], labels: &EntryLabels) {
         self.extractor.extract(line, labels, |fields| {
+            let position = find_position(fields);
             for field in fields {
-                let is_alone = fields.len() == 1;
                 if let Some(stats) = self.fields.get_mut(&field.name) {
-                    stats.add(field, is_alone);
+                    stats.add(field, position);
                 } else if self.fields.len() < MAX_NAMES {
-                    let mut stats = FieldStats::new(field.number.value);
-                    stats.add(field, is_alone);
-                    self.fields.insert(field.name.clone(), stats);
+                    self.fields.entry(field.name.clone()).or_default().add(field, position);
                 }
             }
         });
     }
 
+    /// Returns the *metrics*: the fields that recur with a step. A loss or a measure of quality that changes is one even
+    /// without a step, because many programs log that on a line of its own.
+    pub fn metrics(&self) -> impl Iterator<Item = (&String, &FieldStats)> {
+        self.fields.iter().filter(|(name, stats)| {
+            let is_result = stats.varies && (is_loss(name) || has_word(name, QUALITIES));
+            (stats.recurs || is_result) && !ORIGIN_NAMES.iter().any(|origin| has_name(name, origin))
+        })
+    }
+
     /// Returns the field that is most likely the training loss.
     pub fn loss(&self) -> Option<&str> {
-        let losses = self.fields.iter().filter(|(name, _)| is_loss(name));
+        let losses = self
+            .fields
+            .iter()
+            .filter(|(name, stats)| is_loss(name) && (stats.stepped_count > 0 || stats.varies));
         let most = losses.clone().map(|(_, stats)| stats.count).max()?;
 
         let best = losses.min_by_key(|(name, stats)| {
@@ -96,11 +112,10 @@ impl Survey {
         best.map(|(name, _)| name.as_str())
     }
 
-    /// Returns the most frequent field, preferring measures of quality, and avoiding counters and constants.
+    /// Returns the most frequent metric, preferring measures of quality, and avoiding counters and constants.
     pub fn most_frequent(&self) -> Option<&str> {
-        let best = self.fields.iter().min_by_key(|(name, stats)| {
-            let is_quality = has_word(name, &["accuracy", "acc", "reward", "perplexity", "ppl", "score"]);
-            (is_counter(name), !stats.varies, !is_quality, Reverse(stats.count))
+        let best = self.metrics().min_by_key(|(name, stats)| {
+            (is_counter(name), !stats.varies, !has_word(name, QUALITIES), Reverse(stats.count))
         });
         best.map(|(name, _)| name.as_str())
     }
@@ -136,11 +151,30 @@ mod tests {
 
     #[test]
     fn prefers_the_training_loss() {
-        assert_eq!(survey(&["val_loss=1 loss_mask=1 loss=1 train_loss=1"]).loss(), Some("loss"));
-        assert_eq!(survey(&["eval/loss=1 aux_loss=1 Loss/train=1"]).loss(), Some("loss_train"));
-        assert_eq!(survey(&["loss_scale=1 eval_loss=1"]).loss(), Some("eval_loss"));
-        assert_eq!(survey(&[&["lm_loss=1"; 5][..], &["loss=1"]].concat()).loss(), Some("lm_loss"));
-        assert_eq!(survey(&["loss_scale=1"]).loss(), None);
+        assert_eq!(survey(&["step=1 val_loss=1 loss_mask=1 loss=1 train_loss=1"]).loss(), Some("loss"));
+        assert_eq!(survey(&["step=1 eval/loss=1 aux_loss=1 Loss/train=1"]).loss(), Some("loss_train"));
+        assert_eq!(survey(&["step=1 loss_scale=1 eval_loss=1"]).loss(), Some("eval_loss"));
+        assert_eq!(
+            survey(&[&["step=1 lm_loss=1"; 5][..], &["step=1 loss=1"]].concat()).loss(),
+            Some("lm_loss")
+        );
+        assert_eq!(survey(&["step=1 loss_scale=1", "    val_loss = 0.0"]).loss(), None);
+    }
+
+    #[test]
+    fn a_metric_recurs_with_a_step() {
+        let survey = survey(&[
+            "Namespace(epoch=9, seed=1) on port 80",
+            "epoch=1 lr=0.1 pid=7",
+            "acc: 0.5",
+            "epoch=2 lr=0.1 pid=7",
+            "acc: 0.6 on port 81",
+            "ERROR epoch=3 retries=1",
+            "ERROR epoch=4 retries=2",
+            "RuntimeError: step 5 has size 3",
+            "RuntimeError: step 6 has size 4",
+        ]);
+        assert_eq!(Vec::from_iter(survey.metrics().map(|(name, _)| name)), ["acc", "epoch", "lr"]);
     }
 
     #[test]

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use skald_model::{LabelsRef, Timestamp};
 use skald_records::envelope::Contents;
 use skald_records::level::Level as Declared;
+use skald_records::progress_bar::has_bar;
 use skald_records::trace::Part;
+use skald_records::{Joiner, Record};
 
 use crate::reading::length::Length;
 
@@ -106,6 +108,15 @@ impl Line {
     /// Returns the line as it is stored, with all its fields.
     pub fn stored(&self) -> &str {
         self.envelope.as_ref().unwrap_or(&self.text)
+    }
+
+    /// Returns `true` for an error record, or a row that is recognizably part of a trace. Their values say nothing about the run.
+    pub(crate) fn is_failure(&self) -> bool {
+        // Airflow makes an error of all that a task writes to its standard error, and a crash may end a progress bar's line.
+        let is_error = self.level.is_error() && !self.stored().contains("task.stderr");
+        let has_trace = || !Record::read(&self.text, LabelsRef::EMPTY).exceptions.is_empty();
+        !has_bar(self.text.as_bytes())
+            && (is_error || (Joiner::<()>::may_hold(self.text.as_bytes()) && has_trace()))
     }
 
     /// Returns the size of its texts.

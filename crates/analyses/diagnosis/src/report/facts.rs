@@ -8,10 +8,12 @@ use skald_model::time::{SECOND, TimestampExt, nanos};
 use skald_model::{EntryLabels, Labels};
 use skald_patterns::Extent;
 use skald_records::pattern::Pattern;
+use skald_records::{Joiner, Scope};
 
 use crate::metrics::Survey;
 use crate::reading::evidence::Evidence;
 use crate::reading::line::Line;
+use crate::reading::marks::has_nan;
 use crate::reading::times::{self, MAX_CLOCK_SKEW, written_time};
 use crate::settings;
 
@@ -55,7 +57,9 @@ impl Facts {
             duration_of_files(sources.values().map(Vec::as_slice))
         };
 
-        let heads = sources.values().flat_map(|lines| lines.iter().copied().take(Evidence::HEAD_LINES));
+        let heads = sources
+            .values()
+            .flat_map(|lines| without_failures(&lines[..lines.len().min(Evidence::HEAD_LINES)]));
         Self {
             duration_seconds: duration.map(|duration| nanos(duration) as f64 / SECOND as f64),
             loss: last_loss(&evidence.lines),
@@ -107,6 +111,7 @@ fn last_loss(lines: &[Line]) -> Option<f64> {
         .iter()
         .rev()
         .filter(|line| LOSS.is_match(&line.text) && !line.text.contains("loss("))
+        .filter(|line| !line.is_failure() || has_nan(&line.text))
         .take(LOSS_LINES)
         .collect();
 
@@ -118,6 +123,19 @@ fn last_loss(lines: &[Line]) -> Option<f64> {
 
     let loss = survey.fields[survey.loss()?].last_value;
     loss.is_finite().then_some(loss)
+}
+
+/// Returns the `lines` of one source without its errors and traces, including the source code between their frames.
+fn without_failures<'a>(lines: &[&'a Line]) -> Vec<&'a Line> {
+    let mut joiner = Joiner::new(Scope::Trace, usize::MAX);
+    let mut groups = Vec::new();
+    for line in lines {
+        if !joiner.push(line.stored().as_bytes(), || *line, &mut groups) {
+            groups.push(vec![*line]);
+        }
+    }
+    joiner.close_while(|_| true, &mut groups);
+    groups.into_iter().filter(|group| matches!(group[..], [line] if !line.is_failure())).flatten().collect()
 }
 
 fn constant_settings<'a>(lines: impl Iterator<Item = &'a Line>) -> BTreeMap<String, String> {

@@ -39,7 +39,12 @@ struct Sample {
 impl RunProgress {
     pub(crate) fn new(evidence: &Evidence, is_running: bool) -> Option<Self> {
         let plans = [Unit::Epoch, Unit::Step].map(|unit| (unit, planned_total(evidence, unit)));
-        let lines = evidence.lines.iter().rev().filter(|line| has_progress(&line.text)).take(PACE_LINES);
+        let lines = evidence
+            .lines
+            .iter()
+            .rev()
+            .filter(|line| has_progress(&line.text) && !line.is_failure())
+            .take(PACE_LINES);
         let mut samples: Vec<_> =
             lines.filter_map(|line| Sample::parse(line.time, &line.text, &plans)).collect();
 

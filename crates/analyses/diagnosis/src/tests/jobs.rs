@@ -86,6 +86,22 @@ fn an_exception_that_was_survived_fails_a_run_only_out_of_turn() {
 }
 
 #[test]
+fn errors_and_traces_have_no_settings() {
+    let log = [
+        "7.out",
+        r#"{"level":"info","message":"Starting","lineno":19,"batch_size":8}"#,
+        r#"{"level":"error","event":"Task failed with exception","error_detail":[{"exc_notes":[],"is_cause":false}]}"#,
+        "ERROR gave up, retries=3",
+        "Traceback (most recent call last):",
+        r#"  File "train.py", line 17, in <module>"#,
+        "    fit(context=context, shuffle=True)",
+        "ValueError: expected dim=2",
+    ];
+    let run = diagnose(&[&log.join("\n")]);
+    assert_eq!(serde_json::json!(run.facts.settings), serde_json::json!({"batch_size": "8"}));
+}
+
+#[test]
 fn reports_duration_loss_and_settings() {
     let run = diagnose(&[
         "7.out\n2024-03-01 10:00:00 fit.py --batch_size 8 --seed 1\nlr ..... 0.1\nslurmstepd: error: couldn't chdir\nSTEPS\nval_loss=9\n2024-03-01 10:02:00 bye",

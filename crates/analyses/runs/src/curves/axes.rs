@@ -4,7 +4,7 @@
 //! each candidate axis.
 
 use rustc_hash::FxHashMap;
-use skald_diagnosis::metrics::{Extractor, Field, Number, PROGRESS, find_epoch, find_step};
+use skald_diagnosis::metrics::{Extractor, Field, Number, PROGRESS, find_epoch, find_position, find_step};
 use skald_model::time::SECOND;
 use skald_model::{EntryLabels, Timestamp};
 
@@ -37,6 +37,8 @@ pub enum Axis {
 pub(super) struct Tracks {
     extractor: Extractor,
     pub(super) field: String,
+    /// Whether a finite value counts only if its record has a step or an epoch.
+    pub(super) needs_step: bool,
     pub(super) tracks: Vec<Track>,
     /// The number of values of the field so far.
     pub(super) values: u64,
@@ -113,6 +115,7 @@ impl Tracks {
         Self {
             extractor: Extractor::default(),
             field,
+            needs_step: false,
             tracks: axes.iter().cloned().map(Track::new).collect(),
             values: 0,
             last: None,
@@ -133,6 +136,9 @@ impl Tracks {
                 }
                 return;
             };
+            if self.needs_step && y.is_finite() && find_position(fields).is_none() {
+                return;
+            }
 
             self.values += 1;
             self.last = Some(y);

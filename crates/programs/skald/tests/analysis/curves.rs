@@ -54,7 +54,7 @@ fn long_run_is_read_completely_and_rare_fields_are_found() {
         let lines = (0..8000).map(|step| match (rank, step) {
             ("1", 4321) => format!("step={step} loss=70"),
             ("2", 7999) => format!("step={step} loss=inf"),
-            ("0", 2000) => format!("evaluation at step {step} has perplexity 12"),
+            ("0", 2000 | 4000) => format!("evaluation at step {step} has perplexity 12"),
             _ => format!("step={step} loss=1"),
         });
         server.push_lines(&json!({"run": "a", "rank": rank}), start, 1000, lines);
@@ -63,11 +63,30 @@ fn long_run_is_read_completely_and_rare_fields_are_found() {
     let report = curves(&server, &["a"], &[]);
     let points = report["series"][0]["points"].as_array().unwrap();
     assert!(points.len() <= 1001, "{}", points.len());
-    assert_eq!(points.iter().map(|point| point["count"].as_u64().unwrap()).sum::<u64>(), 23_999);
+    assert_eq!(points.iter().map(|point| point["count"].as_u64().unwrap()).sum::<u64>(), 23_998);
     let spike = points.iter().find(|point| point["max"] == 70.0).unwrap();
     assert_eq!(spike["timestamp"], skald_model::rfc3339::format(start + 4_321_000));
     assert_eq!(points.last().unwrap()["y"], "+Inf");
     assert_eq!(report["fields"], json!(["loss", "step", "evaluation_perplexity"]));
+}
+
+#[test]
+fn quotations_and_traces_have_no_values() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let lines = [
+        "    val_loss = 0.0",
+        "step:1/9 val_loss:3.5",
+        "step:2/9 val_loss:3.25",
+        "Traceback (most recent call last):",
+        r#"  File "train.py", line 17, in <module>"#,
+        "ValueError: step 3 has val_loss 0 and size 7",
+    ];
+    server.push_lines(&json!({"run": "a"}), now() - 60 * SECOND, SECOND, lines);
+    server.push_lines(&json!({"run": "b"}), now() - 60 * SECOND, SECOND, [lines[0]]);
+
+    let report = curves(&server, &["a", "b"], &[("field", "val_loss"), ("x", "index")]);
+    assert_eq!(report["fields"], json!(["step", "val_loss"]));
+    assert_eq!([points(&report, 0), points(&report, 1)], [json!([[1.0, 3.5], [2.0, 3.25]]), json!([])]);
 }
 
 #[test]
