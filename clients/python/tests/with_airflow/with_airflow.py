@@ -153,6 +153,8 @@ def check_logs(airflow: Airflow, skald: str) -> None:
     folds = ["\n".join(airflow.log(run, "evaluate", map_index=n)) for n in range(3)]
     matches = [f"fold {n}" in folds[m] for n in range(3) for m in range(3)]
     check("mapped tasks have separate logs", matches == [n == m for n in range(3) for m in range(3)], folds)
+    link = airflow.call(f"{runs}/taskInstances/train_model/externalLogUrl/1")["url"]
+    check("Airflow links to the run's page", link == f"{skald}/runs/{DAG}/{urllib.parse.quote(run)}", link)
     check("extra fields are preserved", "exp_123" in query_task_log(skald, run, "train_model"))
 
 

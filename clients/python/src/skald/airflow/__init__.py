@@ -28,12 +28,13 @@ def provider_info() -> dict:
                 "description": "Remote storage for task logs.",
                 "options": {
                     "url": option("Base URL of Skald or Loki.", default="http://loki.logging:3100"),
+                    "ui_url": option("URL of Skald's web UI as users reach it. The default is `url`.", default=""),
                     "tenant": option("Tenant ID, for multi-tenant servers.", default=""),
                     "user": option("User name for basic auth.", default=""),
                     "password": option("Password for basic auth, or a bearer token if no user is set.",
                                        default="", sensitive=True),
-                    "labels": option("Labels added to all task logs, as a JSON object.",
-                                     default='{"namespace": "airflow", "app": "airflow"}'),
+                    "labels": option("Labels added to all task logs, as a JSON object. The default is the pod's "
+                                     "`namespace`, or else `airflow`, and the `app` `airflow`.", default=""),
                     "delete_local_logs": option("Delete the local log file after it is fully uploaded.",
                                                 kind="boolean", default="False"),
                 },

@@ -127,10 +127,12 @@ class Follower:
 
 
 def parse_timestamp(line: str) -> int | None:
-    """Returns the timestamp of an Airflow JSON log line in Unix nanoseconds, or `None` if it has none."""
+    """Returns the timestamp of a line of Airflow 3 (JSON) or Airflow 2 in Unix nanoseconds, or `None` if it has none."""
     try:
-        text = json.loads(line)["timestamp"]
-        parsed = datetime.fromisoformat(text.replace("Z", "+00:00"))
+        if line.startswith("["):
+            parsed = datetime.strptime(line[1 : line.index("]")], "%Y-%m-%dT%H:%M:%S.%f%z")
+        else:
+            parsed = datetime.fromisoformat(json.loads(line)["timestamp"].replace("Z", "+00:00"))
     except (ValueError, KeyError, TypeError, AttributeError):
         return None
     return int(parsed.replace(microsecond=0).timestamp()) * 1_000_000_000 + parsed.microsecond * 1000

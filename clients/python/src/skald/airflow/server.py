@@ -17,6 +17,7 @@ class Server:
         token = None if user else password
         self._connection = Connection(url, tenant=tenant, username=user, password=password, token=token, timeout=TIMEOUT_SECONDS)
         self.url = self._connection.address
+        self.tenant = tenant
 
     def push(self, labels: dict[str, str], entries: list[Entry]) -> None:
         """Pushes entries and waits for the acknowledgment.

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import time
+import urllib.parse
 from collections.abc import Iterator
 from datetime import datetime, timezone
 from itertools import chain
@@ -21,6 +22,17 @@ UPLOAD_TIMEOUT_SECONDS = 60
 HOUR_NANOS = 3600 * 1_000_000_000
 # Log directories of Airflow components, which contain no task logs.
 NON_TASK_DIRECTORIES = ("dag_processor", "scheduler")
+# Kubernetes mounts this file into each pod that has a service account's token.
+NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
+
+
+def default_labels() -> dict[str, str]:
+    """Returns the labels of task logs. Skald joins them with the scheduler's lines only within one namespace."""
+    try:
+        namespace = NAMESPACE_FILE.read_text().strip()
+    except OSError:
+        namespace = ""
+    return {"namespace": namespace or "airflow", "app": "airflow"}
 
 
 def add_extra(_logger, _method: str, event: dict) -> dict:
@@ -39,7 +51,8 @@ class TaskLog:
     the map index.
     """
 
-    def __init__(self, server: Server, folder: Path, labels: dict[str, str], delete_local_copy: bool = False):
+    def __init__(self, server: Server, folder: Path, labels: dict[str, str], delete_local_copy: bool = False, ui_url: str = ""):
+        self._ui_url = ui_url or server.url
         self._server = server
         self._folder = folder
         self._labels = labels
@@ -55,9 +68,14 @@ class TaskLog:
             return conf.get("skald", name, fallback=fallback) or fallback
 
         server = Server(get("url", "http://loki.logging:3100"), get("tenant"), get("user"), get("password"))
-        labels = json.loads(get("labels", '{"namespace": "airflow", "app": "airflow"}'))
+        labels = json.loads(get("labels")) if get("labels") else default_labels()
         folder = Path(conf.get("logging", "base_log_folder")).expanduser()
-        return cls(server, folder, labels, conf.getboolean("skald", "delete_local_logs", fallback=False))
+        return cls(server, folder, labels, conf.getboolean("skald", "delete_local_logs", fallback=False), get("ui_url"))
+
+    def run_page(self, dag_id: str, run_id: str) -> str:
+        """Returns the address of a DAG run's page in Skald."""
+        page = f"{self._ui_url.rstrip('/')}/runs/{urllib.parse.quote(f'{dag_id}/{run_id}')}"
+        return f"{page}?{urllib.parse.urlencode({'tenant': self._server.tenant})}" if self._server.tenant else page
 
     @property
     def processors(self) -> tuple:
@@ -68,12 +86,15 @@ class TaskLog:
         """Starts following the task log file that `logger` writes to. Returns the event unchanged."""
         name = getattr(getattr(logger, "_file", None), "name", None)
         if isinstance(name, str):
-            path = Path(name)
-            if path.is_relative_to(self._folder):
-                relative = path.relative_to(self._folder).as_posix()
-                if not relative.startswith(NON_TASK_DIRECTORIES):
-                    self._follower.follow(relative, lambda: self._file(relative))
+            self.follow(Path(name))
         return event
+
+    def follow(self, path: Path) -> None:
+        """Starts sending the file at the absolute `path` as it grows, if it is the log of a task."""
+        if path.is_relative_to(self._folder):
+            relative = path.relative_to(self._folder).as_posix()
+            if not relative.startswith(NON_TASK_DIRECTORIES):
+                self._follower.follow(relative, lambda: self._file(relative))
 
     def _file(self, path: str) -> LogFile:
         return LogFile(self._folder / path, self._stream_labels(path), {"filename": path})
