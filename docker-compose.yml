@@ -108,7 +108,7 @@ services:
   rules:
     image: skald
     pull_policy: never
-    command: [rules, sync, --keep-others, /rules/airflow.yaml, /rules/mlflow.yaml, /rules/runs.yaml, /rules/training.yaml]
+    command: [rules, sync, --keep-others, /rules/airflow.yaml, /rules/mlflow.yaml, /rules/runs.yaml]
     restart: on-failure
     environment:
       SKALD_ADDR: http://api:3100

@@ -59,6 +59,10 @@ data:
         source_labels = ["__meta_kubernetes_pod_label_batch_kubernetes_io_controller_uid"]
         target_label  = "job_uid"
       }
+      rule {
+        source_labels = ["__meta_kubernetes_pod_label_dag_id"]
+        target_label  = "dag_id"
+      }
 
       // The last rule that matches sets `job`.
       rule {

@@ -63,9 +63,9 @@ data:
           match: kube.*
           host: loki.logging.svc
           port: 3100
-          label_keys: $namespace, $pod, $container, $app, $job, $job_name, $job_uid, $stream, $filename
+          label_keys: $namespace, $pod, $container, $app, $job, $job_name, $job_uid, $dag_id, $stream, $filename
           # Only `log` is left, and is sent as the application wrote it.
-          remove_keys: namespace, pod, container, app, job, job_name, job_uid, stream, filename
+          remove_keys: namespace, pod, container, app, job, job_name, job_uid, dag_id, stream, filename
           drop_single_key: raw
           compress: gzip
           retry_limit: no_limits
@@ -120,6 +120,7 @@ data:
           or label(pod, "training.kubeflow.org/job-name")
           or label(pod, "batch.kubernetes.io/job-name"),
         job_uid = label(pod, "batch.kubernetes.io/controller-uid"),
+        dag_id = label(pod, "dag_id"),
         stream = record.stream,
         filename = record.filename,
       }

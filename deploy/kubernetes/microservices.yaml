@@ -372,6 +372,9 @@ data:
       - source_labels:
         - __meta_kubernetes_pod_label_batch_kubernetes_io_controller_uid
         target_label: job_uid
+      - source_labels:
+        - __meta_kubernetes_pod_label_dag_id
+        target_label: dag_id
       - regex: (.+);(.+);(.+)
         replacement: $1/$2/$3
         source_labels:
@@ -446,6 +449,9 @@ data:
       - source_labels:
         - __meta_kubernetes_pod_label_batch_kubernetes_io_controller_uid
         target_label: job_uid
+      - source_labels:
+        - __meta_kubernetes_pod_label_dag_id
+        target_label: dag_id
       - regex: (.+);(.+);(.+)
         replacement: $1/$2/$3
         source_labels:
@@ -1194,7 +1200,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum(rate({namespace=\"airflow\"} |= \"ERROR\" [5m]))",
+              "expr": "sum(rate({namespace=\"airflow\"} | detected_level=~\"error|critical|fatal\" [5m]))",
               "legendFormat": "errors"
             }
           ],
@@ -1208,7 +1214,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Failed Airflow tasks and DAGs",
+          "title": "Failed DAG runs",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
@@ -1242,8 +1248,8 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (job) (count_over_time({namespace=\"airflow\"} |~ \"Task failed|DAG.*failed\" [$__auto]))",
-              "legendFormat": "{{job}}"
+              "expr": "sum by (dag, task) (count_over_time({__event__=\"run\"} | json event, status, kind=\"by\", dag=\"platform.schedule\", task | kind=\"dag_run\" | event=\"ended\" | status=\"failed\" [$__auto]))",
+              "legendFormat": "{{dag}} {{task}}"
             }
           ],
           "id": 2,
@@ -1256,7 +1262,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Failed MLflow experiments",
+          "title": "Failed MLflow runs",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
@@ -1287,8 +1293,8 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (app) (count_over_time({namespace=\"ml-platform\", app=\"mlflow\"} |= \"experiment failed\" [$__auto]))",
-              "legendFormat": "{{app}}"
+              "expr": "sum by (service) (count_over_time({__event__=\"run\"} |= `\"MLflow\":\"` | json event, status, service | event=\"ended\" | status=\"failed\" [$__auto]))",
+              "legendFormat": "{{service}}"
             }
           ],
           "id": 3,
@@ -3029,7 +3035,7 @@ data:
           lines: '{{ samples 3 }}'
           summary: High error rate in Airflow
         expr: |
-          sum(rate({namespace="airflow"} |= "ERROR" [5m])) > 1
+          sum(rate({namespace="airflow"} | detected_level=~"error|critical|fatal" [5m])) > 1
         for: 5m
         labels:
           severity: warning
@@ -3038,28 +3044,14 @@ data:
     groups:
     - name: ml-platform
       rules:
-      - alert: MLflowExperimentFailed
+      - alert: MLflowServerErrors
         annotations:
+          description: '{{ $value }} requests failed in the last 5 minutes.'
           lines: '{{ samples 3 }}'
-          summary: An MLflow experiment failed
+          summary: MLflow is returning server errors
         expr: |
-          sum by (app) (count_over_time({namespace="ml-platform", app="mlflow"} |= "experiment failed" [5m])) > 0
-        labels:
-          severity: critical
-      - alert: AirflowDAGFailure
-        annotations:
-          lines: '{{ samples 3 }}'
-          summary: 'An Airflow DAG failed: {{ $labels.job }}'
-        expr: |
-          sum by (job) (count_over_time({namespace="airflow"} |~ "DAG.*failed" [10m])) > 0
-        labels:
-          severity: critical
-      - alert: TrainingJobOOM
-        annotations:
-          lines: '{{ samples 3 }}'
-          summary: 'A training job ran out of memory: {{ $labels.job }}'
-        expr: |
-          sum by (job) (count_over_time({namespace="ml-platform"} |= "OOMKilled" [5m])) > 0
+          sum(count_over_time({namespace="ml-platform", app="mlflow"} |~ `HTTP/[0-9.]+" 5[0-9][0-9] ` [5m])) > 5
+        for: 5m
         labels:
           severity: warning
   run-alerts.yaml: |
@@ -3069,10 +3061,30 @@ data:
       name: runs
       query_offset: 5s
       rules:
+      - alert: AirflowDAGFailure
+        annotations:
+          skald_subscription: all
+        expr: '{__event__="run"} |= `"status":"failed"` |= `"by":"dag_run"` or `"by":"dag_file"`'
+        labels:
+          severity: critical
+      - alert: TrainingJobOOM
+        annotations:
+          skald_subscription: all
+        expr: '{__event__="run"} |= `"status":"failed"` !~ `"by":"dag_(run|file)"` |=
+          `"category":"out_of_memory"`'
+        labels:
+          severity: warning
+      - alert: MLflowExperimentFailed
+        annotations:
+          skald_subscription: all
+        expr: '{__event__="run"} |= `"status":"failed"` !~ `"by":"dag_(run|file)"|"category":"out_of_memory"`
+          |= `"MLflow":"`'
+        labels:
+          severity: critical
       - alert: RunFailed
         annotations:
           skald_subscription: all
-        expr: '{__event__="run"} |= `"status":"failed"`'
+        expr: '{__event__="run"} |= `"status":"failed"` !~ `"by":"dag_(run|file)"|"category":"out_of_memory"|"MLflow":"`'
         labels:
           severity: warning
       - alert: RunStalled
@@ -3393,7 +3405,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: b4eca753c87f0633f55ea50fa9f6448927a781bb035ded3445ac449650c6938b
+        checksum/config: 8fb108bba1b3c4cd7ba4a47310c1b6b2e6eda34554348e0b51d9316b1a151bd8
         checksum/secrets: 7e9a0f0eceb609457af2a8ebefde1cf832ccdd8a0bee6bf48f5cf1f875aa47bb
         prometheus.io/port: "9080"
         prometheus.io/scrape: "true"

@@ -600,7 +600,7 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum(rate({namespace=\"airflow\"} |= \"ERROR\" [5m]))",
+              "expr": "sum(rate({namespace=\"airflow\"} | detected_level=~\"error|critical|fatal\" [5m]))",
               "legendFormat": "errors"
             }
           ],
@@ -614,7 +614,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Failed Airflow tasks and DAGs",
+          "title": "Failed DAG runs",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
@@ -648,8 +648,8 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (job) (count_over_time({namespace=\"airflow\"} |~ \"Task failed|DAG.*failed\" [$__auto]))",
-              "legendFormat": "{{job}}"
+              "expr": "sum by (dag, task) (count_over_time({__event__=\"run\"} | json event, status, kind=\"by\", dag=\"platform.schedule\", task | kind=\"dag_run\" | event=\"ended\" | status=\"failed\" [$__auto]))",
+              "legendFormat": "{{dag}} {{task}}"
             }
           ],
           "id": 2,
@@ -662,7 +662,7 @@ data:
         },
         {
           "type": "timeseries",
-          "title": "Failed MLflow experiments",
+          "title": "Failed MLflow runs",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
@@ -693,8 +693,8 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (app) (count_over_time({namespace=\"ml-platform\", app=\"mlflow\"} |= \"experiment failed\" [$__auto]))",
-              "legendFormat": "{{app}}"
+              "expr": "sum by (service) (count_over_time({__event__=\"run\"} |= `\"MLflow\":\"` | json event, status, service | event=\"ended\" | status=\"failed\" [$__auto]))",
+              "legendFormat": "{{service}}"
             }
           ],
           "id": 3,

@@ -1,20 +1,14 @@
-# Alerts on MLflow logs in the `ml-platform` namespace. Tests: tests/mlflow.yaml.
+# An alert on MLflow's server in the `ml-platform` namespace. MLflowExperimentFailed is in runs.yaml. Tests: tests/mlflow.yaml.
 groups:
 - name: mlflow
   rules:
-  - alert: MLflowExperimentFailed
-    expr: sum(count_over_time({namespace="ml-platform", app="mlflow"} |= "experiment failed" [5m])) > 0
-    labels:
-      severity: critical
-    annotations:
-      summary: An MLflow experiment has failed
-      lines: "{{ samples 3 }}"
   - alert: MLflowServerErrors
-    expr: sum(count_over_time({namespace="ml-platform", app="mlflow"} |~ "(?i)internal server error" [5m])) > 5
+    # uvicorn logs each request. gunicorn needs `--gunicorn-opts "--access-logfile -"`.
+    expr: sum(count_over_time({namespace="ml-platform", app="mlflow"} |~ `HTTP/[0-9.]+" 5[0-9][0-9] ` [5m])) > 5
     for: 5m
     labels:
       severity: warning
     annotations:
-      summary: MLflow is returning internal server errors
+      summary: MLflow is returning server errors
       description: "{{ $value }} requests failed in the last 5 minutes."
       lines: "{{ samples 3 }}"

@@ -93,7 +93,7 @@ for alert in HighErrorRate MLflowExperimentFailed AirflowDAGFailure TrainingJobO
     check "rule $alert" within 60 has_rule "$alert"
 done
 for alert in MLflowExperimentFailed AirflowDAGFailure; do
-    check "alert $alert fires" within 180 is_firing "$alert"
+    check "$alert selects the failure" within 180 selects_event "$alert"
 done
 
 section "metrics"

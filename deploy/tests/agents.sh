@@ -33,7 +33,7 @@ test_agent() {
 
     section "$agent: labels"
     check_labels "Pod" "$airflow" "scheduler-$run" "app=airflow job=$airflow/scheduler-$run"
-    check_labels "Airflow task" "$airflow" 'ml-training-.*' "app=airflow job=$airflow/ml_training/train_model"
+    check_labels "Airflow task" "$airflow" 'ml-training-.*' "app=airflow dag_id=ml_training job=$airflow/ml_training/train_model"
     check_labels "Job" "$platform" 'training-.*' "app=training job=training-$run job_name=training-$run"
     check_labels "Job of a JobSet" "$platform" 'tune-.*' "app=tune job=tune-29000000 job_name=sweep"
     check_labels "PyTorchJob" "$platform" llm-0 "app=trainer job=$platform/llm-0 job_name=llm"
@@ -42,8 +42,9 @@ test_agent() {
     section "$agent: queries, rules and runs"
     check_queries
     check "lines and timestamps are those of kubectl logs" within 60 matches_kubectl_logs text
-    check "the MLflow rules load" load_rules
-    check "MLflowExperimentFailed fires" within 180 is_firing MLflowExperimentFailed
+    check "the rules for runs load" load_rules
+    check "MLflowExperimentFailed selects the failure" within 180 selects_event MLflowExperimentFailed
+    check "AirflowDAGFailure selects the failure" within 180 selects_event AirflowDAGFailure
     check "the run failed because rank 1 ran out of memory" within 60 is_diagnosed
 
     section "$agent: delivery"
@@ -125,7 +126,7 @@ matches_kubectl_logs() {
 
 # The ruler API takes one group, not a file.
 load_rules() {
-    sed '/^groups:/d; s/^- name:/  name:/' deploy/rules/mlflow.yaml | with_prefix |
+    sed '/^groups:/d; s/^- name:/  name:/' deploy/rules/runs.yaml |
         curl -fsS "$url/loki/api/v1/rules/test" -H 'Content-Type: application/yaml' --data-binary @-
 }
 

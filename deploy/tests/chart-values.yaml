@@ -207,7 +207,7 @@
   values:
     loki: {auth_enabled: true}
     tenants: {team-a: [training, "team-a-.*"]}
-  renders: ['{namespace=~"training|team-a-.*"}', 'skald/tenant: team-a', '{namespace=~".+"} |= "OOMKilled"']
+  renders: ['{namespace=~"training|team-a-.*"}', 'skald/tenant: team-a', '{namespace=~".+", app="mlflow"}']
 
 - name: rejects tenants without multi-tenancy
   values:

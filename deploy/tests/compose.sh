@@ -35,8 +35,8 @@ check "Prometheus loads the health alerts" prometheus rules 'any(.data.groups[].
 
 section "alerting"
 docker run --rm --label com.docker.compose.project=airflow "${SHELL_IMAGE:-busybox:1.37-musl}" \
-    sh -c 'for n in $(seq 15); do echo "ERROR - DAG ml_training failed"; sleep 1; done' >/dev/null
-check "AirflowDAGFailure fires" within 120 is_firing AirflowDAGFailure
+    sh -c "$(recorded airflow/scheduler-0); sleep 15" >/dev/null
+check "AirflowDAGFailure selects the failure" within 120 selects_event AirflowDAGFailure
 
 section "ingester failures"
 check "push" push 1 5000

@@ -54,6 +54,19 @@ has_sequence() {
 
 has_rule() { get /prometheus/api/v1/rules | jq -e --arg name "$1" 'any(.data.groups[].rules[]; .name == $name)'; }
 is_firing() { get /prometheus/api/v1/alerts | jq -e --arg name "$1" 'any(.data.alerts[]; .labels.alertname == $name and .state == "firing")'; }
+rule_query() { jq -er --arg name "$1" 'first(.data.groups[].rules[] | select(.name == $name)).query'; }
+# A subscription never fires, so this runs its query.
+selects_event() {
+    local query
+    query=$(get /prometheus/api/v1/rules | rule_query "$1") || return
+    get /loki/api/v1/query_range --data-urlencode "query=$query" | jq -e '.data.result | length > 0'
+}
+
+# Prints a script that prints the recorded output with the label job=$1. Its DAG runs get new IDs.
+recorded() {
+    jq -nr --arg job "$1" 'foreach inputs as $row (null; ($row | objects.job) // .; select(. == $job) | $row | arrays[1]) |
+        "printf \"%s\\n\" \(@sh)"' crates/testing/system-tests/src/dashboards/recorded.jsonl | sed "s/manual__/$RANDOM-/g"
+}
 
 # Points $url at the `loki` Service through the Kubernetes API proxy, which, unlike a port forward, survives pod
 # restarts.

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # Pods that imitate the logs of Airflow, MLflow and training jobs, and a platform team's typical queries on them.
+# The failures are recorded from the real programs.
 # Source it after lib.sh.
 
 image=${SHELL_IMAGE:-busybox:1.37-musl}
@@ -35,7 +36,7 @@ applications() {
         echo \"[$now] INFO - Adopted 3 tasks\"
         echo \"[$now] INFO - heartbeat\"
         echo \"[$now] ERROR - Task failed with exception\"
-        echo \"[$now] ERROR - DAG ml_training failed\"
+        if [ -z \"\$tick\" ]; then $(recorded airflow/scheduler-0); fi
         echo 'level=info msg=\"task done\" duration=12.5s'
         tick=\$((tick + 1)); echo \"\$tick\""
     application airflow ml-training-train-model-$run \
@@ -44,8 +45,8 @@ applications() {
     application ml-platform mlflow-$run '{"app": "mlflow"}' "
         echo 'Starting experiment: 8c5f0d'
         echo 'run done experiment_id=12'
-        echo 'experiment failed: out of space'
         echo '{\"message\": \"no artifact store\", \"level\": \"error\"}'"
+    application ml-platform churn-$run '{"app": "churn"}' "sleep 30; $(recorded training-churn-crash); exit 1"
     KIND=Job application ml-platform training-$run '{"app": "training"}' "
         echo '{\"message\": \"Training started\", \"experiment_id\": \"exp_123\", \"model_type\": \"random_forest\", \"level\": \"info\"}'
         echo '{\"timestamp\":\"$now\",\"level\":\"INFO\",\"message\":\"Training started\",\"extra\":{\"dataset_size\": 10000}}'"

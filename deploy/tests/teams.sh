@@ -21,6 +21,7 @@ token_hash() { printf %s "token-of-$1" | sha256sum | cut -d ' ' -f 1; }
 request() { kubectl exec -n web intruder -- curl -fsS --insecure --max-time 60 "$@"; }
 as() { request --header "Authorization: Bearer token-of-$1" "${@:3}" "$scheme://loki.logging.svc.cluster.local:3100$2"; }
 sees() { as "$1" "$2" | grep -F "$3"; }
+rule_selects() { sees "$1" "/loki/api/v1/query_range?query=$(as "$1" /prometheus/api/v1/rules | rule_query "$2" | jq -Rr @uri)" "$3"; }
 sees_nothing() { as "$1" "$2" | jq -e '.data.result == []'; }
 
 # Prints the TCP ports on which a pod listens beyond its loopback interface.
@@ -81,7 +82,7 @@ check "team B starts a job that runs out of memory" within 30 kubectl run -n pay
 section "a team's view"
 check "team B reads its line" within 120 sees b "/loki/api/v1/query_range?query=$selector" "$secret"
 check "team B reads its event" within 120 sees b "/loki/api/v1/query_range?query=$selector" OOMKilled
-check "team B gets its alert" within 180 sees b /prometheus/api/v1/alerts TrainingJobOOM
+check "team B's TrainingJobOOM selects its job" within 180 rule_selects b TrainingJobOOM out_of_memory
 check "team A reads none of it" sees_nothing a "/loki/api/v1/query_range?query=$selector"
 check "the lines are flushed to the bucket" as platform /flush -X POST
 

@@ -1,4 +1,4 @@
-# Alerts on the ML platform's logs, keyed by the name suffix of their PrometheusRule. See deploy/rules for more.
+# Alerts on the ML platform's logs, keyed by the name suffix of their PrometheusRule. Their tests are in deploy/rules.
 # Loki setup guides commonly define an object named `loki-alerts`, and applying one replaces all of its groups. The
 # other alerts therefore use a separate object.
 alerts:
@@ -7,7 +7,7 @@ alerts:
       rules:
         - alert: HighErrorRate
           expr: |
-            sum(rate({namespace="airflow"} |= "ERROR" [5m])) > 1
+            sum(rate({namespace="airflow"} | detected_level=~"error|critical|fatal" [5m])) > 1
           for: 5m
           labels:
             severity: warning
@@ -19,27 +19,13 @@ platform-alerts:
   groups:
     - name: ml-platform
       rules:
-        - alert: MLflowExperimentFailed
+        - alert: MLflowServerErrors
           expr: |
-            sum by (app) (count_over_time({namespace="ml-platform", app="mlflow"} |= "experiment failed" [5m])) > 0
-          labels:
-            severity: critical
-          annotations:
-            summary: "An MLflow experiment failed"
-            lines: "{{ samples 3 }}"
-        - alert: AirflowDAGFailure
-          expr: |
-            sum by (job) (count_over_time({namespace="airflow"} |~ "DAG.*failed" [10m])) > 0
-          labels:
-            severity: critical
-          annotations:
-            summary: "An Airflow DAG failed: {{ $labels.job }}"
-            lines: "{{ samples 3 }}"
-        - alert: TrainingJobOOM
-          expr: |
-            sum by (job) (count_over_time({namespace="ml-platform"} |= "OOMKilled" [5m])) > 0
+            sum(count_over_time({namespace="ml-platform", app="mlflow"} |~ `HTTP/[0-9.]+" 5[0-9][0-9] ` [5m])) > 5
+          for: 5m
           labels:
             severity: warning
           annotations:
-            summary: "A training job ran out of memory: {{ $labels.job }}"
+            summary: "MLflow is returning server errors"
+            description: "{{ $value }} requests failed in the last 5 minutes."
             lines: "{{ samples 3 }}"

@@ -63,6 +63,9 @@ scrape_configs:
       # job_uid tells apart the Jobs that have had one name.
       - source_labels: [__meta_kubernetes_pod_label_batch_kubernetes_io_controller_uid]
         target_label: job_uid
+      # dag_id says that the pod is a task of a DAG run, and no run of its own.
+      - source_labels: [__meta_kubernetes_pod_label_dag_id]
+        target_label: dag_id
       # For Airflow task pods, use namespace/DAG/task.
       - source_labels:
           - __meta_kubernetes_namespace

@@ -28,27 +28,27 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
 }
 
-/// Four alerting rules that are typical of a machine learning platform, and one recording rule.
+/// Four alerting rules over windows of time, and one recording rule. They exercise the ruler, and are not the bundled ones.
 const RULES: &str = r#"name: platform
 rules:
-- alert: HighErrorRate
-  expr: sum(rate({namespace="airflow"} |= "ERROR" [5m])) > 1
+- alert: ErrorRate
+  expr: sum(rate({namespace="shop"} |= "ERROR" [5m])) > 1
   for: 5m
   labels: {severity: warning}
-- alert: MLflowExperimentFailed
-  expr: sum(count_over_time({namespace="ml-platform", app="mlflow"} |= "experiment failed" [5m])) > 0
+- alert: PaymentFailed
+  expr: sum(count_over_time({namespace="billing", app="payments"} |= "payment failed" [5m])) > 0
   labels: {severity: critical}
-- alert: AirflowDAGFailure
-  expr: sum(count_over_time({namespace="airflow"} |~ "DAG.*failed" [10m])) > 0
+- alert: BackupFailed
+  expr: sum(count_over_time({namespace="shop"} |~ "backup.*failed" [10m])) > 0
   labels: {severity: critical}
-- alert: TrainingJobOOM
-  expr: sum(count_over_time({namespace="ml-platform"} |= "OOMKilled" [5m])) > 0
+- alert: QueueFull
+  expr: sum(count_over_time({namespace="billing"} |= "queue is full" [5m])) > 0
   labels: {severity: warning}
 - record: platform:lines:count
   expr: sum(count_over_time({namespace=~".+"}[15m]))
 "#;
 
-const ALERTS: [&str; 4] = ["AirflowDAGFailure", "HighErrorRate", "MLflowExperimentFailed", "TrainingJobOOM"];
+const ALERTS: [&str; 4] = ["BackupFailed", "ErrorRate", "PaymentFailed", "QueueFull"];
 
 /// Seconds from the push until the alerts resolve, because the lines fall out of the query ranges.
 const FIRING_SECONDS: i64 = 30;
@@ -131,10 +131,10 @@ fn push_logs(client: &Client) -> Result<()> {
         .map(|n| Entry::new(newest - n * SECOND / 20, format!("ERROR task {n}")))
         .collect();
     let streams = [
-        stream("airflow", "worker", errors),
-        stream("airflow", "scheduler", vec![line(600 - FIRING_SECONDS, "DAG etl has failed")]),
-        stream("ml-platform", "mlflow", vec![line(300 - FIRING_SECONDS, "run 7: experiment failed")]),
-        stream("ml-platform", "bert", vec![line(300 - FIRING_SECONDS, "Reason: OOMKilled")]),
+        stream("shop", "checkout", errors),
+        stream("shop", "database", vec![line(600 - FIRING_SECONDS, "backup 7 has failed")]),
+        stream("billing", "payments", vec![line(300 - FIRING_SECONDS, "payment failed")]),
+        stream("billing", "invoices", vec![line(300 - FIRING_SECONDS, "the queue is full")]),
     ];
 
     let body = encode_json(&streams)?;

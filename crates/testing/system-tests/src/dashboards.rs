@@ -1,8 +1,9 @@
-//! Runs the queries of the Grafana dashboards in `deploy/grafana`, and of two public Loki dashboards.
+//! Runs the queries of the Grafana dashboards in `deploy/grafana`, of two public Loki dashboards, and of the subscriptions in `deploy/rules`.
 //!
-//! The server is loaded with logs that resemble those of an ML platform. Every panel must get data. Grafana
-//! itself is not required.
+//! The server is loaded with recorded output of an ML platform, healthy and failing. Every panel must get data, and exactly one
+//! subscription must select each incident. Grafana itself is not required.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread::sleep;
@@ -44,10 +45,23 @@ const VARIABLES: [(&str, &str); 7] = [
     ("$__rate_interval", "1m"),
 ];
 const METRIC_PREFIXES: [&str; 4] = ["loki_", "skald_", "promtail_", "process_"];
-/// Maximum time for the collector to send its line, and for the event of a run.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time for the collector to send its line, and for the events of runs.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Excerpts from Airflow 2.11 and 3.4, MLflow 3.19, Feast 0.69 and the collector's state reports on two Jobs. An object has the labels
+/// of a stream. Each array after it has the milliseconds until the stream's end, and a line.
+const RECORDED: &str = include_str!("dashboards/recorded.jsonl");
+/// The incidents in [`RECORDED`], each with the subscription that must tell it. Its other runs are healthy.
+const INCIDENTS: [&str; 7] = [
+    "AirflowDAGFailure: all_tries",
+    "AirflowDAGFailure: missing_module.py",
+    "AirflowDAGFailure: no_retries",
+    "MLflowExperimentFailed: churn-crash-m4q9z",
+    "RunCannotStart: finetune-bert",
+    "RunFailed: feast-materialize-29984620",
+    "TrainingJobOOM: load-dataset",
+];
 
-/// Runs the check. Returns `true` if every panel gets data.
+/// Runs the check. Returns `true` if it has no findings.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let directory = tempfile::tempdir().context("failed to create a temporary directory")?;
@@ -58,7 +72,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     push_failed_run(&client)?;
     let collector = Collector::start(&binary, directory.path(), client.base_url())?;
 
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(check_subscriptions(&client)?);
     for query in PUBLIC_QUERIES {
         findings.extend(check_logql(&client, query)?.map(|finding| format!("public dashboard: {finding}")));
     }
@@ -149,39 +163,60 @@ fn missing_metric(metrics: &str, query: &str) -> Option<String> {
     Some(format!("metric {missing} is not exported"))
 }
 
-/// Pushes a few lines per application, and one that is rejected as too old.
+/// Waits until the subscriptions of `deploy/rules/runs.yaml` select the [`INCIDENTS`] and nothing else. Returns a finding if they do not.
+fn check_subscriptions(client: &Client) -> Result<Option<String>> {
+    let rules = workspace::read(&workspace::root().join("deploy/rules/runs.yaml"))?;
+    let start = Instant::now();
+    loop {
+        let mut told = BTreeSet::new();
+        for rule in rules.split("- alert: ").filter(|rule| rule.contains("skald_subscription")) {
+            let alert = rule.lines().next().unwrap_or_default();
+            let query = rule.split('\'').nth(1).with_context(|| format!("{alert} has no quoted query"))?;
+            // The Slurm job has no namespace.
+            let query = format!(r#"{query} | namespace!="" | json id | line_format "{{{{.id}}}}""#);
+            let body =
+                client.get("/loki/api/v1/query_range", &[("query", &query), ("since", "1h")])?.json()?;
+            let streams = body["data"]["result"].as_array().into_iter().flatten();
+            for entry in streams.filter_map(|stream| stream["values"].as_array()).flatten() {
+                let id = entry[1].as_str().unwrap_or_default();
+                told.insert(format!("{alert}: {}", id.split('/').next().unwrap_or_default()));
+            }
+        }
+
+        if told.iter().eq(INCIDENTS) {
+            return Ok(None);
+        }
+        if start.elapsed() > TIMEOUT {
+            return Ok(Some(format!("the subscriptions select {told:?}, and not {INCIDENTS:?}")));
+        }
+        sleep(Duration::from_secs(1));
+    }
+}
+
+/// Pushes the [`RECORDED`] lines, and one that is rejected as too old.
 fn push(client: &Client) -> Result<()> {
-    let pods = [
-        ("airflow", "scheduler-0", "airflow/scheduler-0", "ERROR - Task failed with exception"),
-        ("airflow", "scheduler-0", "airflow/scheduler-0", "DAG ml_training failed"),
-        ("ml-platform", "mlflow", "ml-platform/mlflow", "level=error msg=\"experiment failed\""),
-        ("ml-platform", "training", "training-forest", "{\"level\": \"info\", \"message\": \"epoch 1\"}"),
-    ];
-    let now = clock::now();
-    let old = ("old", "old", "old", "too old");
+    let end = clock::now() - 120 * 1_000_000_000;
+    let mut streams = Vec::new();
+    for (index, row) in (0..).zip(RECORDED.lines()) {
+        if let Ok(labels) = serde_json::from_str::<BTreeMap<String, String>>(row) {
+            streams.push(Stream { labels: labels.into_iter().collect(), entries: Vec::new() });
+            continue;
+        }
+        let (age_ms, line): (i64, String) = serde_json::from_str(row).context("a recorded row is invalid")?;
+        let stream = streams.last_mut().context("a recorded line has no stream")?;
+        stream.entries.push(Entry::new(end - age_ms * 1_000_000 + index, line));
+    }
 
-    for (index, (namespace, pod, job, line)) in pods.into_iter().chain([old]).enumerate() {
-        let app = if namespace == "airflow" { namespace } else { pod };
-        let labels = [
-            ("namespace", namespace),
-            ("pod", pod),
-            ("container", "main"),
-            ("app", app),
-            ("job", job),
-            ("stream", "stdout"),
-        ];
-        let age = if namespace == "old" { 30 * 24 * 3600 } else { 60 };
-        let entry = Entry::new(now - age * 1_000_000_000 + index as i64, line);
-
-        let body = encode_json(&[Stream::new(&labels, vec![entry])])?;
-        let response = client.push(&body)?;
-        let expected = if namespace == "old" { 400 } else { 204 };
+    let old =
+        Stream::new(&[("app", "old")], vec![Entry::new(end - 30 * 24 * 3600 * 1_000_000_000, "too old")]);
+    for (streams, expected) in [(streams, 204), (vec![old], 400)] {
+        let response = client.push(&encode_json(&streams)?)?;
         ensure!(response.status == expected, "push returned status {}: {}", response.status, response.text());
     }
     client.flush()
 }
 
-/// Pushes the facts of a Slurm job whose node has failed, and waits for its event.
+/// Pushes the state report of a Slurm job whose node has failed, and waits for its event.
 fn push_failed_run(client: &Client) -> Result<()> {
     let end = clock::now() / 1_000_000_000 - 120;
     let facts = serde_json::json!({

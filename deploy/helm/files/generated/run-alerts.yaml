@@ -1,12 +1,25 @@
 # Subscriptions to the incidents of runs, and an alert on nodes. Alertmanager gets the labels `run`, `status`, `owner` and `category` to route by.
-# The channel `default` hears of runs without this file. Tests: tests/runs.yaml.
+# The channel `default` hears of runs without this file. Tests: tests/runs.yaml, and `cargo system-test dashboards`.
 groups:
 - name: runs
   interval: 15s
   query_offset: 5s
   rules:
+  # Each of these four leaves out the failures of those before it, because Alertmanager gets the notifications of all rules.
+  - alert: AirflowDAGFailure
+    expr: '{__event__="run"} |= `"status":"failed"` |= `"by":"dag_run"` or `"by":"dag_file"`'
+    labels: {severity: critical}
+    annotations: {skald_subscription: all}
+  - alert: TrainingJobOOM
+    expr: '{__event__="run"} |= `"status":"failed"` !~ `"by":"dag_(run|file)"` |= `"category":"out_of_memory"`'
+    labels: {severity: warning}
+    annotations: {skald_subscription: all}
+  - alert: MLflowExperimentFailed
+    expr: '{__event__="run"} |= `"status":"failed"` !~ `"by":"dag_(run|file)"|"category":"out_of_memory"` |= `"MLflow":"`'
+    labels: {severity: critical}
+    annotations: {skald_subscription: all}
   - alert: RunFailed
-    expr: '{__event__="run"} |= `"status":"failed"`'
+    expr: '{__event__="run"} |= `"status":"failed"` !~ `"by":"dag_(run|file)"|"category":"out_of_memory"|"MLflow":"`'
     labels: {severity: warning}
     annotations: {skald_subscription: all}
   - alert: RunStalled
