@@ -1,5 +1,5 @@
-//! Log generator for the demo. Simulates a small machine learning platform: Airflow pipelines, MLflow
-//! experiments, a training job with four ranks, a [Slurm cluster](super::slurm), and a model-serving service.
+//! Log generator for the demo. Simulates a small machine learning platform: a training job with four ranks, a
+//! [Slurm cluster](super::slurm) and a model-serving service. It also replays [recorded lines](RECORDED) of Airflow, MLflow and Feast.
 //!
 //! It injects three incidents:
 //! - Every 25 minutes a GPU of the training job fails. The node's kernel logs the error first, then the other
@@ -12,7 +12,7 @@
 
 use fastrand::Rng;
 use skald_model::time::SECOND;
-use skald_model::{Labels, Timestamp};
+use skald_model::{Labels, Timestamp, rfc3339};
 
 use super::slurm::{self, Curve};
 
@@ -37,14 +37,10 @@ const GPU_FAILS_AFTER: i64 = GPU_FAILURE_PERIOD_SECONDS - 60;
 const RANKS: i64 = 4;
 /// The paths of the gateway, and their typical latencies in milliseconds.
 const ROUTES: [(&str, f64); 3] = [("/v1/embed", 24.0), ("/v1/rank", 70.0), ("/v1/complete", 420.0)];
-const DAGS: [&str; 4] = ["embeddings_hourly", "train_ranker", "export_metrics", "clean_events"];
-/// How often a run of the next DAG starts.
-const DAG_PERIOD_SECONDS: i64 = 20;
-const AIRFLOW_TRACEBACK: &str = r#"ERROR - Task failed with exception
-Traceback (most recent call last):
-  File "/opt/dags/extract.py", line 41, in extract
-    table = catalog.load(name)
-TimeoutError: s3://events did not answer in 60 s"#;
+/// Real output, in which a DAG run, an MLflow run and a materialization fail. A row `# NAMESPACE APP POD` begins a stream. The others have
+/// a second of the period and a line. Placeholders in braces stand for times and IDs.
+const RECORDED: &str = include_str!("recorded.txt");
+const RECORDING_PERIOD_SECONDS: i64 = 1800;
 
 /// Returns the entries for the second `now`, sorted by timestamp. Both arguments are Unix seconds.
 ///
@@ -56,8 +52,7 @@ pub(super) fn generate_events(now: i64, demo_start: i64) -> Vec<Event> {
 
     generator.training();
     generator.serving();
-    generator.pipelines();
-    generator.experiments();
+    generator.replay();
     generator.events.extend(slurm::generate_events(now));
 
     generator.events.sort_by_key(|event| event.timestamp);
@@ -191,45 +186,41 @@ impl Generator {
         }
     }
 
-    fn pipelines(&mut self) {
-        let dag_run = self.now / DAG_PERIOD_SECONDS;
-        let dag = DAGS[dag_run.rem_euclid(DAGS.len() as i64) as usize];
-        let minute = self.now / 60;
-        let run_id = format!("scheduled__{minute}");
-        let metadata = [("dag_id", dag), ("run_id", run_id.as_str())];
+    fn replay(&mut self) {
+        let elapsed = self.now.rem_euclid(RECORDING_PERIOD_SECONDS);
+        let mut stream = "";
+        for (index, row) in (0..).zip(RECORDED.lines()) {
+            let (lead, text) = row.split_once(' ').unwrap_or_default();
+            if lead == "#" {
+                stream = text;
+            } else if lead.parse() == Ok(elapsed) {
+                let stream = fill_placeholders(stream, self.now);
+                let labels = ["namespace", "app", "pod"].into_iter().zip(stream.split(' '));
+                let job = stream.rsplit(' ').next().unwrap_or_default();
+                let labels = Labels::from_pairs(labels.chain([("cluster", "lab"), ("job", job)]));
 
-        let elapsed = self.now.rem_euclid(DAG_PERIOD_SECONDS);
-        if elapsed == 0 {
-            let line = format!("INFO - Creating DagRun {dag} {run_id}");
-            self.log("airflow", "airflow-scheduler", "airflow-scheduler-0", line, &metadata);
-        }
-
-        let line = match elapsed {
-            2 => format!("INFO - Executing <Task(PythonOperator): {dag}.extract>"),
-            9 if minute % 7 == 0 => {
-                format!("WARNING - {dag}.extract: 3 rows without a timestamp were left out")
+                // The index keeps the rows of a traceback in order.
+                let timestamp = self.now * SECOND + index;
+                let line = fill_placeholders(text, self.now);
+                self.events.push(Event { timestamp, labels, line, metadata: Vec::new() });
             }
-            15 if minute % 37 == 0 => AIRFLOW_TRACEBACK.to_owned(),
-            15 => format!("INFO - Marking task as SUCCESS. dag_id={dag}, task_id=extract"),
-            _ => return,
-        };
-        let worker = format!("airflow-worker-{}", dag_run % 2);
-        self.log("airflow", "airflow-worker", &worker, line, &metadata);
-    }
-
-    fn experiments(&mut self) {
-        if self.chance_in_256(60) {
-            let path =
-                self.rng.choice(["runs/log-batch", "runs/get", "experiments/search"]).unwrap_or_default();
-            let line =
-                format!("INFO 10.2.0.{} \"POST /api/2.0/mlflow/{path} HTTP/1.1\" 200", self.rng.u8(2..30));
-            self.log("mlflow", "mlflow", "mlflow-0", line, &[]);
         }
     }
 
     fn chance_in_256(&mut self, chances: u8) -> bool {
         self.rng.u8(..) < chances
     }
+}
+
+fn fill_placeholders(text: &str, now: i64) -> String {
+    let start = now - now.rem_euclid(RECORDING_PERIOD_SECONDS);
+    let now = rfc3339::format_seconds(now * SECOND);
+    let (date, time) = now.trim_end_matches('Z').split_once('T').unwrap_or_default();
+    text.replace("{start}", rfc3339::format_seconds(start * SECOND).trim_end_matches('Z'))
+        .replace("{minute}", &(start / 60).to_string())
+        .replace("{slashed_date}", &date.replace('-', "/"))
+        .replace("{date}", date)
+        .replace("{time}", time)
 }
 
 /// One second of an attempt of the training job. Each attempt lasts for one failure period.
