@@ -144,9 +144,14 @@ fn survey_lines(
         parsed: Labels::empty(),
     };
 
+    // The sample of a long run may lack all lines of a rare kind, such as those of its evaluations.
+    let is_long = newest.len() >= FIRST_PAGE_ENTRIES;
     for mined in mine_groups(groups, cancellation)?.patterns {
-        for example in mined.stats.iter().flat_map(|(_, stats)| &stats.examples) {
-            survey.add(&example.line, &labels);
+        for (_, stats) in &mined.stats {
+            let has_others = is_long && stats.extent.lines > stats.examples.len() as u64;
+            for example in &stats.examples {
+                survey.add_example(&example.line, &labels, has_others);
+            }
         }
     }
     for entry in groups.iter().flat_map(|(_, summary)| summary.sample.entries()) {

@@ -38,6 +38,8 @@ pub struct FieldStats {
     /// Whether it has values at two steps or epochs.
     recurs: bool,
     first_value: f64,
+    first_without_step: Option<f64>,
+    varies_without_step: bool,
     /// The last value, apart from a summary such as `Lowest loss: 0.1`, which lacks the step of the series.
     pub(crate) last_value: f64,
     /// Whether the values differ.
@@ -45,9 +47,9 @@ pub struct FieldStats {
 }
 
 impl FieldStats {
-    /// Returns `true` if a value without a step is a summary or a quotation: most others have a step, or all are the same.
+    /// Returns `true` if a value without a step is a summary or a quotation: most values have a step, or those without are the same.
     pub fn needs_step(&self) -> bool {
-        2 * self.stepped_count >= self.count || !self.varies
+        2 * self.stepped_count >= self.count || !self.varies || (self.recurs && !self.varies_without_step)
     }
 
     fn add(&mut self, field: &Field, position: Option<[Option<f64>; 2]>) {
@@ -59,6 +61,9 @@ impl FieldStats {
         self.stepped_count += u64::from(position.is_some());
         self.first_position = self.first_position.or(position);
         self.recurs |= position.is_some() && position != self.first_position;
+        if position.is_none() {
+            self.varies_without_step |= *self.first_without_step.get_or_insert(value) != value;
+        }
 
         let is_summary = position.is_none() && value.is_finite() && 2 * self.stepped_count >= self.count;
         if !is_summary {
@@ -72,13 +77,19 @@ impl FieldStats {
 impl Survey {
     /// Adds an entry.
     pub fn add(&mut self, line: &[u8], labels: &EntryLabels) {
+        self.add_example(line, labels, false);
+    }
+
+    /// Adds an entry. If it `has_others` of its kind that the survey may not see, those are assumed to differ from it.
+    pub fn add_example(&mut self, line: &[u8], labels: &EntryLabels, has_others: bool) {
         self.extractor.extract(line, labels, |fields| {
             let position = find_position(fields);
             for field in fields {
-                if let Some(stats) = self.fields.get_mut(&field.name) {
+                if self.fields.len() < MAX_NAMES || self.fields.contains_key(&field.name) {
+                    let stats = self.fields.entry(field.name.clone()).or_default();
                     stats.add(field, position);
-                } else if self.fields.len() < MAX_NAMES {
-                    self.fields.entry(field.name.clone()).or_default().add(field, position);
+                    stats.recurs |= has_others && position.is_some();
+                    stats.varies |= has_others && position.is_none();
                 }
             }
         });
@@ -175,6 +186,13 @@ mod tests {
             "RuntimeError: step 6 has size 4",
         ]);
         assert_eq!(Vec::from_iter(survey.metrics().map(|(name, _)| name)), ["acc", "epoch", "lr"]);
+    }
+
+    #[test]
+    fn a_quotation_of_each_rank_is_no_value() {
+        let lines = [&["loss = 0.0"; 8][..], &["step=1 loss=3", "step=2 loss=2"]].concat();
+        assert!(survey(&lines).fields["loss"].needs_step());
+        assert!(!survey(&[&lines[..], &["loss=1"]].concat()).fields["loss"].needs_step());
     }
 
     #[test]
