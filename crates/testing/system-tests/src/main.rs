@@ -7,7 +7,6 @@
 #![expect(clippy::print_stdout, reason = "the test runner reports to stdout")]
 #![expect(clippy::disallowed_methods, reason = "tests use real threads and the real clock")]
 
-mod airflow_test;
 mod alert_test;
 mod attack;
 mod budgets;
@@ -76,8 +75,8 @@ enum Command {
     Table(table_test::Args),
     /// Send logs with third-party client libraries and query them back.
     Clients(clients::Args),
-    /// Run a DAG in a real Airflow that uses Skald for remote logging.
-    Airflow(airflow_test::Args),
+    /// Drive the real Airflow, MLflow and Feast through failures, and check that each is told once.
+    MlPlatform(script_tests::Args),
     /// Install the Python package, and run its tests and its example notebook.
     Python(python_test::Args),
     /// Call the MCP tools with the official Python client, over both transports.
@@ -126,7 +125,7 @@ fn main() -> ExitCode {
         Command::Collector(args) => collector_test::run(&args),
         Command::Table(args) => table_test::run(&args),
         Command::Clients(args) => clients::run(&args),
-        Command::Airflow(args) => airflow_test::run(&args),
+        Command::MlPlatform(args) => script_tests::run("ml_platform", &args),
         Command::Mcp(args) => mcp_test::run(&args),
         Command::Python(args) => python_test::run(&args),
         Command::Engines(args) => engines_test::run(&args),

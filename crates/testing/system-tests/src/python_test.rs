@@ -26,7 +26,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 }
 
 /// Creates the virtual environment `name` with `requirements`, in which `.` is the package. Returns its interpreter.
-pub(crate) fn install(name: &str, requirements: &[&str]) -> Result<PathBuf> {
+fn install(name: &str, requirements: &[&str]) -> Result<PathBuf> {
     let venv = workspace::target_dir().join(name);
     workspace::run(python::command().args(["-m", "venv", "--clear"]).arg(&venv))?;
 
@@ -37,7 +37,7 @@ pub(crate) fn install(name: &str, requirements: &[&str]) -> Result<PathBuf> {
 }
 
 /// Returns the command that runs a module in the directory of the package.
-pub(crate) fn module(python: &Path, arguments: &[&str]) -> Command {
+fn module(python: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(python);
     command.arg("-m").args(arguments).current_dir(workspace::root().join("clients/python"));
     command

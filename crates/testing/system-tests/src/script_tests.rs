@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use skald_harness::{python, workspace};
 
-/// Options of `power-loss`, `outages`, `slurm` and `partitions`.
+/// Options of `power-loss`, `outages`, `slurm`, `partitions` and `ml-platform`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// A binary to use instead of building one. `skald-collector` must be beside it.

@@ -6,7 +6,10 @@ import logging
 import time
 from datetime import datetime, timedelta
 
-from airflow.sdk import dag, get_current_context, task
+try:
+    from airflow.sdk import dag, task
+except ImportError:
+    from airflow.decorators import dag, task
 
 logger = logging.getLogger(__name__)
 
@@ -22,8 +25,8 @@ def ml_training():
         logger.info("Training completed", extra={"experiment_id": "exp_123", "accuracy": 0.95})
 
     @task(retries=1, retry_delay=timedelta(seconds=1))
-    def flaky():
-        attempt = get_current_context()["ti"].try_number
+    def flaky(ti=None):
+        attempt = ti.try_number
         logger.info("this is attempt %s", attempt)
         if attempt == 1:
             raise RuntimeError("the first attempt fails")
