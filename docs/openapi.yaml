@@ -350,7 +350,7 @@ paths:
       {$ref: "#/components/parameters/End"}, {$ref: "#/components/parameters/Since"},
       {$ref: "#/components/parameters/QueryTags"}, {$ref: "#/components/parameters/QueryLimits"},
       {name: by, in: query, description: The label or field that identifies a run. Detected by default., schema: {type: string}},
-      {name: run, in: query, required: true, description: The ID of the run., schema: {type: string}}]
+      {name: run, in: query, description: "The ID or an alias of the run. By default, the run of the newest selected line.", schema: {type: string}}]
     get: {operationId: diagnoseRun, summary: Explain why a run failed, tags: [Analysis], x-access: read,
       responses: {"200": {$ref: "#/components/responses/RunReport"}, default: {$ref: "#/components/responses/Error"}}}
     post: {operationId: diagnoseRunPost, summary: Explain why a run failed (form), tags: [Analysis], x-access: read,
@@ -774,6 +774,10 @@ paths:
     get: {operationId: openExploreLink, summary: Open a Grafana Explore link in the web UI, tags: [Web UI], x-access: authenticated,
       parameters: [{name: left, in: query, description: "Explore state as JSON. Uses `queries[0].expr` and `range`.", schema: {type: string}}],
       responses: {"303": {description: Redirects to the web UI with the query.}, default: {$ref: "#/components/responses/Error"}}}
+  /runs/{id}:
+    parameters: [{name: id, in: path, required: true, description: "The ID or an alias of a run. It may contain slashes.", schema: {type: string}}]
+    get: {operationId: openRun, summary: Open the page of a run in the web UI, tags: [Web UI], x-access: authenticated,
+      responses: {"303": {description: Redirects to the web UI.}, default: {$ref: "#/components/responses/Error"}}}
   /ui/{name}:
     parameters: [{$ref: "#/components/parameters/Name"}]
     get: {operationId: getUiAsset, summary: Get a static asset or the settings of the web UI, tags: [Web UI], x-access: authenticated,
@@ -1150,6 +1154,13 @@ components:
                       properties: {name: {type: string}, host: {type: string}, state: {type: [string, "null"]},
                         step: {type: [integer, "null"]}, last: {type: [string, "null"], format: date-time}, lines: {type: integer},
                         errors: {type: integer}, query: {type: string}, others_query: {type: string}}
+                  tasks:
+                    type: array
+                    items:
+                      type: object
+                      properties: {name: {type: string}, cause: {type: string}, query: {type: string},
+                        tries: {type: array, items: {type: object, properties: {number: {type: integer}, status: {type: string},
+                          reason: {type: string}, first: {type: string, format: date-time}, last: {type: string, format: date-time}}}}}
                   warnings: {type: array, items: {type: string}}
     ErrorReport:
       description: The kinds of error, first the new and then the most frequent.
@@ -1345,7 +1356,8 @@ components:
         status: {enum: [waiting, running, retrying, succeeded, failed, diverged, stalled, lost, cancelled, stopped, unknown]}, cause: {type: string},
         platform: {type: object, properties: {name: {type: string}, id: {type: string}, reason: {type: string}, message: {type: string},
           state: {enum: [waiting, running, retrying, ended, cancelled, succeeded, failed]}, exit_code: {type: [integer, "null"]}, restarts: {type: integer},
-          needs_action: {type: boolean}, schedule: {type: string}, links: {$ref: "#/components/schemas/Labels"}}},
+          needs_action: {type: boolean}, schedule: {type: string}}},
+        task: {type: string}, aliases: {$ref: "#/components/schemas/Strings"}, links: {$ref: "#/components/schemas/Labels"},
         category: {enum: [out_of_memory, hardware, network, code, data, time_limit, preempted, unknown, null]}, signature: {type: string},
         confidence: {enum: [high, medium, low, null]}, node: {type: string}, nodes: {$ref: "#/components/schemas/Strings"},
         verdict: {enum: [retry, retry_elsewhere, fix_first, unknown, null]}, advice: {type: string}, link: {type: string},

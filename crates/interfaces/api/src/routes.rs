@@ -207,6 +207,7 @@ pub(crate) fn ui_routes() -> Vec<RouteEntry<UiState>> {
     vec![
         route(Authenticated, GET.or(POST), "/", ui::root),
         route(Authenticated, GET, "/explore", ui::explore),
+        route(Authenticated, GET, "/runs/{*id}", ui::run),
         route(Authenticated, GET, "/ui/{name}", ui::asset),
     ]
 }

@@ -107,8 +107,21 @@ fn redirect_to_view(left: &str) -> HandlerResult {
         },
         None => format!("query={}", encode(query)),
     };
+    redirect(&format!("./?{view}"))
+}
 
-    let location = HeaderValue::from_str(&format!("./?{view}"))
+/// `/runs/{id}`: redirects to the page of the run with that ID or alias. Parameters such as `tenant` and `from` are passed on.
+pub(crate) async fn run(_: UiState, request: RequestContext) -> HandlerResult {
+    let uri = &request.parts.uri;
+    // A relative address also works behind a proxy that strips a prefix.
+    let root = "../".repeat(uri.path().matches('/').count() - 1);
+    let given = uri.query().map(|query| format!("{query}&")).unwrap_or_default();
+    // The web UI expects `KEY=ID`, in which the key may be empty.
+    redirect(&format!("{root}?{given}tab=runs&run=={}&from=now-30d&to=now", encode(request.path_param("id"))))
+}
+
+fn redirect(location: &str) -> HandlerResult {
+    let location = HeaderValue::from_str(location)
         .map_err(|_| ApiError::bad_request("failed to encode query in redirect URL"))?;
     Ok((StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response())
 }

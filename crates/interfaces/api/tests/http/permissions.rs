@@ -73,7 +73,7 @@ fn kind(method: &Method, path: &str) -> Kind {
     let is_get = matches!(*method, Method::GET | Method::HEAD);
     match name {
         "/ready" => Public,
-        "/" | "/explore" | "/ui/{name}" | "whoami" => Page,
+        "/" | "/explore" | "/runs/{*id}" | "/ui/{name}" | "whoami" => Page,
         "rules" | "rules/{namespace}" | "rules/{namespace}/{group}" if is_get => Read,
         "rules/{namespace}" | "rules/{namespace}/{group}" => ChangeRules,
         "searches" if matches!(*method, Method::PUT | Method::DELETE) => ChangeRules,

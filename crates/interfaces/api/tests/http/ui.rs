@@ -73,6 +73,17 @@ async fn redirects_alert_links_to_the_comparison_for_their_time() {
 }
 
 #[tokio::test]
+async fn redirects_the_address_of_a_run_to_its_page() {
+    let config = Config { path_prefix: "/logs".to_owned(), ..Config::default() };
+    let router = Router::new().nest("/logs", test_router_with(&Arc::new(MockServices::default()), config));
+    let response = call(&router, Method::GET, "/logs/runs/etl/a+b%2Fc?tenant=ml", &[BROWSER]).await;
+    assert_eq!(
+        (response.status.as_u16(), response.header("location")),
+        (303, "../../?tenant=ml&tab=runs&run==etl%2Fa%2Bb%2Fc&from=now-30d&to=now")
+    );
+}
+
+#[tokio::test]
 async fn prefixes_asset_urls() {
     let config = Config { path_prefix: "/logs".to_owned(), ..Config::default() };
     let router = Router::new().nest("/logs", test_router_with(&Arc::new(MockServices::default()), config));
