@@ -7,10 +7,12 @@ import { type EntryField, entryFields } from './clicks'
 import { categorize, showContext } from './context'
 import { Icon, type IconName } from './icons'
 import { correlationIds, parseEntry } from './line'
+import { WebLink } from './link'
 import { useLoad } from './load'
 import { matchAllSelector, quote } from './logql'
 import { LogText } from './logtext'
 import { encodeMeasure, parseQuantity } from './numbers'
+import { RunOfLine } from './runlink'
 import { copyToClipboard, navigate, search, toggleColumn, utc, view, viewToUrl } from './state'
 import { plainText } from './terminal'
 import { isRunId, sameIdSearch } from './terms'
@@ -19,6 +21,7 @@ import { SECOND, dateTimeParts, formatAgo, isLive, resolveRange } from './time'
 /** How far before and after a line the other lines of its request and of its run are looked for. */
 const REQUEST_MARGIN = 86400n * SECOND
 const RUN_MARGIN = 7n * 86400n * SECOND
+const MAX_LINKS = 5
 
 /** Searches all streams for an ID, in a time range that is wide enough for all its lines. */
 function followId(entry: Entry, name: string, value: string) {
@@ -58,6 +61,25 @@ function FieldLinks({ fields }: { fields: EntryField[] }) {
   )
 }
 
+/** Links to the web pages that a line names. */
+function LineLinks({ line }: { line: string }) {
+  // JSON may escape slashes and ampersands.
+  const text = plainText(line).replaceAll('\\/', '/').replaceAll('\\u0026', '&')
+  const found = text.match(/\bhttps?:\/\/[^\s"'`<>\\()]{1,2000}/g) ?? []
+  const urls = new Set(found.map((url) => url.replace(/[.,;:!?\]}]+$/, '')))
+  const page = (url: string) => {
+    const path = url.replace(/^.*?\/\/[^/]*/, '') || '/'
+    return path.length > 40 ? `${path.slice(0, 39)}…` : path
+  }
+  return (
+    <>
+      {[...urls].slice(0, MAX_LINKS).map((url) => (
+        <WebLink key={url} url={url} name={page(url)} />
+      ))}
+    </>
+  )
+}
+
 export function Details(props: { entry: Entry }) {
   const categorized = useSignal(props.entry)
   useEffect(() => void categorize(props.entry).then((entry) => (categorized.value = entry)), [])
@@ -91,6 +113,9 @@ export function Details(props: { entry: Entry }) {
           <Icon name="link" />
           Copy link
         </button>
+        <LineLinks line={entry.line} />
+        {/* It comes last, so that no button moves when it appears. */}
+        <RunOfLine entry={entry} />
         <span class="muted">
           {dateTimeParts(at, utc.value).date} {dateTimeParts(at, utc.value).time}, {formatAgo(at)}
         </span>

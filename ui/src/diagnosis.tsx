@@ -1,4 +1,4 @@
-/** The diagnosis of one run, from `/api/v1/runs/diagnosis`: its cause, its follow-up errors and its ranks. */
+/** The diagnosis of one run, from `/api/v1/runs/diagnosis`: its cause, its follow-up errors, and its tasks or ranks. */
 
 import { rfc3339ToNanos } from './api'
 import { formatCount } from './histogram'
@@ -12,6 +12,12 @@ export interface Run {
   status: string
   /** Absent if the status is inferred from the log. */
   platform?: Platform
+  /** The task in which the cause occurred. */
+  task?: string
+  /** Its IDs and names in other tools. */
+  aliases?: string[]
+  /** Its pages in other tools, by their names. */
+  links?: Record<string, string>
   cause: string
   category: string | null
   confidence: 'high' | 'medium' | 'low' | null
@@ -51,7 +57,6 @@ export interface Platform {
   exit_code: number | null
   needs_action: boolean
   schedule: string
-  links: Record<string, string>
 }
 
 export const STATES = {
@@ -84,9 +89,18 @@ export interface Worker {
   others_query: string
 }
 
+export interface Task {
+  name: string
+  cause: string
+  query: string
+  /** Oldest first. The last one has the result. */
+  tries: { number: number; status: string; reason: string; first: string; last: string }[]
+}
+
 export interface Report extends Run {
   findings: Finding[]
   workers: Worker[]
+  tasks: Task[]
   warnings: string[]
 }
 
@@ -122,7 +136,14 @@ export const runKey = ({ by, id }: Run) => `${by}=${id}`
 
 /** Shows the lines in the order in which the run wrote them, and scrolls to the one at `time`. */
 export const showRunLines = (run: Run, query: string, time?: string) =>
-  navigate({ tab: 'lines', query, range: runRange(run), order: 'oldest', at: time ? String(toNanos(time)) : '' })
+  navigate({
+    tab: 'lines',
+    query,
+    range: runRange(run),
+    order: 'oldest',
+    marks: 'off',
+    at: time ? String(toNanos(time)) : '',
+  })
 
 export function compare(run: Run, query: string, baseline: string, baselineRun = run) {
   const { from: baselineFrom, to: baselineTo } = runRange(baselineRun)
@@ -207,6 +228,7 @@ export function Findings({ report, span }: { report: Report; span: TimeSpan }) {
     return (
       <article class={`finding${finding.recovered ? ' recovered' : ''}`}>
         <h3>
+          {finding === causes[0] && !finding.worker && report.task && <b>{report.task}: </b>}
           {finding.recovered && 'Recovered from '}
           {finding.kind === 'unexplained' && !finding.recovered && 'Cause unknown: '}
           {describe(finding)}
@@ -249,6 +271,33 @@ export function Findings({ report, span }: { report: Report; span: TimeSpan }) {
       )}
       {findings.filter(({ recovered }) => recovered).map(explain)}
     </section>
+  )
+}
+
+export function Tasks({ report, span }: { report: Report; span: TimeSpan }) {
+  const describe = ({ number, status, reason, first, last }: Task['tries'][number]) => (
+    <div>
+      <span class="muted">Try {number}</span> <b class={`run-status is-${status}`}>{status}</b>
+      {reason && `${reason} `}
+      <span class="muted">
+        {formatMoment(first, span)}, {formatDuration((Date.parse(last) - Date.parse(first)) / 1000)}
+      </span>
+    </div>
+  )
+  return (
+    <ul class="tasks" aria-label={`Tasks of ${report.id}`}>
+      {report.tasks.map(({ name, cause, query, tries }) => (
+        <li key={name}>
+          <button class="link" title="Show the lines of this task" onClick={() => showRunLines(report, query)}>
+            {name}
+          </button>
+          <div>
+            {tries.map(describe)}
+            {cause}
+          </div>
+        </li>
+      ))}
+    </ul>
   )
 }
 

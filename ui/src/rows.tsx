@@ -118,7 +118,8 @@ export function Rows({ feed, order = 'newest', target: at = '', isContext = fals
     return names.map((name) => planColumn(entries, name, !columns.includes(name)))
   }, [entries, columns, !contextAt])
   const showDate = !relative.value && !isContext && needsDate(resolveRange(range), utc.value)
-  const highlight = useMemo(() => highlightPattern(query.value), [query.value])
+  const marked = view.value.marks === 'off' ? '' : query.value
+  const highlight = useMemo(() => (marked ? highlightPattern(marked) : undefined), [marked])
   const width = useSignal(Infinity)
   useLayoutEffect(() => {
     const measure = () => {

@@ -1,17 +1,29 @@
-/** The page of one run: its diagnosis, timeline, curves, ranks and nodes. */
+/** The page of one run: its diagnosis, tasks, timeline, curves, ranks and nodes. */
 
 import { queryLogs } from './api'
 import { Curves } from './curves'
-import { Findings, Progress, Ranks, type Report, compare, rangeOfRuns, showRunLines, toNanos } from './diagnosis'
+import {
+  Findings,
+  Progress,
+  Ranks,
+  type Report,
+  Tasks,
+  compare,
+  rangeOfRuns,
+  showRunLines,
+  toNanos,
+} from './diagnosis'
 import { pageView } from './header'
 import { formatCount } from './histogram'
-import { ViewLink } from './link'
+import { ViewLink, WebLink } from './link'
 import { useLoad } from './load'
 import { LogText } from './logtext'
 import { Pending, Warnings, useReport } from './report'
 import { Outcome, type RunList } from './runs'
+import { RECENT } from './runlink'
 import { findBaseline } from './runtable'
 import { view } from './state'
+import { quoteValue } from './terms'
 import { formatAgo, formatDuration } from './time'
 import { Timeline } from './timeline'
 
@@ -36,21 +48,32 @@ export function RunPage() {
     [id, by],
     ({ status }) => REFRESH_INTERVALS_MS[status] ?? 0,
   )
+  // The address may have an alias.
+  const name = report?.id ?? id
   return (
     <div class="run-page">
       <ViewLink change={pageView('runs')}>← All runs</ViewLink>
       <h2 class="run-title">
-        {id} {report && !id.includes(report.job_name) && `${report.job_name} `}
+        {name} {report && !name.includes(report.job_name) && `${report.job_name} `}
         {report && <Outcome run={report} text="" />}
       </h2>
-      {!report ? (
+      {!report && error?.includes('there is no run') ? (
+        <NotFound id={id} />
+      ) : !report ? (
         <Pending error={error} />
       ) : (
         <>
           <Actions report={report} />
           <PlatformState report={report} />
+          <OtherTools report={report} />
           <Warnings warnings={error ? [`not up to date: ${error}`] : report.warnings} />
           <Findings report={report} span={span} />
+          {report.tasks.length > 0 && (
+            <section>
+              <h2>Tasks</h2>
+              <Tasks report={report} span={span} />
+            </section>
+          )}
           {report.findings.every(({ recovered }) => recovered) && <LastLines report={report} />}
           <Timeline report={report} span={span} />
           <Nodes report={report} />
@@ -64,7 +87,7 @@ export function RunPage() {
           )}
           {/* Without a loss, the numbers in a log are more often line numbers than metrics. */}
           {(report.loss !== null || report.status === 'diverged') && (
-            <Curves runs={[{ name: id, query: report.query }]} range={rangeOfRuns([report])} />
+            <Curves runs={[{ name, query: report.query }]} range={rangeOfRuns([report])} />
           )}
         </>
       )}
@@ -72,7 +95,35 @@ export function RunPage() {
   )
 }
 
-/** Whoever can push logs can name a link, so only web pages are linked, and each shows its host. */
+function NotFound({ id }: { id: string }) {
+  return (
+    <div role="alert">
+      <p>
+        No run that you may see has this ID or name in this time range. Its first lines may not have arrived yet, or
+        it may be older. MLflow prints its ID and name only when a run ends.
+      </p>
+      <p class="run-actions">
+        <ViewLink change={{ tab: 'lines', query: quoteValue(id), range: RECENT }}>
+          Search the lines of the last 30 days for it
+        </ViewLink>
+      </p>
+    </div>
+  )
+}
+
+function OtherTools({ report: { id, links = {}, aliases: names = [] } }: { report: Report }) {
+  const aliases = names.filter((name) => name !== id)
+  if (!aliases.length && !Object.keys(links).length) return null
+  return (
+    <p class="run-actions">
+      {Object.entries(links).map(([tool, url]) => (
+        <WebLink url={url} name={tool} />
+      ))}
+      {aliases.length > 0 && <span class="muted">Also known as {aliases.join(', ')}</span>}
+    </p>
+  )
+}
+
 function PlatformState({ report: { platform } }: { report: Report }) {
   if (!platform)
     return (
@@ -81,9 +132,8 @@ function PlatformState({ report: { platform } }: { report: Report }) {
         reports it.
       </p>
     )
-  const { name, state, reason, message, exit_code, schedule, links } = platform
+  const { name, state, reason, message, exit_code, schedule } = platform
   const words = [state, reason, exit_code != null && `exit code ${exit_code}`].filter(Boolean).join(', ')
-  const pages = Object.entries(links).filter(([, url]) => /^https?:\/\//.test(url) && URL.canParse(url))
   return (
     <p class="run-actions">
       <span>
@@ -98,11 +148,6 @@ function PlatformState({ report: { platform } }: { report: Report }) {
           Schedule {schedule}
         </ViewLink>
       )}
-      {pages.map(([tool, url]) => (
-        <a class="link" href={url} target="_blank" rel="noopener noreferrer">
-          <bdi>{tool}</bdi> ({new URL(url).host})
-        </a>
-      ))}
     </p>
   )
 }

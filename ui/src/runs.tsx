@@ -20,6 +20,7 @@ import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { ViewLink } from './link'
 import { Pending, Warnings, useReport } from './report'
+import { RECENT } from './runlink'
 import { MetricChoice, type Metrics, isLowerBetter, useMetrics } from './runmetrics'
 import { RunSums } from './runsums'
 import {
@@ -199,7 +200,7 @@ function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; 
         <input
           type="search"
           aria-label="Search runs"
-          placeholder="Name, cause or setting=value"
+          placeholder="Name, ID, cause or setting=value"
           value={runSearch}
           onInput={(event) => amend({ runSearch: event.currentTarget.value })}
         />
@@ -223,6 +224,13 @@ function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; 
         <Warnings warnings={error ? [`not up to date: ${error}`] : report.warnings} />
       </div>
       {shown.length > 0 && <RunTable runs={shown} span={span} />}
+      {!found.length && /^[^\s=]+$/.test(runSearch.trim()) && (
+        <p class="empty">
+          <ViewLink change={{ run: `=${runSearch.trim()}`, range: RECENT }}>
+            Look for the run {runSearch} in the last 30 days
+          </ViewLink>
+        </p>
+      )}
       {!shown.length && runs.length > 0 && <p class="empty">No run matches these filters.</p>}
       {!runs.length && (
         <p class="empty">
@@ -365,6 +373,8 @@ function RunRow({ run, details }: { run: Run; details: Column[] }) {
   const isTicked = charted.includes(key)
   // With a fixed start, the address of the run's page still finds the run later.
   const runPage = { run: key, range: { from: String(resolveRange(range).start), to: range.to } }
+  // People know a run of MLflow by its name, and only paste its ID.
+  const names = (run.aliases ?? []).filter((alias) => !/^[0-9a-f]{32}$/.test(alias) && !run.id.includes(alias))
   return (
     <tr>
       <td>
@@ -379,6 +389,7 @@ function RunRow({ run, details }: { run: Run; details: Column[] }) {
           <div>
             <ViewLink change={runPage}>{run.id}</ViewLink>
             {!run.id.includes(run.job_name) && <div class="muted">{run.job_name}</div>}
+            {names.length > 0 && <div class="muted">{names.join(', ')}</div>}
           </div>
         </div>
       </td>

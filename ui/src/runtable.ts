@@ -45,12 +45,13 @@ function groupNames(run: Run): string[] {
   ]
 }
 
-/** Returns true if each word of `search` is in the run's name, outcome, owner, service or path, or is a group or setting as `name=value`. */
+/** Returns true if each word of `search` is in the run's name, aliases, outcome, owner, service or path, or is a group or setting as `name=value`. */
 export function matchesSearch(run: Run, search: string): boolean {
   const words = search.toLowerCase().split(/\s+/).filter(Boolean)
   if (!words.length) return true
   const text = [
     run.id,
+    ...(run.aliases ?? []),
     run.status,
     categoryName(run.category ?? ''),
     run.cause,
@@ -118,11 +119,10 @@ export function differingSettings(runs: Run[]): string[] {
 
 const folder = ({ files }: Run) => files[0]?.replace(/\/(run_id=.*|[^/]*)$/, '')
 
-/** Returns the run of the same service and folder to compare `run` with: a successful one if possible, and an earlier one. */
+/** Returns the run of the same service, folder and schedule to compare `run` with: a successful one if possible, and an earlier one. */
 export function findBaseline(run: Run, runs: Run[]): Run | undefined {
-  const others = runs.filter(
-    (other) => other.id !== run.id && other.service === run.service && folder(other) === folder(run),
-  )
+  const family = (member: Run) => [member.service, folder(member), member.platform?.schedule].join('\n')
+  const others = runs.filter((other) => other.id !== run.id && family(other) === family(run))
   const distance = (other: Run) =>
     (other.status === 'succeeded' ? 0 : PROBLEMS.includes(other.status) ? 4 : 2) +
     Number(Date.parse(other.first) > Date.parse(run.first))

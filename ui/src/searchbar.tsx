@@ -11,6 +11,7 @@ import { ViewLink } from './link'
 import { extractSelector, matchAllSelector, parseQuery, removeFilter } from './logql'
 import { Menu } from './menus'
 import { Warnings } from './report'
+import { RunOfSearch } from './runlink'
 import { SearchField } from './search'
 import { copyToClipboard, isMetric, navigate, query, translation, view } from './state'
 import { plainText } from './terminal'
@@ -130,6 +131,7 @@ export function Reading() {
       {!isLogQL && <TranslatedQuery query={query} />}
       {terms.some(({ text }) => BARE_COMPARISON.test(text)) && <UnitHint terms={terms} />}
       <Warnings warnings={warnings} />
+      <RunOfSearch text={text} />
       {alternative && (
         <p class="alternative">
           Did you mean{' '}

@@ -51,6 +51,8 @@ const PARAMETERS = {
   at: text('at'),
   /** `oldest` lists the lines oldest first, whatever the reader prefers. */
   order: text('order'),
+  /** `off` marks no matches. The filters of a run's query only select its lines, whose messages should stay in view. */
+  marks: text('marks'),
   /** The fields that are displayed before the message. */
   columns: list('column'),
   /** The numeric field by which the lines of the whole range are ranked. After a `-`, the highest come first. */
@@ -119,6 +121,7 @@ export function applyChange(view: View, change: Partial<View>): View {
   return {
     ...view,
     ...((query !== undefined || range) && { at: '' }),
+    ...(query !== undefined && { marks: '' }),
     ...(range && { baselineFrom: '', baselineTo: '' }),
     ...(tab && tab !== view.tab && NO_CONTEXT),
     ...(isOtherSelection && { ...NO_BASELINE, ...NO_CONTEXT, sort: '', order: '' }),

@@ -9,16 +9,17 @@ import {
   pageLink,
   rows,
   screenshot,
+  search,
   startTask,
   waitVisible,
 } from './harness.mjs'
 
 const SECOND = 1_000_000_000n
+// `cargo system-test ui` runs a copy of this file.
+const workspace = process.env.WORKSPACE ?? `${import.meta.dirname}/../..`
 
 /** Returns a recorded torchrun job as a stream that begins at `start`. */
 function recording(name, job, start) {
-  // `cargo system-test ui` runs a copy of this file.
-  const workspace = process.env.WORKSPACE ?? `${import.meta.dirname}/../..`
   const path = `${workspace}/crates/programs/skald/tests/analysis/torchrun/${name}.log`
   const entries = [...readFileSync(path, 'utf8').matchAll(/^(\S+)\.(\d+)Z \w+ F (.*)$/gm)].map(
     ([, time, nanos, line]) => [BigInt(Date.parse(`${time}Z`)) * 1_000_000n + BigInt(nanos), line],
@@ -53,6 +54,72 @@ export default {
     await screenshot(page, 'runs-narrow')
     await act(() => page.getByRole('button', { name: 'Show in the run’s lines' }).click())
     await waitVisible(rows(page, 'Traceback'))
+  },
+
+  async 'a DAG run lists its tasks and tries, and has an address'({ page }) {
+    const server = await Server.start('dag', 'limits_config: {airflow_url: "http://127.0.0.1:8080"}')
+    // An excerpt of the output of Airflow 3.4's scheduler.
+    const lines = readFileSync(`${workspace}/ui/test/airflow.log`, 'utf8').trimEnd().split('\n')
+    const stream = { namespace: 'airflow', app: 'airflow', pod: 'airflow-scheduler-0' }
+    await server.push([{ stream, values: makeEntries(lines.length, (i) => lines[i], SECOND) }])
+
+    await page.goto(`${server.url}/runs/all_tries/manual__2027-01-04T15:22:43.092351+00:00`)
+    const tasks = page.getByRole('list', { name: 'Tasks of all_tries' })
+    const text = await tasks.innerText()
+    expect(/^load.*Try 3 failed.*the warehouse refused/s.test(text), `the task has its tries and cause: ${text}`)
+    expect(!(await page.getByRole('heading', { name: 'Ranks' }).count()), 'tasks are no ranks')
+    await waitVisible(page.getByRole('link', { name: 'Open Airflow at 127.0.0.1:8080' }))
+    await checkAccessibility(page)
+    await screenshot(page, 'runs-tasks')
+    await tasks.getByRole('button', { name: 'load' }).click()
+    await waitVisible(rows(page, 'Task failed'))
+
+    await page.goto(`${server.url}/runs/all_tries/other`)
+    await waitVisible(page.getByRole('link', { name: 'Search the lines of the last 30 days' }))
+  },
+
+  async 'the ID and the name in MLflow lead to a run of last week, which links back'({ page }) {
+    const server = await Server.start('mlflow')
+    const id = '35160e87c4784bf2a981425a1fe611c3'
+    const address = `http://127.0.0.1:17169/#/experiments/1/runs/${id}`
+    const lines = [
+      'epoch=1 loss=1.0000',
+      'epoch=2 loss=0.5000',
+      `🏃 View run gentle-fox-42 at: ${address}`,
+      'Traceback (most recent call last):',
+      'ValueError: X has 11 features, but the model is expecting 12 features as input',
+    ]
+    const values = makeEntries(lines.length, (i) => lines[i], SECOND, START - 5n * 86400n * SECOND)
+    await server.push([
+      { stream: { namespace: 'ml', pod: 'churn-m4q9z' }, values },
+      { stream: { app: 'web' }, values: makeEntries(1, () => 'see javascript:alert(1) or http://a:b@127.0.0.1/') },
+    ])
+    const expectRunPage = async () => {
+      await waitVisible(page.getByRole('heading', { name: 'X has 11 features' }))
+      const link = page.getByRole('link', { name: 'Open MLflow at 127.0.0.1:17169' })
+      expect((await link.getAttribute('href')) === address, 'the page links to MLflow')
+    }
+
+    await page.goto(server.url)
+    const refusal = page.waitForResponse(/runs\/diagnosis/)
+    await rows(page, 'javascript').click()
+    await refusal
+    expect(!(await page.locator('.details a').count()), 'a line has no link without a run and a plain address')
+    await search(page, id)
+    await runLink(page, 'churn-m4q9z').click()
+    await expectRunPage()
+
+    await page.goto(`${server.url}/?tab=runs&run_search=gentle-fox-42`)
+    await page.getByRole('link', { name: 'Look for the run gentle-fox-42' }).click()
+    await expectRunPage()
+    await page.goto(`${server.url}/?tab=runs&run_search=${id}&from=now-7d&to=now`)
+    await waitVisible(runRow(page, 'gentle-fox-42'))
+
+    await page.goto(`${server.url}/?from=now-7d&to=now`)
+    await rows(page, 'View run').click()
+    await waitVisible(page.locator(`.details a[href="${address}"]`))
+    await page.getByRole('link', { name: 'Run churn-m4q9z (failed)' }).click()
+    await expectRunPage()
   },
 
   async 'task: find the node that fails jobs'({ page }) {

@@ -93,6 +93,12 @@ export default {
     expect(!failures.length, `no request fails: ${failures}`)
   },
 
+  async 'signs in to the address of a run'({ page }) {
+    const { server } = await startWithProvider()
+    await signIn(page, `${server.url}/runs/etl/a+b`, 'ada')
+    await waitVisible(heading(page, 'etl/a+b'))
+  },
+
   async 'signs out, and asks for credentials the next time'({ page }) {
     const { server } = await startWithProvider({ isPublicClient: true })
     await signIn(page, server.url, 'mary')
