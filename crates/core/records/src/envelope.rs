@@ -1,4 +1,4 @@
-//! Unwraps the *envelopes* of a line: JSON, logfmt, and the prefixes of syslog and of container runtimes, however they are nested.
+//! Unwraps the *envelopes* of a line: JSON, logfmt, the console format of structlog, and the prefixes of syslog and of container runtimes, however they are nested.
 //!
 //! ```
 //! use skald_model::LabelsRef;
@@ -8,6 +8,7 @@
 //! assert_eq!((&*contents.message, contents.fields.get("step")), ("saved", Some("7")));
 //! ```
 
+mod console;
 mod fields;
 
 use std::borrow::Cow;
@@ -16,6 +17,7 @@ use std::hash::BuildHasher as _;
 use rustc_hash::FxBuildHasher;
 use skald_model::LabelsRef;
 
+pub use self::console::split_string;
 pub use self::fields::Fields;
 use crate::header::process_prefix_len;
 use crate::level::Level;
@@ -181,7 +183,7 @@ impl<'a> Contents<'a> {
         self.message = rows.join("\n").into();
     }
 
-    /// Returns the text in the message, if that is a JSON or logfmt record, and keeps its fields.
+    /// Returns the text in the message, if that is a structured record, and keeps its fields.
     fn unwrap_fields(&mut self) -> Option<String> {
         let mut rest = &*self.message;
         for _ in 0..MAX_DEPTH {
@@ -190,7 +192,7 @@ impl<'a> Contents<'a> {
         }
         let prefix = &self.message[..self.message.len() - rest.len()];
 
-        let mut fields = Fields::parse(rest)?;
+        let mut fields = Fields::parse(rest).or_else(|| console::parse(rest))?;
         // The fields of a Kubernetes event say more than its message.
         if fields.get("reason").is_some() && fields.get("kind").or(fields.get("exit_code")).is_some() {
             return None;

@@ -105,7 +105,7 @@ impl Fields {
     }
 }
 
-fn split_key(text: &str) -> Option<(&str, &str)> {
+pub(super) fn split_key(text: &str) -> Option<(&str, &str)> {
     let is_key_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b"_.-@/".contains(byte);
     let (key, rest) = text.split_at(text.bytes().take(MAX_NAME_BYTES).take_while(is_key_byte).count());
     if key.is_empty() { None } else { Some((key, rest.strip_prefix('=')?)) }
@@ -135,7 +135,7 @@ fn split_value(text: &str) -> Option<(String, &str)> {
 }
 
 /// Returns the character that the text after a backslash stands for, and the length of that text.
-fn unescape(text: &str) -> Option<(char, usize)> {
+pub(super) fn unescape(text: &str) -> Option<(char, usize)> {
     let hexadecimal = |len: usize| {
         let code = u32::from_str_radix(text.get(1..len)?, 16).ok()?;
         Some((char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER), len))
@@ -152,7 +152,7 @@ fn unescape(text: &str) -> Option<(char, usize)> {
 }
 
 /// Returns the text of the arrays that hold one: rows, the journal's bytes, and structlog's exceptions.
-fn array_text(name: &str, items: &[Value]) -> Option<String> {
+pub(super) fn array_text(name: &str, items: &[Value]) -> Option<String> {
     match items.first()? {
         Value::String(_) => {
             Some(Vec::from_iter(items.iter().filter_map(Value::as_str).map(str::trim_end)).join("\n"))
