@@ -12,7 +12,8 @@ use crate::cause::nodes::Placement;
 use crate::cause::{self, Explanation};
 use crate::events::event::{Event, Severity};
 use crate::outcome::circumstances::Circumstances;
-use crate::outcome::finding::{Finding, Status};
+use crate::outcome::finding::{Finding, Rfc3339, Status};
+use crate::outcome::task::{Task, Try};
 use crate::outcome::timeline::Timeline;
 use crate::outcome::usage::Usage;
 use crate::outcome::{attempts, handlers, silent_run};
@@ -64,33 +65,30 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
 
     let last_progress =
         events.iter().rfind(|event| event.progress.is_some()).map_or(Timestamp::MIN, Event::time);
-    // The pod of a workflow's task succeeds even if the task fails.
-    let is_workflow = events.iter().any(|event| !event.line.source.task.is_empty());
-    let decides =
-        |job: &&Job| job.latest().state != State::Ended && !(is_workflow && job.latest().state.is_final());
-    let job = evidence.job.as_ref().filter(decides);
-    let attempt_starts =
-        if is_workflow { BTreeMap::new() } else { job.map(Job::attempt_starts).unwrap_or_default() };
+    let job = evidence.job.as_ref().filter(|job| job.latest().state != State::Ended);
+    let attempt_starts = job.map(Job::attempt_starts).unwrap_or_default();
     let is_past = |event: &Event<'_>| {
         let start = attempt_starts.get(event.line.origin.host.as_str()).or(attempt_starts.get(""));
         start.is_some_and(|start| event.time() < *start)
     };
 
-    let mut tasks = attempts::split_tasks(events, is_past);
-    for events in &mut tasks {
+    let mut events_by_task = attempts::split_tasks(events, is_past);
+    for events in events_by_task.values_mut() {
         handlers::mark_caught(events);
     }
 
-    let followed = job.filter(|job| job.is_repeated && !is_workflow);
+    let followed = job.filter(|job| job.is_repeated);
     let replacements = if followed.is_some() { Vec::new() } else { roster.restarts(&evidence.activities) };
     let reported = job.map(|job| job.latest().state);
-    let context = Context { evidence, workers: &workers, has_several_tasks: tasks.len() > 1, reported, now };
+    let context =
+        Context { evidence, workers: &workers, has_several_tasks: events_by_task.len() > 1, reported, now };
 
     let mut restarts = replacements.len();
     let mut outcomes = Vec::new();
+    let mut tasks = Vec::new();
     let mut repeated = None;
     let was_requeued = evidence.job.as_ref().is_some_and(|job| job.restarts() > 0);
-    for mut events in tasks {
+    for (name, mut events) in events_by_task {
         // The lines only add the restarts within the platform's last attempt.
         let boundary = events.partition_point(is_past);
         let mut starts = attempts::starts(&events, &replacements);
@@ -102,13 +100,21 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
         repeated =
             repeated.or_else(|| attempts::repeated_crash(&events, &starts, restarts > 0 || was_requeued));
         events.extend(job.map(|job| events::platform::event(job, &evidence.job_line, roster, events.len())));
-        outcomes.push(context.explain_task(&events, &starts));
+        let outcome = context.explain_task(&events, &starts);
+        if !name.is_empty() {
+            tasks.push(context.describe_task(name, &events, &starts, &outcome));
+        }
+        outcomes.push((name, outcome));
     }
+    tasks.sort_by_key(|task| task.tries.first().map(|first| first.first));
 
     // The worst status sorts first, and among equals, the earliest cause.
-    outcomes.sort_by_key(|outcome| (outcome.status, outcome.findings.first().map(|finding| finding.time)));
-    let status = outcomes.first().map_or(Status::Stopped, |outcome| outcome.status);
-    let findings = outcomes.into_iter().flat_map(|outcome| outcome.findings).take(MAX_FINDINGS).collect();
+    outcomes
+        .sort_by_key(|(_, outcome)| (outcome.status, outcome.findings.first().map(|finding| finding.time)));
+    let status = outcomes.first().map_or(Status::Stopped, |(_, outcome)| outcome.status);
+    let task = outcomes.iter().find(|(_, outcome)| !outcome.findings.is_empty()).map_or("", |(name, _)| name);
+    let findings =
+        outcomes.into_iter().flat_map(|(_, outcome)| outcome.findings).take(MAX_FINDINGS).collect();
     Diagnosis {
         status,
         reported,
@@ -116,6 +122,9 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
         repeated,
         findings,
         workers,
+        tasks,
+        task: task.to_owned(),
+        other_tasks: Vec::new(),
         restarts,
         last_progress,
         nodes: BTreeSet::new(),
@@ -142,20 +151,60 @@ fn record_event(workers: &mut BTreeMap<WorkerId, WorkerStats>, event: &Event<'_>
 }
 
 impl Context<'_> {
-    /// Returns the outcome of the last attempt. If the previous attempt failed, adds its cause as a recovered finding.
+    /// Returns the outcome of the last attempt. If that has got past the failure of the previous one, adds its cause as a recovered finding.
     fn explain_task(&self, events: &[Event<'_>], starts: &[usize]) -> Explanation {
         let [.., previous, last] = *starts else { return self.explain_attempt(events, Timestamp::MAX) };
 
         let mut outcome = self.explain_attempt(&events[last..], Timestamp::MAX);
-        // A later attempt shows that this one is over.
-        let over = Context { now: Timestamp::MAX, reported: None, ..*self };
-        let before = over.explain_attempt(&events[previous..last], events[last - 1].time());
-        if before.status == Status::Failed
-            && let Some(cause) = before.findings.into_iter().next()
-        {
+        let before = self.explain_past_attempt(&events[previous..last]);
+        let (Status::Failed, Some(cause)) = (before.status, before.findings.into_iter().next()) else {
+            return outcome;
+        };
+
+        let has_failed = matches!(outcome.status, Status::Failed | Status::Retrying);
+        let has_progress = events[last..].iter().any(|event| event.progress.is_some());
+        let is_same = outcome.findings.first().is_some_and(|again| again.signature() == cause.signature());
+        if !has_failed || (has_progress && !is_same) {
             outcome.findings.push(Finding { recovered: true, ..cause });
         }
         outcome
+    }
+
+    /// `outcome` is that of the task's last attempt.
+    fn describe_task(
+        &self,
+        name: &str,
+        events: &[Event<'_>],
+        starts: &[usize],
+        outcome: &Explanation,
+    ) -> Task {
+        let ends = starts.iter().skip(1).copied().chain([events.len()]);
+        let mut tries = Vec::new();
+        for (number, (&start, end)) in (1..).zip(starts.iter().zip(ends)) {
+            let own = &events[start..end];
+            let Some((first, last)) = own.first().zip(own.last()) else { continue };
+            tries.push(Try {
+                number: first.line.source.attempt.max(number),
+                status: if end == events.len() {
+                    outcome.status
+                } else {
+                    self.explain_past_attempt(own).status
+                },
+                reason: String::new(),
+                first: Rfc3339(first.time()),
+                last: Rfc3339(last.time()),
+            });
+        }
+
+        let cause = outcome.findings.first().filter(|cause| !cause.recovered);
+        let cause = cause.map(|cause| cause.message.clone()).unwrap_or_default();
+        Task { name: name.to_owned(), tries, cause, query: String::new() }
+    }
+
+    /// A later attempt shows that this one is over.
+    fn explain_past_attempt(&self, events: &[Event<'_>]) -> Explanation {
+        let over = Context { now: Timestamp::MAX, reported: None, ..*self };
+        over.explain_attempt(events, events.last().map_or(Timestamp::MAX, Event::time))
     }
 
     /// A pod whose first line is after `until` is no part of the attempt.

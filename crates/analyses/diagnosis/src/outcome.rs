@@ -18,6 +18,7 @@ pub(crate) mod handlers;
 pub(crate) mod recovery;
 pub(crate) mod silent_run;
 pub(crate) mod silent_workers;
+pub(crate) mod task;
 pub(crate) mod timeline;
 pub(crate) mod usage;
 

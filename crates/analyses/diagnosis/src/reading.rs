@@ -4,6 +4,8 @@
 //! [`normalize`] splits those lines into rows, and [`workers`] tells who wrote them.
 
 pub(crate) mod accounting;
+pub mod airflow;
+pub mod aliases;
 pub(crate) mod evidence;
 pub(crate) mod heartbeats;
 pub mod identity;

@@ -8,3 +8,4 @@ pub(crate) mod next;
 pub(crate) mod progress;
 pub(crate) mod run;
 pub mod summary;
+pub(crate) mod workflow;

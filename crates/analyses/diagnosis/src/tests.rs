@@ -11,6 +11,7 @@ mod envelopes;
 mod jobs;
 mod reports;
 mod verdicts;
+mod workflows;
 
 use crate::{Diagnosis, Evidence, Finding, FindingKind, Level, Line, Origin, Status};
 

@@ -108,7 +108,7 @@ impl Tracker {
 
     pub(crate) fn add_arrival(&mut self, arrival: &StreamArrival, interval: Duration, now: Timestamp) {
         self.told_until = self.told_until.map(|told| told.min(arrival.times.start.saturating_sub(1)));
-        if is_reports(&arrival.labels) {
+        if is_reports(&arrival.substream) {
             self.locator.extend(arrival.times);
             if arrival.has_alarm || self.records.values().all(|record| record.phase.status == Status::Lost) {
                 // Its last lines may come from another agent.
@@ -180,6 +180,11 @@ impl Tracker {
         self.newest_at = now;
     }
 
+    /// Returns `true` if an error has arrived since it was last examined.
+    pub(crate) fn has_new_alarm(&self) -> bool {
+        self.alarm_at.max(self.report_at) >= self.examined_at
+    }
+
     /// Returns the present by the clock of its lines.
     pub(crate) fn own_time(&self, now: Timestamp) -> Timestamp {
         now - self.skew
@@ -237,7 +242,9 @@ impl Tracker {
         if self.report_at > 0 && open.clone().all(is_idle) {
             // Only a new report changes its state, or the end of their repetitions.
             let lost_at = self.locator.last.saturating_add(self.skew).plus(MIN_HANG_TIME + interval);
-            return due.min(status_due).min(lost_at.max(self.examined_at.plus(interval * SILENT_PERIOD)));
+            // Airflow does not repeat its reports, and a task may run for days.
+            let period = (interval * SILENT_PERIOD).max(self.examined_at.since(lost_at) / 4);
+            return due.min(status_due).min(lost_at.max(self.examined_at.plus(period)));
         }
 
         let last_line = self.newest.saturating_add(self.skew).max(self.locator.first);

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use skald_analysis::Selection;
 use skald_analysis::patterns::LEVEL;
-use skald_diagnosis::identity::REPORT_STREAMS;
 pub(super) use skald_diagnosis::identity::{FILENAME, is_reports, run_file};
+use skald_diagnosis::identity::{REPORT_STREAMS, is_airflow};
 use skald_diagnosis::paths::{self, Content, RunFile};
 use skald_diagnosis::{Level, MAX_PAUSE_LABEL, Rfc3339, Run, parse_pause};
 use skald_formats::state_report;
@@ -75,6 +75,8 @@ pub(super) struct Candidate {
     pub(super) known_ranks: usize,
     /// The files of its processes, by path.
     pub(super) files: BTreeMap<String, RunFile>,
+    /// `DAG/RUN_ID`, if its files are those of Airflow's tasks.
+    pub(super) dag_run: Option<String>,
 }
 
 /// A writer of lines, such as a pod or a log file. It normally works on one run at a time.
@@ -194,6 +196,9 @@ impl Candidate {
             && !self.files.contains_key(&file.source.file)
         {
             self.files.insert(file.source.file.clone(), file.clone());
+            if !file.source.task.is_empty() {
+                self.dag_run = paths::suffixes(&file.run).nth(1).map(str::to_owned);
+            }
         }
     }
 
@@ -230,7 +235,7 @@ impl Candidate {
 
     /// Returns `true` if `value` is a path. The ID is then a suffix of that path.
     pub(super) fn is_path(&self) -> bool {
-        self.key == FILENAME || qualifier(&self.key).is_some()
+        self.key == FILENAME || qualifier(&self.key).is_some() || is_airflow(&self.key)
     }
 
     /// Returns the run without a diagnosis and queries.
@@ -259,6 +264,17 @@ impl Candidate {
             return format!("{FILENAME}=~{}", quote(&format!("{}/.+", regex::escape(directory))));
         }
         any_of(FILENAME, &paths)
+    }
+
+    /// Narrows its `query` to the lines of `task`.
+    pub(super) fn task_query(&self, query: &str, task: &str) -> String {
+        let own = self.files.iter().filter(|(_, file)| file.source.task == task);
+        match BTreeSet::from_iter(own.map(|(path, _)| path)) {
+            paths if paths.is_empty() => {
+                format!("{query} | task_id={}", quote(task.split('[').next().unwrap_or(task)))
+            }
+            paths => format!("{query} | {}", any_of(FILENAME, &paths)),
+        }
     }
 
     /// Returns the service with the most lines.

@@ -13,7 +13,8 @@ use skald_model::{Labels, Limits, Matcher, Result, Selector, SummarySpec, TimeRa
 use skald_records::origin::Part;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 
-use crate::candidate::{SERVICE, add_matcher, any_of, label_filters};
+use crate::airflow;
+use crate::candidate::{MATCH_ALL, SERVICE, add_matcher, any_of, label_filters};
 use crate::resolve::MARGIN;
 use crate::substreams::{self, LabelIndex, Substream, has_stages, stream_selector};
 
@@ -34,7 +35,7 @@ pub struct RunKey {
     pub run: String,
 }
 
-/// What it takes to find a run again. It has no text of any line.
+/// What it takes to find a run again. It has no text of any line, apart from the IDs of a DAG run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Locator {
     /// The run.
@@ -122,6 +123,7 @@ pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selectio
         streams = substreams::split(&own, &plain, streams).await?;
     }
 
+    let dags = airflow::discover(&own, selection, is_from_labels).await?;
     let choose = move |_: &_| {
         let members = identify(&streams, &selectors);
         let mut chosen = training.runs(&members);
@@ -135,11 +137,10 @@ pub async fn discover(analyzer: &Analyzer, limits: &Limits, selection: &Selectio
 
         let keys = crate::grouping::known_keys()
             .filter(|key| streams.iter().any(|stream| stream.labels.get(key).is_some()));
-        Ok(Discovery {
-            runs: collect(&members, &chosen),
-            keys: keys.map(str::to_owned).collect(),
-            is_from_labels,
-        })
+        let mut runs = collect(&members, &chosen);
+        runs.extend(dags);
+        runs.sort_by_key(|run| Reverse(run.locator.last));
+        Ok(Discovery { runs, keys: keys.map(str::to_owned).collect(), is_from_labels })
     };
     analyzer.compute(choose).await
 }
@@ -164,10 +165,7 @@ fn collect(members: &[Member<'_>], chosen: &BTreeSet<(&str, &str)>) -> Vec<Found
         found.lines +=
             if identity::is_reports(labels) || identity::is_events(labels) { 0 } else { extent.lines };
     }
-
-    let mut runs: Vec<_> = runs.into_values().collect();
-    runs.sort_by_key(|run| Reverse(run.locator.last));
-    runs
+    runs.into_values().collect()
 }
 
 pub(crate) fn identify<'s>(streams: &'s [Substream], selectors: &[Selector]) -> Vec<Member<'s>> {
@@ -209,6 +207,19 @@ impl Matches {
 impl Locator {
     /// Creates the locator of what has lines at `times` in the `substream` of a `stream`.
     pub fn new(identity: &Identity, stream: &Labels, substream: &Labels, times: TimeRange) -> Self {
+        let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
+        let query = if identity::is_airflow(identity.by) {
+            // The scheduler, its workers and the pods of tasks have only their namespace in common.
+            let selector = Selector::new(identity.matchers.clone()).to_string();
+            let selector = if identity.matchers.is_empty() { MATCH_ALL } else { &selector };
+            format!("{selector}{}", identity::line_filters(&identity.name))
+        } else {
+            Self::query(identity, stream, substream)
+        };
+        Self { key, query, first: times.start, last: times.end - 1, ranks: 0 }
+    }
+
+    fn query(identity: &Identity, stream: &Labels, substream: &Labels) -> String {
         let (mut matchers, mut filters): (Vec<_>, Vec<_>) =
             identity.matchers.iter().cloned().partition(|matcher| stream.get(&matcher.name).is_some());
         // Only a query with a filter is searched for substreams.
@@ -230,14 +241,7 @@ impl Locator {
             }
             Selector::new(matchers).to_string()
         };
-        let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
-        Self {
-            key,
-            query: selector + &label_filters(&filters),
-            first: times.start,
-            last: times.end - 1,
-            ranks: 0,
-        }
+        selector + &label_filters(&filters)
     }
 
     /// Takes the query of another locator of the run if only that finds substreams. The reports of such a pod have it as a label.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skald_analysis::memory::Reservation;
 use skald_analysis::{Analyzer, Pager, Selection};
-use skald_diagnosis::{Run, Seen, Status};
+use skald_diagnosis::{Confidence, Run, Seen, Status};
 use skald_logql::syntax::quote;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Direction, LabelPolicy, Result, TimeRange, Timestamp, events};
@@ -293,7 +293,8 @@ impl EventReader {
 /// # Errors
 /// See [`Analyzer::summarize`].
 pub async fn seen(analyzer: &Analyzer, run: &Run, now: Timestamp) -> Result<Option<Seen>> {
-    if !run.is_incident() {
+    // Failures that nothing explains have only their wording in common.
+    if !run.is_incident() || run.confidence == Some(Confidence::Low) {
         return Ok(None);
     }
 

@@ -19,6 +19,7 @@
 //! }
 //! ```
 
+mod airflow;
 mod candidate;
 pub mod curves;
 mod discovery;
@@ -36,14 +37,20 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use skald_analysis::{Analyzer, Selection};
-use skald_diagnosis::identity::{EVENT_STREAM, REPORT_STREAMS, is_process};
+use skald_diagnosis::airflow::RUN_LINES;
+use skald_diagnosis::aliases::{self, MlflowRun};
+use skald_diagnosis::identity::{self, EVENT_STREAM, Identity, REPORT_STREAMS, is_process};
 use skald_diagnosis::paths::{RunFile, has_name, short_names};
 pub use skald_diagnosis::summary::GroupBy;
 use skald_diagnosis::summary::{RunSummary, Tally};
-use skald_diagnosis::{Accounting, Job, KnownFailures, Run, RunList, RunReport, Status, Worker};
+use skald_diagnosis::{Accounting, Job, KnownFailures, Run, RunList, RunReport, Status, Task, Worker};
 use skald_formats::state_report::{self, State};
 use skald_logql::limits::apply_range_limits;
-use skald_model::{Cancellation, Result, TenantLimits, Timestamp};
+use skald_logql::syntax::quote;
+use skald_model::time::TimestampExt as _;
+use skald_model::{
+    Cancellation, Direction, EntryLabels, LogEntry, Result, TenantLimits, TimeRange, Timestamp,
+};
 use skald_records::origin::Part;
 use skald_rpc::memory::RequestMemory;
 
@@ -62,6 +69,11 @@ const MIN_DIAGNOSED_RUNS: usize = 20;
 /// The number of runs among which one is looked for by name, before the lines are searched for it.
 const MAX_SEARCHED_RUNS: usize = 100;
 const MAX_CONCURRENT_DIAGNOSES: usize = 8;
+/// The page of a DAG run gives the causes of this many failed tasks.
+const MAX_DIAGNOSED_TASKS: usize = 8;
+/// How many of the latest lines that mention a name are searched for its run.
+const MAX_MENTIONS: usize = 200;
+const MLFLOW_ID_LEN: usize = 32;
 /// A summary that cannot use events diagnoses at most this many runs.
 const MAX_SUMMARIZED_RUNS: usize = 2000;
 /// The memory of a listed run as a multiple of its query's length. It covers two queries, spare capacity and the ID.
@@ -102,6 +114,7 @@ struct Evaluator {
     site: Arc<KnownFailures>,
     /// Without levels, the errors of a long run are found only near its start and its end.
     levels_warning: Option<String>,
+    mlflow_url: String,
     now: Timestamp,
 }
 
@@ -136,12 +149,18 @@ impl Request<'_> {
         self.analyzer.compute(move |_| Ok(RunSummary { warnings, ..tally.finish() })).await
     }
 
-    /// Diagnoses the run `id`, or else the lines that have that ID. Returns `None` if there are none.
+    /// Diagnoses the run that has the ID or the [alias](skald_diagnosis::aliases) `id`, or else the lines that have that ID. If `id` is
+    /// empty, diagnoses the run of the newest line in the selection. Returns `None` if there is none.
     ///
     /// # Errors
     /// See [`Analyzer::summarize`].
     pub async fn diagnose(self, id: &str) -> Result<Option<RunReport>> {
-        let Some(run) = Box::pin(self.find(id)).await? else { return Ok(None) };
+        let run = if id.is_empty() {
+            Box::pin(self.find_newest_line()).await?
+        } else {
+            Box::pin(self.find(id)).await?
+        };
+        let Some(run) = self.whole_run(run).await? else { return Ok(None) };
         let evaluator =
             Evaluator::new(self.analyzer, self.limits, std::slice::from_ref(&run), self.now).await?;
         // Boxing keeps the large future of the report out of the futures of the callers.
@@ -176,6 +195,9 @@ impl Request<'_> {
                 .into_iter()
                 .partition(|run| may_be_named(&run.locator.key, id));
         if found.is_empty() {
+            if let Some(run) = Box::pin(self.find_mention(id)).await? {
+                return Ok(Some(run));
+            }
             // Only its lines tell the ID of a trial, and only its labels the name of a job.
             found.extend(
                 others
@@ -188,7 +210,7 @@ impl Request<'_> {
         let mut runs = self.resolve_all(&found).await?;
         runs.retain(|run| {
             (run.candidate.has_name(id) || run.locator.key.run == id)
-                && self.by.is_none_or(|by| run.candidate.key == by)
+                && (run.parent.is_some() || self.by.is_none_or(|by| run.candidate.key == by))
         });
         // An ID that several processes log stands for all of them.
         let is_shared = runs.len() > 1 && runs.iter().all(|run| run.candidate.key != run.locator.key.by);
@@ -197,6 +219,66 @@ impl Request<'_> {
             runs = self.groups(MAX_SEARCHED_RUNS, move |group| group.has_name(&name)).await?.runs;
         }
         Ok(runs.into_iter().min_by_key(|run| run.candidate.id != id))
+    }
+
+    /// Finds a run by a line that has `id` as the name or the ID of an MLflow run, or as that of a DAG run.
+    async fn find_mention(self, id: &str) -> Result<Option<Resolved>> {
+        let mentions = self.selection.with_stages(&identity::line_filters(id));
+        let announcements =
+            mentions.with_stages(&format!("|~ {}", quote(&format!("{}|{RUN_LINES}", aliases::MARK))));
+        for entry in self.analyzer.entries(&announcements, Direction::Backward, MAX_MENTIONS).await?.iter() {
+            let line = String::from_utf8_lossy(&entry.line);
+            let is_alias = MlflowRun::read(&line).is_some_and(|run| run.name == id || run.id == id);
+            if is_alias || airflow::locators(entry).iter().any(|locator| has_name(&locator.key.run, id)) {
+                return self.resolve_line(entry, |_| true).await;
+            }
+        }
+
+        // MLflow's client prints nothing until its run ends, but a program may log the ID when it starts.
+        if id.len() == MLFLOW_ID_LEN && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            for entry in self.analyzer.entries(&mentions, Direction::Forward, MAX_MENTIONS).await?.iter() {
+                if !String::from_utf8_lossy(&entry.line).contains(" HTTP/")
+                    && let Some(run) = self.resolve_line(entry, |_| true).await?
+                {
+                    return Ok(Some(run));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn find_newest_line(self) -> Result<Option<Resolved>> {
+        let newest = self.analyzer.entries(self.selection, Direction::Backward, 1).await?;
+        let Some(entry) = newest.first() else { return Ok(None) };
+        let known = discover(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection)
+            .await?
+            .runs;
+        self.resolve_line(entry, |key| known.iter().any(|run| run.locator.key == *key)).await
+    }
+
+    /// Returns the DAG run that `entry` names, or else the run of its stream if that `is_run`.
+    async fn resolve_line(
+        self,
+        entry: &LogEntry,
+        is_run: impl Fn(&RunKey) -> bool,
+    ) -> Result<Option<Resolved>> {
+        let analyzer = self.analyzer.for_skald();
+        let limits = self.limits.for_query(&analyzer.tenant);
+        let times = TimeRange::inclusive(entry.timestamp, entry.timestamp);
+
+        let EntryLabels { stream, structured_metadata: metadata, .. } = &*entry.labels;
+        let labels = identity::substream(stream, metadata.as_ref());
+        let identity =
+            Identity::new(&labels, identity::run_file(&labels).as_ref(), &[]).filter(|own| !own.is_service);
+        let own = identity
+            .map(|identity| Locator::new(&identity, stream, &labels, times))
+            .filter(|own| is_run(&own.key));
+        let Some(locator) = airflow::locators(entry).pop().or(own) else { return Ok(None) };
+
+        // Trials that share a stream may overlap.
+        let runs = resolve(&analyzer, &limits, &locator, times).await?;
+        let file = metadata.get(FILENAME).map(|path| RunFile::new(path).run).unwrap_or_default();
+        Ok(runs.into_iter().rev().max_by_key(|run| run.candidate.has_name(&file)))
     }
 
     async fn list_from_logs(self, limit: usize) -> Result<RunList> {
@@ -238,9 +320,13 @@ impl Request<'_> {
         runs.sort_by_key(|run| Reverse(run.locator.last));
         let total_runs = runs.len() + older.len();
         runs.truncate(limit);
+        let wholes = futures::stream::iter(runs)
+            .map(|run| self.whole_run(Some(run)))
+            .buffered(MAX_CONCURRENT_DIAGNOSES);
+        let runs: Vec<_> = wholes.try_filter_map(futures::future::ok).try_collect().await?;
 
         for run in &runs {
-            if !keys.contains(&run.candidate.key) {
+            if run.dag.is_none() && !keys.contains(&run.candidate.key) {
                 keys.insert(0, run.candidate.key.clone());
             }
         }
@@ -256,8 +342,16 @@ impl Request<'_> {
 
         // The files of several tasks lead to the same job.
         let mut seen = BTreeSet::new();
-        runs.retain(|run| seen.insert(run.locator.key.clone()));
+        runs.sort_by_key(|run| run.parent.is_some());
+        runs.retain(|run| seen.insert(run.parent.as_ref().unwrap_or(&run.locator).key.clone()));
         Ok(runs)
+    }
+
+    /// Returns `run`, or the DAG run of which it is a task.
+    async fn whole_run(self, run: Option<Resolved>) -> Result<Option<Resolved>> {
+        let Some(parent) = run.as_ref().and_then(|run| run.parent.as_ref()) else { return Ok(run) };
+        let analyzer = self.analyzer.for_skald();
+        Box::pin(airflow::resolve(&analyzer, &self.limits.for_query(&analyzer.tenant), parent)).await
     }
 
     /// Returns the newest `limit` groups of the key `by`, or of any key, that are `wanted`.
@@ -364,6 +458,7 @@ impl Evaluator {
             accounting: job::accounting(&analyzer, runs, now).await?,
             site: site::known_failures(limits),
             levels_warning: limits.for_query(&analyzer.tenant).levels_warning(),
+            mlflow_url: limits.for_query(&analyzer.tenant).mlflow_url.expose().to_owned(),
             analyzer,
             now,
         })
@@ -401,7 +496,10 @@ impl Evaluator {
     }
 
     async fn report(&self, run: &Resolved, depth: Depth) -> Result<RunReport> {
-        let examined = self.examine(run, depth).await?;
+        let mut examined = self.examine(run, depth).await?;
+        if depth == Depth::Full {
+            Box::pin(self.describe_tasks(run, &mut examined.diagnosis.tasks)).await?;
+        }
 
         let named = name_run(run);
         let memory = self.analyzer.memory.clone();
@@ -418,15 +516,44 @@ impl Evaluator {
                 if depth == Depth::Full {
                     warnings.extend(diagnosis.hints);
                 }
-                Ok(RunReport { run, findings: diagnosis.findings, workers, warnings })
+                Ok(RunReport { run, findings: diagnosis.findings, workers, tasks: diagnosis.tasks, warnings })
             })
             .await
     }
 
+    /// Adds their queries to the `tasks` of `run`, and diagnoses the first few that Airflow calls failed.
+    async fn describe_tasks(&self, run: &Resolved, tasks: &mut [Task]) -> Result<()> {
+        let Some(dag) = &run.dag else {
+            for task in tasks {
+                task.query = run.candidate.task_query(&run.scope.query, &task.name);
+            }
+            return Ok(());
+        };
+
+        let mut causes = BTreeMap::new();
+        for failed in dag.workflow.failed().into_iter().take(MAX_DIAGNOSED_TASKS) {
+            let own = dag
+                .for_failure()
+                .resolve_try(&self.analyzer, run.locator.clone(), Some(failed.clone()))
+                .await?;
+            let cause =
+                Box::pin(self.examine(&own, Depth::List)).await?.diagnosis.findings.into_iter().next();
+            causes.extend(cause.map(|cause| (&failed.latest.report.part, cause.message)));
+        }
+        for task in tasks {
+            task.cause = causes.remove(&task.name).unwrap_or_default();
+            task.query = dag.query(Some(&task.name)).unwrap_or_default();
+            self.analyzer.memory.charge(task.query.len())?;
+        }
+        Ok(())
+    }
+
     async fn examine(&self, run: &Resolved, depth: Depth) -> Result<Examined> {
-        let Resolved { candidate, scope, .. } = run;
+        let Resolved { candidate, scope, dag, .. } = run;
         let mut job = None;
-        if !scope.shares_processes {
+        if let Some(dag) = dag {
+            job = dag.workflow.to_job(dag.focus.as_ref(), dag.link.clone(), self.now);
+        } else if !scope.shares_processes {
             job = job::from_reports(&self.analyzer, candidate, run.range).await?;
         }
         let job = job.or_else(|| self.accounting.job(candidate.only_job()?));
@@ -451,6 +578,7 @@ impl Evaluator {
             analyzer: &self.analyzer,
             run: candidate,
             site: &self.site,
+            mlflow_url: &self.mlflow_url,
             context: &context,
             counts_named_lines: scope.query != scope.context.query,
             depth,
@@ -459,6 +587,14 @@ impl Evaluator {
         let mut examined = Box::pin(reader.examine(job)).await?;
         if !examined.collected.is_complete {
             examined.collected.warnings.extend(self.levels_warning.clone());
+        }
+
+        if let Some(dag) = dag {
+            dag.workflow.complete(&mut examined.diagnosis, dag.focus.as_ref(), self.now);
+            if let Some(query) = dag.query(None) {
+                let all = Selection { query, range: run.locator.times() };
+                examined.collected.line_count = self.analyzer.count(&all).await?;
+            }
         }
 
         // A sweep ends its poor trials early.
@@ -477,12 +613,22 @@ fn memory_bytes(run: &Run) -> usize {
 }
 
 /// Returns the run as it was discovered, with its queries.
-fn name_run(Resolved { candidate, scope, .. }: &Resolved) -> Run {
-    Run { query: scope.query.clone(), context_query: scope.context.query.clone(), ..candidate.to_run() }
+fn name_run(Resolved { candidate, scope, dag, locator, .. }: &Resolved) -> Run {
+    let mut run =
+        Run { query: scope.query.clone(), context_query: scope.context.query.clone(), ..candidate.to_run() };
+    if let Some(dag) = dag {
+        run.query = dag.query(None).unwrap_or_else(|| locator.query.clone());
+        run.context_query.clone_from(&run.query);
+        run.service = dag.service();
+        run.last.0 = locator.last;
+        run.facts.duration_seconds = Some(locator.last.since(locator.first).as_secs_f64());
+    }
+    run
 }
 
 /// Combines what the diagnosis and the discovery know about a run.
-fn describe_run(examined: &Examined, diagnosed: Run, named: Run) -> Run {
+fn describe_run(examined: &Examined, mut diagnosed: Run, named: Run) -> Run {
+    diagnosed.facts.duration_seconds = named.facts.duration_seconds.or(diagnosed.facts.duration_seconds);
     Run {
         id: named.id,
         by: named.by,

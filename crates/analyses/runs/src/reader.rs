@@ -60,6 +60,7 @@ pub(super) struct Reader<'a> {
     /// Whether only the lines with its ID count as its own.
     pub(super) counts_named_lines: bool,
     pub(super) site: &'a Arc<KnownFailures>,
+    pub(super) mlflow_url: &'a str,
     pub(super) depth: Depth,
     pub(super) now: Timestamp,
 }
@@ -172,6 +173,7 @@ impl Reader<'_> {
         let only_named = self.counts_named_lines.then(|| self.run.key.clone());
         let mut collected = Collected::new(self.run, only_named, &tail, self.analyzer.reservation());
         collected.evidence.site = self.site.clone();
+        self.mlflow_url.clone_into(&mut collected.evidence.mlflow_url);
         collected.evidence.max_pause = self.run.max_pause;
         collected.is_complete = tail.is_last;
         let summaries = if collected.is_complete {

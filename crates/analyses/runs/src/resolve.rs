@@ -11,9 +11,10 @@ use skald_diagnosis::identity::{self, FILENAME, ID_KEYS, run_file};
 use skald_diagnosis::paths::short_names;
 use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Kind, Limits, Matcher, Result, TimeRange, events};
+use skald_model::{Kind, Labels, Limits, Matcher, Result, TimeRange, events};
 use skald_records::origin::Part;
 
+use crate::airflow::{self, Dag};
 use crate::candidate::{Candidate, Scope, label_filters};
 use crate::discovery::{Locator, Member, RunKey, identify};
 use crate::grouping::Scan;
@@ -35,6 +36,10 @@ pub(crate) struct Resolved {
     pub(crate) range: TimeRange,
     /// Whether its process has gone on to another trial.
     pub(crate) is_superseded: bool,
+    /// What Airflow says of it. `candidate` and `scope` then have the lines of one task.
+    pub(crate) dag: Option<Dag>,
+    /// The DAG run of which it has turned out to be a task. It then is no run of its own.
+    pub(crate) parent: Option<Locator>,
 }
 
 /// Returns the run of `locator`, or those of its trials that have lines in `active`. Returns none if its lines are gone.
@@ -44,9 +49,36 @@ pub(crate) async fn resolve(
     locator: &Locator,
     active: TimeRange,
 ) -> Result<Vec<Resolved>> {
+    if identity::is_airflow(&locator.key.by) {
+        return Ok(Vec::from_iter(Box::pin(airflow::resolve(analyzer, limits, locator)).await?));
+    }
+    let Some((run, labels)) = resolve_whole(analyzer, limits, locator).await? else { return Ok(Vec::new()) };
+
+    let is_task = run.candidate.dag_run.is_some() || labels.get("dag_id").is_some();
+    let by = &run.locator.key.by;
+    if is_task && !identity::is_job(by) {
+        let mut runs = trials(analyzer, run, active).await?;
+        Box::pin(airflow::find_parents(analyzer, limits, &mut runs, &labels)).await?;
+        return Ok(runs);
+    }
+    if identity::is_process(by)
+        && let Some(mut dags) = Box::pin(airflow::served_by(analyzer, limits, &run, &labels)).await?
+    {
+        // A scheduler or a worker is a part of none of its DAG runs.
+        return Ok(if dags.len() == 1 { vec![Resolved { parent: dags.pop(), ..run }] } else { Vec::new() });
+    }
+    trials(analyzer, run, active).await
+}
+
+/// Returns the run of `locator` with all its trials, and the labels of one of its substreams.
+async fn resolve_whole(
+    analyzer: &Analyzer,
+    limits: &Limits,
+    locator: &Locator,
+) -> Result<Option<(Resolved, Labels)>> {
     let earliest = locator.last.minus(MAX_REACH);
     let mut range = TimeRange::new(locator.first.minus(MARGIN).max(earliest), locator.last.plus(MARGIN));
-    let (key, mut whole) = loop {
+    let (key, mut whole, labels) = loop {
         let selection = Selection { query: locator.query.clone(), range };
         let mut streams = substreams::list(analyzer, &selection).await?;
         // The pods that share the stream of a process are no part of it.
@@ -54,8 +86,8 @@ pub(crate) async fn resolve(
             streams = substreams::split(analyzer, &selection, streams).await?;
         }
         let key = locator.key.clone();
-        let Some((key, run)) = analyzer.compute(move |_| Ok(assemble(&key, &streams))).await? else {
-            return Ok(Vec::new());
+        let Some((key, run, labels)) = analyzer.compute(move |_| Ok(assemble(&key, &streams))).await? else {
+            return Ok(None);
         };
 
         // Lines near an end of the range may go on beyond it.
@@ -66,7 +98,7 @@ pub(crate) async fn resolve(
             range.end
         };
         if range == TimeRange::new(start, end) {
-            break (key, run);
+            break (key, run, labels);
         }
         range = TimeRange::new(start, end);
     };
@@ -74,7 +106,13 @@ pub(crate) async fn resolve(
 
     let scope = whole.scope(&Selection { query: widest_selector(limits, &[]), range }, &[]);
     let locator = Locator { key, first: whole.extent.first, last: whole.extent.last, ..locator.clone() };
-    let run = Resolved { locator, candidate: whole, scope, range, is_superseded: false };
+    Ok(Some((
+        Resolved { locator, candidate: whole, scope, range, is_superseded: false, dag: None, parent: None },
+        labels,
+    )))
+}
+
+async fn trials(analyzer: &Analyzer, run: Resolved, active: TimeRange) -> Result<Vec<Resolved>> {
     if !identity::is_process(&run.locator.key.by) {
         return Ok(vec![run]);
     }
@@ -88,7 +126,7 @@ pub(crate) async fn resolve(
 }
 
 /// Returns the run `key` among `streams`. The file of a task turns out to be a part of its job here.
-fn assemble(key: &RunKey, streams: &[Substream]) -> Option<(RunKey, Candidate)> {
+fn assemble(key: &RunKey, streams: &[Substream]) -> Option<(RunKey, Candidate, Labels)> {
     let members = identify(streams, &[]);
     let is_task = |member: &&Member<'_>| {
         key.by == FILENAME && run_file(&member.stream.labels).is_some_and(|file| key.run.ends_with(&file.run))
@@ -142,7 +180,7 @@ fn assemble(key: &RunKey, streams: &[Substream]) -> Option<(RunKey, Candidate)> 
     }
     run.matchers = matchers.iter().map(Matcher::to_string).collect();
     run.filters = label_filters(&filters);
-    Some((RunKey { by: identity.by.to_owned(), run: identity.run.clone() }, run))
+    Some((RunKey { by: identity.by.to_owned(), run: identity.run.clone() }, run, first.stream.labels.clone()))
 }
 
 impl Resolved {
@@ -157,6 +195,8 @@ impl Resolved {
             candidate: candidate.clone(),
             range: selection.range,
             is_superseded: false,
+            dag: None,
+            parent: None,
         }
     }
 
@@ -172,6 +212,7 @@ impl Resolved {
         if let [only] = &trials[..] {
             self.candidate.key.clone_from(&only.key);
             self.candidate.id.clone_from(&only.id);
+            self.candidate.dag_run.clone_from(&only.dag_run);
         }
         let is_sequence = trials.windows(2).all(|pair| pair[0].extent.last < pair[1].extent.first);
         if !(2..=MAX_TRIALS).contains(&trials.len()) || (is_pod && !is_sequence) {

@@ -42,8 +42,12 @@ pub(crate) async fn list(analyzer: &Analyzer, selection: &Selection) -> Result<V
             last: stream.max_ts.min(range.end - 1),
         },
     });
-    let streams = streams.collect();
-    if has_stages(&selection.query) { read(analyzer, selection, streams).await } else { Ok(streams) }
+    let streams = Vec::from_iter(streams);
+    if has_stages(&selection.query) && !streams.is_empty() {
+        read(analyzer, selection, streams).await
+    } else {
+        Ok(streams)
+    }
 }
 
 /// Replaces those of `streams` that match the plain `selection` by their substreams.

@@ -33,9 +33,13 @@ pub struct Examination {
     pub observed: Option<Timestamp>,
     /// Whether that was in the output of `sacct`.
     pub uses_accounting: bool,
+    /// The labels for its events, if the streams that were read are known.
+    pub labels: Option<Labels>,
 }
 
 /// Diagnoses the run of `locator` as of `now`, or each of its trials that has lines from `since` on. Returns none if its lines are gone.
+///
+/// For a task of Airflow, the result has only the locator of its DAG run, which has an examination of its own.
 ///
 /// # Errors
 /// See [`Analyzer::summarize`].
@@ -57,6 +61,11 @@ pub async fn examine(
 
     let mut examinations = Vec::new();
     for run in runs {
+        if let Some(parent) = run.parent {
+            examinations.push(Examination { locator: parent, ..Examination::default() });
+            continue;
+        }
+
         let examined = Box::pin(evaluator.examine(&run, Depth::List)).await?;
         let mut named = name_run(&run);
         for query in [&mut named.query, &mut named.context_query] {
@@ -67,7 +76,8 @@ pub async fn examine(
 
         let uses_accounting =
             run.candidate.only_job().is_some_and(|file| evaluator.accounting.job(file).is_some());
-        let partial = Examination { locator: run.locator, uses_accounting, ..Examination::default() };
+        let labels = run.dag.map(|dag| events::shared_labels(&dag.streams));
+        let partial = Examination { locator: run.locator, uses_accounting, labels, ..Examination::default() };
         examinations.push(analyzer.compute(move |_| Ok(partial.complete(&examined, named))).await?);
     }
     Ok(examinations)
@@ -78,7 +88,10 @@ pub async fn examine(
 /// # Errors
 /// See [`Analyzer::summarize`].
 pub async fn event_labels(analyzer: &Analyzer, examination: &Examination) -> Result<Labels> {
-    let Examination { run, locator, .. } = examination;
+    let Examination { run, locator, labels, .. } = examination;
+    if let Some(labels) = labels {
+        return Ok(labels.clone());
+    }
     let mut selectors = vec![stream_selector(&run.context_query)?.to_string()];
     if examination.uses_accounting {
         selectors.push(ACCOUNTING_FILES.to_owned());

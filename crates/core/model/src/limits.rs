@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_secret::Secret;
+use skald_secret::{Secret, SecretUrl};
 
 pub use self::behavior::{
     Behavior, Dialect, Enforcement, LevelDetection, MetadataPrecision, PushDecoding, StepAlignment,
@@ -147,6 +147,10 @@ pub struct Limits {
     pub required_labels: Vec<String>,
     /// Selectors for the pods, files and processes that are runs even before they log a step.
     pub run_selectors: Vec<String>,
+    /// The address of Airflow's web UI, to which the page and the message of a DAG run link.
+    pub airflow_url: SecretUrl,
+    /// The address of MLflow's web UI. In links, it replaces the address that MLflow's client has printed.
+    pub mlflow_url: SecretUrl,
     /// Minimum matchers per selector.
     pub minimum_labels_number: usize,
     /// Queries to reject, as `[{pattern, regex, hash, types}]`.
@@ -330,6 +334,8 @@ impl Default for Limits {
             max_querier_bytes_read: 150 << 30,
             cardinality_limit: 0,
             required_labels: Vec::new(),
+            airflow_url: SecretUrl::default(),
+            mlflow_url: SecretUrl::default(),
             run_selectors: [r#"{app="training"}"#, r#"{job=~"(.+/)?training-.*"}"#].map(str::to_owned).into(),
             minimum_labels_number: 0,
             blocked_queries: Vec::new(),

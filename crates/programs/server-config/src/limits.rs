@@ -352,6 +352,12 @@ fn validate(limits: &Limits) -> Result<()> {
 
     Retention::from_limits(limits)?;
     limits.parse_run_selectors()?;
+    for (name, url) in [("airflow_url", &limits.airflow_url), ("mlflow_url", &limits.mlflow_url)] {
+        let is_web_page = ["http://", "https://"].iter().any(|scheme| url.expose().starts_with(scheme));
+        if !url.is_empty() && (!is_web_page || url.expose().contains(['@', '?'])) {
+            bail!("invalid {name}: expected an HTTP or HTTPS URL without credentials and a query, got {url}");
+        }
+    }
     RuleSet::new(&limits.ingestion_rules, limits.mask_credentials)?;
     let status = limits.block_ingestion_status_code;
     if !(200..600).contains(&status) {

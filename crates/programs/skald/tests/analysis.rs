@@ -1,5 +1,6 @@
 //! Tests of the analysis endpoints against the real binary.
 
+mod airflow;
 mod compare;
 mod cost;
 mod curves;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skald_diagnosis::has_nan;
-use skald_diagnosis::identity::{POD_NAME, TRAINING, has_pod, is_reports, shows_training, substream};
+use skald_diagnosis::identity::{self, POD_NAME, TRAINING, has_pod, is_reports, shows_training, substream};
+use skald_diagnosis::{airflow, has_nan};
 use skald_formats::state_report::REPETITION_TEXT;
 use skald_model::time::{DAY, MINUTE, SECOND, TimestampExt as _};
 use skald_model::{
@@ -96,8 +96,14 @@ impl ArrivalLog {
         // A replay of the WAL does not make its entries late.
         let received = now.min((stamp.second + 1).saturating_mul(SECOND));
         let may_have_pods = POD_NAME.is_match_in_bytes(&batch.entries.metadata);
+        let may_have_statements = airflow::may_announce(&batch.entries.body);
         let mut notes = Vec::new();
         for stream in logs {
+            if may_have_statements {
+                notes.extend(
+                    statement_notes(batch, stream, received).into_iter().map(|note| (stream.id, note)),
+                );
+            }
             let note = |entries: &[EntryRef]| Note::new(batch, stream, entries, may_train, received);
             if !may_have_pods || has_pod(&stream.labels) {
                 notes.extend(note(batch.stream_entries(stream)).map(|note| (stream.id, note)));
@@ -264,6 +270,29 @@ impl Slots {
         let recent = self.0.iter().filter(|(_, arrived)| is_new(**arrived));
         TimeRange::merge(recent.map(|((start, end), _)| TimeRange::new(*start, *end)).collect())
     }
+}
+
+/// Returns a note for each of Airflow's statements in `stream`, as if it were a state report in a substream of its own.
+fn statement_notes(batch: &Batch, stream: &BatchStream, received: Timestamp) -> Vec<Note> {
+    let mut notes = Vec::new();
+    for entry in
+        batch.stream_entries(stream).iter().filter(|entry| airflow::may_announce(batch.entries.line(entry)))
+    {
+        let statements =
+            identity::statements(&stream.labels, batch.entries.metadata(entry), batch.entries.line(entry));
+        for statement in statements.iter().filter(|statement| statement.announces()) {
+            let Some(note) = Note::new(batch, stream, std::slice::from_ref(entry), false, received) else {
+                continue;
+            };
+            notes.push(Note {
+                substream: Some(identity::statement_labels(&stream.labels, statement)),
+                // A DAG run may have thousands of tasks, and only its end is urgent.
+                alarm: statement.report.part.is_empty().then_some(note.line),
+                ..note
+            });
+        }
+    }
+    notes
 }
 
 /// Returns the entries of `stream` by the labels of their substream.

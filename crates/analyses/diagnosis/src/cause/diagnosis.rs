@@ -6,6 +6,7 @@ use skald_formats::state_report::State;
 use skald_model::Timestamp;
 
 use crate::outcome::finding::{Confidence, Finding, FindingKind, NO_LOGS, Status};
+use crate::outcome::task::Task;
 use crate::outcome::usage::Usage;
 use crate::reading::known::{self, Category, KnownFailure, KnownFailures};
 use crate::reading::workers::{WorkerId, WorkerStats};
@@ -23,6 +24,12 @@ pub struct Diagnosis {
     pub findings: Vec<Finding>,
     /// The statistics of each worker, and of the launcher that started them.
     pub workers: BTreeMap<WorkerId, WorkerStats>,
+    /// The tasks, if the lines name any.
+    pub tasks: Vec<Task>,
+    /// See [`Run::task`](crate::Run::task).
+    pub task: String,
+    /// Some of the other tasks that have failed.
+    pub(crate) other_tasks: Vec<String>,
     /// See [`Run::restarts`](crate::Run::restarts).
     pub restarts: usize,
     /// See [`Run::nodes`](crate::Run::nodes).

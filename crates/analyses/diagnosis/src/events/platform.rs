@@ -6,6 +6,7 @@ use skald_formats::state_report::{State, StateReport};
 
 use crate::events::event::{Event, Fault, Kind, Role, Severity, Verdict};
 use crate::events::exits::{self, SIGKILL};
+use crate::reading::airflow::RUN_TIMEOUT;
 use crate::reading::job::{Job, KUBERNETES};
 use crate::reading::length::Length;
 use crate::reading::line::{Line, Origin};
@@ -13,6 +14,15 @@ use crate::reading::workers::{Roster, WorkerId};
 
 /// These platforms know when a process has run out of memory, and say so.
 const MEMORY_WATCHERS: [&str; 3] = [KUBERNETES, "Docker", "Slurm"];
+/// The reasons of a container that has never run.
+const START_FAILURES: [&str; 6] = [
+    "StartError",
+    "ContainerCannotRun",
+    "ErrImagePull",
+    "ImagePullBackOff",
+    "InvalidImageName",
+    "CreateContainerConfigError",
+];
 
 /// Returns the event that follows `index` others. `line` gives it its time.
 pub(crate) fn event<'a>(job: &Job, line: &'a Line, roster: &Roster, index: usize) -> Event<'a> {
@@ -49,7 +59,9 @@ fn describe(report: &StateReport, has_lines: bool) -> (Kind, String) {
     let words = format!("{}{details}", if reason.is_empty() { state.to_string() } else { reason.clone() });
 
     let is_blocked = report.needs_action && *state == State::Waiting;
-    if is_blocked || matches!(reason.as_str(), "StartError" | "ContainerCannotRun") {
+    if is_blocked
+        || (matches!(state, State::Failed | State::Retrying) && START_FAILURES.contains(&reason.as_str()))
+    {
         return (fatal(Role::Specific), format!("cannot start: {words}"));
     }
     if !matches!(state, State::Failed | State::Retrying) {
@@ -77,7 +89,7 @@ fn describe(report: &StateReport, has_lines: bool) -> (Kind, String) {
 /// Returns why the platform itself has ended the attempt, in words that `known_failures.yaml` knows.
 fn describe_stop(report: &StateReport) -> Option<&'static str> {
     Some(match report.reason.as_str() {
-        "TIMEOUT" | "DEADLINE" | "DeadlineExceeded" => "reached its time limit",
+        "TIMEOUT" | "DEADLINE" | "DeadlineExceeded" | RUN_TIMEOUT => "reached its time limit",
         "OUT_OF_MEMORY" | "OOMKilled" => "killed because it ran out of memory",
         "NODE_FAIL" | "BOOT_FAIL" | "NodeLost" | "DeletionByPodGC" | "DeletionByTaintManager" => {
             "ended by a node failure"

@@ -27,12 +27,12 @@ const MAX_BACKOFF: Duration = Duration::from_mins(10);
 
 static TASK_ID: Pattern = Pattern::new(r"task_id=([\w.-]*\w)");
 
-/// Returns the events of each task in the order of its attempts. An event whose source names no task belongs to the
+/// Returns the events of each task, by its name, in the order of its attempts. An event whose source names no task belongs to the
 /// task that the next verdict names, so the events are visited backward. Those for which `is_past` holds come first.
 pub(crate) fn split_tasks<'a>(
     events: Vec<Event<'a>>,
     is_past: impl Fn(&Event<'_>) -> bool,
-) -> Vec<Vec<Event<'a>>> {
+) -> BTreeMap<&'a str, Vec<Event<'a>>> {
     let mut named = events.iter().rev().find_map(verdict_task).unwrap_or_default();
     let mut tasks = BTreeMap::<&str, Vec<Event<'_>>>::new();
     for event in events.into_iter().rev() {
@@ -42,8 +42,7 @@ pub(crate) fn split_tasks<'a>(
         tasks.entry(task).or_default().push(event);
     }
 
-    let mut tasks: Vec<_> = tasks.into_values().collect();
-    for events in &mut tasks {
+    for events in tasks.values_mut() {
         events.reverse();
         events.sort_by_key(|event| (!is_past(event), event.line.source.attempt));
         for (index, event) in events.iter_mut().enumerate() {
@@ -51,7 +50,7 @@ pub(crate) fn split_tasks<'a>(
         }
     }
     if tasks.is_empty() {
-        tasks.push(Vec::new());
+        tasks.insert("", Vec::new());
     }
     tasks
 }

@@ -33,6 +33,8 @@ pub struct Evidence {
     pub max_pause: Option<Duration>,
     /// The site's own known failures.
     pub site: Arc<KnownFailures>,
+    /// The address under which people reach MLflow, or empty.
+    pub mlflow_url: String,
     pub(crate) job: Option<Job>,
     /// Gives the event of the job's state its time.
     pub(crate) job_line: Line,

@@ -3,6 +3,8 @@
 //! Its labels give its [`Identity`]: a scheduler's job, or else a file, a pod or a process. That is a run if it is *declared* to be
 //! one, or if one of its lines [shows training](shows_training). IDs in lines never create or merge runs.
 //!
+//! Airflow is the exception, because all its DAG runs share the streams of its scheduler. Each of its [statements](airflow) names its run.
+//!
 //! If the pod is structured metadata, the entries of each pod are a *substream*, which counts as a stream with [further labels](substream).
 //!
 //! ```
@@ -19,6 +21,7 @@ use skald_model::{Labels, LabelsRef, MatchOp, Matcher, Selector};
 use skald_records::origin::{INSTANCE, Origin, Part};
 use skald_records::pattern::Pattern;
 
+use crate::reading::airflow::{self, DAG_FILE, DAG_RUN, Statement};
 use crate::reading::paths::{Content, RunFile};
 
 /// The label with the path of a file.
@@ -62,14 +65,17 @@ const CONTAINER_DIRECTORIES: [&str; 2] = ["/var/log/pods/", "/containers/"];
 pub static TRAINING: [Pattern; 2] = [
     Pattern::new(concat!(
         r#"(?:loss|Loss|LOSS)[\w/]*\\?["']?[ =:]+(?:tensor\(|\\?["'\[(])?-?(?:\d+(?:\.\d+)?(?:[^%\d.]|$)|nan|NaN)"#,
-        r#"|poch[ :\[]*\d+(?: ?/ ?\d|\] ?\[| \(\d+/|: +\d+%)|\[rank\d+\]:|:::MLLOG|run_id.*\bstep\\?["']?[=:] ?\d"#,
+        r#"|poch[ :\[]*\d+(?: ?/ ?\d|\] ?\[| \(\d+/|: +\d+%)|\[rank\d+\]:|:::MLLOG|Materializing \S+ feature views|run_id.*\bstep\\?["']?[=:] ?\d"#,
     )),
-    Pattern::new(r"(?i)step|epoch|iter|batch|train|\blr\b|%\||\[ *\d+/ *\d+\]|\[rank|MLLOG"),
+    Pattern::new(r"(?i)step|epoch|iter|batch|train|\blr\b|%\||\[ *\d+/ *\d+\]|\[rank|MLLOG|Materializing"),
 ];
 /// Occurs in each name under which a pod can be sent.
 pub static POD_NAME: Pattern = Pattern::new("pod|instance");
 /// A Deployment names its pods after a hash of their template, in an alphabet without vowels.
 static DEPLOYED_POD: Pattern = Pattern::new("-[4-9bcdf]{8,10}-[b-df-hj-np-tv-xz24-9]{5}$");
+/// A CronJob names its Jobs after the minutes since 1970, and a Job adds five characters for each pod.
+static SCHEDULED_JOB: Pattern = Pattern::new(r"^(.+)-(?:2[6-9]|3\d)\d{6}$");
+static POD_OF_JOB: Pattern = Pattern::new("^(.+)-[b-df-hj-np-tv-xz24-9]{5}$");
 
 /// What a stream is a part of.
 #[derive(Clone, Debug)]
@@ -91,9 +97,14 @@ pub struct Identity {
     pub is_service: bool,
 }
 
-/// Returns `true` if `line` has a loss with a step, the count of an epoch, or the prefix of a rank.
+/// Returns `true` if `line` has a loss with a step, the count of an epoch, the prefix of a rank, or the start of Feast's materialization.
 pub fn shows_training(line: &[u8]) -> bool {
     TRAINING.iter().all(|pattern| pattern.is_match_in_bytes(line))
+}
+
+/// Returns the CronJob that has started the Job with this `name`.
+pub fn cron_job(name: &str) -> Option<&str> {
+    SCHEDULED_JOB.capture(name)
 }
 
 /// Returns the names of the labels on which the `run` of an [`Identity`] depends.
@@ -112,6 +123,44 @@ pub fn label_names() -> impl Iterator<Item = &'static str> {
 /// A scheduler's names are unique within these labels.
 fn namespace_keys() -> impl Iterator<Item = &'static str> {
     ["__tenant_id__", "cluster"].into_iter().chain(Part::Namespace.names().iter().copied())
+}
+
+/// Returns a matcher for each of `labels` within which a scheduler's names are unique.
+pub fn namespace_matchers(labels: &Labels) -> Vec<Matcher> {
+    namespace_keys().filter_map(|key| Some(Matcher::equal(key, labels.get(key)?))).collect()
+}
+
+/// Returns Airflow's statements in the `line` of an entry. The log file of a task has none, because it may be all that Skald gets of Airflow.
+pub fn statements(stream: &Labels, metadata: LabelsRef<'_>, line: &[u8]) -> Vec<Statement> {
+    let path = stream.get(FILENAME).or(metadata.get(FILENAME));
+    if path.is_some_and(|path| !RunFile::new(path).source.task.is_empty()) || is_reports(stream) {
+        return Vec::new();
+    }
+    airflow::statements(&String::from_utf8_lossy(line))
+}
+
+/// Returns the labels that `statement` would have as a stored state report. [`Identity::new`] finds its subject in them.
+pub fn statement_labels(stream: &Labels, statement: &Statement) -> Labels {
+    let own = [(state_report::LABEL, state_report::LABEL_VALUE), (statement.by, &statement.report.id)];
+    let scope = namespace_keys().filter_map(|key| Some((key as &str, stream.get(key)?)));
+    Labels::from_pairs(scope.chain(own))
+}
+
+/// Returns the line filters for the words of `name`, with a leading space. They hold however a line quotes or escapes the name.
+pub fn line_filters(name: &str) -> String {
+    let words = name.split(|c: char| !c.is_ascii_alphanumeric() && !"_.:+,- ".contains(c));
+    Vec::from_iter(words.filter(|word| !word.is_empty()).take(4).map(|word| format!(r#" |= "{word}""#)))
+        .concat()
+}
+
+/// Returns `true` if `by` names a job of Kubernetes, Slurm or another scheduler.
+pub fn is_job(by: &str) -> bool {
+    WORKLOAD_KEYS.contains(&by) || by == JOB_ID
+}
+
+/// Returns `true` if `by` names a DAG run or a DAG file.
+pub fn is_airflow(by: &str) -> bool {
+    [DAG_RUN, DAG_FILE].contains(&by)
 }
 
 /// Returns the names of the structured metadata that tells substreams apart.
@@ -176,6 +225,11 @@ impl Identity {
         // A model server may have the labels of the run that has made its model.
         let is_deployed = origin(labels).get(Part::Pod).is_some_and(|pod| DEPLOYED_POD.is_match(pod));
 
+        if let Some(by) = find(&[DAG_RUN, DAG_FILE])
+            && is_reports(labels)
+        {
+            return Some(Self::for_subject(labels, by));
+        }
         if let Some(by) = find(&WORKLOAD_KEYS) {
             let mut identity = Self::for_label(labels, by, &[]);
             // The UID comes first, because a run is found by the end of its path.
@@ -217,7 +271,37 @@ impl Identity {
             Some(source) => Self::for_label(labels, source.name, &[]),
             None => Self::for_label(labels, find(&PROCESS_KEYS)?, &[&OWNER_KEYS[..], &PROCESS_KEYS].concat()),
         };
-        Some(Self { is_declared, is_service: is_deployed && !is_selected, ..identity })
+        let identity = Self { is_declared, is_service: is_deployed && !is_selected, ..identity };
+        Some(identity.to_scheduled_job().unwrap_or(identity))
+    }
+
+    /// Identifies the subject of a `statement` in this `stream`.
+    pub fn for_statement(stream: &Labels, statement: &Statement) -> Self {
+        Self::for_subject(&statement_labels(stream, statement), statement.by)
+    }
+
+    /// No stored stream has the label `by`, so it gets no matcher.
+    fn for_subject(labels: &Labels, by: &'static str) -> Self {
+        let mut identity = Self::for_label(labels, by, &[]);
+        identity.matchers.remove(0);
+        identity
+    }
+
+    /// Returns the Job that a CronJob has started, if this is one of its pods. Agents that know no Jobs send only the name of the pod.
+    fn to_scheduled_job(&self) -> Option<Self> {
+        let job = POD_OF_JOB.capture(&self.name).filter(|job| cron_job(job).is_some())?;
+        let run = self.run.strip_suffix(&self.name[job.len()..])?;
+        let pods = format!("{}-[a-z0-9]{{5}}", job.replace('.', r"\."));
+        // The matcher for `instance` is a regular expression with the namespace and the container.
+        let pattern = match self.by {
+            INSTANCE => self.matchers[0].value.replace(&regex::escape(&self.name), &pods),
+            _ => pods,
+        };
+
+        let mut identity =
+            Self { run: run.to_owned(), name: job.to_owned(), is_declared: true, ..self.clone() };
+        identity.matchers[0] = Matcher::new(self.by, MatchOp::Match, &pattern).ok()?;
+        Some(identity)
     }
 
     /// Identifies the pod in `namespace/pod:container`.
@@ -292,6 +376,9 @@ mod tests {
             ("namespace=a run_name=baseline service_name=bert", "a/bert/baseline true"),
             ("experiment_id=1 namespace=a pod=sweep-0", "a/sweep-0 true"),
             ("namespace=a pod=ranker-5c8d7f6b9-q9zt4 run_id=9f2c", "a/ranker-5c8d7f6b9-q9zt4 false"),
+            ("namespace=a pod=feast-29984123-t8c5d", "a/feast-29984123 true"),
+            ("instance=ml/feast-29984123-t8c5d:main job=pods", "ml/feast-29984123 true"),
+            ("namespace=a pod=web-20270104-t8c5d", "a/web-20270104-t8c5d false"),
             ("instance=ml/bert-0:train job=pods", "ml/bert-0 false"),
             ("app=a host=h job=j node_name=n", "a/h/j false"),
             ("filename=/a/481516_2_log.err", "/a/481516 true"),

@@ -198,7 +198,7 @@
 
 - name: missing input
   pattern:
-  - '(?i)FileNotFound|(couldn''t|could not|cannot|unable to) (find|open|create) [\w ]*files?\b|no such (file|table|column)|(file|path|directory|dataset|checkpoint) (\S+ )?not found'
+  - '(?i)FileNotFound|(couldn''t|could not|cannot|unable to) (find|open|create) [\w ]*files?\b|no such file|(file|path|directory|dataset|checkpoint) (\S+ )?not found'
   - '(?i)not exist|doesn''t exist|(is|not) a directory|Missing ?(input|output)|cannot be opened|does not appear to have a file'
   category: data
   verdict: fix_first
@@ -207,7 +207,7 @@
 - name: invalid input
   pattern:
   - '(?i)(Decode|Parser|EmptyData|Unpickling|EOF|Integrity|Data|UnidentifiedImage|DatasetGeneration|Safetensor)Error|Bad\w*zipFile|ArrowInvalid|PytorchStreamReader'
-  - '(?i)\bcorrupt(ed)?\b|truncated|duplicate key|violates|decompress|could not convert|Failure in test'
+  - '(?i)\bcorrupt(ed)?\b|no such (table|column)|truncated|duplicate key|violates|decompress|could not convert|Failure in test'
   category: data
   example: 'UnicodeDecodeError: invalid start byte'
 

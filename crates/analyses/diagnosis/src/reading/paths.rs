@@ -284,7 +284,7 @@ pub fn has_name(run: &str, name: &str) -> bool {
 }
 
 /// Returns the last component of `path`, then the last two, and so on.
-pub(crate) fn suffixes(path: &str) -> impl Iterator<Item = &str> {
+pub fn suffixes(path: &str) -> impl Iterator<Item = &str> {
     path.rmatch_indices('/').map(|(slash, _)| &path[slash + 1..]).chain([path])
 }
 

@@ -10,8 +10,11 @@ use crate::cause::diagnosis::Diagnosis;
 use crate::outcome::finding::{
     Confidence, Finding, FindingKind, NO_LOGS, RANK_SILENT, RUN_HUNG, Rfc3339, Status,
 };
+use crate::outcome::task::Task;
 use crate::outcome::usage::Usage;
+use crate::reading::aliases::Aliases;
 use crate::reading::evidence::Evidence;
+use crate::reading::identity;
 use crate::reading::job::{Job, KUBERNETES};
 use crate::reading::known::{Category, RetryVerdict};
 use crate::reading::workers::{WorkerId, WorkerStats};
@@ -42,6 +45,9 @@ pub struct RunReport {
     pub findings: Vec<Finding>,
     /// The ranks or pods, in order.
     pub workers: Vec<Worker>,
+    /// The tasks of a workflow, in the order in which they began.
+    #[serde(default)]
+    pub tasks: Vec<Task>,
     /// Reasons why the result is incomplete.
     pub warnings: Vec<String>,
 }
@@ -72,6 +78,15 @@ pub struct Run {
     /// The pod in which the cause occurred, or else the one that has failed or waits, or its only pod, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub pod: String,
+    /// The task of a workflow in which the cause occurred, or empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub task: String,
+    /// Its names and IDs in other tools, such as those of an MLflow run. They find the run as its `id` does.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub aliases: BTreeSet<String>,
+    /// The HTTP or HTTPS addresses of its pages in other tools, by the name of the tool. They may come from its own lines.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<String, String>,
     /// The nodes that its lines, its labels or the accounting name.
     #[serde(default)]
     pub nodes: BTreeSet<String>,
@@ -131,8 +146,6 @@ pub struct Platform {
     pub restarts: usize,
     /// The CronJob or DAG that has started the run, or empty.
     pub schedule: String,
-    /// The run's pages in other tools, by the name of the tool.
-    pub links: BTreeMap<String, String>,
 }
 
 /// A rank of a run, or a pod whose lines have no rank.
@@ -177,14 +190,20 @@ impl Diagnosis {
         let blamed =
             job.map(Job::latest).filter(|run| run.platform == KUBERNETES && run.state != State::Running);
 
+        let mut aliases = Aliases::new(evidence.head.iter().chain(&evidence.lines), &evidence.mlflow_url);
+        aliases.links.extend(job.into_iter().flat_map(|job| job.latest().links.clone()));
+
         Run {
+            task: self.task.clone(),
+            aliases: aliases.names,
+            links: aliases.links,
             status: self.status,
             category: self.category,
             platform: job
                 .filter(|job| self.reported.is_some() || job.latest().state == State::Ended)
                 .map(Platform::new),
             pod: self.reported.and(blamed).map(|run| run.part.clone()).unwrap_or_default(),
-            cause: cause.map(|cause| format!("{lead}{}", cause.summary())).unwrap_or_default(),
+            cause: cause.map(|cause| self.describe_cause(lead, cause)).unwrap_or_default(),
             signature: cause.filter(|cause| !cause.recovered).map(Finding::signature).unwrap_or_default(),
             confidence: cause.filter(|cause| !cause.recovered).map(|cause| cause.confidence),
             node: self.node.clone(),
@@ -194,7 +213,7 @@ impl Diagnosis {
             lines: extent.lines,
             errors: self.workers.values().map(|stats| stats.errors).sum(),
             restarts: self.restarts,
-            ranks: self.workers.keys().filter(|worker| worker.is_known()).count(),
+            ranks: self.workers.keys().filter(|worker| self.is_worker(worker)).count(),
             facts: Facts::new(evidence, extent),
             progress: match self.status {
                 Status::Succeeded => None,
@@ -206,10 +225,28 @@ impl Diagnosis {
         }
     }
 
+    fn describe_cause(&self, lead: &str, cause: &Finding) -> String {
+        let task = if self.task.is_empty() || self.task == cause.worker {
+            String::new()
+        } else {
+            format!("{}: ", self.task)
+        };
+        let others = match &self.other_tasks[..] {
+            [] => String::new(),
+            others => format!(" (also failed: {})", others.join(", ")),
+        };
+        format!("{lead}{task}{}{others}", cause.summary())
+    }
+
     /// Returns the known workers, without their queries.
     pub fn to_workers(&self) -> impl Iterator<Item = (&WorkerId, Worker)> {
-        let known = self.workers.iter().filter(|(id, _)| id.is_known());
+        let known = self.workers.iter().filter(|(id, _)| self.is_worker(id));
         known.map(|(id, stats)| (id, self.to_worker(id, stats)))
+    }
+
+    /// The diagnosis tells tasks apart as it does hosts, but they are listed as tasks.
+    fn is_worker(&self, id: &WorkerId) -> bool {
+        id.rank.is_some() || (id.is_known() && self.tasks.len() <= 1)
     }
 
     fn to_worker(&self, id: &WorkerId, stats: &WorkerStats) -> Worker {
@@ -256,7 +293,6 @@ impl Platform {
             needs_action: run.needs_action,
             restarts: job.restarts(),
             schedule: run.schedule,
-            links: run.links,
         }
     }
 }
@@ -294,7 +330,20 @@ impl Run {
 
     /// Returns the CronJob or DAG that has started it.
     pub fn schedule(&self) -> Option<&str> {
-        Some(self.platform.as_ref()?.schedule.as_str()).filter(|name| !name.is_empty())
+        match &self.platform {
+            Some(platform) => Some(platform.schedule.as_str()).filter(|name| !name.is_empty()),
+            None => identity::cron_job(&self.id),
+        }
+    }
+
+    /// Returns a line each for its job, its platform's report, its schedule, its aliases and its pages in other tools, if it has them.
+    pub fn describe_context(&self) -> Vec<String> {
+        let mut lines = Vec::from_iter(self.usage.describe());
+        lines.extend(self.platform.as_ref().map(ToString::to_string));
+        lines.extend(self.schedule().map(|name| format!("Schedule: {name}")));
+        lines.extend(self.aliases.iter().map(|alias| format!("Alias: {alias}")));
+        lines.extend(self.links.iter().map(|(tool, url)| format!("{tool}: {url}")));
+        lines
     }
 
     /// Unless a platform reports on it, returns a line that says so, and what to do about it.

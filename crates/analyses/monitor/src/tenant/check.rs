@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use skald_analysis::Analyzer;
+use skald_diagnosis::airflow::DAG_FILE;
+use skald_diagnosis::identity::is_airflow;
 use skald_diagnosis::{Run, Status};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, Result, TimeRange, Timestamp, events};
@@ -22,6 +24,8 @@ use crate::writer::Entry;
 const SECOND_LOOK: u32 = 5;
 /// After the monitor has started, agents get this many intervals to deliver what they hold, before silence counts.
 const RECONNECTION: u32 = 30;
+/// Airflow says at least this often whether a DAG file imports.
+const MAX_PARSE_INTERVAL: Duration = Duration::from_mins(10);
 /// A trial that has ended this long before the last line of its process is judged by its own time.
 const OLD_TRIAL: Duration = Duration::from_hours(1);
 /// The events of a run that has ended are at most this much newer than its last line.
@@ -36,8 +40,20 @@ impl Tenant {
         let now = self.now();
         self.context.metrics.examinations.inc();
         let own_time = tracker.own_time(now);
-        let examinations =
+        let mut examinations =
             Box::pin(watch::examine(&analyzer, &*limits, &tracker.locator, tracker.since, own_time)).await?;
+
+        // The lines of a task may explain its DAG run, which has a tracker of its own.
+        let is_foreign = |examination: &mut Examination| {
+            is_airflow(&examination.locator.key.by) && examination.locator.key != tracker.locator.key
+        };
+        for Examination { locator, .. } in Vec::from_iter(examinations.extract_if(.., is_foreign)) {
+            if tracker.has_new_alarm()
+                && let Some(dag) = self.admit(Tracker::new(locator), tracker.novelty())
+            {
+                dag.request(now);
+            }
+        }
 
         let mut held_until = None;
         let mut needs_second_look = false;
@@ -87,6 +103,10 @@ impl Tenant {
                 Record { phase: state.phase, time, digest: Some(state.digest()), is_doubted: false },
             );
             needs_second_look |= time >= now && state.phase.status == Status::Failed && !run.nodes.is_empty();
+            // Nothing announces that a DAG file imports again.
+            needs_second_look |= locator.key.by == DAG_FILE
+                && run.is_incident()
+                && now.since(locator.last) < MAX_PARSE_INTERVAL;
         }
 
         // The lines of the other open ones are gone.

@@ -309,7 +309,13 @@ impl RunReader {
             run.last.0 = time;
         }
         let workers = diagnosis.to_workers().map(|(_, worker)| worker).collect();
-        Some(RunReport { run, workers, findings: diagnosis.findings, warnings: Vec::new() })
+        Some(RunReport {
+            run,
+            workers,
+            tasks: diagnosis.tasks,
+            findings: diagnosis.findings,
+            warnings: Vec::new(),
+        })
     }
 }
 

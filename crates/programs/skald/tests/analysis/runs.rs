@@ -10,7 +10,7 @@ use skald_model::time::{DAY, SECOND};
 use super::url;
 use crate::support::{Server, assert_contains, now, run, skald};
 
-const ALL: &str = r#"{service_name=~".+"}"#;
+pub(super) const ALL: &str = r#"{service_name=~".+"}"#;
 const TRACEBACK: [&str; 3] =
     ["Traceback (most recent call last):", "  File \"t.py\", line 3, in main", "RuntimeError: bad batch"];
 
@@ -27,16 +27,16 @@ const JOBS: [(&str, &str, &str); 8] = [
 ];
 
 impl Server {
-    fn runs(&self, parameters: &[(&str, &str)]) -> Vec<Value> {
+    pub(super) fn runs(&self, parameters: &[(&str, &str)]) -> Vec<Value> {
         let path = url("/api/v1/runs", &[parameters, &[("query", ALL), ("since", "720h")]].concat());
         self.get_json(&path)["runs"].as_array().unwrap().clone()
     }
 
-    fn diagnosis(&self, id: &str) -> Value {
+    pub(super) fn diagnosis(&self, id: &str) -> Value {
         self.get_json(&url("/api/v1/runs/diagnosis", &[("query", ALL), ("since", "720h"), ("run", id)]))
     }
 
-    fn count_lines(&self, query: &Value) -> usize {
+    pub(super) fn count_lines(&self, query: &Value) -> usize {
         self.export_lines(&[("query", query.as_str().unwrap()), ("since", "720h")]).len()
     }
 
@@ -71,7 +71,7 @@ impl Server {
 }
 
 /// Returns the `names` of each run, separated by spaces.
-fn columns(runs: &[Value], names: &[&str]) -> Vec<String> {
+pub(super) fn columns(runs: &[Value], names: &[&str]) -> Vec<String> {
     let cell = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     runs.iter().map(|run| names.iter().map(|name| cell(&run[name])).collect::<Vec<_>>().join(" ")).collect()
 }
@@ -396,7 +396,7 @@ fn a_folder_has_the_same_runs_on_disk_and_on_the_server() {
     }
 
     assert_contains(&stdout(&["runs", &format!("{folder}/fit-41.out")]), &["Cause: RuntimeError"]);
-    assert_eq!(server.count_lines(&server.diagnosis("r")["workers"][0]["query"]), 4);
+    assert_eq!(server.count_lines(&server.diagnosis("r")["tasks"][0]["query"]), 4);
     let counts = server.get(&url("/api/v1/runs", &[("query", ALL), ("format", "prometheus")])).1;
     assert_contains(&counts, &[r#"skald_runs{service="skald-push",status="failed",category="unknown"} 2"#]);
 }

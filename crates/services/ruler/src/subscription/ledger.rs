@@ -346,7 +346,9 @@ impl Ledger {
         if told.is_incident()
             && let Some(key) = key
         {
-            let cause = xxh3_64(format!("{} {}", told.status, told.signature).as_bytes());
+            // The indexes of a mapped task count as one task.
+            let task = event.run.task.split('[').next().unwrap_or_default();
+            let cause = xxh3_64(format!("{} {}{task}", told.status, told.signature).as_bytes());
             let schedule = self.schedules.entry(key).or_default();
             // A message that was withdrawn is owed, although its cause is known.
             told.is_repeat = !before.is_owed

@@ -66,13 +66,13 @@ pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> Han
     let selection = request.selection().await?;
     let by = key(&request)?;
     let id = request.params.first("run");
-    if id.is_empty() {
-        return Err(invalid("run", "it is required; expected the ID of a run"));
-    }
 
     let question = question(&request, &selection, by);
     match question.diagnose(id).await? {
         Some(report) => request.responder().json(report).await,
+        None if id.is_empty() => {
+            Err(invalid("run", "it is empty, and the newest selected line belongs to no run"))
+        }
         None => Err(invalid("run", format!("there is no run {id:?} in this time range"))),
     }
 }
