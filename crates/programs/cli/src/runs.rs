@@ -31,14 +31,14 @@ use crate::time::Zone;
 /// [`MAX_DEFAULT_BYTES`] of logs is used.
 const DEFAULT_DAYS: [i64; 4] = [1, 7, 30, 20 * 365];
 const MAX_DEFAULT_BYTES: u64 = 4 << 30;
-/// The default lookback of a summary.
-const SUMMARY_DAYS: i64 = 30;
+/// The default lookback of a summary, and the least one before a run counts as not found.
+const LONG_DAYS: i64 = 30;
 
 /// Arguments of `skald runs`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(mut_arg("since", |arg| arg.help("Lookback from --to (6h, 7d), or a start time [default: as far as 4 GB of logs reach, or 30d for sums]")))]
 pub struct Args {
-    /// Log files and directories to read without a server, or the ID of a run on the server [default: list the server's runs]
+    /// Log files and directories to read without a server, or the ID or an alias of a run on the server [default: list the server's runs]
     #[arg(value_name = "PATH|RUN")]
     targets: Vec<PathBuf>,
     /// Explain this run
@@ -239,25 +239,34 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
     };
 
     let group_by = if run.is_none() { args.group_by() } else { None };
+    let long = TimeRange::new(range.end - LONG_DAYS * DAY, range.end);
     if !args.has_start() {
-        range = match group_by {
-            Some(_) => TimeRange::new(range.end - SUMMARY_DAYS * DAY, range.end),
-            None => widen(&query, session, range).await,
-        };
+        range = if group_by.is_some() { long } else { widen(&query, session, range).await };
     }
-    let mut parameters = selection(&query, range);
-    parameters.extend(args.key().map(|key| ("by", key.clone())));
+    let parameters = |range, name, value| {
+        let mut parameters = selection(&query, range);
+        parameters.extend(args.key().map(|key| ("by", key.clone())).into_iter().chain([(name, value)]));
+        parameters
+    };
 
     if let Some(group_by) = group_by {
-        parameters.push(("group_by", group_by.to_string()));
+        let parameters = parameters(range, "group_by", group_by.to_string());
         return get(session, "/api/v1/runs/summary", &parameters).await.map(Response::Summary);
     }
-    if let Some(run) = run {
-        parameters.push(("run", run.to_owned()));
-        return get(session, "/api/v1/runs/diagnosis", &parameters).await.map(Response::Diagnosis);
+    let Some(run) = run else {
+        let parameters = parameters(range, "limit", args.limit.to_string());
+        return get(session, "/api/v1/runs", &parameters).await.map(Response::List);
+    };
+
+    let path = "/api/v1/runs/diagnosis";
+    let mut report = get(session, path, &parameters(range, "run", run.to_owned())).await;
+    let status =
+        report.as_ref().err().and_then(|error| error.downcast_ref::<skald_http_client::Error>()?.status());
+    if status.is_some_and(|status| status == 400) && !args.has_start() && range.start > long.start {
+        session.reporter.info(&format!("not found yet; searching the last {LONG_DAYS} days"));
+        report = get(session, path, &parameters(long, "run", run.to_owned())).await;
     }
-    parameters.push(("limit", args.limit.to_string()));
-    get(session, "/api/v1/runs", &parameters).await.map(Response::List)
+    report.map(Response::Diagnosis)
 }
 
 /// Returns the longest time range that is quick to search and that the server permits.

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use skald_diagnosis::{Finding, FindingKind, Run, RunReport, Status, Worker};
+use skald_diagnosis::{Finding, FindingKind, Run, RunReport, Status, Task, Worker};
 use skald_logql::syntax::quote;
 use skald_model::{Direction, TimeRange, Timestamp};
 
@@ -22,11 +22,11 @@ use crate::selection::{Lookback, Selection, SelectionArgs, ui_view};
 const EXCERPT_LINES: usize = 6;
 const MAX_CANDIDATES: usize = 20;
 
-/// Explains how one run or job ended and why: the root cause with its traceback, follow-up errors, the state of each rank,
+/// Explains how one run or job ended and why: the root cause with its traceback, follow-up errors, the state of each rank or task,
 /// its last lines and its settings.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct DiagnoseRun {
-    /// Its ID, or a unique part of its name or path
+    /// Its ID, its ID or name in MLflow, or a unique part of its name or path
     run: String,
     /// As for runs
     by: Option<String>,
@@ -44,7 +44,7 @@ impl Tool for DiagnoseRun {
         response.link(api.ui_link(&ui_view(&run.context_query, time_range(run)).with("tab", "runs")));
         response.warnings(&report.warnings);
         runs::warn_of_line_filters(&mut response, &selection);
-        if run.id != self.run {
+        if run.id != self.run && !run.aliases.contains(&self.run) {
             response.note("No run has exactly this ID. One has it in its name or path.");
         }
 
@@ -66,16 +66,10 @@ impl Tool for DiagnoseRun {
         if !run.node.is_empty() {
             response.row(&format!("node of the cause: {}", run.node));
         }
-        if let Some(job) = run.usage.describe() {
-            response.row(&lines::indent(&job));
+        for line in run.describe_context() {
+            response.row(&lines::indent(&line));
         }
-        if let Some(platform) = &run.platform {
-            response.row(&lines::indent(&platform.to_string()));
-            let links = platform.links.iter().map(|(tool, url)| (tool.as_str(), url.as_str()));
-            for (name, value) in run.schedule().map(|name| ("schedule", name)).into_iter().chain(links) {
-                response.row(&lines::indent(&format!("{name}: {value}")));
-            }
-        } else {
+        if run.platform.is_none() {
             response.note("The status is inferred from the log.");
         }
         if run.status == Status::Stopped {
@@ -83,6 +77,7 @@ impl Tool for DiagnoseRun {
         }
 
         write_findings(&mut response, &report.findings);
+        write_tasks(&mut response, &report.tasks);
         write_workers(&mut response, &report.workers);
         if let Some(cause) = report.findings.first() {
             write_excerpt(&mut response, api, run, "Lines before the cause", cause.time.0).await?;
@@ -179,6 +174,19 @@ fn finding_row(finding: &Finding) -> String {
         let _ = write!(row, "\n{}", finding.text);
     }
     lines::indent(&row)
+}
+
+fn write_tasks(response: &mut Response, tasks: &[Task]) {
+    if tasks.is_empty() {
+        return;
+    }
+    let mut tasks = Vec::from_iter(tasks);
+    tasks.sort_by_key(|task| task.tries.last().is_none_or(|last| !last.status.is_incident()));
+
+    response.note("Tasks, the failed ones first:");
+    let rows = Vec::from_iter(tasks.iter().map(|task| lines::indent(&task.to_string())));
+    let shown = response.rows(&rows, Share::Quarter);
+    response.omitted(rows.len() - shown, "tasks", "Raise max_tokens");
 }
 
 fn write_workers(response: &mut Response, workers: &[Worker]) {

@@ -132,9 +132,10 @@ pub(super) async fn fetch(api: &Api<'_>, selection: &Selection, by: Option<&str>
         .await
 }
 
-/// Returns `true` if each word of `text` is part of the run's ID, service or files.
+/// Returns `true` if each word of `text` is part of the run's ID, aliases, service or files.
 pub(super) fn is_named(run: &Run, text: &str) -> bool {
-    let names = format!("{} {} {}", run.id, run.service, run.files.join(" ")).to_lowercase();
+    let names = [&run.id, &run.service].into_iter().chain(&run.aliases).chain(&run.files);
+    let names = Vec::from_iter(names.map(|name| name.to_lowercase())).join(" ");
     text.to_lowercase().split_whitespace().all(|word| contains_whole_numbers(&names, word))
 }
 

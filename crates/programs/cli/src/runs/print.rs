@@ -136,16 +136,10 @@ pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) ->
     let run = &report.run;
     let category = run.category.map(|category| format!(" ({category})")).unwrap_or_default();
     let node = if run.node.is_empty() { String::new() } else { format!(" on {}", printable(&run.node)) };
-    writeln!(out, "{}: {}{category}{node}", printable(&run.id), run.status)?;
-    if let Some(job) = run.usage.describe() {
-        writeln!(out, "{}", printable(&job))?;
-    }
-    if let Some(platform) = &run.platform {
-        writeln!(out, "{}", printable(&platform.to_string()))?;
-        let links = platform.links.iter().map(|(tool, url)| (tool.as_str(), url.as_str()));
-        for (name, value) in run.schedule().map(|name| ("Schedule", name)).into_iter().chain(links) {
-            writeln!(out, "{}", printable(&format!("{name}: {value}")))?;
-        }
+    let task = if run.task.is_empty() { String::new() } else { format!(" in task {}", printable(&run.task)) };
+    writeln!(out, "{}: {}{category}{task}{node}", printable(&run.id), run.status)?;
+    for line in run.describe_context() {
+        writeln!(out, "{}", printable(&line))?;
     }
     if run.status == Status::Stopped {
         writeln!(out, "The log ends, and no line says whether the run completed or failed.")?;
@@ -177,6 +171,10 @@ pub(super) fn diagnosis(out: &mut impl Write, report: &RunReport, zone: Zone) ->
     }
     if let Some(seen) = run.next.seen {
         writeln!(out, "{seen}.")?;
+    }
+    if !report.tasks.is_empty() {
+        writeln!(out, "\nTasks:")?;
+        report.tasks.iter().try_for_each(|task| writeln!(out, "    {}", printable(&task.to_string())))?;
     }
     if report.workers.len() > 1 {
         writeln!(out)?;
