@@ -36,6 +36,7 @@ use client::Client;
 pub(crate) use config::validate_channels;
 pub use config::{ChannelConfig, ChannelFormat};
 pub(crate) use dispatcher::Dispatcher;
+pub(crate) use links::TOOLS;
 pub use links::WebUi;
 use message::Message;
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skald_model::Timestamp;
 use skald_model::time::TimestampExt as _;
+use skald_model::{Timestamp, ansi};
 
 use crate::alerts::predates_delete;
 use crate::channels::ALERTMANAGER_CHANNEL;
@@ -315,11 +315,11 @@ impl Notification {
     /// Sets those of `labels` that have a value.
     pub(crate) fn set_labels(&mut self, labels: &[(&str, &str)]) {
         let present = labels.iter().filter(|(_, value)| !value.is_empty());
-        self.labels.extend(present.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+        self.labels.extend(present.map(|(name, value)| ((*name).to_owned(), printable(value))));
     }
 
-    pub(crate) fn annotate(&mut self, name: &str, text: String) {
-        self.annotations.insert(name.to_owned(), text);
+    pub(crate) fn annotate(&mut self, name: &str, text: impl AsRef<str>) {
+        self.annotations.insert(name.to_owned(), printable(text.as_ref()));
     }
 
     /// Returns a hash in which the notifications agree that tell one channel of one event. Alertmanager gets them all, because it routes
@@ -386,10 +386,22 @@ impl Notification {
     }
 }
 
+/// Keeps log text from controlling the terminal of a receiver.
+fn printable(text: &str) -> String {
+    ansi::plain_text(text).replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), " ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::memory::Budget;
+
+    #[test]
+    fn annotations_have_no_control_characters() {
+        let mut notification = Notification::default();
+        notification.annotate("description", "\x1b[31mred\x1b[0m\x08\u{9b}\nnext");
+        assert_eq!(notification.annotations["description"], "red  \nnext");
+    }
 
     fn outbox(count: usize, budget: u64) -> Outbox {
         let notification = |index: usize| Notification {

@@ -86,7 +86,7 @@ fn adaptive_card(layout: &Layout) -> Value {
                 .iter()
                 .map(|text| plain(json!({ "type": "TextRun", "text": text, "fontType": "monospace" }))),
         );
-        body.extend(item.link.as_ref().map(|url| small(markdown_link(url, "Open in Skald"))));
+        body.extend(item.links(markdown_link).map(small));
     }
     body.push(small(layout.footer(markdown_link)));
     json!({ "$schema": "http://adaptivecards.io/schemas/adaptive-card.json", "type": "AdaptiveCard", "version": "1.2", "body": body })

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skald_model::ansi;
+use url::Url;
 
+use super::links::{TOOLS, plain_web_page};
 use super::message::Message;
 use crate::outbox::Notification;
 
@@ -39,6 +41,8 @@ pub(super) struct Item {
     pub(super) text: Vec<String>,
     pub(super) lines: Vec<String>,
     pub(super) link: Option<String>,
+    /// The pages of its run in other tools, which are shown with `link`.
+    tool_pages: Vec<(&'static str, Url)>,
     alerts: u64,
 }
 
@@ -98,7 +102,7 @@ impl Layout {
         let mut parts = Vec::new();
         for item in &self.items {
             parts.extend(item.text.iter().chain(&item.lines).map(|text| quote(text)));
-            parts.extend(item.link.as_ref().map(|url| link(url, "Open in Skald")));
+            parts.extend(item.links(&link));
         }
         parts.push(self.footer(link));
         parts.join("\n")
@@ -184,8 +188,21 @@ impl Item {
                 .collect(),
             lines: shown("lines", MAX_LINES).collect(),
             link: Some(message.link(first)),
+            tool_pages: TOOLS
+                .into_iter()
+                .filter_map(|(tool, name)| Some((tool, plain_web_page(first.annotations.get(name)?)?)))
+                .collect(),
             alerts: alike.len() as u64,
         }
+    }
+
+    /// Returns its links as one line. `link` marks up a URL with its label. Those to other tools say where they lead.
+    pub(super) fn links(&self, link: impl Fn(&str, &str) -> String) -> Option<String> {
+        let mut line = link(self.link.as_ref()?, "Open in Skald");
+        for (tool, url) in &self.tool_pages {
+            line = format!("{line} · {}", link(url.as_str(), &format!("{tool} at {}", url.authority())));
+        }
+        Some(line)
     }
 
     fn abridge(&mut self) {

@@ -1,7 +1,11 @@
-//! Links to the web UI.
+//! Links to the web UI, and to the pages of a run in other tools.
 
 use skald_model::TenantId;
 use url::{Host, Url, form_urlencoded};
+
+/// The tools whose page of a run a message links to, each with the annotation that holds the address.
+pub(crate) const TOOLS: [(&str, &str); 2] = [("Airflow", "airflow_url"), ("MLflow", "mlflow_url")];
+const MAX_TOOL_LINK_BYTES: usize = 500;
 
 /// Where the web UI is.
 #[derive(Clone, Debug, Default)]
@@ -41,9 +45,26 @@ impl WebUi {
     }
 }
 
+/// Parses an address that may come from a line. Returns `None` unless it is a web page without credentials and markup.
+pub(super) fn plain_web_page(address: &str) -> Option<Url> {
+    let url = Url::parse(address).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
+    let is_plain = url.as_str().chars().all(|c| c.is_ascii_alphanumeric() || "-._~:/?#=&%+".contains(c));
+    (is_plain && url.as_str().len() <= MAX_TOOL_LINK_BYTES).then_some(url)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn links_only_to_plain_web_pages() {
+        assert!(
+            plain_web_page("http://airflow:8080/dags/etl/runs/manual__2027-01-04T05%3A03%2B00").is_some()
+        );
+        for address in ["javascript:alert", "http://skald@evil", "http://a/|b", "http://a/)[b](c"] {
+            assert_eq!(plain_web_page(address), None, "{address}");
+        }
+    }
 
     #[test]
     fn knows_the_addresses_that_do_not_open_from_elsewhere() {

@@ -33,14 +33,14 @@ fn fits(layout: &Layout) -> bool {
 
 fn blocks(layout: &Layout) -> Vec<Value> {
     let mut blocks = vec![json!({ "type": "header", "text": plain_text(&layout.title) })];
-    for Item { text, lines, link, .. } in &layout.items {
+    for item @ Item { text, lines, .. } in &layout.items {
         blocks.push(json!({ "type": "section", "text": plain_text(&text.join("\n")) }));
         if !lines.is_empty() {
             let code = json!({ "type": "text", "text": lines.join("\n") });
             let preformatted = json!({ "type": "rich_text_preformatted", "elements": [code] });
             blocks.push(json!({ "type": "rich_text", "elements": [preformatted] }));
         }
-        blocks.extend(link.as_ref().map(|link| context(&link_markup(link, "Open in Skald"))));
+        blocks.extend(item.links(link_markup).map(|links| context(&links)));
     }
     blocks.push(context(&layout.footer(link_markup)));
     blocks
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn the_rarest_cause_comes_first() {
         let mut message = message(41, "Cause: a typo");
-        message.notifications[40].annotate("description", "Cause: ECC error".to_owned());
+        message.notifications[40].annotate("description", "Cause: ECC error");
         let text = text(&message);
         assert_eq!(text.lines().nth(2), Some("`Cause: ECC error`"));
         assert_eq!(text.matches("Open in Skald").count(), 2);

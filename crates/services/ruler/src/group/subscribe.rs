@@ -253,7 +253,7 @@ impl Pass<'_> {
         for channel in &self.channels {
             let mut notification = self.notification(channel, (now / (60 * MINUTE), "unreadable"));
             notification.set_labels(&[("alertname", &group.rules[self.index].rule.alert)]);
-            notification.annotate("summary", summary.clone());
+            notification.annotate("summary", &summary);
 
             let outbox = &mut group.state.lock().outbox;
             if outbox.iter().all(|earlier| earlier.id != notification.id) {

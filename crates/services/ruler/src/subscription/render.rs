@@ -18,6 +18,7 @@ use url::form_urlencoded;
 use super::ledger::{CAPACITY, News};
 use super::occurrence::entry_key;
 use super::{Mode, Occurrence, Reference, Subscription};
+use crate::channels::TOOLS;
 use crate::outbox::Notification;
 use crate::routing::VIEW_ANNOTATION;
 use crate::rules::Rule;
@@ -274,7 +275,9 @@ fn summarize_run(event: &RunEvent, reference: &Reference) -> String {
         Status::Waiting if run.is_incident() => "cannot start".to_owned(),
         Status::Waiting | Status::Retrying | Status::Lost => format!("is {}", run.status),
         Status::Cancelled => "was cancelled".to_owned(),
-        status => format!("has {status}"),
+        status => {
+            format!("has {status}{}", phrase(" in task ", if run.is_incident() { &run.task } else { "" }))
+        }
     };
 
     let title = run.title();
@@ -349,6 +352,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
         ("owner", &run.usage.owner),
         ("category", &category),
         ("schedule", run.schedule().unwrap_or_default()),
+        ("task", &run.task),
     ]);
     // Each success has its own results, and a run that has recovered has no signature.
     notification.cause = format!(
@@ -362,7 +366,12 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
     }
     notification.help_link.clone_from(&run.next.link);
     if !run.next.link.is_empty() {
-        notification.annotate("runbook_url", run.next.link.clone());
+        notification.annotate("runbook_url", &run.next.link);
+    }
+    for (tool, name) in TOOLS {
+        if let Some(link) = run.links.get(tool) {
+            notification.annotate(name, link);
+        }
     }
     notification.is_good_news = !run.is_incident();
     notification.view = encode(&[
