@@ -25,6 +25,11 @@ pub(super) async fn send_output(cluster: &Cluster, program: &Program) {
         program.delivered_at.lock().extend(batch.last().map(|line| [line.time, cluster.now()]));
         unsent = rest;
     }
+
+    // The outage may begin after the last line. Until it is over, a job that hangs is rightly taken for lost.
+    if program.fate == Fate::Hangs {
+        sleep(program.agent_outage.end.since(cluster.now())).await;
+    }
 }
 
 /// Repeats the reports that are not final, for as long as the job exists.
