@@ -3,8 +3,9 @@
 The programs keep their default logging, and only their standard output reaches Skald, as it does through a plain Promtail. Skald has
 the rules of deploy/rules and a webhook. The test prints a row for each situation in situations.py, and fails unless all of this holds:
 
-- Each failure is told exactly once, within 60 s of the platform's verdict. The message names the DAG or the pod, the task, and the
-  cause if a program has printed it. It may then wait a minute for its turn in the channel.
+- Each failure is told exactly once, within 60 s of Airflow's verdict, or within 90 s of a crash on which no platform reports. The
+  message names the DAG or the pod, the task, and the cause if a program has printed it. It may then
+  wait a minute for its turn in the channel.
 - Nothing else is told.
 - MLflow's ID of a run finds it, and so does its name.
 - A search for status:500 finds the failed requests of the servers.

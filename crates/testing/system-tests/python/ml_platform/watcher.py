@@ -13,6 +13,8 @@ from programs import HERE, ROOT
 from processes import Process, free_port, request, serve
 
 DEADLINE_SECONDS = 60
+# Without a platform, Skald first waits 45 s for a step that would show that the program has survived.
+INFERRED_DEADLINE_SECONDS = 90
 # A channel gets two messages at once and then one a minute, so with many failures a notification waits for its turn.
 CHANNEL_SECONDS = 65
 # The test may notice a verdict this much later than Skald.
@@ -115,6 +117,7 @@ def fault_of(situation, problems, verdict, output):
             return f"lacks the cause {situation.cause}"
         if problem.made < verdict - POLLING_SECONDS:
             return "before the verdict"
-        if problem.made > verdict + DEADLINE_SECONDS or problem.arrived > problem.made + CHANNEL_SECONDS:
+        deadline = INFERRED_DEADLINE_SECONDS if "is inferred from the log" in problem.text else DEADLINE_SECONDS
+        if problem.made > verdict + deadline or problem.arrived > problem.made + CHANNEL_SECONDS:
             return "late"
     return None
