@@ -410,12 +410,9 @@ impl Places {
             .filter(|(name, _)| *name != "run_id")
             .chain(number.map(|number| ("try_number", number)));
         for (name, value) in fields {
-            let end = if task.is_some() {
-                format!(r#"(={value}( |$)|": ?"?{value}[",}}])"#)
-            } else {
-                format!(r"\W+{value}[^\w.-]")
-            };
-            output += &format!(" |~ {}", quote(&format!("{name}{end}")));
+            // Quotes, escapes and colors may stand between a name and its value.
+            let ends = if name == "dag_id" && task.is_some() { ",'/" } else { "" };
+            output += &format!(" |~ {}", quote(&format!(r"{name}(\W|u001b|\d+m)+{value}([^\w.{ends}-]|$)")));
         }
 
         let provider = add_matcher(&nearby, &Matcher::equal("dag_id", dag).to_string());

@@ -73,6 +73,8 @@ const MAX_CONCURRENT_DIAGNOSES: usize = 8;
 const MAX_DIAGNOSED_TASKS: usize = 8;
 /// How many of the latest lines that mention a name are searched for its run.
 const MAX_MENTIONS: usize = 200;
+/// How many of the runs that have one name a warning lists.
+const MAX_NAMESAKES: usize = 6;
 const MLFLOW_ID_LEN: usize = 32;
 /// A summary that cannot use events diagnoses at most this many runs.
 const MAX_SUMMARIZED_RUNS: usize = 2000;
@@ -155,16 +157,26 @@ impl Request<'_> {
     /// # Errors
     /// See [`Analyzer::summarize`].
     pub async fn diagnose(self, id: &str) -> Result<Option<RunReport>> {
-        let run = if id.is_empty() {
-            Box::pin(self.find_newest_line()).await?
+        let found = if id.is_empty() {
+            Vec::from_iter(Box::pin(self.find_newest_line()).await?)
         } else {
             Box::pin(self.find(id)).await?
         };
-        let Some(run) = self.whole_run(run).await? else { return Ok(None) };
+        let namesakes =
+            Vec::from_iter(found.iter().take(MAX_NAMESAKES).map(|run| run.locator.key.run.clone()));
+        let Some(run) = self.whole_run(found.into_iter().next()).await? else { return Ok(None) };
         let evaluator =
             Evaluator::new(self.analyzer, self.limits, std::slice::from_ref(&run), self.now).await?;
         // Boxing keeps the large future of the report out of the futures of the callers.
         let mut report = Box::pin(evaluator.report(&run, Depth::Full)).await?;
+        if let [own, others @ ..] = &namesakes[..]
+            && !others.is_empty()
+        {
+            report.warnings.push(format!(
+                "several runs have this name; this is {own}, and others are {}",
+                others.join(", ")
+            ));
+        }
         match events::seen(self.analyzer, &report.run, self.now).await {
             Ok(seen) => report.run.next.seen = seen,
             Err(error) => {
@@ -187,7 +199,8 @@ impl Request<'_> {
         }
     }
 
-    async fn find(self, id: &str) -> Result<Option<Resolved>> {
+    /// Returns the runs that have this name, the best match first.
+    async fn find(self, id: &str) -> Result<Vec<Resolved>> {
         let (mut found, others): (Vec<_>, Vec<_>) =
             discover(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection)
                 .await?
@@ -196,7 +209,7 @@ impl Request<'_> {
                 .partition(|run| may_be_named(&run.locator.key, id));
         if found.is_empty() {
             if let Some(run) = Box::pin(self.find_mention(id)).await? {
-                return Ok(Some(run));
+                return Ok(vec![run]);
             }
             // Only its lines tell the ID of a trial, and only its labels the name of a job.
             found.extend(
@@ -218,7 +231,8 @@ impl Request<'_> {
             let name = id.to_owned();
             runs = self.groups(MAX_SEARCHED_RUNS, move |group| group.has_name(&name)).await?.runs;
         }
-        Ok(runs.into_iter().min_by_key(|run| run.candidate.id != id))
+        runs.sort_by_key(|run| run.candidate.id != id);
+        Ok(runs)
     }
 
     /// Finds a run by a line that has `id` as the name or the ID of an MLflow run, or as that of a DAG run.
@@ -226,7 +240,10 @@ impl Request<'_> {
         let mentions = self.selection.with_stages(&identity::line_filters(id));
         let announcements =
             mentions.with_stages(&format!("|~ {}", quote(&format!("{}|{RUN_LINES}", aliases::MARK))));
-        for entry in self.analyzer.entries(&announcements, Direction::Backward, MAX_MENTIONS).await?.iter() {
+        // A name may be used again. An ID belongs to whoever has printed it first.
+        let is_mlflow_id = id.len() == MLFLOW_ID_LEN && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let direction = if is_mlflow_id { Direction::Forward } else { Direction::Backward };
+        for entry in self.analyzer.entries(&announcements, direction, MAX_MENTIONS).await?.iter() {
             let line = String::from_utf8_lossy(&entry.line);
             let is_alias = MlflowRun::read(&line).is_some_and(|run| run.name == id || run.id == id);
             if is_alias || airflow::locators(entry).iter().any(|locator| has_name(&locator.key.run, id)) {
@@ -235,7 +252,7 @@ impl Request<'_> {
         }
 
         // MLflow's client prints nothing until its run ends, but a program may log the ID when it starts.
-        if id.len() == MLFLOW_ID_LEN && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        if is_mlflow_id {
             for entry in self.analyzer.entries(&mentions, Direction::Forward, MAX_MENTIONS).await?.iter() {
                 if !String::from_utf8_lossy(&entry.line).contains(" HTTP/")
                     && let Some(run) = self.resolve_line(entry, |_| true).await?

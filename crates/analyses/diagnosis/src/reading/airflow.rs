@@ -43,6 +43,13 @@ pub const IMPORT_ERRORS: &str = r"Failed to import: |\.(?:py|zip)  .* [1-9]\d* +
 pub const DETAILS: &str = r#"with pod name |exit_code|fatal reason|reason=OOMKilled|reason=Evicted|be running anymore|"state":"waiting".*"message""#;
 
 static SEARCHED: [Pattern; 2] = [Pattern::new(RUN_LINES), Pattern::new(IMPORT_ERRORS)];
+/// The loggers with which Airflow repeats what a task or its pod has printed.
+static RELAYED: Pattern = Pattern::new(r#"[\["]task\.std(?:out|err)|\{(?:subprocess|pod_manager)\.py"#);
+/// Only a header may precede a statement. A line that quotes one, such as a request with it as its user agent, says nothing.
+static OWN_WORDS: Pattern = Pattern::new(concat!(
+    r#"^(?:[^"']{0,200}[\]}:|-] +)?(?:DagRun Finished|TaskInstance Finished|Run .* has timed-out|Sending TaskInstanceKey|Received executor event"#,
+    r"|Discarding executor event|Creating kubernetes pod|Detected zombie job|Failed to import: |(?:[\w.-]+ +)?\S+\.(?:py|zip)  )",
+));
 static TIMED_OUT: Pattern = Pattern::new(r"\bRun (.+ of [\w.-]+) has timed-out");
 /// A row of the table "DAG File Processing Stats": the path, and later the number of errors before the duration and the time of the last parse.
 static FILE_ROW: Pattern = Pattern::new(r"\S+\.(?:py|zip)  .* (\d+) +\d+\.\d\ds +\d{4}-\d\d-\d\dT");
@@ -77,15 +84,17 @@ pub fn may_announce(text: &[u8]) -> bool {
     SEARCHED.iter().any(|pattern| pattern.is_match_in_bytes(text))
 }
 
-/// Returns the statements in a stored `line`, in any of Airflow's formats. Only a table that was stored as one entry has several.
+/// Returns the statements in a stored `line`, in any of Airflow's formats. It has several only if an agent has joined lines.
 pub fn statements(line: &str) -> Vec<Statement> {
-    let line = without_colors(line);
-    let Contents { message, fields, .. } = Contents::new(&line, LabelsRef::EMPTY);
-    let statement = from_task(&message, &fields).or_else(|| from_scheduler(&message));
-
-    let mut statements = Vec::from_iter(statement);
-    if statements.is_empty() {
-        statements.extend(message.lines().filter_map(about_file));
+    let mut statements = Vec::new();
+    for row in without_colors(line).lines() {
+        let Contents { message, fields, .. } = Contents::new(row, LabelsRef::EMPTY);
+        if let Some(statement) = from_task(&message, &fields) {
+            statements.push(statement);
+        } else if !RELAYED.is_match(row) {
+            let texts = message.lines().filter(|text| OWN_WORDS.is_match(text));
+            statements.extend(texts.filter_map(|text| from_scheduler(text).or_else(|| about_file(text))));
+        }
     }
     statements.retain(|statement| statement.report.id.len() + statement.report.part.len() <= MAX_ID_BYTES);
     statements
@@ -242,7 +251,12 @@ impl Statement {
         let report = StateReport {
             id: format!("{dag}/{run}"),
             state,
-            schedule: dag.to_owned(),
+            // The success of an old date says nothing about today's run.
+            schedule: if run.starts_with("backfill__") {
+                format!("{dag} (backfill)")
+            } else {
+                dag.to_owned()
+            },
             ..StateReport::default()
         };
         Self { by: DAG_RUN, report, ..Self::default() }

@@ -19,9 +19,9 @@ pub const MLFLOW: &str = "MLflow";
 /// A sweep has a run of MLflow for each trial. A search finds all of them, but the run lists only the last ones.
 const MAX_MLFLOW_RUNS: usize = 8;
 
-/// The address has no credentials, and none of the characters with which it could break out of a link in a chat message.
+/// Apart from its credentials, the address has none of the characters with which it could break out of a link in a chat message.
 static MLFLOW_RUN: Pattern = Pattern::new(
-    r"View run [^\n]{1,250}? at: https?://[\w.:\[\]-]{1,255}(?:/[A-Za-z0-9._~%/#-]{0,255})?/experiments/\d{1,20}/runs/[0-9a-f]{32}\b",
+    r"View run [^\n]{1,250}? at: https?://(?:[^\s/@]{1,255}@)?[\w.:\[\]-]{1,255}(?:/[A-Za-z0-9._~%/#-]{0,255})?/experiments/\d{1,20}/runs/[0-9a-f]{32}\b",
 );
 
 /// A run of MLflow.
@@ -31,8 +31,8 @@ pub struct MlflowRun<'a> {
     pub name: &'a str,
     /// Its ID of 32 hexadecimal digits.
     pub id: &'a str,
-    /// The address of its page.
-    pub link: &'a str,
+    /// The address of its page, without credentials.
+    pub link: String,
 }
 
 /// See [`Run::aliases`](crate::Run::aliases) and [`Run::links`](crate::Run::links).
@@ -46,7 +46,12 @@ impl<'a> MlflowRun<'a> {
     /// Returns the run that `line` announces.
     pub fn read(line: &'a str) -> Option<Self> {
         let (name, link) = line[MLFLOW_RUN.find(line)?].strip_prefix(MARK)?.rsplit_once(" at: ")?;
-        Some(Self { name, id: link.rsplit('/').next()?, link })
+        let (scheme, rest) = link.split_once("://")?;
+        Some(Self {
+            name,
+            id: link.rsplit('/').next()?,
+            link: format!("{scheme}://{}", rest.rsplit('@').next()?),
+        })
     }
 }
 
@@ -61,7 +66,7 @@ impl Aliases {
                 Some((_, page)) if !mlflow_url.is_empty() => {
                     format!("{}/#/{page}", mlflow_url.trim_end_matches('/'))
                 }
-                _ => run.link.to_owned(),
+                _ => run.link,
             };
             aliases.links.entry(MLFLOW.to_owned()).or_insert(link);
         }
@@ -79,14 +84,12 @@ mod tests {
     fn reads_only_plain_web_addresses() {
         let read = |server: &str| {
             let line = format!("🏃 View run lr at: 0.1 at: {server}/#/experiments/1/runs/{ID}.");
-            MlflowRun::read(&line).map(|run| [run.name, run.id, run.link].join(" "))
+            MlflowRun::read(&line).map(|run| [run.name, run.id, &run.link].join(" "))
         };
         let link = format!("https://ml.example.com/mlflow/#/experiments/1/runs/{ID}");
-        assert_eq!(read("https://ml.example.com/mlflow"), Some(format!("lr at: 0.1 {ID} {link}")));
+        assert_eq!(read("https://ada:secret@ml.example.com/mlflow"), Some(format!("lr at: 0.1 {ID} {link}")));
 
-        for server in
-            ["javascript:alert(1)//", "file:///mlruns", "http://ada:secret@mlflow", "http://a/|x><b"]
-        {
+        for server in ["javascript:alert(1)//", "file:///mlruns", "http://a/|x><b"] {
             assert_eq!(read(server), None, "{server}");
         }
     }

@@ -21,6 +21,8 @@ use crate::reading::job::Job;
 /// if none of its tasks runs or waits.
 const MAX_SILENCE: Duration = Duration::from_hours(1);
 const MAX_SILENCE_OF_TASK: Duration = Duration::from_hours(7 * 24);
+/// A line gets its timestamp at most this long after it was written.
+const MAX_LINE_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of failed tasks that a message names.
 const MAX_NAMED_TASKS: usize = 8;
 
@@ -57,10 +59,17 @@ impl Workflow {
         let is_airflow_2 = statements.iter().any(|(_, statement)| statement.is_airflow_2);
         let mut extent = Extent::default();
         let mut tries = BTreeMap::<_, TaskTry>::new();
+        let mut failed_at = Timestamp::MIN;
         for (time, statement) in statements {
             let times = Extent { lines: 0, first: time.minus(statement.duration), last: time };
             extent.merge(times);
             if statement.report.part.is_empty() {
+                // Two installations may share a namespace. A success that began before the failure is the other's, and must not hide it.
+                if statement.report.state == State::Failed {
+                    failed_at = time;
+                } else if failed_at.since(times.first) > MAX_LINE_DELAY {
+                    continue;
+                }
                 whole.add_verdict(&statement);
                 if statement.is_result {
                     continue;
@@ -96,10 +105,18 @@ impl Workflow {
         self.tries.chunk_by(|a, b| a.latest.report.part == b.latest.report.part)
     }
 
-    /// Returns the last tries that have failed, in the order of their ends.
+    /// Returns the last tries that have failed, in the order of their ends. Those that the run has tolerated come last.
     pub fn failed(&self) -> Vec<&TaskTry> {
         let mut failed = Vec::from_iter(self.last_tries().filter(|task| task.state() == State::Failed));
-        failed.sort_by_key(|task| task.extent.last);
+        // A task that has succeeded between two failures shows that the run went on after the first.
+        let last_start = failed.iter().map(|task| task.extent.first).max();
+        let successes = self
+            .last_tries()
+            .filter(|task| task.state() == State::Succeeded && Some(task.extent.first) < last_start);
+        let went_on = successes.map(|task| task.extent.first).max();
+        failed.sort_by_key(|task| {
+            (Some(task.extent.first) < went_on && Some(task.extent.last) < last_start, task.extent.last)
+        });
         failed
     }
 

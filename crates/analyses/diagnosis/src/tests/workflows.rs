@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use skald_formats::state_report::State;
+use skald_formats::state_report::{State, StateReport};
 use skald_model::Timestamp;
 use skald_model::time::{DAY, SECOND, TimestampExt as _};
 
@@ -83,6 +83,55 @@ fn a_task_has_recovered_only_if_its_last_try_has_not_failed() {
             [Status::Failed, status]
         );
     }
+}
+
+#[test]
+fn a_line_that_quotes_a_statement_has_none() {
+    let (_, verdict) = CLEARED.lines().nth(1).unwrap().split_once(" INFO - ").unwrap();
+    let count = |line: &str| airflow::statements(&line.replace('@', verdict)).len();
+    assert_eq!(
+        ["@", "INFO:airflow.models.dagrun.DagRun: @", r#"{"level":"info","message":"@"}"#].map(count),
+        [1; 3]
+    );
+
+    let printed = "2027-01-04T15:22:49.815891Z [info     ] @ [task.stdout]";
+    assert_eq!(
+        [printed, r#"10.0.0.7 - - "GET / HTTP/1.1" 200 5 "-" "@""#, "the scheduler wrote @"].map(count),
+        [0; 3]
+    );
+}
+
+#[test]
+fn joined_lines_have_the_statements_of_all() {
+    assert_eq!(airflow::statements(CLEARED).len(), statements().len());
+}
+
+#[test]
+fn a_success_that_began_before_the_failure_does_not_hide_it() {
+    let mut verdicts = statements();
+    verdicts.retain(|(_, statement)| statement.report.part.is_empty());
+    verdicts[1].1.duration = Duration::from_mins(10);
+    assert_eq!(Workflow::new(verdicts).unwrap().whole.report.state, State::Failed);
+}
+
+#[test]
+fn the_cause_is_not_in_a_task_after_which_the_run_went_on() {
+    let focus = |tasks: &[(&str, State)]| {
+        let (_, finished) = statements().swap_remove(2);
+        let end = |(index, (name, state)): (i64, &(&str, State))| {
+            let report = StateReport { part: (*name).to_owned(), state: *state, ..finished.report.clone() };
+            (index * 100 * SECOND, Statement { report, ..finished.clone() })
+        };
+        Workflow::new((1..).zip(tasks).map(end).collect()).unwrap().failed()[0].latest.report.part.clone()
+    };
+    assert_eq!(
+        focus(&[("optional", State::Failed), ("join", State::Succeeded), ("real", State::Failed)]),
+        "real"
+    );
+    assert_eq!(
+        focus(&[("setup", State::Succeeded), ("real", State::Failed), ("teardown", State::Failed)]),
+        "real"
+    );
 }
 
 proptest! {

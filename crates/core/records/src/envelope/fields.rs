@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 use skald_model::line_fields::is_same_name;
 
 use crate::pattern::Pattern;
+use crate::signature::title;
 use crate::trace::PYTHON_START;
 
 /// A longer line is plain text.
@@ -174,11 +175,9 @@ fn format_chain(chain: &[Value]) -> Option<String> {
             let function = frame["name"].as_str().unwrap_or_default();
             rows.push(format!("  File {}, line {}, in {function}", frame.get("filename")?, frame["lineno"]));
         }
-        rows.push(format!(
-            "{}: {}",
-            exception["exc_type"].as_str()?,
-            exception["exc_value"].as_str().unwrap_or_default()
-        ));
+        // A group only counts its members, so the first one stands for it.
+        let member = exception["exceptions"][0].get(0).unwrap_or(exception);
+        rows.push(title(member["exc_type"].as_str()?, member["exc_value"].as_str().unwrap_or_default()));
 
         let link = if exception["is_cause"] == false {
             "During handling of the above exception, another exception occurred:"

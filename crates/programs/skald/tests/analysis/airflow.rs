@@ -31,6 +31,7 @@ const RECORDINGS: [(&str, &[&str]); 5] = [
             "killed failed train: zombie",
             "mapped failed evaluate[1]: the task has failed, and its lines have not reached Skald",
             "retry_succeeds succeeded ",
+            "run_timeout failed train: reached its time limit",
             "skipped succeeded ",
         ],
     ),
@@ -138,6 +139,23 @@ fn the_list_the_diagnosis_and_the_events_agree_with_airflow() {
             server.flush();
         }
     }
+}
+
+#[test]
+fn the_envelope_of_docker_changes_no_result() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let mut recording = Recording::load("3-local");
+    for entry in recording.entries() {
+        entry[1] = json!({ "log": format!("{}\n", entry[1].as_str().unwrap()), "stream": "stdout" })
+            .to_string()
+            .into();
+    }
+    recording.push(&server);
+
+    let mut rows = Vec::from_iter(server.runs(&[]).iter().map(summarize));
+    rows.sort();
+    assert_eq!(rows.len(), RECORDINGS[0].1.len(), "{rows:#?}");
+    assert!(rows.iter().zip(RECORDINGS[0].1).all(|(row, start)| row.starts_with(start)), "{rows:#?}");
 }
 
 #[test]

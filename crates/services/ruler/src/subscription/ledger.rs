@@ -329,6 +329,11 @@ impl Ledger {
         let key = if event.is_late { None } else { occurrence.schedule };
         let closed_failures = match key.and_then(|key| self.schedules.get_mut(&key)) {
             Some(schedule) if told.status == Status::Succeeded => schedule.add_success(told.last_line),
+            // Without a platform, a success may look like any other end. The next failure is then told at once.
+            Some(schedule) if told.status == Status::Stopped && platform_id.is_none() => {
+                schedule.add_success(told.last_line);
+                None
+            }
             _ => None,
         };
         let is_recovery =
