@@ -71,7 +71,7 @@ async fn log_queries_match_plain_scan() {
 #[tokio::test]
 async fn metric_queries_match_plain_scan() {
     let mut report = Report::default();
-    for seed in seeds(11) {
+    for seed in seeds(14) {
         let mut fixture = Fixture::new(seed).await;
         for _ in 0..QUERIES_PER_TABLE {
             fixture.check_metric_query(seed, &mut report).await;
