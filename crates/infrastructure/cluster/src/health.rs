@@ -153,6 +153,8 @@ pub struct PeerHealth {
     pub queriers: Health,
     /// From the queries of rules.
     pub frontends: Health,
+    /// From forwarded requests.
+    pub recipients: Health,
 }
 
 #[cfg(test)]

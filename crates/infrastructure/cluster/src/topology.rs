@@ -13,6 +13,7 @@ use skald_rpc::ingester::WriteQuorum;
 use skald_rpc::{Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
 
+use crate::calls::Recipient;
 use crate::health::PeerHealth;
 use crate::member::Role;
 use crate::quorum::{FailureDomain, Guarantee, Quorums};
@@ -51,6 +52,7 @@ pub struct View {
     absent: Vec<AbsentIngester>,
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
+    pub(crate) recipients: Vec<Recipient>,
     /// Of `ingesters` and `absent`.
     quorums: Quorums,
     health: Arc<PeerHealth>,
@@ -87,6 +89,7 @@ impl View {
             absent: Vec::new(),
             queriers,
             frontends: Vec::new(),
+            recipients: Vec::new(),
             quorums,
             health: Arc::default(),
             lost_roles: Vec::new(),
@@ -339,6 +342,7 @@ impl Topology {
         view.health.ingesters.retain(&|name| view.ingesters.iter().any(|member| member.name == name));
         view.health.queriers.retain(&|name| view.queriers.iter().any(|member| member.name == name));
         view.health.frontends.retain(&|name| view.frontends.iter().any(|member| member.name == name));
+        view.health.recipients.retain(&|name| view.recipients.iter().any(|member| member.name == name));
 
         self.view.store(Arc::new(view));
         self.changes.send_replace(());

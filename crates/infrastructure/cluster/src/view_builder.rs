@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use skald_rpc::grpc::{
-    ClientConfig, Connection, IngesterClient, QuerierClient, QueryFrontendClient, Services,
+    ClientConfig, Connection, ForwardClient, IngesterClient, QuerierClient, QueryFrontendClient, Services,
 };
 use skald_rpc::{Ingester, Querier, QueryFrontend};
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
 
+use crate::calls::Recipient;
 use crate::identity::ClusterId;
 use crate::member::{MemberInfo, Role, State};
 use crate::ring::{RingMember, generate_tokens};
@@ -42,6 +43,8 @@ pub struct ViewPlan {
     pub queriers: Vec<Endpoint>,
     /// The active query frontends.
     pub frontends: Vec<Endpoint>,
+    /// The active members that serve requests.
+    pub recipients: Vec<MemberInfo>,
     /// Names of the active members, by role.
     pub active: BTreeMap<Role, Vec<String>>,
 }
@@ -82,6 +85,9 @@ impl ViewPlan {
             let tokens = if is_active { generate_tokens(&info.name, info.num_tokens) } else { Vec::new() };
             let ring_member = RingMember { name: info.name.clone(), zone: info.zone.clone(), tokens };
             self.ingesters.push((ring_member, info.grpc_addr.clone()));
+        }
+        if is_active {
+            self.recipients.push(info.clone());
         }
         if is_active && info.has_role(Role::Querier) {
             self.queriers.push(Endpoint::new(&info.name, &info.grpc_addr));
@@ -135,12 +141,14 @@ pub struct ViewBuilder {
     connections: HashMap<Endpoint, Clients>,
 }
 
-/// Clients that share a connection.
+/// The clients for one member.
 #[derive(Clone)]
 struct Clients {
     ingester: Arc<dyn Ingester>,
     querier: Arc<dyn Querier>,
     frontend: Arc<dyn QueryFrontend>,
+    /// Has a connection of its own, so that slow HTTP clients cannot hold up the calls of the others.
+    forward: ForwardClient,
 }
 
 impl ViewBuilder {
@@ -168,6 +176,7 @@ impl ViewBuilder {
         let mut view = View::new(ingesters, queriers, self.replication_factor)
             .with_absent(absent)
             .with_frontends(frontends);
+        view.recipients = self.recipients(&plan.recipients, local);
         for (role, names) in &plan.active {
             view = view.with_active(*role, names.clone());
         }
@@ -176,8 +185,8 @@ impl ViewBuilder {
 
     fn close_unused_connections(&mut self, plan: &ViewPlan) {
         let ingesters = plan.ingesters.iter().map(|(member, address)| Endpoint::new(&member.name, address));
-        let readers = plan.queriers.iter().chain(&plan.frontends).cloned();
-        let in_use: HashSet<Endpoint> = ingesters.chain(readers).collect();
+        let active = plan.recipients.iter().map(|member| Endpoint::new(&member.name, &member.grpc_addr));
+        let in_use: HashSet<Endpoint> = ingesters.chain(active).collect();
         self.connections.retain(|endpoint, _| in_use.contains(endpoint));
     }
 
@@ -204,6 +213,19 @@ impl ViewBuilder {
         Some(Member { name: endpoint.name.clone(), service })
     }
 
+    fn recipients(&mut self, members: &[MemberInfo], local: &LocalServices) -> Vec<Recipient> {
+        let own_zone = members.iter().find(|member| member.name == local.name).map(|member| &member.zone);
+        let connect = |member: &MemberInfo| {
+            Some(Recipient {
+                name: member.name.clone(),
+                roles: member.roles.clone(),
+                is_in_own_zone: !member.zone.is_empty() && Some(&member.zone) == own_zone,
+                client: self.get_or_connect(&Endpoint::new(&member.name, &member.grpc_addr))?.forward,
+            })
+        };
+        members.iter().filter_map(connect).collect()
+    }
+
     fn get_or_connect(&mut self, endpoint: &Endpoint) -> Option<Clients> {
         if let Some(cached) = self.connections.get(endpoint) {
             return Some(cached.clone());
@@ -222,6 +244,7 @@ impl ViewBuilder {
             ingester: Arc::new(IngesterClient::new(connection.clone(), name)),
             querier: Arc::new(QuerierClient::new(connection.clone())),
             frontend: Arc::new(QueryFrontendClient::new(connection)),
+            forward: ForwardClient::new(self.connector.connect(address).ok()?),
         };
         self.connections.insert(endpoint.clone(), clients.clone());
         Some(clients)

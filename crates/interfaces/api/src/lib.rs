@@ -4,7 +4,7 @@
 //! formats. Errors use the status codes and messages that Loki clients expect.
 //!
 //! It does not store entries, evaluate queries or open sockets. Handlers call the services through traits,
-//! most of them defined in `skald-rpc`.
+//! most of them defined in `skald-rpc`. A query frontend hands the requests for other roles to `skald-cluster`.
 //!
 //! The entry point is [`router`](router::router), which builds an axum router from [`ApiDeps`]. [`routes`]
 //! lists every route with its handler and the permission it requires. Dependencies point one way: from the routes to

@@ -1,6 +1,8 @@
 //! Builds the router from the [`routes`] of the roles (services, such as the distributor) in this process,
 //! and adds the metrics, authorization and audit middleware.
 
+mod forward;
+
 use std::sync::Arc;
 
 use axum::Router;
@@ -14,6 +16,7 @@ use prometheus::Registry;
 use skald_auth::audit::{self, AuditLog, Auditor};
 use skald_auth::signin::SignIn;
 use skald_auth::{Access, Auth, AuthGuard, Route};
+use skald_cluster::Topology;
 use skald_http::browser_guard::{self, BrowserGuard};
 use skald_http::config::Config;
 use skald_http::error::ApiError;
@@ -45,7 +48,7 @@ use crate::response::parquet::{PARQUET_MEDIA_TYPE, ResultEncoderFactory};
 use crate::routes::{self, RouteEntry};
 
 /// Dependencies of the HTTP API. A service is `None` if its role does not run in this process, and its routes
-/// then return 404.
+/// then return 404, unless a query frontend forwards them.
 pub struct ApiDeps {
     /// API configuration.
     pub config: Config,
@@ -71,6 +74,8 @@ pub struct ApiDeps {
     pub flush: Option<Arc<dyn Flush>>,
     /// Reports cluster membership.
     pub members: Option<Arc<dyn Members>>,
+    /// The members to which a query frontend forwards requests. `None` outside a cluster.
+    pub topology: Option<Arc<Topology>>,
     /// Shuts down this process's ingester.
     pub lifecycle: Option<Arc<dyn Lifecycle>>,
     /// Reports the status of this process's compactor.
@@ -94,7 +99,9 @@ const COMPRESSION_THRESHOLD_BYTES: u16 = 1400;
 pub struct Api {
     /// The router that serves all routes.
     pub router: Router,
-    /// The routes registered in `router`.
+    /// Like `router`, but it forwards nothing. It serves the requests that other members forward.
+    pub local: Router,
+    /// The routes registered in `local`.
     pub routes: Vec<Route>,
 }
 
@@ -117,8 +124,11 @@ pub fn build_api(mut deps: ApiDeps) -> prometheus::Result<Api> {
     builder.add_process_routes(&deps)?;
     builder.add_write_routes(&deps)?;
     builder.add_read_routes(&deps, &auditor);
+    let forwarding = builder.forwarding_router(&deps, &auditor);
     builder.add_management_routes(deps);
-    Ok(builder.finish(auditor))
+
+    let api = builder.finish(auditor);
+    Ok(Api { router: api.router.merge(forwarding), ..api })
 }
 
 /// Collects routes and wraps each in its middleware.
@@ -216,6 +226,8 @@ impl Builder {
         }
         if let Some(lifecycle) = deps.lifecycle {
             self.add_routes(routes::ingester_routes(), &LifecycleState { lifecycle });
+        } else if deps.frontend.is_some() {
+            self.add_ingester_hints();
         }
         if let Some(compaction) = deps.compaction {
             self.add_routes(routes::compactor_routes(), &CompactionState { compaction });
@@ -256,12 +268,16 @@ impl Builder {
         searches: Option<&Arc<dyn SavedSearches>>,
         auditor: Arc<Auditor>,
     ) -> McpState {
-        let mut builder = Self { router: Router::new(), routes: Vec::new(), ..self.clone() };
+        let mut builder = self.without_routes();
         builder.add_routes(only_reads(routes::query_frontend_routes()), queries);
         if let Some(searches) = searches {
             builder.add_routes(only_reads(routes::saved_search_routes()), searches);
         }
         McpState { read_api: builder.finish(auditor).router }
+    }
+
+    fn without_routes(&self) -> Self {
+        Self { router: Router::new(), routes: Vec::new(), ..self.clone() }
     }
 
     fn guard(&self, access: Access) -> AuthGuard {
@@ -298,7 +314,7 @@ impl Builder {
             );
             router = router.layer(compression);
         }
-        Api { router, routes: self.routes }
+        Api { local: router.clone(), router, routes: self.routes }
     }
 }
 

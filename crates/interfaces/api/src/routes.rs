@@ -2,7 +2,7 @@
 //!
 //! To add a route, write its handler in the relevant module and add a line here. Each `*_routes` function
 //! covers one component. [`build_api`](crate::router::build_api) registers the tables of the components that
-//! run in this process.
+//! run in this process. A query frontend forwards the others.
 
 use std::sync::Arc;
 
@@ -36,6 +36,28 @@ const GET: MethodFilter = MethodFilter::GET;
 const POST: MethodFilter = MethodFilter::POST;
 const PUT: MethodFilter = MethodFilter::PUT;
 const DELETE: MethodFilter = MethodFilter::DELETE;
+
+/// Returns the routes of every table.
+pub fn tables() -> Vec<Vec<Route>> {
+    vec![
+        without_handlers(&process_routes()),
+        without_handlers(&distributor_routes()),
+        without_handlers(&rejection_routes()),
+        without_handlers(&query_frontend_routes()),
+        without_handlers(&saved_search_routes()),
+        without_handlers(&tail_routes()),
+        without_handlers(&mcp_routes()),
+        without_handlers(&delete_request_routes()),
+        without_handlers(&flush_routes()),
+        without_handlers(&ingester_routes()),
+        without_handlers(&compactor_routes()),
+        without_handlers(&ruler_routes()),
+        without_handlers(&cluster_routes()),
+        without_handlers(&ui_routes()),
+        without_handlers(&sign_in_routes()),
+        without_handlers(&root_routes()),
+    ]
+}
 
 pub(crate) fn process_routes() -> Vec<RouteEntry<StatusState>> {
     vec![
@@ -231,6 +253,10 @@ pub(crate) struct RouteEntry<S> {
     pub(crate) bind: Box<dyn FnOnce(S) -> Handler>,
 }
 
+pub(crate) fn without_handlers<S>(entries: &[RouteEntry<S>]) -> Vec<Route> {
+    entries.iter().map(|entry| entry.route).collect()
+}
+
 fn route<S, F>(
     access: Access,
     methods: MethodFilter,
@@ -265,57 +291,10 @@ mod tests {
 
     use super::*;
 
-    /// Returns the upstream of the longest matching location in the Helm chart's nginx gateway, or `None` if
-    /// that location rejects requests. A regular expression takes precedence over all prefixes.
-    fn upstream(path: &str) -> Option<&'static str> {
-        let config = include_str!("../../../../deploy/helm/files/nginx.conf");
-        let (http, grpc) = config.split_once("listen 4317").unwrap();
-        let locations = if path == push::otlp::GRPC_PATH { grpc } else { http }.split("location ").skip(1);
-        let matching = locations.filter_map(|location| match location.strip_prefix("~ ") {
-            Some(regex) => {
-                let (regex, body) = regex.split_once(' ')?;
-                regex::Regex::new(regex).unwrap().is_match(path).then_some((usize::MAX, body))
-            }
-            None => {
-                let (prefix, body) = location.split_once(' ')?;
-                path.starts_with(prefix).then_some((prefix.len(), body))
-            }
-        });
-        let (_, body) = matching.max_by_key(|(priority, _)| *priority).unwrap();
-        Some(body.split_once("://")?.1.split_once([';', '/'])?.0.trim_end_matches("-otlp"))
-    }
-
-    fn routes<S>(entries: &[RouteEntry<S>]) -> Vec<Route> {
-        entries.iter().map(|entry| entry.route).collect()
-    }
-
-    /// Returns every route table with the component that the gateway should forward it to.
-    fn route_tables() -> Vec<(Vec<Route>, Option<&'static str>)> {
-        let tables = vec![
-            (routes(&process_routes()), Some("query-frontend")),
-            (routes(&distributor_routes()), Some("distributor")),
-            (routes(&rejection_routes()), Some("distributor")),
-            (routes(&query_frontend_routes()), Some("query-frontend")),
-            (routes(&saved_search_routes()), Some("query-frontend")),
-            (routes(&tail_routes()), Some("query-frontend")),
-            (routes(&mcp_routes()), Some("query-frontend")),
-            (routes(&delete_request_routes()), Some("query-frontend")),
-            (routes(&flush_routes()), Some("query-frontend")),
-            (routes(&ingester_routes()), None),
-            (routes(&compactor_routes()), Some("compactor")),
-            (routes(&ruler_routes()), Some("ruler")),
-            (routes(&cluster_routes()), Some("query-frontend")),
-            (routes(&ui_routes()), Some("query-frontend")),
-            (routes(&sign_in_routes()), Some("query-frontend")),
-            (routes(&root_routes()), Some("query-frontend")),
-        ];
+    #[test]
+    fn tables_are_complete() {
         // Count the `*_routes` functions in this file. The search string itself is one extra match.
-        assert_eq!(
-            include_str!("routes.rs").matches("() -> Vec<RouteEntry<").count(),
-            tables.len() + 1,
-            "a route table is missing from this test"
-        );
-        tables
+        assert_eq!(include_str!("routes.rs").matches("() -> Vec<RouteEntry<").count(), tables().len() + 1);
     }
 
     #[test]
@@ -331,7 +310,7 @@ mod tests {
             }
         }
         let mut served = BTreeSet::new();
-        for route in route_tables().into_iter().flat_map(|(routes, _)| routes) {
+        for route in tables().concat() {
             let access = format!("{:?}", route.access).to_lowercase();
             for (method, _) in methods.iter().filter(|(_, filter)| route.methods.or(*filter) == route.methods)
             {
@@ -343,16 +322,6 @@ mod tests {
             mismatches.is_empty(),
             "only in the route table or only in docs/openapi.yaml: {mismatches:?}"
         );
-    }
-
-    #[test]
-    fn gateway_forwards_each_route_to_its_component() {
-        for (routes, expected) in route_tables() {
-            for Route { path, .. } in routes {
-                let is_per_process = ["/metrics", "/log_level"].contains(&path);
-                assert_eq!(upstream(path), expected.filter(|_| !is_per_process), "{path}");
-            }
-        }
     }
 
     #[test]

@@ -58,9 +58,9 @@ pub struct Server {
     #[serde(with = "skald_config::units::bytes")]
     pub max_response_bytes: usize,
     /// A second port on `http_listen_address` that serves only [OTLP over gRPC](pushing.md#send-from-opentelemetry), if
-    /// this process is a distributor. It shares the HTTP server's TLS settings and limits. `auto` uses 4317 if it is
-    /// free and `http_listen_port` is 3100. With a number, startup fails if the port is in use. `off` disables it, and
-    /// is the default in a Loki configuration.
+    /// this process is a distributor or a query frontend. It shares the HTTP server's TLS settings and limits. `auto` uses
+    /// 4317 if it is free and `http_listen_port` is 3100. With a number, startup fails if the port is in use. `off`
+    /// disables it, and is the default in a Loki configuration.
     pub otlp_grpc_listen_port: OtlpPort,
     /// gRPC listen address. The gRPC server runs if the process is in a cluster or `target` is not `all`.
     pub grpc_listen_address: String,

@@ -285,7 +285,8 @@ impl Node {
             .spawn_every("allocator", skald_allocator::PURGE_INTERVAL, || async { skald_allocator::purge() });
 
         let mut http = listeners::bind_http(server, &tasks).await?;
-        let otlp = if targets.has(Role::Distributor) { otlp::bind(server).await? } else { None };
+        let accepts_pushes = targets.has(Role::Distributor) || targets.has(Role::QueryFrontend);
+        let otlp = if accepts_pushes { otlp::bind(server).await? } else { None };
         let has_peers = guard.is_none() && (!targets.is_all() || config.is_clustered());
         let grpc = if has_peers { Some(listeners::bind_grpc(server, &tasks).await?) } else { None };
 
@@ -347,7 +348,7 @@ impl Node {
         let ingester = roles.handles.ingester.clone();
         let shutdown_handler =
             Arc::new(ShutdownHandler::new(ingester, cluster.clone(), &config.ingester, terminate));
-        let router = routes::http_router(
+        let api = routes::http_api(
             &config,
             &context,
             roles.handles.clone(),
@@ -356,12 +357,12 @@ impl Node {
             auth,
             shutdown_handler.clone(),
         )?;
-        let grpc = self.serve_peers(&config.server, &context, &roles, tokens);
+        let grpc = self.serve_peers(&config.server, &context, &roles, api.local, tokens);
 
         // Admit HTTP requests last, when nothing can fail anymore.
         self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler, audit: context.audit });
         self.process.set_phase(Phase::Running);
-        self.gate.open(router);
+        self.gate.open(api.router);
         Ok(())
     }
 
@@ -433,6 +434,7 @@ impl Node {
         config: &config::Server,
         context: &NodeContext,
         roles: &Roles,
+        local_api: axum::Router,
         tokens: PeerTokens,
     ) -> Option<ServerTask> {
         let server = self.grpc.take()?;
@@ -440,7 +442,7 @@ impl Node {
 
         let cluster = context.cluster.as_deref();
         let services = Services { probe: cluster.map(Cluster::probe), ..roles.handles.services.clone() };
-        let router = routes::grpc_router(config, services, context.member_name());
+        let router = routes::grpc_router(config, context, services, local_api);
         let router = peers::require_membership(router, tokens, cluster.and_then(|cluster| cluster.id));
         let limits = listeners::grpc_limits(config);
         let task = ServerTask::spawn(server, router, limits, &self.metrics, self.drain_timeout);
@@ -509,11 +511,12 @@ impl RunningState {
 
     async fn drain_and_stop(self, http: ServerTask) {
         http.drained().await;
-        if let Some(audit) = self.audit {
-            audit.stop().await;
-        }
         if let Some(grpc) = self.grpc {
             grpc.drained().await;
+        }
+        // Requests on both ports are audited.
+        if let Some(audit) = self.audit {
+            audit.stop().await;
         }
 
         self.roles.stop().await;

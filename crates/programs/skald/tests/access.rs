@@ -21,13 +21,13 @@ use tempfile::TempDir;
 use crate::support::{Server, now, url_encode};
 
 /// Returns the bearer token of the account `name`.
-fn token(name: &str) -> String {
+pub(crate) fn token(name: &str) -> String {
     format!("{name:-<32}")
 }
 
 /// Returns a users file with one token per account. An account is a name and the other keys of its entry, such
 /// as `("reader", "tenants: [a], permissions: [read]")`.
-fn users_yaml(accounts: &[(&str, &str)]) -> String {
+pub(crate) fn users_yaml(accounts: &[(&str, &str)]) -> String {
     let entry = |(name, keys): &(&str, &str)| {
         format!("- {{name: {name}, sha256: '{}', {keys}}}\n", hash_token(&token(name)).unwrap())
     };

@@ -1,6 +1,7 @@
 //! Multi-process cluster tests on one machine. Each entry is acknowledged by a quorum and read exactly once,
 //! even when members crash, restart or leave.
 
+mod front_door;
 mod traces;
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use crate::health::{Health, MIN_HEDGE_DELAY, Standing};
 use crate::topology::Member;
 
 /// The maximum number of peers that one read is sent to.
-const MAX_ATTEMPTS: usize = 3;
+pub(super) const MAX_ATTEMPTS: usize = 3;
 
 /// Sends a read to one of `peers`, and returns the first response. The read must be idempotent.
 ///

@@ -353,6 +353,7 @@ pub fn deps(services: &Arc<MockServices>, config: Config, auth: Option<Arc<Auth>
         deletes: Some(DeleteApi { requests: services.clone(), max_interval: Duration::from_secs(3600) }),
         flush: Some(services.clone()),
         members: Some(services.clone()),
+        topology: None,
         lifecycle: Some(services.clone()),
         compaction: Some(services.clone()),
         rules: Some(services.clone()),

@@ -129,6 +129,7 @@ async fn omits_routes_of_disabled_roles() {
         deletes: None,
         flush: None,
         members: None,
+        topology: None,
         lifecycle: None,
         compaction: None,
         rules: None,

@@ -11,12 +11,13 @@ use axum::response::Redirect;
 use axum::routing::get;
 use futures::future::join_all;
 use skald_api::cluster::{Lifecycle, Members};
+use skald_api::router::{Api, build_api};
 use skald_api::{DeleteApi, Flush, HostCheck, ResultEncoder, ResultEncoderFactory};
 use skald_auth::Auth;
-use skald_cluster::Topology;
+use skald_cluster::{Role, Topology};
 use skald_model::{ResultRows, TenantId};
 use skald_query_frontend::SearchStore;
-use skald_rpc::grpc::Services;
+use skald_rpc::grpc::{Services, forwarded_routes};
 use skald_runtime::grpc::MessageLimits;
 use skald_server_config::{Config, Server};
 use skald_storage::response::ParquetResponseWriter;
@@ -27,8 +28,8 @@ use super::process::ProcessStatus;
 use super::roles::RoleHandles;
 use super::standalone::StandaloneMembers;
 
-/// Builds the HTTP router. `address` is the address that it will be served on.
-pub(super) fn http_router(
+/// Builds the HTTP API. `address` is the address that it will be served on.
+pub(super) fn http_api(
     config: &Config,
     context: &NodeContext,
     handles: RoleHandles,
@@ -36,7 +37,7 @@ pub(super) fn http_router(
     address: SocketAddr,
     auth: Option<Arc<Auth>>,
     shutdown_handler: Arc<ShutdownHandler>,
-) -> Result<Router> {
+) -> Result<Api> {
     let flush = flush_handler(context, &handles);
     let RoleHandles { services, ingester, compaction, rules } = handles;
     let lifecycle: Option<Arc<dyn Lifecycle>> =
@@ -58,6 +59,7 @@ pub(super) fn http_router(
         }),
         flush,
         members: Some(members(context, address)),
+        topology: context.cluster.as_ref().map(|cluster| cluster.topology.clone()),
         lifecycle,
         compaction,
         rules,
@@ -67,8 +69,8 @@ pub(super) fn http_router(
         tasks: context.tasks.clone(),
     };
 
-    let router = skald_api::router(deps).context("failed to register HTTP API metrics")?;
-    Ok(nest_under_prefix(router, &config.server.http_path_prefix))
+    let api = build_api(deps).context("failed to register HTTP API metrics")?;
+    Ok(Api { router: nest_under_prefix(api.router, &config.server.http_path_prefix), ..api })
 }
 
 /// Collects the settings of the HTTP API from the sections in which Loki has them.
@@ -134,13 +136,22 @@ fn nest_under_prefix(router: Router, prefix: &str) -> Router {
     super::otlp::router(router.clone()).route(&format!("{prefix}/"), redirect).nest(prefix, router)
 }
 
-/// Builds the gRPC router. `name` is the member name of this process.
-pub(super) fn grpc_router(config: &Server, services: Services, name: &str) -> Router {
+/// Builds the gRPC router. In a cluster, `local_api` serves the HTTP requests that query frontends forward.
+pub(super) fn grpc_router(
+    config: &Server,
+    context: &NodeContext,
+    services: Services,
+    local_api: Router,
+) -> Router {
     let limits = MessageLimits {
         receive: config.grpc_server_max_recv_msg_size,
         send: config.grpc_server_max_send_msg_size,
     };
-    skald_runtime::grpc::router(services.into_routes(limits, name))
+    let router = skald_runtime::grpc::router(services.into_routes(limits, context.member_name()));
+    if context.cluster.is_none() {
+        return router;
+    }
+    router.merge(forwarded_routes(local_api, context.targets.roles().into_iter().map(Role::name)))
 }
 
 fn members(context: &NodeContext, address: SocketAddr) -> Arc<dyn Members> {
