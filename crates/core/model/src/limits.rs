@@ -36,8 +36,8 @@ pub struct Limits {
     /// Burst size of the ingestion rate limit, in MB. If you set only the rate or the burst size, the other is
     /// [derived](limits.md#rate-limits).
     pub ingestion_burst_size_mb: f64,
-    /// `global` divides the rate among the distributors. `local` applies the full rate on each. The full burst always
-    /// applies on each distributor.
+    /// With `global`, the distributors enforce the rate [together](limits.md#several-distributors). With `local`, each
+    /// allows the full rate.
     pub ingestion_rate_strategy: RateStrategy,
     /// Number of ingesters that receive the tenant's entries, spread evenly across zones (shuffle sharding). 0 uses all
     /// ingesters. The shard is always large enough for the replication factor.
@@ -417,14 +417,10 @@ impl Limits {
         }
     }
 
-    /// Returns the tenant's rate limit on each of `distributors`, or `None` if the rate is unlimited.
-    pub fn tenant_rate_limit(&self, distributors: usize) -> Option<RateLimit> {
-        let shares = match self.ingestion_rate_strategy {
-            RateStrategy::Local => 1,
-            RateStrategy::Global => distributors.max(1),
-        };
+    /// Returns the tenant's rate limit, or `None` if the rate is unlimited.
+    pub fn tenant_rate_limit(&self) -> Option<RateLimit> {
         (self.ingestion_rate_mb >= 0.0).then(|| RateLimit {
-            bytes_per_second: self.ingestion_rate_mb * MIB / shares as f64,
+            bytes_per_second: self.ingestion_rate_mb * MIB,
             burst_bytes: self.ingestion_burst_size_mb.max(0.0) * MIB,
             allows_debt: self.behavior.enforcement == Enforcement::Skald,
         })
@@ -583,18 +579,8 @@ mod tests {
     #[test]
     fn rates_and_streams_are_unlimited_by_default() {
         let limits = Limits::default();
-        assert_eq!((limits.tenant_rate_limit(1), limits.stream_rate_limit()), (None, None));
+        assert_eq!((limits.tenant_rate_limit(), limits.stream_rate_limit()), (None, None));
         assert_eq!(limits.local_stream_limit(|| 1.0), None);
-    }
-
-    #[test]
-    fn divides_global_rate_among_distributors() {
-        let rate = |limits: &Limits| limits.tenant_rate_limit(4).unwrap().bytes_per_second;
-        assert_eq!(rate(&Limits::loki()), MIB);
-        assert_eq!(
-            rate(&Limits { ingestion_rate_strategy: RateStrategy::Local, ..Limits::loki() }),
-            4.0 * MIB
-        );
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use skald_model::{StreamId, TenantId};
 use skald_rpc::ingester::WriteQuorum;
-use skald_rpc::{Ingester, Querier, QueryFrontend};
+use skald_rpc::{Distributor, Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
 
 use crate::calls::Recipient;
@@ -52,6 +52,7 @@ pub struct View {
     absent: Vec<AbsentIngester>,
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
+    peer_distributors: Vec<Arc<dyn Distributor>>,
     pub(crate) recipients: Vec<Recipient>,
     /// Of `ingesters` and `absent`.
     quorums: Quorums,
@@ -89,6 +90,7 @@ impl View {
             absent: Vec::new(),
             queriers,
             frontends: Vec::new(),
+            peer_distributors: Vec::new(),
             recipients: Vec::new(),
             quorums,
             health: Arc::default(),
@@ -168,9 +170,15 @@ impl View {
         self.active.get(&role).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the number of active distributors, at least 1. They share each tenant's ingestion rate limit.
-    pub fn distributor_count(&self) -> usize {
-        self.active(Role::Distributor).len().max(1)
+    /// Sets the [peer distributors](Self::peer_distributors).
+    #[must_use]
+    pub fn with_peer_distributors(self, peer_distributors: Vec<Arc<dyn Distributor>>) -> Self {
+        Self { peer_distributors, ..self }
+    }
+
+    /// Returns the active distributors of other processes, which share each tenant's ingestion rate limit.
+    pub fn peer_distributors(&self) -> &[Arc<dyn Distributor>] {
+        &self.peer_distributors
     }
 
     /// Returns the ingester ring.

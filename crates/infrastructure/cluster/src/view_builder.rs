@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use skald_rpc::grpc::{
-    ClientConfig, Connection, ForwardClient, IngesterClient, QuerierClient, QueryFrontendClient, Services,
+    ClientConfig, Connection, DistributorClient, ForwardClient, IngesterClient, QuerierClient,
+    QueryFrontendClient, Services,
 };
-use skald_rpc::{Ingester, Querier, QueryFrontend};
+use skald_rpc::{Distributor, Ingester, Querier, QueryFrontend};
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
 
@@ -144,6 +145,7 @@ pub struct ViewBuilder {
 /// The clients for one member.
 #[derive(Clone)]
 struct Clients {
+    distributor: Arc<dyn Distributor>,
     ingester: Arc<dyn Ingester>,
     querier: Arc<dyn Querier>,
     frontend: Arc<dyn QueryFrontend>,
@@ -175,6 +177,7 @@ impl ViewBuilder {
 
         let mut view = View::new(ingesters, queriers, self.replication_factor)
             .with_absent(absent)
+            .with_peer_distributors(self.peer_distributors(plan, local))
             .with_frontends(frontends);
         view.recipients = self.recipients(&plan.recipients, local);
         for (role, names) in &plan.active {
@@ -213,6 +216,18 @@ impl ViewBuilder {
         Some(Member { name: endpoint.name.clone(), service })
     }
 
+    fn peer_distributors(&mut self, plan: &ViewPlan, local: &LocalServices) -> Vec<Arc<dyn Distributor>> {
+        let is_peer = |member: &&MemberInfo| member.has_role(Role::Distributor) && member.name != local.name;
+        let connect =
+            |member: &MemberInfo| self.get_or_connect(&Endpoint::new(&member.name, &member.grpc_addr));
+        plan.recipients
+            .iter()
+            .filter(is_peer)
+            .filter_map(connect)
+            .map(|clients| clients.distributor)
+            .collect()
+    }
+
     fn recipients(&mut self, members: &[MemberInfo], local: &LocalServices) -> Vec<Recipient> {
         let own_zone = members.iter().find(|member| member.name == local.name).map(|member| &member.zone);
         let connect = |member: &MemberInfo| {
@@ -241,6 +256,7 @@ impl ViewBuilder {
         };
 
         let clients = Clients {
+            distributor: Arc::new(DistributorClient::new(connection.clone())),
             ingester: Arc::new(IngesterClient::new(connection.clone(), name)),
             querier: Arc::new(QuerierClient::new(connection.clone())),
             frontend: Arc::new(QueryFrontendClient::new(connection)),

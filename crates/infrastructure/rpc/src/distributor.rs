@@ -5,6 +5,15 @@ use skald_model::{Push, Result, TenantId};
 
 use crate::Rejections;
 
+/// What a distributor has accepted from a tenant since its last report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The size of the lines and their structured metadata.
+    pub bytes: u64,
+}
+
 /// Validates pushes and replicates them to the ingesters.
 #[async_trait]
 pub trait Distributor: Send + Sync + 'static {
@@ -16,4 +25,12 @@ pub trait Distributor: Send + Sync + 'static {
     /// `Kind::LimitExceeded` and `Kind::Internal` are safe to retry, because duplicate entries are
     /// deduplicated.
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections>;
+
+    /// Counts what another distributor has accepted toward the tenants' rate limits, if this one enforces any.
+    ///
+    /// # Errors
+    /// Fails if the distributor cannot be reached. A retry could count the bytes twice.
+    async fn report_usage(&self, _report: &[Usage]) -> Result<()> {
+        Ok(())
+    }
 }

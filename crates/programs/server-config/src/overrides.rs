@@ -496,7 +496,7 @@ mod tests {
             let all = Overrides::load(config.limits_config.clone(), &config.runtime_config, &Registry::new());
             let limits = all.unwrap().for_tenant(&TenantId::audit());
             assert_eq!((limits.retention_period, limits.retention_bytes), (period, 0));
-            assert_eq!((limits.tenant_rate_limit(1), limits.stream_rate_limit()), (None, None));
+            assert_eq!((limits.tenant_rate_limit(), limits.stream_rate_limit()), (None, None));
             assert_eq!((limits.local_stream_limit(|| 1.0), limits.reject_old_samples), (None, false));
         }
     }

@@ -57,18 +57,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::{join, join_all};
 use prometheus::Registry;
 use serde::{Deserialize, Serialize};
 use skald_cluster::{Topology, View};
+use skald_model::limits::RateStrategy;
 use skald_model::time::SECOND;
 use skald_model::{Batch, Error, Kind, Limits, Push, PushStamp, Result, TenantId, TenantLimits, Timestamp};
 use skald_rpc::Rejections;
+use skald_rpc::distributor::Usage;
 use skald_runtime::Clock;
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
+use tokio::time::{sleep, timeout};
 
 use crate::metrics::Metrics;
 use crate::prepared_limits::{PreparedLimits, PreparedLimitsCache};
-use crate::rate_limit::RateLimiter;
+use crate::rate_limit::{REPORT_INTERVAL, RateLimiter, SharedLimit};
 use crate::rejections::STATUS_OK;
 use crate::replicate::Replicator;
 use crate::shards::Sharder;
@@ -208,7 +212,7 @@ impl Distributor {
         self.pool.run(move |_| validate::validate(push, &streams, &tenant, &prepared, now)).await
     }
 
-    /// Charges the accepted entries to this distributor's share of the tenant's ingestion rate.
+    /// Charges the accepted entries to the tenant's ingestion rate.
     fn check_rate_limit(
         &self,
         tenant: &TenantId,
@@ -217,7 +221,7 @@ impl Distributor {
         view: &View,
         now: Timestamp,
     ) -> Result<()> {
-        let Some(limit) = limits.tenant_rate_limit(view.distributor_count()) else { return Ok(()) };
+        let Some(limit) = shared_limit(limits, view) else { return Ok(()) };
 
         let bytes = validated.bytes;
         if let Err(retry_after) = self.rate_limiter.try_acquire(tenant, limit, bytes, now) {
@@ -225,13 +229,26 @@ impl Distributor {
             self.metrics.record_rate_limited(tenant, lines, bytes);
             return Err(rate_limit::exceeded_error(
                 tenant,
-                limit.bytes_per_second,
+                limit.whole.bytes_per_second,
                 lines,
                 bytes,
                 retry_after,
             ));
         }
         Ok(())
+    }
+
+    /// Tells the other distributors what this one accepts, until the future is dropped. Idle while no tenant uses a
+    /// notable part of a rate limit.
+    pub async fn send_usage_reports(self: Arc<Self>) {
+        loop {
+            let report = self.rate_limiter.next_report().await;
+            let view = self.topology.view();
+            let peers = view.peer_distributors().iter();
+            // A peer that misses a report only accepts more than it should, so failures need no handling.
+            let calls = peers.map(|peer| timeout(REPORT_INTERVAL, peer.report_usage(&report)));
+            join(join_all(calls), sleep(REPORT_INTERVAL)).await;
+        }
     }
 
     /// Returns a stamp, which gives all replicas of a push the same ID and receive time.
@@ -336,6 +353,25 @@ impl skald_rpc::Distributor for Distributor {
         replicated.restore_indexes(&validated.applied.dropped);
         Ok(validated.rejections.build(replicated, limits))
     }
+
+    async fn report_usage(&self, report: &[Usage]) -> Result<()> {
+        let view = self.topology.view();
+        for Usage { tenant, bytes } in report {
+            if let Some(limit) = shared_limit(&self.limits.for_tenant(tenant), &view) {
+                self.rate_limiter.debit(tenant, limit, *bytes, self.clock.now());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a tenant's rate limit, or `None` if the rate is unlimited.
+fn shared_limit(limits: &Limits, view: &View) -> Option<SharedLimit> {
+    let distributors = match limits.ingestion_rate_strategy {
+        RateStrategy::Local => 1,
+        RateStrategy::Global => 1 + view.peer_distributors().len(),
+    };
+    Some(SharedLimit { whole: limits.tenant_rate_limit()?, distributors })
 }
 
 /// Estimates the cost of validating a push, in bytes scanned.

@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// How `ingestion_rate_mb` is divided among distributors.
+/// How `ingestion_rate_mb` applies to several distributors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RateStrategy {
     /// Each distributor allows the full rate.
     Local,
-    /// The rate, but not the burst size, is divided by the number of live distributors.
+    /// The distributors together allow the rate.
     #[default]
     Global,
 }

@@ -46,12 +46,17 @@ impl TokenBucket {
     /// # Errors
     /// Returns the [retry delay](Self::retry_after) and consumes nothing if too few tokens are available.
     pub fn try_acquire(&mut self, limit: &RateLimit, bytes: u64, now: Timestamp) -> Result<(), Duration> {
-        *self = Self { consumed: self.consumed_at(limit, now), updated_at: now };
+        self.consume(limit, 0, now);
         if let Some(delay) = self.retry_after(limit, bytes, now) {
             return Err(delay);
         }
         self.consumed += bytes as f64;
         Ok(())
+    }
+
+    /// Consumes `bytes` tokens, and leaves the bucket in debt if it has fewer.
+    pub fn consume(&mut self, limit: &RateLimit, bytes: u64, now: Timestamp) {
+        *self = Self { consumed: self.consumed_at(limit, now) + bytes as f64, updated_at: now };
     }
 
     /// Returns the time until the bucket admits `bytes`, between 1 and 60 seconds, or `None` if it does now.

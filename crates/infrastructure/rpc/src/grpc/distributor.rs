@@ -10,8 +10,9 @@ use tonic::{Request, Response};
 use super::error::to_status;
 use super::proto::distributor_client::DistributorClient as Generated;
 use super::proto::distributor_server::{self, DistributorServer};
-use super::proto::{PushRequest, PushResponse};
+use super::proto::{PushRequest, PushResponse, ReportUsageRequest, ReportUsageResponse, TenantUsage};
 use super::{Channel, Connection, EncodedBatch, Reply, convert, rejections, request_with_deadline};
+use crate::distributor::Usage;
 use crate::{Distributor, Rejections};
 
 /// A gRPC client for a remote distributor.
@@ -48,6 +49,16 @@ impl Distributor for DistributorClient {
         let response = self.connection.call("push", deadline, client.push(request)).await?;
         rejections::from_proto(response.into_inner().rejections)
     }
+
+    async fn report_usage(&self, report: &[Usage]) -> Result<()> {
+        let encode = |usage: &Usage| TenantUsage { tenant: usage.tenant.to_string(), bytes: usage.bytes };
+        let message = ReportUsageRequest { tenants: report.iter().map(encode).collect() };
+
+        let deadline = self.connection.config.remote_timeout;
+        let mut client = self.client.clone();
+        let response = client.report_usage(request_with_deadline(message, deadline));
+        self.connection.call("report usage", deadline, response).await.map(drop)
+    }
 }
 
 pub(super) fn server(service: Arc<dyn Distributor>, limits: MessageLimits) -> DistributorServer<Adapter> {
@@ -71,5 +82,14 @@ impl distributor_server::Distributor for Adapter {
         let rejections =
             self.0.push(&tenant, Push { imported, is_history, ..push }).await.map_err(to_status)?;
         Ok(Response::new(PushResponse { rejections: Some(rejections::to_proto(&rejections)) }))
+    }
+
+    async fn report_usage(&self, request: Request<ReportUsageRequest>) -> Reply<ReportUsageResponse> {
+        let mut report = Vec::new();
+        for TenantUsage { tenant, bytes } in request.into_inner().tenants {
+            report.push(Usage { tenant: convert::parse_tenant(&tenant).map_err(to_status)?, bytes });
+        }
+        self.0.report_usage(&report).await.map_err(to_status)?;
+        Ok(Response::new(ReportUsageResponse {}))
     }
 }

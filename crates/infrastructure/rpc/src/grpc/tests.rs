@@ -145,6 +145,9 @@ impl Distributor for FakeService {
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
         self.respond(&(tenant, push), rejections)
     }
+    async fn report_usage(&self, report: &[crate::distributor::Usage]) -> Result<()> {
+        self.respond(&report, || ())
+    }
 }
 
 #[async_trait]
@@ -578,6 +581,8 @@ async fn distributor_client_matches_local_service() {
     assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), push.clone()));
     let uncompressed = Push { entries: Entries { compressed: None, ..push.entries.clone() }, ..push };
     assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), uncompressed.clone()));
+    let report = [crate::distributor::Usage { tenant: tenant(), bytes: 7 }];
+    assert_same_response!(fake, client, Distributor, |s| s.report_usage(&report));
 }
 
 #[tokio::test]

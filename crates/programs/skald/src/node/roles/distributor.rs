@@ -31,7 +31,9 @@ pub(super) async fn create(section: &DistributorSection, context: &NodeContext) 
         context.topology.clone(),
         &context.registry,
     )?;
-    Ok(Arc::new(distributor))
+    let distributor = Arc::new(distributor);
+    context.tasks.spawn_cancellable("distributor-usage", distributor.clone().send_usage_reports());
+    Ok(distributor)
 }
 
 #[async_trait]
