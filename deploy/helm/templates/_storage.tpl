@@ -64,7 +64,7 @@ s3:
 {{- define "skald.storageLocation" -}}
 {{- $common := (.common).storage | default dict -}}
 {{- $loki := .storage_config | default dict -}}
-{{- $thanos := and $loki.use_thanos_objstore ($loki.object_store | default $common.object_store) | default dict -}}
+{{- $thanos := and (dig "use_thanos_objstore" true $loki) ($loki.object_store | default $common.object_store) | default dict -}}
 {{- $sections := list $common $loki $thanos -}}
 {{- $active := ((.schema_config).configs | default (list dict) | last).object_store | toString -}}
 {{- range $type, $stores := $thanos.named_stores | default $loki.named_stores }}{{ $sections = dict $type (get $stores $active) | append $sections }}{{ end -}}

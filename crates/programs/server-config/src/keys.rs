@@ -389,12 +389,3 @@ fn strip_section<'a>(path: &'a str, section: &str) -> Option<&'a str> {
 fn last_name(path: &str) -> &str {
     path.rsplit('.').next().unwrap_or_default()
 }
-
-/// Returns the section `key`, creating it if it is missing or not an object.
-pub(crate) fn ensure_object<'a>(tree: &'a mut Value, key: &str) -> &'a mut Value {
-    let slot = &mut tree[key];
-    if !slot.is_object() {
-        *slot = Value::Object(Map::new());
-    }
-    slot
-}

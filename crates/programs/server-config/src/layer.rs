@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use super::file::ConfigFile;
 use super::ignored::{IgnoreReason, IgnoredSetting};
 use super::keys::{Effect, Variable};
+use super::precedence::{Precedence, get, slot};
 use super::{Flag, flags, keys, loki_file, storage};
 
 /// A tree of keys from a single source. `Config::load` merges the layers in order of precedence.
@@ -59,7 +60,7 @@ impl Layer {
 
     /// Returns `true` if this layer sets the dotted `key`.
     pub(crate) fn sets(&self, key: &str) -> bool {
-        !key.split('.').fold(&self.tree, |tree, name| &tree[name]).is_null()
+        !get(&self.tree, key).is_null()
     }
 
     /// Converts a file from Loki's layout to Skald's. Here and below, `defaults` is the default
@@ -68,7 +69,8 @@ impl Layer {
         let mut tree = file.to_tree()?;
         let shares_loki_store = loki_file::is_loki_config(&tree) && tree.pointer(PREFIX_POINTER).is_none();
 
-        let moved = loki_file::normalize(&mut tree).map_err(|error| file.error(error))?;
+        let mut precedence = Precedence::default();
+        let moved = loki_file::normalize(&mut tree, &mut precedence).map_err(|error| file.error(error))?;
         let ignored = keys::check(&mut tree, defaults, moved.as_ref()).map_err(|error| file.error(error))?;
         if !file.is_expanded {
             file.reject_references(&tree)?;
@@ -76,7 +78,8 @@ impl Layer {
         coerce(&mut tree, defaults, Syntax::Yaml);
 
         let origin = Origin::File(file.name.clone());
-        Ok(Self { origin, tree, shares_loki_store, ignored, warnings: file.warnings.clone() })
+        let warnings = [file.warnings.clone(), precedence.warnings].concat();
+        Ok(Self { origin, tree, shares_loki_store, ignored, warnings })
     }
 
     /// Reads variables such as `SKALD_SERVER__HTTP_LISTEN_PORT`.
@@ -157,7 +160,7 @@ impl LayerBuilder {
     /// Sets `key` on behalf of the variable or flag `name`.
     fn set(&mut self, name: &str, key: &str, value: &str, defaults: &Value) -> Result<()> {
         match keys::effect(key, value, defaults)? {
-            Effect::Applied => insert(&mut self.tree, key, Value::String(value.to_owned())),
+            Effect::Applied => *slot(&mut self.tree, key) = value.into(),
             Effect::Ignored(reason) => self.ignore(name, reason),
         }
         Ok(())
@@ -168,9 +171,11 @@ impl LayerBuilder {
     }
 
     fn finish(self, origin: Origin, defaults: &Value) -> Result<Layer> {
-        let Self { mut tree, ignored, warnings } = self;
-        if let Some(Value::Object(s3)) = tree.pointer_mut("/common/storage/s3") {
-            storage::normalize_keys("s3", s3)?;
+        let Self { mut tree, ignored, mut warnings } = self;
+        if let Some(s3) = tree.pointer_mut("/common/storage/s3") {
+            let mut precedence = Precedence::default();
+            storage::normalize_keys("s3", "common.storage.s3", s3, &mut precedence)?;
+            warnings.extend(precedence.warnings);
         }
         coerce(&mut tree, defaults, Syntax::Strings);
         Ok(Layer { origin, tree, shares_loki_store: false, ignored, warnings })
@@ -233,18 +238,6 @@ pub(crate) fn describe_error(error: &figment::Error) -> String {
         Kind::Message(message) => format!("{source}: {message}"),
         other => format!("{source}: {other}"),
     }
-}
-
-/// Sets the dotted `key` to `value`, creating parent sections as needed.
-fn insert(tree: &mut Value, key: &str, value: Value) {
-    let mut node = tree;
-    for part in key.split('.') {
-        if !node.is_object() {
-            *node = Value::Object(Map::new());
-        }
-        node = &mut node[part];
-    }
-    *node = value;
 }
 
 /// Coerces scalars to the type of their default, so that `region: 1` becomes a string.

@@ -15,6 +15,7 @@ mod load;
 mod loki_file;
 mod memory;
 mod overrides;
+mod precedence;
 mod removed;
 mod rule_storage;
 mod s3_url;

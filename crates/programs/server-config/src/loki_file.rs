@@ -4,20 +4,20 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::keys::{MovedSection, ensure_object, is_off};
+use super::keys::{MovedSection, is_off};
+use super::precedence::{Precedence, get, slot, take};
 use super::rule_storage;
 use super::sections::{Common, Storage};
 use super::storage;
 
 /// Pairs of a current or legacy Loki key and the Skald key that it maps to. If a file sets several keys for
 /// one setting, the Skald key takes precedence, followed by the Loki keys in the order of this list.
-const KEY_ALIASES: [(&str, &str); 13] = [
+const KEY_ALIASES: [(&str, &str); 12] = [
     // Loki applies this zone to every ring, but Skald only uses zones for ingesters.
     ("common.ring.instance_availability_zone", "ingester.lifecycler.availability_zone"),
     ("ingester.lifecycler.ring.replication_factor", "common.replication_factor"),
     ("common.ring.replication_factor", "common.replication_factor"),
     ("common.storage.hedging", "storage_config.hedging"),
-    ("storage_config.object_prefix", "common.storage.prefix"),
     ("tenant_limits_allow_publish", "limits_config.tenant_limits_allow_publish"),
     ("limits_config.per_tenant_override_config", "runtime_config.file"),
     ("limits_config.per_tenant_override_period", "runtime_config.period"),
@@ -30,39 +30,42 @@ const KEY_ALIASES: [(&str, &str); 13] = [
 
 /// The OpenTelemetry resource attributes that Loki converts to labels unless a tenant overrides them.
 const OTLP_LABELS: &str = "distributor.otlp_config.default_resource_attributes_as_index_labels";
+const IGNORE_OTLP_LABELS: &str = "limits_config.otlp_config.resource_attributes.ignore_defaults";
+
+const REMOTE_CLIENT: &str = "ruler.remote_write.client";
+const REMOTE_CLIENTS: &str = "ruler.remote_write.clients";
 
 /// Rewrites a parsed file to Skald's layout in place. Returns the storage section that was moved, if any, for
 /// error messages.
 ///
 /// # Errors
 /// Fails if the file selects an unsupported object store.
-pub(crate) fn normalize(tree: &mut Value) -> Result<Option<MovedSection>> {
+pub(crate) fn normalize(tree: &mut Value, precedence: &mut Precedence) -> Result<Option<MovedSection>> {
     if is_loki_config(tree) {
         apply_loki_defaults(tree);
     }
 
     for (from, to) in KEY_ALIASES {
-        if let Some(value) = remove_path(tree, from)
-            && !is_off(&value)
-        {
-            insert_if_absent(tree, to, value);
+        if let Some(value) = take(tree, from).filter(|value| !is_off(value)) {
+            precedence.assign(tree, "", to, value, from);
         }
     }
     // The older form of a remote write client has no name. As in Loki, it applies only if there is no other.
-    if let Some(client) = remove_path(tree, "ruler.remote_write.client")
-        && !is_off(&client["url"])
-        && is_off(&tree["ruler"]["remote_write"]["clients"])
-    {
-        tree["ruler"]["remote_write"]["clients"] = json!({"default": client});
+    if let Some(client) = take(tree, REMOTE_CLIENT).filter(|client| !is_off(&client["url"])) {
+        if is_off(get(tree, REMOTE_CLIENTS)) {
+            *slot(tree, REMOTE_CLIENTS) = json!({"default": client});
+        } else {
+            precedence.report(REMOTE_CLIENTS, REMOTE_CLIENT);
+        }
     }
-    if let Some(attributes) = remove_path(tree, OTLP_LABELS) {
-        convert_otlp_labels(tree, &attributes);
+    if let Some(attributes) = take(tree, OTLP_LABELS) {
+        convert_otlp_labels(tree, &attributes, precedence);
     }
 
-    rule_storage::normalize(tree)?;
-    let moved = storage::normalize(tree)?;
+    rule_storage::normalize(tree, precedence)?;
+    let moved = storage::normalize(tree, precedence)?;
     // Skald only needs the schema to select the object store, which is done by now.
-    remove_path(tree, "schema_config");
+    take(tree, "schema_config");
     Ok(moved)
 }
 
@@ -95,15 +98,15 @@ pub(crate) fn separate_tables(common: &mut Common, uses_data_flag: bool) {
 /// Applies Loki's defaults to unset keys: listen on all interfaces but only on Loki's ports, and require a
 /// tenant ID in each request.
 fn apply_loki_defaults(tree: &mut Value) {
-    for key in ["http_listen_address", "grpc_listen_address"] {
-        let address = &mut ensure_object(tree, "server")[key];
+    for key in ["server.http_listen_address", "server.grpc_listen_address"] {
+        let address = slot(tree, key);
         if is_off(address) {
             *address = "0.0.0.0".into();
         }
     }
 
     // An OpenTelemetry Collector beside Loki may need the port.
-    let otlp_port = &mut ensure_object(tree, "server")["otlp_grpc_listen_port"];
+    let otlp_port = slot(tree, "server.otlp_grpc_listen_port");
     if otlp_port.is_null() {
         *otlp_port = "off".into();
     }
@@ -112,45 +115,27 @@ fn apply_loki_defaults(tree: &mut Value) {
         tree["auth_enabled"] = true.into();
     }
 
-    // In Loki, 0 is the default and disables rejoining. Skald always rejoins, to heal partitions.
-    if is_off(&tree["memberlist"]["rejoin_interval"]) {
-        remove_path(tree, "memberlist.rejoin_interval");
+    // In Loki, these default to 0, which disables them. Skald always rejoins, to heal partitions, and always bounds memory.
+    for key in ["memberlist.rejoin_interval", "distributor.max_inflight_bytes"] {
+        if is_off(get(tree, key)) || get(tree, key) == "0B" {
+            take(tree, key);
+        }
     }
 }
 
 /// Converts `attributes`, the value of the `OTLP_LABELS` key, to an `index_label` rule in the default limits.
 /// The rule replaces the built-in attribute list, which `ignore_defaults` turns off. If the file has already
 /// set `ignore_defaults`, it does not want default labels, and no rule is added.
-fn convert_otlp_labels(tree: &mut Value, attributes: &Value) {
-    let otlp = ensure_object(ensure_object(tree, "limits_config"), "otlp_config");
-    let resource = ensure_object(otlp, "resource_attributes");
-    if resource["ignore_defaults"] == true {
+fn convert_otlp_labels(tree: &mut Value, attributes: &Value, precedence: &mut Precedence) {
+    if std::mem::replace(slot(tree, IGNORE_OTLP_LABELS), true.into()) == true {
+        precedence.report(IGNORE_OTLP_LABELS, OTLP_LABELS);
         return;
     }
 
-    resource["ignore_defaults"] = true.into();
     let rule = json!({"action": "index_label", "attributes": attributes});
-    match &mut resource["attributes_config"] {
+    match slot(tree, "limits_config.otlp_config.resource_attributes.attributes_config") {
         Value::Array(rules) => rules.push(rule),
         rules => *rules = Value::Array(vec![rule]),
-    }
-}
-
-/// Removes the dotted key `path` and returns its value.
-fn remove_path(tree: &mut Value, path: &str) -> Option<Value> {
-    match path.split_once('.') {
-        Some((section, rest)) => remove_path(tree.get_mut(section)?, rest),
-        None => tree.as_object_mut()?.remove(path),
-    }
-}
-
-/// Sets the dotted key `path` unless it already has a value.
-fn insert_if_absent(tree: &mut Value, path: &str, value: Value) {
-    let Some((sections, key)) = path.rsplit_once('.') else { return };
-    let section = sections.split('.').fold(tree, |node, section| ensure_object(node, section));
-    let slot = &mut section[key];
-    if slot.is_null() {
-        *slot = value;
     }
 }
 
@@ -160,7 +145,7 @@ mod tests {
 
     #[track_caller]
     fn check(mut tree: Value, path: &str, expected: &Value) {
-        normalize(&mut tree).unwrap();
+        normalize(&mut tree, &mut Precedence::default()).unwrap();
         assert_eq!(tree.pointer(path), Some(expected), "{tree}");
     }
 
@@ -192,7 +177,7 @@ mod tests {
         check(explicit.clone(), "/server/http_listen_address", &json!("::1"));
         check(explicit, "/auth_enabled", &json!(false));
         let mut other = json!({"common": {"path_prefix": "/x"}});
-        normalize(&mut other).unwrap();
+        normalize(&mut other, &mut Precedence::default()).unwrap();
         assert_eq!(other, json!({"common": {"path_prefix": "/x"}}));
     }
 }

@@ -1,7 +1,9 @@
 //! Loki's URL shorthand for an S3 section: `s3: s3://key:secret@host-or-region/bucket`.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 use skald_storage::store::S3Config;
+
+use super::precedence::take;
 
 /// The URL has no `s3`, `http` or `https` scheme. The message omits the URL, which may contain a secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,34 +21,30 @@ struct S3Url<'a> {
     bucket: &'a str,
 }
 
-/// Replaces the `s3` URL in `section` with the equivalent individual keys. Keys that are already set take
-/// precedence.
+/// Removes the `s3` URL from `section`, and returns the equivalent individual keys with their values.
 ///
 /// # Errors
 /// Fails if the URL has no `s3`, `http` or `https` scheme.
-pub(crate) fn expand(section: &mut Map<String, Value>) -> Result<(), InvalidS3Url> {
-    let Some(url) = section.remove("s3") else { return Ok(()) };
+pub(crate) fn take_keys(section: &mut Value) -> Result<Vec<(&'static str, String)>, InvalidS3Url> {
+    let url = take(section, "s3").unwrap_or_default();
     let url = url.as_str().unwrap_or_default().trim();
     if url.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    let url = S3Url::parse(url, section.get("bucketnames").and_then(Value::as_str).unwrap_or_default())?;
+    let url = S3Url::parse(url, section["bucketnames"].as_str().unwrap_or_default())?;
 
+    let mut keys = vec![("bucketnames", url.bucket.to_owned())];
     if let Some((key, secret)) = url.credentials.split_once(':') {
-        set_if_empty(section, "access_key_id", &percent_decode(key));
-        set_if_empty(section, "secret_access_key", &percent_decode(secret));
+        keys.extend([("access_key_id", percent_decode(key)), ("secret_access_key", percent_decode(secret))]);
     }
-    if !url.bucket.is_empty() {
-        set_if_empty(section, "bucketnames", url.bucket);
-    }
-
     if !url.host_or_region.is_empty() {
-        match url.endpoint(section) {
-            Some(endpoint) => set_if_empty(section, "endpoint", &endpoint),
-            None => set_if_empty(section, "region", url.host_or_region),
-        }
+        keys.push(match url.endpoint(section) {
+            Some(endpoint) => ("endpoint", endpoint),
+            None => ("region", url.host_or_region.to_owned()),
+        });
     }
-    Ok(())
+    keys.retain(|(_, value)| !value.is_empty());
+    Ok(keys)
 }
 
 impl<'a> S3Url<'a> {
@@ -67,7 +65,7 @@ impl<'a> S3Url<'a> {
     }
 
     /// Returns the endpoint, or `None` if the URL names a region. The TLS settings in `section` affect the scheme.
-    fn endpoint(&self, section: &Map<String, Value>) -> Option<String> {
+    fn endpoint(&self, section: &Value) -> Option<String> {
         let host = self.host_or_region;
         if self.scheme != "s3" {
             return Some(format!("{}://{host}", self.scheme));
@@ -89,13 +87,6 @@ fn is_clearly_host_or_region(name: &str) -> bool {
     let is_region =
         matches!(parts[..], [area, _, .., number] if area.len() == 2 && number.parse::<u8>().is_ok());
     is_region || name.contains(':') || name.ends_with(".amazonaws.com")
-}
-
-fn set_if_empty(section: &mut Map<String, Value>, key: &str, value: &str) {
-    let slot = section.entry(key).or_insert(Value::Null);
-    if slot.is_null() || slot == "" {
-        *slot = Value::from(value);
-    }
 }
 
 /// Strips the credentials from the endpoint URL and uses them as the access key, unless one is already set.
@@ -122,7 +113,7 @@ pub(crate) fn extract_credentials(s3: &mut S3Config) {
 }
 
 /// Returns `true` if the section has settings that imply TLS.
-fn has_tls_settings(section: &Map<String, Value>) -> bool {
+fn has_tls_settings(section: &Value) -> bool {
     let Some(http) = section.get("http_config") else { return false };
     http.get("ca_file").is_some_and(|file| file != "") || http["insecure_skip_verify"] == true
 }
@@ -138,11 +129,15 @@ mod tests {
 
     use super::*;
 
+    fn expand(section: &mut Value) {
+        crate::storage::normalize_keys("s3", "", section, &mut crate::precedence::Precedence::default())
+            .unwrap();
+    }
+
     #[track_caller]
-    fn check(input: Value, expected: &Value) {
-        let Value::Object(mut section) = input else { panic!("expected an object") };
-        expand(&mut section).unwrap();
-        assert_eq!(&Value::Object(section), expected);
+    fn check(mut section: Value, expected: &Value) {
+        expand(&mut section);
+        assert_eq!(&section, expected);
     }
 
     #[test]
@@ -174,8 +169,8 @@ mod tests {
     #[test]
     fn host_with_port_defaults_to_http() {
         let endpoint = |url: &str, http_config: Value| {
-            let Value::Object(mut section) = json!({"s3": url, "http_config": http_config}) else { panic!() };
-            expand(&mut section).unwrap();
+            let mut section = json!({"s3": url, "http_config": http_config});
+            expand(&mut section);
             section["endpoint"].as_str().unwrap().to_owned()
         };
         for (url, expected) in [
@@ -210,8 +205,7 @@ mod tests {
     #[test]
     fn rejects_non_s3_url() {
         for url in ["logs", "inmemory:///logs", "gs://logs"] {
-            let Value::Object(mut section) = json!({"s3": url}) else { panic!() };
-            assert_eq!(expand(&mut section), Err(InvalidS3Url), "{url}");
+            assert_eq!(take_keys(&mut json!({"s3": url})), Err(InvalidS3Url), "{url}");
         }
     }
 }

@@ -425,7 +425,9 @@ pub struct RuntimeConfig {
 
 impl RuntimeConfig {
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
-        self.file.split(',').map(str::trim).filter(|path| !path.is_empty()).map(PathBuf::from).collect()
+        // Loki 4.0 can mark a file as optional. Skald still requires it, because it may hold a tenant's retention.
+        let paths = self.file.split(',').filter_map(|entry| entry.split(";optional-").next());
+        paths.map(str::trim).filter(|path| !path.is_empty()).map(PathBuf::from).collect()
     }
 }
 

@@ -232,6 +232,17 @@ storage_config: {use_thanos_objstore: true}",
             "storage_config: {use_thanos_objstore: true, object_store: {named_stores: {s3: {mine: {bucket_name: n}}}}}",
             "s3://n",
         ),
+        ("s3", "storage_config: {object_store: {s3: {bucket_name: b}}}", "s3://b"),
+        ("aws", "common: {storage: {object_store: {s3: {bucket_name: b}}}}", "s3://b"),
+        ("mine", "storage_config: {object_store: {named_stores: {gcs: {mine: {bucket_name: n}}}}}", "gs://n"),
+        ("s3", "storage_config: {aws: {bucketnames: a}, object_store: {s3: {bucket_name: b}}}", "s3://b"),
+        ("s3", "storage_config: {aws: {bucketnames: a}, object_store: {s3: {max_retries: 3}}}", "s3://a"),
+        ("s3", "storage_config: {use_thanos_objstore: true, aws: {bucketnames: a}}", "s3://a"),
+        (
+            "s3",
+            "storage_config: {use_thanos_objstore: false, aws: {bucketnames: a}, object_store: {s3: {bucket_name: b}}}",
+            "s3://a",
+        ),
         ("filesystem", "storage_config: {use_thanos_objstore: true, object_store: {filesystem: {dir: /d}}}", "/d"),
     ] {
         let loaded = load_yaml(&format!("{}{text}", schema(store))).unwrap();
@@ -242,6 +253,20 @@ storage_config: {use_thanos_objstore: true}",
     check_error("storage_config: {use_thanos_objstore: true}", &["object_store does not define"]);
     check_error("storage_config: {aws: {bucketnames: a}, gcs: {bucket_name: b}}", &["multiple stores"]);
     check_error("common: {storage: {type: s4}}", &["common.storage.type", "s4"]);
+}
+
+#[test]
+fn reports_each_setting_that_loses_to_another() {
+    let schema = "schema_config: {configs: [{from: 2024-01-01, object_store: s3}]}";
+    let cases = include_str!("tests/precedence.txt").split("\n\n").skip(1);
+    for (expected, text) in cases.map(|case| case.split_once('\n').unwrap()) {
+        let warnings = load_yaml(&text.replace("SCHEMA", schema)).unwrap().warnings;
+        assert_eq!(
+            warnings.join("; "),
+            expected.replace('>', "takes precedence over").replace("none", ""),
+            "{text}"
+        );
+    }
 }
 
 #[test]

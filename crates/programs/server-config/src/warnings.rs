@@ -6,15 +6,37 @@ use serde_json::Value;
 
 use super::file::{ConfigFile, read_file};
 use super::keys::is_off;
+use super::precedence::{Precedence, get};
 use super::{Config, to_tree};
 
 const RETENTION_LIMITS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
 
-/// Returns one message, with the remedy, for each such setting.
+/// Pairs of Skald's own keys, of which the second is only a fallback for the first.
+const FALLBACKS: [(&str, &str); 5] = [
+    ("memberlist.advertise_addr", "common.instance_addr"),
+    ("ingester.instance_id", "memberlist.node_name"),
+    ("common.storage.azure.connection_string", "common.storage.azure.account_key"),
+    ("common.storage.azure.connection_string", "common.storage.azure.client_secret"),
+    ("common.storage.azure.account_key", "common.storage.azure.client_secret"),
+];
+
+/// Returns one message for each such setting.
 pub(crate) fn ineffective_settings(config: &Config) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let tree = to_tree(config);
+    let mut precedence = Precedence::default();
+    for (winner, loser) in FALLBACKS {
+        if !is_off(get(&tree, winner)) && !is_off(get(&tree, loser)) {
+            precedence.report(winner, loser);
+        }
+    }
+    let directory = &config.common.storage.filesystem.chunks_directory;
+    if config.common.storage.directory().is_none() && *directory != config.common.path_prefix.join("tables") {
+        precedence.report("the bucket in common.storage", "common.storage.filesystem.chunks_directory");
+    }
+
+    let mut warnings = precedence.warnings;
     if !config.compactor.removal.retention_enabled {
-        for name in retention_settings(config) {
+        for name in retention_settings(config, &tree) {
             warnings.push(format!(
                 "{name} has no effect, and logs are kept forever; set compactor.retention_enabled to true"
             ));
@@ -41,8 +63,7 @@ pub(crate) fn ineffective_settings(config: &Config) -> Vec<String> {
 }
 
 /// Returns the names of the settings that ask for retention.
-fn retention_settings(config: &Config) -> Vec<String> {
-    let tree = to_tree(config);
+fn retention_settings(config: &Config, tree: &Value) -> Vec<String> {
     let mut names = Vec::new();
     for section in ["limits_config", "audit"] {
         names.extend(retention_limits(&tree[section]).map(|key| format!("{section}.{key}")));
