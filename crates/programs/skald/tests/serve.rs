@@ -198,6 +198,7 @@ fn not_ready_while_object_store_is_unreachable() {
     server.wait_for_status("/ready", 503);
     let reason = || server.get("/ready").1;
     poll_until(|| reason().contains("waiting for the object store"), reason);
+    assert_eq!(server.get("/live").0, 200, "a liveness probe would restart it");
     let (status, log) = server.terminate();
     assert_eq!(status.code(), Some(0), "{log}");
 }

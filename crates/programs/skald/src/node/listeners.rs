@@ -24,7 +24,7 @@ const MAX_HTTP_STREAMS: u32 = 250;
 /// Extra time for a rejection to reach a slow client before its connection is closed.
 const REJECTION_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Paths that are served even when the connection limit is reached.
-const PRIORITY_PATHS: [&str; 4] = ["/ready", "/metrics", "/flush", "/ingester/shutdown"];
+const PRIORITY_PATHS: [&str; 5] = ["/live", "/ready", "/metrics", "/flush", "/ingester/shutdown"];
 /// HTTP connections may use up to half of the file descriptors.
 const HTTP_DESCRIPTOR_DIVISOR: usize = 2;
 /// gRPC connections may use up to a quarter of the file descriptors.
@@ -151,9 +151,9 @@ impl StartupGate {
         Self { api: Arc::default(), process }
     }
 
-    /// Returns a router that passes every request through this gate.
+    /// Returns a router that passes every request through this gate, except for the liveness probe.
     pub(super) fn router(&self) -> Router {
-        Router::new().fallback(dispatch).with_state(self.clone())
+        Router::new().route("/live", axum::routing::get("live\n")).fallback(dispatch).with_state(self.clone())
     }
 
     /// Forwards all further requests to `api`.
