@@ -1,7 +1,7 @@
 # A Skald cluster on one machine, for evaluation.
 #
-#   docker compose up -d                     API on http://127.0.0.1:3100, Grafana on http://127.0.0.1:3000
-#   docker compose --profile demo up -d      adds a synthetic log generator
+#   docker compose up                        says which addresses to open; add -d to run in the background
+#   docker compose --profile demo up         adds the logs of a simulated machine learning platform
 #   docker compose --profile sql up -d       adds Trino, with the logs in the table delta.skald.logs
 #   docker compose --profile '*' down -v     removes everything, including the data
 #
@@ -9,9 +9,10 @@
 name: skald
 
 x-skald: &skald
-  # Built by the `api` service. The image is not published to a registry.
+  # Built by the `query-frontend` service. The image is not published to a registry.
   image: skald
   pull_policy: never
+  attach: false
   restart: unless-stopped
   volumes:
     - ./deploy/docker/cluster.yaml:/etc/skald/skald.yaml:ro
@@ -20,8 +21,9 @@ x-skald: &skald
     interval: 2s
     timeout: 6s
     retries: 30
+    start_period: 5m
   depends_on:
-    seaweedfs:
+    s3:
       condition: service_healthy
 
 x-store-keys: &store-keys
@@ -29,24 +31,29 @@ x-store-keys: &store-keys
   AWS_SECRET_ACCESS_KEY: ${STORE_SECRET_KEY:-only-for-this-machine}
 
 services:
-  # Distributor, query frontend and ruler in one process, so that one port serves pushes, queries, rules and the web UI.
-  api:
+  # The address for all clients. It answers queries, and forwards pushes and rules to the other services.
+  query-frontend:
     <<: *skald
     pull_policy: build
     build:
       context: .
       dockerfile: deploy/docker/Dockerfile
-    hostname: api
+    hostname: query-frontend
     environment:
       <<: *store-keys
-      SKALD_TARGET: distributor,query-frontend,ruler
-      SKALD_RULER__ALERTMANAGER_URL: ${ALERTMANAGER_URL:-}
-      SKALD_RULER__NOTIFY_URL: ${NOTIFY_URL:-}
-      SKALD_RULER__UI_URL: http://127.0.0.1:${SKALD_PORT:-3100}
+      SKALD_TARGET: query-frontend
     ports:
       - "127.0.0.1:${SKALD_PORT:-3100}:3100"
       - "127.0.0.1:${OTLP_PORT:-4317}:4317"
 
+  distributor:
+    <<: *skald
+    hostname: distributor
+    environment:
+      <<: *store-keys
+      SKALD_TARGET: distributor
+
+  # Each ingester owns a volume, so they are not replicas of one service.
   ingester-a: &ingester
     <<: *skald
     environment:
@@ -82,16 +89,10 @@ services:
       - ./deploy/docker/cluster.yaml:/etc/skald/skald.yaml:ro
       - ingester-c:/var/lib/skald
 
-  querier-1: &querier
+  querier:
     <<: *skald
-    hostname: querier-1
-    environment:
-      <<: *store-keys
-      SKALD_TARGET: querier
-
-  querier-2:
-    <<: *querier
-    hostname: querier-2
+    deploy:
+      replicas: 2
     environment:
       <<: *store-keys
       SKALD_TARGET: querier
@@ -104,24 +105,55 @@ services:
       <<: *store-keys
       SKALD_TARGET: compactor
 
+  # Evaluates alerts, and reports failed runs.
+  ruler:
+    <<: *skald
+    hostname: ruler
+    environment:
+      <<: *store-keys
+      SKALD_TARGET: ruler
+      SKALD_RULER__ALERTMANAGER_URL: ${ALERTMANAGER_URL:-}
+      SKALD_RULER__NOTIFY_URL: ${NOTIFY_URL:-}
+      SKALD_RULER__UI_URL: http://127.0.0.1:${SKALD_PORT:-3100}
+
+  # The only service whose output `docker compose up` shows. `docker compose logs` has the others.
+  welcome:
+    image: nginxinc/nginx-unprivileged:1.28-alpine
+    init: true
+    entrypoint:
+      - sh
+      - -c
+      - |
+        echo "Skald is ready. Open Grafana at http://127.0.0.1:${GRAFANA_PORT:-3000}, or Skald's own UI at http://127.0.0.1:${SKALD_PORT:-3100}"
+        exec sleep 2147483647
+    stop_signal: SIGTERM
+    network_mode: none
+    depends_on:
+      rules:
+        condition: service_completed_successfully
+
   # Loads the rules in deploy/rules and exits. Other rule namespaces are left unchanged.
   rules:
     image: skald
     pull_policy: never
+    attach: false
     command: [rules, sync, --keep-others, /rules/airflow.yaml, /rules/mlflow.yaml, /rules/runs.yaml]
     restart: on-failure
     environment:
-      SKALD_ADDR: http://api:3100
+      SKALD_ADDR: http://query-frontend:3100
     volumes:
       - ./deploy/rules:/rules:ro
     depends_on:
-      api:
+      ruler:
+        condition: service_healthy
+      query-frontend:
         condition: service_healthy
 
   # Ships the logs of all containers on this host, including its own, as {job="containers"}.
   collector:
     image: skald
     pull_policy: never
+    attach: false
     restart: unless-stopped
     entrypoint: ["/usr/bin/skald-collector"]
     command: ["-config.file=/etc/skald/promtail.yaml"]
@@ -139,45 +171,59 @@ services:
       timeout: 6s
       retries: 30
     depends_on:
+      distributor:
+        condition: service_healthy
       rules:
         condition: service_completed_successfully
 
-  # The object store's address. SeaweedFS listens on the loopback interface of this container, which forwards only S3.
+  # The object store's address. Only S3 checks credentials, so SeaweedFS has no network, and this container forwards to its socket.
   s3:
     image: nginxinc/nginx-unprivileged:1.28-alpine
+    attach: false
     restart: unless-stopped
     entrypoint: ["nginx", "-c", "/etc/object-store/nginx.conf", "-g", "daemon off;"]
     volumes:
       - ./deploy/helm/files/object-store:/etc/object-store:ro
-    networks:
-      default:
-        aliases: [seaweedfs]
+      - store-socket:/run/object-store
+    healthcheck:
+      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:8333/healthz"]
+      interval: 2s
+      timeout: 30s
+      retries: 30
+    depends_on:
+      seaweedfs:
+        condition: service_healthy
 
   seaweedfs:
     image: chrislusf/seaweedfs:4.48
+    attach: false
     restart: unless-stopped
     entrypoint: ["sh", "/etc/object-store/start.sh"]
-    network_mode: service:s3
+    network_mode: none
     environment: *store-keys
     volumes:
       - ./deploy/helm/files/object-store:/etc/object-store:ro
       - objects:/data
+      - store-socket:/run/object-store
     healthcheck:
       test: ["CMD", "sh", "/etc/object-store/ready.sh"]
       interval: 2s
-      timeout: 5s
-      retries: 60
+      timeout: 30s
+      retries: 30
+      start_period: 30m
 
   grafana:
     image: grafana/grafana:13.3.1
+    attach: false
     restart: unless-stopped
     environment:
-      SKALD_URL: http://api:3100
+      SKALD_URL: http://query-frontend:3100
       PROMETHEUS_URL: http://prometheus:9090
       # Anonymous users are administrators, so the port is bound to loopback only.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Admin
       GF_AUTH_DISABLE_LOGIN_FORM: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/provisioning/dashboards/platform.json
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       # A failed update of the bundled Loki plugin removes the data source: https://github.com/grafana/grafana/issues/132528
       GF_PLUGINS_PREINSTALL_AUTO_UPDATE: "false"
@@ -189,6 +235,7 @@ services:
   # Scrapes all processes, for the Grafana dashboards and Skald's health alerts.
   prometheus:
     image: prom/prometheus:v3.5.0
+    attach: false
     restart: unless-stopped
     volumes:
       - ./deploy/docker/prometheus.yaml:/etc/prometheus/prometheus.yml:ro
@@ -198,6 +245,7 @@ services:
   trino:
     profiles: [sql]
     image: trinodb/trino:483
+    attach: false
     restart: unless-stopped
     init: true
     command: ["/bin/sh", "/etc/skald/start.sh"]
@@ -212,25 +260,21 @@ services:
       interval: 2s
       start_period: 5m
     depends_on:
-      api:
+      query-frontend:
         condition: service_healthy
 
+  # `skald demo` pushes three hours of history, and then live logs, to itself. As a distributor, it passes them to the cluster.
   generator:
+    <<: *skald
     profiles: [demo]
-    image: skald-generator
-    pull_policy: build
-    build:
-      context: .
-      dockerfile: deploy/docker/Dockerfile
-      target: generator
-    init: true
-    restart: unless-stopped
+    hostname: generator
+    command: [demo, --config.file=/etc/skald/skald.yaml]
     environment:
-      SKALD_ADDR: http://api:3100
-      LINES_PER_SECOND: "50"
+      <<: *store-keys
+      SKALD_TARGET: distributor,query-frontend
     depends_on:
-      api:
-        condition: service_healthy
+      rules:
+        condition: service_completed_successfully
 
 volumes:
   ingester-a:
@@ -238,3 +282,4 @@ volumes:
   ingester-c:
   collector:
   objects:
+  store-socket:

@@ -35,14 +35,6 @@ if [ -z "$image" ] && grep -q '^ *image: skald:' "$file"; then
     image=$("$here/image.sh" ${registry:+"$registry"})
 fi
 
-# kubectl cannot apply a CRD and its first object in one step. An existing CRD, such as the Prometheus Operator's, is
-# left unchanged.
-kind=customresourcedefinition/prometheusrules.monitoring.coreos.com
-if [ -z "$(kubectl get "$kind" --ignore-not-found --output name)" ]; then
-    kubectl create -f "$here/helm/crds/prometheus-rule.yaml"
-    kubectl wait --for=condition=established "$kind" --timeout=60s
-fi
-
 if [ -n "$migrate" ]; then
     # A rolling update would deadlock: it replaces loki-0 last, but the new pods wait for loki-0 to migrate its volume.
     echo "restarting loki-0 to copy its logs to the bucket; Skald is unavailable until the copy completes"
@@ -51,11 +43,20 @@ fi
 has_skald=$desired
 if [ -n "$has_skald" ]; then
     # A Job is immutable, and one from an earlier attempt may still be waiting for its image.
-    kubectl delete job -n logging loki-rules --ignore-not-found
+    kubectl delete job -n logging -l 'app in (loki-rules, loki-keys)'
 fi
 sed "s|^\( *image: \)skald:.*|\1$image|" "$file" | kubectl apply -f -
 if [ -n "$has_skald" ]; then
-    kubectl apply -f "$here/kubernetes/health-alerts.yaml"
+    if kubectl api-resources --api-group monitoring.coreos.com --output name | grep -q '^prometheusrules\.'; then
+        kubectl apply -f "$here/kubernetes/health-alerts.yaml"
+    else
+        echo "note: without the Prometheus Operator, give $here/prometheus/skald.yaml to your Prometheus for alerts on Skald's health."
+    fi
+
+    ingesters=$(kubectl get statefulset -n logging loki -o 'jsonpath={.spec.replicas}')
+    if nodes=$(kubectl get nodes --output name 2>/dev/null) && [ "$(echo "$nodes" | wc -l)" -lt "$ingesters" ]; then
+        echo "warning: the $ingesters ingesters must share nodes, so the loss of one node can lose unflushed logs." >&2
+    fi
 fi
 
 if grep -q 'component: object-store' "$file"; then

@@ -10,7 +10,6 @@ ARG BINARIES=build
 ARG BUILDER=rust:1.95-slim-bookworm
 # Provides glibc, libgcc and CA certificates. It must use the same Debian release as the builder, so that glibc matches.
 ARG BASE=gcr.io/distroless/cc-debian12
-ARG GENERATOR_BASE=debian:bookworm-slim
 # Provides a statically linked busybox.
 ARG BUSYBOX=busybox:1.37-musl
 
@@ -40,13 +39,6 @@ FROM scratch AS prebuilt
 COPY target/image/skald target/image/skald-collector /usr/bin/
 
 FROM ${BINARIES} AS binaries
-
-# Generates and pushes synthetic logs for the demo profile of docker-compose.yml.
-FROM ${GENERATOR_BASE} AS generator
-COPY --from=binaries /usr/bin/skald /usr/bin/skald-collector /usr/bin/
-COPY deploy/docker/generate.sh /usr/bin/generate
-USER 10001:10001
-ENTRYPOINT ["/bin/sh", "/usr/bin/generate"]
 
 FROM ${BASE}
 ARG SKALD_VERSION=0.3.0

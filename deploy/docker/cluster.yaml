@@ -9,7 +9,7 @@ common:
   replication_factor: 3
   storage:
     s3:
-      endpoint: http://seaweedfs:8333
+      endpoint: http://s3:8333
       bucketnames: skald
       region: us-east-1
       s3forcepathstyle: true

@@ -12,7 +12,7 @@ services:
       dockerfile: deploy/docker/Dockerfile
     restart: unless-stopped
     environment:
-      SKALD_COMMON__STORAGE__S3__ENDPOINT: http://seaweedfs:8333
+      SKALD_COMMON__STORAGE__S3__ENDPOINT: http://s3:8333
       SKALD_COMMON__STORAGE__S3__BUCKETNAMES: skald
       SKALD_COMMON__STORAGE__S3__REGION: us-east-1
       SKALD_COMMON__STORAGE__S3__S3FORCEPATHSTYLE: "true"
@@ -26,7 +26,7 @@ services:
       - "127.0.0.1:${SKALD_PORT:-3100}:3100"
       - "127.0.0.1:${OTLP_PORT:-4317}:4317"
     depends_on:
-      seaweedfs:
+      s3:
         condition: service_healthy
 
   s3:
@@ -42,3 +42,4 @@ services:
 volumes:
   data:
   objects:
+  store-socket:

@@ -8,13 +8,16 @@ scrape_configs:
   - job_name: skald
     static_configs:
       - targets:
-          - api:3100
+          - query-frontend:3100
+          - distributor:3100
           - ingester-a:3100
           - ingester-b:3100
           - ingester-c:3100
-          - querier-1:3100
-          - querier-2:3100
           - compactor:3100
+          - ruler:3100
+    # Each replica has an address under the name of its service.
+    dns_sd_configs:
+      - {names: [querier], type: A, port: 3100}
   - job_name: collector
     static_configs:
       - targets: [collector:9080]

@@ -4,7 +4,7 @@ server:
 positions:
   filename: /var/lib/collector/positions.yaml
 clients:
-  - url: http://api:3100/loki/api/v1/push
+  - url: http://distributor:3100/loki/api/v1/push
 scrape_configs:
   - job_name: containers
     docker_sd_configs:

@@ -10,8 +10,6 @@ querier:
   autoscaling: {enabled: true}
 queryFrontend:
   autoscaling: {enabled: true}
-gateway:
-  autoscaling: {enabled: true}
 # For evaluation only. In production, disable this and set loki.storage: see "A bucket for production" in docs/kubernetes.md.
 objectStore:
   enabled: true

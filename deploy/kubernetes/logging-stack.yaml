@@ -9,8 +9,7 @@ metadata:
     pod-security.kubernetes.io/enforce: privileged
 ---
 # Source: skald/templates/network-policies.yaml
-# Only cluster members may reach the gRPC and gossip ports. Only the gateway, Prometheus and Grafana may reach a
-# member's HTTP and OTLP ports.
+# Only cluster members may reach the gRPC and gossip ports. Prometheus may reach the HTTP port of every member.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -34,15 +33,11 @@ spec:
         - port: 7946
           protocol: UDP
     - from:
-        - podSelector:
-            matchLabels:
-              skald/entrypoint: loki
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: monitoring
       ports:
         - port: http
-        - port: otlp-grpc
 ---
 # Source: skald/templates/network-policies.yaml
 apiVersion: networking.k8s.io/v1
@@ -113,30 +108,15 @@ metadata:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 ---
-# Source: skald/templates/config.yaml
-# The gossip key is the token of a ServiceAccount without permissions. Kubernetes generates it once, so the key stays
-# secret and stable even if these manifests are pre-rendered and committed.
+# Source: skald/templates/keys.yaml
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: loki-gossip
+  name: loki-keys
   namespace: logging
   labels:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
-automountServiceAccountToken: false
----
-# Source: skald/templates/object-store.yaml
-# Like the gossip key, the secret key is the token of a ServiceAccount without permissions, which Kubernetes generates.
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: loki-object-store
-  namespace: logging
-  labels:
-    app.kubernetes.io/instance: loki
-    app.kubernetes.io/name: skald
-automountServiceAccountToken: false
 ---
 # Source: skald/templates/rbac.yaml
 apiVersion: v1
@@ -160,33 +140,18 @@ metadata:
     app.kubernetes.io/name: skald
 stringData:
   AWS_ACCESS_KEY_ID: skald
----
-# Source: skald/templates/config.yaml
-apiVersion: v1
-kind: Secret
-type: kubernetes.io/service-account-token
-metadata:
-  name: loki-gossip
-  namespace: logging
-  labels:
-    app.kubernetes.io/instance: loki
-    app.kubernetes.io/name: skald
-  annotations:
-    kubernetes.io/service-account.name: loki-gossip
 
 ---
-# Source: skald/templates/object-store.yaml
+# Source: skald/templates/keys.yaml
+# The Job below fills in random keys, once. They stay secret and stable even if these manifests are committed.
 apiVersion: v1
 kind: Secret
-type: kubernetes.io/service-account-token
 metadata:
-  name: loki-object-store
+  name: loki-keys
   namespace: logging
   labels:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
-  annotations:
-    kubernetes.io/service-account.name: loki-object-store
 ---
 # Source: skald/templates/collector.yaml
 apiVersion: v1
@@ -2729,13 +2694,15 @@ data:
         scgi_temp_path /tmp/scgi;
   
         upstream s3 {
-            server 127.0.0.1:8334;
+            server unix:/run/object-store/s3.sock;
             keepalive 64;
         }
   
         server {
             listen 8333;
             client_max_body_size 0;
+  
+            location = /live { return 200; }
   
             location / {
                 proxy_pass http://s3;
@@ -2750,26 +2717,37 @@ data:
     }
   ready.sh: |
     #!/bin/sh
-    # Succeeds once SeaweedFS serves S3 and has the bucket, which this script creates.
+    # Succeeds once SeaweedFS serves S3 and has the bucket.
     set -eu
   
     wget -q -O /dev/null http://127.0.0.1:8334/healthz
-    if ! wget -q -O /dev/null http://127.0.0.1:8888/buckets/skald/; then
-        echo 's3.bucket.create -name skald' | weed shell -master=127.0.0.1:9333
-        exit 1
-    fi
+    wget -q -O /dev/null http://127.0.0.1:8888/buckets/skald/
   start.sh: |
     #!/bin/sh
-    # Starts SeaweedFS on the loopback interface. Only its S3 port checks credentials, and nginx.conf exposes that one.
+    # Starts SeaweedFS on the loopback interface. Only S3 checks credentials, and nginx.conf exposes its Unix socket.
     # `weed mini` would open its administration ports on all interfaces, and -s3.ip.bind the gRPC port of S3.
     set -eu
   
     # Without a key, SeaweedFS would admit everyone.
     : "${AWS_ACCESS_KEY_ID:?}" "${AWS_SECRET_ACCESS_KEY:?}"
   
+    socket=/run/object-store/s3.sock
+    rm -f "$socket"
+  
+    # This can take minutes on a slow machine, so it is not left to a probe, which has a timeout.
+    prepare() {
+        # nginx may run as another user.
+        until chmod 666 "$socket" 2>/dev/null; do sleep 1; done
+        until sh "$(dirname "$0")/ready.sh"; do
+            echo 's3.bucket.create -name skald' | weed shell -master=127.0.0.1:9333 || true
+            sleep 1
+        done
+    }
+    prepare &
+  
     exec weed server -dir=/data -ip=127.0.0.1 -ip.bind=127.0.0.1 \
         -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=0 -volume.preStopSeconds=0 \
-        -filer -s3 -s3.port=8334 -s3.iam=false -s3.port.iceberg=0 "$@"
+        -filer -s3 -s3.port=8334 -s3.localSocket="$socket" -s3.iam=false -s3.port.iceberg=0 "$@"
 ---
 # Source: skald/templates/rules-job.yaml
 # Alerts on logs. They have the rule namespaces of PrometheusRule objects, so an object of that name replaces them.
@@ -2963,6 +2941,18 @@ rules:
     resources: [leases]
     verbs: [get, create, update]
 ---
+# Source: skald/templates/keys.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: loki-keys
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+rules:
+  - {apiGroups: [""], resources: [secrets], resourceNames: [loki-keys], verbs: [get, patch]}
+---
 # Source: skald/templates/collector.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -2982,6 +2972,18 @@ subjects:
     namespace: logging
 
 ---
+# Source: skald/templates/keys.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: loki-keys
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: loki-keys}
+subjects: [{kind: ServiceAccount, name: loki-keys, namespace: logging}]
+---
 # Source: skald/templates/object-store.yaml
 apiVersion: v1
 kind: Service
@@ -3000,7 +3002,8 @@ spec:
       targetPort: s3
 ---
 # Source: skald/templates/services.yaml
-# The client-facing Service. Its selector is the same in every layout, so old pods serve until new ones are ready.
+# The client-facing Service, which leads to the query frontends. Its selector is the same in every layout, so old pods
+# serve until new ones are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -3023,7 +3026,7 @@ spec:
       targetPort: otlp-grpc
 ---
 # Source: skald/templates/services.yaml
-# For clients configured by Grafana's charts, which use http://loki-gateway.
+# Another name for it, because Grafana's charts configure their clients with http://loki-gateway.
 apiVersion: v1
 kind: Service
 metadata:
@@ -3033,7 +3036,6 @@ metadata:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 spec:
-  type: ClusterIP
   selector:
     skald/entrypoint: loki
   ports:
@@ -3112,10 +3114,11 @@ spec:
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6
-            initialDelaySeconds: 10
-            periodSeconds: 10
-            tcpSocket:
+            httpGet:
+              path: /metrics
               port: http
+            periodSeconds: 10
+            timeoutSeconds: 10
           readinessProbe:
             failureThreshold: 5
             httpGet:
@@ -3219,7 +3222,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: 7720443d3ec597f332d6f5a00f8a0d8b0b8e6bf432fe30b25f00e7ccd14b6921
+        checksum/config: 5822f509b325b72754a944bce3a88073f411ac0d42a0049065b25954f3ebd3ba
         checksum/secrets: 480f71b36ef5076b32f49e6554b328249d4a384afef14b3a6e1c30ca5a4db6fd
     spec:
       automountServiceAccountToken: false
@@ -3237,22 +3240,20 @@ spec:
           image: docker.io/chrislusf/seaweedfs:4.48
           imagePullPolicy: IfNotPresent
           livenessProbe:
-            exec:
-              command:
-              - wget
-              - -q
-              - -O
-              - /dev/null
-              - http://127.0.0.1:8334/healthz
-            initialDelaySeconds: 120
-            timeoutSeconds: 10
+            failureThreshold: 10
+            httpGet:
+              path: /healthz
+              port: 8333
+            periodSeconds: 30
+            timeoutSeconds: 30
           readinessProbe:
             exec:
               command:
               - sh
               - /etc/object-store/ready.sh
-            periodSeconds: 5
-            timeoutSeconds: 5
+            failureThreshold: 6
+            periodSeconds: 10
+            timeoutSeconds: 30
           resources:
             limits:
               memory: 2Gi
@@ -3265,14 +3266,22 @@ spec:
               drop:
               - ALL
             readOnlyRootFilesystem: true
+          startupProbe:
+            exec:
+              command:
+              - sh
+              - /etc/object-store/ready.sh
+            failureThreshold: 360
+            periodSeconds: 5
+            timeoutSeconds: 30
           command: ["sh", "/etc/object-store/start.sh"]
           args: []
           env:
             - name: AWS_SECRET_ACCESS_KEY
               valueFrom:
                 secretKeyRef:
-                  key: token
-                  name: loki-object-store
+                  key: object-store
+                  name: loki-keys
           envFrom:
             - secretRef:
                 name: loki-bucket
@@ -3282,20 +3291,28 @@ spec:
             - name: config
               mountPath: /etc/object-store
               readOnly: true
-            # For Unix sockets.
+            - name: socket
+              mountPath: /run/object-store
+            # For other Unix sockets.
             - name: temporary
               mountPath: /tmp
         - name: s3
           image: docker.io/nginxinc/nginx-unprivileged:1.28-alpine
           imagePullPolicy: IfNotPresent
           livenessProbe:
-            tcpSocket:
-              port: s3
-          readinessProbe:
+            failureThreshold: 10
             httpGet:
-              path: /healthz
+              path: /live
               port: s3
-            periodSeconds: 2
+            periodSeconds: 30
+            timeoutSeconds: 30
+          readinessProbe:
+            failureThreshold: 6
+            httpGet:
+              path: /live
+              port: s3
+            periodSeconds: 5
+            timeoutSeconds: 30
           resources:
             limits:
               memory: 128Mi
@@ -3316,12 +3333,16 @@ spec:
             - name: config
               mountPath: /etc/object-store
               readOnly: true
+            - name: socket
+              mountPath: /run/object-store
             - name: proxy-temporary
               mountPath: /tmp
       volumes:
         - name: config
           configMap:
             name: loki-object-store
+        - name: socket
+          emptyDir: {}
         - name: temporary
           emptyDir: {}
         - name: proxy-temporary
@@ -3426,10 +3447,13 @@ spec:
                 seconds: 5
           livenessProbe:
             failureThreshold: 6
-            initialDelaySeconds: 10
-            periodSeconds: 10
-            tcpSocket:
+            httpGet:
+              path: /live
               port: http
+              scheme: HTTP
+            periodSeconds: 10
+            terminationGracePeriodSeconds: 15
+            timeoutSeconds: 10
           readinessProbe:
             failureThreshold: 6
             httpGet:
@@ -3472,8 +3496,8 @@ spec:
             - name: AWS_SECRET_ACCESS_KEY
               valueFrom:
                 secretKeyRef:
-                  name: loki-object-store
-                  key: token
+                  name: loki-keys
+                  key: object-store
           envFrom:
             - secretRef:
                 name: loki-bucket
@@ -3503,35 +3527,143 @@ spec:
         - name: gossip
           secret:
             items:
-            - key: token
+            - key: gossip
               path: key
-            secretName: loki-gossip
+            secretName: loki-keys
+---
+# Source: skald/templates/keys.yaml
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: loki-keys-d9cd7a6b
+  namespace: logging
+  labels:
+    app: loki-keys
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+spec:
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+        sidecar.istio.io/inject: "false"
+      labels:
+        app: loki-keys
+        app.kubernetes.io/instance: loki
+        app.kubernetes.io/name: skald
+        sidecar.istio.io/inject: "false"
+    spec:
+      automountServiceAccountToken: true
+      containers:
+      - command:
+        - sh
+        - -c
+        - |
+          #!/bin/sh
+          # generate-keys SECRET 'KEY…': gives each key that the Secret lacks a random value. It runs in a pod.
+          set -eu
+    
+          account=/var/run/secrets/kubernetes.io/serviceaccount
+          url=https://kubernetes.default.svc/api/v1/namespaces/$(cat $account/namespace)/secrets/$1
+          call() { curl -fsS --max-time 30 --cacert $account/ca.crt -H "Authorization: Bearer $(cat $account/token)" "$url?pretty=false" "$@"; }
+    
+          for key in $2; do
+              secret=$(call)
+              case $secret in *"\"$key\":\""*) continue ;; esac
+    
+              # With the version, the request fails if another pod has stored a key in the meantime.
+              version=$(echo "$secret" | grep -o '"resourceVersion":"[^"]*"')
+              value=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
+              echo "{\"metadata\": {$version}, \"stringData\": {\"$key\": \"${value:?}\"}}" |
+                  call -X PATCH -H 'Content-Type: application/merge-patch+json' -d @- -o /dev/null
+              echo "generated the key $key"
+          done
+        - generate-keys
+        - loki-keys
+        - gossip object-store
+        image: docker.io/curlimages/curl:8.16.0
+        imagePullPolicy: IfNotPresent
+        name: generate
+        resources:
+          limits:
+            memory: 256Mi
+          requests:
+            cpu: 10m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+      enableServiceLinks: false
+      restartPolicy: OnFailure
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: loki-keys
+      terminationGracePeriodSeconds: 1
+  backoffLimit: 20
+
 ---
 # Source: skald/templates/rules-job.yaml
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-rules
+  name: loki-rules-1910ffb6
   namespace: logging
   labels:
+    app: loki-rules
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 spec:
-  # A Job is immutable, so it must be gone before the next version is applied.
-  ttlSecondsAfterFinished: 0
-  backoffLimit: 20
   template:
     metadata:
+      annotations:
+        checksum/rules: 9e55f26a8e62c6a83d3e5f9d582590be8d0dd7c5e9ec8b835ad3e92f1575f6ad
+        linkerd.io/inject: disabled
+        sidecar.istio.io/inject: "false"
       labels:
         app: loki-rules
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
         sidecar.istio.io/inject: "false"
-      annotations:
-        linkerd.io/inject: disabled
-        sidecar.istio.io/inject: "false"
     spec:
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - rules
+        - sync
+        - --addr=http://loki.logging.svc:3100
+        - --keep-others
+        - --retries=1000
+        - /etc/skald/rules/alerts.yaml
+        - /etc/skald/rules/platform-alerts.yaml
+        - /etc/skald/rules/run-alerts.yaml
+        image: skald:0.3.0
+        imagePullPolicy: IfNotPresent
+        name: sync
+        resources:
+          limits:
+            memory: 256Mi
+          requests:
+            cpu: 10m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/skald/rules
+          name: rules
+          readOnly: true
       enableServiceLinks: false
       restartPolicy: OnFailure
       securityContext:
@@ -3543,37 +3675,10 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       terminationGracePeriodSeconds: 1
-      containers:
-        - name: sync
-          image: skald:0.3.0
-          imagePullPolicy: IfNotPresent
-          resources:
-            limits:
-              memory: 256Mi
-            requests:
-              cpu: 10m
-              memory: 32Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities:
-              drop:
-              - ALL
-            readOnlyRootFilesystem: true
-          args:
-            - rules
-            - sync
-            - --addr=http://loki.logging.svc:3100
-            - --keep-others
-            # Waits for Skald to start.
-            - --retries=1000
-            - /etc/skald/rules/alerts.yaml
-            - /etc/skald/rules/platform-alerts.yaml
-            - /etc/skald/rules/run-alerts.yaml
-          volumeMounts:
-            - name: rules
-              mountPath: /etc/skald/rules
-              readOnly: true
       volumes:
-        - name: rules
-          configMap:
-            name: loki-rules
+      - configMap:
+          name: loki-rules
+        name: rules
+  backoffLimit: 20
+  # deploy/apply.sh replaces the image, which is immutable, so the Job must be gone before the next version is applied.
+  ttlSecondsAfterFinished: 0

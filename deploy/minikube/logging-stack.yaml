@@ -2762,7 +2762,8 @@ subjects:
 
 ---
 # Source: skald/templates/services.yaml
-# The client-facing Service. Its selector is the same in every layout, so old pods serve until new ones are ready.
+# The client-facing Service, which leads to the query frontends. Its selector is the same in every layout, so old pods
+# serve until new ones are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -2786,7 +2787,7 @@ spec:
       targetPort: otlp-grpc
 ---
 # Source: skald/templates/services.yaml
-# For clients configured by Grafana's charts, which use http://loki-gateway.
+# Another name for it, because Grafana's charts configure their clients with http://loki-gateway.
 apiVersion: v1
 kind: Service
 metadata:
@@ -2796,7 +2797,6 @@ metadata:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 spec:
-  type: ClusterIP
   selector:
     skald/entrypoint: loki
   ports:
@@ -2875,10 +2875,11 @@ spec:
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6
-            initialDelaySeconds: 10
-            periodSeconds: 10
-            tcpSocket:
+            httpGet:
+              path: /metrics
               port: http
+            periodSeconds: 10
+            timeoutSeconds: 10
           readinessProbe:
             failureThreshold: 5
             httpGet:
@@ -3042,10 +3043,13 @@ spec:
                 seconds: 5
           livenessProbe:
             failureThreshold: 6
-            initialDelaySeconds: 10
-            periodSeconds: 10
-            tcpSocket:
+            httpGet:
+              path: /live
               port: http
+              scheme: HTTP
+            periodSeconds: 10
+            terminationGracePeriodSeconds: 15
+            timeoutSeconds: 10
           readinessProbe:
             failureThreshold: 6
             httpGet:
@@ -3110,27 +3114,55 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-rules
+  name: loki-rules-1910ffb6
   namespace: logging
   labels:
+    app: loki-rules
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 spec:
-  # A Job is immutable, so it must be gone before the next version is applied.
-  ttlSecondsAfterFinished: 0
-  backoffLimit: 20
   template:
     metadata:
+      annotations:
+        checksum/rules: 9e55f26a8e62c6a83d3e5f9d582590be8d0dd7c5e9ec8b835ad3e92f1575f6ad
+        linkerd.io/inject: disabled
+        sidecar.istio.io/inject: "false"
       labels:
         app: loki-rules
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
         sidecar.istio.io/inject: "false"
-      annotations:
-        linkerd.io/inject: disabled
-        sidecar.istio.io/inject: "false"
     spec:
       automountServiceAccountToken: false
+      containers:
+      - args:
+        - rules
+        - sync
+        - --addr=http://loki.logging.svc:3100
+        - --keep-others
+        - --retries=1000
+        - /etc/skald/rules/alerts.yaml
+        - /etc/skald/rules/platform-alerts.yaml
+        - /etc/skald/rules/run-alerts.yaml
+        image: skald:0.3.0
+        imagePullPolicy: IfNotPresent
+        name: sync
+        resources:
+          limits:
+            memory: 256Mi
+          requests:
+            cpu: 10m
+            memory: 32Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/skald/rules
+          name: rules
+          readOnly: true
       enableServiceLinks: false
       restartPolicy: OnFailure
       securityContext:
@@ -3142,37 +3174,10 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       terminationGracePeriodSeconds: 1
-      containers:
-        - name: sync
-          image: skald:0.3.0
-          imagePullPolicy: IfNotPresent
-          resources:
-            limits:
-              memory: 256Mi
-            requests:
-              cpu: 10m
-              memory: 32Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities:
-              drop:
-              - ALL
-            readOnlyRootFilesystem: true
-          args:
-            - rules
-            - sync
-            - --addr=http://loki.logging.svc:3100
-            - --keep-others
-            # Waits for Skald to start.
-            - --retries=1000
-            - /etc/skald/rules/alerts.yaml
-            - /etc/skald/rules/platform-alerts.yaml
-            - /etc/skald/rules/run-alerts.yaml
-          volumeMounts:
-            - name: rules
-              mountPath: /etc/skald/rules
-              readOnly: true
       volumes:
-        - name: rules
-          configMap:
-            name: loki-rules
+      - configMap:
+          name: loki-rules
+        name: rules
+  backoffLimit: 20
+  # deploy/apply.sh replaces the image, which is immutable, so the Job must be gone before the next version is applied.
+  ttlSecondsAfterFinished: 0

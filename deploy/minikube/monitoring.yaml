@@ -2540,6 +2540,16 @@ data:
         for: 3m
         labels:
           severity: critical
+      - alert: SkaldReplicasShareNode
+        annotations:
+          runbook: docs/runbooks.md#skaldreplicassharenode
+          summary: '{{ $labels.job }}: {{ $value }} ingesters run on {{ $labels.node }},
+            so its loss can lose unflushed entries'
+        expr: count by (namespace, job, node) (skald_ingester_wal_disk_bytes{node!=""})
+          > 1
+        for: 15m
+        labels:
+          severity: warning
       - alert: SkaldMemberStandingDown
         annotations:
           runbook: docs/runbooks.md#skaldmemberstandingdown
@@ -2678,6 +2688,8 @@ data:
             target_label: job
           - source_labels: [__meta_kubernetes_pod_name]
             target_label: instance
+          - source_labels: [__meta_kubernetes_pod_node_name]
+            target_label: node
 ---
 # Source: skald/templates/monitoring-stack.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -2789,9 +2801,12 @@ spec:
           image: docker.io/grafana/grafana:13.3.1
           imagePullPolicy: IfNotPresent
           livenessProbe:
-            initialDelaySeconds: 60
-            tcpSocket:
+            failureThreshold: 10
+            httpGet:
+              path: /api/health
               port: http
+            initialDelaySeconds: 60
+            timeoutSeconds: 30
           readinessProbe:
             httpGet:
               path: /api/health
@@ -2811,6 +2826,8 @@ spec:
           env:
             - name: GF_ANALYTICS_REPORTING_ENABLED
               value: "false"
+            - name: GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH
+              value: /etc/grafana/provisioning/dashboards/platform.json
             # A failed update of the bundled Loki plugin removes the data source: https://github.com/grafana/grafana/issues/132528
             - name: GF_PLUGINS_PREINSTALL_AUTO_UPDATE
               value: "false"

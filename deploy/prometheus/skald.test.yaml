@@ -378,3 +378,18 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning}
       exp_annotations: {summary: A server cannot catch up with a deleted or restored tenant, runbook: "docs/runbooks.md#skaldtenantnoterased"}
+- interval: 1m
+  input_series:
+  - {series: 'skald_ingester_wal_disk_bytes{job="loki", instance="a", node="shared"}', values: "0x20"}
+  - {series: 'skald_ingester_wal_disk_bytes{job="loki", instance="b", node="shared"}', values: "0x20"}
+  - {series: 'skald_ingester_wal_disk_bytes{job="loki", instance="c", node="own"}', values: "0x20"}
+  - {series: 'skald_ingester_wal_disk_bytes{job="unknown-nodes", instance="d"}', values: "0x20"}
+  - {series: 'skald_ingester_wal_disk_bytes{job="unknown-nodes", instance="e"}', values: "0x20"}
+  alert_rule_test:
+  - eval_time: 16m
+    alertname: SkaldReplicasShareNode
+    exp_alerts:
+    - exp_labels: {severity: warning, job: loki, node: shared}
+      exp_annotations:
+        summary: "loki: 2 ingesters run on shared, so its loss can lose unflushed entries"
+        runbook: docs/runbooks.md#skaldreplicassharenode

@@ -160,6 +160,13 @@ groups:
     annotations:
       summary: "{{ $value }} ingesters with unflushed entries are missing from the ring"
       runbook: docs/runbooks.md#skaldingestermissing
+  - alert: SkaldReplicasShareNode
+    expr: count by (namespace, job, node) (skald_ingester_wal_disk_bytes{node!=""}) > 1
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.job }}: {{ $value }} ingesters run on {{ $labels.node }}, so its loss can lose unflushed entries"
+      runbook: docs/runbooks.md#skaldreplicassharenode
   - alert: SkaldMemberStandingDown
     expr: max by (namespace, instance, role) (skald_cluster_standing_down) > 0
     for: 5m

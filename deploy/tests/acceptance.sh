@@ -79,13 +79,15 @@ can_tail() {
 check "live tail" can_tail
 
 section "alerts"
-check "health alerts are installed" kubectl get prometheusrule -n logging loki-health
-jq -n --arg run "$run" '{
-    apiVersion: "monitoring.coreos.com/v1", kind: "PrometheusRule", metadata: {name: $run, namespace: "logging"},
-    spec: {groups: [{name: "test", interval: "2s", rules: [{alert: $run, expr: "count_over_time({run=\"\($run)\"}[1h]) > 0"}]}]}
-}' | kubectl apply -f - >/dev/null
-check "unlabeled PrometheusRule fires" within 60 is_firing "$run"
-kubectl delete prometheusrule -n logging "$run" >/dev/null
+if kubectl get "$rule_crd" >/dev/null 2>&1; then
+    check "health alerts are installed" kubectl get prometheusrule -n logging loki-health
+    jq -n --arg run "$run" '{
+        apiVersion: "monitoring.coreos.com/v1", kind: "PrometheusRule", metadata: {name: $run, namespace: "logging"},
+        spec: {groups: [{name: "test", interval: "2s", rules: [{alert: $run, expr: "count_over_time({run=\"\($run)\"}[1h]) > 0"}]}]}
+    }' | kubectl apply -f - >/dev/null
+    check "unlabeled PrometheusRule fires" within 60 is_firing "$run"
+    kubectl delete prometheusrule -n logging "$run" >/dev/null
+fi
 check "ruler API stores a rule" post /loki/api/v1/rules/test application/yaml \
     "{name: test, interval: 2s, rules: [{alert: api-$run, expr: 'count_over_time({run=\"$run\"}[1h]) > 0'}]}"
 check "stored rule fires" within 90 is_firing "api-$run"
@@ -110,18 +112,33 @@ check "kubectl get configmap promtail-config" kubectl get configmap -n logging p
 has_pod_target() { collector wget -O- http://localhost:9080/targets | grep "scheduler-$run"; }
 check "promtail /targets lists the pod" has_pod_target
 
+section "scaling"
+scale() { kubectl scale -n logging "$1" --replicas "$2" && kubectl rollout status -n logging "$1" --timeout=300s; }
+is_complete() { has_sequence "{pod=\"scheduler-$run\"} |~ \"^[0-9]+$\"" "$1"; }
+last_number() { kubectl logs -n airflow "scheduler-$run" | grep -E '^[0-9]+$' | tail -n 1; }
+for deployment in $(kubectl get deployment -n logging -l skald/member=loki -o name); do
+    replicas=$(kubectl get -n logging "$deployment" -o 'jsonpath={.spec.replicas}')
+    check "$deployment grows" scale "$deployment" $((replicas + 1))
+    check "$deployment shrinks" scale "$deployment" "$replicas"
+    check "no lines are lost or duplicated" within 60 is_complete "$(last_number)"
+done
+
 section "restart"
+has_new_retention() {
+    kubectl exec -n logging "$1" -- wget -qO- http://localhost:3100/config/tenant/v1/limits | grep -E '^retention_period: (72h|3d)'
+}
 # Skip the edit for Helm releases: the next upgrade would report it as a conflict.
 if [[ -z $(kubectl get secret -n logging -l owner=helm -o name) ]]; then
     check "kubectl edit configmap loki-config" env KUBE_EDITOR="perl -pi -e 's/(retention_period: )\d+h/\${1}72h/'" \
         kubectl edit configmap -n logging loki-config
-    edited=yes
+    check "kubectl rollout restart statefulset" kubectl rollout restart statefulset -n logging loki
+    check "the StatefulSet is ready again" await_rollouts
+    for pod in $(kubectl get pods -n logging -l skald/member=loki -o 'jsonpath={.items[*].metadata.name}'); do
+        check "the new retention applies in $pod" within 120 has_new_retention "$pod"
+    done
 fi
 check "kubectl rollout restart" kubectl rollout restart statefulset,deployment -n logging -l skald/member=loki
 check "all workloads are ready again" await_rollouts
-[[ -z ${edited:-} ]] || check "the new retention applies" within 30 response_matches /config/tenant/v1/limits '^retention_period: (72h|3d)'
-last=$(kubectl logs -n airflow "scheduler-$run" | grep -E '^[0-9]+$' | tail -n 1)
-check "no lines are lost or duplicated across the restart" within 60 \
-    has_sequence "{pod=\"scheduler-$run\"} |~ \"^[0-9]+$\"" "$last"
+check "no lines are lost or duplicated across the restart" within 60 is_complete "$(last_number)"
 
 summary

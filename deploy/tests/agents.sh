@@ -54,7 +54,7 @@ test_agent() {
 
 install_skald() {
     # Without PrometheusRules, this Skald and another in the cluster do not evaluate each other's rules.
-    helm install agents deploy/helm --namespace "$logging" --create-namespace --skip-crds --wait \
+    helm install agents deploy/helm --namespace "$logging" --create-namespace --wait \
         --set fullnameOverride=loki,promtail.podLogs=false \
         --set singleBinary.resources.requests.cpu=10m,promtail.resources.requests.cpu=10m \
         --set-string "loki.image.repository=${skald_image%:*},loki.image.tag=${skald_image##*:}" \

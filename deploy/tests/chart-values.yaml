@@ -46,23 +46,40 @@
     - "logs: allowed"
     - "kind: PodMonitor"
 
-- name: renders gateway basic auth
-  values:
-    gateway: {basicAuth: {enabled: true, username: ops, password: pa$s}}
-    ingress: {enabled: true, hosts: [logs.example.com]}
-  renders: [auth_basic_user_file, "username: ops", "basicAuthPassword: pa$$s", "server loki-all:3100"]
+- name: generates only the keys that are not given
+  arguments: [--values=deploy/helm/production.yaml]
+  values: {objectStore: {secretAccessKey: own}}
+  renders: ["resourceNames: [loki-keys]", "- loki-keys\n        - gossip\n"]
+  omits: [service-account-token, "key: object-store"]
+- name: rejects generated keys without roles
+  arguments: [--values=deploy/helm/production.yaml]
+  values: {rbac: {create: false}}
+  fails_with: [set gossip.existingSecret]
+
+- name: renders rules as objects if the cluster has their CRD
+  arguments: [--api-versions=monitoring.coreos.com/v1/PrometheusRule]
+  renders: ["name: loki-health", "name: loki-run-alerts"]
+  omits: ["kind: Job", "kind: CustomResourceDefinition", skald/ignored-values]
+- name: stores rules through the API without the CRD
+  arguments: [--include-crds]
+  renders: [--keep-others, "monitoring.alerts: the cluster lacks the PrometheusRule CRD"]
+  omits: ["kind: PrometheusRule", "kind: CustomResourceDefinition", ttlSecondsAfterFinished]
+- name: reports rules that it cannot install
+  values: {loki: {auth_enabled: true}}
+  renders: ["monitoring.rules: the cluster lacks the PrometheusRule CRD"]
+  omits: ["kind: PrometheusRule", "kind: Job"]
 
 - name: renders built-in auth
   values:
     tenant: team-a
-    clientAuth: {username: agent, password: secret}
+    clientAuth: {username: agent, password: pa$s}
     auth:
       users:
         - name: agent
           password: $argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA
           tenants: [team-a]
           permissions: [read, write]
-  renders: [/etc/skald/auth/users.yaml, "tenant_id: team-a", "username: agent"]
+  renders: [/etc/skald/auth/users.yaml, "tenant_id: team-a", "username: agent", "basicAuthPassword: pa$$s"]
 
 - name: renders teams with single sign-on
   arguments: [--values=deploy/helm/microservices.yaml]
@@ -119,7 +136,7 @@
     gossip: {existingSecret: own-key}
     ingester: {zoneAwareReplication: {enabled: true}}
   has_external_files: true
-  renders: ["https://loki.logging.svc:3100", "scheme: HTTPS", proxy_ssl_verify on, "grpc_pass grpcs:", "secretName: own-key", AVAILABILITY_ZONE]
+  renders: ["https://loki.logging.svc:3100", "scheme: HTTPS", "secretName: own-key", AVAILABILITY_ZONE]
 
 - name: rejects unknown key
   values: {singleBinary: {replica: 2}}
@@ -131,8 +148,8 @@
   values: {singleBinary: {replicas: 0}}
   fails_with: [singleBinary.replicas is 0]
 - name: rejects protection that is disabled
-  values: {gateway: {basicAuth: {username: a}}, networkPolicy: {clients: [{podSelector: {}}]}}
-  fails_with: [gateway.basicAuth.enabled is false, networkPolicy.enabled is false]
+  values: {networkPolicy: {clients: [{podSelector: {}}]}}
+  fails_with: [networkPolicy.enabled is false]
 - name: rejects multiple pods without bucket or with one claim
   values: {singleBinary: {replicas: 2, persistence: {existingClaim: logs}}}
   fails_with: [multiple pods require object storage, create claims named data-loki-0]
@@ -166,8 +183,8 @@
 - name: rejects single sign-on without an account for the collector
   values:
     auth: {oidc: {issuer: "https://id.example.com", client_id: skald}}
-    gateway: {basicAuth: {enabled: true, username: a, password: b}}
-  fails_with: [both use the Authorization header, auth.users has no user a]
+    clientAuth: {username: a, password: b}
+  fails_with: [auth.users has no user a]
 - name: rejects listen port override
   values: {loki: {server: {http_listen_port: 80}}}
   fails_with: [server.http_listen_port is set by the chart]
@@ -189,7 +206,8 @@
   renders: ["kind: Service\nmetadata:\n  name: loki-gateway"]
 - name: rejects client without basic auth
   values:
-    gateway: {basicAuth: {enabled: true, username: a, password: b}}
+    auth: {existingSecret: users}
+    clientAuth: {username: a, password: b}
     promtail: {config: {clients: [{url: "http://loki-gateway/loki/api/v1/push"}]}}
   fails_with: [has no basic_auth]
 - name: rejects overridden values
@@ -204,6 +222,7 @@
   renders: [--verify-config, -check-syntax]
 
 - name: gives each tenant its namespaces and the rules
+  arguments: [--api-versions=monitoring.coreos.com/v1/PrometheusRule]
   values:
     loki: {auth_enabled: true}
     tenants: {team-a: [training, "team-a-.*"]}
@@ -215,7 +234,7 @@
   fails_with: [tenants requires multi-tenancy]
 
 - name: renders platform settings for every workload
-  arguments: [--is-upgrade, --values=deploy/helm/production.yaml]
+  arguments: [--is-upgrade, --values=deploy/helm/production.yaml, --api-versions=monitoring.coreos.com/v1/PrometheusRule]
   values:
     commonLabels: {owner: platform}
     commonAnnotations: {contact: on-call}
@@ -231,10 +250,8 @@
       initContainers: [{name: server-init, image: tool}]
       resources: {requests: {memory: 5Gi}}
       persistence: {storageClass: "-", labels: {backup: daily}}
-    gateway:
-      enabled: true
       extraContainers:
-        - name: gateway-sidecar
+        - name: server-sidecar
           image: tool
           resources: {requests: {cpu: 1m, memory: 8Mi}, limits: {memory: 8Mi}}
           readinessProbe: {tcpSocket: {port: 9000}}
@@ -263,7 +280,7 @@
     - server-init
     - 'storageClassName: ""'
     - "backup: daily"
-    - gateway-sidecar
+    - server-sidecar
     - "claimName: bucket-disk"
     - "periodSeconds: 33"
     - "pod: hook"
@@ -283,14 +300,13 @@
   renders: ["claimName: logs", "mountPath: /etc/skald/rules/fake", "retention_period: 168h"]
   omits: [DaemonSet, hostPath, ClusterRole, volumeClaimTemplates, "memory: 2Gi", runbook_url]
 
-- name: exposes the gateway
+- name: exposes the API
   values:
-    gateway:
-      service: {type: LoadBalancer, port: 8000, loadBalancerSourceRanges: [192.0.2.0/24]}
-      ingress: {enabled: true, hosts: [{host: logs.example.com, paths: [{path: /loki}]}]}
-      route: {public: {enabled: true, parentRefs: [{name: edge}]}}
+    service: {type: LoadBalancer, loadBalancerSourceRanges: [192.0.2.0/24]}
+    ingress: {enabled: true, hosts: [{host: logs.example.com, paths: [{path: /loki}]}]}
+    route: {public: {enabled: true, parentRefs: [{name: edge}]}}
     monitoring: {dashboards: {grafanaOperator: {enabled: true}}}
-  renders: [192.0.2.0/24, 'path: "/loki"', "kind: HTTPRoute", "name: loki-gateway\n      port: 8000", "kind: GrafanaDashboard"]
+  renders: [192.0.2.0/24, 'path: "/loki"', "kind: HTTPRoute", "name: loki\n      port: 3100", "kind: GrafanaDashboard"]
 
 - name: reports values without effect
   arguments: [--values=deploy/helm/microservices.yaml]
@@ -395,14 +411,9 @@
     promtail: {extraVolumes: [{name: logs, emptyDir: {}}]}
   fails_with: [StatefulSet loki cannot have maxSurge, write `data`, already has a volume at /loki, promtail already has a volume named logs]
 
-- name: does not expose the API through a disabled gateway
-  values:
-    gateway: {enabled: false, service: {type: LoadBalancer}, ingress: {enabled: true, hosts: [a]}, route: {main: {enabled: true}}}
-  fails_with: [gateway.service would expose, gateway.ingress would expose, gateway.route would expose]
-- name: rejects microservices without the gateway
-  arguments: [--values=deploy/helm/microservices.yaml]
-  values: {gateway: {enabled: false}}
-  fails_with: [Distributed requires the gateway]
+- name: refuses the gateway
+  values: {gateway: {basicAuth: {enabled: true, username: a, password: b}}}
+  fails_with: ["gateway is not supported: remove it, because the query frontend", auth.users and clientAuth]
 
 - name: gives the upgrade hook the server's files but not its claims
   arguments: [--is-upgrade]
@@ -431,9 +442,6 @@
   renders: [mirror.example.com/team/skald, "spec:\n  maxUnavailable: 0", "type: LoadBalancer", "name: monitoring\n  labels:"]
   omits: [": 10001", "runAsUser: null"]
 
-- name: rejects a probe that basic auth would refuse
-  values: {gateway: {basicAuth: {enabled: true, username: a, password: b}, readinessProbe: {httpGet: {path: /}}}}
-  fails_with: [gateway.readinessProbe requests /]
 - name: rejects rules without a ruler, or in two places
   arguments: [--values=deploy/helm/microservices.yaml]
   values:

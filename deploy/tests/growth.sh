@@ -26,6 +26,8 @@ needs_confirmation() {
     fails_with "$1" dry_run "$2" "$3,confirmUpgrade=stale" && dry_run "$2" "$3,$(grep -o 'confirmUpgrade=change-[0-9a-f]*' "$work/failure")"
 }
 
+generated_keys() { kubectl get secret -n logging loki-keys -o 'jsonpath={.data}'; }
+
 has_counter_sequence() { has_sequence "{pod=\"$counter\"} |~ \"^[0-9]+$\"" "$1"; }
 check_sequence() {
     local last
@@ -119,6 +121,7 @@ if [[ $tool == kubectl ]]; then
     check "Grafana and Prometheus meet the restricted standard" violators_are '' deploy/minikube/monitoring.yaml
 fi
 
+check "the PrometheusRule CRD is installed" install_rule_crd
 kubectl run "$counter" --image "${SHELL_IMAGE:-busybox:1.37-musl}" --grace-period=1 --restart=Never -- \
     sh -c 'while :; do echo $((n += 1)); sleep 0.05; done'
 
@@ -129,7 +132,9 @@ if [[ $tool == helm ]]; then
     check "remembers the volume without the StatefulSet" needs_confirmation "Another volume" minikube singleBinary.persistence.existingClaim=other
 fi
 install production deploy/kubernetes/logging-stack.yaml
+keys=$(generated_keys)
 install microservices deploy/kubernetes/microservices.yaml
+check "the upgrade keeps the keys" test "${keys:-missing}" = "$(generated_keys)"
 
 if [[ $tool == helm ]]; then
     check "rejects return to filesystem storage" fails_with "would hide the stored logs" upgrade minikube
@@ -145,8 +150,6 @@ if [[ $tool == helm ]]; then
     check "rejects misspelled limit" fails_with retention_perod upgrade microservices --set loki.limits_config.retention_perod=24h
     check "rejects misspelled stage" fails_with jsno upgrade microservices --set-json 'promtail.config.snippets.pipelineStages=[{"jsno": {}}]'
     check "create certificates" create_certificates
-    check_secured "TLS and gateway basic auth" --set tls.existingSecret=certificates,loki.auth_enabled=true \
-        --set gateway.basicAuth.enabled=true,gateway.basicAuth.username=ops,gateway.basicAuth.password=secret
     hash=$(printf secret | kubectl exec -i -n logging loki-0 -- skald auth hash | grep -o '\$argon2[^"]*')
     check_secured "TLS and built-in auth" --set tls.existingSecret=certificates,clientAuth.username=ops,clientAuth.password=secret \
         --set-json 'auth.users=[{"name": "ops", "password": "'"$hash"'", "tenants": ["fake"], "permissions": ["read", "write"]}]'

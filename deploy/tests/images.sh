@@ -55,7 +55,7 @@ FROM scratch
 COPY --from=debian /image /
 END
 
-# Debian's nginx is too old for the gateway's configuration. That of conda-forge finds its libraries in ../lib.
+# The nginx of conda-forge finds its libraries in ../lib.
 nginx=$(realpath "$(dirname "$(command -v nginx)")/../sbin/nginx")
 mkdir "$work/context"/{sbin,lib}
 cp "$nginx" "$work/context/sbin"

@@ -85,6 +85,7 @@ await_rollouts() {
 }
 
 rule_crd=customresourcedefinition/prometheusrules.monitoring.coreos.com
+install_rule_crd() { kubectl create -f deploy/tests/prometheus-rule.yaml && within 60 kubectl wait --for=condition=established "$rule_crd"; }
 
 # The tests delete these objects at the end, so they must not belong to anyone else.
 require_empty_cluster() {

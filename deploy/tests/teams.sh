@@ -65,6 +65,7 @@ auth:
     - {name: platform, sha256: "$(token_hash platform)", tenants: ["*"], permissions: [operate]}
 END
 kubectl create namespace logging
+check "the PrometheusRule CRD is installed" install_rule_crd
 if [[ $scheme == https ]]; then
     check "create certificates" create_certificates
     echo 'tls: {existingSecret: certificates}' >>"$work/values.yaml"
@@ -99,7 +100,7 @@ while read -r pod address; do
     for port in $ports; do
         check "$pod:$port reveals nothing" reveals_nothing "$address:$port"
     done
-done < <(kubectl get pods -n logging --no-headers -o custom-columns=:metadata.name,:status.podIP)
+done < <(kubectl get pods -n logging --field-selector status.phase=Running --no-headers -o custom-columns=:metadata.name,:status.podIP)
 check "gRPC requires the cluster's key or certificate" within 30 rejects_grpc_call
 
 summary || exit 1

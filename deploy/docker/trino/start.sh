@@ -3,7 +3,7 @@
 
 register() {
     # The table is created by the first flush.
-    curl -fsS -X POST http://api:3100/flush &&
+    curl -fsS -X POST http://query-frontend:3100/flush &&
         trino --execute "CREATE SCHEMA IF NOT EXISTS delta.skald" &&
         trino --execute "CALL delta.system.register_table('skald', 'logs', 's3://skald/fake')"
 }

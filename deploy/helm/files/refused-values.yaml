@@ -43,9 +43,13 @@
   advice: use enabled, size and storageClass in persistence. A pod has one volume, which is always retained
 
 # Features that Skald has in another form.
+- keys: gateway
+  advice: >-
+    remove it, because the query frontend serves every route. Use auth.users and clientAuth for basicAuth, the top-level
+    service, ingress and route for those of the gateway, and objectStore.proxy.image for its image
 - keys: queryScheduler|indexGateway|bloom\w+|patternIngester|\w+Cache|memcached\w*|overridesExporter|rollout_operator|adminApi|enterpriseGateway
   advice: remove it, because Skald does not need this component
-- keys: (monitoring\.)?lokiCanary|test|monitoring\.(selfMonitoring|serviceMonitor\.metricsInstance)|gateway\.metrics
+- keys: (monitoring\.)?lokiCanary|test|monitoring\.(selfMonitoring|serviceMonitor\.metricsInstance)
   advice: use monitoring.serviceMonitor and monitoring.alerts
 - keys: memberlist|loki\.(memberlistConfig|extraMemberlistConfig|commonConfig\.(ring|instance_\w+|compactor_\w+)|structuredConfig\.memberlist\.(join_members|(bind|advertise)_(addr|port)|node_name))
   advice: remove it, because the chart configures how members find each other
@@ -74,11 +78,11 @@
   advice: pass --namespace to Helm
 - keys: loki\.ruler
   advice: use loki.rulerConfig
-- keys: (loki|singleBinary|ingester|querier)\.service(Annotations|Labels|Type)?|queryFrontend\.loadBalancer
+- keys: (loki|singleBinary|ingester|querier|compactor|ruler)\.service(Annotations|Labels|Type)?|queryFrontend\.loadBalancer
   advice: use type, labels and annotations in the top-level `service`
 - keys: WORKLOAD\.service(Annotations|Labels|Type)
   advice: use type, labels and annotations in this workload's `service`
-- keys: (gateway\.)?ingress\.paths
+- keys: ingress\.paths
   advice: 'give each of the hosts its paths, as in {host: NAME, paths: [{path: /loki}]}'
 - keys: WORKLOAD\.(deploymentStrategy|updateStrategy|podManagementPolicy|maxSurge)
   advice: use this workload's `strategy`

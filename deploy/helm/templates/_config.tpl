@@ -71,7 +71,7 @@ runtime_config: {file: /etc/loki/overrides.yaml}
 ruler:
   kubernetes: {enabled: {{ not .Values.rbac.namespaced }}}
 {{- /* Links in messages lead through the Ingress, unless the values name an address. */}}
-{{- $ingress := (.Values.ingress).enabled | default false | ternary .Values.ingress .Values.gateway.ingress }}
+{{- $ingress := .Values.ingress }}
 {{- if and ($ingress).enabled $ingress.hosts (not (.Values.loki.rulerConfig).external_url) (not ((.Values.loki.structuredConfig).ruler).external_url) }}
 {{- $host := first $ingress.hosts }}
 {{- $host = tpl ((kindIs "string" $host | ternary (dict "host" $host) $host).host | default "") . }}

@@ -76,8 +76,30 @@ metadata:
 {{- if eq .Values.deploymentMode "Distributed" }}true{{ end -}}
 {{- end -}}
 
-{{- define "skald.hasGateway" -}}
-{{- if or (include "skald.isDistributed" .) .Values.gateway.enabled .Values.gateway.basicAuth.enabled }}true{{ end -}}
+{{/* Whether the Prometheus Operator's CRD is installed. `helm template` learns that from --api-versions. */}}
+{{- define "skald.hasRuleCrd" -}}
+{{- if .Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PrometheusRule" }}true{{ end -}}
+{{- end -}}
+
+{{/* Whether a Job without credentials can store rules. */}}
+{{- define "skald.hasOpenRulerApi" -}}
+{{- $config := include "skald.config" . | fromYaml -}}
+{{- $auth := or $config.auth_enabled ($config.auth).file (($config.auth).oidc).issuer -}}
+{{- if not (or $auth .Values.tls.existingSecret .Values.networkPolicy.clients .Values.ruler.directories) }}true{{ end -}}
+{{- end -}}
+
+{{/* How the alerts on logs are installed: `api`, `crd`, or not at all. */}}
+{{- define "skald.ruleDelivery" -}}
+{{- if not .Values.monitoring.rules.enabled -}}
+{{- else if and (include "skald.hasRuleCrd" .) (not .Values.monitoring.rules.useApi) }}crd
+{{- else if include "skald.hasOpenRulerApi" . }}api
+{{- end -}}
+{{- end -}}
+
+{{/* The keys to generate in the Secret RELEASE-keys, separated by spaces. */}}
+{{- define "skald.generatedKeys" -}}
+{{- $gossip := and (include "skald.hasBucket" .) (not .Values.gossip.existingSecret) "gossip" -}}
+{{- list $gossip (and (include "skald.generatedBucketKey" .) "object-store") | compact | join " " -}}
 {{- end -}}
 
 {{/* With a bucket, even a single pod runs in cluster mode, so that pods added later can query its unflushed entries. */}}
@@ -111,11 +133,7 @@ oidc-ca: {{ quote . }}
 
 {{/* Credentials for the collector and Grafana, as YAML with the keys of clientAuth. */}}
 {{- define "skald.clientAuth" -}}
-{{- if .Values.clientAuth.username -}}
-{{- toYaml .Values.clientAuth -}}
-{{- else if .Values.gateway.basicAuth.username -}}
-{{- pick .Values.gateway.basicAuth "username" "password" | toYaml -}}
-{{- end -}}
+{{- if .Values.clientAuth.username }}{{ toYaml .Values.clientAuth }}{{ end -}}
 {{- end -}}
 
 {{/*
@@ -129,15 +147,14 @@ update in which each ingester keeps its volume and its ring tokens.
 - {key: distributor, target: distributor, roles: [distributor], name: {{ $name }}-distributor, service: true}
 - {key: querier, target: querier, roles: [querier], name: {{ $name }}-querier}
 - {key: queryFrontend, target: query-frontend, roles: [query-frontend], name: {{ $name }}-query-frontend, service: true}
-- {key: compactor, target: compactor, roles: [compactor], name: {{ $name }}-compactor, service: true}
-- {key: ruler, target: ruler, roles: [ruler], name: {{ $name }}-ruler, service: true}
+- {key: compactor, target: compactor, roles: [compactor], name: {{ $name }}-compactor}
+- {key: ruler, target: ruler, roles: [ruler], name: {{ $name }}-ruler}
 {{- else }}
 - key: singleBinary
   target: all
   roles: [distributor, ingester, query-frontend, querier, compactor, ruler]
   name: {{ $name }}
   stateful: true
-  service: {{ include "skald.hasGateway" . | empty | not }}
 {{- end }}
 {{- end -}}
 
@@ -148,7 +165,7 @@ update in which each ingester keeps its volume and its ring tokens.
 
 {{/* The values keys of the workloads that depend on deploymentMode. */}}
 {{- define "skald.workloadKeys" -}}
-[singleBinary, ingester, distributor, querier, queryFrontend, compactor, ruler, gateway]
+[singleBinary, ingester, distributor, querier, queryFrontend, compactor, ruler]
 {{- end -}}
 
 {{/* Those of skald.workloadKeys that are deployed. */}}
@@ -156,14 +173,6 @@ update in which each ingester keeps its volume and its ring tokens.
 {{- range include "skald.components" . | fromYamlArray }}
 - {{ .key }}
 {{- end }}
-{{- if include "skald.hasGateway" . }}
-- gateway
-{{- end }}
-{{- end -}}
-
-{{/* Renders the name of the Service through which the gateway reaches a role. Arguments: root context, role. */}}
-{{- define "skald.upstream" -}}
-{{ include "skald.name" (first .) }}-{{ (include "skald.componentWithRole" . | fromYaml).target }}
 {{- end -}}
 
 {{/* The groups of alerts on logs, as YAML, by the name suffix of their PrometheusRule. */}}

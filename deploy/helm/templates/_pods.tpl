@@ -87,7 +87,7 @@ Arguments: root context, workload values, key in files/probes.yaml.
 {{- $root := first . -}}
 {{- $values := index . 1 -}}
 {{- $probes := get ($root.Files.Get "files/probes.yaml" | fromYaml) (last .) | default dict -}}
-{{- $servesApi := has (last .) (list "server" "gateway") -}}
+{{- $servesApi := eq (last .) "server" -}}
 {{- $fields := dict "resources" $values.resources "securityContext" (deepCopy ($values.containerSecurityContext | default dict)) -}}
 {{- include "skald.removeNulls" $fields.securityContext -}}
 
@@ -225,4 +225,27 @@ spec:
 {{- /* A sidecar would keep the pod from completing. */ -}}
 {{- $_ := set $values "podAnnotations" (dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled") -}}
 {{- mergeOverwrite $values (dict "podLabels" (dict "sidecar.istio.io/inject" "false")) .Values.jobs | toYaml -}}
+{{- end -}}
+
+{{/*
+Renders a Job. Its name ends with a hash of its pod, because that is immutable. The last line belongs to its spec.
+Arguments: root context, name, values from skald.jobValues, the container, further fields of the pod.
+*/}}
+{{- define "skald.job" -}}
+{{- $root := first . -}}
+{{- $name := index . 1 -}}
+{{- $values := index . 2 -}}
+{{- $labels := dict "app" $name -}}
+{{- $container := include "skald.containerFields" (list $root $values "") | fromYaml | merge (index . 3) -}}
+{{- $fields := merge (dict "restartPolicy" "OnFailure" "terminationGracePeriodSeconds" 1 "containers" (list $container)) (last .) -}}
+{{- $pod := dict
+  "metadata" (include "skald.podMetadata" (list $root $values $labels dict) | fromYaml)
+  "spec" (include "skald.podFields" (list $root $values $name $fields) | fromYaml) | toYaml -}}
+apiVersion: batch/v1
+kind: Job
+{{ include "skald.metadata" (list $root (printf "%s-%s" $name (sha256sum $pod | trunc 8)) (dict "labels" $labels)) }}
+spec:
+  template:
+    {{- nindent 4 $pod }}
+  backoffLimit: 20
 {{- end -}}

@@ -55,8 +55,8 @@ s3:
 - name: AWS_SECRET_ACCESS_KEY
   valueFrom:
     secretKeyRef:
-      name: {{ include "skald.name" . }}-object-store
-      key: token
+      name: {{ include "skald.name" . }}-keys
+      key: object-store
 {{- end -}}
 {{- end -}}
 

@@ -59,6 +59,8 @@ this upgrade renames {{ $member }} to {{ $name }}, which would orphan its volume
       {{- $_ := regexReplaceAll "^(0[a-z]*)+$" (toString .) "unlimited" | set $settings $setting -}}
     {{- end -}}
   {{- end -}}
+  {{- /* The override of the only tenant is the general setting. */ -}}
+  {{- with and (not $isMultiTenant) (get $settings (print "retention of " $config.no_auth_tenant)) }}{{ $_ := set $settings "retention" . }}{{ end -}}
 {{- end -}}
 {{- toYaml $settings -}}
 {{- end -}}

@@ -112,16 +112,23 @@ Arguments: a workload's resources, their defaults.
 {{- $defaults := .Files.Get "files/generated/values.yaml" | fromYaml -}}
 {{- $active := include "skald.activeKeys" . | fromYamlArray -}}
 {{- range $key := include "skald.workloadKeys" . | fromYamlArray -}}
-  {{- /* These also apply without the workload's pods. */ -}}
-  {{- $exempt := get (dict "ruler" (list "directories") "gateway" (list "service" "ingress" "route")) $key | default list -}}
+  {{- /* This also applies without the workload's pods. */ -}}
+  {{- $exempt := eq $key "ruler" | ternary (list "directories") list -}}
   {{- range $field, $value := has $key $active | ternary dict (get $.Values $key) -}}
     {{- if and $value (not (has $field $exempt)) (ne (toJson $value) (dig $key $field "" $defaults | toJson)) }}
-{{ $key }}.{{ $field }}: {{ $key }} does not run in deploymentMode {{ $.Values.deploymentMode }}{{ if eq $key "gateway" }} without gateway.enabled{{ end }}
+{{ $key }}.{{ $field }}: {{ $key }} does not run in deploymentMode {{ $.Values.deploymentMode }}
     {{- end -}}
   {{- end -}}
 {{- end -}}
 
-{{- $features := list "ingress" "gateway.ingress" "objectStore" "promtail" "monitoring.serviceMonitor" "monitoring.dashboards"
+{{- if and .Values.monitoring.alerts.enabled (not (include "skald.hasRuleCrd" .)) }}
+monitoring.alerts: the cluster lacks the PrometheusRule CRD. Give deploy/prometheus/skald.yaml to your Prometheus
+{{- end -}}
+{{- if and .Values.monitoring.rules.enabled (not (include "skald.ruleDelivery" .)) }}
+monitoring.rules: the cluster lacks the PrometheusRule CRD. Load deploy/rules with `skald rules sync`
+{{- end -}}
+
+{{- $features := list "ingress" "objectStore" "promtail" "monitoring.serviceMonitor" "monitoring.dashboards"
   "monitoring.datasource" "monitoring.rules" "monitoring.alerts" "monitoring.stack" -}}
 {{- range $active }}{{ $features = append $features (print . ".autoscaling") }}{{ end -}}
 {{- range $path := $features -}}

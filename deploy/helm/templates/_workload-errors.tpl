@@ -1,7 +1,7 @@
 {{/* Checks the rendered workloads for what Kubernetes would reject. Each template renders one error per line. */}}
 
 {{- define "skald.workloadErrors" -}}
-{{- range list "server" "gateway" "collector" "object-store" "monitoring-stack" -}}
+{{- range list "server" "collector" "object-store" "monitoring-stack" -}}
   {{- range include (printf "%s/%s.yaml" $.Template.BasePath .) $ | splitList "\n---" -}}
     {{- if regexMatch "(?m)^apiVersion: apps/v1$" . -}}
       {{- $workload := fromYaml . -}}

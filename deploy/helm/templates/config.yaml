@@ -35,17 +35,3 @@ stringData:
   users.yaml: |
     {{- nindent 4 . }}
 {{- end }}
-{{- if and (include "skald.hasBucket" .) (not .Values.gossip.existingSecret) }}
----
-# The gossip key is the token of a ServiceAccount without permissions. Kubernetes generates it once, so the key stays
-# secret and stable even if these manifests are pre-rendered and committed.
-apiVersion: v1
-kind: ServiceAccount
-{{ include "skald.metadata" (list . (print $name "-gossip")) }}
-automountServiceAccountToken: false
----
-apiVersion: v1
-kind: Secret
-type: kubernetes.io/service-account-token
-{{ include "skald.metadata" (list . (print $name "-gossip") (dict "annotations" (dict "kubernetes.io/service-account.name" (print $name "-gossip")))) }}
-{{- end }}

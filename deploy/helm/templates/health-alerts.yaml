@@ -1,5 +1,5 @@
 {{- include "skald.prepare" . }}
-{{- if .Values.monitoring.alerts.enabled }}
+{{- if and .Values.monitoring.alerts.enabled (include "skald.hasRuleCrd" .) }}
 # PromQL rules, evaluated by Prometheus.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -6,13 +6,12 @@
 {{- $_ := set $annotations "nginx.ingress.kubernetes.io/proxy-buffer-size" "32k" }}
 {{- $_ := set $annotations "nginx.ingress.kubernetes.io/proxy-busy-buffers-size" "64k" }}
 {{- end }}
-{{- range $service, $values := dict $name .Values (print $name "-gateway") .Values.gateway }}
-{{- $ingress := $values.ingress }}
+{{- $ingress := .Values.ingress }}
 {{- if ($ingress).enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-{{ include "skald.metadata" (list $ $service $ingress (dict "annotations" $annotations)) }}
+{{ include "skald.metadata" (list $ $name $ingress (dict "annotations" $annotations)) }}
 spec:
   {{- with $ingress.ingressClassName }}
   ingressClassName: {{ . }}
@@ -32,23 +31,22 @@ spec:
             pathType: {{ .pathType | default "Prefix" }}
             backend:
               service:
-                name: {{ $service }}
+                name: {{ $name }}
                 port:
                   name: http
           {{- end }}
     {{- end }}
 {{- end }}
-{{- range $suffix, $route := $values.route }}
+{{- range $suffix, $route := .Values.route }}
 {{- if $route.enabled }}
-{{- $backend := dict "name" $service "port" ($values.service.port | default 3100) }}
+{{- $backend := dict "name" $name "port" 3100 }}
 ---
 apiVersion: {{ $route.apiVersion | default "gateway.networking.k8s.io/v1" }}
 kind: HTTPRoute
-{{ include "skald.metadata" (list $ (printf "%s-%s" $service $suffix) $route) }}
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name $suffix) $route) }}
 spec:
   {{- $rule := set (pick $route "matches" "filters" "timeouts") "backendRefs" (list $backend) }}
   {{- $spec := set (pick $route "parentRefs" "hostnames") "rules" (append ($route.additionalRules | default list) $rule) }}
   {{- tpl (toYaml $spec) $ | nindent 2 }}
-{{- end }}
 {{- end }}
 {{- end }}

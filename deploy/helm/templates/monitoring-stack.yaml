@@ -66,6 +66,8 @@ data:
             target_label: job
           - source_labels: [__meta_kubernetes_pod_name]
             target_label: instance
+          - source_labels: [__meta_kubernetes_pod_node_name]
+            target_label: node
 ---
 {{- $values := .Values.monitoring.stack.grafana }}
 {{- $labels := dict "app" "grafana" }}
@@ -91,6 +93,8 @@ spec:
           env:
             - name: GF_ANALYTICS_REPORTING_ENABLED
               value: "false"
+            - name: GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH
+              value: /etc/grafana/provisioning/dashboards/platform.json
             # A failed update of the bundled Loki plugin removes the data source: https://github.com/grafana/grafana/issues/132528
             - name: GF_PLUGINS_PREINSTALL_AUTO_UPDATE
               value: "false"

@@ -35,7 +35,7 @@ kind: {{ ternary "Secret" "ConfigMap" $isSecret }}
     datasources:
       {{- include "skald.datasource" . | nindent 6 }}
 {{- end }}
-{{- if and $values.rules.enabled (not $values.rules.useApi) }}
+{{- if eq (include "skald.ruleDelivery" .) "crd" }}
 {{- range $suffix, $spec := include "skald.logAlerts" . | fromYaml }}
 ---
 # LogQL rules, evaluated by Skald.
@@ -76,7 +76,10 @@ spec:
       {{- toYaml $labels | nindent 6 }}
   podMetricsEndpoints:
     - port: http
-      {{- include "skald.fields" (list 6 $values.serviceMonitor "interval" "scrapeTimeout" "relabelings" "metricRelabelings") }}
+      {{- include "skald.fields" (list 6 $values.serviceMonitor "interval" "scrapeTimeout" "metricRelabelings") }}
+      relabelings:
+        - {action: replace, sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: node}
+        {{- include "skald.items" (list 8 $values.serviceMonitor.relabelings) }}
       {{- if and $.Values.auth.metricsSecret (eq $monitor $name) }}
       authorization:
         credentials: {name: {{ $.Values.auth.metricsSecret }}, key: token}

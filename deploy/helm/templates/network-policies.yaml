@@ -2,8 +2,7 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $name := include "skald.name" . }}
 {{- $monitoring := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .Values.monitoring.namespace)) }}
-# Only cluster members may reach the gRPC and gossip ports. Only the gateway, Prometheus and Grafana may reach a
-# member's HTTP and OTLP ports.
+# Only cluster members may reach the gRPC and gossip ports. Prometheus may reach the HTTP port of every member.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 {{ include "skald.metadata" (list . (print $name "-members")) }}
@@ -22,18 +21,11 @@ spec:
         - port: 7946
           protocol: UDP
     - from:
-        - podSelector:
-            matchLabels:
-              skald/entrypoint: {{ $name }}
         {{- list $monitoring | toYaml | nindent 8 }}
       ports:
         - port: http
-        - port: otlp-grpc
 {{- $exposed := dict "clients" (dict "skald/entrypoint" $name) }}
-{{- /* Grafana may use the query frontend directly, unless that would bypass the gateway's basic auth. */}}
-{{- if and (include "skald.isDistributed" .) (not .Values.gateway.basicAuth.enabled) }}
-{{- $_ := set $exposed "query-frontend" (dict "app" (include "skald.componentWithRole" (list . "query-frontend") | fromYaml).name) }}
-{{- end }}
+{{- if include "skald.isDistributed" . }}{{ $_ := set $exposed "distributor" (dict "app" (print $name "-distributor")) }}{{ end }}
 {{- range $suffix, $labels := $exposed }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -2,19 +2,6 @@
 {{- if .Values.objectStore.enabled }}
 {{- $values := .Values.objectStore }}
 {{- $name := printf "%s-object-store" (include "skald.name" .) }}
-{{- if not $values.secretAccessKey }}
-# Like the gossip key, the secret key is the token of a ServiceAccount without permissions, which Kubernetes generates.
-apiVersion: v1
-kind: ServiceAccount
-{{ include "skald.metadata" (list . $name) }}
-automountServiceAccountToken: false
----
-apiVersion: v1
-kind: Secret
-type: kubernetes.io/service-account-token
-{{ include "skald.metadata" (list . $name (dict "annotations" (dict "kubernetes.io/service-account.name" $name))) }}
----
-{{- end }}
 apiVersion: v1
 kind: ConfigMap
 {{ include "skald.metadata" (list . $name) }}
@@ -59,12 +46,14 @@ spec:
             - name: config
               mountPath: /etc/object-store
               readOnly: true
-            # For Unix sockets.
+            - name: socket
+              mountPath: /run/object-store
+            # For other Unix sockets.
             - name: temporary
               mountPath: /tmp
             {{- include "skald.items" (list 12 $values.extraVolumeMounts) }}
         - name: s3
-          {{- $proxy := merge (pick .Values.gateway "image") (pick $values "containerSecurityContext") $values.proxy }}
+          {{- $proxy := merge (pick $values "containerSecurityContext") $values.proxy }}
           {{- include "skald.containerFields" (list . $proxy "object-store-proxy") | nindent 10 }}
           command: ["nginx", "-c", "/etc/object-store/nginx.conf", "-g", "daemon off;"]
           ports:
@@ -74,6 +63,8 @@ spec:
             - name: config
               mountPath: /etc/object-store
               readOnly: true
+            - name: socket
+              mountPath: /run/object-store
             - name: proxy-temporary
               mountPath: /tmp
         {{- include "skald.addedContainers" (list 8 $values "extraContainers") }}
@@ -81,6 +72,8 @@ spec:
         - name: config
           configMap:
             name: {{ $name }}
+        - name: socket
+          emptyDir: {}
         - name: temporary
           emptyDir: {}
         - name: proxy-temporary

@@ -1,5 +1,5 @@
 {{- include "skald.prepare" . }}
-{{- if and .Values.monitoring.rules.enabled .Values.monitoring.rules.useApi }}
+{{- if eq (include "skald.ruleDelivery" .) "api" }}
 {{- $name := printf "%s-rules" (include "skald.name" .) }}
 {{- $values := include "skald.jobValues" . | fromYaml }}
 {{- $files := include "skald.logAlerts" . | fromYaml }}
@@ -14,37 +14,14 @@ data:
     {{- toYaml $spec | nindent 4 }}
   {{- end }}
 ---
-apiVersion: batch/v1
-kind: Job
-{{ include "skald.metadata" (list . $name) }}
-spec:
-  # A Job is immutable, so it must be gone before the next version is applied.
+{{- /* The retries wait for Skald to start. */}}
+{{- $arguments := list "rules" "sync" (print "--addr=" (include "skald.url" .)) "--keep-others" "--retries=1000" }}
+{{- range $suffix, $_ := $files }}{{ $arguments = printf "/etc/skald/rules/%s.yaml" $suffix | append $arguments }}{{ end }}
+{{- $container := dict "name" "sync" "args" $arguments "volumeMounts" (list (dict "name" "rules" "mountPath" "/etc/skald/rules" "readOnly" true)) }}
+{{- $_ := set $values.podAnnotations "checksum/rules" (toJson $files | sha256sum) }}
+{{ include "skald.job" (list . $name $values $container (dict "volumes" (list (dict "name" "rules" "configMap" (dict "name" $name))))) }}
+{{- if .Values.monitoring.rules.useApi }}
+  # deploy/apply.sh replaces the image, which is immutable, so the Job must be gone before the next version is applied.
   ttlSecondsAfterFinished: 0
-  backoffLimit: 20
-  template:
-    metadata:
-      {{- include "skald.podMetadata" (list . $values (dict "app" $name) dict) | nindent 6 }}
-    spec:
-      {{- include "skald.podFields" (list . $values $name (dict "restartPolicy" "OnFailure" "terminationGracePeriodSeconds" 1)) | nindent 6 }}
-      containers:
-        - name: sync
-          {{- include "skald.containerFields" (list . $values "") | nindent 10 }}
-          args:
-            - rules
-            - sync
-            - --addr={{ include "skald.url" . }}
-            - --keep-others
-            # Waits for Skald to start.
-            - --retries=1000
-            {{- range $suffix, $_ := $files }}
-            - /etc/skald/rules/{{ $suffix }}.yaml
-            {{- end }}
-          volumeMounts:
-            - name: rules
-              mountPath: /etc/skald/rules
-              readOnly: true
-      volumes:
-        - name: rules
-          configMap:
-            name: {{ $name }}
+{{- end }}
 {{- end }}

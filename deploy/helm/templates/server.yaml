@@ -33,7 +33,7 @@ spec:
   {{- end }}
   template:
     metadata:
-      {{- if not (include "skald.hasGateway" $) }}{{ $_ := set $labels "skald/entrypoint" $name }}{{ end }}
+      {{- if has "query-frontend" .roles }}{{ $_ := set $labels "skald/entrypoint" $name }}{{ end }}
       {{- $annotations := dict
         "checksum/config" (include "skald.config" $ | sha256sum)
         "checksum/secrets" (print $credentials (include "skald.secretsChecksum" (list $ $values $.Values.gossip.existingSecret $.Values.auth.oidc.existingSecret $.Values.auth.oidc.existingCaSecret)) | sha256sum)
@@ -85,7 +85,7 @@ spec:
           ports:
             - name: http
               containerPort: 3100
-            {{- if has "distributor" .roles }}
+            {{- if or (has "distributor" .roles) (has "query-frontend" .roles) }}
             - name: otlp-grpc
               containerPort: 4317
             {{- end }}
@@ -96,7 +96,7 @@ spec:
               protocol: UDP
           {{- $secrets := dict }}
           {{- if include "skald.hasBucket" $ }}
-          {{- $generated := dict "secretName" (print $name "-gossip") "items" (list (dict "key" "token" "path" "key")) }}
+          {{- $generated := dict "secretName" (print $name "-keys") "items" (list (dict "key" "gossip" "path" "key")) }}
           {{- $_ := set $secrets "gossip" (empty $.Values.gossip.existingSecret | ternary $generated (dict "secretName" $.Values.gossip.existingSecret)) }}
           {{- end }}
           {{- if include "skald.hasAuthFile" $ }}

@@ -1,6 +1,7 @@
 {{- include "skald.prepare" . -}}
 {{- $name := include "skald.name" . }}
-# The client-facing Service. Its selector is the same in every layout, so old pods serve until new ones are ready.
+# The client-facing Service, which leads to the query frontends. Its selector is the same in every layout, so old pods
+# serve until new ones are ready.
 apiVersion: v1
 kind: Service
 {{ include "skald.metadata" (list . $name (dict "labels" (dict "app" $name)) .Values.service) }}
@@ -17,19 +18,17 @@ spec:
       port: 4317
       targetPort: otlp-grpc
 ---
-# For clients configured by Grafana's charts, which use http://loki-gateway.
+# Another name for it, because Grafana's charts configure their clients with http://loki-gateway.
 apiVersion: v1
 kind: Service
-{{ include "skald.metadata" (list . (print $name "-gateway") .Values.gateway.service) }}
+{{ include "skald.metadata" (list . (print $name "-gateway")) }}
 spec:
-  {{- include "skald.serviceFields" .Values.gateway.service }}
   selector:
     skald/entrypoint: {{ $name }}
   ports:
     - name: http
-      port: {{ .Values.gateway.service.port }}
+      port: 80
       targetPort: http
-      {{- include "skald.fields" (list 6 .Values.gateway.service "nodePort") }}
 ---
 # Members join the cluster through the ingesters, even before the ingesters are ready.
 apiVersion: v1
@@ -64,10 +63,8 @@ spec:
       port: 3100
       targetPort: http
       {{- include "skald.fields" (list 6 $service "nodePort") }}
-    {{- if has "distributor" .roles }}
     - name: otlp-grpc
       port: 4317
       targetPort: otlp-grpc
-    {{- end }}
 {{- end }}
 {{- end }}

@@ -54,29 +54,6 @@
 {{- end -}}
 
 {{- /* Protection that is configured but disabled. */ -}}
-{{- if and (not $values.gateway.basicAuth.enabled) (values $values.gateway.basicAuth | compact) -}}
-{{- $errors = append $errors "gateway.basicAuth is configured, but gateway.basicAuth.enabled is false: enable it, or remove its credentials" -}}
-{{- end -}}
-{{- if not (dig "enabled" true $values.gateway) -}}
-{{- if $values.gateway.basicAuth.enabled -}}
-{{- $errors = append $errors "gateway.enabled is false, but gateway.basicAuth requires the gateway" -}}
-{{- else if $distributed -}}
-{{- $errors = append $errors "gateway.enabled is false, but deploymentMode Distributed requires the gateway" -}}
-{{- end -}}
-{{- range $key, $default := pick $defaults.gateway "service" "ingress" "route" -}}
-{{- if ne (get $values.gateway $key | default $default | toJson) (toJson $default) -}}
-{{- $errors = printf "gateway.enabled is false, but gateway.%s would expose Skald: remove it, or use the top-level %s" $key $key | append $errors -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- range $kind, $probe := pick $values.gateway "startupProbe" "readinessProbe" "livenessProbe" -}}
-{{- if and $values.gateway.basicAuth.enabled (eq (dig "httpGet" "path" "" $probe) "/") (not $probe.httpGet.httpHeaders) -}}
-{{- $errors = printf "gateway.%s requests /, which gateway.basicAuth closes: use the path /ready" $kind | append $errors -}}
-{{- end -}}
-{{- end -}}
-{{- if and (values ($values.gateway.nginxConfig | default dict) | compact) (not (include "skald.hasGateway" .)) -}}
-{{- $errors = append $errors "gateway.nginxConfig requires the gateway: set gateway.enabled" -}}
-{{- end -}}
 {{- if and $values.networkPolicy.clients (not $values.networkPolicy.enabled) -}}
 {{- $errors = append $errors "networkPolicy.clients is set, but networkPolicy.enabled is false" -}}
 {{- end -}}
@@ -145,29 +122,23 @@
 {{- if and (dig "zoneAwareReplication" "enabled" false $stateful) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) -}}
 {{- $errors = append $errors "ingester.zoneAwareReplication requires Kubernetes 1.35 or later, which labels pods with their zone" -}}
 {{- end -}}
-{{- range $prefix, $section := dict "" $values "gateway." $values.gateway -}}
-{{- if and $section.service.nodePort (eq $section.service.type "ClusterIP") -}}
-{{- $errors = printf "%sservice.nodePort requires the type NodePort or LoadBalancer" $prefix | append $errors -}}
+{{- if and $values.service.nodePort (eq $values.service.type "ClusterIP") -}}
+{{- $errors = append $errors "service.nodePort requires the type NodePort or LoadBalancer" -}}
 {{- end -}}
-{{- if and ($section.ingress).enabled (not $section.ingress.hosts) }}{{ $errors = printf "%singress.hosts is empty" $prefix | append $errors }}{{ end -}}
-{{- end -}}
+{{- if and $values.ingress.enabled (not $values.ingress.hosts) }}{{ $errors = append $errors "ingress.hosts is empty" }}{{ end -}}
 
 {{- /* Credentials. The collector cannot push without them. */ -}}
-{{- $basicAuth := $values.gateway.basicAuth -}}
 {{- $hasAuthFile := or (include "skald.hasAuthFile" .) (dig "auth" "file" "" $config) -}}
 {{- $hasOidc := dig "auth" "oidc" "issuer" "" $config -}}
 {{- $hasAuth := or $hasAuthFile $hasOidc -}}
 {{- $datasource := $values.monitoring.datasource -}}
 {{- $client := include "skald.clientAuth" . | fromYaml -}}
 {{- $usesDefaultClient := and $values.promtail.enabled (not $values.promtail.config.clients) -}}
-{{- if and $values.monitoring.rules.useApi (or $basicAuth.enabled $hasAuth $config.auth_enabled $values.tls.existingSecret $values.networkPolicy.clients $values.ruler.directories) -}}
+{{- if and $values.monitoring.rules.useApi (not (include "skald.hasOpenRulerApi" .)) -}}
 {{- $errors = append $errors "monitoring.rules.useApi requires an open, writable ruler API with one tenant: remove it to get PrometheusRule objects" -}}
 {{- end -}}
-{{- if and $basicAuth.enabled $hasAuth -}}
-{{- $errors = append $errors "gateway.basicAuth and auth both use the Authorization header: choose one" -}}
-{{- end -}}
-{{- if and $basicAuth.enabled (eq (empty $basicAuth.existingSecret) (empty $basicAuth.username)) -}}
-{{- $errors = append $errors "gateway.basicAuth requires either username and password, or existingSecret" -}}
+{{- if and (include "skald.generatedKeys" .) (not $values.rbac.create) -}}
+{{- $errors = append $errors "generating keys needs a Role: without rbac.create, set gossip.existingSecret, and objectStore.secretAccessKey for the bundled store" -}}
 {{- end -}}
 {{- if and $values.auth.existingSecret (include "skald.authFile" .) -}}
 {{- $errors = append $errors "auth.existingSecret cannot be combined with auth.users, auth.tokens or auth.groups" -}}
@@ -191,16 +162,14 @@
 {{- range $key, $value := dict "auth.groups" $values.auth.groups "monitoring.datasource.oauthPassThru" $datasource.oauthPassThru -}}
 {{- if and $value (not $hasOidc) }}{{ $errors = printf "%s has no effect without auth.oidc" $key | append $errors }}{{ end -}}
 {{- end -}}
-{{- if or $basicAuth.enabled $hasAuth -}}
+{{- if $hasAuth -}}
 {{- if and (not $client) (or $usesDefaultClient (and $datasource.enabled (not $datasource.oauthPassThru))) -}}
 {{- $errors = append $errors "the collector and the Grafana data source require credentials: set clientAuth" -}}
 {{- else if and $client (eq (empty $client.password) (empty $client.existingSecret)) -}}
 {{- $errors = printf "user %s requires either a password or an existingSecret" $client.username | append $errors -}}
-{{- else if and $basicAuth.username (ne (pick $basicAuth "username" "password" | toJson) (pick $client "username" "password" | toJson)) -}}
-{{- $errors = append $errors "clientAuth does not match the only user of gateway.basicAuth: remove clientAuth" -}}
 {{- end -}}
 {{- else if ne (toJson $values.clientAuth) (toJson $defaults.clientAuth) -}}
-{{- $errors = append $errors "clientAuth has no effect without auth or gateway.basicAuth" -}}
+{{- $errors = append $errors "clientAuth has no effect without auth" -}}
 {{- end -}}
 {{- if and $usesDefaultClient $client (or (include "skald.authFile" .) (and $hasOidc (not $hasAuthFile))) -}}
 {{- $canWrite := false -}}
@@ -218,7 +187,7 @@
 {{- if and $config.auth_enabled (contains (printf "//%s" $name) .url) (not .tenant_id) (not (dig "headers" "X-Scope-OrgID" "" .)) -}}
 {{- $errors = append $errors "auth_enabled is true, but an entry in promtail.config.clients has no tenant_id" -}}
 {{- end -}}
-{{- if and (or $basicAuth.enabled $hasAuth) (contains (printf "//%s" $name) .url) (not (or .basic_auth .authorization .bearer_token .bearer_token_file (dig "headers" "Authorization" "" .))) -}}
+{{- if and $hasAuth (contains (printf "//%s" $name) .url) (not (or .basic_auth .authorization .bearer_token .bearer_token_file (dig "headers" "Authorization" "" .))) -}}
 {{- $errors = append $errors "authentication is enabled, but an entry in promtail.config.clients has no basic_auth" -}}
 {{- end -}}
 {{- end -}}

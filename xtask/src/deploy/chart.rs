@@ -26,6 +26,10 @@ metadata:
 
 /// `kubectl apply` fails on a custom resource whose CRD is missing, even if the same file defines it.
 const WITHOUT_CRDS: &str = "--set=monitoring.rules.useApi=true,monitoring.alerts.enabled=false";
+/// The usual recipe for a change of retention restarts only the StatefulSet. The other workloads reload overrides.
+const RELOADED_RETENTION: &str =
+    "--set=loki.limits_config.retention_period=null,loki.runtimeConfig.overrides.fake.retention_period=720h";
+const WITH_RULE_CRD: &str = "--api-versions=monitoring.coreos.com/v1/PrometheusRule";
 /// The only generated file with a custom resource.
 const HEALTH_ALERTS: &str = "deploy/kubernetes/health-alerts.yaml";
 
@@ -43,7 +47,7 @@ const GENERATED: [(&str, &[&str], &str); 5] = [
     ),
     (
         "deploy/kubernetes/microservices.yaml",
-        &["--values=deploy/helm/microservices.yaml", WITHOUT_CRDS],
+        &["--values=deploy/helm/microservices.yaml", WITHOUT_CRDS, RELOADED_RETENTION],
         LOGGING_NAMESPACE,
     ),
     (
@@ -51,7 +55,7 @@ const GENERATED: [(&str, &[&str], &str); 5] = [
         &["--set=monitoring.stack.enabled=true", "--show-only=templates/monitoring-stack.yaml"],
         "",
     ),
-    (HEALTH_ALERTS, &["--show-only=templates/health-alerts.yaml"], ""),
+    (HEALTH_ALERTS, &["--show-only=templates/health-alerts.yaml", WITH_RULE_CRD], ""),
 ];
 
 /// A test case: chart values and the expected rendering or error.

@@ -48,7 +48,8 @@ fn check_service(report: &mut Report, name: String, service: &Value) -> Result<(
         report.findings.push(finding);
     }
 
-    if service["image"] == "skald" && service["command"][0] != "rules" {
+    let is_client = service["command"][0] == "rules" || service["command"][0] == "demo";
+    if service["image"] == "skald" && !is_client {
         report.processes.push(parse_process(name, service)?);
     }
     Ok(())

@@ -2,7 +2,7 @@
 # docs/kubernetes.md describes the layouts. The default is one pod with 7 days of retention on a persistent volume.
 
 # Monolithic: each pod runs all components.
-# Distributed: one workload per component, behind a gateway.
+# Distributed: one workload per component. Clients connect to the query frontend.
 deploymentMode: Monolithic
 
 # Prefix of all object names. Defaults to the release name.
@@ -27,7 +27,7 @@ global:
   extraEnvFrom: []
   extraVolumes: []
   extraVolumeMounts: []
-  # Also applies to the gateway, the collector and the object store.
+  # Also applies to the collector and the object store.
   priorityClassName: ""
   # Replaces the registry of every image.
   imageRegistry: ""
@@ -116,8 +116,7 @@ auth:
     # A Secret with the key `ca.crt`, if the provider's certificate is from a private CA.
     existingCaSecret: ""
 
-# Credentials for the collector and the Grafana data source, if `auth` or gateway.basicAuth is set. Defaults to the
-# gateway.basicAuth credentials.
+# Credentials for the collector and the Grafana data source, if `auth` is set.
 clientAuth:
   username: ""
   password: ""
@@ -130,8 +129,16 @@ tls:
   existingSecret: ""
 
 gossip:
-  # A Secret with the gossip signing key under the key `key`. If unset, Kubernetes generates a signing key.
+  # A Secret with the gossip signing key under the key `key`. If unset, a random key is generated.
   existingSecret: ""
+
+# The Job that generates the keys of gossip and of the bundled object store, unless you provide them. It needs sh and curl.
+keyGenerator:
+  image:
+    registry: docker.io
+    repository: curlimages/curl
+    tag: 8.16.0
+    pullPolicy: IfNotPresent
 
 serviceAccount:
   create: true
@@ -152,7 +159,7 @@ service:
   annotations: {}
   # nodePort: 30508
 
-ingress: &ingress
+ingress:
   enabled: false
   ingressClassName: ""
   annotations: {}
@@ -243,44 +250,6 @@ jobs:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 256Mi}
 
-# An nginx gateway that routes each path to its component. In Monolithic mode, it runs only if `enabled` is true or
-# basicAuth is enabled.
-gateway:
-  replicas: 2
-  image:
-    registry: docker.io
-    repository: nginxinc/nginx-unprivileged
-    tag: 1.28-alpine
-    pullPolicy: IfNotPresent
-  resources:
-    requests: {cpu: 50m, memory: 64Mi}
-    limits: {memory: 256Mi}
-  autoscaling: *autoscaling
-  podSecurityContext:
-    runAsNonRoot: true
-    runAsUser: 101
-    runAsGroup: 101
-    fsGroup: 101
-    fsGroupChangePolicy: OnRootMismatch
-    seccompProfile: {type: RuntimeDefault}
-  containerSecurityContext: *containerSecurityContext
-  # The Service RELEASE-gateway exists in every mode, with or without gateway pods.
-  service:
-    type: ClusterIP
-    port: 80
-  ingress: *ingress
-  route: {}
-  nginxConfig:
-    httpSnippet: ""
-    serverSnippet: ""
-  # Without networkPolicy.enabled, other pods can bypass the gateway and its password.
-  basicAuth:
-    enabled: false
-    username: ""
-    password: ""
-    # A Secret with the key `.htpasswd`.
-    existingSecret: ""
-
 # Bundled SeaweedFS. It is for evaluation: one pod stores the only copy of all logs on one volume.
 # For production, set loki.storage.
 objectStore:
@@ -305,8 +274,13 @@ objectStore:
     fsGroupChangePolicy: OnRootMismatch
     seccompProfile: {type: RuntimeDefault}
   containerSecurityContext: *containerSecurityContext
-  # The container that exposes the S3 port. It runs gateway.image.
+  # The container that exposes the S3 port.
   proxy:
+    image:
+      registry: docker.io
+      repository: nginxinc/nginx-unprivileged
+      tag: 1.28-alpine
+      pullPolicy: IfNotPresent
     resources:
       requests: {cpu: 10m, memory: 16Mi}
       limits: {memory: 128Mi}
@@ -333,10 +307,11 @@ monitoring:
   # PrometheusRules with LogQL alerts on the ML platform's logs, evaluated by Skald.
   rules:
     enabled: true
-    # Stores the rules through the ruler API, with a Job. The kubectl manifests use this, because they cannot rely on a CRD.
+    # Stores the rules through the ruler API, with a Job. That is also done if the cluster lacks the CRD and the API is open.
     useApi: false
     labels: {}
   # A PrometheusRule with Skald's health alerts, evaluated by Prometheus. `labels` must match Prometheus's ruleSelector.
+  # It is left out if the cluster lacks the Prometheus Operator's CRD.
   alerts:
     enabled: true
     labels: {}

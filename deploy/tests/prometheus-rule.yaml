@@ -1,5 +1,4 @@
-# The CRD from which Skald loads alerting rules. Helm and deploy/apply.sh create it only if it is missing, so the
-# definition installed by the Prometheus Operator is never overwritten.
+# Stands in for the Prometheus Operator's CRD in test clusters.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
