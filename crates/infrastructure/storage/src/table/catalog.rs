@@ -69,6 +69,8 @@ pub struct Catalog {
     pub(super) standalone: Option<DeleteListCodec>,
     /// True while a standalone process detects another process on the same store.
     is_shared: AtomicBool,
+    /// When `is_shared` was last cleared. A snapshot from before then may lack the other process's last commit.
+    shared_until: parking_lot::Mutex<Option<Instant>>,
     /// See [`Self::note_announcement`].
     announced_at: parking_lot::Mutex<Option<Instant>>,
     /// Tenants for which this process has already attempted an automatic repair.
@@ -105,6 +107,7 @@ impl Catalog {
             upload_failures: LogThrottle::default(),
             standalone: None,
             is_shared: AtomicBool::new(false),
+            shared_until: Default::default(),
             announced_at: Default::default(),
             repaired: Default::default(),
             tables,
@@ -121,9 +124,12 @@ impl Catalog {
     }
 
     /// Tells a standalone catalog whether another process has been detected on the same store. While that is
-    /// the case, every query refreshes its snapshot instead of trusting the cached one.
+    /// the case, every query refreshes its snapshot instead of trusting the cached one. So does the next query of each tenant.
     pub fn set_shared(&self, is_shared: bool) {
-        self.is_shared.store(is_shared, Ordering::Relaxed);
+        let mut shared_until = self.shared_until.lock();
+        if self.is_shared.swap(is_shared, Ordering::Relaxed) {
+            *shared_until = Some(Instant::now());
+        }
     }
 
     /// Tells a standalone catalog that a command may have committed. It trusts what it reads from now on until the next call.
@@ -201,9 +207,10 @@ impl Catalog {
         }
         let table = self.table(tenant);
         let quiet_time = self.announced_at.lock().map(|at| at.elapsed()).unwrap_or_default();
-        match table.validated_within(STANDALONE_MAX_STALENESS.max(quiet_time)) {
+        let time_alone = self.shared_until.lock().map_or(Duration::MAX, |at| at.elapsed());
+        match table.validated_within(STANDALONE_MAX_STALENESS.max(quiet_time).min(time_alone)) {
             Some(state) => Ok(table.view(state)),
-            None => self.view_with_max_staleness(tenant, STANDALONE_MAX_STALENESS).await,
+            None => self.view_with_max_staleness(tenant, STANDALONE_MAX_STALENESS.min(time_alone)).await,
         }
     }
 

@@ -141,6 +141,8 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
     let presence = Presence::new(store, &identity, instance.lineage.current(), predecessors)
         .with_max_rest(max_rest(&config.common.storage));
     let process = presence.process();
+    // A process that this one replaces may commit and stop before the first poll.
+    context.catalog.set_shared(true);
 
     let mut watcher = DuplicateWatcher {
         presence,

@@ -260,3 +260,24 @@ async fn standalone_queries_use_cached_snapshot() {
     let snapshot = standalone.view_for_query(&tenant()).await.unwrap();
     assert_eq!(snapshot.version, 2, "own commits must be visible immediately");
 }
+
+#[tokio::test(start_paused = true)]
+async fn standalone_queries_see_last_commit_of_replaced_process() {
+    let fixture = fixture(FaultConfig::default());
+    let old = fixture.catalog().into_standalone(CODEC);
+    let new = fixture.catalog().into_standalone(CODEC);
+    new.set_shared(true);
+    old.commit_flush(&tenant(), &flush("old", 1)).await.unwrap();
+    assert_eq!(new.view_for_query(&tenant()).await.unwrap().version, 0);
+
+    old.commit_flush(&tenant(), &flush("old", 2)).await.unwrap();
+    tokio::time::advance(Duration::from_secs(1)).await;
+    new.set_shared(false);
+    assert_eq!(new.view_for_query(&tenant()).await.unwrap().version, 1);
+
+    let before = fixture.metrics.requests_total();
+    tokio::time::advance(Duration::from_secs(1)).await;
+    new.set_shared(false);
+    new.view_for_query(&tenant()).await.unwrap();
+    assert_eq!(fixture.metrics.requests_total(), before);
+}
