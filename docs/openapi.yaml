@@ -1003,6 +1003,7 @@ components:
       description: The entries. An error after the headers aborts the connection, so a response that ends normally is complete.
       headers:
         X-Next-Cursor: {description: The `cursor` of the next page. Sent if more entries may follow., schema: {type: string}}
+        X-Skald-Warning: {description: Names a period in the range whose entries may be lost., schema: {type: string}}
       content:
         application/x-ndjson: {schema: {$ref: "#/components/schemas/Entry"}}
         text/plain: {schema: {type: string, description: The log lines only.}}
@@ -1018,12 +1019,14 @@ components:
     Labels:
       description: Label names or values. `data` is omitted if there are none.
       content:
-        application/json: {schema: {type: object, properties: {status: {const: success}, data: {$ref: "#/components/schemas/Strings"}}}}
+        application/json: {schema: {type: object, properties: {status: {const: success}, data: {$ref: "#/components/schemas/Strings"},
+          warnings: {$ref: "#/components/schemas/Strings"}}}}
     Series:
       description: The label sets of the matching streams.
       content:
         application/json:
-          schema: {type: object, properties: {status: {const: success}, data: {type: array, items: {$ref: "#/components/schemas/Labels"}}}}
+          schema: {type: object, properties: {status: {const: success}, data: {type: array, items: {$ref: "#/components/schemas/Labels"}},
+            warnings: {$ref: "#/components/schemas/Strings"}}}
     Patterns:
       description: Line patterns and their frequency.
       content:
@@ -1576,7 +1579,7 @@ components:
       description: "`file` is the namespace. Durations are seconds."
       properties: {name: {type: string}, file: {type: string}, interval: {type: number}, queryOffset: {type: number},
         limit: {type: integer}, evaluationTime: {type: number}, lastEvaluation: {$ref: "#/components/schemas/DateTime"},
-        rules: {type: array, items: {$ref: "#/components/schemas/RuleState"}}}
+        lossWarnings: {$ref: "#/components/schemas/Strings"}, rules: {type: array, items: {$ref: "#/components/schemas/RuleState"}}}
     RuleState:
       type: object
       description: Durations are seconds. Only alerting rules have `state`, `duration`, `keepFiringFor`, `annotations` and `alerts`.

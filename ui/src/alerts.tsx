@@ -75,6 +75,7 @@ export function Alerts() {
   })
   const warnings = [
     ...new Set(rules.value.flatMap(({ group }) => group.warning ?? [])),
+    ...new Set(rules.value.flatMap(({ group }) => group.lossWarnings ?? [])),
     ...(sent.value ? deliveryWarnings(sent.value) : []),
     ...(sent.error ? [`Failed to load the notifications: ${sent.error}`] : []),
   ]

@@ -218,7 +218,7 @@ export interface EntriesQuery extends LogQuery {
 export async function fetchEntries(
   query: EntriesQuery,
   abort?: AbortSignal,
-): Promise<{ entries: Entry[]; next: string }> {
+): Promise<{ entries: Entry[]; next: string; warnings: string[] }> {
   const response = await request('api/v1/entries', { ...query }, { signal: abort })
   const next = response.headers.get('x-next-cursor') ?? ''
   const text = await response.text()
@@ -235,7 +235,7 @@ export async function fetchEntries(
         metadata,
       }
     })
-  return { entries, next }
+  return { entries, next, warnings: response.headers.get('x-skald-warning')?.split(', ') ?? [] }
 }
 
 /** Converts a UTC timestamp such as `2026-01-31T03:15:00.123456789Z` to Unix nanoseconds. */
@@ -274,18 +274,18 @@ export async function explainLogs(query: LogQuery, abort?: AbortSignal): Promise
   return (await getJson('loki/api/v1/query_range', { ...query, explain: 'true' }, abort)).data.stats.explain
 }
 
-/** Evaluates a metric query over a time range, and passes its plan to `onPlan`. `step` is in seconds. */
+/** Evaluates a metric query over a time range, and passes its plan and warnings to `onPlan`. `step` is in seconds. */
 export async function queryRange(
   query: string,
   start: bigint,
   end: bigint,
   step: number,
   abort?: AbortSignal,
-  onPlan?: (plan: Plan) => void,
+  onPlan?: (plan: Plan, warnings: string[]) => void,
 ): Promise<Series[]> {
   const params = { query, start, end, step, explain: onPlan ? 'true' : '' }
   const body = await getJson('loki/api/v1/query_range', params, abort)
-  onPlan?.(body.data.stats.explain)
+  onPlan?.(body.data.stats.explain, body.warnings ?? [])
   return body.data.result.map((result: { metric: Labels; values: [number, string][] }) => ({
     metric: toLabels(result.metric),
     values: result.values.map(([time, value]) => [time, Number(value.replace('Inf', 'Infinity'))]),

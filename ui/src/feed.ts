@@ -94,7 +94,7 @@ export class Feed {
   pausedUntil = 0
   /** Newest first. */
   private pages: Page[] = []
-  private readonly pager: Pager
+  readonly pager: Pager
   /** The timestamp that `start` was called with. */
   private at?: bigint
   /** Aborted when the feed is closed. */
@@ -309,7 +309,9 @@ export class Feed {
   private onFrame(frame: {
     streams?: { stream: Record<string, string>; values: [string, string][] }[]
     dropped_entries?: unknown[]
+    warnings?: string[]
   }) {
+    if (frame.warnings) this.pager.addWarnings(frame.warnings)
     const labels = this.labels()
     for (const { stream: merged, values } of frame.streams ?? []) {
       const stream = toLabels()

@@ -7,6 +7,7 @@ import { type Emptiness, NoResults } from './empty'
 import { Feed } from './feed'
 import { matchAllSelector } from './logql'
 import { SearchProgress } from './progress'
+import { Warnings } from './report'
 import { Rows } from './rows'
 import { following, isMetric, navigate, nextPaint, oldestFirst, query, refreshCount, view } from './state'
 import { SECOND, isLive, now, parseTime, resolveRange } from './time'
@@ -125,6 +126,7 @@ export function Lines({ feeds: { current, next }, emptiness }: { feeds: Feeds; e
   return (
     <>
       {latest && <SearchProgress key={latest} feed={latest} />}
+      <Warnings warnings={current?.pager.warnings.value ?? []} />
       {!current ? (
         <p class="empty muted">Loading…</p>
       ) : current.state.value.entries.length ? (

@@ -5,6 +5,7 @@ import { useEffect, useMemo } from 'preact/hooks'
 import * as api from './api'
 import { Chart, type HorizontalAxis, type Series } from './chart'
 import { PlanDisclosure, PlanTables } from './plan'
+import { Warnings } from './report'
 import { type LogSource, logSources } from './sources'
 import { following, navigate, refreshCount, utc, view } from './state'
 import {
@@ -83,6 +84,7 @@ export function MetricChart({ queryForStep, points = 240, hidesSources, isAdditi
   const result = useSignal<{ series: Series[]; span: TimeSpan } | undefined>(undefined)
   /** The plan of the first load. Refreshes mostly read the results cache. */
   const plan = useSignal<api.Plan | undefined>(undefined)
+  const warnings = useSignal<string[]>([])
   const { from, to } = view.value.range
   const step = useMemo(() => niceStep(resolveRange({ from, to }), points), [from, to, refreshCount.value])
   const text = queryForStep(step)
@@ -98,7 +100,10 @@ export function MetricChart({ queryForStep, points = 240, hidesSources, isAdditi
       // A point stands for the step before it, so the newest lines of a range that has ended need one more.
       const end = hidesSources && !isLive({ from, to }) ? span.end + BigInt(step) * SECOND - 1n : span.end
       api
-        .queryRange(text, start, end, step, abort.signal, (executed) => (plan.value ??= executed))
+        .queryRange(text, start, end, step, abort.signal, (executed, received) => {
+          plan.value ??= executed
+          warnings.value = received
+        })
         .then(
           (series) =>
             (result.value = {
@@ -115,6 +120,7 @@ export function MetricChart({ queryForStep, points = 240, hidesSources, isAdditi
         .finally(() => (isLoading = false))
     }
     result.value = plan.value = undefined
+    warnings.value = []
     onError('')
     load()
     const timer = setInterval(() => {
@@ -149,6 +155,7 @@ export function MetricChart({ queryForStep, points = 240, hidesSources, isAdditi
   }
   return (
     <div class="chart">
+      <Warnings warnings={warnings.value} />
       {series.length ? (
         <Chart
           label={`${series.length} series`}

@@ -1,5 +1,6 @@
 /** Fetches the pages of a log query. Each request covers one time window, so that a slow search shows progress. */
 
+import { signal } from '@preact/signals'
 import { ApiError, type Entry, fetchEntries, isTimeout } from './api'
 import { MS, SECOND, type TimeSpan, now } from './time'
 import { WindowSizer } from './window'
@@ -34,6 +35,8 @@ const cursorTime = (cursor: string) => BigInt(cursor.split('.')[0])
 const lengthMs = ({ start, end }: TimeSpan) => Number((end - start) / MS)
 
 export class Pager {
+  /** The distinct warnings of all pages so far. */
+  readonly warnings = signal<string[]>([])
   private readonly windows = new WindowSizer()
 
   /** A `live` pager ignores `span.end` and extends to the current time. */
@@ -61,6 +64,10 @@ export class Pager {
     }
   }
 
+  addWarnings(warnings: string[]) {
+    if (warnings.length) this.warnings.value = [...new Set([...this.warnings.value, ...warnings])]
+  }
+
   private async fetchWindow(
     range: TimeSpan,
     window: TimeSpan,
@@ -74,8 +81,9 @@ export class Pager {
     const request = { query: this.query, ...bounds, limit, direction, cursor }
 
     const started = performance.now()
-    const { entries, next } = await fetchEntries(request, abort)
+    const { entries, next, warnings } = await fetchEntries(request, abort)
     abort.throwIfAborted()
+    this.addWarnings(warnings)
 
     // The server stops at the limit, so the time of a full page does not depend on the window.
     const isFull = next !== ''

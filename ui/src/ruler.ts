@@ -37,6 +37,7 @@ interface Group {
   queryOffset?: number
   /** Set if its alerts reach nobody. */
   warning?: string
+  lossWarnings?: string[]
   owner?: string
   rules: Omit<Rule, 'group'>[]
 }

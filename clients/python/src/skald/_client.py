@@ -233,6 +233,8 @@ class Client:
             while remaining != 0:
                 parameters["limit"] = min(remaining or page_entries, page_entries)
                 response = with_retries(read, time.monotonic() + RETRY_SECONDS) if parameters["cursor"] else read()
+                if not parameters["cursor"] and (warning := response.headers.get("X-Skald-Warning")):
+                    warnings.warn(warning, SkaldWarning, stacklevel=3)
 
                 page = _tables.from_parquet(response.content)[:remaining]
                 if page.nbytes:
@@ -265,6 +267,8 @@ def _check_choice(name: str, value: str | None, choices: tuple[str, ...]) -> Non
 
 
 def _tail_entries(frame: dict[str, Any]) -> list[TailEntry]:
+    for warning in frame.get("warnings", []):
+        warnings.warn(warning, SkaldWarning, stacklevel=3)
     if frame.get("dropped_entries"):
         warnings.warn("the tail was read too slowly and has skipped entries; Client.query returns them", SkaldWarning, stacklevel=3)
     entries = [

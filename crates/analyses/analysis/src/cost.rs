@@ -138,8 +138,9 @@ pub async fn report(analyzer: &Analyzer, request: Request) -> Result<Report> {
 
     match chosen {
         Some(group) => match scan::run(analyzer, request, group).await {
-            Ok(Scanned { detail, warnings }) => {
+            Ok(Scanned { detail, mut warnings }) => {
                 report.detail = Some(detail);
+                warnings.retain(|warning| !report.warnings.contains(warning));
                 report.warnings.extend(warnings);
             }
             Err(error) => report.warnings.push(format!("failed to find patterns: {error}")),

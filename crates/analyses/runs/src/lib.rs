@@ -165,10 +165,12 @@ impl Request<'_> {
         let namesakes =
             Vec::from_iter(found.iter().take(MAX_NAMESAKES).map(|run| run.locator.key.run.clone()));
         let Some(run) = self.whole_run(found.into_iter().next()).await? else { return Ok(None) };
+
         let evaluator =
             Evaluator::new(self.analyzer, self.limits, std::slice::from_ref(&run), self.now).await?;
         // Boxing keeps the large future of the report out of the futures of the callers.
         let mut report = Box::pin(evaluator.report(&run, Depth::Full)).await?;
+
         if let [own, others @ ..] = &namesakes[..]
             && !others.is_empty()
         {
@@ -183,6 +185,9 @@ impl Request<'_> {
                 report.warnings.push(format!("failed to count earlier incidents: {}", error.message));
             }
         }
+        report
+            .warnings
+            .extend(self.analyzer.frontend.loss_warnings(&self.analyzer.tenant, self.selection.range));
         report.warnings.sort();
         report.warnings.dedup();
         Ok(Some(report))
@@ -323,6 +328,7 @@ impl Request<'_> {
             ));
         }
         warnings.extend(limit_warning(limit, total_runs));
+        warnings.extend(self.analyzer.frontend.loss_warnings(&self.analyzer.tenant, self.selection.range));
 
         warnings.sort();
         warnings.dedup();

@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use skald_model::{StreamId, TenantId};
+use skald_model::time::TimestampExt as _;
+use skald_model::{StreamId, TenantId, TimeRange, lost_wal, rfc3339};
 use skald_rpc::ingester::WriteQuorum;
 use skald_rpc::{Distributor, Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
@@ -50,6 +52,8 @@ pub struct View {
     /// In the order of `ring.members()`.
     ingesters: Vec<Member<dyn Ingester>>,
     absent: Vec<AbsentIngester>,
+    /// See [`View::loss_warnings`].
+    lost_periods: Vec<TimeRange>,
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
     peer_distributors: Vec<Arc<dyn Distributor>>,
@@ -88,6 +92,7 @@ impl View {
             ring,
             ingesters,
             absent: Vec::new(),
+            lost_periods: Vec::new(),
             queriers,
             frontends: Vec::new(),
             peer_distributors: Vec::new(),
@@ -120,6 +125,41 @@ impl View {
         }
         self.absent = absent;
         self
+    }
+
+    /// Sets the periods whose entries may have been lost with a write-ahead log. A start of 0 is unknown.
+    #[must_use]
+    pub fn with_lost_periods(mut self, periods: Vec<TimeRange>) -> Self {
+        self.lost_periods = TimeRange::merge(periods);
+        self
+    }
+
+    /// Returns a warning for each lost period that overlaps `range`. An entry can be ahead of its push by the tenant's
+    /// `creation_grace_period`, which extends the periods. A warning has no comma, so that an HTTP header can list several.
+    pub fn loss_warnings(&self, range: TimeRange, creation_grace_period: Duration) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for period in &self.lost_periods {
+            let end = period.end.plus(creation_grace_period);
+            if !range.overlaps(period.start, end) {
+                continue;
+            }
+            let end = rfc3339::format_seconds(end);
+            let times = match period.start {
+                0 => format!("before {end}"),
+                start => format!("between {} and {end}", rfc3339::format_seconds(start)),
+            };
+            warnings.push(format!(
+                "entries {times} may be missing because write-ahead logs of ingesters were lost"
+            ));
+        }
+        warnings
+    }
+
+    /// Returns the [lost WALs](lost_wal) that queries would wait for in vain: they break the read quorum, and no absent ingester
+    /// may still return with a copy of their entries.
+    pub fn unrecoverable_wals(&self) -> &[AbsentIngester] {
+        let are_all_lost = self.absent.iter().all(|absent| lost_wal::ingester(&absent.name).is_some());
+        if self.is_complete && are_all_lost && !self.has_read_quorum_without([]) { &self.absent } else { &[] }
     }
 
     /// Sets what ingesters have promised about their entries, by name.
@@ -259,6 +299,7 @@ impl View {
         let ingesters = ingesters.map(|(member, ingester)| (member.clone(), ingester.service.clone()));
         Self {
             absent: self.absent.iter().filter(|ingester| !names.contains(&ingester.name)).cloned().collect(),
+            lost_periods: self.lost_periods.clone(),
             quorums: self.quorums.clone(),
             health: self.health.clone(),
             is_complete: self.is_complete,

@@ -307,6 +307,12 @@ pub struct DetectedField {
 /// Serves queries over all acknowledged entries, flushed or not, and deduplicates replicas.
 #[async_trait]
 pub trait QueryFrontend: Send + Sync + 'static {
+    /// Returns a warning for each period within `range` whose entries may have been lost. Responses that have `warnings` include
+    /// them. For any other, call this after the query. Only a frontend in this process knows any.
+    fn loss_warnings(&self, _tenant: &TenantId, _range: TimeRange) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Executes a range query.
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse>;
 

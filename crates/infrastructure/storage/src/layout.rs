@@ -124,7 +124,7 @@ contents! {
     Heartbeats: "_skald/processes", Store, NamesOnly, Omitted;
     /// The processes that have stopped without flushing.
     UnflushedMarkers: "_skald/unflushed", Store, NamesOnly, Omitted;
-    /// The ingesters that may have unflushed entries.
+    /// The ingesters that may have unflushed entries, and the periods whose entries may be lost.
     Ingesters: "_skald/ingesters", Store, NamesOnly, Omitted;
     /// The ID of the cluster.
     ClusterId: "_skald/cluster-id", Store, NamesOnly, Omitted;

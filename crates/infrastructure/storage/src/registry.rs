@@ -3,6 +3,9 @@
 //!
 //! An ingester registers before it acknowledges a push, and deregisters only after it has flushed everything.
 //! Queries can therefore detect a missing ingester even after it has left the ring.
+//!
+//! A *lost period* holds the timestamps of the entries that may have been lost with a write-ahead log (WAL). It is an empty
+//! object in the same directory, `<start>_<end>.lost` in Unix seconds, so that it costs no request of its own.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,6 +16,8 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use skald_model::time::SECOND;
+use skald_model::{TimeRange, Timestamp};
 
 use crate::layout::Content;
 use crate::store::{delete_if_exists, read_if_exists};
@@ -23,6 +28,9 @@ pub type Result<T> = object_store::Result<T>;
 /// Path prefix of the registrations. It is not a valid tenant ID.
 const DIRECTORY: &str = Content::Ingesters.path();
 const SUFFIX: &str = ".json";
+const LOST_SUFFIX: &str = ".lost";
+/// Beyond this number, the oldest lost periods are replaced by one that spans them.
+const MAX_LOST_PERIODS: usize = 32;
 
 /// A [`Registration::floor`] is at least this far in the past.
 pub const MIN_FLOOR_AGE: Duration = Duration::from_hours(24);
@@ -71,6 +79,15 @@ impl Registration {
             ..self.clone()
         }
     }
+}
+
+/// The content of the registry.
+#[derive(Debug, Default)]
+pub struct Listing {
+    /// Sorted by name.
+    pub registrations: Vec<Registration>,
+    /// Sorted by their ends. One whose start is unknown starts at 0.
+    pub lost_periods: Vec<TimeRange>,
 }
 
 /// Reads and writes ingester registrations in the object store.
@@ -130,30 +147,71 @@ impl Registry {
         Ok(bytes.map(|bytes| parse(name, &bytes)))
     }
 
-    /// Returns all registrations sorted by name. Costs one listing, plus one read per new or changed object.
+    /// Records that the WAL of `registration` is gone, and was last written before `now`. Call it before that registration is
+    /// removed or replaced.
+    ///
+    /// # Errors
+    /// Fails if the object store fails.
+    pub async fn record_loss(&self, registration: &Registration, now: Timestamp) -> Result<()> {
+        let period = TimeRange::new(registration.floor.unwrap_or(0), now.saturating_add(SECOND));
+        self.store.put(&lost_path(period), "".into()).await?;
+
+        let mut oldest = self.list_all().await?.lost_periods;
+        oldest.truncate((oldest.len() + 1).saturating_sub(MAX_LOST_PERIODS));
+        let [first, rest @ ..] = &oldest[..] else { return Ok(()) };
+        let hull = rest.iter().fold(*first, |hull, period| hull.hull(period));
+        // A period is deleted only after a wider one is written, so concurrent calls lose none.
+        self.store.put(&lost_path(hull), "".into()).await?;
+        for period in oldest.into_iter().filter(|period| *period != hull) {
+            delete_if_exists(&self.store, &lost_path(period)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the registrations of [`Self::list_all`].
     ///
     /// # Errors
     /// Fails if the object store fails.
     pub async fn list(&self) -> Result<Vec<Registration>> {
-        let objects: Vec<ObjectMeta> = self.store.list(Some(&Path::from(DIRECTORY))).try_collect().await?;
+        Ok(self.list_all().await?.registrations)
+    }
+
+    /// Returns the registrations and the lost periods. Costs one listing, plus one read per new or changed registration.
+    ///
+    /// # Errors
+    /// Fails if the object store fails.
+    pub async fn list_all(&self) -> Result<Listing> {
+        let mut objects = self.objects().await?;
         let mut registrations = Vec::with_capacity(objects.len());
-        for object in objects {
-            registrations.extend(self.read_listed(&object).await?);
+        let mut has_changed = false;
+        for object in &objects {
+            let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
+                continue;
+            };
+            let registration = self.read_listed(name, object).await?;
+            has_changed |= registration.is_none();
+            registrations.extend(registration);
+        }
+        if has_changed {
+            // A registration may have given way to a lost period that the listing lacks.
+            objects = self.objects().await?;
         }
 
         self.cache
             .lock()
             .retain(|location, _| registrations.iter().any(|listed| path(&listed.name) == *location));
         registrations.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(registrations)
+        let mut lost_periods: Vec<_> = objects.iter().filter_map(parse_lost_period).collect();
+        lost_periods.sort_by_key(|period| period.end);
+        Ok(Listing { registrations, lost_periods })
     }
 
-    /// Reads a listed object through the cache. Returns `None` if it is no registration, or has been deleted since.
-    async fn read_listed(&self, object: &ObjectMeta) -> Result<Option<Registration>> {
-        let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
-            return Ok(None);
-        };
+    async fn objects(&self) -> Result<Vec<ObjectMeta>> {
+        self.store.list(Some(&Path::from(DIRECTORY))).try_collect().await
+    }
 
+    /// Reads the listed registration of `name` through the cache. Returns `None` if it has been deleted since.
+    async fn read_listed(&self, name: &str, object: &ObjectMeta) -> Result<Option<Registration>> {
         let version = format!("{:?} {:?} {}", object.e_tag, object.last_modified, object.size);
         if let Some(cached) = self.cache.lock().get(&object.location)
             && cached.version == version
@@ -170,6 +228,16 @@ impl Registry {
 
 fn path(name: &str) -> Path {
     Path::from(format!("{DIRECTORY}/{name}{SUFFIX}"))
+}
+
+fn lost_path(period: TimeRange) -> Path {
+    Path::from(format!("{DIRECTORY}/{}_{}{LOST_SUFFIX}", period.start / SECOND, period.end / SECOND))
+}
+
+fn parse_lost_period(object: &ObjectMeta) -> Option<TimeRange> {
+    let (start, end) = object.location.filename()?.strip_suffix(LOST_SUFFIX)?.split_once('_')?;
+    let parse = |seconds: &str| seconds.parse::<i64>().ok()?.checked_mul(SECOND);
+    Some(TimeRange::new(parse(start)?, parse(end)?))
 }
 
 /// Parses a registration. A corrupt one yields just the name, because its ingester may still hold entries.
@@ -215,6 +283,23 @@ mod tests {
         registry.deregister("b").await.unwrap();
         assert_eq!(registry.list().await.unwrap(), [entry("a.1", "1")]);
         assert_eq!(registry.find("b").await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn lost_periods_are_bounded_and_cover_every_loss() {
+        let registry = Registry::new(Arc::new(InMemory::new()));
+        let floors = (1..100).map(|n| n * 100 * SECOND + 1);
+        for floor in floors.clone() {
+            let lost = Registration { floor: Some(floor), ..entry("a", "1") };
+            registry.record_loss(&lost, floor + SECOND).await.unwrap();
+        }
+
+        let Listing { registrations, lost_periods } = registry.list_all().await.unwrap();
+        assert_eq!((registrations.len(), lost_periods.len()), (0, MAX_LOST_PERIODS));
+        assert_eq!(lost_periods.last(), Some(&TimeRange::new(9900 * SECOND, 9902 * SECOND)));
+        for floor in floors {
+            assert!(lost_periods.iter().any(|period| period.covers(floor, floor + SECOND)), "{floor}");
+        }
     }
 
     #[tokio::test]

@@ -130,9 +130,7 @@ impl ReportFlags {
         let body = session.client.get(path, &parameters).await?;
 
         let Warnings { warnings } = parse_response(path, &body)?;
-        for warning in warnings {
-            session.reporter.warn(&format!("warning: {warning}"));
-        }
+        session.reporter.warn_all(&warnings);
 
         if self.output == ReportFormat::Json {
             session.out.write_all(&body).context("failed to write")?;

@@ -105,6 +105,13 @@ impl Reporter {
         write_stderr(text);
     }
 
+    /// Prints the warnings of a response.
+    pub(crate) fn warn_all(&self, warnings: &[String]) {
+        for warning in warnings {
+            self.warn(&format!("warning: {warning}"));
+        }
+    }
+
     /// Shows `message` on the progress line, after a bar if the `fraction` completed (0 to 1) is known. Does
     /// nothing unless stderr is a terminal.
     pub(crate) fn draw_progress(&self, fraction: Option<f64>, message: impl FnOnce() -> String) {

@@ -119,9 +119,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
         Response::Diagnosis(report) => &report.warnings,
         Response::Summary(summary) => &summary.warnings,
     };
-    for warning in warnings {
-        session.reporter.warn(&format!("warning: {warning}"));
-    }
+    session.reporter.warn_all(warnings);
 
     let out = &mut session.out;
     let zone = if args.utc { Zone::Utc } else { Zone::Local };

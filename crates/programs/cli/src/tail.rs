@@ -174,6 +174,7 @@ impl Tailer {
 
             let frame: Frame = serde_json::from_slice(&message)
                 .context("unexpected WebSocket message: expected a Loki tail response")?;
+            self.reporter.warn_all(&frame.warnings);
             if let Some(warning) = frame.dropped_warning() {
                 self.reporter.warn(&warning);
             }

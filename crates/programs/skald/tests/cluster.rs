@@ -344,6 +344,41 @@ fn ingester_with_wiped_disk_does_not_count_as_replica() {
     assert_eq!(count_entries(&gateway), 10);
 }
 
+/// Both replicas of a push lose their disks. `a` returns, and `b` is forgotten.
+#[test]
+fn answers_with_a_warning_once_the_wals_are_known_to_be_lost() {
+    const WARNING: &str = "may be missing because write-ahead logs of ingesters were lost";
+    let cluster = Cluster::new();
+    let gateway = cluster.start("gateway", "distributor,query-frontend,querier", cluster.seed_port);
+    let [a, b] = ["a", "b"].map(|name| cluster.start(name, "ingester", 0));
+    gateway.wait_for_status("/ready", 200);
+    wait_for_ring(&gateway, &[("a", "ACTIVE"), ("b", "ACTIVE")]);
+    push_and_check(&gateway, &mut Vec::new(), 10);
+    a.kill();
+    b.kill();
+    std::fs::remove_dir_all(cluster.data("a")).unwrap();
+    let a = cluster.start("a", "ingester", 0);
+    a.wait_for_status("/ready", 200);
+    let (status, body) = gateway.get("/loki/api/v1/labels");
+    assert!(status == 503 && body.contains("forget them"), "{status} {body}");
+
+    let forget = || gateway.post("/ring", "application/x-www-form-urlencoded", "forget=b");
+    poll_until(|| forget().0 == 200, || gateway.log());
+    gateway.wait_for_status("/loki/api/v1/labels", 200);
+    let later = cluster.start("later", "query-frontend", 0);
+    later.wait_for_status("/ready", 200);
+
+    let query = crate::support::url_encode(r#"{app=~".+"}"#);
+    for frontend in [&gateway, &later] {
+        assert_contains(&frontend.get("/loki/api/v1/labels").1, &[WARNING]);
+        assert_contains(&frontend.get(&format!("/loki/api/v1/query_range?query={query}")).1, &[WARNING]);
+    }
+    let hour = 3_600_000_000_000;
+    let (status, body) =
+        gateway.get(&format!("/loki/api/v1/labels?start={}&end={}", now() + hour, now() + 2 * hour));
+    assert!(status == 200 && !body.contains(WARNING), "{status} {body}");
+}
+
 #[test]
 fn stores_audit_events_of_every_role_without_a_distributor() {
     let cluster = Cluster::new();

@@ -13,7 +13,7 @@
 //! - **Deduplication.** Log and metric queries see each acknowledged entry exactly once, however many
 //!   replicas and blocks contain it.
 //! - **Read quorum.** A query fails if too many ingesters are unreachable. With `query_partial_data`, it
-//!   returns a partial result instead.
+//!   returns a partial result instead. A query of a period whose entries may be lost for good has a warning.
 //! - **Label policies.** A request sees only the streams that its [`LabelPolicy`] allows. The policy becomes
 //!   part of each of the request's selectors when they are parsed.
 //! - **Fairness.** When all queriers are busy, tasks wait in a [`FairQueue`](skald_runtime::FairQueue) that serves
@@ -317,7 +317,12 @@ impl Frontend {
             }
 
             let error = match attempt(replicas.clone(), snapshot, rules).await {
-                Ok(result) => return Ok(result),
+                Ok(result) => {
+                    for warning in self.loss_warnings_in(replicas.view(), tenant, range) {
+                        warnings.add(warning);
+                    }
+                    return Ok(result);
+                }
                 Err(error) => error,
             };
             match error.corrupt_block_path() {
@@ -366,6 +371,12 @@ impl Frontend {
             .collect()
     }
 
+    fn loss_warnings_in(&self, view: &View, tenant: &TenantId, range: TimeRange) -> Vec<String> {
+        let grace_periods =
+            tenant.tenants().map(|tenant| self.limits.for_tenant(&tenant).creation_grace_period);
+        view.loss_warnings(range, grace_periods.max().unwrap_or_default())
+    }
+
     /// Prepares a fan-out to the ingesters in `view` for a query of `tenant`.
     fn replicas(&self, tenant: &TenantId, view: Arc<View>, warnings: &Warnings) -> Arc<Replicas> {
         let options = FanOutOptions {
@@ -392,6 +403,10 @@ async fn with_timeout<T>(limits: &Limits, future: impl Future<Output = Result<T>
 
 #[async_trait]
 impl skald_rpc::QueryFrontend for Frontend {
+    fn loss_warnings(&self, tenant: &TenantId, range: TimeRange) -> Vec<String> {
+        self.loss_warnings_in(&self.topology.view(), tenant, range)
+    }
+
     #[tracing::instrument(name = "Frontend::query_range", level = "trace", skip_all)]
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();

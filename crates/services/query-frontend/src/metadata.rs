@@ -298,7 +298,7 @@ async fn with_snapshot_and_timeout<T, F>(
 where
     F: Future<Output = Result<T>>,
 {
-    // Metadata responses cannot carry warnings, so they are discarded.
+    // These responses have no warnings. The API adds those about lost periods.
     let warnings = Warnings::default();
     let limits = frontend.limits.for_tenant(&task.tenant);
     with_timeout(&limits, frontend.with_snapshot(&task.tenant, whole_days(task.range), &warnings, attempt))

@@ -256,7 +256,8 @@ impl Replicas {
         let missing = self.describe_missing();
         if !self.options.allows_partial {
             return Err(Error::unavailable(format!(
-                "entries may be missing because too many ingesters are unreachable: {missing}"
+                "entries may be missing because too many ingesters are unreachable: {missing}; start them with their \
+                 disks, or if those are gone, forget them on the page /ring"
             )));
         }
         self.options

@@ -1,12 +1,13 @@
 //! Compiled rules: the parsed query, the templates, and the log query that fetches an alert's sample lines.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use skald_gotext::TemplateError;
 use skald_literals::strings::quote;
 use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, canonical, format_one_line};
-use skald_model::time::TimestampExt as _;
+use skald_model::time::{TimestampExt as _, duration};
 use skald_model::{Error, Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -31,6 +32,8 @@ pub(crate) struct CompiledRule {
     pub(crate) is_suspended: bool,
     /// Selects the log lines that triggered an alert; `None` if the query has no range aggregation.
     pub(crate) line_source: Option<LineSource>,
+    /// How far before its timestamp the query reads.
+    pub(crate) lookback: Duration,
     pub(crate) subscription: Option<Subscription>,
     /// Label and annotation templates. Empty for recording rules.
     pub(crate) labels: Vec<NamedTemplate>,
@@ -69,6 +72,7 @@ impl CompiledRule {
             is_suspended: group.is_suspended,
             subscription: Subscription::for_rule(&rule),
             line_source: LineSource::from_expr(&expr),
+            lookback: lookback(&expr),
             labels: parse_templates(&rule, &rule.labels)?,
             annotations: parse_templates(&rule, &annotations)?,
             key: state_key(&rule, &group.scope()),
@@ -95,6 +99,17 @@ impl CompiledRule {
     pub(crate) fn hold_duration(&self) -> Duration {
         self.rule.hold_duration.unwrap_or_default()
     }
+}
+
+fn lookback(expr: &Expr) -> Duration {
+    let mut longest = Duration::ZERO;
+    if let Expr::Metric(metric) = expr {
+        let Ok(()) = try_for_each_range::<Infallible>(metric, &mut |range| {
+            longest = longest.max(range.interval + duration(range.offset_nanos.max(0)));
+            Ok(())
+        });
+    }
+    longest
 }
 
 /// Parses the labels or annotations of `rule`. Those of a recording rule are not templates.

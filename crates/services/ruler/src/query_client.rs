@@ -1,6 +1,7 @@
 //! The query interface used for rule evaluation, and its implementation over the query frontends.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use skald_cluster::Topology;
@@ -47,6 +48,11 @@ pub trait QueryClient: Send + Sync + 'static {
         range: TimeRange,
         limit: usize,
     ) -> Result<Vec<String>>;
+
+    /// See [`View::loss_warnings`](skald_cluster::View::loss_warnings).
+    fn loss_warnings(&self, _range: TimeRange, _creation_grace_period: Duration) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// Sends queries to the cluster's query frontends, local or remote.
@@ -61,6 +67,10 @@ impl FrontendQueryClient {
 
 #[async_trait]
 impl QueryClient for FrontendQueryClient {
+    fn loss_warnings(&self, range: TimeRange, creation_grace_period: Duration) -> Vec<String> {
+        self.0.view().loss_warnings(range, creation_grace_period)
+    }
+
     async fn samples(
         &self,
         tenant: &TenantId,

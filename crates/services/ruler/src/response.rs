@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 use skald_logql::{ParseOptions, parse_selector_with_budget};
-use skald_model::{Error, Labels, Limits, Result, Selector, Timestamp};
+use skald_model::time::TimestampExt as _;
+use skald_model::{Error, Labels, Limits, Result, Selector, TimeRange, Timestamp};
 use skald_regex::RegexBudget;
 use skald_rpc::rules::{RuleFilter, RuleKind};
 
@@ -11,6 +12,7 @@ use crate::compiled::CompiledRule;
 use crate::group::{Group, GroupSnapshot};
 use crate::notifier::format_time;
 use crate::outbox::{Notification, Outbox, Status};
+use crate::query_client::QueryClient;
 use crate::routing::Receivers;
 use crate::rules::{Pairs, Rule};
 use crate::schedule::seconds;
@@ -33,9 +35,11 @@ pub(crate) struct GroupResponse<'g> {
     limit: i64,
     last_evaluation: String,
     evaluation_time: f64,
-    /// This and `owner` are Skald's extensions.
+    /// This and the following are Skald's extensions.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    loss_warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<&'g str>,
 }
@@ -172,6 +176,7 @@ pub(crate) fn group_response<'g>(
     selectors: &[Option<Selector>],
     receivers: &Receivers,
     limits: &Limits,
+    query_client: &dyn QueryClient,
 ) -> Option<GroupResponse<'g>> {
     if !is_allowed(&filter.groups, &group.id.name) || !is_allowed(&filter.namespaces, &group.id.namespace) {
         return None;
@@ -188,18 +193,26 @@ pub(crate) fn group_response<'g>(
         return None;
     }
 
+    let evaluated_at = state.rules.iter().filter_map(|rule| rule.evaluated_at).max();
+    let lookback = group.rules.iter().map(|rule| rule.lookback).max().unwrap_or_default();
+    let loss_warnings = evaluated_at.map(|time| {
+        let start = time.minus(group.interval).minus(group.query_offset).minus(lookback);
+        query_client.loss_warnings(TimeRange::new(start, time), limits.creation_grace_period)
+    });
+
     Some(GroupResponse {
         name: &group.id.name,
         file: &group.id.namespace,
         interval: seconds(group.interval),
         query_offset: seconds(group.query_offset),
         limit: group.definition.limit,
-        last_evaluation: time_or_never(state.rules.iter().filter_map(|rule| rule.evaluated_at).max()),
+        last_evaluation: time_or_never(evaluated_at),
         evaluation_time: state.duration_seconds,
         rules,
         warning: group.rules.iter().find_map(|rule| {
             receivers.warning(&rule.rule).or_else(|| limits.levels_warning_for(&rule.rule.expr))
         }),
+        loss_warnings: loss_warnings.unwrap_or_default(),
         owner: group.definition.owner.as_ref().map(|owner| owner.name.as_str()),
     })
 }

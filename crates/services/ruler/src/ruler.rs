@@ -80,7 +80,7 @@ pub struct Ruler {
     pub(crate) memory: Budget,
     pool: Arc<WorkPool>,
     kubernetes: Option<Arc<KubernetesRuleWatcher>>,
-    query_client: Arc<dyn QueryClient>,
+    pub(crate) query_client: Arc<dyn QueryClient>,
     external: Arc<ExternalConfig>,
     pub(crate) context: GroupContext,
     metrics: Metrics,

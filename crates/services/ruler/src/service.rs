@@ -19,6 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::group::{Group, GroupName, GroupSnapshot};
 use crate::memory::{Reservation, TenantMemory};
+use crate::query_client::QueryClient;
 use crate::response::{alert_responses, group_response, notifications_response, parse_selectors};
 use crate::routing::Receivers;
 use crate::ruler::{LoadedGroup, Ruler};
@@ -211,7 +212,8 @@ impl Rules for Ruler {
         let filter = filter.clone();
         let receivers = self.context.receivers(tenant);
         let limits = self.limits.for_tenant(tenant);
-        request.run(move |_| render_groups(&groups, &filter, &receivers, &limits)).await
+        let query_client = self.query_client.clone();
+        request.run(move |_| render_groups(&groups, &filter, &receivers, &limits, &*query_client)).await
     }
 
     async fn alerts(&self, tenant: &TenantId, policy: &LabelPolicy) -> Result<String> {
@@ -475,10 +477,13 @@ fn render_groups(
     filter: &RuleFilter,
     receivers: &Receivers,
     limits: &Limits,
+    query_client: &dyn QueryClient,
 ) -> Result<String> {
     let selectors = parse_selectors(&filter.selectors)?;
     let groups = snapshots.iter().filter(|snapshot| !snapshot.group.id.is_built_in()).filter_map(
-        |GroupSnapshot { group, state }| group_response(group, state, filter, &selectors, receivers, limits),
+        |GroupSnapshot { group, state }| {
+            group_response(group, state, filter, &selectors, receivers, limits, query_client)
+        },
     );
     to_json(&groups.collect::<Vec<_>>())
 }

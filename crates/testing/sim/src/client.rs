@@ -106,7 +106,7 @@ impl Cluster {
 
     /// Runs a log query over all streams, and checks the result against the history.
     pub async fn query(&self, direction: Direction, limit: usize) -> Result<Vec<Entry>> {
-        let ids = self.0.history.lock().expected_ids();
+        let mut ids = self.0.history.lock().expected_ids();
         let now = self.now();
         let query = RangeQuery {
             tenant: self.0.tenant.clone(),
@@ -124,6 +124,7 @@ impl Cluster {
 
         trace_event!(self.0.trace, "query started");
         let response = self.record_query(self.0.frontend.query_range(query).await)?;
+        self.excuse_warned(&mut ids, &response.warnings);
         let returned = self.parse_entries(response.data);
         let len = returned.len();
         trace_event!(self.0.trace, "{direction:?} query with limit {limit} returned {len} entries");
@@ -151,7 +152,7 @@ impl Cluster {
 
     /// Counts the entries per stream with a metric query, and checks the result against the history.
     pub async fn count(&self) -> Result<BTreeMap<String, u64>> {
-        let expected = self.0.history.lock().expected_ids();
+        let mut expected = self.0.history.lock().expected_ids();
         let time = self.now() + 60 * SECOND;
         let query = InstantQuery {
             tenant: self.0.tenant.clone(),
@@ -165,6 +166,7 @@ impl Cluster {
 
         trace_event!(self.0.trace, "count started");
         let response = self.record_query(self.0.frontend.query(query).await)?;
+        self.excuse_warned(&mut expected, &response.warnings);
 
         let mut counts = BTreeMap::new();
         if let QueryData::Vector(vector) = response.data {

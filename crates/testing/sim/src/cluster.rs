@@ -14,7 +14,7 @@ use skald_cluster::ring::RingMember;
 use skald_cluster::topology::{AbsentIngester, Member as ViewMember};
 use skald_cluster::{Topology, View};
 use skald_distributor::Distributor;
-use skald_model::{Limits, TenantId, TenantLimits, Timestamp};
+use skald_model::{Limits, TenantId, TenantLimits, TimeRange, Timestamp};
 use skald_querier::Querier;
 use skald_query_frontend::Frontend;
 use skald_removal::DeleteLists;
@@ -118,6 +118,8 @@ pub(crate) struct Inner {
     pub(crate) tenant: TenantId,
     pub(crate) limits: Arc<Limits>,
     pub(crate) members: Mutex<BTreeMap<String, Member>>,
+    /// A copy of those in the registry.
+    pub(crate) lost_periods: Mutex<Vec<TimeRange>>,
     /// The cluster view of each process other than the ingesters.
     views: Vec<(&'static str, Arc<Topology>)>,
     /// The processes whose replication factor differs from the initial one.
@@ -256,6 +258,7 @@ impl Cluster {
             tenant: TenantId::new("t").expect("invalid tenant ID"),
             limits,
             members: Mutex::default(),
+            lost_periods: Mutex::default(),
             views,
             replication_factors: Mutex::default(),
             minority: Mutex::default(),
@@ -421,6 +424,7 @@ impl Cluster {
         let guarantees = members.iter().map(|(name, member)| (name.clone(), member.guarantee));
         View::new(ingesters, queriers, self.replication_factor(caller))
             .with_absent(absent)
+            .with_lost_periods(self.lost_periods())
             .with_guarantees(guarantees.collect())
     }
 

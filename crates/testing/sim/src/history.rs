@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use skald_model::{EntryRef, Labels, Push, PushLabels, PushStream, Timestamp};
+use skald_model::{EntryRef, Labels, Push, PushLabels, PushStream, TimeRange, Timestamp};
 
 /// Values of the `app` label, one per stream.
 pub const APPS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
@@ -127,7 +127,7 @@ pub struct EntryRecord {
 pub enum EntryStatus {
     /// No delete request affects the entry. Once it is acknowledged, queries must return it.
     Live,
-    /// The entry raced with a delete request, or the request's outcome is unknown. Queries may return it.
+    /// The entry raced with a delete request, the request's outcome is unknown, or it may be lost. Queries may return it.
     Indeterminate,
     /// The entry was received before an accepted delete request. Later queries must not return it.
     Deleted,
@@ -234,6 +234,15 @@ impl History {
             let record = &mut self.entries[*id as usize];
             if record.push_count == 1 {
                 record.status = EntryStatus::Deleted;
+            }
+        }
+    }
+
+    /// Allows the entries in `period` to be missing from now on.
+    pub(crate) fn allow_loss(&mut self, period: TimeRange) {
+        for record in &mut self.entries {
+            if record.status == EntryStatus::Live && period.contains(record.entry.timestamp) {
+                record.status = EntryStatus::Indeterminate;
             }
         }
     }

@@ -204,6 +204,10 @@ impl Cluster {
             // The 30 seconds allow for distributor clocks, which set receive times, being ahead.
             while !cluster.peers_flushed_through(&name, crash_second + 30).await {
                 tokio::time::sleep(Duration::from_secs(2)).await;
+                cluster.record_unrecoverable_wals().await;
+                if !cluster.dead().contains(&name) {
+                    return;
+                }
             }
             cluster.deregister(&name);
         });
@@ -249,6 +253,8 @@ impl Cluster {
         {
             let lost = skald_model::lost_wal::name(name, &previous);
             self.register(&lost);
+            let guarantee = self.update_member(name, |m| m.guarantee).unwrap_or_default();
+            self.update_member(&lost, |m| m.guarantee = guarantee);
             self.lose_disk(&lost).await;
             tokio::time::sleep(MAX_VIEW_DELAY_AFTER_CRASH).await;
         }
@@ -287,15 +293,19 @@ impl Cluster {
         }));
     }
 
-    /// Returns `true` if all other ingesters are running and have flushed every push received up to the Unix
-    /// `second`.
+    /// Returns `true` if the ingesters that have their disks suffice, are running, and have flushed every push received up to
+    /// the Unix `second`.
     async fn peers_flushed_through(&self, name: &str, second: i64) -> bool {
         if self.now() / 1_000_000_000 < second {
             return false;
         }
 
-        let others = self.member_names(|_| true).into_iter().filter(|other| other != name);
-        for other in others.collect::<Vec<_>>() {
+        let lost = self.member_names(|m| m.is_disk_lost);
+        if lost.len() > 1 && !self.view_for(name).quorums().can_read_without(lost.iter().map(String::as_str))
+        {
+            return false;
+        }
+        for other in self.member_names(|m| !m.is_disk_lost) {
             let Some(ingester) = self.ingester(&other) else { return false };
             let Ok(progress) = ingester.flush_progress().await else { return false };
             // `oldest_stamp` is the receive time of the oldest unflushed push, or `None` if there is none.
@@ -382,6 +392,8 @@ impl Cluster {
             wal: WalConfig {
                 dir: dir.to_owned(),
                 fsync: false,
+                // A crash is simulated by a shutdown.
+                flush_on_shutdown: false,
                 segment_bytes: 32 << 10,
                 ..Default::default()
             },
@@ -453,7 +465,7 @@ impl Cluster {
         self.propagate_views();
     }
 
-    fn deregister(&self, name: &str) {
+    pub(crate) fn deregister(&self, name: &str) {
         trace_event!(self.0.trace, "{name} deregistered");
         self.0.members.lock().remove(name);
         self.propagate_views();

@@ -21,6 +21,9 @@ pub enum Violation {
     /// A query returned a wrong result or an unexpected error.
     #[error("exactly-once reads: {0}")]
     ExactlyOnceReads(String),
+    /// This ingester was taken for lost, although it may return, or other replicas have its entries.
+    #[error("losses: {0} was taken for lost")]
+    FalseLoss(String),
     /// A generic Parquet reader failed, or returned a wrong row.
     #[error("open storage format: {0}")]
     OpenFormat(String),

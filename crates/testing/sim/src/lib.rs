@@ -33,6 +33,7 @@ pub mod history;
 mod ingesters;
 pub mod invariants;
 mod link;
+mod losses;
 mod network;
 mod rng;
 pub mod run;

@@ -98,7 +98,7 @@ struct RunProfile {
     zones: Option<&'static [&'static str]>,
     /// Whether fault injection is off. The table must then hold exactly one copy of each entry.
     is_fault_free: bool,
-    /// Whether an ingester may lose its disk.
+    /// Whether an ingester may lose its disk for good, and whether two may return with empty ones.
     disk_loss: bool,
     /// Whether clocks may be skewed, and jump in both directions.
     clock_skew: bool,
@@ -136,7 +136,7 @@ impl RunProfile {
     }
 }
 
-/// The membership changes so far. A run adds at most one ingester, and removes at most one ingester or volume.
+/// The membership changes so far. A run adds at most one ingester, and removes at most one ingester or two volumes.
 #[derive(Default)]
 struct MembershipChanges {
     has_joined: bool,
@@ -175,6 +175,7 @@ impl Driver {
 
             self.perform(self.draw_action(), &mut changes).await;
             self.check_memory(self.profile.memory_budget);
+            self.cluster.record_unrecoverable_wals().await;
         }
     }
 
@@ -199,6 +200,7 @@ impl Driver {
             0..=9 | 110..=111 if changes_factors => self.change_factor(),
             10..=15 if profile.zones.is_some() && !profile.is_fault_free => self.split_off_zone(),
             0..=43 => self.spawn_push(),
+            74..=76 if profile.disk_loss && !changes_factors => self.empty_two_volumes(changes).await,
             44..=58 => self.spawn(random_query),
             59..=65 => self.spawn(|cluster| async move { cluster.count().await }),
             66..=69 => {
@@ -292,6 +294,26 @@ impl Driver {
         let volume = if rng::chance(0.5) { Volume::Empty } else { Volume::Snapshot };
         self.cluster.replace_volume(&name, volume).await;
         self.spawn(|cluster| async move { cluster.restart(&name).await });
+    }
+
+    /// Restarts two ingesters with empty volumes, after a push that reaches only them.
+    async fn empty_two_volumes(&self, changes: &mut MembershipChanges) {
+        if changes.has_removed {
+            return;
+        }
+
+        changes.record_lost_volume();
+        let mut names = rng::shuffled(self.cluster.running());
+        for spared in names.split_off(names.len().min(2)) {
+            self.cluster.partition("distributor-0", &spared);
+        }
+        // Like any other push, this one may fail.
+        let _ = self.cluster.push(0, &self.cluster.entry_per_app()).await;
+
+        for name in names {
+            self.cluster.replace_volume(&name, Volume::Empty).await;
+            self.spawn(|cluster| async move { cluster.restart(&name).await });
+        }
     }
 
     fn has_spare_ingester(&self) -> bool {
@@ -403,6 +425,10 @@ impl Driver {
         }
         // Wait for the restarts to reach every process's view of the cluster.
         tokio::time::sleep(Duration::from_secs(15)).await;
+        if self.profile.disk_loss {
+            // Only then can a loss be recorded, which must reach the views too.
+            tokio::time::sleep(Duration::from_secs(15)).await;
+        }
         self.check_queries_succeed("after recovery").await;
 
         self.flush_all().await;
@@ -411,6 +437,10 @@ impl Driver {
         tokio::time::sleep(Duration::from_secs(25)).await;
         self.check_memory(0);
         self.check_queries_succeed("after the final flush").await;
+
+        for period in cluster.lost_periods() {
+            cluster.0.history.lock().allow_loss(period);
+        }
 
         let stored = cluster.read_table().await;
         let history = cluster.history();

@@ -741,6 +741,31 @@ fn replica_with_lost_wal_does_not_count_toward_read_quorum() {
     }
 }
 
+/// The only two replicas of a push return with empty volumes. Queries fail while `c`, which has other entries of theirs, is
+/// down. Then they succeed with a warning, which is what lets their results pass the check.
+#[test]
+fn lost_quorum_of_wals_gives_a_warning_once_nobody_can_return() {
+    scenario(43, || async {
+        let cluster = start().await;
+        push_bypassing(&cluster, "c").await;
+        cluster.crash("c").await;
+        for name in ["a", "b"] {
+            cluster.replace_volume(name, Volume::Empty).await;
+        }
+        for name in ["a", "b"] {
+            cluster.restart(name).await;
+        }
+        sleep(120.0).await;
+        let error = cluster.count().await.expect_err("`c` may still return");
+        assert!(error.message.contains("forget them") && cluster.lost_periods().is_empty(), "{error}");
+
+        cluster.restart("c").await;
+        sleep(20.0).await;
+        cluster.push(0, &cluster.entry_per_app()).await.expect("push failed");
+        assert_eq!(query_and_check(&cluster).await, 6);
+    });
+}
+
 /// A delete request takes the push before it and spares the one after it, although their clocks say the opposite.
 #[test]
 fn orders_deletes_and_pushes_causally() {

@@ -74,7 +74,8 @@ impl<'a> History<'a> {
             EventReader::new(analyzer, Kinds::All, &matchers, recent),
             EventReader::for_selection(analyzer, earlier),
         ];
-        let warnings = gaps(&progress, range);
+        let mut warnings = gaps(&progress, range);
+        warnings.extend(analyzer.frontend.loss_warnings(&analyzer.tenant, range));
         Ok(Some(Self { analyzer, range, readers, started, seen: FxHashSet::default(), warnings }))
     }
 

@@ -34,6 +34,7 @@ use crate::request::limits::RequestLimits;
 use crate::request::parse;
 use crate::response::chunks::CHUNK_BYTES;
 use crate::response::parquet::{self, ParquetFile};
+use crate::response::query::with_warning_header;
 use crate::response::responder::{Cost, Responder};
 
 /// Maximum value of the `limit` parameter.
@@ -76,7 +77,9 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
     entry_stream.fetch_page(limit).await?;
 
     let next_cursor = entry_stream.pager.take_if(|_| has_limit(&request)).and_then(|pager| pager.cursor());
-    Ok(respond(entry_stream, next_cursor))
+    let query = parse::range_query(&request.params, request.scope()?, request.now)?;
+    let warnings = state.frontend.loss_warnings(&query.tenant, TimeRange::inclusive(query.start, query.end));
+    Ok(with_warning_header(respond(entry_stream, next_cursor), &warnings))
 }
 
 fn refuse_baseline(request: &RequestContext) -> std::result::Result<(), ApiError> {

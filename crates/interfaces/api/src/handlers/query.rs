@@ -14,7 +14,9 @@ use crate::request::context::RequestContext;
 use crate::request::parse;
 use crate::response::chunks::ListWriter;
 use crate::response::parquet::{self, PARQUET_MEDIA_TYPE, ResultEncoder, ResultEncoderFactory};
-use crate::response::query::{json_response, respond, respond_with_list};
+use crate::response::query::{
+    json_response, respond, respond_with_list, with_warning_header, write_warnings,
+};
 use crate::response::stats::StatsDetail;
 use crate::response::streams::EncodingFlags;
 use crate::response::{json, legacy};
@@ -22,12 +24,16 @@ use crate::response::{json, legacy};
 /// The JSON around a list of label names or values. As in Loki, an empty list is omitted.
 struct ListFormat {
     prefix: &'static str,
+    list: &'static str,
     empty: &'static str,
 }
 
-const LIST: ListFormat =
-    ListFormat { prefix: r#"{"status":"success","data":["#, empty: "{\"status\":\"success\"}\n" };
-const LEGACY_LIST: ListFormat = ListFormat { prefix: r#"{"values":["#, empty: "{}\n" };
+const LIST: ListFormat = ListFormat {
+    prefix: r#"{"status":"success","#,
+    list: r#""data":["#,
+    empty: "{\"status\":\"success\"}\n",
+};
+const LEGACY_LIST: ListFormat = ListFormat { prefix: "{", list: r#""values":["#, empty: "{}\n" };
 
 /// State of the query handlers.
 #[derive(Clone)]
@@ -50,7 +56,9 @@ impl QueryState {
         let headers = &request.parts.headers;
         if header_text(headers, header::ACCEPT).contains(PARQUET_MEDIA_TYPE) {
             let encoder = self.parquet_encoder(matches!(response.data, QueryData::Streams(_)))?;
-            return parquet::respond(request.responder(), response, encoder).await;
+            let warnings = response.warnings.clone();
+            let file = parquet::respond(request.responder(), response, encoder).await?;
+            return Ok(with_warning_header(file, &warnings));
         }
 
         let detail = match request.params.first("explain") {
@@ -85,24 +93,23 @@ pub(crate) async fn query(state: QueryState, request: RequestContext) -> Handler
 
 /// `/loki/api/v1/labels` and `/loki/api/v1/label`
 pub(crate) async fn labels(state: QueryState, request: RequestContext) -> HandlerResult {
-    let names = state.frontend.label_names(labels_request(&request)?).await?;
-    LIST.respond(&request, names).await
+    LIST.names(&state, &request).await
 }
 
 /// `/loki/api/v1/label/{name}/values`
 pub(crate) async fn label_values(state: QueryState, request: RequestContext) -> HandlerResult {
-    let values = state.frontend.label_values(labels_request(&request)?, request.path_param("name")).await?;
-    LIST.respond(&request, values).await
+    LIST.values(&state, &request).await
 }
 
 /// `/loki/api/v1/series` and `/api/prom/series`
 pub(crate) async fn series(state: QueryState, request: RequestContext) -> HandlerResult {
     let query = parse::series_request(&request.params, request.scope()?, request.now)?;
-    let streams = state.frontend.series(query).await?;
+    let streams = state.frontend.series(query.clone()).await?;
+    let warnings = state.frontend.loss_warnings(&query.tenant, query.range);
 
     let bytes = streams.iter().map(|stream| size_of_val(stream) + stream.labels.packed().len()).sum();
     let rows = ListWriter::new(streams, |out, stream| json::write_labels(out, stream.labels.as_ref()));
-    respond_with_list(request.responder(), LIST.prefix, rows, bytes).await
+    respond_with_list(request.responder(), LIST.open(&warnings), rows, bytes).await
 }
 
 /// `/api/prom/query`: supports only log queries.
@@ -112,19 +119,18 @@ pub(crate) async fn legacy_query(state: QueryState, request: RequestContext) -> 
 
     let query = apply_headers(&request, query).await?;
     let response = state.frontend.query_range(query).await?;
-    legacy::respond(request.responder(), response).await
+    let warnings = response.warnings.clone();
+    Ok(with_warning_header(legacy::respond(request.responder(), response).await?, &warnings))
 }
 
 /// `/api/prom/label`
 pub(crate) async fn legacy_labels(state: QueryState, request: RequestContext) -> HandlerResult {
-    let names = state.frontend.label_names(labels_request(&request)?).await?;
-    LEGACY_LIST.respond(&request, names).await
+    LEGACY_LIST.names(&state, &request).await
 }
 
 /// `/api/prom/label/{name}/values`
 pub(crate) async fn legacy_label_values(state: QueryState, request: RequestContext) -> HandlerResult {
-    let values = state.frontend.label_values(labels_request(&request)?, request.path_param("name")).await?;
-    LEGACY_LIST.respond(&request, values).await
+    LEGACY_LIST.values(&state, &request).await
 }
 
 /// Applies the request's tags and limits to `query`.
@@ -143,13 +149,38 @@ pub(super) fn labels_request(request: &RequestContext) -> Result<MetadataRequest
 }
 
 impl ListFormat {
-    async fn respond(&self, request: &RequestContext, items: Vec<String>) -> HandlerResult {
-        if items.is_empty() {
+    async fn names(&self, state: &QueryState, request: &RequestContext) -> HandlerResult {
+        let query = labels_request(request)?;
+        let names = state.frontend.label_names(query.clone()).await?;
+        self.respond(request, names, &state.frontend.loss_warnings(&query.tenant, query.range)).await
+    }
+
+    async fn values(&self, state: &QueryState, request: &RequestContext) -> HandlerResult {
+        let query = labels_request(request)?;
+        let values = state.frontend.label_values(query.clone(), request.path_param("name")).await?;
+        self.respond(request, values, &state.frontend.loss_warnings(&query.tenant, query.range)).await
+    }
+
+    async fn respond(
+        &self,
+        request: &RequestContext,
+        items: Vec<String>,
+        warnings: &[String],
+    ) -> HandlerResult {
+        if items.is_empty() && warnings.is_empty() {
             return Ok(json_response(self.empty.into()));
         }
 
         let bytes = items.iter().map(|item| size_of::<String>() + item.len()).sum();
         let rows = ListWriter::new(items, |out, item| json::write_string(out, item));
-        respond_with_list(request.responder(), self.prefix, rows, bytes).await
+        respond_with_list(request.responder(), self.open(warnings), rows, bytes).await
+    }
+
+    /// Returns the JSON up to the first item.
+    fn open(&self, warnings: &[String]) -> Vec<u8> {
+        let mut out = self.prefix.as_bytes().to_vec();
+        write_warnings(&mut out, warnings);
+        out.extend_from_slice(self.list.as_bytes());
+        out
     }
 }

@@ -24,7 +24,7 @@ use skald_formats::loki::ApiVersion;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
 use skald_logql::{ParseOptions, parse_with_budget};
-use skald_model::Error;
+use skald_model::{Error, TimeRange};
 use skald_regex::RegexBudget;
 use skald_rpc::QueryFrontend;
 use skald_rpc::tail::{TailBatch, TailQuery, TailStream};
@@ -150,6 +150,10 @@ async fn serve(
     query: TailQuery,
     encoder: FrameEncoder,
 ) {
+    let tenant = query.tenant.clone();
+    let range = TimeRange::new(query.start, i64::MAX);
+    let loss_warnings = || frontend.loss_warnings(&tenant, range);
+
     let opened = connection.while_connected(frontend.tail(query)).await;
     let stream = match opened {
         ControlFlow::Continue(Ok(stream)) => stream,
@@ -158,17 +162,31 @@ async fn serve(
     };
 
     // Either way the connection has ended. Dropping the stream cancels the tail on the ingesters.
-    let (ControlFlow::Continue(()) | ControlFlow::Break(())) = connection.forward(stream, &encoder).await;
+    let (ControlFlow::Continue(()) | ControlFlow::Break(())) =
+        connection.forward(stream, &encoder, loss_warnings).await;
 }
 
 impl Connection {
-    /// Sends batches and pings until the connection ends.
-    async fn forward(&mut self, mut stream: TailStream, encoder: &FrameEncoder) -> Step<()> {
+    /// Sends batches, pings and each change of `loss_warnings` until the connection ends.
+    async fn forward(
+        &mut self,
+        mut stream: TailStream,
+        encoder: &FrameEncoder,
+        loss_warnings: impl Fn() -> Vec<String>,
+    ) -> Step<()> {
+        let mut sent_warnings = Vec::new();
         let mut pings = interval(PING_INTERVAL);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut next_batch_at = Instant::now();
 
         loop {
+            let warnings = loss_warnings();
+            if warnings != sent_warnings {
+                let frame = serde_json::json!({ "streams": [], "warnings": warnings });
+                self.send(Message::Text(frame.to_string().into())).await?;
+                sent_warnings = warnings;
+            }
+
             match self.while_connected(next_event(&mut pings, &mut stream, next_batch_at)).await? {
                 TailEvent::Ping => self.ping().await?,
                 TailEvent::Batch(batch) => {

@@ -56,13 +56,26 @@ pub(super) fn cost(response: &QueryResponse, flags: &EncodingFlags) -> Cost {
 
 fn document(response: QueryResponse, flags: &EncodingFlags, suffix: Vec<u8>) -> JsonDocument {
     let mut prefix = b"{\"status\":\"success\",".to_vec();
-    if !response.warnings.is_empty() {
-        prefix.extend_from_slice(b"\"warnings\":");
-        json::write_strings(&mut prefix, response.warnings.iter().map(String::as_str));
-        prefix.push(b',');
-    }
+    write_warnings(&mut prefix, &response.warnings);
     let rows = open_result(&mut prefix, response.data, flags);
     JsonDocument { prefix, rows, suffix, _reservation: response.memory }
+}
+
+/// Appends the field `warnings` and a comma, unless there are none.
+pub(crate) fn write_warnings(out: &mut Vec<u8>, warnings: &[String]) {
+    if !warnings.is_empty() {
+        out.extend_from_slice(b"\"warnings\":");
+        json::write_strings(out, warnings.iter().map(String::as_str));
+        out.push(b',');
+    }
+}
+
+/// Adds `warnings` to a response whose body has no place for them.
+pub(crate) fn with_warning_header(mut response: Response, warnings: &[String]) -> Response {
+    for value in warnings.iter().filter_map(|warning| warning.parse().ok()) {
+        response.headers_mut().append("x-skald-warning", value);
+    }
+    response
 }
 
 /// Appends `"data":{…,"result":[` to `prefix`, and returns the writer for the rest of the array.
@@ -99,11 +112,11 @@ fn open_result(prefix: &mut Vec<u8>, data: QueryData, flags: &EncodingFlags) -> 
 /// and `bytes` is the total size of the rows.
 pub(crate) async fn respond_with_list(
     responder: &Responder,
-    prefix: &'static str,
+    prefix: Vec<u8>,
     rows: Box<dyn RowWriter>,
     bytes: usize,
 ) -> HandlerResult {
-    let document = JsonDocument { prefix: prefix.into(), rows, suffix: b"]}\n".into(), _reservation: None };
+    let document = JsonDocument { prefix, rows, suffix: b"]}\n".into(), _reservation: None };
     let cost = Cost { result_bytes: bytes, unreserved_bytes: bytes };
     responder.stream(JSON_MEDIA_TYPE, cost, || document).await
 }

@@ -14,6 +14,8 @@ pub(super) struct Frame {
     /// Entries that the server dropped because the client was too slow.
     #[serde(default, deserialize_with = "null_as_empty")]
     dropped_entries: Vec<Value>,
+    #[serde(default)]
+    pub(super) warnings: Vec<String>,
 }
 
 impl Frame {

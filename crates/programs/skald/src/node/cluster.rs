@@ -367,8 +367,8 @@ impl Cluster {
         let _ = tokio::time::timeout(PEER_FLUSH_TIMEOUT, flushes).await;
     }
 
-    /// Registers this ingester's lost WAL as an absent replica until the other replicas have flushed. Must be
-    /// called before the gRPC address is published, which makes the ingester queryable.
+    /// Registers this ingester's lost WAL as an absent replica until the other replicas have flushed, or as a lost
+    /// period if there are none. Must be called before the gRPC address is published, which makes the ingester queryable.
     async fn register_lost_wal(&self, previous: &Registration) {
         tracing::error!(
             "this ingester's write-ahead log is empty or outdated; its unflushed entries remain only on other replicas, if any"
@@ -376,9 +376,12 @@ impl Cluster {
         if previous.written_factor.unwrap_or(self.topology.view().replication_factor()) > 1 {
             let lost = previous.for_lost_wal();
             retry_forever(|| self.registry_watcher.store.register(&lost)).await;
-            // Wait for two polls of the registry, so that every frontend has seen the lost WAL.
-            tokio::time::sleep(registry_watcher::FAST_POLL_INTERVAL * 2).await;
+        } else {
+            let now = self.clock.now();
+            retry_forever(|| self.registry_watcher.store.record_loss(previous, now)).await;
         }
+        // Wait for two polls of the registry, so that every frontend has seen the lost WAL.
+        tokio::time::sleep(registry_watcher::FAST_POLL_INTERVAL * 2).await;
     }
 
     /// Publishes a new view whenever the members, the registry or the local services change.
@@ -404,6 +407,7 @@ impl Cluster {
             let view = view_builder
                 .build(&plan, &services)
                 .with_guarantees(ingesters.guarantees())
+                .with_lost_periods(ingesters.lost_periods.clone())
                 .with_lost_roles(self.lost_roles());
             self.metrics.update(&view);
             self.prober.set_registered(

@@ -31,7 +31,7 @@ pub(super) fn render_ring(rows: &[MemberStatus], now: Timestamp) -> String {
              long as the number of such ingesters is below the write quorum. An ingester is unregistered \
              automatically when it restarts and leaves the cluster or, with a replication factor above 1, when the \
              other replicas have flushed all of its entries. <b>Forget</b> unregisters it immediately, and entries \
-             that only it held are lost. With a replication factor of 1, or when the number of dead ingesters \
+             that only it held are lost. If there may be any, queries of their period get a warning. With a replication factor of 1, or when the number of dead ingesters \
              reaches the write quorum, this is the only way to resume queries without it.</p>\n",
         );
     }

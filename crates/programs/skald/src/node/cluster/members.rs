@@ -22,6 +22,8 @@ use super::registry_watcher::is_running;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for an ingester to report its flush progress.
 const FLUSH_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the other replicas get to flush the entries of an ingester that an operator forgets.
+const FORGET_FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The state shown for a member that should be running but has stopped sending heartbeats.
 const UNHEALTHY: &str = "Unhealthy";
 
@@ -31,6 +33,9 @@ impl Cluster {
     /// If the reachable ingesters are a read quorum, every entry that the dead ingester acknowledged is also on one of
     /// them. Once they have no unflushed entries stamped before it died, the
     /// tables contain all its entries. `margin` allows for clock skew and in-flight pushes.
+    ///
+    /// Without a read quorum, the absent ingesters may hold the only copies of an entry, so they stay registered until they
+    /// return, unless they are [unrecoverable](View::unrecoverable_wals).
     pub(super) async fn run_dead_ingester_cleanup(
         self: Arc<Self>,
         margin: Duration,
@@ -51,10 +56,19 @@ impl Cluster {
                 dead_since.entry(absent.name.clone()).or_insert(now);
             }
 
-            let Some(dead) = cleanup_candidate(&view) else { continue };
+            if !self.is_cleanup_leader(&view) {
+                continue;
+            }
+            for AbsentIngester { name, .. } in view.unrecoverable_wals() {
+                if let Err(error) = self.registry_watcher.deregister_as_lost(name, self.clock.now()).await {
+                    tracing::warn!(name, %error, "failed to record a lost write-ahead log");
+                }
+            }
+
+            let Some(dead) = view.absent().first() else { continue };
             // The dead ingester cannot have held an entry that is stamped later than this.
             let horizon = dead_since[&dead.name] + margin.as_secs() as i64;
-            if now > horizon && self.is_cleanup_leader(&view) {
+            if now > horizon && view.has_read_quorum_without([]) {
                 self.deregister_if_flushed(&view, dead, horizon).await;
             }
         }
@@ -84,16 +98,12 @@ impl Cluster {
     }
 }
 
-/// Returns an absent ingester that may be deregistered once the others have flushed.
-///
-/// Without a read quorum, the absent ingesters may hold the only copies of an entry, so they stay registered until
-/// they return. The exception is a *lost WAL*: a placeholder that an ingester registers when it restarts with a
-/// wiped disk. Its entries never return, so waiting is futile.
-fn cleanup_candidate(view: &View) -> Option<&AbsentIngester> {
-    let absent = view.absent();
-    let are_all_lost =
-        absent.iter().all(|ingester| skald_model::lost_wal::ingester(&ingester.name).is_some());
-    if view.has_read_quorum_without([]) || are_all_lost { absent.first() } else { None }
+/// Has the reachable ingesters flush, and returns `true` if that has put all entries of the absent ones into the tables.
+async fn flush_read_quorum(view: &View) -> bool {
+    let flushes =
+        view.ingesters().iter().map(|member| timeout(FORGET_FLUSH_TIMEOUT, member.service.flush(None)));
+    let results = join_all(flushes).await;
+    view.has_read_quorum_without((0..results.len()).filter(|index| !matches!(results[*index], Ok(Ok(_)))))
 }
 
 /// Returns `None` if the ingester fails to respond in time.
@@ -162,9 +172,13 @@ impl Members for Cluster {
             )));
         }
 
-        let result = self.registry_watcher.deregister(name).await;
+        let result = if flush_read_quorum(&self.topology.view()).await {
+            self.registry_watcher.deregister(name).await
+        } else {
+            self.registry_watcher.deregister_as_lost(name, self.clock.now()).await
+        };
         result.map_err(|e| Error::unavailable(format!("failed to deregister ingester {name:?}: {e}")))?;
-        tracing::warn!(name, "deregistered ingester on request; entries that only it held are lost");
+        tracing::warn!(name, "deregistered ingester on request");
         Ok(())
     }
 }

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use skald_cluster::quorum::Guarantee;
 use skald_cluster::{AbsentIngester, MemberInfo, Role, State};
+use skald_model::{TimeRange, Timestamp};
 use skald_runtime::CancellationToken;
 use skald_storage::announcements::Listener;
-use skald_storage::registry::{self, Registration, Registry};
+use skald_storage::registry::{self, Listing, Registration, Registry};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -27,6 +28,8 @@ const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct RegisteredIngesters {
     by_name: BTreeMap<String, Registration>,
+    /// From the same listing, so that a lost WAL is always either absent or one of these.
+    pub(super) lost_periods: Vec<TimeRange>,
     is_complete: bool,
 }
 
@@ -60,9 +63,10 @@ impl RegisteredIngesters {
     }
 
     /// Merges a registry listing with the current members, which may have registered since.
-    pub(super) fn from_listing(listing: Vec<Registration>, members: &[MemberInfo]) -> Self {
-        let by_name = listing.into_iter().map(|ingester| (ingester.name.clone(), ingester)).collect();
-        let mut registered = Self { by_name, is_complete: true };
+    pub(super) fn from_listing(listing: Listing, members: &[MemberInfo]) -> Self {
+        let Listing { registrations, lost_periods } = listing;
+        let by_name = registrations.into_iter().map(|ingester| (ingester.name.clone(), ingester)).collect();
+        let mut registered = Self { by_name, lost_periods, is_complete: true };
         registered.apply_members(members);
         registered
     }
@@ -172,6 +176,18 @@ impl RegistryWatcher {
         self.store.announce().await
     }
 
+    /// Replaces the registration of `name`, which is another process, by a lost period.
+    pub(super) async fn deregister_as_lost(&self, name: &str, now: Timestamp) -> registry::Result<()> {
+        // The cached floor may be outdated.
+        if let Some(registration) = self.store.find(name).await? {
+            self.store.record_loss(&registration, now).await?;
+            self.store.deregister(name).await?;
+            tracing::error!(name, "a write-ahead log is lost; queries warn that its entries may be missing");
+        }
+        self.store.announce().await?;
+        self.poll().await
+    }
+
     /// Lists the registry after announcements and membership changes, until `token` is cancelled.
     pub(super) async fn run(self: Arc<Self>, mut listener: Listener, token: CancellationToken) {
         let mut members = self.members.clone();
@@ -211,7 +227,7 @@ impl RegistryWatcher {
         // Read this process's registration before listing. If the process registers during the listing, the
         // listing may lack it, and `apply_listing` would conclude that it had been removed.
         let registration = self.registration.lock().clone();
-        self.apply_listing(self.store.list().await?, registration).await
+        self.apply_listing(self.store.list_all().await?, registration).await
     }
 
     fn apply_members(&self, members: &[MemberInfo]) {
@@ -225,10 +241,10 @@ impl RegistryWatcher {
     /// Publishes `listing`. If this process's own `registration` is missing from it, registers again.
     async fn apply_listing(
         &self,
-        listing: Vec<Registration>,
+        listing: Listing,
         registration: Option<Registration>,
     ) -> registry::Result<()> {
-        let names: Vec<_> = listing.iter().map(|listed| listed.name.clone()).collect();
+        let names: Vec<_> = listing.registrations.iter().map(|listed| listed.name.clone()).collect();
         let new = RegisteredIngesters::from_listing(listing, &self.members.borrow());
         self.registered.send_if_modified(|registered| {
             let changed = *registered != new;

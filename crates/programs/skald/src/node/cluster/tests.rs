@@ -7,7 +7,7 @@ use skald_cluster::quorum::Quorums;
 use skald_cluster::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{MemberInfo, Role, State};
 use skald_rpc::ingester::FlushProgress;
-use skald_storage::registry::Registration;
+use skald_storage::registry::{Listing, Registration};
 
 use super::members::is_flushed_through;
 use super::registry_watcher::RegisteredIngesters;
@@ -27,6 +27,10 @@ fn registration(name: &str) -> Registration {
     }
 }
 
+fn listing(names: &[&str]) -> Listing {
+    Listing { registrations: names.iter().map(|name| registration(name)).collect(), ..Listing::default() }
+}
+
 fn names(registered: &RegisteredIngesters) -> Vec<&str> {
     registered.iter().map(|r| r.name.as_str()).collect()
 }
@@ -39,19 +43,16 @@ fn keeps_gossiped_ingester_until_next_listing() {
     // The ingester dies before the next poll.
     registered.apply_members(&[]);
     assert_eq!(names(&registered), ["a"]);
-    let registered =
-        RegisteredIngesters::from_listing(vec![registration("b")], &[member("c", State::Joining)]);
+    let registered = RegisteredIngesters::from_listing(listing(&["b"]), &[member("c", State::Joining)]);
     assert_eq!(names(&registered), ["b", "c"]);
     assert!(registered.is_complete());
 }
 
 #[test]
 fn left_state_overrides_stale_listing() {
-    let listing = vec![registration("a"), registration("b")];
-    let registered = RegisteredIngesters::from_listing(listing, &[member("a", State::Left)]);
+    let registered = RegisteredIngesters::from_listing(listing(&["a", "b"]), &[member("a", State::Left)]);
     assert_eq!(names(&registered), ["b"]);
-    let registered =
-        RegisteredIngesters::from_listing(vec![registration("a")], &[member("a", State::Stopped)]);
+    let registered = RegisteredIngesters::from_listing(listing(&["a"]), &[member("a", State::Stopped)]);
     assert_eq!(names(&registered), ["a"], "a stopped ingester may have unflushed entries");
 }
 
