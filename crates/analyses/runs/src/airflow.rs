@@ -474,8 +474,8 @@ fn matching(selection: &Selection, pattern: &str) -> Selection {
 
 /// Restricts `selector` to the streams that do not contradict `matchers`. An agent may add labels that the provider lacks.
 fn loosely(selector: &str, matchers: Vec<Matcher>) -> String {
-    let loose = |matcher: &Matcher| any_of(&matcher.name, &[&*matcher.value, ""].into());
-    matchers.iter().fold(selector.to_owned(), |query, matcher| add_matcher(&query, &loose(matcher)))
+    let loose = |matcher: Matcher| any_of(&matcher.name, &[&*matcher.value, ""].into());
+    matchers.into_iter().fold(selector.to_owned(), |query, matcher| add_matcher(&query, &loose(matcher)))
 }
 
 fn cluster_matchers(labels: &Labels) -> Vec<Matcher> {

@@ -78,7 +78,7 @@ pub async fn examine(
             run.candidate.only_job().is_some_and(|file| evaluator.accounting.job(file).is_some());
         let labels = run.dag.map(|dag| events::shared_labels(&dag.streams));
         let partial = Examination { locator: run.locator, uses_accounting, labels, ..Examination::default() };
-        examinations.push(analyzer.compute(move |_| Ok(partial.complete(&examined, named))).await?);
+        examinations.push(Box::pin(analyzer.compute(move |_| Ok(partial.complete(&examined, named)))).await?);
     }
     Ok(examinations)
 }

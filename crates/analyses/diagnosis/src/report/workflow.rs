@@ -202,7 +202,7 @@ impl Workflow {
             && cause.kind == FindingKind::Unexplained
             && !focus.is_some_and(has_reason)
         {
-            cause.message = self.describe_unexplained(focus.is_some(), has_lines).to_owned();
+            cause.message = self.describe_unexplained(focus, has_lines).to_owned();
             cause.text.clone_from(&cause.message);
         }
 
@@ -213,10 +213,10 @@ impl Workflow {
         diagnosis.restarts = 0;
     }
 
-    fn describe_unexplained(&self, has_task: bool, has_lines: bool) -> &'static str {
+    fn describe_unexplained(&self, focus: Option<&TaskTry>, has_lines: bool) -> &'static str {
         if self.whole.by == DAG_FILE {
             "the DAG file does not import; Airflow's list of DAGs shows the error"
-        } else if !has_task {
+        } else if focus.is_none() {
             "the scheduler names no failed task"
         } else if has_lines {
             "the task has failed, and its lines show no error"

@@ -359,7 +359,7 @@ impl Pass<'_> {
                 notification.reference = Some(*reference);
                 notification.annotate(
                     "summary",
-                    if reference.is_for_run() { "News of a run" } else { "Matching lines" }.to_owned(),
+                    if reference.is_for_run() { "News of a run" } else { "Matching lines" },
                 );
                 outbox.push(notification, room);
             }

@@ -313,6 +313,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
         .map(|seconds| format_prometheus_duration((seconds as i64).saturating_mul(SECOND)));
     // The labels of an event have only what all its streams share.
     let pod = Labels::from_pairs((!run.pod.is_empty()).then_some(("pod", &*run.pod)));
+
     let facts = [
         ("Cause: ", (run.is_incident() || is_restart).then(|| run.cause.clone())),
         ("Verdict: ", run.describe_verdict()),
@@ -337,6 +338,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
         ("GPU hours: ", (run.usage.gpus > 0).then(|| run.usage.gpu_hours.to_string())),
         ("", run.describe_inference().map(str::to_owned)),
     ];
+
     let lines = facts.map(|(lead, value)| phrase(lead, &value.unwrap_or_default()));
     notification.annotate(
         "description",
@@ -364,6 +366,7 @@ fn describe_run(notification: &mut Notification, reference: &Reference, event: &
     } else if run.next.verdict == Some(RetryVerdict::RetryElsewhere) {
         notification.cause += &run.node;
     }
+
     notification.help_link.clone_from(&run.next.link);
     if !run.next.link.is_empty() {
         notification.annotate("runbook_url", &run.next.link);
