@@ -14,7 +14,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use skald_analysis::search::widest_selector;
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::airflow::{
-    self, DAG_FILE, DAG_RUN, DETAILS, IMPORT_ERRORS, RUN_LINES, Statement, VERDICTS,
+    self, DAG_FILE, DAG_RUN, DETAILS, IMPORT_ERRORS, MAX_PARSE_INTERVAL, RUN_LINES, Statement, VERDICTS,
 };
 use skald_diagnosis::identity::{self, EVENT_STREAM, Identity};
 use skald_diagnosis::paths::suffixes;
@@ -23,7 +23,7 @@ use skald_formats::state_report;
 use skald_logql::syntax::quote;
 use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Direction, Labels, Limits, LogEntry, Matcher, Result, TimeRange, events};
+use skald_model::{Direction, Labels, Limits, LogEntry, Matcher, Result, Selector, TimeRange, events};
 use skald_records::origin::{INSTANCE, Origin, Part};
 
 use crate::candidate::{
@@ -41,7 +41,7 @@ const MAX_OWN_STATEMENTS: usize = 20_000;
 /// How many lines are read where the latest few suffice.
 const FEW_LINES: usize = 64;
 /// The lines of a try are looked for this far around its statements.
-const TRY_MARGIN: Duration = Duration::from_mins(5);
+pub(crate) const TRY_MARGIN: Duration = Duration::from_mins(5);
 /// The scheduler mentions a task at most this long before its first line.
 const MAX_QUEUE_TIME: Duration = Duration::from_hours(1);
 /// The exception follows the line `Failed to import` within this time.
@@ -67,7 +67,7 @@ pub(crate) struct Dag {
 struct Places {
     /// The widest selector.
     all: String,
-    /// The scheduler's newest line.
+    /// The stream of the newest statement, or for a DAG file, that of its exception.
     stream: Labels,
     metadata: Labels,
     /// `DAG/RUN_ID`.
@@ -133,12 +133,23 @@ pub(crate) async fn resolve(
     locator: &Locator,
 ) -> Result<Option<Resolved>> {
     let (pattern, limit) = match locator.key.by.as_str() {
-        DAG_FILE => (r"Failed to import: |\.(?:py|zip)  ", FEW_LINES),
+        DAG_FILE => (IMPORT_ERRORS, FEW_LINES),
         _ => (RUN_LINES, MAX_OWN_STATEMENTS),
     };
     let range = TimeRange::new(locator.first.minus(MARGIN), locator.last.plus(MARGIN));
-    let selection = matching(&Selection { query: locator.query.clone(), range }, pattern);
-    let entries = analyzer.all_entries(&selection, Direction::Backward, limit).await?;
+    let mut selection = Selection { query: locator.query.clone(), range };
+    let mut entries =
+        analyzer.all_entries(&matching(&selection, pattern), Direction::Backward, limit).await?;
+
+    // The tables after the last error tell whether the file imports again. The filters also match files with longer names.
+    let is_own = |entry: &&LogEntry| locators(entry).iter().any(|own| own.key == locator.key);
+    if locator.key.by == DAG_FILE
+        && let Some(time) = entries.iter().find(is_own).map(|error| error.timestamp)
+    {
+        selection.range = TimeRange::inclusive(time, time.plus(MAX_PARSE_INTERVAL));
+        let rows = matching(&selection, r"\.(?:py|zip)  ");
+        entries.append(analyzer.all_entries(&rows, Direction::Forward, MAX_STATEMENTS).await?).await?;
+    }
 
     let key = locator.key.run.clone();
     let limits = limits.clone();
@@ -213,7 +224,10 @@ pub(crate) async fn served_by(
     let first = process.locator.first;
     let nearby = loosely(&widest_selector(limits, &[]), identity::namespace_matchers(labels));
     let creation = Selection {
-        query: format!("{nearby} |= {}", quote(&format!("with pod name {pod},"))),
+        query: format!(
+            r#"{nearby} |= "Creating kubernetes pod for job is" |= {}"#,
+            quote(&format!("with pod name {pod},"))
+        ),
         range: TimeRange::new(first.minus(MAX_QUEUE_TIME), first.plus(TRY_MARGIN)),
     };
     let creations = analyzer.entries(&creation, Direction::Backward, 1).await?;
@@ -226,18 +240,24 @@ impl Dag {
         let mut own = Vec::new();
         let mut streams = BTreeSet::new();
         let mut newest = None;
+        let mut exception = None;
         for entry in entries {
             for statement in statements(entry) {
-                if Identity::for_statement(&entry.labels.stream, &statement).run == key {
+                if own.len() < MAX_OWN_STATEMENTS
+                    && Identity::for_statement(&entry.labels.stream, &statement).run == key
+                {
                     streams.insert(entry.labels.stream.clone());
                     newest.get_or_insert(entry);
+                    if statement.by == DAG_FILE && !statement.is_result {
+                        exception.get_or_insert(entry);
+                    }
                     own.push((entry.timestamp, statement));
                 }
             }
         }
 
         let workflow = Workflow::new(own)?;
-        let labels = &newest?.labels;
+        let labels = &exception.or(newest)?.labels;
         let places = Places {
             all: widest_selector(limits, &[]),
             stream: labels.stream.clone(),
@@ -312,7 +332,7 @@ impl Dag {
             // Other files are parsed at the same time, so the traceback ends before the next record.
             let start = focus.extent.last.saturating_add(1);
             let after = Selection {
-                query: self.places.namespace(),
+                query: self.places.own_stream(),
                 range: TimeRange::new(start, start.plus(TRACEBACK_TIME)),
             };
             let next = analyzer.entries(&matching(&after, r"^\[?\d{4}-|^\{"), Direction::Forward, 1).await?;
@@ -343,7 +363,7 @@ impl Dag {
         let Some(focus) = &self.focus else { return Vec::new() };
         if focus.latest.by == DAG_FILE {
             let range = TimeRange::inclusive(focus.extent.first, focus.extent.last);
-            return vec![(self.place, Selection { query: self.places.namespace(), range })];
+            return vec![(self.place, Selection { query: self.places.own_stream(), range })];
         }
 
         let range = try_range(focus, &self.workflow);
@@ -357,6 +377,11 @@ impl Dag {
             .collect()
     }
 
+    /// Returns the query for the lines that mention it.
+    pub(crate) fn mentions(&self) -> String {
+        self.places.namespace() + &identity::line_filters(&self.places.name)
+    }
+
     pub(crate) fn service(&self) -> String {
         self.places.stream.get(SERVICE).unwrap_or_default().to_owned()
     }
@@ -366,8 +391,11 @@ impl Dag {
         if self.workflow.whole.by != DAG_RUN {
             return None;
         }
+        // The tries are sorted by task.
+        let all = &self.workflow.tries;
+        let start = all.partition_point(|own| Some(own.latest.report.part.as_str()) < task);
         let tries =
-            self.workflow.tries.iter().filter(|own| task.is_none_or(|task| own.latest.report.part == task));
+            all[start..].iter().take_while(|own| task.is_none_or(|task| own.latest.report.part == task));
         let mut queries = self.places.queries(task, None, &Vec::from_iter(tries));
         queries[self.place].take().or_else(|| queries[Places::COUNT - 1].take())
     }
@@ -375,6 +403,11 @@ impl Dag {
 
 impl Places {
     const COUNT: usize = 4;
+
+    fn own_stream(&self) -> String {
+        let pairs = self.stream.iter().filter(|(name, _)| *name != SHARD_LABEL);
+        Selector::new(pairs.map(|(name, value)| Matcher::equal(name, value)).collect()).to_string()
+    }
 
     fn namespace(&self) -> String {
         let matchers = identity::namespace_matchers(&self.stream);

@@ -14,7 +14,7 @@ use skald_records::origin::Part;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 
 use crate::airflow;
-use crate::candidate::{MATCH_ALL, SERVICE, add_matcher, any_of, label_filters};
+use crate::candidate::{SERVICE, add_matcher, any_of, label_filters};
 use crate::resolve::MARGIN;
 use crate::substreams::{self, LabelIndex, Substream, has_stages, stream_selector};
 
@@ -210,8 +210,10 @@ impl Locator {
         let key = RunKey { by: identity.by.to_owned(), run: identity.run.clone() };
         let query = if identity::is_airflow(identity.by) {
             // The scheduler, its workers and the pods of tasks have only their namespace in common.
-            let selector = Selector::new(identity.matchers.clone()).to_string();
-            let selector = if identity.matchers.is_empty() { MATCH_ALL } else { &selector };
+            let selector = match stream.iter().find(|(name, _)| *name == SERVICE).or(stream.iter().next()) {
+                Some((name, _)) if identity.matchers.is_empty() => format!(r#"{{{name}=~".+"}}"#),
+                _ => Selector::new(identity.matchers.clone()).to_string(),
+            };
             format!("{selector}{}", identity::line_filters(&identity.name))
         } else {
             Self::query(identity, stream, substream)

@@ -640,7 +640,7 @@ fn name_run(Resolved { candidate, scope, dag, locator, .. }: &Resolved) -> Run {
     let mut run =
         Run { query: scope.query.clone(), context_query: scope.context.query.clone(), ..candidate.to_run() };
     if let Some(dag) = dag {
-        run.query = dag.query(None).unwrap_or_else(|| locator.query.clone());
+        run.query = dag.query(None).unwrap_or_else(|| dag.mentions());
         run.context_query.clone_from(&run.query);
         run.service = dag.service();
         run.last.0 = locator.last;

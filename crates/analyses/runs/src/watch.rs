@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use skald_analysis::Analyzer;
 use skald_diagnosis::Run;
+use skald_diagnosis::identity::is_airflow;
 use skald_formats::state_report::REPEAT_INTERVAL;
 use skald_model::limits::TenantLimits;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Result, TimeRange, Timestamp, events};
 
+use crate::airflow::TRY_MARGIN;
 use crate::reader::job::ACCOUNTING_FILES;
 use crate::reader::{Depth, Examined};
 use crate::resolve::{MARGIN, resolve};
@@ -117,7 +119,8 @@ impl Examination {
         };
         let observed = self.observed.unwrap_or(self.locator.last);
         let first = self.locator.first.min(self.run.first.0).min(observed);
-        TimeRange::inclusive(first.minus(lead), self.locator.last.max(observed))
+        let lag = if is_airflow(&self.locator.key.by) { TRY_MARGIN } else { Duration::ZERO };
+        TimeRange::inclusive(first.minus(lead), self.locator.last.max(observed).plus(lag))
     }
 
     fn complete(self, examined: &Examined, named: Run) -> Self {

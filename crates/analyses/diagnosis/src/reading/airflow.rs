@@ -25,8 +25,12 @@ pub const AIRFLOW: &str = "Airflow";
 pub const DAG_RUN: &str = "dag_run";
 /// That of a DAG file that does not import. Its ID is the name of the file.
 pub const DAG_FILE: &str = "dag_file";
+/// Airflow says at least this often whether a DAG file imports.
+pub const MAX_PARSE_INTERVAL: Duration = Duration::from_mins(10);
 /// The reason of a DAG run that has exceeded the setting of that name.
 pub(crate) const RUN_TIMEOUT: &str = "dagrun_timeout";
+/// Bounds the time range that one line can have read.
+const MAX_DURATION: Duration = Duration::from_hours(28 * 24);
 /// Airflow allows 250 characters in each of its IDs.
 const MAX_ID_BYTES: usize = 2000;
 
@@ -50,6 +54,9 @@ static OWN_WORDS: Pattern = Pattern::new(concat!(
     r#"^(?:[^"']{0,200}[\]}:|-] +)?(?:DagRun Finished|TaskInstance Finished|Run .* has timed-out|Sending TaskInstanceKey|Received executor event"#,
     r"|Discarding executor event|Creating kubernetes pod|Detected zombie job|Failed to import: |(?:[\w.-]+ +)?\S+\.(?:py|zip)  )",
 ));
+/// Any program may write these sentences, so they count only beside a sign of Airflow: its logger, its run IDs or its folder.
+static COMMON_WORDS: Pattern = Pattern::new(" has timed-out|Failed to import: ");
+static SIGNS: Pattern = Pattern::new(r"airflow\.|scheduler_job|dagbag|Run [a-z_]+__\d|/dags/");
 static TIMED_OUT: Pattern = Pattern::new(r"\bRun (.+ of [\w.-]+) has timed-out");
 /// A row of the table "DAG File Processing Stats": the path, and later the number of errors before the duration and the time of the last parse.
 static FILE_ROW: Pattern = Pattern::new(r"\S+\.(?:py|zip)  .* (\d+) +\d+\.\d\ds +\d{4}-\d\d-\d\dT");
@@ -68,7 +75,7 @@ pub struct Statement {
     /// Its `id` is the subject, its `part` the task, and its `name` the path of a DAG file.
     pub report: StateReport,
     /// Whether it is the scheduler's result. An exception or a lost process is none, because a retry may follow.
-    pub(crate) is_result: bool,
+    pub is_result: bool,
     /// How long the try or the run has taken.
     pub(crate) duration: Duration,
     /// Whether the line has the fields of Airflow 2.
@@ -92,7 +99,10 @@ pub fn statements(line: &str) -> Vec<Statement> {
         if let Some(statement) = from_task(&message, &fields) {
             statements.push(statement);
         } else if !RELAYED.is_match(row) {
-            let texts = message.lines().filter(|text| OWN_WORDS.is_match(text));
+            let is_own = |text: &&str| {
+                OWN_WORDS.is_match(text) && (!COMMON_WORDS.is_match(text) || SIGNS.is_match(row))
+            };
+            let texts = message.lines().filter(is_own);
             statements.extend(texts.filter_map(|text| from_scheduler(text).or_else(|| about_file(text))));
         }
     }
@@ -271,7 +281,7 @@ impl Statement {
     fn with_result(self, fields: &str) -> Self {
         let seconds = value(fields, " run_duration=").and_then(|seconds| seconds.parse().ok());
         let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        Self { is_result: true, duration: duration.unwrap_or_default(), ..self }
+        Self { is_result: true, duration: duration.unwrap_or_default().min(MAX_DURATION), ..self }
     }
 
     /// Returns `true` unless it only says that a DAG file imports, which makes no run.

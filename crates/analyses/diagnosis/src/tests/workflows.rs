@@ -94,6 +94,8 @@ fn a_line_that_quotes_a_statement_has_none() {
         [1; 3]
     );
 
+    assert_eq!(["Run 3 of 5 has timed-out", "WARNING: Failed to import: plugins/a.py"].map(count), [0; 2]);
+
     let printed = "2027-01-04T15:22:49.815891Z [info     ] @ [task.stdout]";
     assert_eq!(
         [printed, r#"10.0.0.7 - - "GET / HTTP/1.1" 200 5 "-" "@""#, "the scheduler wrote @"].map(count),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skald_analysis::Analyzer;
-use skald_diagnosis::airflow::DAG_FILE;
+use skald_diagnosis::airflow::{DAG_FILE, MAX_PARSE_INTERVAL};
 use skald_diagnosis::identity::is_airflow;
 use skald_diagnosis::{Run, Status};
 use skald_model::time::TimestampExt as _;
@@ -24,8 +24,6 @@ use crate::writer::Entry;
 const SECOND_LOOK: u32 = 5;
 /// After the monitor has started, agents get this many intervals to deliver what they hold, before silence counts.
 const RECONNECTION: u32 = 30;
-/// Airflow says at least this often whether a DAG file imports.
-const MAX_PARSE_INTERVAL: Duration = Duration::from_mins(10);
 /// A trial that has ended this long before the last line of its process is judged by its own time.
 const OLD_TRIAL: Duration = Duration::from_hours(1);
 /// The events of a run that has ended are at most this much newer than its last line.
