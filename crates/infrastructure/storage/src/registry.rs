@@ -183,7 +183,9 @@ impl Registry {
     pub async fn list_all(&self) -> Result<Listing> {
         let mut objects = self.objects().await?;
         let mut registrations = Vec::with_capacity(objects.len());
-        let mut has_changed = false;
+        // A listing is not atomic, so it can miss both a registration that is removed and its lost period.
+        let is_listed = |location: &_| objects.iter().any(|object| object.location == *location);
+        let mut has_changed = !self.cache.lock().keys().all(is_listed);
         for object in &objects {
             let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
                 continue;

@@ -169,7 +169,11 @@ fn only_moved_kind(stores: &[Store]) -> Result<Option<String>> {
 
 /// Takes the sections of the `active` store from one layout: one that has its location, if any does.
 fn take_chosen(stores: &mut Vec<Store>, active: &str, prefers_thanos: bool) -> Vec<Store> {
-    let is_candidate = |store: &Store| store.is_selected_by(active) && !is_off(&store.keys);
+    // The legacy filesystem has a default directory, so it needs no location to be meant.
+    let allows_thanos = prefers_thanos || kind(active) != Some("filesystem");
+    let is_candidate = |store: &Store| {
+        store.is_selected_by(active) && !is_off(&store.keys) && (allows_thanos || !store.is_thanos_style())
+    };
     let rank = |store: &&Store| (!store.has_location(), store.is_thanos_style() != prefers_thanos);
     let layout =
         stores.iter().filter(|store| is_candidate(store)).min_by_key(rank).map(Store::is_thanos_style);

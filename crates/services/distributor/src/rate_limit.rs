@@ -82,10 +82,9 @@ struct Buckets {
 impl Buckets {
     fn try_acquire(&mut self, bytes: u64, now: Timestamp) -> Result<(), Duration> {
         let Err(share_delay) = self.share.try_acquire(&self.limit.share(), bytes, now) else { return Ok(()) };
-        if self.limit.distributors == 1 {
-            return Err(share_delay);
-        }
-        let whole_delay = self.whole.retry_after(&self.limit.whole, bytes, now + LATE_REPORT_ALLOWANCE);
+        // A distributor whose last peer has just left may have drained what was its share.
+        let allowance = if self.limit.distributors == 1 { 0 } else { LATE_REPORT_ALLOWANCE };
+        let whole_delay = self.whole.retry_after(&self.limit.whole, bytes, now + allowance);
         whole_delay.map_or(Ok(()), |delay| Err(delay.min(share_delay)))
     }
 

@@ -63,7 +63,14 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
         _ => None,
     };
 
+    let query = parse::range_query(&request.params, request.scope()?, request.now)?;
+    let losses =
+        move || state.frontend.loss_warnings(&query.tenant, TimeRange::inclusive(query.start, query.end));
+    let warnings = losses();
+    let announced = warnings.clone();
+
     let mut entry_stream = EntryStream {
+        new_loss: Box::new(move || losses().into_iter().find(|warning| !announced.contains(warning))),
         limits: request.limits.clone(),
         responder: request.responder().clone(),
         active_query: request.active_query()?,
@@ -77,8 +84,6 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
     entry_stream.fetch_page(limit).await?;
 
     let next_cursor = entry_stream.pager.take_if(|_| has_limit(&request)).and_then(|pager| pager.cursor());
-    let query = parse::range_query(&request.params, request.scope()?, request.now)?;
-    let warnings = state.frontend.loss_warnings(&query.tenant, TimeRange::inclusive(query.start, query.end));
     Ok(with_warning_header(respond(entry_stream, next_cursor), &warnings))
 }
 
@@ -169,6 +174,8 @@ fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
 
 /// The state of a streaming response.
 struct EntryStream {
+    /// Returns the warning of a lost period that the response's header lacks.
+    new_loss: Box<dyn Fn() -> Option<String> + Send + Sync>,
     limits: RequestLimits,
     /// `None` if the response ends with the current page.
     pager: Option<Pager>,
@@ -222,8 +229,9 @@ impl EntryStream {
         // Boxing keeps the large future of the query out of the futures of the callers.
         let entries = self.limits.with_timeout(Box::pin(pager.next(limit))).await?;
         // The output formats cannot carry warnings, and a finished response must be complete.
-        if let Some(warning) = entries.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING)) {
-            return Err(Error::unavailable(warning.clone()).into());
+        let partial = entries.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING));
+        if let Some(warning) = partial.cloned().or_else(&self.new_loss) {
+            return Err(Error::unavailable(warning).into());
         }
         if entries.is_empty() {
             return Ok(());
