@@ -107,10 +107,11 @@ pub(crate) fn normalize(tree: &mut Value, precedence: &mut Precedence) -> Result
     for mut store in stores {
         // Validation then refuses a bucket that contradicts the schema, instead of using the local disk.
         let stays = active.is_none() || (store.has_location() && kind(&store.backend).is_some());
+        let is_rival = active.as_ref().is_some_and(|active| store.is_selected_by(active));
         if chosen.is_empty() && store.parent == COMMON && stays {
             normalize_keys(&store.backend, &store.path, &mut store.keys, precedence)?;
             *slot(tree, &store.path) = store.keys;
-        } else if store.has_location() {
+        } else if store.has_location() || (is_rival && store.keys.get("endpoint").is_some_and(is_set)) {
             precedence.report(&winner, &store.path);
         }
     }

@@ -442,7 +442,10 @@ impl Node {
 
         let cluster = context.cluster.as_deref();
         let services = Services { probe: cluster.map(Cluster::probe), ..roles.handles.services.clone() };
-        let router = routes::grpc_router(config, context, services, local_api);
+        let mut router = routes::grpc_router(config, context, services, local_api);
+        if let Some(cluster) = cluster {
+            router = peers::require_checked_wal(router, cluster.is_wal_checked.clone());
+        }
         let router = peers::require_membership(router, tokens, cluster.and_then(|cluster| cluster.id));
         let limits = listeners::grpc_limits(config);
         let task = ServerTask::spawn(server, router, limits, &self.metrics, self.drain_timeout);

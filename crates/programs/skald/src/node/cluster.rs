@@ -22,6 +22,7 @@ mod store_monitor;
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -102,6 +103,8 @@ pub(super) struct Cluster {
     /// The services of this process, which the view calls directly instead of through gRPC.
     local: watch::Sender<LocalServices>,
     state: watch::Sender<State>,
+    /// Whether the ingester has checked its WAL against the registry, and recorded any loss.
+    pub(super) is_wal_checked: Arc<AtomicBool>,
     readiness: Mutex<Readiness>,
     metrics: ViewMetrics,
 }
@@ -161,6 +164,7 @@ impl Cluster {
             min_writable: if config.distributor.write_through { 1 } else { write_quorum.size },
             local: watch::Sender::new(local),
             state: watch::Sender::new(State::Joining),
+            is_wal_checked: Arc::default(),
             readiness: Mutex::default(),
             metrics: ViewMetrics::new(metrics_registry)?,
         });
@@ -315,6 +319,7 @@ impl Cluster {
         {
             self.register_lost_wal(previous).await;
         }
+        self.is_wal_checked.store(true, Ordering::Release);
 
         let configured = self.topology.view().replication_factor();
         let previous_factor = previous.as_ref().map(|previous| previous.written_factor.unwrap_or(configured));
