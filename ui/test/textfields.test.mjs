@@ -5,7 +5,8 @@ import { readFileSync } from 'node:fs'
 import { START, Server, importSources, makeEntries, rows, screenshot, waitVisible } from './harness.mjs'
 
 const MAX_VALUES = 8
-const EXAMPLES = readFileSync('../crates/core/records/src/tests/text_fields.txt', 'utf8')
+const WORKSPACE = process.env.WORKSPACE ?? '..'
+const EXAMPLES = readFileSync(`${WORKSPACE}/crates/core/records/src/tests/text_fields.txt`, 'utf8')
   .replaceAll('␛', '\x1b')
   .split('\n')
   .filter((row) => /^[^#>]/.test(row))
