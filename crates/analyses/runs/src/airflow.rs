@@ -21,13 +21,13 @@ use skald_diagnosis::paths::suffixes;
 use skald_diagnosis::{TaskTry, Workflow};
 use skald_formats::state_report;
 use skald_logql::syntax::quote;
-use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Direction, Labels, Limits, LogEntry, Matcher, Result, Selector, TimeRange, events};
 use skald_records::origin::{INSTANCE, Origin, Part};
 
 use crate::candidate::{
     Candidate, FILENAME, MAX_MATCHER_VALUES, SERVICE, Scope, add_matcher, any_of, none_of, run_file,
+    shared_matchers,
 };
 use crate::discovery::{Found, Locator};
 use crate::resolve::{MARGIN, Resolved};
@@ -303,10 +303,8 @@ impl Dag {
                 self.streams.insert(stream.stream.clone());
             }
             let shared = events::shared_labels(streams.iter().map(|stream| &stream.stream));
-            let pairs = shared.iter().filter(|(name, value)| *value != events::MIXED && *name != SHARD_LABEL);
-            let narrow =
-                |query: String, (name, value)| add_matcher(&query, &Matcher::equal(name, value).to_string());
-            context = Selection { query: pairs.fold(selection.query, narrow), range: selection.range };
+            let query = restrict(&selection.query, shared_matchers(&shared));
+            context = Selection { query, range: selection.range };
             self.place = place;
             break;
         }
@@ -379,7 +377,7 @@ impl Dag {
 
     /// Returns the query for the lines that mention it.
     pub(crate) fn mentions(&self) -> String {
-        self.places.namespace() + &identity::line_filters(&self.places.name)
+        self.places.mentions()
     }
 
     pub(crate) fn service(&self) -> String {
@@ -405,13 +403,15 @@ impl Places {
     const COUNT: usize = 4;
 
     fn own_stream(&self) -> String {
-        let pairs = self.stream.iter().filter(|(name, _)| *name != SHARD_LABEL);
-        Selector::new(pairs.map(|(name, value)| Matcher::equal(name, value)).collect()).to_string()
+        Selector::new(shared_matchers(&self.stream).collect()).to_string()
     }
 
     fn namespace(&self) -> String {
-        let matchers = identity::namespace_matchers(&self.stream);
-        matchers.iter().fold(self.all.clone(), |query, matcher| add_matcher(&query, &matcher.to_string()))
+        restrict(&self.all, identity::namespace_matchers(&self.stream))
+    }
+
+    fn mentions(&self) -> String {
+        self.namespace() + &identity::line_filters(&self.name)
     }
 
     /// Returns the query for each place, for one try or all, of one task or all. `tries` are those tries.
@@ -437,7 +437,7 @@ impl Places {
         let nearby = loosely(&self.all, identity::namespace_matchers(&self.stream));
 
         // The scheduler's own lines put a comma after each ID, and are wanted only for the whole run.
-        let mut output = self.namespace() + &identity::line_filters(&self.name);
+        let mut output = self.mentions();
         let fields = parts
             .into_iter()
             .filter(|(name, _)| *name != "run_id")
@@ -501,8 +501,12 @@ fn try_range(own: &TaskTry, workflow: &Workflow) -> TimeRange {
     TimeRange::inclusive(own.extent.first.minus(TRY_MARGIN), last.plus(TRY_MARGIN))
 }
 
-fn matching(selection: &Selection, pattern: &str) -> Selection {
+pub(crate) fn matching(selection: &Selection, pattern: &str) -> Selection {
     selection.with_stages(&format!("|~ {}", quote(pattern)))
+}
+
+fn restrict(query: &str, matchers: impl IntoIterator<Item = Matcher>) -> String {
+    matchers.into_iter().fold(query.to_owned(), |query, matcher| add_matcher(&query, &matcher.to_string()))
 }
 
 /// Restricts `selector` to the streams that do not contradict `matchers`. An agent may add labels that the provider lacks.

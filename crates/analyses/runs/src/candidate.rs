@@ -14,8 +14,9 @@ use skald_diagnosis::paths::{self, Content, RunFile};
 use skald_diagnosis::{Level, MAX_PAUSE_LABEL, Rfc3339, Run, parse_pause};
 use skald_formats::state_report;
 use skald_logql::syntax::quote;
+use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt;
-use skald_model::{Labels, MatchOp, Matcher, TimeRange, Timestamp};
+use skald_model::{Labels, MatchOp, Matcher, TimeRange, Timestamp, events};
 use skald_patterns::Extent;
 use skald_records::origin::{INSTANCE, Part};
 
@@ -405,6 +406,12 @@ impl Candidate {
             None => add_matcher(query, &matchers.join(", ")),
         }
     }
+}
+
+/// Returns a matcher for each of the [`shared`](events::shared_labels) labels in which all shards of their streams agree.
+pub(super) fn shared_matchers(shared: &Labels) -> impl Iterator<Item = Matcher> {
+    let pairs = shared.iter().filter(|(name, value)| *value != events::MIXED && *name != SHARD_LABEL);
+    pairs.map(|(name, value)| Matcher::equal(name, value))
 }
 
 /// Returns a LogQL matcher for any of `values`.

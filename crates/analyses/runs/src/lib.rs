@@ -46,7 +46,6 @@ use skald_diagnosis::summary::{RunSummary, Tally};
 use skald_diagnosis::{Accounting, Job, KnownFailures, Run, RunList, RunReport, Status, Task, Worker};
 use skald_formats::state_report::{self, State};
 use skald_logql::limits::apply_range_limits;
-use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
 use skald_model::{
     Cancellation, Direction, EntryLabels, LogEntry, Result, TenantLimits, TimeRange, Timestamp,
@@ -243,8 +242,7 @@ impl Request<'_> {
     /// Finds a run by a line that has `id` as the name or the ID of an MLflow run, or as that of a DAG run.
     async fn find_mention(self, id: &str) -> Result<Option<Resolved>> {
         let mentions = self.selection.with_stages(&identity::line_filters(id));
-        let announcements =
-            mentions.with_stages(&format!("|~ {}", quote(&format!("{}|{RUN_LINES}", aliases::MARK))));
+        let announcements = airflow::matching(&mentions, &format!("{}|{RUN_LINES}", aliases::MARK));
         // A name may be used again. An ID belongs to whoever has printed it first.
         let is_mlflow_id = id.len() == MLFLOW_ID_LEN && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let direction = if is_mlflow_id { Direction::Forward } else { Direction::Backward };
@@ -560,7 +558,7 @@ impl Evaluator {
                 .resolve_try(&self.analyzer, run.locator.clone(), Some(failed.clone()))
                 .await?;
             let cause =
-                Box::pin(self.examine(&own, Depth::List)).await?.diagnosis.findings.into_iter().next();
+                Box::pin(self.examine_scope(&own, Depth::List)).await?.diagnosis.findings.into_iter().next();
             causes.extend(cause.map(|cause| (&failed.latest.report.part, cause.message)));
         }
         for task in tasks {
@@ -572,6 +570,16 @@ impl Evaluator {
     }
 
     async fn examine(&self, run: &Resolved, depth: Depth) -> Result<Examined> {
+        let mut examined = Box::pin(self.examine_scope(run, depth)).await?;
+        // The scope of a DAG run has the lines of only one try.
+        if let Some(query) = run.dag.as_ref().and_then(|dag| dag.query(None)) {
+            let all = Selection { query, range: run.locator.times() };
+            examined.collected.line_count = self.analyzer.count(&all).await?;
+        }
+        Ok(examined)
+    }
+
+    async fn examine_scope(&self, run: &Resolved, depth: Depth) -> Result<Examined> {
         let Resolved { candidate, scope, dag, .. } = run;
         let mut job = None;
         if let Some(dag) = dag {
@@ -614,10 +622,6 @@ impl Evaluator {
 
         if let Some(dag) = dag {
             dag.workflow.complete(&mut examined.diagnosis, dag.focus.as_ref(), self.now);
-            if let Some(query) = dag.query(None) {
-                let all = Selection { query, range: run.locator.times() };
-                examined.collected.line_count = self.analyzer.count(&all).await?;
-            }
         }
 
         // A sweep ends its poor trials early.

@@ -9,13 +9,12 @@ use skald_analysis::search::widest_selector;
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identity::{self, FILENAME, ID_KEYS, run_file};
 use skald_diagnosis::paths::short_names;
-use skald_model::labels::SHARD_LABEL;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Kind, Labels, Limits, Matcher, Result, TimeRange, events};
 use skald_records::origin::Part;
 
 use crate::airflow::{self, Dag};
-use crate::candidate::{Candidate, Scope, label_filters};
+use crate::candidate::{Candidate, Scope, label_filters, shared_matchers};
 use crate::discovery::{Locator, Member, RunKey, identify};
 use crate::grouping::Scan;
 use crate::substreams::{self, Substream, has_stages};
@@ -175,8 +174,7 @@ fn assemble(key: &RunKey, streams: &[Substream]) -> Option<(RunKey, Candidate, L
     if !filters.is_empty() {
         let shared = events::shared_labels(own.iter().map(|member| &member.stream.stream));
         matchers.retain(|matcher| shared.get(&matcher.name) != Some(&*matcher.value));
-        let pairs = shared.iter().filter(|(name, value)| *value != events::MIXED && *name != SHARD_LABEL);
-        matchers.extend(pairs.map(|(name, value)| Matcher::equal(name, value)));
+        matchers.extend(shared_matchers(&shared));
     }
     run.matchers = matchers.iter().map(Matcher::to_string).collect();
     run.filters = label_filters(&filters);
