@@ -21,6 +21,9 @@ info:
     **Forms.** Operations with a form body read their query parameters from the form first and the URL second. A mandatory parameter
     of such an operation is therefore marked as required in its description only. An empty value counts as absent.
 
+    **Lost entries.** Every operation that reads entries adds the header `X-Skald-Warning` for each period in its time range whose
+    entries may be lost.
+
     **Browsers.** Cross-origin WebSocket and state-changing requests get 403 unless `server.http_allowed_origins` lists the origin.
 servers:
   - {url: "http://127.0.0.1:3100", description: "The default address. Append `server.http_path_prefix` if it is set."}

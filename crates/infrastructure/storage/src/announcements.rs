@@ -56,6 +56,11 @@ impl Announcements {
         Listener(self.changes.subscribe())
     }
 
+    /// Wakes the listeners of this process without waiting for the next poll.
+    pub fn wake(&self) {
+        self.changes.send_replace(());
+    }
+
     /// Polls until the future is dropped.
     pub async fn run(&self) {
         let path = Path::from(Content::Announcement.path());
@@ -67,7 +72,7 @@ impl Announcements {
 
             let may_have_changed = number.is_none() || number != known;
             if may_have_changed || self.is_eager || woken_at.elapsed() >= FALLBACK_INTERVAL {
-                self.changes.send_replace(());
+                self.wake();
                 woken_at = Instant::now();
             }
             known = number;

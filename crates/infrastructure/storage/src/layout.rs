@@ -49,6 +49,8 @@ pub enum Backup {
     AsRules,
     /// Search by search, so that a restore can merge them.
     AsSearches,
+    /// Only the lost periods, which are added to those of the target.
+    AsLostPeriods,
     /// It is derived, or describes running processes.
     Omitted,
 }
@@ -125,7 +127,7 @@ contents! {
     /// The processes that have stopped without flushing.
     UnflushedMarkers: "_skald/unflushed", Store, NamesOnly, Omitted;
     /// The ingesters that may have unflushed entries, and the periods whose entries may be lost.
-    Ingesters: "_skald/ingesters", Store, NamesOnly, Omitted;
+    Ingesters: "_skald/ingesters", Store, NamesOnly, AsLostPeriods;
     /// The ID of the cluster.
     ClusterId: "_skald/cluster-id", Store, NamesOnly, Omitted;
     /// Says that the bootstrap member has prepared the store.

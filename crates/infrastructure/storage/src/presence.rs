@@ -9,7 +9,7 @@
 //!
 //! An ingester's heartbeat contains the Unix second from which its entries may be unflushed. If it stops with such
 //! entries, it leaves that second in `_skald/unflushed/<identity>/<incarnation>`. A successor with another WAL can thus
-//! tell what was lost.
+//! tell what was lost. A standalone one records that as a [lost period](crate::registry).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,17 @@ use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, Result};
 use serde::{Deserialize, Serialize};
+use skald_model::TimeRange;
+use skald_model::time::{SECOND, TimestampExt as _};
 use tokio::time::Instant;
 
 use crate::announcements::announce;
 use crate::layout::Content;
+use crate::registry::{MIN_FLOOR_AGE, Registry};
 use crate::store::{delete_if_exists, read_if_exists};
 
+/// The identity of a process that is not part of a cluster.
+pub const STANDALONE_IDENTITY: &str = "standalone";
 const DIRECTORY: &str = Content::Heartbeats.path();
 const UNFLUSHED_DIRECTORY: &str = Content::UnflushedMarkers.path();
 const SUFFIX: &str = ".alive";
@@ -152,6 +157,7 @@ impl Presence {
             }
         }
 
+        self.record(&lost).await?;
         self.discard(&obsolete).await;
         Ok(lost)
     }
@@ -172,9 +178,25 @@ impl Presence {
             });
         }
 
+        self.record(&lost).await?;
         let silent = self.silent.replace(Vec::new()).unwrap_or_default();
         self.discard(&silent).await;
         Ok(lost)
+    }
+
+    /// Records the periods of the standalone processes that this one has replaced. In a cluster, the other replicas may
+    /// have the entries. Call it before the evidence is deleted.
+    async fn record(&self, lost_wals: &[LostWal]) -> Result<()> {
+        let is_replaced =
+            |lost: &&LostWal| self.identity == STANDALONE_IDENTITY && lost.other_identity.is_none();
+        for lost in lost_wals.iter().filter(is_replaced) {
+            // Entries can be older than their push. This is the floor that an ingester of a cluster would have had.
+            let start = lost.unflushed_since.unwrap_or(0).saturating_mul(SECOND).minus(MIN_FLOOR_AGE).max(0);
+            let end = (lost.stopped_by + 1).saturating_mul(SECOND);
+            Registry::new(self.store.clone()).record_period(TimeRange::new(start, end)).await?;
+            announce(&self.store).await?;
+        }
+        Ok(())
     }
 
     async fn read_second(&self, object: &ObjectMeta) -> Result<Option<i64>> {
@@ -351,13 +373,17 @@ mod tests {
         running.poll().await.unwrap();
         assert_eq!(successor.poll().await.unwrap(), ["running"]);
         let killed = LostWal { other_identity: None, unflushed_since: Some(1), stopped_by: 9 };
+        let lost_periods = async || Registry::new(store.clone()).list_all().await.unwrap().lost_periods;
+        assert_eq!(lost_periods().await, []);
         assert_eq!(successor.take_silent(9).await.unwrap(), [killed]);
         assert_eq!(successor.take_silent(9).await.unwrap(), []);
 
         let stranger = Presence::new(successor.store.clone(), "another", "first", Vec::new());
         let seen = stranger.take_notes().await.unwrap();
         assert!(seen.iter().any(|lost| lost.other_identity.is_some() && lost.unflushed_since == Some(2)));
+        assert_eq!(lost_periods().await, [TimeRange::new(0, 10 * SECOND)]);
         let notes = successor.take_notes().await.unwrap();
+        assert_eq!(lost_periods().await.len(), 2);
         assert!(
             matches!(notes[..], [LostWal { other_identity: None, unflushed_since: Some(2), .. }]),
             "{notes:?}"

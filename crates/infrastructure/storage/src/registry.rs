@@ -153,7 +153,21 @@ impl Registry {
     /// # Errors
     /// Fails if the object store fails.
     pub async fn record_loss(&self, registration: &Registration, now: Timestamp) -> Result<()> {
-        let period = TimeRange::new(registration.floor.unwrap_or(0), now.saturating_add(SECOND));
+        self.record_period(TimeRange::new(registration.floor.unwrap_or(0), now.saturating_add(SECOND))).await
+    }
+
+    /// Adds the lost periods of this registry to `target`.
+    ///
+    /// # Errors
+    /// Fails if an object store fails.
+    pub async fn copy_lost_periods(&self, target: &Self) -> Result<()> {
+        for period in self.list_all().await?.lost_periods {
+            target.record_period(period).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn record_period(&self, period: TimeRange) -> Result<()> {
         self.store.put(&lost_path(period), "".into()).await?;
 
         let mut oldest = self.list_all().await?.lost_periods;

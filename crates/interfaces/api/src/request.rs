@@ -5,6 +5,7 @@ mod bounds;
 pub(crate) mod context;
 pub(crate) mod form;
 pub(crate) mod limits;
+pub(crate) mod losses;
 pub(crate) mod owner;
 pub(crate) mod parse;
 pub(crate) mod precondition;

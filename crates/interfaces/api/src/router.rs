@@ -153,6 +153,7 @@ impl Builder {
             clock: deps.clock.clone(),
             limits: deps.limits.clone(),
             active: Arc::default(),
+            frontend: deps.frontend.clone(),
             forms: body_budget(deps, FORMS, deps.config.max_inflight_form_bytes)?,
             memory: deps.query_memory.clone(),
             // A concurrency of 0 means one job per core.

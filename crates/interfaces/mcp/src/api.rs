@@ -1,6 +1,7 @@
 //! The requests that several tools send to the HTTP API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -35,6 +36,14 @@ pub struct Reply {
     pub headers: HeaderMap,
     /// Its body.
     pub body: Bytes,
+}
+
+impl Reply {
+    /// Returns the warnings in its header, which name the periods whose entries may be lost.
+    pub fn warnings(&self) -> Vec<String> {
+        let values = self.headers.get_all("x-skald-warning").iter();
+        values.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect()
+    }
 }
 
 /// A request to the HTTP API failed.
@@ -106,11 +115,17 @@ pub(crate) struct Api<'a> {
     backend: &'a dyn Backend,
     /// When the call began.
     pub(crate) now: Timestamp,
+    loss_warnings: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Api<'a> {
     pub(crate) fn new(backend: &'a dyn Backend) -> Self {
-        Self { backend, now: backend.now() }
+        Self { backend, now: backend.now(), loss_warnings: Mutex::default() }
+    }
+
+    /// Returns the warnings in the headers of all responses.
+    pub(crate) fn into_loss_warnings(self) -> BTreeSet<String> {
+        self.loss_warnings.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) async fn json<T: DeserializeOwned>(&self, path: &str, form: Form) -> Result<T> {
@@ -209,6 +224,7 @@ impl<'a> Api<'a> {
         if reply.body.len() > MAX_RESPONSE_BYTES {
             return Err(BackendError::TooLarge.into());
         }
+        self.loss_warnings.lock().unwrap_or_else(PoisonError::into_inner).extend(reply.warnings());
         Ok(reply)
     }
 }

@@ -31,15 +31,15 @@ impl Error {
         matches!(self, Self::Backend(BackendError::Refused { status: StatusCode::BAD_REQUEST, .. }))
     }
 
-    /// Returns the text of the tool's result. The message is quoted, because it can contain label values and lines.
-    pub(crate) fn to_text(&self) -> String {
+    /// Returns the tool's result. The message is quoted, because it can contain label values and lines.
+    pub(crate) fn to_response(&self) -> Response {
         let mut response = Response::new(Budget::SMALLEST);
         response.note("The call failed:");
         response.row(&self.to_string());
         if let Some(remedy) = self.remedy() {
             response.note(remedy);
         }
-        response.finish()
+        response
     }
 
     fn remedy(&self) -> Option<&'static str> {

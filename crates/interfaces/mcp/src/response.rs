@@ -10,6 +10,7 @@
 //! Not shown: 2 more lines. Raise max_tokens.
 //! ```
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use regex::Regex;
@@ -118,6 +119,15 @@ impl Response {
             self.note("Warnings from the server:");
             self.rows(&[warnings.join("\n")], Share::Quarter);
         }
+    }
+
+    /// Adds those of `warnings` that the tool has not shown. They may exceed the budget, by one note.
+    pub(crate) fn with_loss_warnings(mut self, warnings: BTreeSet<String>) -> Self {
+        let missing = Vec::from_iter(warnings.into_iter().filter(|warning| !self.text.contains(warning)));
+        if !missing.is_empty() {
+            self.note(format!("WARNING: {}.", missing.join("; ")));
+        }
+        self
     }
 
     /// Adds one row, which may take half of the remaining budget.

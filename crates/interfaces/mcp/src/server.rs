@@ -111,12 +111,17 @@ impl ServerHandler for Server {
 
         let call = async {
             let _permit = self.calls.acquire().await;
-            tool.call(&Api::new(&*self.backend), request.arguments.unwrap_or_default()).await
+            let api = Api::new(&*self.backend);
+            let outcome = tool.call(&api, request.arguments.unwrap_or_default()).await;
+
+            let to_result = if outcome.is_ok() { CallToolResult::success } else { CallToolResult::error };
+            let response = outcome.unwrap_or_else(|error| error.to_response());
+            to_result(vec![ContentBlock::text(
+                response.with_loss_warnings(api.into_loss_warnings()).finish(),
+            )])
         };
-        let result = match context.ct.run_until_cancelled(call).await {
-            Some(Ok(response)) => CallToolResult::success(vec![ContentBlock::text(response.finish())]),
-            Some(Err(error)) => CallToolResult::error(vec![ContentBlock::text(error.to_text())]),
-            None => return Err(ErrorData::internal_error("the call was cancelled", None)),
+        let Some(result) = context.ct.run_until_cancelled(call).await else {
+            return Err(ErrorData::internal_error("the call was cancelled", None));
         };
         Ok(result.into())
     }

@@ -168,32 +168,28 @@ impl Client {
         if !parameters.is_empty() {
             url.query_pairs_mut().extend_pairs(parameters);
         }
-        let request = Request { method, url, headers, body };
-        if mode == RetryMode::ExceptTimeouts {
-            return Ok(self.fetch_until_timeout(&request).await?.body);
-        }
-
-        let policy = self.retry_policy(mode);
-        self.http.fetch(&request, &policy, |error, delay| self.reporter.on_retry(error, delay)).await
+        Ok(self.fetch(&Request { method, url, headers, body }, mode).await?.body)
     }
 
-    /// Sends `request`, and retries transient failures other than timeouts and connection errors.
-    pub(crate) async fn fetch_until_timeout(&self, request: &Request) -> Result<Reply, Error> {
-        let fetch = || async {
-            let response = self.http.open(request).await?;
-            Ok(Reply { headers: response.headers().clone(), body: response.into_bytes().await? })
-        };
-
+    /// Sends `request`, retries it as `mode` says, and prints the warnings in the header of the response.
+    pub(crate) async fn fetch(&self, request: &Request, mode: RetryMode) -> Result<Reply, Error> {
         let mut failures = 0;
         loop {
-            let error = match fetch().await {
-                Err(error) if !is_timeout(&error) => error,
+            let error = match self.fetch_once(request).await {
+                Err(error) if mode != RetryMode::ExceptTimeouts || !is_timeout(&error) => error,
                 result => return result,
             };
 
             failures += 1;
-            self.wait_to_retry(RetryMode::FailFast, failures, error).await?;
+            self.wait_to_retry(mode, failures, error).await?;
         }
+    }
+
+    async fn fetch_once(&self, request: &Request) -> Result<Reply, Error> {
+        let response = self.http.open(request).await?;
+        let reply = Reply { headers: response.headers().clone(), body: response.into_bytes().await? };
+        self.reporter.warn_all(&reply.warnings());
+        Ok(reply)
     }
 
     /// Returns a client for the push endpoint. It retries if the server is unreachable.

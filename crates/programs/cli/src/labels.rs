@@ -27,8 +27,6 @@ pub struct Args {
 
 #[derive(Deserialize)]
 struct LabelsResponse {
-    #[serde(default)]
-    warnings: Vec<String>,
     /// Servers omit this field if the list is empty.
     #[serde(default)]
     data: Vec<String>,
@@ -52,7 +50,6 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let body = session.client.get(&path, &parameters).await?;
     let response: LabelsResponse =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki labels response")?;
-    session.reporter.warn_all(&response.warnings);
 
     for name in response.data {
         writeln!(session.out, "{name}").context("failed to write")?;

@@ -12,7 +12,7 @@ use skald_runtime::{Clock as _, SystemClock, format_error_chain};
 use url::Url;
 
 use crate::connection::Connection;
-use crate::http::Client;
+use crate::http::{Client, RetryMode};
 use crate::session::Session;
 
 /// Arguments of `skald mcp`.
@@ -39,7 +39,7 @@ impl Backend for Client {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
 
         let request = Request { method: Method::POST, url: self.url(path), headers, body: form.into() };
-        match self.fetch_until_timeout(&request).await {
+        match self.fetch(&request, RetryMode::ExceptTimeouts).await {
             Ok(reply) => Ok(reply),
             Err(Error::Status { status, message, .. }) => Err(BackendError::Refused { status, message }),
             Err(error) => Err(BackendError::Unreachable(format_error_chain(&error))),

@@ -6,7 +6,6 @@
 mod progress;
 mod range;
 
-use std::collections::HashSet;
 use std::io::Write as _;
 use std::ops::ControlFlow;
 
@@ -81,14 +80,6 @@ impl Args {
     }
 }
 
-/// What the responses to one query report besides its result.
-#[derive(Debug, Default)]
-struct Diagnostics {
-    stats: QueryStats,
-    /// The warnings printed so far. Every page may repeat them.
-    warnings: HashSet<String>,
-}
-
 /// Why a range query sends no more requests.
 #[derive(Debug)]
 enum Ending {
@@ -99,12 +90,12 @@ enum Ending {
 
 /// Runs the query and prints the results.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
-    let mut diagnostics = Diagnostics::default();
+    let mut stats = QueryStats::default();
     let result = if args.instant {
         let interrupt = session.interrupt.clone();
-        until_interrupted(&interrupt, run_instant(args, &mut session, &mut diagnostics)).await
+        until_interrupted(&interrupt, run_instant(args, &mut session, &mut stats)).await
     } else {
-        run_range(args, &mut session, &mut diagnostics).await
+        run_range(args, &mut session, &mut stats).await
     };
     session.reporter.clear_progress();
     if result? == Outcome::Interrupted {
@@ -112,7 +103,6 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
     }
 
     session.out.flush().context("failed to write")?;
-    let stats = diagnostics.stats;
     if args.stats {
         print_stats(&session, &stats);
     }
@@ -136,14 +126,14 @@ async fn until_interrupted(
     }
 }
 
-async fn run_instant(args: &Args, session: &mut Session, diagnostics: &mut Diagnostics) -> Result<()> {
+async fn run_instant(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<()> {
     let time = args.times.range(session.now)?.end;
     let mut parameters =
         vec![("query", args.query.clone()), ("time", time.to_string()), ("limit", args.limit.to_string())];
     parameters.extend(args.optional_parameters());
 
     let body = session.client.get("/loki/api/v1/query", &parameters).await?;
-    let response = parse_response(session, diagnostics, &body)?;
+    let response = parse_response(session, stats, &body)?;
 
     if response.data.is_empty() {
         session.reporter.info(&format!("no results at {}", time::format_millis(time, args.display.zone())));
@@ -152,7 +142,7 @@ async fn run_instant(args: &Args, session: &mut Session, diagnostics: &mut Diagn
         .context("failed to write")
 }
 
-async fn run_range(args: &Args, session: &mut Session, diagnostics: &mut Diagnostics) -> Result<Outcome> {
+async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<Outcome> {
     let interrupt = session.interrupt.clone();
     let translation = search::to_logql(session, &args.query, RetryMode::FailFast);
     let Some(logql) = interrupt.run_until_cancelled(translation).await else {
@@ -181,7 +171,7 @@ async fn run_range(args: &Args, session: &mut Session, diagnostics: &mut Diagnos
             ControlFlow::Break(ending) => break ending,
         };
 
-        let streams = match parse_response(session, diagnostics, &page.body)?.data {
+        let streams = match parse_response(session, stats, &page.body)?.data {
             QueryResult::Streams(streams) => streams,
             samples => return print_samples(session, args, range, &samples).map(|()| Outcome::Success),
         };
@@ -314,14 +304,10 @@ pub(crate) fn print_entries(session: &mut Session, printer: &mut Printer, entrie
     printer.write(&mut session.out, entries).and_then(|()| session.out.flush()).context("failed to write")
 }
 
-fn parse_response(session: &Session, diagnostics: &mut Diagnostics, body: &[u8]) -> Result<QueryResponse> {
+fn parse_response(session: &Session, stats: &mut QueryStats, body: &[u8]) -> Result<QueryResponse> {
     let response = response::parse(body)?;
-    for warning in &response.warnings {
-        if diagnostics.warnings.insert(warning.clone()) {
-            session.reporter.info(&format!("warning: {warning}"));
-        }
-    }
-    diagnostics.stats.add(QueryStats::from_response(body));
+    session.reporter.warn_all(&response.warnings);
+    stats.add(QueryStats::from_response(body));
     Ok(response)
 }
 

@@ -1,5 +1,6 @@
 //! Status messages and the progress line on stderr.
 
+use std::collections::HashSet;
 use std::io::{IsTerminal as _, stderr};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,13 +21,14 @@ const REPORT_RETRIES_AFTER: Duration = Duration::from_secs(5);
 /// A retry streak ends after this long without a failure.
 const RETRY_RESET_AFTER: Duration = Duration::from_secs(15);
 
-/// Writes status messages and progress to stderr. Clones share the progress line and the retry state.
+/// Writes status messages and progress to stderr. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reporter {
     quiet: bool,
     is_terminal: bool,
     progress_line: Arc<Mutex<Option<ProgressLine>>>,
     retries: Arc<Mutex<RetryStreak>>,
+    printed_warnings: Arc<Mutex<HashSet<String>>>,
 }
 
 #[derive(Debug)]
@@ -105,9 +107,10 @@ impl Reporter {
         write_stderr(text);
     }
 
-    /// Prints the warnings of a response.
+    /// Prints the warnings of a response, unless they were printed before. Its header, its body and every page may repeat them.
     pub(crate) fn warn_all(&self, warnings: &[String]) {
-        for warning in warnings {
+        let mut printed = self.printed_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        for warning in warnings.iter().filter(|warning| printed.insert((*warning).clone())) {
             self.warn(&format!("warning: {warning}"));
         }
     }

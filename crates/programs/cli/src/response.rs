@@ -95,8 +95,6 @@ impl Sample {
 #[derive(Deserialize)]
 pub(crate) struct SeriesResponse {
     #[serde(default)]
-    pub(crate) warnings: Vec<String>,
-    #[serde(default)]
     pub(crate) data: Vec<LabelMap>,
 }
 

@@ -42,7 +42,6 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let body = session.client.get("/loki/api/v1/series", &parameters).await?;
     let response: SeriesResponse =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki series response")?;
-    session.reporter.warn_all(&response.warnings);
 
     if args.analyze_labels {
         session.reporter.info(&format!("{} streams", format_count(response.data.len() as u64)));

@@ -22,6 +22,8 @@ use super::s3_url;
 
 /// The section from which Skald reads its store.
 const COMMON: &str = "common.storage";
+/// The setting that chooses between the layouts.
+const SWITCH: &str = "storage_config.use_thanos_objstore";
 
 /// The sections that can hold stores, in order of precedence within each layout.
 const PARENTS: [&str; 4] =
@@ -87,9 +89,12 @@ impl Store {
 /// # Errors
 /// Fails if the store is unsupported or ambiguous, or if an S3 URL is invalid.
 pub(crate) fn normalize(tree: &mut Value, precedence: &mut Precedence) -> Result<Option<MovedSection>> {
-    let switch = take(tree, "storage_config.use_thanos_objstore");
+    let switch = take(tree, SWITCH);
     let mut stores = take_stores(tree);
-    let active = match active_store_name(tree) {
+    let in_schema = active_store_name(tree);
+    // What the other stores lose to if the active one has no section.
+    let selector = if in_schema.is_some() { "the store in schema_config" } else { COMMON };
+    let active = match in_schema {
         Some(name) => Some(name),
         None => only_moved_kind(&stores)?,
     };
@@ -101,7 +106,7 @@ pub(crate) fn normalize(tree: &mut Value, precedence: &mut Precedence) -> Result
     let prefers_thanos = switch.as_ref().is_none_or(is_true);
     let chosen =
         active.as_ref().map(|active| take_chosen(&mut stores, active, prefers_thanos)).unwrap_or_default();
-    let winner = chosen.first().map_or_else(|| COMMON.to_owned(), |store| store.path.clone());
+    let winner = chosen.first().map_or_else(|| selector.to_owned(), |store| store.path.clone());
     move_prefix(tree, chosen.first().is_some_and(Store::is_thanos_style), &winner, precedence);
 
     for mut store in stores {
@@ -112,7 +117,8 @@ pub(crate) fn normalize(tree: &mut Value, precedence: &mut Precedence) -> Result
             normalize_keys(&store.backend, &store.path, &mut store.keys, precedence)?;
             *slot(tree, &store.path) = store.keys;
         } else if store.has_location() || (is_rival && store.keys.get("endpoint").is_some_and(is_set)) {
-            precedence.report(&winner, &store.path);
+            // Only the switch can keep every section of the active store from being chosen.
+            precedence.report(if is_rival && chosen.is_empty() { SWITCH } else { &winner }, &store.path);
         }
     }
     let Some(active) = active else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! Backup and restore: copies tables, delete requests, rules and saved searches between two stores.
+//! Backup and restore: copies tables, delete requests, rules, saved searches and lost periods between two stores.
 //!
 //! A backup has the layout of a live store, plus a manifest. The manifest marks the location as a backup,
 //! from which Skald may delete obsolete files, and lets a restore detect a missing table or a corrupt rule. A
@@ -21,6 +21,7 @@ use skald_query_frontend::SearchStore;
 use skald_removal::DeleteList;
 use skald_server_config::{Config, Storage};
 use skald_storage::layout;
+use skald_storage::registry::Registry;
 use skald_storage::table::{Catalog, MirrorMode, NO_VERSION, Shrinkage};
 
 use self::manifest::{Manifest, ManifestState};
@@ -60,6 +61,7 @@ pub(crate) async fn update(
             layout::Backup::WithTable | layout::Backup::Omitted => {}
             layout::Backup::AsRules => backup.copy_rules(rules.take()).await?,
             layout::Backup::AsSearches => backup.copy_searches(source).await?,
+            layout::Backup::AsLostPeriods => copy_lost_periods(source, &backup.target).await?,
         }
     }
     backup.finish().await
@@ -237,6 +239,11 @@ impl<'a> Backup<'a> {
         self.manifest.write(&self.target).await?;
         Ok(self.failures)
     }
+}
+
+async fn copy_lost_periods(source: &Catalog, target: &Catalog) -> Result<()> {
+    let [source, target] = [source, target].map(|catalog| Registry::new(catalog.store().clone()));
+    Ok(source.copy_lost_periods(&target).await?)
 }
 
 /// Returns `true` if `backup` has rules or saved searches of `tenant`.

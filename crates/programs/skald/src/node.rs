@@ -58,7 +58,8 @@ use crate::build_info;
 use crate::last_start::LastStart;
 
 pub(crate) use peers::load_tokens;
-pub(crate) use safeguards::{STANDALONE_IDENTITY, max_rest, presence_interval};
+pub(crate) use safeguards::{max_rest, presence_interval};
+pub(crate) use skald_storage::presence::STANDALONE_IDENTITY;
 
 /// Timeout for exporting the remaining traces at shutdown.
 const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -340,7 +341,7 @@ impl Node {
         formats::watch(&context)?;
         let roles = Roles::start(&config, &context, auth.clone(), self.address).await?;
         // Let the roles of this process call each other.
-        context.publish(roles.handles.services.clone());
+        context.publish(roles.handles.services.clone()).await?;
 
         self.prepare_to_serve(&config, &context, &roles)?;
 

@@ -24,7 +24,8 @@ pub(crate) struct Recipient {
 /// A request is never hedged. It fails over only if it was not sent or changes nothing.
 ///
 /// # Errors
-/// `Kind::Unavailable` with the name of the role, if no member has responded.
+/// `Kind::Unavailable` with the name of the role, if no member has responded. `Kind::InvalidArgument` if the client has
+/// broken off its upload.
 pub async fn forward(view: &View, role: Role, request: &mut Request) -> Result<Response> {
     let health = &view.health().recipients;
     let mut untried: Vec<_> = view.recipients.iter().filter(|member| member.roles.contains(&role)).collect();
@@ -40,7 +41,8 @@ pub async fn forward(view: &View, role: Role, request: &mut Request) -> Result<R
                 health.record_success(&member.name);
                 return Ok(response);
             }
-            Err(ForwardError { error, can_repeat }) => {
+            Err(ForwardError::Upload(error)) => return Err(error),
+            Err(ForwardError::Member { error, can_repeat }) => {
                 health.record_failure(&member.name);
                 reason = error.message;
                 if !can_repeat {

@@ -40,11 +40,16 @@ pub struct ForwardClient(Connection);
 
 /// Why a forwarded request has no response.
 #[derive(Debug)]
-pub struct ForwardError {
-    /// The cause, which names the member's address.
-    pub error: Error,
-    /// `true` if the request can go to another member, because it was not sent or changes nothing.
-    pub can_repeat: bool,
+pub enum ForwardError {
+    /// The client has broken off its upload, which says nothing about the member.
+    Upload(Error),
+    /// The member has failed.
+    Member {
+        /// The cause, which names the member's address.
+        error: Error,
+        /// `true` if the request can go to another member, because it was not sent or changes nothing.
+        can_repeat: bool,
+    },
 }
 
 /// The body of a request, while it is lent to a connection.
@@ -52,6 +57,8 @@ struct Upload {
     /// `None` once it has been taken back.
     body: Option<Body>,
     is_started: bool,
+    /// Why the body could not be read from the client.
+    failure: Option<Error>,
 }
 
 impl ForwardClient {
@@ -63,17 +70,20 @@ impl ForwardClient {
     /// Sends `request` to the member's `role`, and streams both bodies. What was not sent of the body stays in `request`.
     ///
     /// # Errors
-    /// Fails if the member is unreachable, goes silent, or refuses the envelope.
+    /// Fails if the member is unreachable, goes silent, or refuses the envelope, or if the client breaks off.
     pub async fn forward(&self, role: &str, request: &mut Request) -> Result<Response, ForwardError> {
         let body = Some(std::mem::take(request.body_mut()));
-        let upload = Arc::new(Mutex::new(Upload { body, is_started: false }));
+        let upload = Arc::new(Mutex::new(Upload { body, is_started: false, failure: None }));
         let response = self.send(wrap(role, request), &upload);
         let result = self.0.call("forward", self.0.config.query_timeout, response).await;
 
         let mut upload = upload.lock();
         *request.body_mut() = upload.body.take().unwrap_or_default();
         let can_repeat = !upload.is_started || request.method().is_safe();
-        result.map_err(|error| ForwardError { error, can_repeat })
+        result.map_err(|error| match upload.failure.take() {
+            Some(failure) => ForwardError::Upload(failure),
+            None => ForwardError::Member { error, can_repeat },
+        })
     }
 
     async fn send(&self, envelope: http::Request<()>, upload: &Arc<Mutex<Upload>>) -> GrpcResult<Response> {
@@ -101,12 +111,15 @@ impl ForwardClient {
 impl Upload {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, axum::Error>>> {
         self.is_started = true;
-        match &mut self.body {
-            Some(body) => BodyDataStream::new(body).poll_next_unpin(context),
-            // The member has responded early, and will reset the stream. An end would pass a part off as the whole body,
-            // and an error would discard the response.
-            None => Poll::Pending,
+        // Without a body, the member has responded early, and will reset the stream. An end would pass a part off as the
+        // whole body, and an error would discard the response.
+        let Some(body) = &mut self.body else { return Poll::Pending };
+
+        let polled = BodyDataStream::new(body).poll_next_unpin(context);
+        if let Poll::Ready(Some(Err(error))) = &polled {
+            self.failure = Some(Error::invalid(format!("failed to read request body: {error}")));
         }
+        polled
     }
 }
 

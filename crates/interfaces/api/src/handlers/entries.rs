@@ -31,10 +31,10 @@ use crate::handlers::query::{QueryState, apply_headers};
 use crate::request::active::ActiveQueryGuard;
 use crate::request::context::RequestContext;
 use crate::request::limits::RequestLimits;
+use crate::request::losses::Losses;
 use crate::request::parse;
 use crate::response::chunks::CHUNK_BYTES;
 use crate::response::parquet::{self, ParquetFile};
-use crate::response::query::with_warning_header;
 use crate::response::responder::{Cost, Responder};
 
 /// Maximum value of the `limit` parameter.
@@ -63,14 +63,10 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
         _ => None,
     };
 
-    let query = parse::range_query(&request.params, request.scope()?, request.now)?;
-    let losses =
-        move || state.frontend.loss_warnings(&query.tenant, TimeRange::inclusive(query.start, query.end));
-    let warnings = losses();
-    let announced = warnings.clone();
-
+    let losses = request.losses()?;
     let mut entry_stream = EntryStream {
-        new_loss: Box::new(move || losses().into_iter().find(|warning| !announced.contains(warning))),
+        known_losses: losses.warnings(),
+        losses,
         limits: request.limits.clone(),
         responder: request.responder().clone(),
         active_query: request.active_query()?,
@@ -84,7 +80,7 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
     entry_stream.fetch_page(limit).await?;
 
     let next_cursor = entry_stream.pager.take_if(|_| has_limit(&request)).and_then(|pager| pager.cursor());
-    Ok(with_warning_header(respond(entry_stream, next_cursor), &warnings))
+    Ok(respond(entry_stream, next_cursor))
 }
 
 fn refuse_baseline(request: &RequestContext) -> std::result::Result<(), ApiError> {
@@ -174,8 +170,9 @@ fn respond(entry_stream: EntryStream, next_cursor: Option<Cursor>) -> Response {
 
 /// The state of a streaming response.
 struct EntryStream {
-    /// Returns the warning of a lost period that the response's header lacks.
-    new_loss: Box<dyn Fn() -> Option<String> + Send + Sync>,
+    losses: Losses,
+    /// The warnings that are sure to be in the response's header.
+    known_losses: Vec<String>,
     limits: RequestLimits,
     /// `None` if the response ends with the current page.
     pager: Option<Pager>,
@@ -230,7 +227,9 @@ impl EntryStream {
         let entries = self.limits.with_timeout(Box::pin(pager.next(limit))).await?;
         // The output formats cannot carry warnings, and a finished response must be complete.
         let partial = entries.warnings.iter().find(|w| w.starts_with(PARTIAL_RESULT_WARNING));
-        if let Some(warning) = partial.cloned().or_else(&self.new_loss) {
+        let new_loss =
+            self.losses.warnings().into_iter().find(|warning| !self.known_losses.contains(warning));
+        if let Some(warning) = partial.cloned().or(new_loss) {
             return Err(Error::unavailable(warning).into());
         }
         if entries.is_empty() {

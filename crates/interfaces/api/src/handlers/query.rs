@@ -11,12 +11,11 @@ use skald_rpc::frontend::{MetadataRequest, QueryData, QueryResponse, RangeQuery}
 
 use crate::headers::header_text;
 use crate::request::context::RequestContext;
+use crate::request::losses::with_warning_header;
 use crate::request::parse;
 use crate::response::chunks::ListWriter;
 use crate::response::parquet::{self, PARQUET_MEDIA_TYPE, ResultEncoder, ResultEncoderFactory};
-use crate::response::query::{
-    json_response, respond, respond_with_list, with_warning_header, write_warnings,
-};
+use crate::response::query::{json_response, respond, respond_with_list, write_warnings};
 use crate::response::stats::StatsDetail;
 use crate::response::streams::EncodingFlags;
 use crate::response::{json, legacy};
@@ -104,8 +103,8 @@ pub(crate) async fn label_values(state: QueryState, request: RequestContext) -> 
 /// `/loki/api/v1/series` and `/api/prom/series`
 pub(crate) async fn series(state: QueryState, request: RequestContext) -> HandlerResult {
     let query = parse::series_request(&request.params, request.scope()?, request.now)?;
-    let streams = state.frontend.series(query.clone()).await?;
-    let warnings = state.frontend.loss_warnings(&query.tenant, query.range);
+    let streams = state.frontend.series(query).await?;
+    let warnings = request.losses()?.warnings();
 
     let bytes = streams.iter().map(|stream| size_of_val(stream) + stream.labels.packed().len()).sum();
     let rows = ListWriter::new(streams, |out, stream| json::write_labels(out, stream.labels.as_ref()));
@@ -150,30 +149,24 @@ pub(super) fn labels_request(request: &RequestContext) -> Result<MetadataRequest
 
 impl ListFormat {
     async fn names(&self, state: &QueryState, request: &RequestContext) -> HandlerResult {
-        let query = labels_request(request)?;
-        let names = state.frontend.label_names(query.clone()).await?;
-        self.respond(request, names, &state.frontend.loss_warnings(&query.tenant, query.range)).await
+        self.respond(request, state.frontend.label_names(labels_request(request)?).await?).await
     }
 
     async fn values(&self, state: &QueryState, request: &RequestContext) -> HandlerResult {
-        let query = labels_request(request)?;
-        let values = state.frontend.label_values(query.clone(), request.path_param("name")).await?;
-        self.respond(request, values, &state.frontend.loss_warnings(&query.tenant, query.range)).await
+        let values =
+            state.frontend.label_values(labels_request(request)?, request.path_param("name")).await?;
+        self.respond(request, values).await
     }
 
-    async fn respond(
-        &self,
-        request: &RequestContext,
-        items: Vec<String>,
-        warnings: &[String],
-    ) -> HandlerResult {
+    async fn respond(&self, request: &RequestContext, items: Vec<String>) -> HandlerResult {
+        let warnings = request.losses()?.warnings();
         if items.is_empty() && warnings.is_empty() {
             return Ok(json_response(self.empty.into()));
         }
 
         let bytes = items.iter().map(|item| size_of::<String>() + item.len()).sum();
         let rows = ListWriter::new(items, |out, item| json::write_string(out, item));
-        respond_with_list(request.responder(), self.open(warnings), rows, bytes).await
+        respond_with_list(request.responder(), self.open(&warnings), rows, bytes).await
     }
 
     /// Returns the JSON up to the first item.

@@ -2,8 +2,8 @@
 //!
 //! The route table accepts only handlers that take a [`RequestContext`], and only [`serve`] creates one. Every request
 //! therefore has bounded parameters, and is audited before it acts. A request that reads entries is also listed as
-//! active until its response ends, and can be cancelled. When a client disconnects, the server drops the request's
-//! future, which cancels its work on the pools and releases its memory.
+//! active until its response ends, can be cancelled, and is warned of the lost periods in its time range. When a client
+//! disconnects, the server drops the request's future, which cancels its work on the pools and releases its memory.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -23,7 +23,8 @@ use skald_http::tenant::{query_tenant, request_tenant};
 use skald_logql::ParseOptions;
 use skald_logql::syntax::MAX_INPUT_BYTES;
 use skald_model::limits::{Behavior, Enforcement};
-use skald_model::{Cancellation, Error, Kind, LabelPolicy, TenantId, TenantLimits, Timestamp};
+use skald_model::{Cancellation, Error, Kind, LabelPolicy, TenantId, TenantLimits, TimeRange, Timestamp};
+use skald_rpc::QueryFrontend;
 use skald_rpc::frontend::Requester;
 use skald_rpc::memory::QueryMemory;
 use skald_runtime::Clock;
@@ -33,6 +34,7 @@ use super::active::{ActiveQueries, ActiveQueryGuard};
 use super::bounds;
 use super::form::Input;
 use super::limits::RequestLimits;
+use super::losses::{Losses, with_warning_header};
 use super::owner::Owner;
 use super::parse::{self, Scope};
 use crate::body::budget::{BodyBudget, BodyReservation};
@@ -49,6 +51,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) limits: Arc<dyn TenantLimits>,
     pub(crate) active: Arc<ActiveQueries>,
+    pub(crate) frontend: Option<Arc<dyn QueryFrontend>>,
 
     pub(crate) forms: Arc<BodyBudget>,
     pub(crate) memory: QueryMemory,
@@ -61,6 +64,7 @@ pub(crate) struct Shared {
 /// Everything that a handler knows about its request.
 pub(crate) struct RequestContext {
     pub(crate) shared: Arc<Shared>,
+    route: Route,
     pub(crate) caller: Caller,
     pub(crate) policy: LabelPolicy,
     /// When the request arrived.
@@ -103,7 +107,8 @@ pub(crate) async fn serve(
         return handler(context).await;
     }
 
-    let active_query = context.register(&route)?;
+    let active_query = context.register()?;
+    let losses = context.losses()?;
     context.limits = RequestLimits::from_headers(&context.parts.headers, &context.shared.config)?;
     // An export or a tail has no overall deadline. Only the individual queries that it runs have timeouts.
     let response = if action == Some(Action::Query) {
@@ -111,7 +116,7 @@ pub(crate) async fn serve(
     } else {
         active_query.run(handler(context)).await?
     };
-    Ok(response.map(|body| active_query.attach(body)))
+    Ok(with_warning_header(response, &losses.warnings()).map(|body| active_query.attach(body)))
 }
 
 /// Allows twice `query_timeout`, because that setting applies to each query, and an analysis runs several.
@@ -152,6 +157,7 @@ impl RequestContext {
             policy: label_policy(&parts.extensions)?,
             now: shared.clock.now(),
             shared,
+            route: *route,
             parts,
             params,
             document,
@@ -176,23 +182,36 @@ impl RequestContext {
     }
 
     /// Lists the request as active.
-    fn register(&mut self, route: &Route) -> Result<Arc<ActiveQueryGuard>, ApiError> {
+    fn register(&mut self) -> Result<Arc<ActiveQueryGuard>, ApiError> {
         let text = QUERY_TEXT_PARAMS.iter().find_map(|name| self.params.all(name).next()).unwrap_or_default();
-        // The handler reports invalid times.
-        let range = self.queried_range(route).unwrap_or(self.now..self.now);
-
-        let guard =
-            self.shared.active.register(route.name(), self.owner()?, text, &self.tags(), range, self.now);
+        let range = self.queried_range();
+        let guard = self.shared.active.register(
+            self.route.name(),
+            self.owner()?,
+            text,
+            &self.tags(),
+            range,
+            self.now,
+        );
         Ok(self.active_query.insert(Arc::new(guard)).clone())
     }
 
-    fn queried_range(&self, route: &Route) -> Result<Range<Timestamp>, ApiError> {
-        if route.name() == "query" {
-            let time = parse::instant(&self.params, self.now)?;
-            return Ok(time..time);
-        }
-        let range = parse::time_bounds(&self.params, self.now)?;
-        Ok(range.start..range.end)
+    /// Returns the times in the parameters, or the present if they are invalid. The handler reports that.
+    fn queried_range(&self) -> Range<Timestamp> {
+        let range = if self.route.path == "/loki/api/v1/query" {
+            parse::instant(&self.params, self.now).map(|time| time..time)
+        } else {
+            parse::time_bounds(&self.params, self.now).map(|range| range.start..range.end)
+        };
+        range.unwrap_or(self.now..self.now)
+    }
+
+    /// Returns what finds the lost periods in the request's time range.
+    pub(crate) fn losses(&self) -> Result<Losses, Error> {
+        let frontend =
+            self.shared.frontend.clone().ok_or_else(|| Error::internal("the route reads no entries"))?;
+        let Range { start, end } = self.queried_range();
+        Ok(Losses { frontend, tenant: self.scope()?.tenant, range: TimeRange::inclusive(start, end) })
     }
 
     /// Returns the request's tenant.

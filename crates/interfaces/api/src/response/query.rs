@@ -70,14 +70,6 @@ pub(crate) fn write_warnings(out: &mut Vec<u8>, warnings: &[String]) {
     }
 }
 
-/// Adds `warnings` to a response whose body has no place for them.
-pub(crate) fn with_warning_header(mut response: Response, warnings: &[String]) -> Response {
-    for value in warnings.iter().filter_map(|warning| warning.parse().ok()) {
-        response.headers_mut().append("x-skald-warning", value);
-    }
-    response
-}
-
 /// Appends `"data":{…,"result":[` to `prefix`, and returns the writer for the rest of the array.
 fn open_result(prefix: &mut Vec<u8>, data: QueryData, flags: &EncodingFlags) -> Box<dyn RowWriter> {
     prefix.extend_from_slice(b"\"data\":{\"resultType\":");

@@ -6,6 +6,7 @@ mod conformance;
 mod deletes;
 mod documents;
 mod entries;
+mod losses;
 mod otlp;
 mod permissions;
 mod push;

@@ -15,7 +15,7 @@ use skald_api::status::ConfigView;
 use skald_api::{ApiDeps, Config, DeleteApi, Node, router};
 use skald_auth::Auth;
 use skald_model::{
-    Error, GroupVolume, Kind, LabelPolicy, Limits, Push, QueryStats, Result, StreamId, TenantId,
+    Error, GroupVolume, Kind, LabelPolicy, Limits, Push, QueryStats, Result, StreamId, TenantId, TimeRange,
 };
 use skald_rpc::compaction::TableStatus;
 use skald_rpc::deletes::{DeleteProgress, DeleteStatus, NewDeleteRequest};
@@ -56,6 +56,8 @@ pub struct MockServices {
     /// The result of every call that lists the names or values of labels or fields.
     pub names: Mutex<Vec<String>>,
     pub series: Mutex<Vec<StreamStats>>,
+    /// A time at which entries were lost.
+    pub lost_at: Option<i64>,
     pub not_ready_reason: Mutex<Option<String>>,
     pub log_level: Mutex<String>,
 }
@@ -132,6 +134,10 @@ impl Distributor for MockServices {
 
 #[async_trait]
 impl QueryFrontend for MockServices {
+    fn loss_warnings(&self, _: &TenantId, range: TimeRange) -> Vec<String> {
+        Vec::from_iter(self.lost_at.filter(|time| range.overlaps(*time, *time)).map(|_| "lost".to_owned()))
+    }
+
     async fn query_range(&self, q: RangeQuery) -> Result<QueryResponse> {
         drop(self.query_gate.lock().await);
         let call = format!(

@@ -166,6 +166,9 @@ impl<'a> Source<'a> {
                 layout::Backup::WithTable | layout::Backup::Omitted => 0,
                 layout::Backup::AsRules => self.copy_rules(config, target).await?,
                 layout::Backup::AsSearches => restore_searches(&self.catalog, target, self.selected).await?,
+                layout::Backup::AsLostPeriods => {
+                    super::copy_lost_periods(&self.catalog, target).await.map(|()| 0)?
+                }
             };
         }
         Ok(failures)

@@ -182,14 +182,12 @@ impl NodeContext {
     }
 
     /// Adds the local services to the cluster view, so that local roles can call them directly.
-    pub(super) fn publish(&self, services: Services) {
+    pub(super) async fn publish(&self, services: Services) -> Result<()> {
         match &self.cluster {
             Some(cluster) => cluster.set_local(services),
-            None => {
-                let ingester_name = self.ingester_name.as_deref();
-                self.topology.publish(standalone::view(&services, ingester_name, &self.targets.roles()));
-            }
+            None => standalone::publish(self, services).await?,
         }
+        Ok(())
     }
 }
 

@@ -14,16 +14,14 @@ use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
 use skald_runtime::{Clock, LogThrottle, MetricFactory};
 use skald_server_config::{Config, Storage};
-use skald_storage::announcements::{FALLBACK_INTERVAL, Listener};
-use skald_storage::presence::{LostWal, Presence, Process};
+use skald_storage::announcements::{Announcements, FALLBACK_INTERVAL, Listener};
+use skald_storage::presence::{LostWal, Presence, Process, STANDALONE_IDENTITY};
 use skald_storage::store::is_nearly_full;
 use skald_storage::table::Catalog;
 use tokio::time::{sleep, timeout};
 
 use super::context::NodeContext;
 
-/// The identity in the heartbeat of a process that is not part of a cluster.
-pub(crate) const STANDALONE_IDENTITY: &str = "standalone";
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CLOCK_CHECKS_PER_SAVE: u64 = 60;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -147,6 +145,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
     let mut watcher = DuplicateWatcher {
         presence,
         listener: context.announcements.listen(),
+        announcements: context.announcements.clone(),
         catalog: context.catalog.clone(),
         ingester,
         clock: context.clock.clone(),
@@ -166,6 +165,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
 struct DuplicateWatcher {
     presence: Presence,
     listener: Listener,
+    announcements: Arc<Announcements>,
     catalog: Arc<Catalog>,
     ingester: Arc<Ingester>,
     clock: Arc<dyn Clock>,
@@ -198,6 +198,7 @@ impl DuplicateWatcher {
             }
 
             if !has_reported
+                && polled.is_ok()
                 && polls > POLLS_UNTIL_STOPPED
                 && let Ok(lost_wals) = self.presence.take_silent(started).await
             {
@@ -253,6 +254,8 @@ impl DuplicateWatcher {
             return;
         }
 
+        // The queries of a standalone process must learn of the lost period.
+        self.announcements.wake();
         tracing::error!(
             received_from = lost.unflushed_since.map(time),
             received_until = time(lost.stopped_by),
@@ -288,7 +291,8 @@ fn announce_presence(config: &Config, context: &NodeContext) -> Process {
     process
 }
 
-/// Deletes the heartbeat if the store allows it in time. A heartbeat that is left behind is harmless.
+/// Deletes the heartbeat if the store allows it in time. A successor with another WAL takes one that is left behind for
+/// a crash.
 async fn withdraw(presence: Presence) {
     let _ = timeout(WITHDRAW_TIMEOUT, presence.withdraw()).await;
 }

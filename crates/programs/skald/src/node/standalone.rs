@@ -5,7 +5,9 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::Context as _;
 use async_trait::async_trait;
 use skald_api::cluster::{MemberStatus, Members};
 use skald_cluster::ring::RingMember;
@@ -14,12 +16,47 @@ use skald_cluster::{Role, State, Topology, View};
 use skald_model::{Error, Kind, Result};
 use skald_rpc::grpc::Services;
 use skald_runtime::Clock;
+use skald_storage::registry::Registry;
+
+use super::context::NodeContext;
 
 /// The member name of a standalone process.
 pub(super) const MEMBER_NAME: &str = "local";
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Publishes the view of the local `services`, and again whenever the lost periods in the store change.
+pub(super) async fn publish(context: &NodeContext, services: Services) -> anyhow::Result<()> {
+    let topology = context.topology.clone();
+    let ingester_name = context.ingester_name.clone();
+    let roles = context.targets.roles();
+    let publish_view = move |lost_periods| {
+        topology.publish(view(&services, ingester_name.as_deref(), &roles).with_lost_periods(lost_periods));
+    };
+
+    let registry = Registry::new(context.catalog.store().clone());
+    let mut listener = context.announcements.listen();
+    let mut published = registry.list_all().await.context("failed to list the lost periods")?.lost_periods;
+    publish_view(published.clone());
+
+    context.tasks.spawn_cancellable("lost-periods", async move {
+        let mut retry_delay = None;
+        loop {
+            listener.changed_or_retry(retry_delay).await;
+            let listing = registry.list_all().await;
+            retry_delay = listing.is_err().then_some(RETRY_DELAY);
+            if let Ok(listing) = listing
+                && listing.lost_periods != published
+            {
+                published = listing.lost_periods;
+                publish_view(published.clone());
+            }
+        }
+    });
+    Ok(())
+}
 
 /// Builds a view that contains only the local `services`. The ingester keeps its own name.
-pub(super) fn view(services: &Services, ingester_name: Option<&str>, roles: &[Role]) -> View {
+fn view(services: &Services, ingester_name: Option<&str>, roles: &[Role]) -> View {
     let name = ingester_name.unwrap_or(MEMBER_NAME).to_owned();
     let ring_member = RingMember { name, zone: String::new(), tokens: vec![0] };
     let ingester = services.ingester.clone().map(|service| (ring_member, service));

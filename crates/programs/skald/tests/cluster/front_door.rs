@@ -1,5 +1,8 @@
 //! A query frontend serves every route, and forwards those of the roles that it lacks.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
 use axum::routing::MethodFilter;
 use skald_auth::Route;
 use skald_testkit::Authority;
@@ -171,4 +174,19 @@ fn forwards_to_its_own_zone_then_to_any_member_and_names_a_missing_role() {
         assert_eq!(status, 503);
         assert_contains(&text, &[&format!("no {role} is available")]);
     }
+}
+
+#[test]
+fn broken_upload_is_the_fault_of_the_client() {
+    let cluster = Cluster::new();
+    let frontend = cluster.start("front", "query-frontend", cluster.seed_port);
+    let _backend = cluster.start("back", "distributor", 0);
+    frontend.wait_for_status("/api/v1/rejections", 200);
+
+    let mut client = TcpStream::connect(frontend.address()).unwrap();
+    let head = "POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: chunked";
+    client.write_all(format!("{head}\r\n\r\n1\r\n{{\r\nno chunk\r\n").as_bytes()).unwrap();
+    let mut response = String::new();
+    client.read_to_string(&mut response).unwrap();
+    assert_contains(&response, &["400 Bad Request", "failed to read request body"]);
 }

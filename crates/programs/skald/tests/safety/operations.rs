@@ -5,6 +5,8 @@
 
 use super::*;
 
+const LOSS_WARNING: &str = "may be missing because write-ahead logs of ingesters were lost";
+
 #[test]
 fn standalone_processes_on_one_store_detect_each_other() {
     let dir = tempfile::tempdir().unwrap();
@@ -19,6 +21,7 @@ fn standalone_processes_on_one_store_detect_each_other() {
     }
     b.terminate();
     wait_until("the conflict to clear", || a.metric("skald_duplicate_processes") == 0.0);
+    assert!(!a.get("/loki/api/v1/labels").1.contains(LOSS_WARNING));
 }
 
 #[test]
@@ -35,6 +38,38 @@ fn process_without_wal_of_its_predecessor_reports_missing_entries() {
     wait_until("the report", || server.log().contains("entries may be missing"));
     assert!(server.log().contains("received_from="), "{}", server.log());
     assert!(!server.log().contains("duplicate process"), "{}", server.log());
+    server.wait_for_body("/loki/api/v1/labels", LOSS_WARNING);
+
+    server.push_aged("app", 0, &["kept"]).flush();
+    for command in ["stats", "query", "series"] {
+        let output = crate::support::run(&[
+            command,
+            r#"{app="app"}"#,
+            "--addr",
+            &format!("http://{}", server.address()),
+        ]);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(errors.matches(LOSS_WARNING).count(), 1, "{command}: {errors}");
+    }
+    for (tool, query) in [("search", "kept"), ("search", "unflushed"), ("count", "unflushed")] {
+        let params = json!({"name": tool, "arguments": {"query": query}});
+        let call = json!({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params}).to_string();
+        let headers =
+            [("Content-Type", "application/json"), ("Accept", "application/json, text/event-stream")];
+        let body = server.send("POST", "/mcp", &headers, Some(&call)).body;
+        let text = String::from_utf8_lossy(&body);
+        assert_eq!(text.matches(LOSS_WARNING).count(), 1, "{tool} {query}: {text}");
+    }
+    server.terminate();
+
+    let [backup, restored] = ["backup", "restored"].map(|name| dir.path().join(name));
+    assert_succeeds(&dir.path().join("empty"), &["backup", "--to", path_str(&backup), &store]);
+    assert_succeeds(&restored, &["restore", "--from", path_str(&backup)]);
+    let server = Server::start(&restored, &[]);
+    assert!(server.get("/loki/api/v1/labels").1.contains(LOSS_WARNING));
+
+    fs::remove_dir_all(restored.join("tables/_skald/ingesters")).unwrap();
+    wait_until("the warning to end", || !server.get("/loki/api/v1/labels").1.contains(LOSS_WARNING));
 }
 
 /// The store records the last time that Skald trusted. Here that time is a year behind the system clock, as

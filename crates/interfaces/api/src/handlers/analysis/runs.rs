@@ -68,13 +68,13 @@ pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> Han
     let id = request.params.first("run");
 
     let question = question(&request, &selection, by);
-    match question.diagnose(id).await? {
-        Some(report) => request.responder().json(report).await,
-        None if id.is_empty() => {
-            Err(invalid("run", "it is empty, and the newest selected line belongs to no run"))
-        }
-        None => Err(invalid("run", format!("there is no run {id:?} in this time range"))),
-    }
+    let reason = match question.diagnose(id).await? {
+        Some(report) => return request.responder().json(report).await,
+        None if id.is_empty() => "it is empty, and the newest selected line belongs to no run".to_owned(),
+        None => format!("there is no run {id:?} in this time range"),
+    };
+    // Clients show only the message of an error.
+    Err(invalid("run", [vec![reason], request.losses()?.warnings()].concat().join("; ")))
 }
 
 fn question<'a>(
