@@ -40,6 +40,8 @@ pub struct ViewPlan {
     pub ingesters: Vec<(RingMember, String)>,
     /// Unreachable ingesters that may hold unflushed entries.
     pub absent: Vec<AbsentIngester>,
+    /// The incarnation that each ingester has registered, by name. An ingester whose WAL does not descend from it refuses the view's calls.
+    pub incarnations: BTreeMap<String, String>,
     /// The active queriers.
     pub queriers: Vec<Endpoint>,
     /// The active query frontends.
@@ -146,7 +148,8 @@ pub struct ViewBuilder {
 #[derive(Clone)]
 struct Clients {
     distributor: Arc<dyn Distributor>,
-    ingester: Arc<dyn Ingester>,
+    /// An ingester's client is made for each view, because it names the incarnation.
+    connection: Connection,
     querier: Arc<dyn Querier>,
     frontend: Arc<dyn QueryFrontend>,
     /// Has a connection of its own, so that slow HTTP clients cannot hold up the calls of the others.
@@ -166,7 +169,8 @@ impl ViewBuilder {
         let mut absent = plan.absent.clone();
         let mut ingesters = Vec::with_capacity(plan.ingesters.len());
         for (member, address) in &plan.ingesters {
-            match self.ingester(&Endpoint::new(&member.name, address), local) {
+            let incarnation = plan.incarnations.get(&member.name).map_or("", String::as_str);
+            match self.ingester(&Endpoint::new(&member.name, address), incarnation, local) {
                 Some(service) => ingesters.push((member.clone(), service)),
                 None => absent.push(AbsentIngester { name: member.name.clone(), zone: member.zone.clone() }),
             }
@@ -193,10 +197,18 @@ impl ViewBuilder {
         self.connections.retain(|endpoint, _| in_use.contains(endpoint));
     }
 
-    fn ingester(&mut self, endpoint: &Endpoint, local: &LocalServices) -> Option<Arc<dyn Ingester>> {
+    fn ingester(
+        &mut self,
+        endpoint: &Endpoint,
+        incarnation: &str,
+        local: &LocalServices,
+    ) -> Option<Arc<dyn Ingester>> {
         match &local.services.ingester {
             Some(service) if endpoint.name == local.name => Some(service.clone()),
-            _ => Some(self.get_or_connect(endpoint)?.ingester),
+            _ => {
+                let connection = self.get_or_connect(endpoint)?.connection;
+                Some(Arc::new(IngesterClient::for_incarnation(connection, &endpoint.name, incarnation)))
+            }
         }
     }
 
@@ -246,7 +258,7 @@ impl ViewBuilder {
             return Some(cached.clone());
         }
 
-        let Endpoint { name, address } = endpoint;
+        let address = &endpoint.address;
         let connection = match self.connector.connect(address) {
             Ok(connection) => connection,
             Err(error) => {
@@ -257,7 +269,7 @@ impl ViewBuilder {
 
         let clients = Clients {
             distributor: Arc::new(DistributorClient::new(connection.clone())),
-            ingester: Arc::new(IngesterClient::new(connection.clone(), name)),
+            connection: connection.clone(),
             querier: Arc::new(QuerierClient::new(connection.clone())),
             frontend: Arc::new(QueryFrontendClient::new(connection)),
             forward: ForwardClient::new(self.connector.connect(address).ok()?),

@@ -244,6 +244,8 @@ pub struct Services {
     pub distributor: Option<Arc<dyn crate::Distributor>>,
     /// Buffers and serves unflushed entries.
     pub ingester: Option<Arc<dyn crate::Ingester>>,
+    /// The IDs of the incarnations from which the WAL of `ingester` descends, including the running one.
+    pub lineage: Vec<String>,
     /// Runs tasks over blocks.
     pub querier: Option<Arc<dyn crate::Querier>>,
     /// Plans queries and merges their results.
@@ -256,13 +258,13 @@ impl Services {
     /// Converts the services into routes for [`skald_runtime::grpc::router`]. `name` is this process's name
     /// in the cluster; calls addressed to a different ingester are rejected.
     pub fn into_routes(self, limits: MessageLimits, name: &str) -> Routes {
-        let Self { distributor, ingester, querier, frontend, probe } = self;
+        let Self { distributor, ingester, lineage, querier, frontend, probe } = self;
         let mut routes = Routes::builder();
         if let Some(service) = distributor {
             routes.add_service(distributor::server(service, limits));
         }
         if let Some(service) = ingester {
-            routes.add_service(ingester::server(service, limits, name));
+            routes.add_service(ingester::server(service, limits, name, lineage));
         }
         if let Some(service) = querier {
             routes.add_service(querier::server(service, limits));

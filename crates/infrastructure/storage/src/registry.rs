@@ -190,36 +190,47 @@ impl Registry {
         Ok(self.list_all().await?.registrations)
     }
 
-    /// Returns the registrations and the lost periods. Costs one listing, plus one read per new or changed registration.
+    /// Returns the registrations and the lost periods. Costs one listing, plus one read per new or changed registration, plus another
+    /// listing if an ingester has started or left.
     ///
     /// # Errors
     /// Fails if the object store fails.
     pub async fn list_all(&self) -> Result<Listing> {
-        let mut objects = self.objects().await?;
-        let mut registrations = Vec::with_capacity(objects.len());
-        // A listing is not atomic, so it can miss both a registration that is removed and its lost period.
-        let is_listed = |location: &_| objects.iter().any(|object| object.location == *location);
-        let mut has_changed = !self.cache.lock().keys().all(is_listed);
-        for object in &objects {
-            let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
-                continue;
-            };
-            let registration = self.read_listed(name, object).await?;
-            has_changed |= registration.is_none();
-            registrations.extend(registration);
-        }
-        if has_changed {
-            // A registration may have given way to a lost period that the listing lacks.
-            objects = self.objects().await?;
-        }
+        // The record of a lost WAL is written before its registration is replaced or removed. A listing is not atomic, so it is only
+        // sure to have that record if it began after that change was seen.
+        let mut is_first = true;
+        loop {
+            let known = self.cached_incarnations();
+            let objects = self.objects().await?;
+            let mut registrations = Vec::with_capacity(objects.len());
+            let mut has_vanished = false;
+            for object in &objects {
+                let Some(name) = object.location.filename().and_then(|name| name.strip_suffix(SUFFIX)) else {
+                    continue;
+                };
+                let registration = self.read_listed(name, object).await?;
+                has_vanished |= registration.is_none();
+                registrations.extend(registration);
+            }
 
-        self.cache
-            .lock()
-            .retain(|location, _| registrations.iter().any(|listed| path(&listed.name) == *location));
-        registrations.sort_by(|a, b| a.name.cmp(&b.name));
-        let mut lost_periods: Vec<_> = objects.iter().filter_map(parse_lost_period).collect();
-        lost_periods.sort_by_key(|period| period.end);
-        Ok(Listing { registrations, lost_periods })
+            let listed: HashMap<_, _> =
+                registrations.iter().map(|listed| (path(&listed.name), listed.incarnation.clone())).collect();
+            self.cache.lock().retain(|location, _| listed.contains_key(location));
+            if listed != known || (has_vanished && is_first) {
+                is_first = false;
+                continue;
+            }
+
+            registrations.sort_by(|a, b| a.name.cmp(&b.name));
+            let mut lost_periods: Vec<_> = objects.iter().filter_map(parse_lost_period).collect();
+            lost_periods.sort_by_key(|period| period.end);
+            return Ok(Listing { registrations, lost_periods });
+        }
+    }
+
+    fn cached_incarnations(&self) -> HashMap<Path, String> {
+        let cache = self.cache.lock();
+        cache.iter().map(|(path, cached)| (path.clone(), cached.registration.incarnation.clone())).collect()
     }
 
     async fn objects(&self) -> Result<Vec<ObjectMeta>> {

@@ -442,11 +442,12 @@ impl Node {
         let port = server.address().port();
 
         let cluster = context.cluster.as_deref();
-        let services = Services { probe: cluster.map(Cluster::probe), ..roles.handles.services.clone() };
-        let mut router = routes::grpc_router(config, context, services, local_api);
-        if let Some(cluster) = cluster {
-            router = peers::require_checked_wal(router, cluster.is_wal_checked.clone());
+        let mut services = Services { probe: cluster.map(Cluster::probe), ..roles.handles.services.clone() };
+        if let Some(ingester) = &roles.handles.ingester {
+            let lineage = &ingester.instance().lineage;
+            services.lineage = lineage.predecessors().chain([lineage.current()]).map(str::to_owned).collect();
         }
+        let router = routes::grpc_router(config, context, services, local_api);
         let router = peers::require_membership(router, tokens, cluster.and_then(|cluster| cluster.id));
         let limits = listeners::grpc_limits(config);
         let task = ServerTask::spawn(server, router, limits, &self.metrics, self.drain_timeout);

@@ -130,9 +130,11 @@ async fn reuses_connections_and_evicts_unused() {
         ViewPlan::new(&members, &[])
     };
     let mut builder = ViewBuilder::new(Connector::default(), 3);
-    let first = builder.build(&members(true), &LocalServices::default());
-    let second = builder.build(&members(false), &LocalServices::default());
-    assert!(Arc::ptr_eq(&first.ingesters()[0].service, &second.ingesters()[0].service));
+    let querier = |view: View| view.queriers()[0].service.clone();
+    let first = querier(builder.build(&members(true), &LocalServices::default()));
+    let second = querier(builder.build(&members(true), &LocalServices::default()));
+    assert!(Arc::ptr_eq(&first, &second));
+    builder.build(&members(false), &LocalServices::default());
     assert_eq!(builder.connections.len(), 1);
 }
 

@@ -43,7 +43,13 @@ pub struct IngesterClient {
 impl IngesterClient {
     /// Creates a client for the ingester `name`. Calls fail if `connection` leads to a different ingester.
     pub fn new(connection: Connection, name: &str) -> Self {
-        let channel = InterceptedService::new(connection.channel(), AttachIngesterName::new(name));
+        Self::for_incarnation(connection, name, "")
+    }
+
+    /// Creates a client whose calls also fail if the ingester's WAL does not descend from `incarnation`, unless that is empty.
+    pub fn for_incarnation(connection: Connection, name: &str, incarnation: &str) -> Self {
+        let attach = AttachIngesterName { name: name.to_owned(), incarnation: incarnation.to_owned() };
+        let channel = InterceptedService::new(connection.channel(), attach);
         let client = Generated::new(channel)
             .max_decoding_message_size(connection.limits.receive)
             .max_encoding_message_size(connection.limits.send);
@@ -199,11 +205,12 @@ pub(super) fn server(
     service: Arc<dyn Ingester>,
     limits: MessageLimits,
     name: &str,
+    lineage: Vec<String>,
 ) -> InterceptedService<IngesterServer<Adapter>, VerifyIngesterName> {
     let server = IngesterServer::new(Adapter(service))
         .max_decoding_message_size(limits.receive)
         .max_encoding_message_size(limits.send);
-    InterceptedService::new(server, VerifyIngesterName(name.to_owned()))
+    InterceptedService::new(server, VerifyIngesterName { name: name.to_owned(), lineage: lineage.into() })
 }
 
 pub(super) struct Adapter(Arc<dyn Ingester>);

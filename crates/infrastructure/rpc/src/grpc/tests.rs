@@ -520,6 +520,7 @@ async fn serve(fake: Arc<FakeService>, config: &ClientConfig) -> (Connection, Dr
     let services = Services {
         distributor: Some(fake.clone()),
         ingester: Some(fake.clone()),
+        lineage: vec!["second".into(), "first".into()],
         querier: Some(fake.clone()),
         frontend: Some(fake),
         probe: None,
@@ -735,6 +736,15 @@ async fn call_times_out_at_deadline() {
     let (connection, _server) = serve_services(services, &config).await;
     let error = DistributorClient::new(connection).push(&tenant(), Push::default()).await.unwrap_err();
     assert_eq!(error.kind, Kind::Timeout);
+}
+
+/// An ingester with an empty disk must not pass for the one that the caller's view knows.
+#[tokio::test]
+async fn rejects_call_for_a_wal_that_is_gone() {
+    let (connection, _server) = serve(Arc::default(), &ClientConfig::default()).await;
+    let client = |incarnation| IngesterClient::for_incarnation(connection.clone(), "i", incarnation);
+    client("first").flush_progress().await.unwrap();
+    assert_eq!(client("wiped").flush_progress().await.unwrap_err().kind, Kind::Unavailable);
 }
 
 #[tokio::test]

@@ -22,7 +22,6 @@ mod store_monitor;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -103,8 +102,6 @@ pub(super) struct Cluster {
     /// The services of this process, which the view calls directly instead of through gRPC.
     local: watch::Sender<LocalServices>,
     state: watch::Sender<State>,
-    /// Whether the ingester has checked its WAL against the registry, and recorded any loss.
-    pub(super) is_wal_checked: Arc<AtomicBool>,
     readiness: Mutex<Readiness>,
     metrics: ViewMetrics,
 }
@@ -164,7 +161,6 @@ impl Cluster {
             min_writable: if config.distributor.write_through { 1 } else { write_quorum.size },
             local: watch::Sender::new(local),
             state: watch::Sender::new(State::Joining),
-            is_wal_checked: Arc::default(),
             readiness: Mutex::default(),
             metrics: ViewMetrics::new(metrics_registry)?,
         });
@@ -314,12 +310,10 @@ impl Cluster {
         let previous = retry_forever(|| self.registry_watcher.store.find(name)).await;
         // Each start on a WAL gets a random ID (its incarnation), and the WAL records them (its lineage). If
         // the registered ID is not among them, the disk was wiped or rolled back.
-        if let Some(previous) = &previous
-            && !lineage.descends_from(&previous.incarnation)
-        {
-            self.register_lost_wal(previous).await;
+        let lost = previous.as_ref().filter(|previous| !lineage.descends_from(&previous.incarnation));
+        if let Some(lost) = lost {
+            self.register_lost_wal(lost).await;
         }
-        self.is_wal_checked.store(true, Ordering::Release);
 
         let configured = self.topology.view().replication_factor();
         let previous_factor = previous.as_ref().map(|previous| previous.written_factor.unwrap_or(configured));
@@ -341,6 +335,10 @@ impl Cluster {
             floor: None,
         };
         retry_forever(|| self.registry_watcher.register(registration.clone())).await;
+        if lost.is_some() {
+            // This ingester refuses the calls of other members until they have listed the new registration.
+            tokio::time::sleep(registry_watcher::FAST_POLL_INTERVAL * 2).await;
+        }
 
         // `join_after` counts from the first registration, so a later restart does not wait again.
         let registered_for = match &previous {
@@ -385,8 +383,8 @@ impl Cluster {
             let now = self.clock.now();
             retry_forever(|| self.registry_watcher.store.record_loss(previous, now)).await;
         }
-        // Wait for two polls of the registry, so that every frontend has seen the lost WAL.
-        tokio::time::sleep(registry_watcher::FAST_POLL_INTERVAL * 2).await;
+        // A query frontend in this process calls the ingester directly, so nothing would refuse its outdated view.
+        retry_forever(|| self.registry_watcher.poll()).await;
     }
 
     /// Publishes a new view whenever the members, the registry or the local services change.
@@ -400,7 +398,10 @@ impl Cluster {
             // The registry watcher may not have seen these members yet.
             let mut ingesters = registered.borrow_and_update().clone();
             ingesters.apply_members(&current);
-            let plan = ViewPlan::new(&current, &ingesters.to_absent());
+            let plan = ViewPlan {
+                incarnations: ingesters.incarnations(),
+                ..ViewPlan::new(&current, &ingesters.to_absent())
+            };
 
             let services = local.borrow_and_update().clone();
             tracing::debug!(
@@ -421,7 +422,7 @@ impl Cluster {
             self.topology.publish(if ingesters.is_complete() { view } else { view.into_incomplete() });
 
             // Acknowledge members only after publishing the view, so that every new request includes them.
-            self.membership.acknowledge(&current).await;
+            self.membership.acknowledge(&ingesters.acknowledgeable(&current)).await;
 
             let changed = tokio::select! {
                 changed = members.changed() => changed,

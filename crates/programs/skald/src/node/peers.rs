@@ -4,7 +4,6 @@
 //! process calls, so access to either bypasses all permissions. The cluster's shared key protects both.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, anyhow, bail};
 use axum::Router;
@@ -27,11 +26,6 @@ const WRONG_CLUSTER: [(&str, &str); 3] = [
     ("content-type", "application/grpc"),
     ("grpc-status", "14"),
     ("grpc-message", "this address belongs to another cluster, which uses a different object store"),
-];
-const STARTING: [(&str, &str); 3] = [
-    ("content-type", "application/grpc"),
-    ("grpc-status", "14"),
-    ("grpc-message", "the ingester is starting"),
 ];
 
 /// Fails if authentication is enabled, but a process without credentials could use gossip or gRPC.
@@ -83,19 +77,6 @@ pub(super) fn require_membership(
     router.layer(from_fn_with_state(Arc::new(expected), check_credentials))
 }
 
-/// Refuses calls to the ingester until it `is_checked`. A peer that has not noticed the restart calls the same address, and would take
-/// the answer of an empty disk for a complete one.
-pub(super) fn require_checked_wal(router: Router, is_checked: Arc<AtomicBool>) -> Router {
-    router.layer(from_fn_with_state(is_checked, check_wal))
-}
-
-async fn check_wal(State(is_checked): State<Arc<AtomicBool>>, request: Request, next: Next) -> Response {
-    if request.uri().path().starts_with("/skald.v1.Ingester/") && !is_checked.load(Ordering::Acquire) {
-        return STARTING.into_response();
-    }
-    next.run(request).await
-}
-
 struct Credentials {
     tokens: PeerTokens,
     cluster_id: Option<String>,
@@ -115,25 +96,4 @@ async fn check_credentials(
         return WRONG_CLUSTER.into_response();
     }
     next.run(request).await
-}
-
-#[cfg(test)]
-mod tests {
-    use tower::ServiceExt as _;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn only_the_ingester_waits_for_the_check_of_its_wal() {
-        let is_checked = Arc::new(AtomicBool::new(false));
-        let router = require_checked_wal(Router::new(), is_checked.clone());
-        let is_refused = async |service: &str| {
-            let request = Request::post(format!("/skald.v1.{service}/Call")).body(axum::body::Body::empty());
-            router.clone().oneshot(request.unwrap()).await.unwrap().headers().contains_key("grpc-status")
-        };
-
-        assert!(is_refused("Ingester").await && !is_refused("Probe").await);
-        is_checked.store(true, Ordering::Release);
-        assert!(!is_refused("Ingester").await);
-    }
 }

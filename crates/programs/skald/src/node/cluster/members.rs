@@ -168,7 +168,8 @@ impl Members for Cluster {
         }
         if is_running(&self.membership.members().borrow(), name) {
             return Err(Error::invalid(format!(
-                "ingester {name:?} is alive; shut it down gracefully instead, which loses no data"
+                "ingester {name:?} is alive; shut it down gracefully instead, which loses no data. If it has only just died, the cluster \
+                 needs a few seconds to notice that, so try again"
             )));
         }
 

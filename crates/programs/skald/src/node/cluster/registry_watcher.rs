@@ -62,6 +62,21 @@ impl RegisteredIngesters {
         self.iter().map(|ingester| (ingester.name.clone(), guarantee(ingester))).collect()
     }
 
+    /// Returns the registered incarnations by name. That of an ingester which only gossip has reported is empty.
+    pub(super) fn incarnations(&self) -> BTreeMap<String, String> {
+        self.iter().map(|ingester| (ingester.name.clone(), ingester.incarnation.clone())).collect()
+    }
+
+    /// Returns `members` without the joining ingesters whose incarnation is unknown. If such an ingester accepted a push and then lost its
+    /// WAL, this process could not tell.
+    pub(super) fn acknowledgeable(&self, members: &[MemberInfo]) -> Vec<MemberInfo> {
+        let is_unlisted = |member: &MemberInfo| {
+            member.state == State::Joining
+                && self.get(&member.name).is_some_and(|known| known.incarnation.is_empty())
+        };
+        members.iter().filter(|member| !is_unlisted(member)).cloned().collect()
+    }
+
     /// Merges a registry listing with the current members, which may have registered since.
     pub(super) fn from_listing(listing: Listing, members: &[MemberInfo]) -> Self {
         let Listing { registrations, lost_periods } = listing;
@@ -106,6 +121,8 @@ pub(super) struct RegistryWatcher {
     is_leaving: AtomicBool,
     /// Serializes `update` and `deregister`, so that an update cannot recreate a removed registration.
     write_lock: Semaphore,
+    /// Serializes polls, so that a listing never replaces a newer one.
+    poll_lock: Semaphore,
 }
 
 impl RegistryWatcher {
@@ -117,6 +134,7 @@ impl RegistryWatcher {
             registration: parking_lot::Mutex::new(None),
             is_leaving: AtomicBool::new(false),
             write_lock: Semaphore::new(1),
+            poll_lock: Semaphore::new(1),
         }
     }
 
@@ -223,7 +241,8 @@ impl RegistryWatcher {
         }
     }
 
-    async fn poll(&self) -> registry::Result<()> {
+    pub(super) async fn poll(&self) -> registry::Result<()> {
+        let _guard = self.poll_lock.acquire().await;
         // Read this process's registration before listing. If the process registers during the listing, the
         // listing may lack it, and `apply_listing` would conclude that it had been removed.
         let registration = self.registration.lock().clone();

@@ -56,6 +56,15 @@ fn left_state_overrides_stale_listing() {
     assert_eq!(names(&registered), ["a"], "a stopped ingester may have unflushed entries");
 }
 
+#[test]
+fn joining_ingester_is_acknowledged_once_its_incarnation_is_listed() {
+    let members = [member("a", State::Joining), member("b", State::Joining), member("c", State::Active)];
+    let registrations = vec![Registration { incarnation: "1".into(), ..registration("a") }];
+    let registered =
+        RegisteredIngesters::from_listing(Listing { registrations, ..Listing::default() }, &members);
+    assert_eq!(registered.acknowledgeable(&members), [members[0].clone(), members[2].clone()]);
+}
+
 /// Returns a cluster view with the active ingesters `a` and `b`.
 fn view(replication_factor: usize) -> Arc<View> {
     let members = [member("a", State::Active), member("b", State::Active)];
