@@ -49,7 +49,7 @@ applications() {
     application ml-platform churn-$run '{"app": "churn"}' "sleep 30; $(recorded training-churn-crash); exit 1"
     KIND=Job application ml-platform training-$run '{"app": "training"}' "
         echo '{\"message\": \"Training started\", \"experiment_id\": \"exp_123\", \"model_type\": \"random_forest\", \"level\": \"info\"}'
-        echo '{\"timestamp\":\"$now\",\"level\":\"INFO\",\"message\":\"Training started\",\"extra\":{\"dataset_size\": 10000}}'"
+        echo '{\"timestamp\":\"'$now'\",\"level\":\"INFO\",\"message\":\"Training started\",\"extra\":{\"dataset_size\": 10000}}'"
 }
 
 check_queries() {
