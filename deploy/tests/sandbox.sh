@@ -14,6 +14,7 @@
 #
 # The machine's kernel settings are read-only inside. `up`, `node`, `run` and `down` fail if one has changed nevertheless.
 # The node does not enforce NetworkPolicies and has no metrics server.
+# Debian's Prometheus cannot discover pods. For deploy/minikube/monitoring.yaml, put that of conda-forge on the PATH before the first `up`.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 state=${SANDBOX:-/var/tmp/skald-sandbox}
