@@ -28,6 +28,9 @@ pub struct StoreConfig {
     /// Prefix of all object paths, for a shared bucket.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub prefix: String,
+    /// A storage class that the probe checks. Only the writes that ask for it get it.
+    #[serde(skip)]
+    pub storage_class: Option<&'static str>,
     /// Hedging of slow reads from a bucket.
     pub hedging: HedgingConfig,
     /// Skips the write probe when opening, for read-only commands. A local directory must already exist.
@@ -88,6 +91,8 @@ pub struct S3Config {
     pub s3forcepathstyle: bool,
     /// Use plain HTTP if `endpoint` has no scheme.
     pub insecure: bool,
+    /// Loki's key for the `storage_class` of the store.
+    pub storage_class: String,
     /// Server-side encryption to request, overriding the bucket's default.
     pub sse: EncryptionConfig,
     /// TLS certificate verification.

@@ -43,8 +43,8 @@ pub use error::{Error, Result, is_full};
 pub use hedge::HedgingConfig;
 pub use local::IsDataFile;
 pub use objects::{
-    MAX_CONCURRENT_DELETES, delete_all, delete_if_exists, put_object, put_object_with, read_if_exists,
-    read_range_if_exists,
+    MAX_CONCURRENT_DELETES, class_attributes, delete_all, delete_if_exists, put_object, put_object_with,
+    read_if_exists, read_range_if_exists,
 };
 pub use open::{MeteredStore, open, open_when_usable};
 pub use space::{DiskSpace, disk_space, is_nearly_full, use_reserve};

@@ -7,8 +7,8 @@ use futures::StreamExt as _;
 use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{
-    Error, Extensions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMultipartOptions, PutOptions,
-    Result,
+    Attribute, Attributes, Error, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMultipartOptions,
+    PutOptions, Result,
 };
 
 /// How many objects are deleted at once.
@@ -24,24 +24,23 @@ const MAX_CONCURRENT_PARTS: usize = 4;
 /// # Errors
 /// Fails if the object store fails. The object is never left partially written.
 pub async fn put_object(store: &dyn ObjectStore, path: &Path, bytes: &Bytes) -> Result<()> {
-    put_object_with(store, path, bytes, &Extensions::new()).await
+    put_object_with(store, path, bytes, PutOptions::default()).await
 }
 
-/// Like [`put_object`], but passes `extensions` to the store.
+/// Like [`put_object`], but passes the attributes and extensions of `options` to the store.
 pub async fn put_object_with(
     store: &dyn ObjectStore,
     path: &Path,
     bytes: &Bytes,
-    extensions: &Extensions,
+    options: PutOptions,
 ) -> Result<()> {
-    let extensions = extensions.clone();
     if bytes.len() <= MAX_SINGLE_PUT_BYTES {
-        let options = PutOptions { extensions, ..Default::default() };
         store.put_opts(path, bytes.clone().into(), options).await?;
         return Ok(());
     }
 
-    let options = PutMultipartOptions { extensions, ..Default::default() };
+    let PutOptions { attributes, extensions, .. } = options;
+    let options = PutMultipartOptions { attributes, extensions, ..Default::default() };
     let mut upload = store.put_multipart_opts(path, options).await?;
     let result = upload_parts(&mut *upload, bytes).await;
     if result.is_err()
@@ -50,6 +49,11 @@ pub async fn put_object_with(
         tracing::debug!(%path, error = %e, "failed to abort multipart upload");
     }
     result
+}
+
+/// Returns the attributes that give a new object a storage `class`, or else the bucket's default.
+pub fn class_attributes(class: Option<&'static str>) -> Attributes {
+    class.into_iter().map(|class| (Attribute::StorageClass, class)).collect()
 }
 
 /// Sends `bytes` in parts, and completes the upload.

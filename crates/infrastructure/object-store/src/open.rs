@@ -6,7 +6,7 @@ use std::time::Duration;
 use object_store::aws::Checksum;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use prometheus::Registry;
 use skald_runtime::Backoff;
 use skald_secret::{SecretUrl, omit_input};
@@ -18,7 +18,8 @@ use super::hedge::HedgingConfig;
 use super::instrumented::{InstrumentedStore, StoreMetrics};
 use super::local::{IsDataFile, LocalStore};
 use super::retry::{RetryPolicy, RetryStore};
-use super::{Error, FilesystemConfig, Result};
+use super::service_error::describe;
+use super::{Error, FilesystemConfig, Result, class_attributes};
 
 /// Backoff between attempts to open an unavailable bucket.
 const OPEN_BACKOFF: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(10) };
@@ -134,9 +135,11 @@ async fn open_directory(
     let opened = opened.map_err(|e| directory_error(config, e))?;
     let store = opened.map_err(|e| directory_error(config, e))?;
 
-    match probe(&store, "").await {
+    match probe(&store, "", None).await {
         Ok(()) => Ok(Arc::new(store)),
-        Err(ProbeError::Failed(error)) => Err(directory_error(config, error)),
+        Err(ProbeError::Failed(error) | ProbeError::ClassRefused(error)) => {
+            Err(directory_error(config, error))
+        }
         Err(ProbeError::NoConditionalPut(outcome)) => {
             Err(directory_error(config, format!("a second create of the same file {outcome}")))
         }
@@ -200,9 +203,12 @@ async fn verify_bucket<S: ObjectStore>(
         return Ok(Arc::new(store));
     }
 
-    match probe(&store, &config.prefix).await {
+    match probe(&store, &config.prefix, config.storage_class).await {
         Ok(()) => Ok(Arc::new(store)),
         Err(ProbeError::Failed(cause)) => Err(Error::Unusable { bucket, setting, cause }),
+        Err(ProbeError::ClassRefused(cause)) => {
+            Err(Error::Config(format!("{bucket} refuses the storage_class: {}", describe(&cause))))
+        }
         Err(ProbeError::NoConditionalPut(outcome)) => Err(Error::NoConditionalPut { bucket, outcome }),
     }
 }
@@ -210,16 +216,24 @@ async fn verify_bucket<S: ObjectStore>(
 /// Why a probe failed.
 enum ProbeError {
     Failed(object_store::Error),
+    ClassRefused(object_store::Error),
     NoConditionalPut(String),
 }
 
 /// Checks conditional put: creates an object under `prefix`, expects a second create to fail, and deletes it.
-async fn probe(store: &dyn ObjectStore, prefix: &str) -> std::result::Result<(), ProbeError> {
+///
+/// The second create has the storage `class`, so that the store checks it, but bills no minimum duration.
+async fn probe(
+    store: &dyn ObjectStore,
+    prefix: &str,
+    class: Option<&'static str>,
+) -> std::result::Result<(), ProbeError> {
     let nonce = skald_runtime::random();
     let path = Path::from(format!("{prefix}/.skald-probe-{}-{nonce:016x}", std::process::id()));
 
     store.put_opts(&path, "first".into(), PutMode::Create.into()).await.map_err(ProbeError::Failed)?;
-    let second = store.put_opts(&path, "second".into(), PutMode::Create.into()).await;
+    let options = PutOptions { attributes: class_attributes(class), ..PutMode::Create.into() };
+    let second = store.put_opts(&path, "second".into(), options).await;
     if let Err(error) = store.delete(&path).await {
         tracing::warn!(%error, "failed to delete probe object, vacuum may be unable to reclaim space");
     }
@@ -228,6 +242,9 @@ async fn probe(store: &dyn ObjectStore, prefix: &str) -> std::result::Result<(),
         Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
         Err(object_store::Error::NotImplemented { .. }) => {
             Err(ProbeError::NoConditionalPut("is not implemented by this store".into()))
+        }
+        Err(e) if class.is_some() && e.to_string().contains("400 Bad Request") => {
+            Err(ProbeError::ClassRefused(e))
         }
         Err(e) => Err(ProbeError::Failed(e)),
         Ok(_) => Err(ProbeError::NoConditionalPut("overwrote it".into())),

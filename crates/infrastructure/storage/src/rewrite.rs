@@ -79,6 +79,8 @@ pub struct RewriteOptions {
     pub slice: Duration,
     /// Compaction level of the output blocks.
     pub level: u8,
+    /// Whether no merge is expected to replace the output blocks, which then get the storage class of their store.
+    pub is_lasting: bool,
     /// The position of the block that the output replaces. With `None`, the output blocks form a new sorted run.
     pub sorted_run_position: Option<SortedRunPosition>,
     /// The output inherits the push lists of the inputs with entries received in or after this Unix second.
@@ -141,6 +143,7 @@ impl RewriteOptions {
             range: TimeRange::ALL,
             slice: Duration::ZERO,
             level: block.origin.level,
+            is_lasting: block.origin.level >= FINAL_LEVEL,
             sorted_run_position: Some(SortedRunPosition {
                 sorted_run: block.origin.sorted_run,
                 part: block.origin.part,
@@ -360,6 +363,7 @@ impl<'a> Rewrite<'a> {
                         let path = block_path(self.date, &self.next_name());
                         self.target.start_block_upload(self.tenant, &path, self.options.part_bytes())
                     });
+                    upload.set_lasting(self.options.is_lasting);
                     upload.write(bytes).await?;
                 }
                 MergeStep::BlockFinished(block) => {

@@ -290,6 +290,18 @@ async fn works_on_minio() {
     check(Server::minio()).await;
 }
 
+#[tokio::test]
+#[ignore = "needs MinIO"]
+async fn reports_a_storage_class_that_the_store_lacks() {
+    let server = Server::minio();
+    server.open().await;
+    let config = |class| StoreConfig { storage_class: Some(class), ..s3_config(server.port, KEY) };
+
+    open(&config("REDUCED_REDUNDANCY"), &Registry::new()).await.unwrap();
+    let error = open(&config("STANDARD_IA"), &Registry::new()).await.unwrap_err().to_string();
+    assert!(error.contains("refuses the storage_class"), "{error}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 #[ignore = "needs Azurite"]
 async fn works_on_azurite() {

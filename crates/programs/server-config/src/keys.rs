@@ -11,6 +11,7 @@ use anyhow::{Error, Result, anyhow, bail, ensure};
 use serde_json::{Map, Value};
 
 use super::ignored::{IgnoreReason, IgnoredSetting};
+use super::precedence::get;
 use super::removed::{self, REMOVED_KEYS};
 
 /// Loki's URL shorthand for an S3 section. It is expanded into individual keys before they are checked.
@@ -39,7 +40,7 @@ struct LokiKeys {
 
 /// A key of Loki that has no effect.
 struct IgnoredKey {
-    /// A trailing `*` is a wildcard.
+    /// A leading or trailing `*` is a wildcard.
     pattern: &'static str,
     reason: IgnoreReason,
 }
@@ -65,12 +66,12 @@ impl LokiKeys {
         keys
     }
 
-    /// Returns why `path` is ignored, or `None` if it is not an ignored Loki key. The longest matching
-    /// pattern wins.
+    /// Returns why `path` is ignored, or `None` if it is not an ignored Loki key. A leading wildcard wins,
+    /// and then the longest pattern.
     fn ignore_reason(&self, path: &str) -> Option<IgnoreReason> {
         let path = listed_path(path);
         let matching = self.ignored.iter().filter(|key| key.matches(&path));
-        matching.max_by_key(|key| key.pattern.len()).map(|key| key.reason)
+        matching.max_by_key(|key| (key.pattern.starts_with('*'), key.pattern.len())).map(|key| key.reason)
     }
 
     /// Returns the error message if `path` or one of its parent sections is rejected.
@@ -105,7 +106,7 @@ impl IgnoredKey {
     fn matches(&self, path: &str) -> bool {
         match self.pattern.strip_suffix('*') {
             Some(prefix) => path.starts_with(prefix) || prefix.strip_suffix('.') == Some(path),
-            None => self.pattern == path,
+            None => self.pattern.strip_prefix('*').map_or(self.pattern == path, |name| path.ends_with(name)),
         }
     }
 }
@@ -312,9 +313,23 @@ impl KeyChecker<'_> {
             Value::Object(map) if LOKI_KEYS.has_children(path) => self.walk(map, &Value::Null, path),
             value => match LOKI_KEYS.ignore_reason(path) {
                 Some(_) if is_off(value) => {}
-                Some(reason) => self.ignored.push(IgnoredSetting { name: self.original_path(path), reason }),
+                Some(reason) => self.ignore(path, value, reason),
                 None => self.errors.push(unknown_key(&self.original_path(path), self.root)),
             },
+        }
+    }
+
+    /// Reports a key, or a section and those of its keys that have an explanation of their own.
+    fn ignore(&mut self, path: &str, value: &Value, reason: IgnoreReason) {
+        self.ignored.push(IgnoredSetting { name: self.original_path(path), reason });
+
+        let mut keys = Vec::new();
+        collect_paths(value, "", &mut keys);
+        for key in keys.iter().filter(|key| !is_off(get(value, key))) {
+            let name = child_path(path, key);
+            if let Some(own) = LOKI_KEYS.ignore_reason(&name).filter(|own| *own != reason) {
+                self.ignored.push(IgnoredSetting { name, reason: own });
+            }
         }
     }
 

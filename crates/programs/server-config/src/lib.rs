@@ -22,6 +22,7 @@ mod s3_url;
 mod sections;
 mod sources;
 mod storage;
+mod storage_class;
 pub mod target;
 #[cfg(test)]
 mod tests;
@@ -216,6 +217,9 @@ impl Config {
         for storage in [&mut self.common.storage, &mut self.ruler_storage.bucket, &mut self.compactor.archive]
         {
             s3_url::extract_credentials(&mut storage.s3);
+            if storage.storage_class.is_empty() && !storage.s3.bucketnames.is_empty() {
+                storage.storage_class = std::mem::take(&mut storage.s3.storage_class);
+            }
             if let Ok(account) = storage.azure.account().map(str::to_owned) {
                 storage.azure.account_name = account;
             }

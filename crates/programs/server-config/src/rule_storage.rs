@@ -79,6 +79,7 @@ fn inherit_bucket(
     let Some(kind) = kind.filter(|kind| common[kind].is_object()) else { return Ok(()) };
 
     let mut inherited = common[kind].clone();
+    take(&mut inherited, "storage_class");
     let mut own = section[kind].take();
     if path == LEGACY {
         // Conflicts within the common section are reported with the store of the tables.

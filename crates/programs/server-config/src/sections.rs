@@ -257,6 +257,10 @@ pub struct Storage {
     pub gcs: GcsConfig,
     /// A container of Azure Blob Storage.
     pub azure: AzureConfig,
+    /// [Storage class](stores.md#a-cheaper-storage-class) of final blocks, such as `STANDARD_IA`, `NEARLINE` or `Cool`.
+    ///
+    /// Default: the bucket's default.
+    pub storage_class: String,
     /// Prefix of all object names, for a shared bucket. With a Loki configuration it is `skald`, under Loki's
     /// `storage_prefix` or `object_prefix`.
     pub prefix: String,
@@ -274,7 +278,7 @@ pub struct Filesystem {
 
 impl Storage {
     /// Returns the backends (`s3`, `gcs`, `azure`) for which a bucket name is set.
-    fn configured_buckets(&self) -> Vec<&'static str> {
+    pub(crate) fn configured_buckets(&self) -> Vec<&'static str> {
         [("s3", &self.s3.bucketnames), ("gcs", &self.gcs.bucket_name), ("azure", &self.azure.container_name)]
             .into_iter()
             .filter(|(_, name)| !name.is_empty())
@@ -319,6 +323,7 @@ impl Storage {
             other => other.into(),
         })?;
 
+        self.validate_class(key)?;
         self.validate_kind(key, buckets.first().copied())
     }
 
@@ -372,14 +377,22 @@ impl Storage {
 
     /// Returns the settings for opening the object store.
     pub fn store_config(&self) -> StoreConfig {
-        let Self { kind: _, filesystem: Filesystem { chunks_directory }, s3, gcs, azure, prefix } =
-            self.clone();
+        let Self {
+            kind: _,
+            filesystem: Filesystem { chunks_directory },
+            s3,
+            gcs,
+            azure,
+            prefix,
+            storage_class: _,
+        } = self.clone();
         let mut config = StoreConfig {
             filesystem: None,
             s3: None,
             gcs: None,
             azure: None,
             prefix,
+            storage_class: self.class(),
             hedging: HedgingConfig::default(),
             faults: None,
             read_only: false,

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::keys::{MovedSection, is_off};
 use super::precedence::{Precedence, slot, take, take_section};
-use super::s3_url;
+use super::{s3_url, storage_class};
 
 /// The section from which Skald reads its store.
 const COMMON: &str = "common.storage";
@@ -116,7 +116,13 @@ pub(crate) fn normalize(tree: &mut Value, precedence: &mut Precedence) -> Result
         if chosen.is_empty() && store.parent == COMMON && stays {
             normalize_keys(&store.backend, &store.path, &mut store.keys, precedence)?;
             *slot(tree, &store.path) = store.keys;
-        } else if store.has_location() || (is_rival && store.keys.get("endpoint").is_some_and(is_set)) {
+            continue;
+        }
+
+        if store.keys["storage_class"].as_str().is_some_and(storage_class::is_chosen) {
+            precedence.report(&winner, &format!("{}.storage_class", store.path));
+        }
+        if store.has_location() || (is_rival && store.keys.get("endpoint").is_some_and(is_set)) {
             // Only the switch can keep every section of the active store from being chosen.
             precedence.report(if is_rival && chosen.is_empty() { SWITCH } else { &winner }, &store.path);
         }

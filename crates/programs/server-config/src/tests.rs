@@ -11,7 +11,7 @@ use skald_storage::reader::BucketReadConfig;
 
 use super::*;
 
-fn load_yaml(text: &str) -> Result<LoadedConfig> {
+pub(crate) fn load_yaml(text: &str) -> Result<LoadedConfig> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("skald.yaml");
     std::fs::write(&file, text).unwrap();
@@ -28,7 +28,7 @@ fn load_environment(variables: &[(&str, &str)]) -> Result<Config> {
     Config::load(&Sources { environment, ..Sources::default() }).map(|l| l.config)
 }
 
-fn flag(name: &str, value: &str) -> Flag {
+pub(crate) fn flag(name: &str, value: &str) -> Flag {
     Flag { name: name.into(), key: None, value: value.into() }
 }
 
@@ -37,7 +37,7 @@ fn names(ignored: &[IgnoredSetting]) -> Vec<&str> {
 }
 
 #[track_caller]
-fn check_error(text: &str, fragments: &[&str]) {
+pub(crate) fn check_error(text: &str, fragments: &[&str]) {
     let error = load_yaml(text).unwrap_err().to_string();
     for fragment in fragments {
         assert!(error.contains(fragment), "expected {fragment:?} in {error:?}");
@@ -371,6 +371,33 @@ frontend_worker:
     assert_eq!(config.ingester_client.rpc.remote_timeout, Duration::from_secs(5));
     assert_eq!(names(&ignored), ["frontend_worker", "ingester_client.grpc_client_config.grpc_compression"]);
     assert!(load_yaml("server: {http_tls_config: {}}").is_ok());
+}
+
+#[test]
+fn explains_why_no_client_needs_grpc_compression() {
+    let reported = |loaded: LoadedConfig| -> Vec<String> {
+        let unsupported = IgnoredSummary::new(&loaded.ignored).unsupported;
+        unsupported.into_iter().filter(|s| s.explanation.contains("zstd")).map(|s| s.name).collect()
+    };
+    for client in [
+        "ingester_client.grpc_client_config",
+        "frontend.grpc_client_config",
+        "frontend_worker.query_scheduler_grpc_client",
+        "compactor_grpc_client",
+        "storage_config.tsdb_shipper.index_gateway_client.grpc_client_config",
+        "ruler.ruler_client",
+    ] {
+        let key = format!("{client}.grpc_compression");
+        let file = |value: &str| {
+            key.rsplit('.').fold(value.to_owned(), |inner, name| format!("{{{name}: {inner}}}"))
+        };
+        assert_eq!(reported(load_yaml(&file("snappy")).unwrap()), [key.as_str()]);
+        assert!(reported(load_yaml(&file("''")).unwrap()).is_empty());
+    }
+
+    let name = "-querier.frontend-client.grpc-compression";
+    let loaded = Config::load(&Sources { flags: vec![flag(name, "gzip")], ..Sources::default() });
+    assert_eq!(reported(loaded.unwrap()), [name]);
 }
 
 #[test]

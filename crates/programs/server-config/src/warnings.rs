@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::file::{ConfigFile, read_file};
 use super::keys::is_off;
 use super::precedence::{Precedence, get};
-use super::{Config, to_tree};
+use super::{Config, storage_class, to_tree};
 
 const RETENTION_LIMITS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
 
@@ -35,6 +35,7 @@ pub(crate) fn ineffective_settings(config: &Config) -> Vec<String> {
     }
 
     let mut warnings = precedence.warnings;
+    warnings.extend(storage_class::warnings(config));
     if !config.compactor.removal.retention_enabled {
         for name in retention_settings(config, &tree) {
             warnings.push(format!(

@@ -11,7 +11,7 @@ use skald_model::TenantId;
 use skald_server_config::{Config, Sources, Storage, environment};
 use skald_storage::layout;
 use skald_storage::store::{self, StoreConfig};
-use skald_storage::table::{self, Catalog, NO_VERSION};
+use skald_storage::table::{self, Catalog, CatalogConfig, NO_VERSION};
 
 use crate::format_level;
 
@@ -55,7 +55,7 @@ pub(crate) async fn open(config: &Config, storage: &Storage, access: Access) -> 
 
     let store = store::open(&StoreConfig { read_only, ..storage.store_config() }, &registry).await?;
     format_level::Recorded::load(&*store).await?.check(format_level::RELEASE)?;
-    Ok(Catalog::new(&config.table, store, "", &registry)?)
+    Ok(Catalog::new(&CatalogConfig { storage_class: storage.class(), ..config.table }, store, "", &registry)?)
 }
 
 /// Returns the rule store to use if `ruler_storage` is unset: the directory `_skald` beside the tables. That

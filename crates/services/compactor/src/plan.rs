@@ -98,6 +98,9 @@ pub struct Job {
     pub level: u8,
     /// Strong if no further merge of the output is expected.
     pub compression: Compression,
+    /// Whether the output should get the storage class. This is stricter than strong compression, because a cold
+    /// class bills a block for weeks, however soon it is replaced.
+    pub is_lasting: bool,
     /// The slice length for this day, in nanoseconds.
     pub slice_nanos: i64,
     /// The target size of the output blocks.
@@ -218,14 +221,16 @@ impl<'a> DayPlanner<'a> {
 
         for job in &mut jobs {
             // If the job writes the only sorted run of a closing slice, no later merge will recompress it.
-            let has_whole_slice = self.count_by_slice(job.inputs()).iter().any(|(slice, count)| {
+            let counts = self.count_by_slice(job.inputs());
+            let is_whole = |(slice, count): (&i64, &usize)| {
                 self.is_closing(*slice)
                     && flushed_by_slice[slice] == *count
                     && !self.slices.contains_key(slice)
-            });
-            if has_whole_slice {
+            };
+            if counts.iter().any(is_whole) {
                 job.compression = Compression::Strong;
             }
+            job.is_lasting = counts.iter().all(is_whole) && !self.may_be_coalesced(&job.sorted_runs);
         }
 
         jobs.extend(self.batch_into_jobs(others, self.settings.min_blocks));
@@ -314,7 +319,17 @@ impl<'a> DayPlanner<'a> {
         let mut sorted_runs = finals;
         sorted_runs.extend(gathered);
         sort_by_arrival(&mut sorted_runs);
-        (sorted_runs.len() > 1).then(|| self.job(reason, sorted_runs, FINAL_LEVEL))
+
+        let is_being_backfilled =
+            self.active_slices.contains(&slice) && self.seconds_since_end(slice) > DAY / SECOND;
+        let is_lasting = !is_being_backfilled && !self.may_be_coalesced(&sorted_runs);
+        (sorted_runs.len() > 1).then(|| Job { is_lasting, ..self.job(reason, sorted_runs, FINAL_LEVEL) })
+    }
+
+    /// Returns whether the slice of `sorted_runs` is so small that it may join its neighbors when the day closes.
+    fn may_be_coalesced(&self, sorted_runs: &[SortedRun]) -> bool {
+        is_day_open(self.date, self.now, self.settings)
+            && total_bytes(sorted_runs) < self.settings.min_slice_bytes
     }
 
     /// Returns whether the final runs of a slice must be merged again, with each other or with `late` entries.
@@ -345,6 +360,7 @@ impl<'a> DayPlanner<'a> {
             sorted_runs,
             level,
             compression: compression_for_level(level),
+            is_lasting: false,
             slice_nanos: self.slice_nanos,
             target_bytes,
         }
@@ -427,8 +443,7 @@ fn choose_slice_length(blocks: &[Arc<BlockEntry>], date: i32, now: i64, settings
         return settings.slice_nanos >> halvings;
     }
 
-    let end = slices(date, DAY).last().map_or(i64::MAX, |day| day.end.div_euclid(SECOND));
-    if now.saturating_sub(end) < whole_seconds(settings.close_after) {
+    if is_day_open(date, now, settings) {
         return settings.slice_nanos;
     }
 
@@ -441,6 +456,11 @@ fn choose_slice_length(blocks: &[Arc<BlockEntry>], date: i32, now: i64, settings
         }
     }
     DAY
+}
+
+fn is_day_open(date: i32, now: i64, settings: &PlanSettings) -> bool {
+    let end = slices(date, DAY).last().map_or(i64::MAX, |day| day.end.div_euclid(SECOND));
+    now.saturating_sub(end) < whole_seconds(settings.close_after)
 }
 
 fn splits_final_block(blocks: &[Arc<BlockEntry>], slice_nanos: i64) -> bool {

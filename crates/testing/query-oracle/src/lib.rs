@@ -278,6 +278,7 @@ pub fn rewrite_options() -> RewriteOptions {
         range: TimeRange::ALL,
         slice: std::time::Duration::ZERO,
         level: 1,
+        is_lasting: false,
         sorted_run_position: None,
         keep_pushes_since: i64::MIN,
         writer: "test".into(),

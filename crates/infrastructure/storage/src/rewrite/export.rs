@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skald_model::{TenantId, TimeRange, Verdict};
 
-use super::{Removal, RewriteOptions, rewrite_into};
+use super::{FINAL_LEVEL, Removal, RewriteOptions, rewrite_into};
 use crate::block::FieldOptions;
 use crate::table::{AppendCommit, BlockEntry, BlockUpload, Catalog, Error, NewBlock, Result};
 
@@ -91,6 +91,7 @@ impl Catalog {
         path: &str,
     ) -> Result<NewBlock> {
         let mut upload = target.start_block_upload(tenant, path, PART_BYTES);
+        upload.set_lasting(block.origin.level >= FINAL_LEVEL);
         if let Err(error) = self.copy_bytes(tenant, block, &mut upload).await {
             upload.abort().await;
             return Err(error);

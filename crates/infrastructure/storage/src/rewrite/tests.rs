@@ -33,7 +33,8 @@ fn fixture() -> Fixture {
     let faults = faulty.handle();
     let policy = RetryPolicy { max_elapsed: std::time::Duration::from_millis(1), ..RetryPolicy::default() };
     let store = Arc::new(RetryStore::new(faulty, policy));
-    let catalog = Catalog::new(&CatalogConfig::default(), store, "", &Registry::new()).unwrap();
+    let config = CatalogConfig { storage_class: Some("COLD"), ..CatalogConfig::default() };
+    let catalog = Catalog::new(&config, store, "", &Registry::new()).unwrap();
     Fixture { catalog, faults, memory, tenant: TenantId::new("t").unwrap() }
 }
 
@@ -114,6 +115,7 @@ fn options() -> RewriteOptions {
         range: TimeRange::ALL,
         slice: skald_model::time::duration(4 * HOUR),
         level: 1,
+        is_lasting: false,
         sorted_run_position: None,
         keep_pushes_since: i64::MIN,
         writer: "c".into(),
@@ -217,6 +219,35 @@ async fn delete_keeps_field_columns() {
     assert_eq!(written.summary.rows, 1000);
     assert_eq!(written.summary.fields, ["b", "id"]);
     assert_sections_match_rows(&fixture.file(&written.path).await);
+}
+
+#[tokio::test]
+async fn purges_and_copies_of_final_blocks_keep_the_storage_class() {
+    let fixture = fixture();
+    let Fixture { catalog, tenant, memory, .. } = &fixture;
+    // Hashes do not compress, so the block is large enough for a class.
+    let hash = |n: i64| (n.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 20).rem_euclid(HOUR);
+    let rows: Vec<_> = (0..30_000).map(|n| ("b", hash(n * n))).chain([("a", 0)]).collect();
+    fixture.flush(1, &rows).await;
+    let has_class =
+        async |path: &str| !memory.get(&catalog.location(tenant, path)).await.unwrap().attributes.is_empty();
+    let flushed = fixture.sorted_runs().await;
+    assert!(!has_class(&flushed[0][0].path).await);
+
+    for (level, is_lasting) in [(1, false), (FINAL_LEVEL, true)] {
+        let options = RewriteOptions { level, is_lasting, ..options() };
+        let NewBlock { path, date, summary, origin, .. } =
+            fixture.rewrite(&flushed, &keep_all(), &options).await.blocks.remove(0);
+        let merged = Arc::new(BlockEntry { path, date, summary, origin });
+
+        let copy = catalog.copy_block(tenant, &merged, catalog, &block_path(DATE, "copy")).await.unwrap();
+        let removal: Arc<dyn Removal> = Arc::new(DropApp("a"));
+        let options = RewriteOptions::for_single_block(&merged, None, 32 << 20, "c".into());
+        let purged = fixture.rewrite(&[vec![merged.clone()]], &removal, &options).await.blocks.remove(0);
+        for path in [&merged.path, &copy.path, &purged.path] {
+            assert_eq!(has_class(path).await, is_lasting, "{path}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use object_store::path::Path;
-use object_store::{Extensions, ObjectStore};
+use object_store::{ObjectStore, PutOptions};
 use prometheus::Registry;
 use skald_cache::{Cache, Policy};
 use skald_model::TenantId;
@@ -234,7 +234,7 @@ impl Catalog {
         if table.view(table.cached_or_load().await?).contains(path).await? {
             return Ok(());
         }
-        self.upload_block(tenant, &self.location(tenant, path), bytes, &Extensions::new()).await
+        self.upload_block(tenant, &self.location(tenant, path), bytes, &PutOptions::default()).await
     }
 
     /// Uploads a block with retries, overwriting any file at `location`.
@@ -243,14 +243,14 @@ impl Catalog {
         tenant: &TenantId,
         location: &Path,
         bytes: Bytes,
-        extensions: &Extensions,
+        options: &PutOptions,
     ) -> Result<()> {
         let table = self.table(tenant);
         let policy = RetryPolicy { max_elapsed: self.config.commit_timeout, ..Default::default() };
         let mut retries = RetryState::new(policy);
 
         loop {
-            let Err(error) = put_object_with(&self.store, location, &bytes, extensions).await else {
+            let Err(error) = put_object_with(&self.store, location, &bytes, options.clone()).await else {
                 self.reader.cache_block(location, &bytes);
                 return Ok(());
             };

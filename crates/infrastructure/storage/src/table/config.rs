@@ -27,6 +27,9 @@ pub struct CatalogConfig {
     /// Whether the tables are in a bucket, which may limit how often one object is overwritten.
     #[serde(skip)]
     pub is_in_bucket: bool,
+    /// The storage class of [lasting](super::BlockUpload::set_lasting) blocks. `None` is the bucket's default.
+    #[serde(skip)]
+    pub storage_class: Option<&'static str>,
 }
 
 impl Default for CatalogConfig {
@@ -37,6 +40,7 @@ impl Default for CatalogConfig {
             log_retention: Duration::from_secs(24 * 3600),
             snapshot_cache_bytes: 256 << 20,
             is_in_bucket: false,
+            storage_class: None,
         }
     }
 }

@@ -2,13 +2,16 @@
 
 use bytes::{Bytes, BytesMut};
 use object_store::path::Path;
-use object_store::{MultipartUpload, PutMultipartOptions};
+use object_store::{MultipartUpload, PutMultipartOptions, PutOptions};
 use skald_model::TenantId;
 
 use super::catalog::Catalog;
 use super::entry::NewBlock;
 use super::error::Result;
-use crate::store::{delete_if_exists, use_reserve};
+use crate::store::{class_attributes, delete_if_exists, use_reserve};
+
+/// Cold storage classes bill a smaller object as if it had this size.
+const MIN_BILLED_BYTES: usize = 128 << 10;
 
 /// An in-progress block upload. The object is not visible in the store until [`BlockUpload::finish`] returns.
 #[derive(Debug)]
@@ -19,6 +22,7 @@ pub struct BlockUpload<'a> {
     path: String,
     location: Path,
     part_bytes: usize,
+    storage_class: Option<&'static str>,
     buffer: BytesMut,
     /// Set once the block is too large for a single put.
     multipart: Option<Box<dyn MultipartUpload>>,
@@ -61,6 +65,7 @@ impl Catalog {
             path: location.to_string(),
             location,
             part_bytes: part_bytes.max(1),
+            storage_class: None,
             buffer: BytesMut::new(),
             multipart: None,
         }
@@ -84,6 +89,12 @@ impl Catalog {
 }
 
 impl BlockUpload<'_> {
+    /// Says, before the first byte is written, whether the block is *lasting*: no merge is expected to replace it. Such a block
+    /// gets the catalog's storage class, unless it is tiny.
+    pub(crate) fn set_lasting(&mut self, is_lasting: bool) {
+        self.storage_class = if is_lasting { self.catalog.config.storage_class } else { None };
+    }
+
     /// Appends bytes to the block.
     ///
     /// # Errors
@@ -120,7 +131,10 @@ impl BlockUpload<'_> {
     pub async fn finish(mut self) -> Result<String> {
         let rest = self.buffer.split().freeze();
         let Some(upload) = &mut self.multipart else {
-            self.catalog.upload_block(&self.tenant, &self.location, rest, &use_reserve()).await?;
+            let class = if rest.len() >= MIN_BILLED_BYTES { self.storage_class } else { None };
+            let attributes = class_attributes(class);
+            let options = PutOptions { attributes, extensions: use_reserve(), ..Default::default() };
+            self.catalog.upload_block(&self.tenant, &self.location, rest, &options).await?;
             return Ok(self.path);
         };
 
@@ -137,7 +151,8 @@ impl BlockUpload<'_> {
                 return Ok(());
             }
 
-            let options = PutMultipartOptions { extensions: use_reserve(), ..Default::default() };
+            let attributes = class_attributes(self.storage_class);
+            let options = PutMultipartOptions { attributes, extensions: use_reserve(), ..Default::default() };
             self.multipart = Some(self.catalog.store.put_multipart_opts(&self.location, options).await?);
         }
 
@@ -185,6 +200,30 @@ mod tests {
 
     use super::*;
     use crate::table::CatalogConfig;
+
+    #[tokio::test]
+    async fn only_lasting_blocks_of_billed_size_get_the_class() {
+        let config = CatalogConfig { storage_class: Some("COLD"), ..CatalogConfig::default() };
+        let catalog = Catalog::new(&config, Arc::new(InMemory::new()), "", &Registry::new()).unwrap();
+        let tenant = TenantId::new("t").unwrap();
+        let multipart = 3 * MIN_BILLED_BYTES;
+
+        for (is_lasting, bytes, class) in [
+            (true, MIN_BILLED_BYTES - 1, None),
+            (true, MIN_BILLED_BYTES, Some("COLD")),
+            (true, multipart, Some("COLD")),
+            (false, MIN_BILLED_BYTES, None),
+            (false, multipart, None),
+        ] {
+            let mut upload = catalog.start_block_upload(&tenant, "date=2026-01-01/x", MIN_BILLED_BYTES);
+            upload.set_lasting(is_lasting);
+            upload.write(vec![0; bytes]).await.unwrap();
+            let path = upload.finish().await.unwrap();
+
+            let object = catalog.store.get(&catalog.location(&tenant, &path)).await.unwrap();
+            assert_eq!(object.attributes, class_attributes(class), "{is_lasting}, {bytes} bytes");
+        }
+    }
 
     proptest! {
         #[test]

@@ -257,8 +257,8 @@ async fn open_catalog(
     registry: &Registry,
 ) -> Result<Arc<Catalog>> {
     let is_in_bucket = config.common.storage.directory().is_none();
-    let mut catalog =
-        Catalog::new(&CatalogConfig { is_in_bucket, ..config.table }, store.clone(), "", registry)?;
+    let table = CatalogConfig { is_in_bucket, storage_class: config.common.storage.class(), ..config.table };
+    let mut catalog = Catalog::new(&table, store.clone(), "", registry)?;
     if targets.has(Role::Querier) && is_in_bucket {
         let reads = config.chunk_store_config.chunk_cache_config.bucket_read_config(&config.storage_config);
         catalog = catalog.with_reader(BlockReader::for_bucket(store, reads, caches).await);

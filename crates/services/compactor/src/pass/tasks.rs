@@ -296,6 +296,7 @@ impl Compactor {
             range: TimeRange::ALL,
             slice: duration(job.slice_nanos),
             level: job.level,
+            is_lasting: job.is_lasting,
             sorted_run_position: None,
             keep_pushes_since: self
                 .now_seconds()

@@ -39,6 +39,8 @@ struct SimulatedTable {
     blocks: Vec<Arc<BlockEntry>>,
     /// The contents of each block, by path.
     contents: BTreeMap<String, BlockContents>,
+    /// The paths of all blocks that were written as lasting ones.
+    lasting: Vec<String>,
     last_block_id: u64,
     flushed_bytes: u64,
     rewritten_bytes: u64,
@@ -50,6 +52,7 @@ impl SimulatedTable {
             settings,
             blocks: vec![],
             contents: BTreeMap::new(),
+            lasting: Vec::new(),
             last_block_id: 0,
             flushed_bytes: 0,
             rewritten_bytes: 0,
@@ -131,7 +134,12 @@ impl SimulatedTable {
                 ..Default::default()
             };
             self.add(contents, origin, (start, start + job.slice_nanos - 1));
+            self.lasting.extend(self.blocks.last().filter(|_| job.is_lasting).map(|b| b.path.clone()));
         }
+    }
+
+    fn paths(&self) -> Vec<String> {
+        self.blocks.iter().map(|b| b.path.clone()).collect()
     }
 
     fn max_rewrites(&self) -> u32 {
@@ -189,6 +197,37 @@ fn coalesces_small_slices() {
         assert_eq!(table.blocks.len(), blocks, "{min_slice_bytes}");
         assert!(table.max_rewrites() <= 4, "{}", table.max_rewrites());
     }
+}
+
+#[test]
+fn only_the_blocks_that_remain_are_lasting() {
+    // The slices are merged twice, gathered at once, and coalesced.
+    for (interval, bytes) in [(300, 8 << 20), (3600, 8 << 20), (300, 20_000)] {
+        let mut table = SimulatedTable::new(PlanSettings { min_slice_bytes: 8 << 20, ..settings() });
+        for now in (interval..=24 * HOUR).step_by(interval as usize) {
+            table.flush(now, &[(now - interval, bytes), (now - 1, 1000)], true);
+            table.compact(now);
+        }
+        table.compact(30 * HOUR);
+        assert_eq!(table.lasting, table.paths(), "{bytes} bytes every {interval} seconds");
+    }
+}
+
+#[test]
+fn blocks_are_not_lasting_while_their_slice_is_backfilled() {
+    let mut table = SimulatedTable::new(settings());
+    for round in 0..5 {
+        let now = 100 * HOUR + round * 300;
+        (0..9).for_each(|n| table.flush(now, &[(n, 1 << 20)], false));
+        let jobs = plan(&table.blocks, START + now, &table.settings);
+        jobs.iter().for_each(|job| table.execute(job));
+        table.flush(now, &[(0, 1 << 20)], false);
+        table.compact(now);
+    }
+    assert!(table.blocks.iter().any(|b| b.origin.level == FINAL_LEVEL));
+
+    table.compact(200 * HOUR);
+    assert_eq!(table.lasting, table.paths());
 }
 
 #[test]
