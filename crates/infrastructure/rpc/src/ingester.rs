@@ -174,14 +174,25 @@ pub trait Ingester: Send + Sync + 'static {
     /// - `Kind::StaleStamp` if the push is not stamped after the tenant's [fence](Self::fence).
     async fn push(&self, push: IngesterPush) -> Result<Rejections>;
 
-    /// Returns the first entries of a log query.
-    async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult>;
+    /// Returns the first entries of a log query. Omits the streams in `skip`, which another replica reads.
+    async fn query_logs(
+        &self,
+        task: LogTask,
+        version: i64,
+        skip: Arc<HashSet<StreamId>>,
+    ) -> Result<LogResult>;
 
     /// Returns the partial aggregates of a metric query.
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult>;
 
     /// Returns the matching streams that have entries in memory.
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams>;
+
+    /// Like [`Self::streams`], for a caller that only compares replicas. The streams may lack their labels and sizes, and
+    /// be in any order.
+    async fn digests(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
+        self.streams(task, version).await
+    }
 
     /// Returns the distinct keys of the entries up to `read_lsn` ([`IngesterStreams::read_lsn`]), sorted. A
     /// key identifies an entry, so the caller can use the keys to find entries that several sources hold.

@@ -204,7 +204,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
             max_bytes: u64::MAX,
             removals: None,
         };
-        runtime.block_on(ingester.query_logs(task, 0)).expect("query failed").entries.len()
+        runtime.block_on(ingester.query_logs(task, 0, Arc::default())).expect("query failed").entries.len()
     };
     group.bench_function("search memory for an id", |b| {
         b.iter(|| search(r#"{app="shop"} |= "00000000deadbeef""#, 100));

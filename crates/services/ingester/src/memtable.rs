@@ -42,6 +42,9 @@ use skald_runtime::memory::Reservation;
 use crate::wal::Lsn;
 pub use rows::Row;
 
+/// If a query hides this many times more rows of a stream than it reads, it is cheaper to hash those that it reads.
+const MAX_HIDDEN_RATIO: usize = 32;
+
 /// The least and the greatest of some values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds<T> {
@@ -93,6 +96,7 @@ pub struct StreamRows {
     /// Index of the next stream with the same ID but different labels (hash collision chain).
     next_collision: Option<u32>,
     newest_hashes: rows::NewestHashes,
+    hidden_totals: rows::CachedTotals,
 }
 
 /// One tenant's entries from a contiguous range of the WAL.
@@ -328,6 +332,7 @@ impl StreamRows {
             metadata_bytes: 0,
             digest: Digest::default(),
             next_collision: None,
+            hidden_totals: rows::CachedTotals::default(),
             newest_hashes: rows::NewestHashes::default(),
         }
     }
@@ -341,6 +346,7 @@ impl StreamRows {
             metadata_bytes: self.metadata_bytes,
             digest: self.digest,
             next_collision: self.next_collision,
+            hidden_totals: self.hidden_totals.clone(),
             newest_hashes: rows::NewestHashes::default(),
         }
     }
@@ -546,7 +552,7 @@ impl Memtable {
     }
 
     /// Adds all rows of `stream`, which belongs to another memtable with the same batches.
-    fn add_stream(&mut self, stream: &StreamRows) {
+    pub(crate) fn add_stream(&mut self, stream: &StreamRows) {
         self.entries += stream.rows.len() as u64;
         self.streams.push(stream.read_view());
     }
@@ -573,6 +579,21 @@ impl Memtable {
             target.rows = Arc::new(rows);
         }
         self.entries += target.rows.len() as u64;
+    }
+
+    /// Like [`Self::add_rows`], where `hidden` has the other rows of `stream`. Queries hide the same rows until the next
+    /// flush, while the others change with each push. So this subtracts the totals of `hidden`, and hashes those only once.
+    pub(crate) fn add_remaining_rows(&mut self, stream: &StreamRows, rows: Vec<Row>, hidden: &[Row]) {
+        if rows.len() <= hidden.len() / MAX_HIDDEN_RATIO {
+            return self.add_rows(stream, rows);
+        }
+
+        let totals = stream.hidden_totals.get(hidden, &self.batches, self.has_digests);
+        let mut remaining = StreamRows { rows: Arc::new(rows), ..stream.read_view() };
+        remaining.bytes -= totals.bytes;
+        remaining.metadata_bytes -= totals.metadata_bytes;
+        remaining.digest.subtract(&totals.digest.unwrap_or_default());
+        self.add_stream(&remaining);
     }
 
     /// Returns a memtable with the rows for which `predicate(stream index, row)` is true.

@@ -23,7 +23,7 @@ pub(crate) use entry_keys::entry_keys;
 pub(crate) use flushed::MarkedMemtables;
 pub(crate) use logs::{Stages, query_logs};
 pub(crate) use metric::query_metric;
-pub(crate) use streams::{is_selected, streams};
+pub(crate) use streams::{Detail, is_selected, streams};
 pub(crate) use volumes::volumes;
 
 use skald_logql::metric::MetricQuery;

@@ -43,7 +43,7 @@ use crate::floor::{Change, Floor};
 use crate::instance::Instance;
 use crate::metrics::Metrics;
 use crate::optional_wal::OptionalWal;
-use crate::query::{Compiled, MarkedMemtables, is_selected};
+use crate::query::{Compiled, Detail, MarkedMemtables, is_selected};
 use crate::table::Table;
 use crate::tail::TailExecutor;
 use crate::takeover::ReplicaOrder;
@@ -344,6 +344,24 @@ impl Ingester {
         }
     }
 
+    async fn list_streams(&self, task: StreamsTask, version: i64, detail: Detail) -> Result<IngesterStreams> {
+        let memtables = MarkedMemtables::load(&self.core, &task.tenant, version).await?;
+        if memtables.is_empty() || task.range.is_empty() {
+            return Ok(IngesterStreams::default());
+        }
+
+        let tenant = task.tenant.clone();
+        let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
+        let mut rows_reservation = self.query_memory.new_tenant_reservation(&tenant);
+        self.pool
+            .run_for(&tenant, move |cancellation| {
+                let memtables = memtables
+                    .unflushed(Lsn::MAX, &mut rows_reservation, |stream| is_selected(&task, stream))?;
+                query::streams(&memtables, &rules, &task, detail, cancellation)
+            })
+            .await
+    }
+
     /// Stops all tasks and closes the WAL, without flushing.
     pub(crate) async fn stop(&self) {
         self.tasks.shutdown(SHUTDOWN_TIMEOUT).await;
@@ -461,7 +479,12 @@ impl skald_rpc::Ingester for Ingester {
     }
 
     #[tracing::instrument(name = "Ingester::query_logs", level = "trace", skip_all)]
-    async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
+    async fn query_logs(
+        &self,
+        task: LogTask,
+        version: i64,
+        skip: Arc<HashSet<StreamId>>,
+    ) -> Result<LogResult> {
         let memtables = self.core.visible_at(&task.tenant, version).await?;
         if memtables.is_empty() || task.range.is_empty() {
             return Ok(LogResult::default());
@@ -477,7 +500,7 @@ impl skald_rpc::Ingester for Ingester {
         let scan = self.pool.run_timed(&tenant, move |cancellation| {
             let Compiled { query, regex_bytes } = query::parse_log(&task.query, scan_reservation.bounds())?;
             query_reservation.grow_to(regex_bytes)?;
-            query::query_logs(&memtables, &rules, &query, &task, &mut scan_reservation, cancellation)
+            query::query_logs(&memtables, &rules, &query, &task, &skip, &mut scan_reservation, cancellation)
         });
 
         let Timed { output: mut result, queue_time } = scan.await?;
@@ -526,21 +549,12 @@ impl skald_rpc::Ingester for Ingester {
 
     #[tracing::instrument(name = "Ingester::streams", level = "trace", skip_all)]
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
-        let memtables = MarkedMemtables::load(&self.core, &task.tenant, version).await?;
-        if memtables.is_empty() || task.range.is_empty() {
-            return Ok(IngesterStreams::default());
-        }
+        self.list_streams(task, version, Detail::Full).await
+    }
 
-        let tenant = task.tenant.clone();
-        let rules = self.rules.compile(&self.pool, &tenant, task.removals.as_ref()).await?;
-        let mut rows_reservation = self.query_memory.new_tenant_reservation(&tenant);
-        self.pool
-            .run_for(&tenant, move |cancellation| {
-                let memtables = memtables
-                    .unflushed(Lsn::MAX, &mut rows_reservation, |stream| is_selected(&task, stream))?;
-                query::streams(&memtables, &rules, &task, cancellation)
-            })
-            .await
+    #[tracing::instrument(name = "Ingester::digests", level = "trace", skip_all)]
+    async fn digests(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
+        self.list_streams(task, version, Detail::Digests).await
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {

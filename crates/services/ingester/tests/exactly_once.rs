@@ -100,7 +100,7 @@ impl Process {
                 max_bytes: u64::MAX,
                 removals: None,
             };
-            let memory = match self.ingester.query_logs(task, snapshot.version).await {
+            let memory = match self.ingester.query_logs(task, snapshot.version, Arc::default()).await {
                 Ok(result) => result.entries,
                 Err(e) if matches!(e.kind, Kind::SnapshotTooOld | Kind::Unavailable) => continue,
                 Err(e) => panic!("{e}"),

@@ -177,6 +177,8 @@ pub(crate) struct FakeIngester {
     pub(crate) remaining_responses: Mutex<Option<usize>>,
     /// If `true`, calls never complete.
     pub(crate) hangs: Mutex<bool>,
+    /// If `true`, log tasks never complete.
+    pub(crate) hangs_in_logs: Mutex<bool>,
     /// The names of the methods called so far.
     pub(crate) calls: Mutex<Vec<&'static str>>,
     /// If `true`, stream statistics have no [`Digest`] (a checksum of the stream's entries). The frontend
@@ -229,10 +231,15 @@ impl Ingester for FakeIngester {
     async fn push(&self, _: IngesterPush) -> Result<Rejections> {
         Err(Error::internal("unexpected call"))
     }
-    async fn query_logs(&self, task: LogTask, _: i64) -> Result<LogResult> {
+    async fn query_logs(&self, task: LogTask, _: i64, skip: Arc<HashSet<StreamId>>) -> Result<LogResult> {
         self.handle_call("logs").await?;
+        let hangs = *self.hangs_in_logs.lock();
+        if hangs {
+            std::future::pending::<()>().await;
+        }
         self.record_task(&task.removals);
-        let result = evaluate_logs(self.unflushed(u64::MAX).into_iter().map(|e| (e, u32::MAX)), &task);
+        let entries = self.unflushed(u64::MAX).into_iter().filter(|e| !skip.contains(&e.stream_id()));
+        let result = evaluate_logs(entries.map(|e| (e, u32::MAX)), &task);
         self.apply_pending();
         Ok(result)
     }

@@ -128,6 +128,8 @@ pub struct Frontend {
     metrics: Metrics,
     tail: tail::Settings,
     ingester_timeout: Duration,
+    /// The availability zone of this process.
+    zone: Option<Arc<str>>,
     queriers: QuerierPool,
     /// Runs CPU-heavy work: compiling large regular expressions, and merging and evaluating metric queries.
     pool: Arc<WorkPool>,
@@ -192,6 +194,7 @@ impl Frontend {
                 max_buffered_bytes: config.tail_buffer_bytes as usize,
             },
             ingester_timeout: config.ingester_timeout,
+            zone: None,
             // 0 means one worker per core.
             pool: Arc::new(WorkPool::new(0)),
         })
@@ -214,6 +217,12 @@ impl Frontend {
     #[must_use]
     pub fn with_clock_guard(self, guard: Arc<ClockGuard>) -> Self {
         Self { resolver: Arc::new(Resolver::clone(&self.resolver).with_clock_guard(guard)), ..self }
+    }
+
+    /// Makes log queries prefer the ingesters of the availability `zone`, unless that is empty.
+    #[must_use]
+    pub fn with_zone(self, zone: &str) -> Self {
+        Self { zone: (!zone.is_empty()).then(|| zone.into()), ..self }
     }
 
     /// Returns a frontend that ignores day indexes and caches nothing. Tests use it to verify that indexes and

@@ -13,7 +13,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,8 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use skald_cluster::View;
 use skald_cluster::calls::{QuorumOptions, call_quorum, is_unreachable, timeout_error};
-use skald_model::{Error, Result};
+use skald_cluster::rendezvous::preference_order;
+use skald_model::{Error, Result, StreamId};
 use skald_rpc::Ingester;
 use skald_rpc::frontend::PARTIAL_RESULT_WARNING;
 use skald_rpc::ingester::IngesterStreams;
@@ -37,6 +38,8 @@ pub(crate) use self::plan::{Plan, Source, TimeBounds, dedup_streams, plan, strea
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of the liveness probe for an ingester that is running a long task.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a log query waits for the replicas that it has chosen, before it also asks all others.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 /// One value per ingester, paired with the ingester's position.
 type ByPosition<T> = Vec<(usize, T)>;
@@ -117,6 +120,67 @@ impl Replicas {
         version: i64,
     ) -> Result<ByPosition<IngesterStreams>> {
         self.query_all(|ingester| async move { ingester.streams(task.clone(), version).await }).await
+    }
+
+    /// Returns the indexes of `listings`, in the order in which their ingesters should be given streams.
+    ///
+    /// Suspects come last, and the ingesters of `own_zone` first. Rendezvous hashing of `query` spreads different queries across
+    /// the rest. The ingesters of a zone stay together, because they hold no stream twice, so that fewer are needed.
+    pub(crate) fn preference(
+        &self,
+        listings: &ByPosition<IngesterStreams>,
+        query: &str,
+        own_zone: Option<&str>,
+    ) -> Vec<usize> {
+        let name = |index: usize| &*self.view.ingesters()[listings[index].0].name;
+        let zone = |index: usize| self.view.quorums().zone(name(index));
+
+        let mut order: Vec<usize> = preference_order(query, (0..listings.len()).map(name)).collect();
+        let zones: Vec<&str> = own_zone.into_iter().chain(order.iter().copied().map(zone)).collect();
+        order.sort_by_cached_key(|&index| {
+            let is_suspect = self.view.health().ingesters.is_suspect(name(index));
+            (is_suspect, zones.iter().position(|other| *other == zone(index)))
+        });
+        order
+    }
+
+    /// Sends a request that skips some streams to as few ingesters as possible. Together, the responses cover every entry that
+    /// [`Self::query_all`] would: a replica skips a stream only if one with the same digest reads it.
+    ///
+    /// If one of them fails or is slow, all ingesters get the request, and skip nothing.
+    pub(crate) async fn query_distinct<T, F>(
+        &self,
+        listings: &ByPosition<IngesterStreams>,
+        preference: &[usize],
+        request: impl Fn(Arc<dyn Ingester>, Arc<HashSet<StreamId>>) -> F,
+    ) -> Result<ByPosition<T>>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let streams: Vec<_> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
+        // No quorum outvotes a replica: an entry that one has announced to the monitor must be found, even if its push is in flight.
+        let Plan { evaluators, .. } = plan(&streams, |_| None, usize::MAX, |_| false, preference);
+        let mut requests = Vec::new();
+        for (index, skip) in evaluators {
+            let position = listings[index].0;
+            requests
+                .push((position, request(self.view.ingesters()[position].service.clone(), Arc::new(skip))));
+        }
+
+        let query_all = || self.query_all(|ingester| request(ingester, Arc::default()));
+        let hedge = async {
+            tokio::time::sleep(HEDGE_DELAY).await;
+            query_all().await
+        };
+        let responses = tokio::select! {
+            biased;
+            responses = self.query_assigned(requests) => responses?,
+            responses = hedge => Some(responses?),
+        };
+        match responses {
+            Some(responses) => Ok(responses),
+            None => query_all().await,
+        }
     }
 
     /// Sends a request to all ingesters that are not missing. Returns the responses with their positions in

@@ -97,7 +97,7 @@ impl Ingester for FakeIngester {
     async fn push(&self, _: IngesterPush) -> Result<Rejections> {
         Ok(Rejections::default())
     }
-    async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
+    async fn query_logs(&self, task: LogTask, version: i64, _: Arc<HashSet<StreamId>>) -> Result<LogResult> {
         if version < self.released_version {
             return Err(Error::new(Kind::SnapshotTooOld, "snapshot too old"));
         }

@@ -41,8 +41,13 @@ impl Ingester for Link {
         self.call(&method, |i| async move { i.push(push).await }).await
     }
 
-    async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
-        self.call("query_logs", |i| async move { i.query_logs(task, version).await }).await
+    async fn query_logs(
+        &self,
+        task: LogTask,
+        version: i64,
+        skip: Arc<HashSet<StreamId>>,
+    ) -> Result<LogResult> {
+        self.call("query_logs", |i| async move { i.query_logs(task, version, skip).await }).await
     }
 
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
@@ -51,6 +56,10 @@ impl Ingester for Link {
 
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
         self.call("streams", |i| async move { i.streams(task, version).await }).await
+    }
+
+    async fn digests(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
+        self.call("digests", |i| async move { i.digests(task, version).await }).await
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {

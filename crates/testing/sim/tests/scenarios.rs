@@ -183,8 +183,11 @@ fn rejects_stale_snapshot_version() {
         };
         for name in cluster.running() {
             // Version -1 precedes the table's first commit, and thus the flush.
-            let result =
-                cluster.ingester(&name).expect("ingester is not running").query_logs(task.clone(), -1).await;
+            let result = cluster
+                .ingester(&name)
+                .expect("ingester is not running")
+                .query_logs(task.clone(), -1, Default::default())
+                .await;
             assert_eq!(result.expect_err("flushed memtables should be released").kind, Kind::SnapshotTooOld);
         }
         // A query that races with flushes retries with a newer snapshot and returns the correct result.

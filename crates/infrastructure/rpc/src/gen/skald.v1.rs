@@ -274,6 +274,9 @@ pub struct LogTask {
     pub max_bytes: u64,
     #[prost(message, optional, tag = "9")]
     pub removals: ::core::option::Option<RemovalSpec>,
+    /// Ingesters only: streams to skip, because another replica serves them.
+    #[prost(fixed64, repeated, tag = "10")]
+    pub skip: ::prost::alloc::vec::Vec<u64>,
 }
 /// One chunk of entries. The last chunk carries the stats.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -893,6 +896,9 @@ pub struct IngesterStreamsRequest {
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "5")]
     pub removals: ::core::option::Option<RemovalSpec>,
+    /// Whether the response may omit the labels and sizes of the streams.
+    #[prost(bool, tag = "6")]
+    pub digests_only: bool,
 }
 /// Streams, and the WAL position up to which their entries were counted.
 #[derive(Clone, PartialEq, ::prost::Message)]

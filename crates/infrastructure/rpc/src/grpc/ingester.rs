@@ -77,9 +77,16 @@ impl Ingester for IngesterClient {
         rejections::from_proto(response.rejections)
     }
 
-    async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
+    async fn query_logs(
+        &self,
+        task: LogTask,
+        version: i64,
+        skip: Arc<HashSet<StreamId>>,
+    ) -> Result<LogResult> {
         let mut client = self.client.clone();
-        let req = self.connection.query_request(proto::LogTask { version, ..tasks::log_task_to_proto(task) });
+        let skip = convert::ids_to_proto(skip.iter());
+        let req =
+            self.connection.query_request(proto::LogTask { version, skip, ..tasks::log_task_to_proto(task) });
         self.connection.query("ingester log query", client.query_logs(req), chunks::receive_logs).await
     }
 
@@ -93,6 +100,13 @@ impl Ingester for IngesterClient {
         let mut client = self.client.clone();
         let req = self.connection.query_request(tasks::ingester_streams_to_proto(task, version));
         self.connection.query("ingester streams", client.streams(req), chunks::receive_ingester_streams).await
+    }
+
+    async fn digests(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
+        let mut client = self.client.clone();
+        let mut req = self.connection.query_request(tasks::ingester_streams_to_proto(task, version));
+        req.get_mut().digests_only = true;
+        self.connection.query("ingester digests", client.streams(req), chunks::receive_ingester_streams).await
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
@@ -236,8 +250,9 @@ impl ingester_server::Ingester for Adapter {
     async fn query_logs(&self, req: Request<proto::LogTask>) -> Reply<Self::QueryLogsStream> {
         let message = req.into_inner();
         let version = message.version;
+        let skip = Arc::new(convert::ids_from_proto(&message.skip));
         let task = tasks::log_task_from_proto(message).map_err(to_status)?;
-        chunks::send(self.0.query_logs(task, version).await, chunks::chunk_logs)
+        chunks::send(self.0.query_logs(task, version, skip).await, chunks::chunk_logs)
     }
 
     async fn query_metric(&self, req: Request<proto::MetricTask>) -> Reply<Self::QueryMetricStream> {
@@ -248,9 +263,12 @@ impl ingester_server::Ingester for Adapter {
     }
 
     async fn streams(&self, req: Request<proto::IngesterStreamsRequest>) -> Reply<Self::StreamsStream> {
+        let digests_only = req.get_ref().digests_only;
         let IngesterTask { task, version } =
             tasks::ingester_streams_from_proto(req.into_inner()).map_err(to_status)?;
-        chunks::send(self.0.streams(task, version).await, chunks::chunk_ingester_streams)
+        let listing =
+            if digests_only { self.0.digests(task, version) } else { self.0.streams(task, version) };
+        chunks::send(listing.await, chunks::chunk_ingester_streams)
     }
 
     async fn entry_keys(&self, req: Request<proto::EntryKeysRequest>) -> Reply<Self::EntryKeysStream> {

@@ -74,7 +74,7 @@ fn block_from_proto(block: &proto::BlockRef) -> BlockRef {
     }
 }
 
-/// Leaves `version` and `blocks` unset; the caller fills in the one that its service reads.
+/// Leaves `version`, `skip` and `blocks` unset; the caller fills in those that its service reads.
 pub(super) fn log_task_to_proto(task: LogTask) -> proto::LogTask {
     let LogTask { tenant, query, range, direction, limit, max_bytes, removals } = task;
     proto::LogTask {
@@ -84,6 +84,7 @@ pub(super) fn log_task_to_proto(task: LogTask) -> proto::LogTask {
         direction: direction_to_proto(direction),
         limit: limit as u64,
         version: 0,
+        skip: Vec::new(),
         blocks: Vec::new(),
         max_bytes,
         removals: removals_to_proto(removals),
@@ -205,6 +206,7 @@ pub(super) fn ingester_streams_to_proto(task: StreamsTask, version: i64) -> prot
     proto::IngesterStreamsRequest {
         tenant: tenant.as_str().to_owned(),
         version,
+        digests_only: false,
         range: range_to_proto(range),
         selectors: selectors_to_proto(&selectors),
         removals: removals_to_proto(removals),
@@ -214,7 +216,7 @@ pub(super) fn ingester_streams_to_proto(task: StreamsTask, version: i64) -> prot
 pub(super) fn ingester_streams_from_proto(
     req: proto::IngesterStreamsRequest,
 ) -> Result<IngesterTask<StreamsTask>> {
-    let proto::IngesterStreamsRequest { tenant: id, version, range, selectors, removals } = req;
+    let proto::IngesterStreamsRequest { tenant: id, version, range, selectors, removals, .. } = req;
     let task = StreamsTask {
         tenant: parse_tenant(&id)?,
         range: range_from_proto(range)?,

@@ -155,8 +155,16 @@ impl Ingester for FakeService {
     async fn push(&self, push: IngesterPush) -> Result<Rejections> {
         self.respond(&push, rejections)
     }
-    async fn query_logs(&self, task: LogTask, version: i64) -> Result<LogResult> {
-        self.respond(&(task, version), || self.log_result())
+    async fn query_logs(
+        &self,
+        task: LogTask,
+        version: i64,
+        skip: Arc<HashSet<StreamId>>,
+    ) -> Result<LogResult> {
+        self.respond(&(task, version, skip), || self.log_result())
+    }
+    async fn digests(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
+        self.respond(&(task, version), || IngesterStreams { read_lsn: 7, streams: self.streams() })
     }
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
         self.respond(&(task, source), || self.metric_result())
@@ -609,7 +617,8 @@ async fn ingester_client_matches_local_service() {
     assert_same_response!(fake, client, Ingester, |s| s.push(push.clone()));
     let push = IngesterPush { write_through: true, ..push };
     assert_same_response!(fake, client, Ingester, |s| s.push(push.clone()));
-    assert_same_response!(fake, client, Ingester, |s| s.query_logs(log_task(), -1));
+    let skip = Arc::new(HashSet::from([StreamId(8)]));
+    assert_same_response!(fake, client, Ingester, |s| s.query_logs(log_task(), -1, skip.clone()));
     let source = MemorySource {
         version: 4,
         read_lsn: Some(0),
@@ -625,6 +634,7 @@ async fn ingester_client_matches_local_service() {
         assert_same_response!(fake, client, Ingester, |s| s.query_metric(metric_task(), source.clone()));
     }
     assert_same_response!(fake, client, Ingester, |s| s.streams(streams_task(), 5));
+    assert_same_response!(fake, client, Ingester, |s| s.digests(streams_task(), 5));
     assert_same_response!(fake, client, Ingester, |s| s.entry_keys(entry_keys_task(), 5, 7));
     assert_same_response!(fake, client, Ingester, |s| s.flush_progress());
     let task = TailTask { tenant: tenant(), query: "{app=\"a\"}".into() };

@@ -240,7 +240,7 @@ impl Ingester for MockServices {
     async fn push(&self, _: IngesterPush) -> Result<Rejections> {
         Err(unexpected_call())
     }
-    async fn query_logs(&self, _: LogTask, _: i64) -> Result<LogResult> {
+    async fn query_logs(&self, _: LogTask, _: i64, _: Arc<HashSet<StreamId>>) -> Result<LogResult> {
         Err(unexpected_call())
     }
     async fn query_metric(&self, _: MetricTask, _: MemorySource) -> Result<MetricResult> {

@@ -113,6 +113,7 @@ impl Roles {
             own_url: ruler::own_url(server, address),
         };
         let storage = &common.storage;
+        let zone = &ingester.lifecycler.availability_zone;
 
         // Roles stop in reverse order.
         let mut starter = RoleStarter { targets: &context.targets, roles: Self::default() };
@@ -123,7 +124,7 @@ impl Roles {
         starter
             .add(
                 Role::QueryFrontend,
-                query_frontend::create(frontend, querier, query_range, compactor, context),
+                query_frontend::create(frontend, querier, query_range, compactor, zone, context),
             )
             .await?;
         starter.add(Role::Ruler, ruler::create(ruler, ruler_storage, distributor, audience, context)).await?;

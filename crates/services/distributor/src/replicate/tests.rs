@@ -81,7 +81,7 @@ impl Ingester for FakeIngester {
         self.lines.lock().extend(lines);
         Ok(rejections)
     }
-    async fn query_logs(&self, _: LogTask, _: i64) -> Result<LogResult> {
+    async fn query_logs(&self, _: LogTask, _: i64, _: Arc<HashSet<StreamId>>) -> Result<LogResult> {
         Ok(LogResult::default())
     }
     async fn query_metric(&self, _: MetricTask, _: MemorySource) -> Result<MetricResult> {

@@ -13,9 +13,12 @@
 //! ```
 
 use std::collections::hash_map::Entry;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_model::{Digest, EntryHash, Timestamp};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::Batches;
 
@@ -51,6 +54,33 @@ pub(super) struct InsertedRows {
     pub(super) metadata_bytes: u64,
     /// Order-independent checksum of the entries, if digests are enabled.
     pub(super) digest: Option<Digest>,
+}
+
+/// The totals of the rows that were last asked for, by a hash of their positions. All views of a stream share it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CachedTotals(Arc<Mutex<Option<Box<(u128, InsertedRows)>>>>);
+
+impl CachedTotals {
+    pub(super) fn get(&self, rows: &[Row], batches: &Batches, has_digests: bool) -> InsertedRows {
+        let positions: Vec<_> = rows.iter().map(|row| [row.batch, row.entry].map(u32::to_le_bytes)).collect();
+        let key = xxh3_128(positions.as_flattened().as_flattened());
+
+        // The panels of a dashboard ask at the same time, and wait here for the first.
+        let mut cached = self.0.lock();
+        if let Some((cached_key, totals)) = cached.as_deref()
+            && *cached_key == key
+        {
+            return *totals;
+        }
+
+        let mut totals =
+            InsertedRows { digest: has_digests.then(Digest::default), ..InsertedRows::default() };
+        for row in rows {
+            totals.add_row(row, batches);
+        }
+        *cached = Some(Box::new((key, totals)));
+        totals
+    }
 }
 
 /// Inserts `new_rows`, given in arrival order, and skips duplicates. In-order rows are appended. Out-of-order

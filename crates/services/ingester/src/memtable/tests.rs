@@ -49,6 +49,32 @@ fn lines(memtable: &Memtable) -> Vec<String> {
 }
 
 #[test]
+fn remaining_rows_have_their_own_totals() {
+    let mut memtable = Memtable::new(true);
+    push(&mut memtable, 1, &[("a", &[(1, "x", "m"), (2, "yy", ""), (3, "zzz", "nn")])]);
+
+    // The first two hide the same row, before and after a push. The third hides as many rows, but another one.
+    for (lsn, index) in [(2, 0), (3, 0), (4, 1)] {
+        push(&mut memtable, lsn, &[("a", &[(10 + lsn as i64, "new", "")])]);
+        let view = memtable.read_view();
+        let stream = &view.streams()[0];
+        let mut rows = stream.rows.to_vec();
+        let hidden = [rows.remove(index)];
+
+        let mut expected = view.without_streams();
+        expected.add_rows(stream, rows.clone());
+        let mut actual = view.without_streams();
+        actual.add_remaining_rows(stream, rows, &hidden);
+
+        let totals = |memtable: &Memtable| {
+            let stream = &memtable.streams()[0];
+            (memtable.entries(), stream.rows.clone(), stream.bytes, stream.metadata_bytes, stream.digest)
+        };
+        assert_eq!(totals(&actual), totals(&expected), "push {lsn}");
+    }
+}
+
+#[test]
 fn sorts_late_entries_with_stable_ties() {
     let mut s = Memtable::default();
     push(&mut s, 1, &[("a", &[(5, "x", ""), (5, "y", ""), (9, "z", "")])]);

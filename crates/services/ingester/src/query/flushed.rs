@@ -16,7 +16,7 @@ use skald_rpc::memory::QueryReservation;
 use skald_storage::block::PushList;
 
 use crate::core::Core;
-use crate::memtable::{Memtable, Row, StreamRows};
+use crate::memtable::{Memtable, StreamRows};
 use crate::tenant::Tenant;
 use crate::wal::Lsn;
 
@@ -47,7 +47,7 @@ impl MarkedMemtables {
 
     /// Returns the memtables without their flushed pushes, as of `read_lsn`. They may lack the streams that are not wanted.
     ///
-    /// This hashes the remaining entries of partly flushed streams, so it belongs on the work pool. It fails if
+    /// This may hash entries of partly flushed streams, so it belongs on the work pool. It fails if
     /// `reservation` cannot grow by their rows.
     pub(crate) fn unflushed(
         mut self,
@@ -63,19 +63,32 @@ impl MarkedMemtables {
 
             let mut rest = memtable.without_streams();
             for stream in memtable.streams().iter().filter(|stream| is_wanted(stream)) {
-                let batches = flushed.get(&stream.id).map(Vec::as_slice).unwrap_or_default();
-                // A delete request may remove the first copy of an entry from the table, and spare a later one.
-                let is_flushed = |row: &Row| {
-                    let copies = [row.batch, memtable.batches().latest_batch(row, read_lsn)];
-                    copies.iter().all(|batch| batches.binary_search(batch).is_ok())
+                let Some(batches) = flushed.get(&stream.id) else {
+                    rest.add_stream(stream);
+                    continue;
                 };
-                let mut rows: Vec<Row> = stream.rows.iter().filter(|row| !is_flushed(row)).copied().collect();
-                // A whole stream is shared instead.
-                if rows.len() < stream.rows.len() {
-                    rows.shrink_to_fit();
-                    reservation.grow_to(reservation.bytes() + size_of_val(&rows[..]))?;
+
+                let mut rows = Vec::with_capacity(stream.rows.len());
+                let mut hidden = Vec::new();
+                for run in stream.rows.chunk_by(|a, b| a.batch == b.batch) {
+                    if batches.binary_search(&run[0].batch).is_err() {
+                        rows.extend_from_slice(run);
+                        continue;
+                    }
+                    for row in run {
+                        // A delete request may remove the first copy of an entry from the table, and spare a later one.
+                        let latest = memtable.batches().latest_batch(row, read_lsn);
+                        if latest == row.batch || batches.binary_search(&latest).is_ok() {
+                            hidden.push(*row);
+                        } else {
+                            rows.push(*row);
+                        }
+                    }
                 }
-                rest.add_rows(stream, rows);
+
+                rows.shrink_to_fit();
+                reservation.grow_to(reservation.bytes() + size_of_val(&rows[..]))?;
+                rest.add_remaining_rows(stream, rows, &hidden);
             }
             *memtable = Arc::new(rest);
         }

@@ -2,13 +2,15 @@
 //!
 //! The scan merges its [sources](super::sources) by timestamp.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use skald_logql::{LogQuery, PipelineTask, PlainLabels, ProcessedEntry};
 use skald_model::{
-    EntryHash, EntrySizer, Labels, LabelsRef, LogEntry, QueryBounds, QueryStats, Result, TimeRange, Timestamp,
+    EntryHash, EntrySizer, Labels, LabelsRef, LogEntry, QueryBounds, QueryStats, Result, StreamId, TimeRange,
+    Timestamp,
 };
 use skald_removal::{DeleteFilter, RemovalRules};
 use skald_rpc::memory::QueryReservation;
@@ -26,19 +28,22 @@ use crate::wal::Lsn;
 /// The scan grows its memory reservation each time the result has grown by this many bytes.
 const RESERVATION_STEP_BYTES: usize = 256 << 10;
 
-/// Returns the first `task.limit` matching entries in the task's direction. `memtables` must be ordered oldest
-/// first. The result's memory is charged to `reservation`.
+/// Returns the first `task.limit` matching entries in the task's direction, without the streams in `skip`.
+/// `memtables` must be ordered oldest first. The result's memory is charged to `reservation`.
 pub(crate) fn query_logs(
     memtables: &[Arc<Memtable>],
     rules: &RemovalRules,
     query: &LogQuery,
     task: &LogTask,
+    skip: &HashSet<StreamId>,
     reservation: &mut QueryReservation,
     cancellation: &Cancellation,
 ) -> Result<LogResult> {
     let started = Instant::now();
     let mut delete_filter = removals::delete_filter(rules, cancellation);
-    let sources = Sources::select(memtables, &query.selector, task.range, delete_filter.rules(), |_| true);
+    let sources = Sources::select(memtables, &query.selector, task.range, delete_filter.rules(), |id| {
+        !skip.contains(&id)
+    });
     // Like Loki, a query reports an invalid pipeline stage only if a stream matches its selector.
     if let Some(error) = &query.deferred_error
         && sources.stream_count > 0

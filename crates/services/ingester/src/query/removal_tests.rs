@@ -136,7 +136,7 @@ proptest! {
             removals: removals.clone(),
         };
         let query = log_query(&task.query).unwrap();
-        let found = query_logs(&memtables, &compiled, &query, &task, &mut reservation, &cancellation).unwrap().entries;
+        let found = query_logs(&memtables, &compiled, &query, &task, &Default::default(), &mut reservation, &cancellation).unwrap().entries;
         let position = |names: &[&str], name: &str| names.iter().position(|x| *x == name).unwrap();
         let row = |e: &skald_model::LogEntry| {
             let line = std::str::from_utf8(&e.line).unwrap();
@@ -178,7 +178,7 @@ proptest! {
         // Stream statistics and volumes are also exact for in-memory data.
         let (tenant, range, selectors) = (tenant("t"), TimeRange::ALL, [].into());
         let streams_task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: removals.clone() };
-        let listed = streams(&memtables, &compiled, &streams_task, &cancellation).unwrap().streams;
+        let listed = streams(&memtables, &compiled, &streams_task, Detail::Full, &cancellation).unwrap().streams;
         let listed: BTreeMap<_, _> =
             listed.iter().map(|s| (position(&APPS, s.labels.get("app").unwrap()), s.entries as usize)).collect();
         prop_assert_eq!(listed, counts.clone());

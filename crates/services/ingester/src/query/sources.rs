@@ -156,7 +156,9 @@ impl<'a> BodyPrefilter<'a> {
         sources: &Sources<'_>,
     ) -> Self {
         let selected_rows: u64 = sources.list.iter().map(|s| s.rows.len() as u64).sum();
-        let total_rows: u64 = memtables.iter().map(|s| s.entries()).sum();
+        // The bodies also have the lines of the streams and pushes that a memtable hides from this query.
+        let batches = memtables.iter().flat_map(|memtable| memtable.batches().iter());
+        let total_rows: u64 = batches.map(|buffered| buffered.batch.entries.refs.len() as u64).sum();
         let is_worthwhile = selected_rows * PREFILTER_RATIO >= total_rows;
 
         let search = if is_worthwhile { ClauseSearch::new(&predicate.clauses()) } else { None };

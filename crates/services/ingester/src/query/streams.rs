@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use skald_model::{Digest, Result, TimeRange};
+use skald_model::{Digest, Labels, Result, TimeRange};
 use skald_removal::{DeleteFilter, RemovalRules};
 use skald_rpc::ingester::IngesterStreams;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
@@ -15,13 +15,23 @@ use super::removals;
 use crate::memtable::{Memtable, Row, StreamRows};
 use crate::wal::Lsn;
 
-/// Returns the distinct streams that match the task, sorted by labels, and the last log sequence number (LSN)
+/// What a listing says about each stream.
+#[derive(Clone, Copy)]
+pub(crate) enum Detail {
+    /// All statistics. The streams are sorted by labels.
+    Full,
+    /// Neither labels nor sizes, which cost more than the rest.
+    Digests,
+}
+
+/// Returns the distinct streams that match the task, and the last log sequence number (LSN)
 /// in `memtables`. Later requests of the same query read only up to that LSN, so
 /// that they see the same entries.
 pub(crate) fn streams(
     memtables: &[Arc<Memtable>],
     rules: &RemovalRules,
     task: &StreamsTask,
+    detail: Detail,
     cancellation: &Cancellation,
 ) -> Result<IngesterStreams> {
     let mut delete_filter = removals::delete_filter(rules, cancellation);
@@ -31,14 +41,30 @@ pub(crate) fn streams(
         cancellation.check()?;
         for stream in memtable.streams() {
             if task.matches(stream.labels.as_ref()) {
-                found.extend(stream_stats(memtable, stream, task.range, &mut delete_filter));
+                found.extend(stream_stats(memtable, stream, task.range, detail, &mut delete_filter));
             }
         }
     }
 
     let lsn_ranges = memtables.iter().filter_map(|memtable| memtable.lsn_range());
     let read_lsn = lsn_ranges.map(|lsns| lsns.max).max().unwrap_or(0);
-    Ok(IngesterStreams { read_lsn, streams: StreamStats::merge_all(found) })
+    let streams = match detail {
+        Detail::Full => StreamStats::merge_all(found),
+        Detail::Digests => merge_by_id(found),
+    };
+    Ok(IngesterStreams { read_lsn, streams })
+}
+
+fn merge_by_id(mut streams: Vec<StreamStats>) -> Vec<StreamStats> {
+    streams.sort_unstable_by_key(|stream| stream.id);
+    streams.dedup_by(|later, kept| {
+        let is_same = later.id == kept.id;
+        if is_same {
+            kept.merge(later);
+        }
+        is_same
+    });
+    streams
 }
 
 /// Returns `true` if the stream matches the task and has rows in its range.
@@ -50,20 +76,23 @@ fn stream_stats(
     memtable: &Memtable,
     stream: &StreamRows,
     range: TimeRange,
+    detail: Detail,
     delete_filter: &mut DeleteFilter,
 ) -> Option<StreamStats> {
     let rows = removals::retained_rows(delete_filter, memtable, stream, &range, Lsn::MAX);
     let first = rows.first()?;
     let last = rows.last()?;
 
-    let bytes = if rows.len() == stream.rows.len() {
-        stream.bytes
-    } else {
-        rows.iter().map(|row| memtable.batches().line_len(row)).sum()
+    let (labels, bytes) = match detail {
+        Detail::Digests => (Labels::empty(), 0),
+        Detail::Full if rows.len() == stream.rows.len() => (stream.labels.clone(), stream.bytes),
+        Detail::Full => {
+            (stream.labels.clone(), rows.iter().map(|row| memtable.batches().line_len(row)).sum())
+        }
     };
     Some(StreamStats {
         id: stream.id,
-        labels: stream.labels.clone(),
+        labels,
         min_ts: first.timestamp,
         max_ts: last.timestamp,
         entries: rows.len() as u64,

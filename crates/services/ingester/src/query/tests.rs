@@ -56,6 +56,7 @@ fn run(memtables: &[Arc<Memtable>], task: &LogTask) -> Result<LogResult> {
         &RemovalRules::default(),
         &log_query(&task.query)?,
         task,
+        &HashSet::new(),
         &mut reservation,
         &Cancellation::default(),
     )
@@ -171,12 +172,42 @@ fn rejects_invalid_queries_and_defers_stage_errors() {
             &RemovalRules::default(),
             &query,
             &task(selector, Forward, 9),
+            &HashSet::new(),
             &mut reservation,
             &Cancellation::default(),
         )
     };
     assert!(run(r#"{app="a"}"#).is_err());
     assert!(run(r#"{app="b"}"#).unwrap().entries.is_empty());
+}
+
+#[test]
+fn lists_one_digest_per_stream() {
+    let memtables = [
+        memtable(1, &[("a", &[(1, "x", "")]), ("b", &[(1, "x", "")])]),
+        memtable(2, &[("a", &[(3, "y", "")])]),
+    ];
+    let task = streams_task(&[], TimeRange::ALL);
+    let listing =
+        streams(&memtables, &RemovalRules::default(), &task, Detail::Digests, &Cancellation::default());
+
+    let mut entries: Vec<_> = listing.unwrap().streams.iter().map(|stream| stream.entries).collect();
+    entries.sort_unstable();
+    assert_eq!(entries, [1, 2]);
+}
+
+#[test]
+fn log_query_skips_streams() {
+    let memtables = [memtable(1, &[("a", &[(1, "x", "")]), ("b", &[(2, "y", "")])])];
+    let task = task(r#"{app=~".+"}"#, Direction::Forward, 1);
+    let query = log_query(&task.query).unwrap();
+    let skip = HashSet::from([memtables[0].streams()[0].id]);
+    let mut reservation = QueryMemory::default().new_reservation();
+
+    let rules = RemovalRules::default();
+    let result =
+        query_logs(&memtables, &rules, &query, &task, &skip, &mut reservation, &Cancellation::default());
+    assert_eq!(result.unwrap().entries[0].timestamp, 2);
 }
 
 #[test]
@@ -188,7 +219,9 @@ fn lists_streams_with_stats() {
     let find = |selectors: &[&str], range| {
         let task = streams_task(selectors, range);
         let found =
-            streams(&memtables, &RemovalRules::default(), &task, &Cancellation::default()).unwrap().streams;
+            streams(&memtables, &RemovalRules::default(), &task, Detail::Full, &Cancellation::default())
+                .unwrap()
+                .streams;
         let summarize = |s: &skald_rpc::tasks::StreamStats| {
             (s.labels.get("app").unwrap().to_owned(), s.min_ts, s.max_ts, s.entries, s.bytes)
         };
@@ -375,6 +408,7 @@ fn enforces_query_memory_limit() {
             &RemovalRules::default(),
             &query,
             &task,
+            &HashSet::new(),
             &mut reservation,
             &Cancellation::default(),
         )

@@ -378,6 +378,12 @@ async fn replicas_that_seal_at_different_pushes_list_the_same_entries() {
     assert_eq!(listings[1], listings[0]);
     assert_eq!(listings[2], listings[0]);
 
+    let expected: BTreeMap<_, _> = listings[0].iter().map(|stream| (stream.id, stream.digest)).collect();
+    for node in cluster.nodes.iter().flatten() {
+        let brief = node.ingester.digests(task.clone(), 0).await.unwrap().streams;
+        assert_eq!(BTreeMap::from_iter(brief.iter().map(|stream| (stream.id, stream.digest))), expected);
+    }
+
     let before_flush = cluster.counted(1, -1).await;
     assert_eq!(BTreeSet::from_iter(before_flush), cluster.pushed);
     cluster.stop().await;

@@ -32,6 +32,8 @@ const MAX_LEADING_BLOCKS: usize = 16;
 const MAX_STREAMS_PER_RESULT: usize = 64;
 /// How many entries beyond the limit are read to resolve an [ambiguous cutoff](LogMerger::ambiguous_cutoff).
 const MAX_EXTRA_TIES: usize = 5000;
+/// Up to this limit, a query without filters costs each replica about as much as a listing would.
+const MAX_UNLISTED_LIMIT: usize = 100;
 
 /// What all tasks of a log query have in common.
 pub(super) struct Plan {
@@ -158,13 +160,33 @@ impl Search<'_> {
         Ok(SearchOutput { page: LogPage { entries, stats, reservation }, ambiguous_cutoff })
     }
 
+    /// Reads the unflushed entries. Replicas first list their digests, so that equal copies of a stream are read once.
     async fn search_ingesters(&self, running: &mut Running) -> Result<()> {
+        let Self { frontend, plan, replicas, .. } = self;
+        let task = &running.task;
         let version = self.table.version;
-        let results = self.replicas.query_all(|ingester: Arc<dyn Ingester>| {
-            let task = running.task.clone();
-            async move { ingester.query_logs(task, version).await }
-        });
-        for (_, result) in results.await? {
+        let request = |ingester: Arc<dyn Ingester>, skip| async move {
+            ingester.query_logs(task.clone(), version, skip).await
+        };
+
+        let is_cheap = plan.is_unfiltered && task.limit <= MAX_UNLISTED_LIMIT;
+        let results = if is_cheap || replicas.view().replication_factor() == 1 {
+            replicas.query_all(|ingester| request(ingester, Arc::default())).await?
+        } else {
+            let streams = &StreamsTask {
+                tenant: task.tenant.clone(),
+                range: task.range,
+                selectors: [plan.scan.selector.clone()].into(),
+                removals: task.removals.clone(),
+            };
+            let listings = replicas
+                .query_all(|ingester| async move { ingester.digests(streams.clone(), version).await })
+                .await?;
+            let preference = replicas.preference(&listings, &task.query, frontend.zone.as_deref());
+            replicas.query_distinct(&listings, &preference, request).await?
+        };
+
+        for (_, result) in results {
             running.stats.ingesters += 1;
             running.add(result).await?;
         }

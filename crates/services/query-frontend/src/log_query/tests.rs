@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skald_cluster::Topology;
+use skald_cluster::ring::RingMember;
+use skald_cluster::{Topology, View};
 use skald_model::{Direction, Kind, Limits, Result, TimeRange};
-use skald_rpc::QueryFrontend as _;
 use skald_rpc::frontend::{QueryData, RangeQuery};
+use skald_rpc::{Ingester, QueryFrontend as _};
 
 use crate::fakes::{
     FakeEntry, FakeIngester, FakeQuerier, build_frontend, cluster, create_table, tenant, view,
@@ -55,22 +56,24 @@ proptest! {
     fn replicated_result_matches_model(
         entries in prop::collection::btree_map(arb_entry(), (0usize..4, any::<[bool; 2]>()), 0..40),
         range in (0i64..10, 10i64..21), limit in 1usize..12, backward in any::<bool>(), interval in 0i64..4, unavailable in 0usize..4,
-        with_ties in any::<bool>(),
+        with_ties in any::<bool>(), has_filter in any::<bool>(), responses in 0usize..3,
     ) {
         let ingester_entries = |n: usize| entries.iter().filter(move |(_, (missing, _))| *missing != n).map(|(i, _)| *i);
         let ingesters: Vec<_> = (0..3).map(|n| FakeIngester::new(ingester_entries(n))).collect();
         if let Some(ingester) = ingesters.get(unavailable) {
-            *ingester.remaining_responses.lock() = Some(0);
+            *ingester.remaining_responses.lock() = Some(responses);
         }
         let blocks: Vec<Vec<FakeEntry>> = (0..2)
             .map(|b| entries.iter().filter(|(_, (_, blocks))| blocks[b]).map(|(i, _)| *i).collect())
             .collect();
         let range = TimeRange::new(range.0, range.1);
         let direction = if backward { Direction::Backward } else { Direction::Forward };
+        // Every line passes the filter, but with it the replicas first list their digests.
+        let text = if has_filter { r#"{app=~".+"} |= "-""# } else { r#"{app=~".+"}"# };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         let actual = runtime.block_on(async {
             let (frontend, _) = cluster(&ingesters, &blocks, 3).await;
-            run_query(&frontend, RangeQuery { with_ties, ..query(range, limit, direction, interval) }).await
+            run_query(&frontend, RangeQuery { with_ties, query: text.into(), ..query(range, limit, direction, interval) }).await
         });
         let actual = actual.unwrap();
 
@@ -119,6 +122,88 @@ async fn orders_ties_by_arrival_across_blocks_and_ingester() {
         }
         expected.reverse();
     }
+}
+
+/// Returns a frontend in zone `b`. Its ingesters are in the zones `a`, `b`, `c`, `a` and so on.
+async fn zoned_frontend(fakes: &[Arc<FakeIngester>]) -> Frontend {
+    let ingesters = fakes.iter().zip(["a", "b", "c"].iter().cycle()).zip(0..).map(|((fake, zone), n)| {
+        let member = RingMember { name: format!("i{n}"), zone: (*zone).into(), tokens: vec![n] };
+        (member, fake.clone() as Arc<dyn Ingester>)
+    });
+    let topology = Topology::new(View::new(ingesters.collect(), Vec::new(), 3));
+    let (catalog, _) = create_table(&[]).await;
+    build_frontend(&Config::default(), catalog, topology, Limits::default()).with_zone("b")
+}
+
+fn entry_at(stream: u8, timestamp: i64) -> FakeEntry {
+    FakeEntry { stream, timestamp, number: 0 }
+}
+
+async fn count_entries(frontend: &Frontend, limit: usize) -> usize {
+    run_query(frontend, query(TimeRange::new(0, 9), limit, Direction::Backward, 0)).await.unwrap().len()
+}
+
+/// Returns the indexes of the ingesters that have run a log task.
+fn readers(fakes: &[Arc<FakeIngester>]) -> Vec<usize> {
+    (0..fakes.len()).filter(|n| fakes[*n].calls.lock().contains(&"logs")).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_equal_replicas_once_in_own_zone() {
+    let ingesters = [0, 0, 1, 1, 1, 0].map(|stream| FakeIngester::new([entry_at(stream, 1)]));
+    assert_eq!(count_entries(&zoned_frontend(&ingesters).await, 1000).await, 2);
+    assert_eq!(readers(&ingesters), [1, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn spreads_queries_without_own_zone() {
+    let ingesters = [(); 3].map(|()| FakeIngester::new([entry_at(0, 1)]));
+    let (frontend, _) = cluster(&ingesters, &[], 3).await;
+    let frontend = frontend.with_zone("");
+    for n in 0..20 {
+        let all = query(TimeRange::new(0, 9), 1000, Direction::Backward, 0);
+        run_query(&frontend, RangeQuery { query: format!(r#"{{app=~"0|x{n}"}}"#), ..all }).await.unwrap();
+    }
+    assert_eq!(readers(&ingesters), [0, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn finds_entry_that_only_one_replica_has() {
+    let ingesters = [(); 3].map(|()| FakeIngester::new([entry_at(0, 1), entry_at(1, 1)]));
+    ingesters[2].wal.lock().push(entry_at(0, 2));
+    assert_eq!(count_entries(&zoned_frontend(&ingesters).await, 1000).await, 3);
+    assert_eq!(readers(&ingesters), [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_limit_needs_no_listing() {
+    let ingesters = [(); 3].map(|()| FakeIngester::new([entry_at(0, 1)]));
+    assert_eq!(count_entries(&zoned_frontend(&ingesters).await, 10).await, 1);
+    assert_eq!(*ingesters[0].calls.lock(), ["logs"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaces_replica_that_fails_after_its_listing() {
+    let ingesters = [(); 3].map(|()| FakeIngester::new([entry_at(0, 1)]));
+    *ingesters[1].remaining_responses.lock() = Some(1);
+    assert_eq!(count_entries(&zoned_frontend(&ingesters).await, 1000).await, 1);
+    assert_eq!(readers(&ingesters), [0, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hedges_replica_that_answers_probes_but_does_not_scan() {
+    let ingesters = [(); 3].map(|()| FakeIngester::new([entry_at(0, 1)]));
+    *ingesters[1].hangs_in_logs.lock() = true;
+    let frontend = zoned_frontend(&ingesters).await;
+
+    let started = tokio::time::Instant::now();
+    assert_eq!(count_entries(&frontend, 1000).await, 1);
+    assert!(started.elapsed().as_secs() < 2, "{:?}", started.elapsed());
+
+    // The replica is a suspect now, so the next query does not wait for it.
+    let started = tokio::time::Instant::now();
+    assert_eq!(count_entries(&frontend, 1000).await, 1);
+    assert!(started.elapsed().is_zero(), "{:?}", started.elapsed());
 }
 
 #[tokio::test]

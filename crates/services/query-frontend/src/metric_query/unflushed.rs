@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use skald_cluster::rendezvous::preference_order;
 use skald_model::time::epoch_day;
 use skald_model::{QueryStats, Result, StreamId, TimeRange, Timestamp};
 use skald_rpc::ingester::MemorySource;
@@ -111,13 +110,8 @@ impl Attempt<'_> {
         let view = self.replicas.view();
         let streams: Vec<&[StreamStats]> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
 
-        // Rendezvous hashing on the query text spreads different queries across the ingesters.
-        let names = listings.iter().map(|(position, _)| &*view.ingesters()[*position].name);
-        let mut preference: Vec<usize> = preference_order(&self.task.query, names).collect();
-        preference.sort_by_key(|index| {
-            view.health().ingesters.is_suspect(&view.ingesters()[listings[*index].0].name)
-        });
-
+        // Partial aggregates are small, so spreading the work matters more than keeping it in the frontend's zone.
+        let preference = self.replicas.preference(listings, &self.task.query, None);
         replicas::plan(
             &streams,
             |stream| tables.iter().filter_map(|table| table.time_bounds(stream)).reduce(TimeBounds::hull),

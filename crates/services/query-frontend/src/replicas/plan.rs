@@ -1,4 +1,4 @@
-//! Replica selection for metric queries. A pure function of the stream listings decides which ingester
+//! Replica selection. A pure function of the stream listings decides which ingester
 //! evaluates which streams.
 //!
 //! A *listing* has the matching streams of one ingester, each with a [`Digest`]: an order-independent
@@ -18,6 +18,8 @@
 //!
 //! Where the table has the stream over an overlapping time range, the evaluators' entries are also
 //! deduplicated against the table.
+//!
+//! A log query deduplicates while it merges, so it needs only the evaluators. It does without case 2.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -32,7 +34,7 @@ pub(crate) enum Source {
     Ingester(usize),
 }
 
-/// The assignment of streams to ingesters for a metric query.
+/// The assignment of streams to ingesters.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// The ingesters that evaluate streams, each with the streams that it holds but must skip.

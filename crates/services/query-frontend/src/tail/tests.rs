@@ -57,7 +57,7 @@ impl Ingester for FakeIngester {
     async fn push(&self, _: IngesterPush) -> Result<Rejections> {
         Ok(Rejections::default())
     }
-    async fn query_logs(&self, task: LogTask, _: i64) -> Result<LogResult> {
+    async fn query_logs(&self, task: LogTask, _: i64, _: Arc<HashSet<StreamId>>) -> Result<LogResult> {
         let racing_rows = std::mem::take(&mut *self.racing_rows.lock());
         self.append(&racing_rows);
         Ok(evaluate_logs(&self.rows.lock(), &task))

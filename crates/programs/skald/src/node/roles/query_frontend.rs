@@ -16,6 +16,7 @@ pub(super) async fn create(
     querier: &QuerierSection,
     query_range: &QueryRangeSection,
     compactor: &CompactorSection,
+    zone: &str,
     context: &NodeContext,
 ) -> Result<Arc<Frontend>> {
     let FrontendSection {
@@ -44,6 +45,7 @@ pub(super) async fn create(
         context.topology.clone(),
         &context.registry,
     )?
+    .with_zone(zone)
     .with_clock_guard(context.clock_guard.clone());
 
     frontend.start(&context.tasks);

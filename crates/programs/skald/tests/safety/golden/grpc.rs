@@ -108,7 +108,10 @@ impl Calls<'_> {
 
     fn query_logs(&self) {
         let task = log_task("{app=`a`} | logfmt | n > 2");
-        let result = self.runtime.block_on(self.ingester("logs").query_logs(task, NO_VERSION)).unwrap();
+        let result = self
+            .runtime
+            .block_on(self.ingester("logs").query_logs(task, NO_VERSION, Arc::default()))
+            .unwrap();
 
         assert_eq!(result.entries.len(), 2);
         for (entry, (timestamp, line)) in result.entries.iter().zip(&ENTRIES[1..]) {
@@ -204,7 +207,11 @@ impl Calls<'_> {
     }
 
     fn fail(&self) {
-        let result = self.runtime.block_on(self.ingester("error").query_logs(log_task("{"), NO_VERSION));
+        let result = self.runtime.block_on(self.ingester("error").query_logs(
+            log_task("{"),
+            NO_VERSION,
+            Arc::default(),
+        ));
         assert_eq!(result.unwrap_err().kind, Kind::InvalidArgument);
     }
 
