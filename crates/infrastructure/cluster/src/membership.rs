@@ -184,6 +184,11 @@ impl Membership {
         &self.name
     }
 
+    /// Returns the [generation](MemberInfo::generation) of this process.
+    pub fn generation(&self) -> u64 {
+        self.handle.chitchat_id().generation_id
+    }
+
     /// Returns the IP address advertised to other members.
     pub fn advertised_ip(&self) -> IpAddr {
         self.ip
@@ -295,8 +300,7 @@ impl Membership {
 
     /// Returns `true` if another member has acknowledged this one.
     fn is_known(&self) -> bool {
-        let announcement =
-            format_announcement(&self.name, self.handle.chitchat_id().generation_id, State::Active);
+        let announcement = format_announcement(&self.name, self.generation(), State::Active);
         let members = self.members.borrow();
         let mut others = members.iter().filter(|member| member.name != self.name);
         others.any(|member| member.acknowledged.contains(&announcement))
@@ -309,7 +313,7 @@ impl Membership {
         relevant: fn(&MemberInfo) -> bool,
         timeout: Duration,
     ) -> Option<String> {
-        let announcement = format_announcement(&self.name, self.handle.chitchat_id().generation_id, state);
+        let announcement = format_announcement(&self.name, self.generation(), state);
         let is_pending =
             |member: &&MemberInfo| relevant(member) && member.has_not_acknowledged(&announcement);
 

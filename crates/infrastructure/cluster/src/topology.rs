@@ -14,6 +14,7 @@ use skald_model::{StreamId, TenantId, TimeRange, lost_wal, rfc3339};
 use skald_rpc::ingester::WriteQuorum;
 use skald_rpc::{Distributor, Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::calls::Recipient;
 use crate::health::PeerHealth;
@@ -367,6 +368,8 @@ impl View {
 pub struct Topology {
     view: ArcSwap<View>,
     changes: watch::Sender<()>,
+    /// See [`Topology::renew_lease`].
+    lease_end: watch::Sender<Option<Instant>>,
     frontend_handover: watch::Sender<Option<Handover>>,
 }
 
@@ -376,6 +379,7 @@ impl Topology {
         Arc::new(Self {
             view: ArcSwap::from_pointee(view),
             changes: watch::Sender::new(()),
+            lease_end: watch::Sender::new(None),
             frontend_handover: watch::Sender::new(None),
         })
     }
@@ -383,6 +387,25 @@ impl Topology {
     /// Returns the current view.
     pub fn view(&self) -> Arc<View> {
         self.view.load_full()
+    }
+
+    /// Returns the current view for a read that must miss no ingester. Waits if the lease has expired.
+    ///
+    /// # Errors
+    /// `Kind::Unavailable` if the lease is not renewed within five seconds.
+    pub async fn leased_view(&self) -> skald_model::Result<Arc<View>> {
+        let mut lease_end = self.lease_end.subscribe();
+        let renewal = lease_end.wait_for(|end| end.is_none_or(|end| Instant::now() < end));
+        if tokio::time::timeout(Duration::from_secs(5), renewal).await.is_err() {
+            let message = "this query frontend was stalled, and has not yet listed the ingesters in the object store again";
+            return Err(skald_model::Error::unavailable(message));
+        }
+        Ok(self.view())
+    }
+
+    /// Promises that the views miss no ingester until `end`. Before the first call, they never do.
+    pub fn renew_lease(&self, end: Instant) {
+        self.lease_end.send_replace(Some(end));
     }
 
     /// Publishes a new view.

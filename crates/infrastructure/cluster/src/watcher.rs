@@ -123,7 +123,9 @@ impl Watcher {
         for (name, ProbeResponse { info, received_at }) in &self.probes {
             let gossiped = latest.get(name).filter(|incarnation| incarnation.alive);
             let last_heartbeat = gossiped.and_then(|incarnation| self.heartbeats.get(&incarnation.id));
-            if last_heartbeat.is_none_or(|last| last.seen_at < *received_at) {
+            // An overloaded process can receive the heartbeats of an incarnation long after it has ended.
+            let is_successor = gossiped.is_some_and(|known| known.info.generation < info.generation);
+            if is_successor || last_heartbeat.is_none_or(|last| last.seen_at < *received_at) {
                 let gossip_addr = latest.get(name).map_or(info.gossip_addr, |known| known.info.gossip_addr);
                 let id = ChitchatId::new(name.as_str(), info.generation, gossip_addr);
                 let info = MemberInfo { gossip_addr, ..info.clone() };
@@ -283,6 +285,15 @@ mod tests {
 
         watcher.update(Vec::new(), at(25), 1);
         assert_eq!(watcher.update(Vec::new(), at(26), 1), Some(Vec::new()));
+    }
+
+    #[test]
+    fn late_gossip_about_a_predecessor_does_not_replace_a_probe() {
+        let mut watcher = Watcher::new(GRACE_PERIOD, FAILURE_TIMEOUT);
+        let now = Instant::now();
+        watcher.record_probe(observed("a", 2, State::Active, true).info.unwrap(), now);
+        let members = watcher.update(vec![observed("a", 1, State::Left, true)], now + GRACE_PERIOD, 1);
+        assert_eq!(addresses(members), Some(vec!["a:2".into()]));
     }
 
     #[test]

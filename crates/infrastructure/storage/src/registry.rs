@@ -53,6 +53,9 @@ pub struct Registration {
     /// start. Empty if unknown.
     #[serde(default)]
     pub incarnation: String,
+    /// Identifies the same start in gossip. 0 if unknown.
+    #[serde(default)]
+    pub generation: u64,
     /// The lowest replication factor with which the ingester's unflushed entries were written, if known.
     #[serde(default)]
     pub written_factor: Option<usize>,
@@ -290,6 +293,7 @@ mod tests {
             started_at: 7,
             address: address.into(),
             incarnation: "i".into(),
+            generation: 1,
             written_factor: Some(3),
             spans_zones: true,
             floor: Some(1),

@@ -312,7 +312,7 @@ impl Frontend {
         let mut unneeded = Vec::new();
         let mut has_asked_again = false;
         loop {
-            let mut view = self.topology.view();
+            let mut view = self.topology.leased_view().await?;
             if !unneeded.is_empty() {
                 view = Arc::new(view.without_ingesters(&unneeded));
             }

@@ -13,6 +13,7 @@
 
 mod generation;
 mod identity;
+mod lease;
 mod members;
 mod metrics;
 mod readiness;
@@ -179,6 +180,13 @@ impl Cluster {
             join3(this.prober.run(), this.store_monitor.run(), this.run_health_checks()).await;
         });
 
+        if self.roles.contains(&Role::QueryFrontend) {
+            let this = self.clone();
+            tasks.spawn_cancellable("cluster-lease", async move {
+                lease::maintain(&this.topology, || retry_forever(|| this.registry_watcher.poll())).await;
+            });
+        }
+
         if self.roles.contains(&Role::Ingester) {
             // A dead ingester is deregistered once its peers have flushed all pushes received up to `margin`
             // after its death. The margin allows for clock skew, and for pushes that were still in flight.
@@ -330,6 +338,7 @@ impl Cluster {
             started_at: previous.as_ref().map_or_else(|| self.clock.now(), |previous| previous.started_at),
             address: std::net::SocketAddr::new(self.membership.advertised_ip(), grpc_port).to_string(),
             incarnation: lineage.current().to_owned(),
+            generation: self.membership.generation(),
             written_factor: Some(written_factor),
             spans_zones: false,
             floor: None,
@@ -542,7 +551,7 @@ async fn retry_forever<T, F: Future<Output = skald_storage::registry::Result<T>>
 
         failures += 1;
         let delay = REGISTER_BACKOFF.delay(failures);
-        tracing::warn!(%error, retry_in = ?delay, "failed to register this ingester");
+        tracing::warn!(%error, retry_in = ?delay, "failed to reach the ingester registry");
         tokio::time::sleep(delay).await;
     }
 }

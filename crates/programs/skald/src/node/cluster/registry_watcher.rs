@@ -87,16 +87,20 @@ impl RegisteredIngesters {
     }
 
     /// Adds the ingesters that gossip reports, so that one that dies before the next poll counts as absent.
-    /// Removes those in state `Left`, which have flushed all their entries and deregistered.
+    /// Removes those in state `Left`, which have flushed all their entries and deregistered. That says nothing about another start
+    /// under the same name, which may hold entries or have lost them.
     pub(super) fn apply_members(&mut self, members: &[MemberInfo]) {
         for info in members.iter().filter(|member| member.has_role(Role::Ingester)) {
             if info.state == State::Left {
-                self.by_name.remove(&info.name);
+                if self.get(&info.name).is_some_and(|registered| registered.generation == info.generation) {
+                    self.by_name.remove(&info.name);
+                }
             } else if !info.grpc_addr.is_empty() {
                 let registration = self.by_name.entry(info.name.clone()).or_insert_with(|| Registration {
                     name: info.name.clone(),
                     zone: info.zone.clone(),
                     address: info.grpc_addr.clone(),
+                    generation: info.generation,
                     spans_zones: info.guarantee.spans_zones,
                     ..Registration::default()
                 });

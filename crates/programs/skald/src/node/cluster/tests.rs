@@ -22,6 +22,7 @@ fn registration(name: &str) -> Registration {
         name: name.into(),
         zone: "z".into(),
         started_at: 1,
+        generation: 1,
         address: "x".into(),
         ..Registration::default()
     }
@@ -54,6 +55,10 @@ fn left_state_overrides_stale_listing() {
     assert_eq!(names(&registered), ["b"]);
     let registered = RegisteredIngesters::from_listing(listing(&["a"]), &[member("a", State::Stopped)]);
     assert_eq!(names(&registered), ["a"], "a stopped ingester may have unflushed entries");
+    for generation in [0, 2] {
+        let other_start = MemberInfo { generation, ..member("a", State::Left) };
+        assert_eq!(names(&RegisteredIngesters::from_listing(listing(&["a"]), &[other_start])), ["a"]);
+    }
 }
 
 #[test]
