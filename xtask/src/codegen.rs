@@ -40,8 +40,6 @@ fn generate() -> Result<BTreeMap<String, String>> {
     tonic_prost_build::configure()
         .out_dir(out.path())
         .bytes(".")
-        // This message has a custom encoder that writes two buffers without concatenating them.
-        .extern_path(".skald.v1.EncodedBatch", "crate::grpc::EncodedBatch")
         .compile_fds(files)
         .context("failed to generate code")?;
     let mut generated = BTreeMap::new();

@@ -118,7 +118,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
         b.iter(|| snappy::decompress(&compressed, SizeLimit::ENTRY_OFFSETS).expect("valid"));
     });
     group.bench_function("protobuf", |b| {
-        b.iter(|| protobuf::decode(message.clone(), None, None, default_budget).expect("valid"));
+        b.iter(|| protobuf::decode(message.clone(), None, default_budget).expect("valid"));
     });
     group.bench_function("snappy protobuf", |b| {
         b.iter(|| {

@@ -101,7 +101,7 @@ mod tests {
             BatchStream { id, labels: labels.clone(), entries: 0..3 },
             BatchStream { id, labels, entries: 3..4 },
         ];
-        let entries = Entries { body: body.into(), compressed: None, metadata: metadata.into(), refs };
+        let entries = Entries { body: body.into(), metadata: metadata.into(), refs };
         let mut batch = Batch { streams, entries };
         add_detected_levels(&mut batch, &[None, Some(Level::Fatal)], &LevelDetector::new(&Limits::default()));
         let metadata_at = |i: usize| batch.entries.metadata(&batch.entries.refs[i]).to_string();

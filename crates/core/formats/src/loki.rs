@@ -144,7 +144,7 @@ impl Decoder {
                 let text = utf16::convert(body, &mut budget)?;
                 json::decode(&text, version, skipped, budget)?
             }
-            Format::Protobuf => protobuf::decode(body.clone(), None, skipped, budget)?,
+            Format::Protobuf => protobuf::decode(body.clone(), skipped, budget)?,
             Format::SnappyProtobuf => protobuf::decode_snappy(body, self.limit, skipped, budget)
                 .map_err(|error| self.add_remedy(error))?,
         };

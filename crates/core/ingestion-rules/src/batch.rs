@@ -1,7 +1,6 @@
 //! Applies rules to a batch.
 //!
-//! The lines of a batch are offsets into the request, which the write-ahead log stores whole. Changing the offsets would
-//! therefore erase nothing, and a changed batch gets new buffers.
+//! The lines of a batch are offsets into the request, so a changed batch gets new buffers.
 
 use std::collections::hash_map;
 
@@ -23,15 +22,6 @@ pub struct Applied {
     pub dropped: Vec<usize>,
 }
 
-/// Whether the buffers of a batch may hold text that is in none of its entries, and that the rules therefore do not see.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leftovers {
-    /// They hold only the entries and their framing.
-    None,
-    /// They may hold rejected entries, or fields that were not imported.
-    Possible,
-}
-
 /// An entry that is not stored as it is.
 struct Change {
     index: usize,
@@ -43,14 +33,14 @@ impl RuleSet {
     ///
     /// # Errors
     /// `Kind::TooLarge` if the masked batch exceeds 4 GiB.
-    pub fn apply(&self, batch: &mut Batch, leftovers: Leftovers) -> Result<Applied> {
+    pub fn apply(&self, batch: &mut Batch) -> Result<Applied> {
         if self.rules().is_empty() {
             return Ok(Applied::default());
         }
 
         let mut evaluator = Evaluator::new(self);
         let changes = self.find_changes(batch, &mut evaluator);
-        if !changes.is_empty() || leftovers == Leftovers::Possible {
+        if !changes.is_empty() {
             *batch = rebuild(batch, &changes)?;
         }
 
@@ -176,12 +166,7 @@ impl Builder {
         // An ingester keeps the buffers until it flushes, and accounts for their length.
         self.body.shrink_to_fit();
         self.metadata.shrink_to_fit();
-        Ok(Entries {
-            body: self.body.into(),
-            compressed: None,
-            metadata: self.metadata.into(),
-            refs: self.refs,
-        })
+        Ok(Entries { body: self.body.into(), metadata: self.metadata.into(), refs: self.refs })
     }
 }
 

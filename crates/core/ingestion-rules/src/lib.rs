@@ -37,7 +37,7 @@ mod reports;
 mod rules;
 mod spans;
 
-pub use batch::{Applied, Leftovers};
+pub use batch::Applied;
 pub use evaluate::{Count, Evaluator, Outcome};
 pub use rules::{InvalidRule, Rule, RuleSet};
 pub use spans::MASK;

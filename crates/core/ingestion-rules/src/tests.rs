@@ -30,8 +30,7 @@ fn batch(entries: &[(&str, i64, &str, &str)]) -> Batch {
         batch.streams.push(BatchStream { id: StreamId(app.len() as u64), labels, entries: index..index + 1 });
     }
 
-    let compressed = Some(body.clone().into());
-    batch.entries = Entries { body: body.into(), compressed, metadata: metadata.into(), ..batch.entries };
+    batch.entries = Entries { body: body.into(), metadata: metadata.into(), ..batch.entries };
     batch
 }
 
@@ -56,7 +55,7 @@ fn masks_drops_and_counts_without_keeping_the_text() {
         ("web", 3, "public info@example", "kept"),
         ("db", 4, "level=debug root@example", "password=hunter2"),
     ]);
-    let applied = rules.unwrap().apply(&mut batch, Leftovers::None).unwrap();
+    let applied = rules.unwrap().apply(&mut batch).unwrap();
 
     let expected = [
         "1 mail to <masked>@example cc <masked>@example",
@@ -67,18 +66,9 @@ fn masks_drops_and_counts_without_keeping_the_text() {
     assert_eq!(applied.dropped, [1]);
     assert_eq!(applied.counts, [8, 40, 7].map(|bytes| Count { entries: 1, bytes }));
 
-    let encoded = batch.encode();
-    let bytes = String::from_utf8_lossy(&[&encoded.header, &encoded.body[..]].concat()).into_owned();
+    let encoded = batch.encode(|_| true);
+    let bytes = String::from_utf8_lossy(&[encoded.header, encoded.lines.concat()].concat()).into_owned();
     assert!(["ada", "grace", "hunter2", "framing"].iter().all(|text| !bytes.contains(text)), "{bytes}");
-}
-
-#[test]
-fn copies_an_unchanged_batch_only_to_erase_leftovers() {
-    for (leftovers, is_copied) in [(Leftovers::None, false), (Leftovers::Possible, true)] {
-        let mut batch = batch(&[("web", 1, "line", "")]);
-        rule_set(&json!([])).unwrap().apply(&mut batch, leftovers).unwrap();
-        assert_eq!(batch.entries.compressed.is_none(), is_copied);
-    }
 }
 
 #[test]
@@ -91,7 +81,7 @@ fn entries_that_masks_make_equal_stay_distinct() {
         line(6, "password=third"),
         line(5, "password=fourth"),
     ]);
-    rule_set(&json!([])).unwrap().apply(&mut batch, Leftovers::None).unwrap();
+    rule_set(&json!([])).unwrap().apply(&mut batch).unwrap();
     let timestamps: Vec<_> = batch.entries.refs.iter().map(|entry| entry.timestamp).collect();
     assert_eq!(timestamps, [5, 5, 6, 7, 8]);
 }
@@ -102,7 +92,7 @@ fn samples_the_same_entries_of_any_push() {
         rule_set(&json!([{"name": "tenth", "query": "{}", "action": "sample", "rate": 0.1}])).unwrap();
     let sample = |timestamps: std::ops::Range<i64>| {
         let mut batch = batch(&timestamps.map(|time| ("web", time, "probe", "")).collect::<Vec<_>>());
-        rules.apply(&mut batch, Leftovers::None).unwrap();
+        rules.apply(&mut batch).unwrap();
         stored(&batch)
     };
 
@@ -137,7 +127,7 @@ fn names_what_is_wrong_with_a_rule() {
 fn keeps_entries_that_a_filter_cannot_evaluate() {
     let rules = rule_set(&json!([{"name": "ok", "query": "{} | logfmt | status < 400", "action": "drop"}]));
     let mut batch = batch(&[("web", 1, "status=200", ""), ("web", 2, "status=failed", "")]);
-    rules.unwrap().apply(&mut batch, Leftovers::None).unwrap();
+    rules.unwrap().apply(&mut batch).unwrap();
     assert_eq!(stored(&batch), ["2 status=failed"]);
 }
 
@@ -146,7 +136,7 @@ fn masks_a_value_on_the_line_after_its_name() {
     let lines =
         ["[rank0]: - name: DB_PASSWORD", "[rank0]:   value: hunter2", "- name: DB_USER", "  value: ada2"];
     let mut batch = batch(&lines.map(|line| ("web", 1, line, "")));
-    rule_set(&json!([])).unwrap().apply(&mut batch, Leftovers::None).unwrap();
+    rule_set(&json!([])).unwrap().apply(&mut batch).unwrap();
     assert_eq!(stored(&batch), lines.map(|line| format!("1 {}", line.replace("hunter2", MASK))));
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A request is decoded into a [`Push`] without copying lines: entries hold offsets into the decoded body.
 //! The distributor parses the labels and hashes the streams to produce a [`Batch`], which ingesters hold by
-//! reference until it is flushed. Both types share one encoding, used on the wire and as the WAL record
-//! payload:
+//! reference until it is flushed. Both types share one encoding, which is compressed as a whole
+//! for the wire and for the WAL:
 //!
 //! ```text
 //! header:  u8 version (2), u8 body codec (0 plain, 1 raw Snappy block),
@@ -19,11 +19,12 @@
 //! `metadata` is `length << 1` if the entry has its own metadata. It is `slot << 1 | 1` if the entry reuses
 //! an earlier entry's metadata, where `slot` indexes a ring buffer of the 16 most recent values.
 //!
-//! A Snappy-compressed client request is reused as the body, so a WAL append needs no compression.
+//! The body has only the lines of the entries, so nothing that was rejected, masked or dropped is ever sent or logged. A Snappy body,
+//! and gaps between lines, occur only in the WALs of versions up to 0.3.
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::labels::{Labels, LabelsRef, StreamId};
 use crate::time::Timestamp;
@@ -48,10 +49,6 @@ impl EntryRef {
     fn metadata_span(&self) -> Span {
         Span { start: self.metadata_start, len: self.metadata_len }
     }
-
-    fn line_end(&self) -> i64 {
-        i64::from(self.line_start) + i64::from(self.line_len)
-    }
 }
 
 /// Entries of one or more streams, backed by shared buffers.
@@ -59,8 +56,6 @@ impl EntryRef {
 pub struct Entries {
     /// The buffer that contains the lines. Usually the decoded request, including the framing between lines.
     pub body: Bytes,
-    /// `body` as a raw Snappy block, if the request was compressed that way.
-    pub compressed: Option<Bytes>,
     /// Packed structured metadata ([`Labels::packed`]) of the entries that have any.
     pub metadata: Bytes,
     /// All entries, grouped by stream.
@@ -82,10 +77,7 @@ impl Entries {
 
     /// Returns the approximate heap size in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.body.len()
-            + self.compressed.as_ref().map_or(0, Bytes::len)
-            + self.metadata.len()
-            + self.refs.capacity() * size_of::<EntryRef>()
+        self.body.len() + self.metadata.len() + self.refs.capacity() * size_of::<EntryRef>()
     }
 }
 
@@ -141,13 +133,26 @@ pub struct Batch {
     pub entries: Entries,
 }
 
-/// An encoded [`Push`] or [`Batch`]. The body is separate so that it can be written without a copy.
+/// An encoded [`Push`] or [`Batch`], in pieces, so that it can be compressed without a copy.
 #[derive(Clone, Debug)]
-pub struct Encoded {
+pub struct Encoded<'a> {
     /// Describes the streams and entries, and holds their metadata.
     pub header: Vec<u8>,
-    /// Holds the lines. It follows the header.
-    pub body: Bytes,
+    /// The lines, which follow the header in this order.
+    pub lines: Vec<&'a [u8]>,
+    /// What the encoding holds. Its bytes are those of the header and the lines.
+    pub size: BatchSize,
+}
+
+/// What determines the memory of a batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct BatchSize {
+    /// The bytes of its buffers and labels.
+    pub bytes: usize,
+    /// The number of entries.
+    pub entries: usize,
+    /// The number of streams.
+    pub streams: usize,
 }
 
 /// An error from decoding a [`Push`] or [`Batch`].
@@ -170,7 +175,8 @@ pub enum DecodeError {
 /// Decompresses a raw Snappy block to exactly the given length. Injected to avoid a codec dependency.
 pub type Decompress<'a> = &'a dyn Fn(&[u8], usize) -> Option<Vec<u8>>;
 
-const VERSION: u8 = 2;
+/// The first byte of an encoding.
+pub const VERSION: u8 = 2;
 
 // Body codecs.
 const PLAIN: u8 = 0;
@@ -183,15 +189,10 @@ const PACKED_LABELS: u8 = 1;
 /// The bit of an entry's `metadata` varint that marks a slot of [`RecentMetadata`].
 const SHARED_METADATA: u64 = 1;
 
-// Typical sizes, for preallocating a header.
-const PREAMBLE_BYTES: usize = 64;
-const BYTES_PER_STREAM: usize = 160;
-const BYTES_PER_ENTRY: usize = 10;
-
 impl Push {
     /// Encodes the push.
-    pub fn encode(&self) -> Encoded {
-        let mut encoder = Encoder::new(&self.entries, self.streams.len());
+    pub fn encode(&self) -> Encoded<'_> {
+        let mut encoder = Encoder::new(&self.entries);
         for stream in &self.streams {
             match &stream.labels {
                 PushLabels::Text(text) => encoder.put_stream(TEXT_LABELS, text, StreamId(0)),
@@ -206,9 +207,9 @@ impl Push {
     ///
     /// # Errors
     /// Fails if `bytes` is truncated or corrupt, or has an unsupported version or codec.
-    pub fn decode(bytes: &Bytes, decompress: Decompress<'_>) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut streams = Vec::new();
-        let entries = decode(bytes, decompress, |stream| {
+        let entries = decode(bytes, &|_, _| None, |stream| {
             let labels = match stream.label_kind {
                 TEXT_LABELS => PushLabels::Text(stream.labels),
                 _ => PushLabels::Set(stream.unpack_labels()?),
@@ -221,10 +222,10 @@ impl Push {
 }
 
 impl Batch {
-    /// Encodes the batch.
-    pub fn encode(&self) -> Encoded {
-        let mut encoder = Encoder::new(&self.entries, self.streams.len());
-        for stream in &self.streams {
+    /// Encodes the streams whose indexes pass `keep`.
+    pub fn encode(&self, keep: impl Fn(usize) -> bool) -> Encoded<'_> {
+        let mut encoder = Encoder::new(&self.entries);
+        for (_, stream) in self.streams.iter().enumerate().filter(|(index, _)| keep(*index)) {
             encoder.put_stream(PACKED_LABELS, stream.labels.packed(), stream.id);
             encoder.put_entries(&stream.entries);
         }
@@ -250,53 +251,15 @@ impl Batch {
         &self.entries.refs[stream.entries.start as usize..stream.entries.end as usize]
     }
 
-    /// Copies the streams that pass `keep` into a new batch, for replicas that receive different streams.
-    pub fn select(&self, mut keep: impl FnMut(&BatchStream) -> bool) -> Batch {
-        let mut body = BytesMut::new();
-        let mut metadata = MetadataCopier::default();
-        let mut refs = Vec::new();
-        let mut streams = Vec::new();
-
-        for stream in self.streams.iter().filter(|stream| keep(stream)) {
-            let first_entry = refs.len() as u32;
-            for entry in self.stream_entries(stream) {
-                let metadata_start = metadata.copy(&self.entries, entry);
-                refs.push(EntryRef { line_start: body.len() as u32, metadata_start, ..*entry });
-                body.extend_from_slice(self.entries.line(entry));
-            }
-            streams.push(BatchStream { entries: first_entry..refs.len() as u32, ..stream.clone() });
+    /// Returns the size of the batch.
+    pub fn size(&self) -> BatchSize {
+        let Entries { body, metadata, refs } = &self.entries;
+        let labels: usize = self.streams.iter().map(|stream| stream.labels.packed().len()).sum();
+        BatchSize {
+            bytes: body.len() + metadata.len() + labels,
+            entries: refs.len(),
+            streams: self.streams.len(),
         }
-
-        let entries =
-            Entries { body: body.freeze(), compressed: None, metadata: metadata.buffer.freeze(), refs };
-        Batch { streams, entries }
-    }
-}
-
-/// Copies the metadata of entries into a new buffer. Entries that share metadata keep sharing it.
-#[derive(Default)]
-struct MetadataCopier {
-    buffer: BytesMut,
-    /// Spans of the source buffer.
-    originals: RecentMetadata,
-    /// The matching spans of `buffer`, in the same slots.
-    copies: RecentMetadata,
-}
-
-impl MetadataCopier {
-    /// Returns the offset of the entry's metadata in the new buffer.
-    #[inline]
-    fn copy(&mut self, source: &Entries, entry: &EntryRef) -> u32 {
-        let original = entry.metadata_span();
-        if let Some(slot) = self.originals.find(original) {
-            return self.copies.get(slot).start;
-        }
-
-        let start = self.buffer.len() as u32;
-        self.buffer.extend_from_slice(source.metadata(entry).packed());
-        self.originals.add(original);
-        self.copies.add(Span { start, len: original.len });
-        start
     }
 }
 
@@ -341,33 +304,32 @@ impl RecentMetadata {
 /// Writes a header stream by stream.
 struct Encoder<'a> {
     entries: &'a Entries,
+    /// The part of the header that describes the streams.
     header: Vec<u8>,
-    body: Bytes,
+    stream_count: usize,
+    lines: Vec<&'a [u8]>,
+    body_len: usize,
     /// The deduplicated metadata, which ends the header.
     metadata: Vec<u8>,
     recent: RecentMetadata,
 }
 
 impl<'a> Encoder<'a> {
-    fn new(entries: &'a Entries, stream_count: usize) -> Self {
-        let codec = if entries.compressed.is_some() { SNAPPY } else { PLAIN };
-        let body = entries.compressed.as_ref().unwrap_or(&entries.body).clone();
-
-        let capacity = PREAMBLE_BYTES
-            + stream_count * BYTES_PER_STREAM
-            + entries.refs.len() * BYTES_PER_ENTRY
-            + entries.metadata.len();
-        let mut header = Vec::with_capacity(capacity);
-        header.extend_from_slice(&[VERSION, codec]);
-        put_varint(&mut header, body.len() as u64);
-        put_varint(&mut header, entries.body.len() as u64);
-        put_varint(&mut header, stream_count as u64);
-
-        Self { entries, header, body, metadata: Vec::new(), recent: RecentMetadata::default() }
+    fn new(entries: &'a Entries) -> Self {
+        Self {
+            entries,
+            header: Vec::new(),
+            stream_count: 0,
+            lines: Vec::new(),
+            body_len: 0,
+            metadata: Vec::new(),
+            recent: RecentMetadata::default(),
+        }
     }
 
     /// Starts a stream. [`Self::put_entries`] must follow.
     fn put_stream(&mut self, label_kind: u8, labels: &[u8], id: StreamId) {
+        self.stream_count += 1;
         self.header.push(label_kind);
         put_varint(&mut self.header, labels.len() as u64);
         self.header.extend_from_slice(labels);
@@ -379,15 +341,17 @@ impl<'a> Encoder<'a> {
         put_varint(&mut self.header, refs.len() as u64);
 
         let mut previous_timestamp = 0;
-        let mut previous_end = 0;
+        let mut offset = self.body_len as i64;
         for entry in refs {
             put_varint(&mut self.header, zigzag(entry.timestamp.wrapping_sub(previous_timestamp)));
-            put_varint(&mut self.header, zigzag(i64::from(entry.line_start) - previous_end));
+            // The line directly follows the previous one of its stream.
+            put_varint(&mut self.header, zigzag(std::mem::take(&mut offset)));
             put_varint(&mut self.header, u64::from(entry.line_len));
             self.put_metadata(entry);
 
+            self.lines.push(self.entries.line(entry));
+            self.body_len += entry.line_len as usize;
             previous_timestamp = entry.timestamp;
-            previous_end = entry.line_end();
         }
     }
 
@@ -404,9 +368,19 @@ impl<'a> Encoder<'a> {
         self.recent.add(span);
     }
 
-    fn finish(mut self) -> Encoded {
-        self.header.extend_from_slice(&self.metadata);
-        Encoded { header: self.header, body: self.body }
+    fn finish(self) -> Encoded<'a> {
+        let mut preamble = vec![VERSION, PLAIN];
+        for length in [self.body_len, self.body_len, self.stream_count] {
+            put_varint(&mut preamble, length as u64);
+        }
+
+        let header = [preamble, self.header, self.metadata].concat();
+        let size = BatchSize {
+            bytes: header.len() + self.body_len,
+            entries: self.lines.len(),
+            streams: self.stream_count,
+        };
+        Encoded { header, lines: self.lines, size }
     }
 }
 
@@ -448,18 +422,16 @@ fn decode(
     validate_metadata(&metadata, &decoder.refs)?;
 
     let body = reader.slice(encoded_body_len)?;
-    let entries = match codec {
-        PLAIN => Entries { body, compressed: None, metadata, refs: decoder.refs },
-        SNAPPY => {
-            let decompressed = decompress(&body, body_len).ok_or(DecodeError::Body)?;
-            Entries { body: decompressed.into(), compressed: Some(body), metadata, refs: decoder.refs }
-        }
+    let body = match codec {
+        PLAIN => body,
+        SNAPPY => decompress(&body, body_len).ok_or(DecodeError::Body)?.into(),
         other => return Err(DecodeError::Unknown(other)),
     };
-    if entries.body.len() != body_len {
+    if body.len() != body_len {
         return Err(DecodeError::Body);
     }
-    Ok(entries)
+    decoder.refs.shrink_to_fit();
+    Ok(Entries { body, metadata, refs: decoder.refs })
 }
 
 fn validate_metadata(metadata: &[u8], refs: &[EntryRef]) -> Result<(), DecodeError> {
@@ -625,9 +597,9 @@ mod tests {
         out
     }
 
-    fn concat(parts: Encoded) -> Bytes {
-        let mut bytes = parts.header;
-        bytes.extend_from_slice(&parts.body);
+    fn concat(parts: Encoded<'_>) -> Bytes {
+        let bytes = [parts.header, parts.lines.concat()].concat();
+        assert_eq!(bytes.len(), parts.size.bytes);
         bytes.into()
     }
 
@@ -648,16 +620,15 @@ mod tests {
     #[test]
     fn encodes_shared_metadata_once() {
         let mut b = batch(vec![("a".into(), vec![(1, "x".into(), Some("info".into())); 100])]);
-        let unshared = b.encode().header.len();
+        let unshared = b.encode(|_| true).header.len();
         for e in &mut b.entries.refs {
             e.metadata_start = 0;
         }
-        let shared = b.encode().header.len();
+        let shared = b.encode(|_| true).header.len();
         // The packed metadata takes 7 bytes, and 99 of the 100 entries reuse it.
         assert!(unshared - shared > 99 * 6, "{unshared} {shared}");
-        let decoded = Batch::decode(&concat(b.encode()), &no_decompress).unwrap();
+        let decoded = Batch::decode(&concat(b.encode(|_| true)), &no_decompress).unwrap();
         assert!(batches_equal(&b, &decoded) && decoded.entries.metadata.len() < 16);
-        assert!(batches_equal(&b, &b.select(|_| true)) && b.select(|_| true).entries.metadata.len() < 16);
     }
 
     #[test]
@@ -673,14 +644,22 @@ mod tests {
     proptest! {
         #[test]
         fn encoding_round_trips(b in arb_batch()) {
-            let decoded = Batch::decode(&concat(b.encode()), &no_decompress).unwrap();
+            let decoded = Batch::decode(&concat(b.encode(|_| true)), &no_decompress).unwrap();
             prop_assert!(batches_equal(&b, &decoded));
-            prop_assert!(batches_equal(&b, &b.select(|_| true)));
+        }
+
+        #[test]
+        fn encodes_only_the_lines_of_the_selected_streams(mut b in arb_batch()) {
+            let decoded = Batch::decode(&concat(b.encode(|index| index % 2 == 1)), &no_decompress).unwrap();
+            b.streams = b.streams.into_iter().skip(1).step_by(2).collect();
+            prop_assert!(batches_equal(&b, &decoded));
+            let line_bytes: usize = decoded.entries.refs.iter().map(|entry| entry.line_len as usize).sum();
+            prop_assert_eq!(decoded.entries.body.len(), line_bytes);
         }
 
         #[test]
         fn corrupt_input_never_panics(b in arb_batch(), index in any::<prop::sample::Index>(), mask in any::<u8>()) {
-            let bytes = concat(b.encode());
+            let bytes = concat(b.encode(|_| true));
             let _ = Batch::decode(&bytes.slice(..index.index(bytes.len())), &no_decompress);
             let mut corrupted = bytes.to_vec();
             let i = index.index(corrupted.len());

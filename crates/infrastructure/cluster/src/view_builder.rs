@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use prometheus::{IntCounter, IntCounterVec};
 use skald_rpc::grpc::{
     ClientConfig, Connection, DistributorClient, ForwardClient, IngesterClient, QuerierClient,
     QueryFrontendClient, Services,
@@ -42,6 +43,8 @@ pub struct ViewPlan {
     pub absent: Vec<AbsentIngester>,
     /// The incarnation that each ingester has registered, by name. An ingester whose WAL does not descend from it refuses the view's calls.
     pub incarnations: BTreeMap<String, String>,
+    /// The availability zone of each member that has one, by name.
+    pub zones: BTreeMap<String, String>,
     /// The active queriers.
     pub queriers: Vec<Endpoint>,
     /// The active query frontends.
@@ -72,6 +75,9 @@ impl ViewPlan {
     }
 
     fn add_member(&mut self, info: &MemberInfo) {
+        if !info.zone.is_empty() {
+            self.zones.insert(info.name.clone(), info.zone.clone());
+        }
         let is_active = info.state == State::Active;
         if is_active {
             for role in &info.roles {
@@ -97,6 +103,15 @@ impl ViewPlan {
         }
         if is_active && info.has_role(Role::QueryFrontend) {
             self.frontends.push(Endpoint::new(&info.name, &info.grpc_addr));
+        }
+    }
+
+    /// Returns how the zones of two members relate, as the value of a metric's label.
+    fn locality(&self, member: &str, other: &str) -> &'static str {
+        match (self.zones.get(member), self.zones.get(other)) {
+            (Some(zone), Some(other_zone)) if zone == other_zone => "same_zone",
+            (Some(_), Some(_)) => "cross_zone",
+            _ => "unknown",
         }
     }
 
@@ -142,6 +157,8 @@ pub struct ViewBuilder {
     connector: Connector,
     replication_factor: usize,
     connections: HashMap<Endpoint, Clients>,
+    /// Counts the bytes of the connections by their locality.
+    traffic: Option<IntCounterVec>,
 }
 
 /// The clients for one member.
@@ -152,14 +169,27 @@ struct Clients {
     connection: Connection,
     querier: Arc<dyn Querier>,
     frontend: Arc<dyn QueryFrontend>,
-    /// Has a connection of its own, so that slow HTTP clients cannot hold up the calls of the others.
-    forward: ForwardClient,
+    /// Forwarded requests have a connection of their own, so that slow HTTP clients cannot hold up the other calls.
+    forward: Connection,
+}
+
+impl Clients {
+    fn count_traffic(&self, counter: &IntCounter) {
+        self.connection.count_traffic(counter.clone());
+        self.forward.count_traffic(counter.clone());
+    }
 }
 
 impl ViewBuilder {
     /// Creates a builder whose clients connect with `connector`.
     pub fn new(connector: Connector, replication_factor: usize) -> Self {
-        Self { connector, replication_factor, connections: HashMap::new() }
+        Self { connector, replication_factor, connections: HashMap::new(), traffic: None }
+    }
+
+    /// Counts the bytes that the clients send and receive in `traffic`. Its one label is `same_zone`, `cross_zone` or `unknown`.
+    #[must_use]
+    pub fn with_traffic_metric(self, traffic: IntCounterVec) -> Self {
+        Self { traffic: Some(traffic), ..self }
     }
 
     /// Builds the view for `plan`. An ingester with an invalid address counts as absent.
@@ -186,6 +216,13 @@ impl ViewBuilder {
         view.recipients = self.recipients(&plan.recipients, local);
         for (role, names) in &plan.active {
             view = view.with_active(*role, names.clone());
+        }
+
+        if let Some(traffic) = &self.traffic {
+            for (endpoint, clients) in &self.connections {
+                clients
+                    .count_traffic(&traffic.with_label_values(&[plan.locality(&local.name, &endpoint.name)]));
+            }
         }
         view
     }
@@ -247,7 +284,9 @@ impl ViewBuilder {
                 name: member.name.clone(),
                 roles: member.roles.clone(),
                 is_in_own_zone: !member.zone.is_empty() && Some(&member.zone) == own_zone,
-                client: self.get_or_connect(&Endpoint::new(&member.name, &member.grpc_addr))?.forward,
+                client: ForwardClient::new(
+                    self.get_or_connect(&Endpoint::new(&member.name, &member.grpc_addr))?.forward,
+                ),
             })
         };
         members.iter().filter_map(connect).collect()
@@ -272,7 +311,7 @@ impl ViewBuilder {
             connection: connection.clone(),
             querier: Arc::new(QuerierClient::new(connection.clone())),
             frontend: Arc::new(QueryFrontendClient::new(connection)),
-            forward: ForwardClient::new(self.connector.connect(address).ok()?),
+            forward: self.connector.connect(address).ok()?,
         };
         self.connections.insert(endpoint.clone(), clients.clone());
         Some(clients)

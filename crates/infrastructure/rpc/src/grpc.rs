@@ -2,14 +2,13 @@
 //! a client that implements the trait over a [`Connection`].
 //!
 //! * An [`Error`] keeps its kind, message, retry delay and corrupt block across the wire.
-//! * Responses of unbounded size are streamed in bounded chunks. A push is a single message, encoded from its
-//!   two buffers without concatenating them first.
+//! * Responses of unbounded size are streamed in bounded chunks. A push is a single message, and is [compressed](crate::batch).
 //! * Every call has a deadline. Cancellation propagates: dropping a call cancels it on the server.
 //!
 //! The wire format and its compatibility rules are defined in `proto/skald/v1`.
 
-mod batch;
 mod chunks;
+mod connector;
 mod convert;
 mod credentials;
 mod distributor;
@@ -28,12 +27,12 @@ mod tail;
 mod tasks;
 #[cfg(test)]
 mod tests;
-mod tls;
 mod volumes;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use prometheus::IntCounter;
 use serde::{Deserialize, Serialize};
 use skald_model::{Error, Kind, Result};
 use skald_runtime::grpc::{MAX_HEADER_BYTES, MessageLimits};
@@ -44,11 +43,12 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status, Streaming};
+use tower::service_fn;
 use tracing::Instrument as _;
 
+use connector::Connector;
 use credentials::Credentials;
 
-pub use batch::EncodedBatch;
 pub use credentials::{CLUSTER_ID_KEY, TOKEN_KEY};
 pub use distributor::DistributorClient;
 pub use forward::{ForwardClient, ForwardError, forwarded_routes};
@@ -103,6 +103,7 @@ impl Default for ClientConfig {
 #[derive(Clone, Debug)]
 pub struct Connection {
     channel: tonic::transport::Channel,
+    traffic: Arc<OnceLock<IntCounter>>,
     credentials: Credentials,
     peer: Arc<str>,
     config: Arc<ClientConfig>,
@@ -122,19 +123,22 @@ impl Connection {
     ) -> Result<Self> {
         let endpoint = Endpoint::from(peer_uri("http", peer)?)
             .connect_timeout(config.connect_timeout)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_max_header_list_size(MAX_HEADER_BYTES);
-        let channel = match tls {
-            None => endpoint.connect_lazy(),
-            Some(tls) => tls::channel(endpoint, peer_uri("https", peer)?, tls.clone()),
-        };
+        // The endpoint keeps the `http` scheme, which bypasses tonic's own TLS support, so that the process has a single certificate
+        // loader and crypto provider. Requests still carry the `https` scheme, for proxies that check it.
+        let endpoint = if tls.is_some() { endpoint.origin(peer_uri("https", peer)?) } else { endpoint };
+        let connector = Connector { tls: tls.cloned(), traffic: Arc::default() };
+        let traffic = connector.traffic.clone();
+        let channel =
+            endpoint.connect_with_connector_lazy(service_fn(move |uri| connector.clone().connect(uri)));
 
         Ok(Self {
             channel,
+            traffic,
             credentials: Credentials::default(),
             peer: peer.into(),
             config: Arc::new(config.clone()),
@@ -156,23 +160,13 @@ impl Connection {
         self
     }
 
-    fn channel(&self) -> Channel {
-        InterceptedService::new(self.channel.clone(), self.credentials.clone())
+    /// Adds the bytes that the connection sends and receives to `counter`. Only the first call has an effect.
+    pub fn count_traffic(&self, counter: IntCounter) {
+        self.traffic.get_or_init(|| counter);
     }
 
-    /// Rejects a push that exceeds the message size limit. Tonic would abort the stream instead, which looks like
-    /// a failure of the peer and makes clients retry.
-    fn check_push_size(&self, message: &impl prost::Message) -> Result<()> {
-        let bytes = message.encoded_len();
-        let limit = self.limits.send;
-        if bytes <= limit {
-            return Ok(());
-        }
-        let message = format!(
-            "push of {bytes} bytes exceeds the gRPC message limit of {limit} bytes; send smaller pushes (setting \
-             server.grpc_server_max_recv_msg_size)"
-        );
-        Err(Error::new(Kind::TooLarge, message))
+    fn channel(&self) -> Channel {
+        InterceptedService::new(self.channel.clone(), self.credentials.clone())
     }
 
     /// Creates a request whose deadline is the query timeout.
@@ -214,6 +208,19 @@ impl Connection {
             )),
         }
     }
+}
+
+/// Rejects a push that exceeds the message size limit. Tonic would abort the stream instead, which looks like
+/// a failure of the peer and makes clients retry.
+fn check_push_size(bytes: usize, limit: usize) -> Result<()> {
+    if bytes <= limit {
+        return Ok(());
+    }
+    let message = format!(
+        "push of {bytes} bytes exceeds the gRPC message limit of {limit} bytes; send smaller pushes (setting \
+         server.grpc_server_max_recv_msg_size)"
+    );
+    Err(Error::new(Kind::TooLarge, message))
 }
 
 fn peer_uri(scheme: &str, peer: &str) -> Result<Uri> {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skald_model::{Batch, GroupVolume, PushStamp, Result, StreamId, TenantId, TimeRange};
+use skald_model::{GroupVolume, PushStamp, Result, StreamId, TenantId, TimeRange};
 
 use crate::Rejections;
+use crate::batch::CompressedBatch;
 use crate::tail::{TailStream, TailTask};
 use crate::tasks::{
     EntryKey, EntryKeysTask, LogResult, LogTask, MetricResult, MetricTask, StreamStats, StreamsTask,
@@ -23,7 +24,7 @@ pub struct IngesterPush {
     /// Identifies the push that the batch belongs to, and when it was received.
     pub stamp: PushStamp,
     /// The entries.
-    pub batch: Arc<Batch>,
+    pub batch: CompressedBatch,
     /// Commit the entries to the table before responding, because no quorum of ingesters is available.
     pub write_through: bool,
     /// What the distributor waits for. If queries assume more about this ingester's entries, the ingester treats the

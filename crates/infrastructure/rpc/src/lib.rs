@@ -29,6 +29,7 @@
     allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
+pub mod batch;
 pub mod compaction;
 pub mod deletes;
 pub mod distributor;

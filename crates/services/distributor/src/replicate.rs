@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use skald_cluster::View;
 use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId};
 use skald_rpc::Rejections;
+use skald_rpc::batch::CompressedBatch;
 use skald_rpc::ingester::{IngesterPush, WriteQuorum};
 use skald_runtime::Tasks;
 use skald_runtime::memory::{MemoryBudget, Reservation};
@@ -49,7 +50,7 @@ pub(crate) struct Replicator {
     write_through: bool,
     /// Bounds the memory of pushes that are still in flight after their request has ended.
     background_budget: MemoryBudget,
-    /// Splits large batches by ingester.
+    /// Compresses large batches.
     pool: Arc<WorkPool>,
     metrics: ReplicationMetrics,
     quorum_warning: Arc<QuorumWarning>,
@@ -95,7 +96,7 @@ impl Replicator {
             let push = IngesterPush {
                 tenant: tenant.clone(),
                 stamp,
-                batch,
+                batch: compress(&self.pool, tenant, batch, None).await?,
                 write_through: false,
                 write_quorum: WriteQuorum::ONE,
                 assumed_zone: view.quorums().zone(&only.name).to_owned(),
@@ -117,6 +118,7 @@ impl Replicator {
             pool: self.pool.clone(),
             metrics: self.metrics.clone(),
             quorum_warning: self.quorum_warning.clone(),
+            compressed: None,
             memory_bytes: 0,
         };
 
@@ -144,7 +146,9 @@ struct ReplicationTask {
     pool: Arc<WorkPool>,
     metrics: ReplicationMetrics,
     quorum_warning: Arc<QuorumWarning>,
-    /// Memory used by the batch and by the sub-batches copied from it.
+    /// The whole batch, once an ingester needs it.
+    compressed: Option<CompressedBatch>,
+    /// Memory used by the batch and by its compressed forms.
     memory_bytes: usize,
 }
 
@@ -302,20 +306,20 @@ impl ReplicationTask {
         }
     }
 
-    /// Returns the streams selected by `stream_mask`. Copies them unless the whole batch is selected.
-    async fn sub_batch(&mut self, stream_mask: Vec<bool>) -> Result<Arc<Batch>> {
-        if stream_mask.iter().all(|included| *included) {
-            return Ok(self.batch.clone());
+    /// Returns the streams selected by `stream_mask`. The ingesters that get all streams share one compressed batch.
+    async fn sub_batch(&mut self, stream_mask: Vec<bool>) -> Result<CompressedBatch> {
+        let is_whole = stream_mask.iter().all(|included| *included);
+        if is_whole && let Some(compressed) = &self.compressed {
+            return Ok(compressed.clone());
         }
 
-        let batch = self.batch.clone();
-        let is_small = self.batch.entries.memory_bytes() <= MAX_INLINE_BYTES;
-        let selected = self
-            .pool
-            .run_inline_if(is_small, &self.tenant, move |_| Ok(select_streams(&batch, &stream_mask)))
-            .await?;
-        self.memory_bytes += selected.entries.memory_bytes();
-        Ok(Arc::new(selected))
+        let stream_mask = if is_whole { None } else { Some(stream_mask) };
+        let compressed = compress(&self.pool, &self.tenant, self.batch.clone(), stream_mask).await?;
+        self.memory_bytes += compressed.bytes().len();
+        if is_whole {
+            self.compressed = Some(compressed.clone());
+        }
+        Ok(compressed)
     }
 }
 
@@ -336,10 +340,20 @@ impl QuorumWarning {
     }
 }
 
-/// Copies the streams selected by `stream_mask` into a new batch.
-fn select_streams(batch: &Batch, stream_mask: &[bool]) -> Batch {
-    let mut mask = stream_mask.iter();
-    batch.select(|_| mask.next() == Some(&true))
+/// Compresses the streams selected by `stream_mask`, or all streams.
+async fn compress(
+    pool: &WorkPool,
+    tenant: &TenantId,
+    batch: Arc<Batch>,
+    stream_mask: Option<Vec<bool>>,
+) -> Result<CompressedBatch> {
+    // Compressing takes several times as long as the scans for which that limit is meant.
+    let is_small = batch.entries.memory_bytes() <= MAX_INLINE_BYTES / 4;
+    let work = move |_: &_| match stream_mask {
+        Some(mask) => Ok(CompressedBatch::new(&batch.encode(|index| mask[index]))),
+        None => Ok(batch.into()),
+    };
+    pool.run_inline_if(is_small, tenant, work).await
 }
 
 #[cfg(test)]

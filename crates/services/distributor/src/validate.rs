@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use skald_formats::detected_level::add_detected_levels;
 use skald_formats::state_report::StateReport;
-use skald_ingestion_rules::{Applied, Leftovers};
+use skald_ingestion_rules::Applied;
 use skald_model::batch::Entries;
 use skald_model::limits::{PushDecoding, RuleAction};
 use skald_model::time::TimestampExt as _;
@@ -180,10 +180,6 @@ impl<'a> Validator<'a> {
     }
 
     fn finish(mut self, prepared: &PreparedLimits) -> Result<ValidatedPush> {
-        // Only Loki's protobuf keeps its compressed form, and only if no record was skipped.
-        let is_whole = self.entries.compressed.is_some() && self.kept == self.refs.len();
-        let leftovers = if is_whole { Leftovers::None } else { Leftovers::Possible };
-
         self.refs.truncate(self.kept);
         self.entries.refs = self.refs;
         let mut batch = Batch { streams: self.streams, entries: self.entries };
@@ -194,7 +190,7 @@ impl<'a> Validator<'a> {
 
         // Rules can select by `detected_level`, and must see whole lines: a cut could leave half a secret.
         let rules = prepared.rules()?;
-        let applied = rules.apply(&mut batch, leftovers)?;
+        let applied = rules.apply(&mut batch)?;
         let discarding =
             rules.rules().iter().zip(&applied.counts).filter(|(rule, _)| rule.action != RuleAction::Mask);
         let dropped_bytes: u64 = discarding.map(|(_, count)| count.bytes).sum();
@@ -273,8 +269,6 @@ fn truncate_lines(entries: &mut Entries, limits: &Limits) -> TruncatedLines {
 
     if !copies.is_empty() {
         entries.body = [&entries.body[..], &copies].concat().into();
-        // This field holds the body as the client compressed it, which no longer matches the modified body.
-        entries.compressed = None;
     }
     truncated
 }

@@ -94,8 +94,6 @@ fn generate_batch(index: u64) -> (Batch, u64) {
         let id = StreamId::new(&tenant(), labels.as_ref());
         batch.streams.push(BatchStream { id, labels, entries: start..batch.entries.refs.len() as u32 });
     }
-    let block = snap::raw::Encoder::new().compress_vec(body.as_bytes()).expect("body fits a snappy block");
-    batch.entries.compressed = Some(block.into());
     batch.entries.body = body.into();
     (batch, line_bytes)
 }
@@ -123,10 +121,11 @@ fn benches(c: &mut Criterion<CpuTime>) {
     let mut group = c.benchmark_group("append");
     group.sample_size(20);
     group.throughput(Throughput::Bytes(line_bytes));
-    group.bench_function("encode and checksum", |b| {
+    group.bench_function("compress and checksum", |b| {
         b.iter(|| {
             for (batch, _) in &pushes {
-                let record = EncodedRecord::new(&tenant(), &PushStamp::default(), batch);
+                let compressed = skald_rpc::batch::CompressedBatch::new(&batch.encode(|_| true));
+                let record = EncodedRecord::new(&tenant(), &PushStamp::default(), &compressed);
                 std::hint::black_box(record.expect("batch fits a WAL record"));
             }
         });
@@ -135,7 +134,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
         let memory = MemoryBudget::new(1 << 40);
         let make_batches = || {
             let reserve = |(lsn, (batch, _)): (usize, &(Batch, u64))| {
-                let reservation = memory.try_reserve(memory_cost(batch)).expect("budget has capacity");
+                let reservation = memory.try_reserve(memory_cost(batch.size())).expect("budget has capacity");
                 BufferedBatch::new(batch.clone(), lsn as u64, PushStamp::default(), reservation)
             };
             pushes.iter().enumerate().map(reserve).collect::<Vec<_>>()
@@ -163,7 +162,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
                         let push = IngesterPush {
                             tenant: tenant(),
                             stamp,
-                            batch,
+                            batch: batch.into(),
                             write_through: false,
                             write_quorum: WriteQuorum::ONE,
                             assumed_zone: String::new(),
@@ -185,7 +184,7 @@ fn benches(c: &mut Criterion<CpuTime>) {
             let push = IngesterPush {
                 tenant: tenant(),
                 stamp: PushStamp::default(),
-                batch,
+                batch: batch.into(),
                 write_through: false,
                 write_quorum: WriteQuorum::ONE,
                 assumed_zone: String::new(),

@@ -17,7 +17,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use skald_cluster::Topology;
+use skald_model::batch::BatchSize;
 use skald_model::{Batch, Error, Kind, Limits, PushStamp, Result, TenantId, TenantLimits, Timestamp};
+use skald_rpc::batch::CompressedBatch;
 use skald_rpc::{DiscardReason, Rejections};
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::{Clock, LogThrottle};
@@ -153,8 +155,8 @@ impl Core {
     /// Reserves memory for a batch. Applies backpressure when the budget is exhausted: triggers flushes,
     /// waits up to `memory_wait`, then rejects the push. A batch that exceeds the whole budget is rejected
     /// as too large, because no retry could succeed. A [`stalled`] tenant is rejected earlier.
-    pub(crate) async fn reserve_memory(&self, id: &TenantId, batch: &Batch) -> Result<Reservation> {
-        let bytes = memory_cost(batch);
+    pub(crate) async fn reserve_memory(&self, id: &TenantId, size: BatchSize) -> Result<Reservation> {
+        let bytes = memory_cost(size);
         if bytes > self.memory.total() {
             let message = format!(
                 "push needs {bytes} bytes of ingester memory, but the budget for entries is {} bytes; send smaller \
@@ -267,7 +269,8 @@ impl Core {
             // flushed the push.
             stamp.partial = true;
             if let Some(record) = &mut record {
-                record.encoded = EncodedRecord::new(id, &stamp, &batch)?;
+                record.encoded =
+                    EncodedRecord::new(id, &stamp, &CompressedBatch::new(&batch.encode(|_| true)))?;
             }
         }
 

@@ -31,6 +31,7 @@ use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustc_hash::FxHashMap;
+use skald_model::batch::BatchSize;
 use skald_model::time::{DAY, epoch_day};
 use skald_model::volume::metadata_text_bytes;
 use skald_model::{
@@ -160,9 +161,8 @@ pub struct StreamSelection {
 }
 
 impl BufferedBatch {
-    /// Wraps `batch` and drops its compressed body, which only the WAL needs.
-    pub fn new(mut batch: Batch, lsn: Lsn, stamp: PushStamp, reservation: Reservation) -> Self {
-        batch.entries.compressed = None;
+    /// Wraps `batch`.
+    pub fn new(batch: Batch, lsn: Lsn, stamp: PushStamp, reservation: Reservation) -> Self {
         Self {
             batch,
             lsn,
@@ -701,16 +701,13 @@ impl Memtable {
 
 /// Estimates the memory that a batch uses in a memtable, in bytes: buffers, rows with spare capacity,
 /// duplicate tracking, streams and allocator overhead.
-pub fn memory_cost(batch: &Batch) -> usize {
+pub fn memory_cost(size: BatchSize) -> usize {
     const STREAM_OVERHEAD_BYTES: usize = 256;
 
-    let compressed = batch.entries.compressed.as_ref().map_or(0, bytes::Bytes::len);
     let row_with_spare_capacity = size_of::<Row>() * 3 / 2;
     let duplicate_slot = size_of::<AtomicU32>();
-    let rows = batch.entries.refs.len() * (row_with_spare_capacity + duplicate_slot);
-    let streams: usize =
-        batch.streams.iter().map(|stream| STREAM_OVERHEAD_BYTES + stream.labels.packed().len()).sum();
-    let bytes = batch.entries.memory_bytes() - compressed + rows + streams + size_of::<BufferedBatch>();
+    let rows = size.entries * (size_of::<EntryRef>() + row_with_spare_capacity + duplicate_slot);
+    let bytes = size.bytes + rows + size.streams * STREAM_OVERHEAD_BYTES + size_of::<BufferedBatch>();
 
     let allocator_overhead = bytes / 16;
     bytes + allocator_overhead

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use skald_model::{Batch, Error, PushStamp, Result, TenantId};
+use skald_model::{Error, PushStamp, Result, TenantId};
+use skald_rpc::batch::CompressedBatch;
 use skald_runtime::memory::Reservation;
 
 use crate::wal::{Ack, EncodedRecord, Lsn, Wal, WalWatermark, WriteOutcome};
@@ -35,7 +36,7 @@ impl OptionalWal {
         &self,
         tenant: &TenantId,
         stamp: &PushStamp,
-        batch: &Batch,
+        batch: &CompressedBatch,
     ) -> Result<Option<AdmittedRecord>> {
         let OptionalWal::Enabled(wal) = self else { return Ok(None) };
 

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use rustc_hash::FxHashMap;
-use skald_model::batch::DecodeError;
+use skald_model::batch::{self, DecodeError};
 use skald_model::{Batch, Error, Kind, Result, TenantId};
+use skald_rpc::batch::CompressedBatch;
 use skald_runtime::memory::Reservation;
 use skald_runtime::{CancellationToken, blocking};
 
@@ -25,7 +26,7 @@ use crate::table::TableWatermark;
 use crate::tenant::{SealReason, Tenant};
 use crate::wal::{Record, Replay, WalWatermark};
 
-/// Approximate size of each chunk of records read from the WAL.
+/// Approximate size of each chunk of records read from the WAL, once they are decompressed.
 const READ_CHUNK_BYTES: usize = 1 << 20;
 /// Retries of transient table errors per replay, shared by all tenants.
 const MAX_TABLE_RETRIES: u32 = 8;
@@ -401,7 +402,8 @@ fn read_chunk(mut replay: Replay) -> Chunk {
         match replay.read_next() {
             Ok(None) => break,
             Ok(Some(record)) => {
-                bytes += record.batch.len().max(1);
+                let compressed = CompressedBatch::from_bytes(record.batch.clone());
+                bytes += compressed.map_or(record.batch.len(), |batch| batch.size().bytes).max(1);
                 records.push(Ok(record));
             }
             Err(e) => {
@@ -418,7 +420,13 @@ fn read_chunk(mut replay: Replay) -> Chunk {
 /// # Errors
 /// Fails if the batch has an unknown version. Another build can replay it, so it must not be quarantined.
 fn decode(record: &Record) -> Result<Option<Batch>> {
-    match Batch::decode(&record.batch, &decompress) {
+    let decoded = if record.batch.first() == Some(&batch::VERSION) {
+        // Versions up to 0.3 did not compress the batch as a whole.
+        Batch::decode(&record.batch, &decompress)
+    } else {
+        CompressedBatch::from_bytes(record.batch.clone()).and_then(|batch| batch.decompress())
+    };
+    match decoded {
         Err(error @ DecodeError::Unknown(_)) => Err(Error::internal(format!(
             "write-ahead log: record {}: {error}; flush it with the build that wrote it",
             record.lsn
@@ -428,7 +436,7 @@ fn decode(record: &Record) -> Result<Option<Batch>> {
 }
 
 /// Decompresses a raw Snappy block. Returns `None` unless it decompresses to exactly `len` bytes.
-pub(crate) fn decompress(block: &[u8], len: usize) -> Option<Vec<u8>> {
+fn decompress(block: &[u8], len: usize) -> Option<Vec<u8>> {
     // Check the length before allocating.
     if snap::raw::decompress_len(block).ok()? != len {
         return None;
@@ -440,10 +448,9 @@ pub(crate) fn decompress(block: &[u8], len: usize) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// Fails if the record must be deferred.
-async fn insert(core: &Arc<Core>, record: &Record, mut batch: Batch) -> Result<()> {
-    batch.entries.compressed = None;
+async fn insert(core: &Arc<Core>, record: &Record, batch: Batch) -> Result<()> {
     // Clamp the cost, so that replay succeeds even if the budget was lowered after the record was written.
-    let bytes = memory_cost(&batch).min(core.memory.total());
+    let bytes = memory_cost(batch.size()).min(core.memory.total());
 
     let threshold = core.config.replay_threshold_bytes();
     // Usage stays above the threshold until a flush finishes. Without a minimum size, every record until then

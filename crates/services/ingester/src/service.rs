@@ -21,9 +21,10 @@ use futures::future::BoxFuture;
 use prometheus::Registry;
 use skald_cluster::Topology;
 use skald_model::time::SECOND;
-use skald_model::{Error, GroupVolume, Result, StreamId, TenantId, TenantLimits, Timestamp};
+use skald_model::{Batch, Error, GroupVolume, Result, StreamId, TenantId, TenantLimits, Timestamp};
 use skald_removal::RulesCache;
 use skald_rpc::Rejections;
+use skald_rpc::batch::CompressedBatch;
 use skald_rpc::ingester::{
     ArrivalReport, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
 };
@@ -69,6 +70,8 @@ pub struct Ingester {
     tasks: Tasks,
     instance: Instance,
     pool: Arc<WorkPool>,
+    /// Decompresses large pushes, which must not wait for queries.
+    push_pool: WorkPool,
     query_memory: QueryMemory,
     rules: RulesCache,
     underreplicated_warning: LogThrottle,
@@ -118,6 +121,7 @@ impl Ingester {
             tasks,
             instance,
             pool,
+            push_pool: WorkPool::new(0),
             query_memory,
             rules: RulesCache::default(),
             underreplicated_warning: LogThrottle::default(),
@@ -134,6 +138,12 @@ impl Ingester {
 
         spawn_maintenance_tasks(&ingester.tasks, &ingester.core);
         Ok(ingester)
+    }
+
+    async fn decompress(&self, tenant: &TenantId, batch: CompressedBatch) -> Result<Batch> {
+        let is_quick = batch.is_quick_to_decompress();
+        let work = move |_: &_| batch.decompress().map_err(|error| Error::invalid(error.to_string()));
+        self.push_pool.run_inline_if(is_quick, tenant, work).await
     }
 
     /// Returns the identity that the ingester uses in commits and block names: its instance ID and its lineage.
@@ -440,8 +450,11 @@ impl skald_rpc::Ingester for Ingester {
         }
         self.core.unusable_tables.check(&push.tenant)?;
 
-        let IngesterPush { tenant, stamp, batch, write_through, write_quorum, assumed_zone } = push;
+        let IngesterPush { tenant, stamp, batch: compressed, write_through, write_quorum, assumed_zone } =
+            push;
         let write_through = write_through || self.is_underreplicated(write_quorum, &assumed_zone);
+        let reservation = self.core.reserve_memory(&tenant, compressed.size()).await?;
+        let batch = self.decompress(&tenant, compressed.clone()).await?;
         let Some(oldest) = batch.entries.refs.iter().map(|entry| entry.timestamp).min() else {
             return Ok(Rejections::default());
         };
@@ -458,9 +471,7 @@ impl skald_rpc::Ingester for Ingester {
         }
         fence::check_stamp(&self.core, &tenant_state, &stamp)?;
 
-        let reservation = self.core.reserve_memory(&tenant, &batch).await?;
-        let record = self.core.wal.admit(&tenant, &stamp, &batch).await?;
-        let batch = Arc::try_unwrap(batch).unwrap_or_else(|shared| (*shared).clone());
+        let record = self.core.wal.admit(&tenant, &stamp, &compressed).await?;
         let (tenant_state, outcome) =
             self.core.append(&tenant, AdmittedPush { batch, stamp, reservation, record })?;
         if let Some(ack) = outcome.ack {

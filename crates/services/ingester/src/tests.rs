@@ -251,7 +251,7 @@ impl Node {
         let push = IngesterPush {
             tenant: id.clone(),
             stamp,
-            batch: Arc::new(batch),
+            batch: Arc::new(batch).into(),
             write_through: false,
             write_quorum: WriteQuorum::ONE,
             assumed_zone: String::new(),
@@ -447,7 +447,7 @@ async fn seals_at_epoch_end_and_rejects_skewed_stamp() {
         tenant: tenant("t"),
         // This receive time is now 700 s behind the ingester's clock, which is more than it tolerates.
         stamp: PushStamp::unnumbered(START / SECOND),
-        batch: Arc::new(batch(&tenant("t"), &[("a", &[(START, "late", "")])])),
+        batch: Arc::new(batch(&tenant("t"), &[("a", &[(START, "late", "")])])).into(),
         write_through: false,
         write_quorum: WriteQuorum::ONE,
         assumed_zone: String::new(),

@@ -31,8 +31,8 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skald_model::batch::Encoded;
-use skald_model::{Batch, PushStamp, TenantId};
+use skald_model::{PushStamp, TenantId};
+use skald_rpc::batch::CompressedBatch;
 use skald_runtime::Deterministic;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use tokio::sync::oneshot;
@@ -156,10 +156,9 @@ impl WriterMode {
 pub struct EncodedRecord {
     /// The tenant, and the push's ID and receive time.
     prefix: Vec<u8>,
-    /// The two parts of the encoded batch; see [`Batch::encode`].
-    head: Vec<u8>,
-    body: Bytes,
-    /// CRC-32 of `prefix`, `head` and `body`.
+    /// The [compressed batch](CompressedBatch::bytes).
+    batch: Bytes,
+    /// CRC-32 of `prefix` and `batch`.
     crc: u32,
 }
 
@@ -175,28 +174,27 @@ pub struct Ack {
 pub struct WriteOutcome(Arc<OnceLock<bool>>);
 
 impl EncodedRecord {
-    /// Encodes `batch` without copying its body.
+    /// Creates the record of `batch` without copying it.
     ///
     /// # Errors
     /// Returns [`Error::TooLarge`] if the payload exceeds 512 MiB.
-    pub fn new(tenant: &TenantId, stamp: &PushStamp, batch: &Batch) -> Result<Self> {
-        let Encoded { header: head, body } = batch.encode();
+    pub fn new(tenant: &TenantId, stamp: &PushStamp, batch: &CompressedBatch) -> Result<Self> {
+        let batch = batch.bytes().clone();
         let prefix = format::encode_prefix(tenant, stamp);
-        let len = prefix.len() + head.len() + body.len();
+        let len = prefix.len() + batch.len();
         if len > format::MAX_PAYLOAD_LEN {
             return Err(Error::TooLarge { len, max: format::MAX_PAYLOAD_LEN });
         }
 
         let mut crc = crc32fast::Hasher::new();
         crc.update(&prefix);
-        crc.update(&head);
-        crc.update(&body);
-        Ok(Self { prefix, head, body, crc: crc.finalize() })
+        crc.update(&batch);
+        Ok(Self { prefix, batch, crc: crc.finalize() })
     }
 
     /// Returns the payload size in bytes.
     pub fn payload_len(&self) -> usize {
-        self.prefix.len() + self.head.len() + self.body.len()
+        self.prefix.len() + self.batch.len()
     }
 }
 

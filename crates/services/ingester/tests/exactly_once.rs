@@ -79,7 +79,7 @@ impl Process {
         let push = IngesterPush {
             tenant: tenant(),
             stamp,
-            batch: Arc::new(batch(entries)),
+            batch: skald_rpc::batch::CompressedBatch::new(&batch(entries).encode(|_| true)),
             write_through: false,
             write_quorum: WriteQuorum::ONE,
             assumed_zone: String::new(),
@@ -143,7 +143,6 @@ fn batch(entries: &[Entry]) -> Batch {
         let id = StreamId::new(&tenant(), labels.as_ref());
         out.streams.push(BatchStream { id, labels, entries: start..out.entries.refs.len() as u32 });
     }
-    out.entries.compressed = Some(snap::raw::Encoder::new().compress_vec(&body).unwrap().into());
     out.entries.body = body.into();
     out
 }

@@ -148,7 +148,6 @@ impl<'a> PushBuilder<'a> {
             body: body.clone(),
             metadata: metadata.into(),
             refs: documents.iter().map(Document::to_entry).collect(),
-            ..Entries::default()
         };
         let mut push = Push { streams: push_streams(streams, &documents), entries, ..Push::default() };
 

@@ -135,7 +135,6 @@ impl Decoder<'_> {
         }
         let entries = Entries {
             body: Bytes::from(self.lines),
-            compressed: None,
             metadata: Bytes::from(self.metadata.into_packed()),
             refs: self.refs,
         };

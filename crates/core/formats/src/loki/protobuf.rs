@@ -47,22 +47,19 @@ pub fn decode_snappy(
     mut budget: DecodeBudget,
 ) -> Result<Push, DecodeError> {
     budget.try_reserve(snappy::decompressed_len(block).min(limit.bytes))?;
-    decode(snappy::decompress(block, limit)?, Some(block.clone()), malformed, budget)
+    decode(snappy::decompress(block, limit)?, malformed, budget)
 }
 
 /// Decodes an uncompressed `PushRequest`. Malformed entries and streams are skipped and added to `malformed`;
 /// without it, they fail the request, as in Loki.
 ///
-/// `compressed` is the raw Snappy block that `body` came from, if any. The push retains the block so that the
-/// write-ahead log can store it without compressing the body again. If a line contains invalid UTF-8, a
-/// repaired copy is appended to the body. The block then no longer matches the body and is dropped.
+/// If a line contains invalid UTF-8, a repaired copy is appended to the body.
 ///
 /// # Errors
 /// `InvalidArgument` with the message of Go's decoder if `body` is malformed, `TooLarge` above 4 GiB, and
 /// [`DecodeError::BudgetExceeded`] if `budget` is too small.
 pub fn decode(
     body: Bytes,
-    compressed: Option<Bytes>,
     malformed: Option<&mut MalformedRecords>,
     budget: DecodeBudget,
 ) -> Result<Push, DecodeError> {
@@ -72,7 +69,7 @@ pub fn decode(
         error => Error::invalid(error.to_string()).into(),
     })?;
 
-    let Decoder { refs, streams, metadata, repaired_lines, has_skipped, mut budget, .. } = decoder;
+    let Decoder { refs, streams, metadata, repaired_lines, mut budget, .. } = decoder;
     if body.len() + repaired_lines.len() > u32::MAX as usize || metadata.len() > u32::MAX as usize {
         return Err(SizeLimit::ENTRY_OFFSETS.error(body.len() as u64).into());
     }
@@ -84,14 +81,11 @@ pub fn decode(
             entries: stream.entries,
         })
         .collect();
-    // The compressed form stands for a request whose text is all in the entries, where ingestion rules see it.
-    let compressed = if has_skipped { None } else { compressed };
-    let mut entries = Entries { body, compressed, metadata: metadata.into_packed().into(), refs };
+    let mut entries = Entries { body, metadata: metadata.into_packed().into(), refs };
 
     if !repaired_lines.is_empty() {
         budget.try_reserve(entries.body.len() + repaired_lines.len())?;
         entries.body = [&entries.body[..], &repaired_lines].concat().into();
-        entries.compressed = None;
     }
     Ok(Push { streams, entries, ..Push::default() })
 }
@@ -105,8 +99,6 @@ struct Decoder<'a> {
     repaired_lines: Vec<u8>,
     /// `None` if the decoder emulates Loki, and fails instead of skipping.
     malformed: Option<&'a mut MalformedRecords>,
-    /// Whether a malformed record was skipped.
-    has_skipped: bool,
     budget: DecodeBudget,
 }
 
@@ -133,7 +125,6 @@ impl<'a> Decoder<'a> {
             metadata: MetadataPacker::default(),
             repaired_lines: Vec::new(),
             malformed,
-            has_skipped: false,
             budget,
         })
     }
@@ -212,7 +203,6 @@ impl<'a> Decoder<'a> {
         }
         let Some(malformed) = &mut self.malformed else { return Err(error) };
 
-        self.has_skipped = true;
         malformed.add_error(&error);
         malformed.add_entries(self.streams.len(), entries, bytes);
 

@@ -451,8 +451,9 @@ impl VolumeGrouping {
 pub struct PushRequest {
     #[prost(string, tag = "1")]
     pub tenant: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "2")]
-    pub push: ::core::option::Option<crate::grpc::EncodedBatch>,
+    /// A push in the compressed form of skald-rpc.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub push: ::prost::bytes::Bytes,
     /// The entries are imported from another log store.
     #[prost(bool, tag = "3")]
     pub imported: bool,
@@ -845,8 +846,9 @@ pub struct IngesterPushRequest {
     pub tenant: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub stamp: ::core::option::Option<PushStamp>,
-    #[prost(message, optional, tag = "3")]
-    pub batch: ::core::option::Option<crate::grpc::EncodedBatch>,
+    /// A batch in the compressed form of skald-rpc.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub batch: ::prost::bytes::Bytes,
     /// Commit the batch to the table before responding, because this may be its only replica.
     #[prost(bool, tag = "4")]
     pub write_through: bool,

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use prost::Message as _;
+use skald_model::batch::DecodeError;
 use skald_model::{Error, Push, Result, TenantId};
 use skald_runtime::grpc::MessageLimits;
 use tonic::{Request, Response};
@@ -11,7 +13,8 @@ use super::error::to_status;
 use super::proto::distributor_client::DistributorClient as Generated;
 use super::proto::distributor_server::{self, DistributorServer};
 use super::proto::{PushRequest, PushResponse, ReportUsageRequest, ReportUsageResponse, TenantUsage};
-use super::{Channel, Connection, EncodedBatch, Reply, convert, rejections, request_with_deadline};
+use super::{Channel, Connection, Reply, check_push_size, convert, rejections, request_with_deadline};
+use crate::batch::CompressedBatch;
 use crate::distributor::Usage;
 use crate::{Distributor, Rejections};
 
@@ -37,11 +40,11 @@ impl Distributor for DistributorClient {
     async fn push(&self, tenant: &TenantId, push: Push) -> Result<Rejections> {
         let message = PushRequest {
             tenant: tenant.as_str().to_owned(),
-            push: Some(EncodedBatch::from_push(&push)),
+            push: CompressedBatch::new(&push.encode()).bytes().clone(),
             imported: push.imported,
             is_history: push.is_history,
         };
-        self.connection.check_push_size(&message)?;
+        check_push_size(message.encoded_len(), self.connection.limits.send)?;
 
         let deadline = self.connection.config.remote_timeout;
         let mut client = self.client.clone();
@@ -62,25 +65,34 @@ impl Distributor for DistributorClient {
 }
 
 pub(super) fn server(service: Arc<dyn Distributor>, limits: MessageLimits) -> DistributorServer<Adapter> {
-    DistributorServer::new(Adapter(service))
+    DistributorServer::new(Adapter { service, max_push_bytes: limits.receive })
         .max_decoding_message_size(limits.receive)
         .max_encoding_message_size(limits.send)
 }
 
-pub(super) struct Adapter(Arc<dyn Distributor>);
+pub(super) struct Adapter {
+    service: Arc<dyn Distributor>,
+    max_push_bytes: usize,
+}
+
+impl Adapter {
+    fn decompress(&self, bytes: bytes::Bytes) -> Result<Push> {
+        let invalid = |error: DecodeError| Error::invalid(error.to_string());
+        let push = CompressedBatch::from_bytes(bytes).map_err(invalid)?;
+        check_push_size(push.size().bytes, self.max_push_bytes)?;
+        push.decompress_push().map_err(invalid)
+    }
+}
 
 #[async_trait]
 impl distributor_server::Distributor for Adapter {
     async fn push(&self, request: Request<PushRequest>) -> Reply<PushResponse> {
         let PushRequest { tenant, push, imported, is_history } = request.into_inner();
         let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
-        let push = push
-            .ok_or_else(|| Error::invalid("request is missing the push"))
-            .and_then(EncodedBatch::into_push)
-            .map_err(to_status)?;
+        let push = self.decompress(push).map_err(to_status)?;
 
         let rejections =
-            self.0.push(&tenant, Push { imported, is_history, ..push }).await.map_err(to_status)?;
+            self.service.push(&tenant, Push { imported, is_history, ..push }).await.map_err(to_status)?;
         Ok(Response::new(PushResponse { rejections: Some(rejections::to_proto(&rejections)) }))
     }
 
@@ -89,7 +101,7 @@ impl distributor_server::Distributor for Adapter {
         for TenantUsage { tenant, bytes } in request.into_inner().tenants {
             report.push(Usage { tenant: convert::parse_tenant(&tenant).map_err(to_status)?, bytes });
         }
-        self.0.report_usage(&report).await.map_err(to_status)?;
+        self.service.report_usage(&report).await.map_err(to_status)?;
         Ok(Response::new(ReportUsageResponse {}))
     }
 }

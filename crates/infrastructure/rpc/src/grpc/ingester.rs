@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use prost::Message as _;
 use skald_model::{Error, GroupVolume, PushStamp, Result, StreamId, TenantId, TimeRange};
 use skald_runtime::grpc::MessageLimits;
 use tonic::service::interceptor::InterceptedService;
@@ -17,9 +18,10 @@ use super::proto::ingester_client::IngesterClient as Generated;
 use super::proto::ingester_server::{self, IngesterServer};
 use super::tasks::IngesterTask;
 use super::{
-    Channel, Connection, EncodedBatch, Reply, convert, proto, rejections, request_with_deadline, tail, tasks,
-    volumes,
+    Channel, Connection, Reply, check_push_size, convert, proto, rejections, request_with_deadline, tail,
+    tasks, volumes,
 };
+use crate::batch::CompressedBatch;
 use crate::ingester::{
     ArrivalReport, Arrivals, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes,
     StreamArrival, WriteQuorum,
@@ -62,7 +64,7 @@ impl Ingester for IngesterClient {
     async fn push(&self, push: IngesterPush) -> Result<Rejections> {
         let write_through = push.write_through;
         let message = push_to_proto(&push);
-        self.connection.check_push_size(&message)?;
+        check_push_size(message.encoded_len(), self.connection.limits.send)?;
 
         let deadline = self.connection.config.remote_timeout;
         let mut client = self.client.clone();
@@ -182,7 +184,7 @@ fn push_to_proto(push: &IngesterPush) -> proto::IngesterPushRequest {
     proto::IngesterPushRequest {
         tenant: tenant.as_str().to_owned(),
         stamp: Some(proto::PushStamp { origin, sequence, second, imported, is_history }),
-        batch: Some(EncodedBatch::from_batch(batch)),
+        batch: batch.bytes().clone(),
         write_through: *write_through,
         write_quorum: u32::try_from(write_quorum.size).unwrap_or(u32::MAX),
         spans_zones: write_quorum.spans_zones,
@@ -201,14 +203,14 @@ fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> 
         assumed_zone,
     } = message;
     let tenant = convert::parse_tenant(&tenant)?;
-    let batch = batch.ok_or_else(|| Error::invalid("request is missing the batch"))?.into_batch()?;
+    let batch = CompressedBatch::from_bytes(batch).map_err(|error| Error::invalid(error.to_string()))?;
     let proto::PushStamp { origin, sequence, second, imported, is_history } =
         stamp.ok_or_else(|| Error::invalid("request is missing the stamp"))?;
 
     Ok(IngesterPush {
         tenant,
         stamp: PushStamp { origin, sequence, second, partial: false, imported, is_history },
-        batch: Arc::new(batch),
+        batch,
         write_through,
         write_quorum: WriteQuorum { size: write_quorum as usize, spans_zones },
         assumed_zone,

@@ -27,6 +27,7 @@ use tokio_util::sync::DropGuard;
 
 use super::entries::{CHUNK_BYTES, EntryReader, EntryWriter};
 use super::*;
+use crate::batch::CompressedBatch;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
     QueryResponse, RangeQuery, Series, StoredVolumes, SummaryQuery, SummaryResponse, VolumeQuery,
@@ -390,7 +391,7 @@ fn tenants() -> TenantId {
 }
 
 fn batch() -> Batch {
-    let body = Bytes::from_static(b"line one|line two");
+    let body = Bytes::from_static(b"line oneline two");
     let meta = labels(&[("trace", "1")]);
     let entry = |timestamp, line_start, metadata: std::ops::Range<usize>| EntryRef {
         timestamp,
@@ -400,12 +401,15 @@ fn batch() -> Batch {
         metadata_len: metadata.len() as u32,
     };
     let end = meta.packed().len();
-    let refs = vec![entry(5, 0, 0..end), entry(-5, 9, end..end)];
-    let compressed = Some(snap::raw::Encoder::new().compress_vec(&body).unwrap().into());
+    let refs = vec![entry(5, 0, 0..end), entry(-5, 8, end..end)];
     Batch {
         streams: vec![BatchStream { id: StreamId(7), labels: labels(&[("app", "a")]), entries: 0..2 }],
-        entries: Entries { body, compressed, metadata: Bytes::copy_from_slice(meta.packed()), refs },
+        entries: Entries { body, metadata: Bytes::copy_from_slice(meta.packed()), refs },
     }
+}
+
+fn compressed_batch() -> CompressedBatch {
+    CompressedBatch::new(&batch().encode(|_| true))
 }
 
 fn removals() -> Arc<RemovalSpec> {
@@ -588,8 +592,6 @@ async fn distributor_client_matches_local_service() {
     let set = PushStream { labels: PushLabels::Set(streams[0].labels.clone()), entries: 1..2 };
     let push = Push { streams: vec![text, set], entries, imported: true, is_history: true };
     assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), push.clone()));
-    let uncompressed = Push { entries: Entries { compressed: None, ..push.entries.clone() }, ..push };
-    assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), uncompressed.clone()));
     let report = [crate::distributor::Usage { tenant: tenant(), bytes: 7 }];
     assert_same_response!(fake, client, Distributor, |s| s.report_usage(&report));
 }
@@ -609,7 +611,7 @@ async fn ingester_client_matches_local_service() {
             imported: true,
             is_history: false,
         },
-        batch: Arc::new(batch()),
+        batch: compressed_batch(),
         write_through: false,
         write_quorum: WriteQuorum::ONE,
         assumed_zone: String::new(),
@@ -732,6 +734,15 @@ async fn rejects_call_for_different_ingester() {
     assert_eq!(error.message, "this is ingester i, not j");
 }
 
+/// An ingester with an empty disk must not pass for the one that the caller's view knows.
+#[tokio::test]
+async fn rejects_call_for_a_wal_that_is_gone() {
+    let (connection, _server) = serve(Arc::default(), &ClientConfig::default()).await;
+    let client = |incarnation| IngesterClient::for_incarnation(connection.clone(), "i", incarnation);
+    client("first").flush_progress().await.unwrap();
+    assert_eq!(client("wiped").flush_progress().await.unwrap_err().kind, Kind::Unavailable);
+}
+
 #[tokio::test]
 async fn call_times_out_at_deadline() {
     struct Stuck;
@@ -748,15 +759,6 @@ async fn call_times_out_at_deadline() {
     assert_eq!(error.kind, Kind::Timeout);
 }
 
-/// An ingester with an empty disk must not pass for the one that the caller's view knows.
-#[tokio::test]
-async fn rejects_call_for_a_wal_that_is_gone() {
-    let (connection, _server) = serve(Arc::default(), &ClientConfig::default()).await;
-    let client = |incarnation| IngesterClient::for_incarnation(connection.clone(), "i", incarnation);
-    client("first").flush_progress().await.unwrap();
-    assert_eq!(client("wiped").flush_progress().await.unwrap_err().kind, Kind::Unavailable);
-}
-
 #[tokio::test]
 async fn oversized_message_error_names_setting() {
     let fake = Arc::new(FakeService { entry_count: 100, ..FakeService::default() });
@@ -771,7 +773,7 @@ async fn push_above_message_limit_is_too_large() {
     let (mut connection, _server) = serve(Arc::new(FakeService::default()), &ClientConfig::default()).await;
     connection.limits.send = 1;
     let stamp = PushStamp::default();
-    let batch = Arc::new(batch());
+    let batch = compressed_batch();
     let push = IngesterPush {
         tenant: tenant(),
         stamp,
@@ -838,16 +840,38 @@ fn rejects_truncated_entry_keys() {
 }
 
 #[test]
-fn rejects_truncated_batch() {
-    let encoded = EncodedBatch::from_batch(&batch()).encode_to_vec();
-    assert!(EncodedBatch::decode(&encoded[..]).unwrap().into_batch().is_ok());
-    // Strip the field key and the one-byte length, then wrap each prefix in a well-formed protobuf message.
-    let inner = &encoded[2..];
-    for len in 0..inner.len() {
-        let mut message = vec![encoded[0], len as u8];
-        message.extend_from_slice(&inner[..len]);
-        assert!(EncodedBatch::decode(&message[..]).unwrap().into_batch().is_err(), "{len}");
+fn rejects_batch_that_is_truncated_or_misstates_its_size() {
+    let decode = |bytes: Bytes| CompressedBatch::from_bytes(bytes)?.decompress();
+    let bytes = compressed_batch().bytes().clone();
+    assert!(decode(bytes.clone()).is_ok());
+    for len in 0..bytes.len() {
+        assert!(decode(bytes.slice(..len)).is_err(), "{len}");
     }
+    for (index, change) in [(1, 1), (1, -1), (2, -1), (3, -1)] {
+        let mut wrong = bytes.to_vec();
+        wrong[index] = wrong[index].wrapping_add_signed(change);
+        assert!(decode(wrong.into()).is_err(), "{index}");
+    }
+}
+
+#[tokio::test]
+async fn distributor_refuses_push_that_decompresses_beyond_the_limit() {
+    let (connection, _server) = serve(Arc::default(), &ClientConfig::default()).await;
+    let mut entries = batch().entries;
+    entries.body = vec![b'x'; 1 << 20].into();
+    entries.refs =
+        vec![EntryRef { line_len: 1 << 20, ..entries.refs[0] }; (MessageLimits::default().receive >> 20) + 1];
+    let stream = PushStream {
+        labels: PushLabels::Set(labels(&[("app", "a")])),
+        entries: 0..entries.refs.len() as u32,
+    };
+    let push = Push { streams: vec![stream], entries, ..Push::default() };
+
+    let traffic = prometheus::IntCounter::new("traffic", "traffic").unwrap();
+    connection.count_traffic(traffic.clone());
+    let error = DistributorClient::new(connection).push(&tenant(), push).await.unwrap_err();
+    assert_eq!(error.kind, Kind::TooLarge);
+    assert!((1..1 << 20).contains(&traffic.get()), "{}", traffic.get());
 }
 
 fn any_labels() -> impl Strategy<Value = Labels> {
@@ -919,9 +943,7 @@ proptest! {
 
     #[test]
     fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        if let Ok(batch) = EncodedBatch::decode(&bytes[..]) {
-            let _ = batch.into_batch();
-        }
+        let _ = CompressedBatch::from_bytes([&[3, 99, 1, 1], &bytes[..]].concat().into()).unwrap().decompress();
         if let Ok(chunk) = proto::EntryChunk::decode(&bytes[..]) {
             let _ = EntryReader::default().add(chunk);
         }

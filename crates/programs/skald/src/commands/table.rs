@@ -110,7 +110,7 @@ pub(crate) async fn run(command: TableCommand) -> Result<()> {
         TableCommand::Rollback { table, version } => roll_back(&table, version).await,
         TableCommand::Export { table, from, to, into, into_config } => {
             let range = parse_range(from.as_deref(), to.as_deref())?;
-            export(&table, range, into.as_deref(), into_config.as_deref()).await
+            Box::pin(export(&table, range, into.as_deref(), into_config.as_deref())).await
         }
     }
 }

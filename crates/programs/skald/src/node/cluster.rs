@@ -166,7 +166,9 @@ impl Cluster {
             metrics: ViewMetrics::new(metrics_registry)?,
         });
 
-        cluster.spawn_tasks(config, ViewBuilder::new(connector, replication_factor), tasks);
+        let view_builder = ViewBuilder::new(connector, replication_factor)
+            .with_traffic_metric(cluster.metrics.traffic.clone());
+        cluster.spawn_tasks(config, view_builder, tasks);
         Ok(cluster)
     }
 

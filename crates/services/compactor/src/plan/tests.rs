@@ -220,7 +220,9 @@ fn blocks_are_not_lasting_while_their_slice_is_backfilled() {
         let now = 100 * HOUR + round * 300;
         (0..9).for_each(|n| table.flush(now, &[(n, 1 << 20)], false));
         let jobs = plan(&table.blocks, START + now, &table.settings);
-        jobs.iter().for_each(|job| table.execute(job));
+        for job in &jobs {
+            table.execute(job);
+        }
         table.flush(now, &[(0, 1 << 20)], false);
         table.compact(now);
     }

@@ -62,8 +62,9 @@ impl Ingester for FakeIngester {
             Behavior::FailsTimes(_) => {}
             Behavior::Blocks => self.gate.acquire().await.unwrap().forget(),
         }
-        let entries = &push.batch.entries;
-        let lines = push.batch.streams.iter().flat_map(|s| push.batch.stream_entries(s));
+        let batch = push.batch.decompress().unwrap();
+        let entries = &batch.entries;
+        let lines = batch.streams.iter().flat_map(|s| batch.stream_entries(s));
         let mut lines: Vec<_> =
             lines.map(|e| String::from_utf8_lossy(entries.line(e)).into_owned()).collect();
         let mut rejections = Rejections::default();

@@ -7,15 +7,14 @@
 //! `value` is that of the structured metadata key `k`, or empty for no metadata.
 
 use proptest::prelude::*;
-use skald_model::batch::Encoded;
 use skald_model::time::DAY;
 
 use super::*;
-use crate::test_util::{self, TestEntry, batch, tenant};
+use crate::test_util::{TestEntry, batch, tenant};
 use skald_runtime::memory::MemoryBudget;
 
 fn buffered(batch: Batch, lsn: Lsn, second: i64) -> BufferedBatch {
-    let bytes = memory_cost(&batch);
+    let bytes = memory_cost(batch.size());
     let reservation = MemoryBudget::new(1 << 40).try_reserve(bytes).unwrap();
     BufferedBatch::new(batch, lsn, PushStamp::unnumbered(second), reservation)
 }
@@ -254,17 +253,5 @@ proptest! {
             proptest::collection::vec((0i64..2, "[a-e]{2}", ""), 0..60), 0..5)
     ) {
         check_against_naive(&pushes)?;
-    }
-
-    #[test]
-    fn batch_encoding_round_trips(
-        entries in proptest::collection::vec((any::<i64>(), ".{0,9}", "[a-z]{0,2}"), 0..9)
-    ) {
-        let entries: Vec<_> = entries.iter().map(|(t, l, m)| (*t, l.as_str(), m.as_str())).collect();
-        let b = batch(&tenant("t"), &[("a", &entries)]);
-        let Encoded { header: head, body } = b.encode();
-        let encoded: bytes::Bytes = [&head[..], &body].concat().into();
-        let decoded = Batch::decode(&encoded, &|_, _| None).unwrap();
-        prop_assert_eq!(test_util::entries(&decoded), test_util::entries(&b));
     }
 }

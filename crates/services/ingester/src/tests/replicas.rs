@@ -128,7 +128,7 @@ impl Cluster {
             let push = IngesterPush {
                 tenant: id.clone(),
                 stamp,
-                batch: batch.clone(),
+                batch: batch.clone().into(),
                 write_through: self.writes_through,
                 write_quorum: WriteQuorum::ONE,
                 assumed_zone: String::new(),
@@ -321,7 +321,7 @@ async fn write_through_commits_before_acknowledging() {
                 .push(IngesterPush {
                     tenant: id,
                     stamp,
-                    batch,
+                    batch: batch.into(),
                     write_through: true,
                     write_quorum: WriteQuorum::ONE,
                     assumed_zone: String::new(),

@@ -4,7 +4,7 @@
 //! file    "SKALDWAL" · u32 version (2) · u64 sequence · u64 first LSN · u32 crc32 of the preceding 28 bytes
 //! record  u32 magic · u32 payload length · u64 LSN · u64 synced · u32 crc32 of the payload
 //!         u32 crc32 of the preceding 28 bytes · payload
-//! payload u8 tenant length · tenant · stamp (u64 origin · u64 sequence · i64 second) · encoded batch (head, body)
+//! payload u8 tenant length · tenant · stamp (u64 origin · u64 sequence · i64 second) · compressed batch
 //! ```
 //!
 //! The stamp is a [`PushStamp`]. All integers are little-endian. A record header's checksum is verified before

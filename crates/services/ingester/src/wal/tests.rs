@@ -26,13 +26,21 @@ fn sample(tenant_name: &str, line: &str) -> Batch {
     test_util::batch(&tenant(tenant_name), &[("a", &[(1, line, ""), (2, "second", "m")])])
 }
 
+fn compress(batch: &Batch) -> CompressedBatch {
+    CompressedBatch::new(&batch.encode(|_| true))
+}
+
+fn decompress(record: &Record) -> Batch {
+    CompressedBatch::from_bytes(record.batch.clone()).unwrap().decompress().unwrap()
+}
+
 fn run<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
 /// Appends a push that was received at Unix time `second`, and waits until it is written.
 async fn append(wal: &Wal, tenant_name: &str, second: i64, batch: &Batch) -> skald_model::Result<Lsn> {
-    let record = EncodedRecord::new(&tenant(tenant_name), &PushStamp::unnumbered(second), batch)?;
+    let record = EncodedRecord::new(&tenant(tenant_name), &PushStamp::unnumbered(second), &compress(batch))?;
     let reservation = wal.reserve(&record).await;
     let (lsn, ack) = wal.append(&tenant(tenant_name), record, reservation)?;
     ack.wait().await?;
@@ -49,7 +57,7 @@ fn write(config: &WalConfig, lines: &[&str]) -> Vec<Lsn> {
 }
 
 fn first_line(record: &Record) -> String {
-    let batch = Batch::decode(&record.batch, &|_, _| None).unwrap();
+    let batch = decompress(record);
     test_util::entries(&batch)[0].2.clone()
 }
 
@@ -267,7 +275,7 @@ fn group_commit_preserves_order() {
         let mut acks = Vec::new();
         for i in 0..500 {
             let batch = sample("t", &format!("{i:03}"));
-            let record = EncodedRecord::new(&tenant("t"), &PushStamp::default(), &batch).unwrap();
+            let record = EncodedRecord::new(&tenant("t"), &PushStamp::default(), &compress(&batch)).unwrap();
             let reservation = wal.reserve(&record).await;
             acks.push(wal.append(&tenant("t"), record, reservation).unwrap().1);
         }
@@ -410,7 +418,8 @@ fn full_disk_in_group_that_spans_files_keeps_exactly_acknowledged_records() {
         let outcomes = lines.map(|line| {
             let tenant = tenant("t");
             let outcome = WriteOutcome::default();
-            let record = EncodedRecord::new(&tenant, &PushStamp::default(), &sample("t", line)).unwrap();
+            let record =
+                EncodedRecord::new(&tenant, &PushStamp::default(), &compress(&sample("t", line))).unwrap();
             let ack = oneshot::channel().0;
             let reservation = MemoryBudget::new(0).empty_reservation();
             let request =
@@ -459,7 +468,7 @@ proptest! {
         let (wal, mut replay) = Wal::open(&config, &metrics()).unwrap();
         let mut got = Vec::new();
         while let Some(r) = replay.read_next().unwrap() {
-            let batch = Batch::decode(&r.batch, &|_, _| None).unwrap();
+            let batch = decompress(&r);
             got.push((r.lsn, r.tenant.to_string(), r.stamp.second, test_util::entries(&batch)));
         }
         wal.close();

@@ -21,8 +21,8 @@ use crate::metrics::WalMetrics;
 
 /// Maximum number of buffers per `writev` call (`IOV_MAX`).
 const MAX_IO_SLICES: usize = 1024;
-/// A record is written as its header and the three parts of an [`EncodedRecord`].
-const SLICES_PER_RECORD: usize = 4;
+/// A record is written as its header and the two parts of an [`EncodedRecord`].
+const SLICES_PER_RECORD: usize = 3;
 
 /// A record queued for writing.
 #[derive(Debug)]
@@ -314,8 +314,8 @@ impl Writer {
         let headers: Vec<_> = requests.iter().map(|request| self.record_header(request).encode()).collect();
         let mut slices = Vec::with_capacity(requests.len() * SLICES_PER_RECORD);
         for (request, header) in requests.iter().zip(&headers) {
-            let EncodedRecord { prefix, head, body, .. } = &request.record;
-            slices.extend([&header[..], prefix, head, body].map(IoSlice::new));
+            let EncodedRecord { prefix, batch, .. } = &request.record;
+            slices.extend([&header[..], prefix, batch].map(IoSlice::new));
         }
         let bytes: usize = slices.iter().map(|s| s.len()).sum();
         self.file

@@ -46,7 +46,7 @@ struct Pair {
 type Normalized = Vec<(Vec<u8>, Vec<(i64, Vec<u8>, Vec<u8>)>)>;
 
 fn decode_normalized(body: &[u8]) -> Result<Normalized, String> {
-    let push = decode(Bytes::copy_from_slice(body), None, None, DecodeBudget::default())
+    let push = decode(Bytes::copy_from_slice(body), None, DecodeBudget::default())
         .map_err(|e| Error::from(e).message)?;
     let e = &push.entries;
     Ok(push
@@ -200,7 +200,7 @@ fn skips_only_malformed_entries_and_streams() {
     // The first stream has an empty entry, and then an entry field with the wrong wire type.
     let body = [&[0x0a, 4, 0x12, 0, 0x10, 5][..], &request.encode_to_vec()].concat();
     let mut malformed = MalformedRecords::default();
-    let push = decode(body.into(), None, Some(&mut malformed), DecodeBudget::default()).unwrap();
+    let push = decode(body.into(), Some(&mut malformed), DecodeBudget::default()).unwrap();
     assert_eq!(push.streams.iter().map(|s| s.entries.clone()).collect::<Vec<_>>(), [0..0, 0..1]);
     let entry = &push.entries.refs[0];
     assert_eq!((push.entries.line(entry), entry.metadata_len), (&b"kept"[..], 0));
@@ -210,8 +210,7 @@ fn skips_only_malformed_entries_and_streams() {
 #[test]
 fn does_not_copy_lines() {
     let body = Bytes::from(one_entry(b"the line"));
-    let compressed = Some(Bytes::from_static(b"block"));
-    let push = decode(body.clone(), compressed.clone(), None, DecodeBudget::default()).unwrap();
+    let push = decode(body.clone(), None, DecodeBudget::default()).unwrap();
     let e = &push.entries;
     assert_eq!(e.line(&e.refs[0]), b"the line");
     assert_eq!(
@@ -220,22 +219,13 @@ fn does_not_copy_lines() {
     );
     assert_eq!(e.refs[0].timestamp, 1_000_000_002);
     assert_eq!(e.metadata(&e.refs[0]).to_string(), r#"{a_b="1"}"#);
-    assert_eq!(e.compressed, compressed);
 }
 
 #[test]
 fn appends_repaired_lines_to_body() {
-    let push = decode(
-        one_entry(b"bad \xff").into(),
-        Some(Bytes::from_static(b"block")),
-        None,
-        DecodeBudget::default(),
-    )
-    .unwrap();
+    let push = decode(one_entry(b"bad \xff").into(), None, DecodeBudget::default()).unwrap();
     let e = &push.entries;
     assert_eq!(e.line(&e.refs[0]), "bad \u{fffd}".as_bytes());
-    // The compressed block no longer matches the extended body, so the decoder drops it.
-    assert_eq!(e.compressed, None);
 }
 
 #[test]

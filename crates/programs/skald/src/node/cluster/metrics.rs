@@ -1,6 +1,6 @@
 //! Gauges of the cluster view, for alerts on members that are not there to report their own absence.
 
-use prometheus::{IntGauge, IntGaugeVec, Registry};
+use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Registry};
 use skald_cluster::{Role, View};
 use skald_runtime::MetricFactory;
 
@@ -8,6 +8,7 @@ pub(super) struct ViewMetrics {
     members: IntGaugeVec,
     missing_ingesters: IntGauge,
     standing_down: IntGaugeVec,
+    pub(super) traffic: IntCounterVec,
 }
 
 impl ViewMetrics {
@@ -27,6 +28,11 @@ impl ViewMetrics {
                 "skald_cluster_standing_down",
                 "Whether this member leaves a role to others, because it cannot do the work and they can.",
                 &["role"],
+            )?,
+            traffic: factory.counter_vec(
+                "skald_cluster_traffic_bytes_total",
+                "Bytes of this member's calls to other members and of their responses, by whether they cross zones.",
+                &["locality"],
             )?,
         })
     }

@@ -98,7 +98,7 @@ impl Calls<'_> {
                 imported: false,
                 is_history: false,
             },
-            batch: Arc::new(Batch { streams, entries: entries() }),
+            batch: Arc::new(Batch { streams, entries: entries() }).into(),
             write_through: false,
             write_quorum: skald_rpc::ingester::WriteQuorum { size: 1, spans_zones: false },
             assumed_zone: String::new(),
@@ -261,7 +261,7 @@ fn entries() -> Entries {
         });
         body.push_str(line);
     }
-    Entries { body: body.into(), compressed: None, metadata: metadata.into(), refs }
+    Entries { body: body.into(), metadata: metadata.into(), refs }
 }
 
 fn entry_hash(timestamp: i64, line: &str) -> EntryHash {

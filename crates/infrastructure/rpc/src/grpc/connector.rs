@@ -1,34 +1,45 @@
-//! TLS connector for gRPC clients.
+//! Opens the TCP connections of gRPC clients, with TLS if it is configured, and counts their bytes.
 
 use std::io;
+use std::sync::{Arc, OnceLock};
 
 use hyper_util::rt::TokioIo;
+use prometheus::IntCounter;
 use skald_runtime::tls::ClientTls;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+use tokio_util::io::{InspectReader, InspectWriter};
 use tonic::codegen::http::Uri;
-use tonic::transport::{Channel, Endpoint};
-use tower::service_fn;
 
-/// Creates a TLS channel. `endpoint` must use the `http` scheme, which bypasses tonic's own TLS support so
-/// that the process has a single certificate loader and crypto provider. The connect timeout includes the
-/// handshake.
-pub(super) fn channel(endpoint: Endpoint, origin: Uri, tls: ClientTls) -> Channel {
-    // Requests still carry the `https` scheme, for proxies that check it.
-    let endpoint = endpoint.origin(origin);
-    endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| connect(uri, tls.clone())))
+#[derive(Clone)]
+pub(super) struct Connector {
+    pub(super) tls: Option<ClientTls>,
+    pub(super) traffic: Arc<OnceLock<IntCounter>>,
 }
 
-async fn connect(uri: Uri, tls: ClientTls) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
-    let host = uri.host().unwrap_or_default();
-    let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
-    let stream = TcpStream::connect((unbracketed, uri.port_u16().unwrap_or(443))).await?;
-    stream.set_nodelay(true)?;
+impl Connector {
+    /// The connect timeout of the endpoint includes the handshake.
+    pub(super) async fn connect(self, uri: Uri) -> io::Result<TokioIo<impl AsyncRead + AsyncWrite>> {
+        let host = uri.host().unwrap_or_default();
+        let unbracketed = host.trim_start_matches('[').trim_end_matches(']');
+        let stream = TcpStream::connect((unbracketed, uri.port_u16().unwrap_or(443))).await?;
+        stream.set_nodelay(true)?;
 
-    tls.connect(unbracketed, stream)
-        .await
-        .map(TokioIo::new)
-        .map_err(|e| io::Error::new(e.kind(), format!("TLS handshake with {host} failed: {e}")))
+        let stream =
+            match &self.tls {
+                None => Either::Left(stream),
+                Some(tls) => Either::Right(tls.connect(unbracketed, stream).await.map_err(|e| {
+                    io::Error::new(e.kind(), format!("TLS handshake with {host} failed: {e}"))
+                })?),
+            };
+        let count = move |bytes: &[u8]| {
+            if let Some(counter) = self.traffic.get() {
+                counter.inc_by(bytes.len() as u64);
+            }
+        };
+        Ok(TokioIo::new(InspectReader::new(InspectWriter::new(stream, count.clone()), count)))
+    }
 }
 
 #[cfg(test)]
