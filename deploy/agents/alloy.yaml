@@ -133,7 +133,9 @@ data:
 
     loki.write "skald" {
       endpoint {
-        url = "http://loki.logging.svc:3100/loki/api/v1/push"
+        url = "http://loki-distributor.logging.svc:3100/loki/api/v1/push"
+        // Each new connection prefers a distributor in this zone. See "Keep pushes in their zone" in docs/agents.md.
+        headers = {"Connection" = "close"}
         // 0 means no limit. Reading pauses once the queue is full.
         max_backoff_retries = 0
         max_backoff_period  = "30s"

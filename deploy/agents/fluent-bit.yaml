@@ -61,8 +61,10 @@ data:
       outputs:
         - name: loki
           match: kube.*
-          host: loki.logging.svc
+          host: loki-distributor.logging.svc
           port: 3100
+          # Each new connection prefers a distributor in this zone. See "Keep pushes in their zone" in docs/agents.md.
+          net.keepalive_max_recycle: 100
           label_keys: $namespace, $pod, $container, $app, $job, $job_name, $job_uid, $dag_id, $stream, $filename
           # Only `log` is left, and is sent as the application wrote it.
           remove_keys: namespace, pod, container, app, job, job_name, job_uid, dag_id, stream, filename

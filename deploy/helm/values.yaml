@@ -157,6 +157,8 @@ rbac:
 service:
   type: ClusterIP
   annotations: {}
+  # Prefers pods in the client's zone, from Kubernetes 1.31 on. It also applies to the gateway's and the components' Services.
+  trafficDistribution: PreferClose
   # nodePort: 30508
 
 ingress:
@@ -177,6 +179,7 @@ networkPolicy:
   clients: []
 
 # Values for all server workloads, such as nodeSelector. Skald derives its memory budgets from resources.limits.memory.
+# The requests below suit a few GB of logs a day. docs/sizing.md has those for more.
 defaults: {}
 
 singleBinary:
@@ -192,7 +195,7 @@ singleBinary:
 ingester:
   replicas: 3
   resources:
-    requests: {cpu: 100m, memory: 512Mi}
+    requests: {cpu: 40m, memory: 256Mi}
     limits: {memory: 2Gi}
   # Must match singleBinary.persistence: the ingesters reuse those volumes when deploymentMode changes.
   persistence:
@@ -204,42 +207,42 @@ ingester:
     enabled: false
 
 distributor:
-  replicas: 2
+  replicas: 3
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: 20m, memory: 96Mi}
     limits: {memory: 1Gi}
   # If enabled, replaces `replicas`. Requires metrics-server.
   autoscaling: &autoscaling
     enabled: false
-    minReplicas: 2
+    minReplicas: 3
     maxReplicas: 6
-    # Percentage of the CPU request. The request is small so that every layout fits on a laptop.
-    targetCPUUtilizationPercentage: 500
+    # Average usage per pod, whatever its request. targetCPUUtilizationPercentage replaces it.
+    targetCPUAverageValue: 500m
 
 querier:
   replicas: 2
   resources:
-    requests: {cpu: 100m, memory: 512Mi}
+    requests: {cpu: 30m, memory: 512Mi}
     limits: {memory: 2Gi}
-  autoscaling: *autoscaling
+  autoscaling: {<<: *autoscaling, minReplicas: 2}
 
 queryFrontend:
   replicas: 2
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: 25m, memory: 192Mi}
     limits: {memory: 1Gi}
-  autoscaling: *autoscaling
+  autoscaling: {<<: *autoscaling, minReplicas: 2}
 
 compactor:
   replicas: 1
   resources:
-    requests: {cpu: 50m, memory: 256Mi}
+    requests: {cpu: 30m, memory: 256Mi}
     limits: {memory: 1Gi}
 
 ruler:
   replicas: 1
   resources:
-    requests: {cpu: 50m, memory: 128Mi}
+    requests: {cpu: 20m, memory: 128Mi}
     limits: {memory: 1Gi}
   # Rule files, as `TENANT: {FILE: TEXT}`, in every mode. They make the ruler API read-only.
   directories: {}
@@ -377,7 +380,7 @@ promtail:
   tolerations:
     - operator: Exists
   config:
-    # Defaults to one client that pushes to this release.
+    # Defaults to one client that pushes to this release's distributors.
     clients: []
     snippets:
       # Appended after the stages that parse the container runtime's log format and merge tracebacks.

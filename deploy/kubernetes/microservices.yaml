@@ -259,8 +259,10 @@ metadata:
 data:
   promtail.yaml: |
     clients:
-    - tenant_id: fake
-      url: http://loki.logging.svc:3100/loki/api/v1/push
+    - headers:
+        Connection: Close
+      tenant_id: fake
+      url: http://loki-distributor.logging.svc:3100/loki/api/v1/push
     positions:
       filename: /run/promtail/positions.yaml
     scrape_configs:
@@ -3110,6 +3112,7 @@ metadata:
     app.kubernetes.io/name: skald
 spec:
   type: ClusterIP
+  trafficDistribution: PreferClose
   selector:
     skald/entrypoint: loki
   ports:
@@ -3131,6 +3134,7 @@ metadata:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 spec:
+  trafficDistribution: PreferClose
   selector:
     skald/entrypoint: loki
   ports:
@@ -3172,8 +3176,9 @@ metadata:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 spec:
+  trafficDistribution: PreferClose
   selector:
-    app: loki-distributor
+    skald/distributor: loki
   ports:
     - name: http
       port: 3100
@@ -3192,8 +3197,9 @@ metadata:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 spec:
+  trafficDistribution: PreferClose
   selector:
-    app: loki-query-frontend
+    skald/entrypoint: loki
   ports:
     - name: http
       port: 3100
@@ -3229,7 +3235,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: 8fb108bba1b3c4cd7ba4a47310c1b6b2e6eda34554348e0b51d9316b1a151bd8
+        checksum/config: f5248a89d7d30db9660a175c9aeb40c0285ac5b458177b3de0b1a793a027ceb8
         checksum/secrets: 7e9a0f0eceb609457af2a8ebefde1cf832ccdd8a0bee6bf48f5cf1f875aa47bb
         prometheus.io/port: "9080"
         prometheus.io/scrape: "true"
@@ -3356,6 +3362,7 @@ spec:
         app.kubernetes.io/component: distributor
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
+        skald/distributor: loki
         skald/member: loki
       annotations:
         checksum/config: 02b892cbb405ff6d477b43b331d6588aa8fd9af4a76f84fa0cad523c2db4b4a5
@@ -3386,6 +3393,8 @@ spec:
       - labelSelector:
           matchLabels:
             app: loki-distributor
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
@@ -3418,8 +3427,8 @@ spec:
             limits:
               memory: 1Gi
             requests:
-              cpu: 100m
-              memory: 256Mi
+              cpu: 20m
+              memory: 96Mi
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -3445,6 +3454,10 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: AWS_SECRET_ACCESS_KEY
               valueFrom:
                 secretKeyRef:
@@ -3541,6 +3554,8 @@ spec:
       - labelSelector:
           matchLabels:
             app: loki-querier
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
@@ -3573,7 +3588,7 @@ spec:
             limits:
               memory: 2Gi
             requests:
-              cpu: 100m
+              cpu: 30m
               memory: 512Mi
           securityContext:
             allowPrivilegeEscalation: false
@@ -3600,6 +3615,10 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: AWS_SECRET_ACCESS_KEY
               valueFrom:
                 secretKeyRef:
@@ -3695,6 +3714,8 @@ spec:
       - labelSelector:
           matchLabels:
             app: loki-query-frontend
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
@@ -3727,8 +3748,8 @@ spec:
             limits:
               memory: 1Gi
             requests:
-              cpu: 100m
-              memory: 256Mi
+              cpu: 25m
+              memory: 192Mi
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -3754,6 +3775,10 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: AWS_SECRET_ACCESS_KEY
               valueFrom:
                 secretKeyRef:
@@ -3851,6 +3876,8 @@ spec:
       - labelSelector:
           matchLabels:
             app: loki-compactor
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
@@ -3883,7 +3910,7 @@ spec:
             limits:
               memory: 1Gi
             requests:
-              cpu: 50m
+              cpu: 30m
               memory: 256Mi
           securityContext:
             allowPrivilegeEscalation: false
@@ -3910,6 +3937,10 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: AWS_SECRET_ACCESS_KEY
               valueFrom:
                 secretKeyRef:
@@ -4005,6 +4036,8 @@ spec:
       - labelSelector:
           matchLabels:
             app: loki-ruler
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
@@ -4037,7 +4070,7 @@ spec:
             limits:
               memory: 1Gi
             requests:
-              cpu: 50m
+              cpu: 20m
               memory: 128Mi
           securityContext:
             allowPrivilegeEscalation: false
@@ -4064,6 +4097,10 @@ spec:
                 resourceFieldRef:
                   resource: limits.memory
                   divisor: "1"
+            - name: SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: AWS_SECRET_ACCESS_KEY
               valueFrom:
                 secretKeyRef:
@@ -4116,15 +4153,10 @@ spec:
     apiVersion: apps/v1
     kind: Deployment
     name: loki-distributor
-  minReplicas: 2
+  minReplicas: 3
   maxReplicas: 6
   metrics:
-    - type: Resource
-      resource:
-        name: cpu
-        target:
-          type: Utilization
-          averageUtilization: 500
+    - {type: Resource, resource: {name: cpu, target: {type: AverageValue, averageValue: "500m"}}}
 ---
 # Source: skald/templates/server.yaml
 apiVersion: autoscaling/v2
@@ -4143,12 +4175,7 @@ spec:
   minReplicas: 2
   maxReplicas: 6
   metrics:
-    - type: Resource
-      resource:
-        name: cpu
-        target:
-          type: Utilization
-          averageUtilization: 500
+    - {type: Resource, resource: {name: cpu, target: {type: AverageValue, averageValue: "500m"}}}
 ---
 # Source: skald/templates/server.yaml
 apiVersion: autoscaling/v2
@@ -4167,12 +4194,7 @@ spec:
   minReplicas: 2
   maxReplicas: 6
   metrics:
-    - type: Resource
-      resource:
-        name: cpu
-        target:
-          type: Utilization
-          averageUtilization: 500
+    - {type: Resource, resource: {name: cpu, target: {type: AverageValue, averageValue: "500m"}}}
 ---
 # Source: skald/templates/object-store.yaml
 apiVersion: apps/v1
@@ -4412,6 +4434,8 @@ spec:
       - labelSelector:
           matchLabels:
             app: loki
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
@@ -4444,8 +4468,8 @@ spec:
             limits:
               memory: 2Gi
             requests:
-              cpu: 100m
-              memory: 512Mi
+              cpu: 40m
+              memory: 256Mi
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

@@ -57,8 +57,10 @@ metadata:
 data:
   promtail.yaml: |
     clients:
-    - tenant_id: fake
-      url: http://loki.logging.svc:3100/loki/api/v1/push
+    - headers:
+        Connection: Close
+      tenant_id: fake
+      url: http://loki-distributor.logging.svc:3100/loki/api/v1/push
     positions:
       filename: /run/promtail/positions.yaml
     scrape_configs:
@@ -2775,6 +2777,7 @@ metadata:
     app.kubernetes.io/name: skald
 spec:
   type: NodePort
+  trafficDistribution: PreferClose
   selector:
     skald/entrypoint: loki
   ports:
@@ -2797,6 +2800,7 @@ metadata:
     app.kubernetes.io/instance: loki
     app.kubernetes.io/name: skald
 spec:
+  trafficDistribution: PreferClose
   selector:
     skald/entrypoint: loki
   ports:
@@ -2827,6 +2831,27 @@ spec:
       port: 7946
       targetPort: gossip
       protocol: UDP
+---
+# Source: skald/templates/services.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: loki-distributor
+  namespace: logging
+  labels:
+    app.kubernetes.io/instance: loki
+    app.kubernetes.io/name: skald
+spec:
+  trafficDistribution: PreferClose
+  selector:
+    skald/distributor: loki
+  ports:
+    - name: http
+      port: 3100
+      targetPort: http
+    - name: otlp-grpc
+      port: 4317
+      targetPort: otlp-grpc
 
 ---
 # Source: skald/templates/collector.yaml
@@ -2855,7 +2880,7 @@ spec:
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
       annotations:
-        checksum/config: 8fb108bba1b3c4cd7ba4a47310c1b6b2e6eda34554348e0b51d9316b1a151bd8
+        checksum/config: f5248a89d7d30db9660a175c9aeb40c0285ac5b458177b3de0b1a793a027ceb8
         checksum/secrets: 7e9a0f0eceb609457af2a8ebefde1cf832ccdd8a0bee6bf48f5cf1f875aa47bb
         prometheus.io/port: "9080"
         prometheus.io/scrape: "true"
@@ -2999,6 +3024,7 @@ spec:
         app.kubernetes.io/component: all
         app.kubernetes.io/instance: loki
         app.kubernetes.io/name: skald
+        skald/distributor: loki
         skald/entrypoint: loki
         skald/member: loki
       annotations:
@@ -3030,6 +3056,8 @@ spec:
       - labelSelector:
           matchLabels:
             app: loki
+        matchLabelKeys:
+        - pod-template-hash
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway

@@ -136,7 +136,34 @@
     gossip: {existingSecret: own-key}
     ingester: {zoneAwareReplication: {enabled: true}}
   has_external_files: true
-  renders: ["https://loki.logging.svc:3100", "scheme: HTTPS", "secretName: own-key", AVAILABILITY_ZONE]
+  renders: ["https://loki.logging.svc:3100", "scheme: HTTPS", "secretName: own-key", "server_name: loki.logging.svc\n      url: https://loki-distributor."]
+
+- name: tells the other roles their zone without zone-aware replication
+  arguments: [--values=deploy/helm/microservices.yaml]
+  renders: [AVAILABILITY_ZONE]
+- name: tells ingesters their zone with zone-aware replication
+  arguments: [--values=deploy/helm/production.yaml, --kube-version=1.35]
+  values: {singleBinary: {zoneAwareReplication: {enabled: true}}}
+  renders: [AVAILABILITY_ZONE]
+- name: keeps the zone from ingesters by default
+  arguments: [--values=deploy/helm/production.yaml, --kube-version=1.35]
+  omits: [AVAILABILITY_ZONE]
+- name: turns off the preference for the client's zone
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values: {service: {trafficDistribution: ""}}
+  omits: [trafficDistribution]
+- name: autoscales on absolute usage
+  arguments: [--values=deploy/helm/microservices.yaml]
+  renders: ['averageValue: "500m"']
+  omits: [averageUtilization]
+- name: replaces the absolute target with a percentage
+  arguments: [--values=deploy/helm/microservices.yaml]
+  values:
+    distributor: {autoscaling: {targetCPUUtilizationPercentage: 70}}
+    querier: {autoscaling: {enabled: false}}
+    queryFrontend: {autoscaling: {enabled: false}}
+  renders: ["averageUtilization: 70"]
+  omits: [averageValue]
 
 - name: rejects unknown key
   values: {singleBinary: {replica: 2}}

@@ -2,6 +2,7 @@
 //!
 //! - The Helm chart renders valid objects whose references resolve, and rejects unsupported values.
 //! - Its pods meet the `restricted` Pod Security Standard, and it contains no symbolic links.
+//! - The microservices reserve little, and their collector pushes within its zone.
 //! - The Compose files parse.
 //! - Skald and the collector accept the configuration of every container.
 //! - The Docker build context contains all source files.
@@ -14,6 +15,7 @@ mod chart;
 mod chart_files;
 mod compose;
 mod context;
+mod cost;
 mod kubernetes;
 mod pod_security;
 mod references;

@@ -92,11 +92,13 @@ ruler_storage:
 {{- define "skald.collectorConfig" -}}
 {{- $values := .Values.promtail.config -}}
 {{- $config := .Files.Get "files/promtail.yaml" | fromYaml -}}
-{{- $client := dict "url" (printf "%s/loki/api/v1/push" (include "skald.url" .)) "tenant_id" .Values.tenant -}}
+{{- /* A Service picks a pod for each connection. One that stayed open would never return to its zone, or reach a new pod. */ -}}
+{{- $url := printf "%s://%s-distributor.%s.svc:3100/loki/api/v1/push" (include "skald.scheme" .) (include "skald.name" .) .Release.Namespace -}}
+{{- $client := dict "url" $url "tenant_id" .Values.tenant "headers" (dict "Connection" "Close") -}}
 {{- with include "skald.clientAuth" . | fromYaml -}}
 {{- $_ := set $client "basic_auth" (dict "username" .username "password_file" "/etc/skald/client/password") -}}
 {{- end -}}
-{{- if .Values.tls.existingSecret }}{{ $_ := set $client "tls_config" (dict "ca_file" "/etc/skald/tls/ca.crt") }}{{ end -}}
+{{- if .Values.tls.existingSecret }}{{ $_ := set $client "tls_config" (dict "ca_file" "/etc/skald/tls/ca.crt" "server_name" (include "skald.host" .)) }}{{ end -}}
 {{- $_ := set $config "clients" ($values.clients | default (list $client)) -}}
 {{- $pods := first $config.scrape_configs -}}
 {{- $_ := set $pods "pipeline_stages" (concat $pods.pipeline_stages $values.snippets.pipelineStages) -}}

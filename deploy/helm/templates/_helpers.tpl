@@ -144,9 +144,9 @@ update in which each ingester keeps its volume and its ring tokens.
 {{- $name := include "skald.name" . -}}
 {{- if include "skald.isDistributed" . }}
 - {key: ingester, target: ingester, roles: [ingester], name: {{ $name }}, stateful: true}
-- {key: distributor, target: distributor, roles: [distributor], name: {{ $name }}-distributor, service: true}
+- {key: distributor, target: distributor, roles: [distributor], name: {{ $name }}-distributor}
 - {key: querier, target: querier, roles: [querier], name: {{ $name }}-querier}
-- {key: queryFrontend, target: query-frontend, roles: [query-frontend], name: {{ $name }}-query-frontend, service: true}
+- {key: queryFrontend, target: query-frontend, roles: [query-frontend], name: {{ $name }}-query-frontend}
 - {key: compactor, target: compactor, roles: [compactor], name: {{ $name }}-compactor}
 - {key: ruler, target: ruler, roles: [ruler], name: {{ $name }}-ruler}
 {{- else }}

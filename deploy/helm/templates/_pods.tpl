@@ -54,9 +54,11 @@ Arguments: root context, workload values, the pod's `app` label, default fields.
 {{- if hasKey $values "replicas" -}}
   {{- $selector := dict "matchLabels" (dict "app" (index . 2)) -}}
   {{- $zones := dig "zoneAwareReplication" "enabled" false $values | ternary "DoNotSchedule" "ScheduleAnyway" -}}
+  {{- /* Without matchLabelKeys, old pods would count during a rolling update, which could leave a zone without a new one. */ -}}
   {{- $_ := set $fields "topologySpreadConstraints" (list
     (dict "maxSkew" 1 "topologyKey" "kubernetes.io/hostname" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $selector)
-    (dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" $zones "labelSelector" $selector)) -}}
+    (dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" $zones "labelSelector" $selector
+      "matchLabelKeys" (list "pod-template-hash"))) -}}
 {{- end -}}
 {{- $own := include "skald.fields" (list 0 $values "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints"
   "priorityClassName" "runtimeClassName" "schedulerName" "dnsConfig" "dnsPolicy" "hostAliases" "hostUsers" "enableServiceLinks"
@@ -204,6 +206,9 @@ spec:
   behavior: {{ omit $behavior "enabled" | toJson }}
   {{- end }}
   metrics:
+    {{- with and (not $values.autoscaling.targetCPUUtilizationPercentage) $values.autoscaling.targetCPUAverageValue }}
+    - {type: Resource, resource: {name: cpu, target: {type: AverageValue, averageValue: {{ quote . }}}}}
+    {{- end }}
     {{- range $resource, $key := dict "cpu" "targetCPUUtilizationPercentage" "memory" "targetMemoryUtilizationPercentage" }}
     {{- with get $values.autoscaling $key }}
     - type: Resource

@@ -34,6 +34,7 @@ spec:
   template:
     metadata:
       {{- if has "query-frontend" .roles }}{{ $_ := set $labels "skald/entrypoint" $name }}{{ end }}
+      {{- if has "distributor" .roles }}{{ $_ := set $labels "skald/distributor" $name }}{{ end }}
       {{- $annotations := dict
         "checksum/config" (include "skald.config" $ | sha256sum)
         "checksum/secrets" (print $credentials (include "skald.secretsChecksum" (list $ $values $.Values.gossip.existingSecret $.Values.auth.oidc.existingSecret $.Values.auth.oidc.existingCaSecret)) | sha256sum)
@@ -68,7 +69,8 @@ spec:
                   resource: limits.memory
                   divisor: "1"
             {{- end }}
-            {{- if dig "zoneAwareReplication" "enabled" false $values }}
+            {{- /* Empty before Kubernetes 1.35. An ingester's zone also decides where replicas go, so it is a choice. */}}
+            {{- if or (not .stateful) (dig "zoneAwareReplication" "enabled" false $values) }}
             - name: SKALD_INGESTER__LIFECYCLER__AVAILABILITY_ZONE
               valueFrom:
                 fieldRef:

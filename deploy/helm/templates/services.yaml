@@ -23,6 +23,7 @@ apiVersion: v1
 kind: Service
 {{ include "skald.metadata" (list . (print $name "-gateway")) }}
 spec:
+  {{- include "skald.fields" (list 2 .Values.service "trafficDistribution") }}
   selector:
     skald/entrypoint: {{ $name }}
   ports:
@@ -47,17 +48,20 @@ spec:
       port: 7946
       targetPort: gossip
       protocol: UDP
-{{- range include "skald.components" . | fromYamlArray }}
-{{- if .service }}
-{{- $service := (get $.Values .key).service | default dict }}
+{{- /* Agents push to the distributor's Service, which therefore exists in every layout. */}}
+{{- $selectors := dict "distributor" "skald/distributor" }}
+{{- if include "skald.isDistributed" . }}{{ $_ := set $selectors "query-frontend" "skald/entrypoint" }}{{ end }}
+{{- range $role, $label := $selectors }}
+{{- $own := (get $.Values (include "skald.componentWithRole" (list $ $role) | fromYaml).key).service | default dict }}
+{{- $service := mergeOverwrite (pick $.Values.service "trafficDistribution") $own }}
 ---
 apiVersion: v1
 kind: Service
-{{ include "skald.metadata" (list $ (printf "%s-%s" $name .target) $service) }}
+{{ include "skald.metadata" (list $ (printf "%s-%s" $name $role) $service) }}
 spec:
   {{- include "skald.serviceFields" $service }}
   selector:
-    app: {{ .name }}
+    {{ $label }}: {{ $name }}
   ports:
     - name: http
       port: 3100
@@ -66,5 +70,4 @@ spec:
     - name: otlp-grpc
       port: 4317
       targetPort: otlp-grpc
-{{- end }}
 {{- end }}

@@ -8,8 +8,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use skald_harness::workspace;
 
-use super::Report;
 use super::kubernetes::{OLDEST_VERSION, SchemaValidator, check_rendered, has_custom_resource, parse};
+use super::references::Manifests;
+use super::{Report, cost};
 
 pub(super) const CHART: &str = "deploy/helm";
 const CASES: &str = "deploy/tests/chart-values.yaml";
@@ -30,6 +31,7 @@ const WITHOUT_CRDS: &str = "--set=monitoring.rules.useApi=true,monitoring.alerts
 const RELOADED_RETENTION: &str =
     "--set=loki.limits_config.retention_period=null,loki.runtimeConfig.overrides.fake.retention_period=720h";
 const WITH_RULE_CRD: &str = "--api-versions=monitoring.coreos.com/v1/PrometheusRule";
+const MICROSERVICES: &str = "deploy/kubernetes/microservices.yaml";
 /// The only generated file with a custom resource.
 const HEALTH_ALERTS: &str = "deploy/kubernetes/health-alerts.yaml";
 
@@ -46,7 +48,7 @@ const GENERATED: [(&str, &[&str], &str); 5] = [
         LOGGING_NAMESPACE,
     ),
     (
-        "deploy/kubernetes/microservices.yaml",
+        MICROSERVICES,
         &["--values=deploy/helm/microservices.yaml", WITHOUT_CRDS, RELOADED_RETENTION],
         LOGGING_NAMESPACE,
     ),
@@ -102,6 +104,9 @@ pub(super) fn check(report: &mut Report, write: bool) -> Result<()> {
         }
         if file != HEALTH_ALERTS && has_custom_resource(&text) {
             report.findings.push(format!("{file} requires a CRD, so plain `kubectl apply` can fail"));
+        }
+        if file == MICROSERVICES {
+            report.findings.extend(cost::check(file, &Manifests { objects: parse(&text)? })?);
         }
         let processes = check_rendered(report, &mut schemas, file, &text)?;
         report.processes.extend(processes);

@@ -21,7 +21,7 @@ pub(super) struct Manifests {
 /// A Deployment, a StatefulSet or a DaemonSet.
 #[derive(Clone, Copy)]
 pub(super) struct Workload<'a> {
-    object: &'a Value,
+    pub(super) object: &'a Value,
 }
 
 impl Manifests {
@@ -134,7 +134,7 @@ impl<'a> Workload<'a> {
         &self.object["spec"]["template"]["spec"]
     }
 
-    fn has_labels(self, wanted: &Map<String, Value>) -> bool {
+    pub(super) fn has_labels(self, wanted: &Map<String, Value>) -> bool {
         let labels = &self.object["spec"]["template"]["metadata"]["labels"];
         wanted.iter().all(|(name, value)| labels[name] == *value)
     }
