@@ -20,7 +20,7 @@
 //! an earlier entry's metadata, where `slot` indexes a ring buffer of the 16 most recent values.
 //!
 //! The body has only the lines of the entries, so nothing that was rejected, masked or dropped is ever sent or logged. A Snappy body,
-//! and gaps between lines, occur only in the WALs of versions up to 0.3.
+//! and gaps between lines, occur only in the WALs of earlier builds.
 
 use std::ops::Range;
 

@@ -321,11 +321,24 @@ pub(crate) fn list_files(dir: &Path) -> Vec<(String, u64)> {
 
 /// Returns the names of the files under `dir` that have `text` among their bytes.
 pub(crate) fn files_containing(dir: &Path, text: &str) -> Vec<String> {
-    let has_text = |name: &String| {
-        // A server may delete the file meanwhile.
-        String::from_utf8_lossy(&std::fs::read(name).unwrap_or_default()).contains(text)
-    };
+    let has_text = |name: &String| searchable_text(name).contains(text);
     list_files(dir).into_iter().map(|(name, _)| name).filter(has_text).collect()
+}
+
+/// Returns the bytes of a file as text, and for a write-ahead log also its decompressed records.
+pub(crate) fn searchable_text(path: &str) -> String {
+    const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+    // A server may delete the file meanwhile.
+    let bytes = std::fs::read(path).unwrap_or_default();
+    let mut content = bytes.clone();
+    if Path::new(path).extension().is_some_and(|extension| extension == "wal") {
+        for start in (0..bytes.len()).filter(|start| bytes[*start..].starts_with(&ZSTD_MAGIC)) {
+            // The last record may be incomplete.
+            let _ =
+                std::io::copy(&mut zstd::Decoder::new(&bytes[start..]).unwrap().single_frame(), &mut content);
+        }
+    }
+    String::from_utf8_lossy(&content).into_owned()
 }
 
 /// Atomically replaces a file.

@@ -421,7 +421,7 @@ fn read_chunk(mut replay: Replay) -> Chunk {
 /// Fails if the batch has an unknown version. Another build can replay it, so it must not be quarantined.
 fn decode(record: &Record) -> Result<Option<Batch>> {
     let decoded = if record.batch.first() == Some(&batch::VERSION) {
-        // Versions up to 0.3 did not compress the batch as a whole.
+        // Earlier builds did not compress the batch as a whole.
         Batch::decode(&record.batch, &decompress)
     } else {
         CompressedBatch::from_bytes(record.batch.clone()).and_then(|batch| batch.decompress())

@@ -453,13 +453,6 @@ impl skald_rpc::Ingester for Ingester {
         let IngesterPush { tenant, stamp, batch: compressed, write_through, write_quorum, assumed_zone } =
             push;
         let write_through = write_through || self.is_underreplicated(write_quorum, &assumed_zone);
-        let reservation = self.core.reserve_memory(&tenant, compressed.size()).await?;
-        let batch = self.decompress(&tenant, compressed.clone()).await?;
-        let Some(oldest) = batch.entries.refs.iter().map(|entry| entry.timestamp).min() else {
-            return Ok(Rejections::default());
-        };
-        let _late_push = self.floor.admit(oldest, stamp.second, self.core.clock.now()).await?;
-
         let tenant_state = self.core.get_or_create_tenant(&tenant);
         if write_through {
             // Reload the fence from the table. This ingester may have missed a delete request while it was
@@ -469,6 +462,13 @@ impl skald_rpc::Ingester for Ingester {
         } else {
             fence::load_once(&self.core, &tenant_state, &self.tasks).await;
         }
+
+        let reservation = self.core.reserve_memory(&tenant, compressed.size()).await?;
+        let batch = self.decompress(&tenant, compressed.clone()).await?;
+        let Some(oldest) = batch.entries.refs.iter().map(|entry| entry.timestamp).min() else {
+            return Ok(Rejections::default());
+        };
+        let _late_push = self.floor.admit(oldest, stamp.second, self.core.clock.now()).await?;
         fence::check_stamp(&self.core, &tenant_state, &stamp)?;
 
         let record = self.core.wal.admit(&tenant, &stamp, &compressed).await?;

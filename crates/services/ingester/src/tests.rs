@@ -322,6 +322,41 @@ async fn quarantines_records_older_than_expired_deletes() {
     assert_eq!(node.visible("t").await, [entry("a", START + 1, "new")]);
 }
 
+/// The checksum may or may not reveal the damage, which can predate it.
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_compressed_record_loses_only_its_own_entries() {
+    for has_valid_checksum in [false, true] {
+        let (dir, table) = storage();
+        let node = Node::start(config(dir.path()), &table).await;
+        for (timestamp, line) in (START..).zip(["one", "two", "three"]) {
+            node.push("t", &[("a", &[(timestamp, line, "")])]).await.unwrap();
+        }
+        node.crash().await;
+
+        let path = dir.path().join(format!("{:020}.wal", 1));
+        let mut bytes = std::fs::read(&path).unwrap();
+        let find = |magic: &[u8]| -> Vec<usize> {
+            (0..bytes.len()).filter(|at| bytes[*at..].starts_with(magic)).collect()
+        };
+        let records = find(b"\xd7Sk\x1e");
+        let frames = find(b"\x28\xb5\x2f\xfd");
+        bytes[frames[1] + 5] ^= 0x55;
+        if has_valid_checksum {
+            let (header, payload) = bytes[records[1]..records[2]].split_at_mut(32);
+            header[24..28].copy_from_slice(&crc32fast::hash(payload).to_le_bytes());
+            let checksum = crc32fast::hash(&header[..28]);
+            header[28..].copy_from_slice(&checksum.to_le_bytes());
+        }
+        std::fs::write(&path, bytes).unwrap();
+
+        let mut config = config(dir.path());
+        config.wal.corrupt_action = crate::wal::CorruptAction::Skip;
+        let node = Node::start(config, &table).await;
+        assert_eq!(node.visible("t").await, [entry("a", START, "one"), entry("a", START + 2, "three")]);
+        assert_eq!(dir.path().join("quarantine/t").exists(), has_valid_checksum);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_visible_exactly_once_across_flush_and_restart() {
     let (dir, table) = storage();

@@ -175,7 +175,8 @@ impl Replicas {
         let responses = tokio::select! {
             biased;
             responses = self.query_assigned(requests) => responses?,
-            responses = hedge => Some(responses?),
+            // The hedge may exceed a limit that the first requests stay within.
+            Ok(responses) = hedge => Some(responses),
         };
         match responses {
             Some(responses) => Ok(responses),

@@ -51,7 +51,7 @@ class Scenario:
         """Returns a name, and a line with it that spans several sectors even when compressed."""
         self.line_count += 1
         name = f"line-{self.line_count}"
-        return name, f"{name} {self.rng.randbytes(600).hex()}\n"
+        return name, f"{name} {self.rng.randbytes(1200).hex()}\n"
 
     def promise(self, required=(), forbidden=()):
         self.promises.append(Promise(self.trace.stat().st_size, frozenset(required), frozenset(forbidden)))

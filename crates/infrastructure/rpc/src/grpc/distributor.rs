@@ -7,6 +7,7 @@ use prost::Message as _;
 use skald_model::batch::DecodeError;
 use skald_model::{Error, Push, Result, TenantId};
 use skald_runtime::grpc::MessageLimits;
+use skald_runtime::memory::{MemoryBudget, Reservation};
 use tonic::{Request, Response};
 
 use super::error::to_status;
@@ -65,22 +66,26 @@ impl Distributor for DistributorClient {
 }
 
 pub(super) fn server(service: Arc<dyn Distributor>, limits: MessageLimits) -> DistributorServer<Adapter> {
-    DistributorServer::new(Adapter { service, max_push_bytes: limits.receive })
+    DistributorServer::new(Adapter { service, memory: MemoryBudget::new(limits.receive) })
         .max_decoding_message_size(limits.receive)
         .max_encoding_message_size(limits.send)
 }
 
 pub(super) struct Adapter {
     service: Arc<dyn Distributor>,
-    max_push_bytes: usize,
+    /// Bounds the decompressed size of the pushes in progress.
+    memory: MemoryBudget,
 }
 
 impl Adapter {
-    fn decompress(&self, bytes: bytes::Bytes) -> Result<Push> {
+    async fn decompress(&self, bytes: bytes::Bytes) -> Result<(Push, Reservation)> {
         let invalid = |error: DecodeError| Error::invalid(error.to_string());
         let push = CompressedBatch::from_bytes(bytes).map_err(invalid)?;
-        check_push_size(push.size().bytes, self.max_push_bytes)?;
-        push.decompress_push().map_err(invalid)
+        check_push_size(push.size().bytes, self.memory.total())?;
+
+        let reservation = self.memory.reserve_clamped(push.size().bytes).await;
+        let decoded = skald_runtime::blocking(move || push.decompress_push()).await;
+        Ok((decoded.map_err(|error| Error::internal(error.to_string()))?.map_err(invalid)?, reservation))
     }
 }
 
@@ -89,7 +94,7 @@ impl distributor_server::Distributor for Adapter {
     async fn push(&self, request: Request<PushRequest>) -> Reply<PushResponse> {
         let PushRequest { tenant, push, imported, is_history } = request.into_inner();
         let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
-        let push = self.decompress(push).map_err(to_status)?;
+        let (push, _reservation) = self.decompress(push).await.map_err(to_status)?;
 
         let rejections =
             self.service.push(&tenant, Push { imported, is_history, ..push }).await.map_err(to_status)?;

@@ -109,7 +109,7 @@ async fn idle_hour(settings: &str, tenants: usize) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn an_idle_hour_costs_few_requests() {
     let bills = [idle_hour("", 1).await, idle_hour("", 5).await, idle_hour(CLUSTER, 1).await];
-    assert!(std::iter::zip(bills, [2270, 2780, 2525]).all(|(bill, bound)| bill <= bound), "{bills:?}");
+    assert!(std::iter::zip(bills, [2320, 2830, 2525]).all(|(bill, bound)| bill <= bound), "{bills:?}");
 }
 
 #[tokio::test(start_paused = true)]

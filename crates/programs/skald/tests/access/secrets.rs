@@ -104,9 +104,8 @@ fn assert_clean(place: &str, text: &str, sent: &[String]) {
 
 fn assert_clean_files(dir: &Path, sent: &[String]) {
     for (path, _) in list_files(dir) {
-        let content = std::fs::read(&path).unwrap_or_default();
         let name = path.strip_prefix(dir.to_str().unwrap()).unwrap();
-        assert_clean(&path, &format!("{name}\n{}", String::from_utf8_lossy(&content)), sent);
+        assert_clean(&path, &format!("{name}\n{}", crate::support::searchable_text(&path)), sent);
     }
 }
 

@@ -58,7 +58,13 @@ pub(super) struct InsertedRows {
 
 /// The totals of the rows that were last asked for, by a hash of their positions. All views of a stream share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct CachedTotals(Arc<Mutex<Option<Box<(u128, InsertedRows)>>>>);
+pub(super) struct CachedTotals(Arc<Mutex<Option<Box<KeyedTotals>>>>);
+
+#[derive(Debug)]
+struct KeyedTotals {
+    key: u128,
+    totals: InsertedRows,
+}
 
 impl CachedTotals {
     pub(super) fn get(&self, rows: &[Row], batches: &Batches, has_digests: bool) -> InsertedRows {
@@ -67,10 +73,10 @@ impl CachedTotals {
 
         // The panels of a dashboard ask at the same time, and wait here for the first.
         let mut cached = self.0.lock();
-        if let Some((cached_key, totals)) = cached.as_deref()
-            && *cached_key == key
+        if let Some(cached) = cached.as_deref()
+            && cached.key == key
         {
-            return *totals;
+            return cached.totals;
         }
 
         let mut totals =
@@ -78,7 +84,7 @@ impl CachedTotals {
         for row in rows {
             totals.add_row(row, batches);
         }
-        *cached = Some(Box::new((key, totals)));
+        *cached = Some(Box::new(KeyedTotals { key, totals }));
         totals
     }
 }

@@ -19,7 +19,7 @@ fn small_config(dir: &Path) -> Config {
     Config { memory_budget: 256 << 10, memory_wait: Duration::from_secs(60), ..config(dir) }
 }
 
-/// Pushes the tenant's entry number `n`, with a line of `bytes` that does not compress.
+/// Pushes the tenant's entry number `n`, with a line of `bytes` that compresses only to half.
 async fn push(node: &Node, id: &str, n: usize, bytes: usize) -> Result<()> {
     let words = (0..bytes / 16).map(|i| format!("{:016x}", xxh3_64(&i.to_le_bytes())));
     let line = words.collect::<Vec<_>>().concat();
@@ -131,7 +131,7 @@ async fn failing_tenant_cannot_pin_unbounded_wal() {
     let mut n = 0;
     let error = loop {
         n += 1;
-        assert!(n < 100, "the WAL should be bounded");
+        assert!(n < 200, "the WAL should be bounded");
         push(&node, "healthy", n, 8 << 10).await.unwrap();
         node.ingester.flush(Some(tenant("healthy"))).await.unwrap();
         housekeeping::tick(node.ingester.core.clone()).await;
