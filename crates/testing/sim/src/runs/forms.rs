@@ -167,8 +167,5 @@ fn to_push(calls: &[Call], form: Form) -> Push {
         }
         push.streams.push(PushStream { labels: PushLabels::Set(labels), entries: first..refs.len() as u32 });
     }
-    Push {
-        entries: Entries { body: body.into(), metadata: metadata.into(), refs },
-        ..push
-    }
+    Push { entries: Entries { body: body.into(), metadata: metadata.into(), refs }, ..push }
 }
