@@ -234,7 +234,10 @@ async fn probe(
     store.put_opts(&path, "first".into(), PutMode::Create.into()).await.map_err(ProbeError::Failed)?;
     let options = PutOptions { attributes: class_attributes(class), ..PutMode::Create.into() };
     let second = store.put_opts(&path, "second".into(), options).await;
-    if let Err(error) = store.delete(&path).await {
+    // MinIO closes the connection after it has refused a write, which can fail the next request.
+    if store.delete(&path).await.is_err()
+        && let Err(error) = store.delete(&path).await
+    {
         tracing::warn!(%error, "failed to delete probe object, vacuum may be unable to reclaim space");
     }
 

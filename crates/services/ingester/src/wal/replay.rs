@@ -237,7 +237,7 @@ impl Replay {
             offset = file.offset,
             bytes = file.len - file.offset,
             %reason,
-            "truncated torn WAL tail, no acknowledged records were lost"
+            "truncated torn WAL tail; its records were never acknowledged, unless the disk has damaged them since"
         );
         self.metrics.torn_tails.inc();
 
