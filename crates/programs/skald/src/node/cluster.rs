@@ -146,6 +146,7 @@ impl Cluster {
         let write_quorum = Quorums::new(replication_factor).write_quorum();
         let ingester_registry = skald_storage::registry::Registry::new(store.store);
         let topology = Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).into_incomplete());
+        let view_metrics = ViewMetrics::new(metrics_registry, &topology)?;
         let connector = connector(config, network, id);
         let cluster = Arc::new(Self {
             registry_watcher: Arc::new(RegistryWatcher::new(ingester_registry, membership.members())),
@@ -163,7 +164,7 @@ impl Cluster {
             local: watch::Sender::new(local),
             state: watch::Sender::new(State::Joining),
             readiness: Mutex::default(),
-            metrics: ViewMetrics::new(metrics_registry)?,
+            metrics: view_metrics,
         });
 
         let view_builder = ViewBuilder::new(connector, replication_factor)

@@ -1,7 +1,11 @@
 //! Gauges of the cluster view, for alerts on members that are not there to report their own absence.
 
-use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Registry};
-use skald_cluster::{Role, View};
+use std::sync::{Arc, Weak};
+
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
+use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
+use skald_cluster::{Role, Topology, View};
 use skald_runtime::MetricFactory;
 
 pub(super) struct ViewMetrics {
@@ -12,7 +16,18 @@ pub(super) struct ViewMetrics {
 }
 
 impl ViewMetrics {
-    pub(super) fn new(registry: &Registry) -> prometheus::Result<Self> {
+    pub(super) fn new(registry: &Registry, topology: &Arc<Topology>) -> prometheus::Result<Self> {
+        let options = Opts::new(
+            "skald_cluster_ingester_healthy",
+            "Whether this member reaches an ingester, and its last call succeeded in time.",
+        );
+        let template = IntGaugeVec::new(options.clone(), &["ingester"])?;
+        registry.register(Box::new(IngesterHealth {
+            topology: Arc::downgrade(topology),
+            options,
+            template,
+        }))?;
+
         let factory = MetricFactory(registry);
         Ok(Self {
             members: factory.gauge_vec(
@@ -46,5 +61,35 @@ impl ViewMetrics {
             self.members.with_label_values(&[role.name()]).set(view.active(role).len() as i64);
         }
         self.missing_ingesters.set(view.absent().len() as i64);
+    }
+}
+
+/// Names the sick ingesters, which may export nothing themselves. The gauges are made for each scrape, so none outlives its ingester.
+struct IngesterHealth {
+    topology: Weak<Topology>,
+    options: Opts,
+    /// Only describes the metric.
+    template: IntGaugeVec,
+}
+
+impl Collector for IngesterHealth {
+    fn desc(&self) -> Vec<&Desc> {
+        self.template.desc()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let Some(topology) = self.topology.upgrade() else { return Vec::new() };
+        let gauges =
+            IntGaugeVec::new(self.options.clone(), &["ingester"]).expect("the template has the same options");
+
+        let view = topology.view();
+        for ingester in view.ingesters() {
+            let is_healthy = !view.health().ingesters.is_suspect(&ingester.name);
+            gauges.with_label_values(&[&ingester.name]).set(i64::from(is_healthy));
+        }
+        for ingester in view.absent() {
+            gauges.with_label_values(&[&ingester.name]).set(0);
+        }
+        gauges.collect()
     }
 }
