@@ -212,5 +212,8 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
 }
 
 pub(crate) fn describe_failure(command: &Command, error: &io::Error) -> String {
-    format!("failed to run {}: {error}", command.get_program().display())
+    let program = command.get_program().to_string_lossy();
+    let is_quoted = error.kind() == io::ErrorKind::NotFound && program.contains(' ');
+    let tip = if is_quoted { "; omit the quotes around the command, or run it with `sh -c`" } else { "" };
+    format!("failed to run {program}: {error}{tip}")
 }

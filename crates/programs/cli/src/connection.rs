@@ -178,7 +178,8 @@ fn invalid_header_message(source: &str) -> String {
 }
 
 fn parse_address(text: &SecretUrl) -> Result<Url> {
-    match Url::parse(text.expose()) {
+    let scheme = if text.expose().contains("://") { "" } else { "http://" };
+    match Url::parse(&format!("{scheme}{}", text.expose())) {
         Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(url),
         _ => bail!("invalid server address {text}: expected a URL such as {DEFAULT_ADDRESS}"),
     }
@@ -225,7 +226,10 @@ mod tests {
     #[test]
     fn rejects_invalid_settings() {
         let address = |text: &str| Connection { addr: Some(text.into()), ..Connection::default() };
-        assert!(settings(&address("localhost:3100"), &[]).is_err());
+        assert_eq!(
+            settings(&address("localhost:3100"), &[]).unwrap().address.as_str(),
+            "http://localhost:3100/"
+        );
         assert!(settings(&address("ftp://x"), &[]).is_err());
         let both = [("LOKI_USERNAME", "me"), ("LOKI_BEARER_TOKEN", "abc")];
         assert!(settings(&Connection::default(), &both).is_err());

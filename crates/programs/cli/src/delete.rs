@@ -146,6 +146,9 @@ impl Selection {
         let mut parameters = self.times.to_parameters(session.now)?.to_vec();
         parameters.push(("for", "delete".to_owned()));
         let query = search::translate(session, &self.query, parameters, RetryMode::FailFast).await?;
+        if query != self.query {
+            session.reporter.info(&format!("LogQL: {query}"));
+        }
         Ok(Self { query, ..self.clone() })
     }
 

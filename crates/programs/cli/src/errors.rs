@@ -20,6 +20,9 @@ use crate::session::Session;
 pub struct Args {
     /// A search, or a LogQL log query [default: all logs]
     query: Option<String>,
+    /// More words of the search
+    #[arg(value_name = "WORD", hide = true)]
+    words: Vec<String>,
     #[command(flatten)]
     output: ReportFlags,
     /// Print one whole stack trace of each kind
@@ -57,7 +60,9 @@ struct Kind {
 /// Prints the new kinds, and then the most frequent.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let query = match &args.query {
-        Some(text) => search::to_logql(&session, text, RetryMode::FailFast).await?,
+        Some(text) => {
+            search::to_logql(&session, &search::join_words(text, &args.words), RetryMode::FailFast).await?
+        }
         None => search::widest_selector(&session.client).await?,
     };
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
@@ -76,7 +81,7 @@ fn summarize(report: &Report) -> String {
     let errors = format_quantity(report.errors, "error", "errors");
     let kinds = format_quantity(report.total_kinds, "kind", "kinds");
     match report.kinds.len() as u64 {
-        0 => "no errors in this time range; change it with --since or --from".to_owned(),
+        0 => "no errors on the server in this time range; change it with --since or --from".to_owned(),
         shown if shown < report.total_kinds => format!("{errors} of {kinds}; showing {shown} (--limit)"),
         _ => format!("{errors} of {kinds}"),
     }

@@ -17,7 +17,7 @@ const DEFAULT_SINCE: Since = Since::Duration(Duration::from_secs(3600));
 #[command(next_help_heading = "Time range")]
 pub struct TimeFlags {
     /// Lookback from --to (15m, 6h, 7d), or a start time (yesterday, 14:30) [default: 1h]
-    #[arg(long, value_name = "DURATION|TIME")]
+    #[arg(long, alias = "last", value_name = "DURATION|TIME")]
     pub(crate) since: Option<Since>,
     /// Start time, inclusive: 2026-03-01, 14:30, RFC 3339, now-1h, or a Unix timestamp; replaces --since
     #[arg(long, value_name = "TIME", conflicts_with = "since")]

@@ -85,7 +85,7 @@ const EXIT_INTERRUPTED: u8 = 130;
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a search or a LogQL query and print the results.
-    #[command(alias = "search")]
+    #[command(aliases = ["search", "logs"])]
     Query(query::Args),
     /// Stream new log entries as they arrive.
     Tail(tail::Args),

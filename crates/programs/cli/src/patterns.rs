@@ -24,6 +24,9 @@ const MAX_CELL_CHARS: usize = 200;
 pub struct Args {
     /// Words to search for, or a LogQL log query such as '{app="checkout"} |= "failed"'
     query: String,
+    /// More words of the search
+    #[arg(value_name = "WORD", hide = true)]
+    words: Vec<String>,
     #[command(flatten)]
     output: ReportFlags,
     #[command(flatten)]
@@ -81,7 +84,11 @@ struct Pattern {
 /// Prints the most frequent patterns.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", search::to_logql(&session, &args.query, RetryMode::FailFast).await?));
+    parameters.push((
+        "query",
+        search::to_logql(&session, &search::join_words(&args.query, &args.words), RetryMode::FailFast)
+            .await?,
+    ));
 
     if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/patterns", parameters).await? {
         session.reporter.info(&summarize(&report));

@@ -32,6 +32,9 @@ use crate::{Outcome, metric, search, time};
 pub struct Args {
     /// Words to search for, or a LogQL query such as '{app="checkout"} |= "failed"'
     query: String,
+    /// More words of the search
+    #[arg(value_name = "WORD", hide = true)]
+    words: Vec<String>,
     /// Evaluate a metric query at a single time, given by --to
     #[arg(long, conflicts_with_all = ["since", "from", "forward", "step"])]
     instant: bool,
@@ -53,7 +56,7 @@ pub struct Args {
     /// Print query statistics to stderr
     #[arg(long)]
     stats: bool,
-    /// Print the executed plan, and why cheaper steps were rejected, to stderr
+    /// Print the LogQL of a search, the executed plan, and why cheaper steps were rejected, to stderr
     #[arg(long)]
     explain: bool,
     #[command(flatten)]
@@ -90,6 +93,7 @@ enum Ending {
 
 /// Runs the query and prints the results.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
+    let args = &Args { query: search::join_words(&args.query, &args.words), ..args.clone() };
     let mut stats = QueryStats::default();
     let result = if args.instant {
         let interrupt = session.interrupt.clone();
@@ -150,6 +154,9 @@ async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -
     };
     let text = &args.query;
     let args = &Args { query: logql?, ..args.clone() };
+    if args.explain && args.query != *text {
+        session.reporter.info(&format!("LogQL: {}", args.query));
+    }
 
     let range = args.times.range(session.now)?;
     let with_context = args.context.is_enabled();

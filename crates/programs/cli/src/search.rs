@@ -28,7 +28,12 @@ struct Rejection {
     example: String,
 }
 
-/// Returns the LogQL for `text`, and reports it if it differs. LogQL needs no request.
+/// Returns the search that a shell has split into `first` and more `words`.
+pub(crate) fn join_words(first: &str, words: &[String]) -> String {
+    words.iter().fold(first.to_owned(), |text, word| format!("{text} {word}"))
+}
+
+/// Returns the LogQL for `text`. LogQL needs no request.
 pub(crate) async fn to_logql(session: &Session, text: &str, mode: RetryMode) -> Result<String> {
     translate(session, text, Vec::new(), mode).await
 }
@@ -44,6 +49,7 @@ pub(crate) async fn translate(
         return Ok(text.to_owned());
     }
 
+    warn_if_path(session, text);
     parameters.push(("text", text.to_owned()));
     let response =
         session.client.get_with_headers("/api/v1/search", &parameters, HeaderMap::new(), mode).await;
@@ -54,7 +60,6 @@ pub(crate) async fn translate(
     };
 
     let Translation { query, alternative } = parse_translation(&body)?;
-    session.reporter.info(&format!("LogQL: {query}"));
     if let Some(alternative) = alternative {
         session.reporter.info(&format!("did you mean: {alternative}"));
     }
@@ -67,17 +72,26 @@ pub(crate) async fn to_selector(session: &Session, text: &str) -> Result<String>
         return Ok(text.to_owned());
     }
 
+    warn_if_path(session, text);
     let parameters = [("text", text.to_owned()), ("for", "streams".to_owned())];
     let query = parse_translation(&session.client.get("/api/v1/search", &parameters).await?)?.query;
     match skald_logql::parse(&query) {
-        Ok(Expr::Log(log)) if log.stages.is_empty() => {
-            session.reporter.info(&format!("LogQL: {query}"));
-            Ok(query)
-        }
+        Ok(Expr::Log(log)) if log.stages.is_empty() => Ok(query),
         _ => bail!(
             "this command selects whole streams, so its search can only name labels, as in app:checkout; \
              `skald patterns` counts the lines and bytes of any search"
         ),
+    }
+}
+
+/// `skald runs` and `skald view` read files, so people expect the same of other commands, and would take an empty result for an all-clear.
+fn warn_if_path(session: &Session, text: &str) {
+    let path = std::path::Path::new(text);
+    // A word such as `data` often names a directory by chance.
+    if path.is_file() || (path.is_dir() && text.contains('/')) {
+        session.reporter.warn(&format!(
+            "this command reads no files, and searches the server for the text {text}; to read that path, run `skald view {text}`"
+        ));
     }
 }
 

@@ -42,8 +42,11 @@ const STABLE_CONNECTION_AFTER: Duration = Duration::from_secs(10);
 pub struct Args {
     /// Words to search for, or a LogQL log query such as '{app="checkout"} |= "failed"'
     query: String,
+    /// More words of the search
+    #[arg(value_name = "WORD", hide = true)]
+    words: Vec<String>,
     /// Start with entries from this long ago or from this time: 5m, 14:30, yesterday
-    #[arg(long, value_name = "DURATION|TIME", default_value = "1h")]
+    #[arg(long, alias = "last", value_name = "DURATION|TIME", default_value = "1h")]
     since: Since,
     /// Maximum number of past entries to print first
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
@@ -62,7 +65,9 @@ pub struct Args {
 
 /// Tails the query until it is interrupted, fails, or runs out of reconnect attempts.
 pub(crate) async fn run(args: &Args, session: Session) -> Result<()> {
-    let query = search::to_logql(&session, &args.query, RetryMode::WaitForServer).await?;
+    let query =
+        search::to_logql(&session, &search::join_words(&args.query, &args.words), RetryMode::WaitForServer)
+            .await?;
     let Session { client, mut out, reporter, now, use_color, .. } = session;
 
     // Don't omit common labels, because later entries may not share them.

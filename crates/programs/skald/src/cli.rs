@@ -5,6 +5,7 @@ mod help;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use skald_config::flags;
 use skald_server_config::is_flag;
@@ -23,9 +24,9 @@ use crate::commands::table::TableCommand;
 use crate::commands::tenant::TenantCommand;
 use crate::commands::view::ViewArgs;
 
-/// Query, tail, push and store logs. The client commands work with Skald or any Loki-compatible server.
+/// A Loki-compatible log store that tells you when a training run fails, and why.
 #[derive(Debug, Parser)]
-#[command(name = "skald", version = skald_build_info::VERSION, about, after_help = QUICK_START)]
+#[command(name = "skald", version = skald_build_info::VERSION, after_help = QUICK_START)]
 #[command(arg_required_else_help = true, args_override_self = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -36,8 +37,28 @@ impl Cli {
     /// Parses the arguments of this process. Exits after printing the help, the version or a usage error.
     pub(crate) fn from_process() -> Self {
         let arguments = normalize_args(std::env::args_os());
-        let matches = help::with_grouped_commands(Self::command()).get_matches_from(arguments);
+        let matches = help::with_grouped_commands(Self::command())
+            .try_get_matches_from(&arguments)
+            .unwrap_or_else(|mut error| {
+                if let Some(tip) = tip(&arguments) {
+                    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+                }
+                error.exit()
+            });
         Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
+}
+
+/// Returns what to use instead of invalid `arguments` that similar programs accept.
+fn tip(arguments: &[OsString]) -> Option<&'static str> {
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    match arguments.get(1)?.to_str()? {
+        "query" | "search" | "logs" if has("-f") || has("--follow") => {
+            Some("to follow new lines, use `skald tail`")
+        }
+        "runs" if has("--failed") => Some("use `skald runs --status failed`"),
+        "run" | "exec" => Some("to run a command and store its output, use `skald push --exec COMMAND`"),
+        _ => None,
     }
 }
 
@@ -47,8 +68,9 @@ Quick start:
   skald demo                                    start a server with sample logs at http://127.0.0.1:3100
   skald view logs/                              open your own log files in the web UI
   skald serve --data ./data                     start a server that stores logs in ./data
-  skald query '{app=\"checkout\"} |= \"failed\"'    show the newest lines that contain a string
-  skald import --from http://loki:3100          import logs from Loki
+  skald push --exec python3 train.py            run a job, and store its output and how it ended
+  skald runs --status failed                    list the failed jobs, each with its cause
+  skald query app=checkout failed               show the newest lines that contain a word
 
 Run `skald COMMAND --help` for details on a command.";
 
@@ -254,6 +276,16 @@ mod tests {
         assert_normalized("query -n 5 --since 1h -- -1", "query -n 5 --since 1h -- -1");
         assert_normalized("push -l app=x -", "push -l app=x -");
         assert_normalized("collect -config.file=f -dry-run --help", "collect -config.file=f -dry-run --help");
+    }
+
+    #[test]
+    fn plausible_commands_work_or_get_a_tip() {
+        assert_normalized("logs app=train KeyError --last 1h", "logs app=train KeyError --last 1h");
+        assert_normalized("serve --port 3200", "serve --port 3200");
+        for input in ["query -f error", "runs --failed", "run python3 train.py"] {
+            let arguments = normalize_args(format!("skald {input}").split(' '));
+            assert!(Cli::try_parse_from(&arguments).is_err() && tip(&arguments).is_some(), "{input}");
+        }
     }
 
     #[test]

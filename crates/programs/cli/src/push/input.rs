@@ -229,7 +229,16 @@ impl Input {
         ended: CancellationToken,
     ) -> Result<Self> {
         for path in flags.paths.iter().filter(|path| *path != Path::new(walk::STDIN)) {
-            path.metadata().with_context(|| format!("failed to open {}", path.display()))?;
+            if let Err(error) = path.metadata() {
+                // `skald push python3 train.py` names a command.
+                let is_command = flags.paths.len() > 1 && *path == flags.paths[0];
+                let tip = if is_command {
+                    "; to run a command, use `skald push --exec COMMAND ARGUMENT…`"
+                } else {
+                    ""
+                };
+                anyhow::bail!("failed to open {}: {error}{tip}", path.display());
+            }
         }
         let stdin = [PathBuf::from(walk::STDIN)];
         let listing = walk::list(if flags.paths.is_empty() { &stdin } else { &flags.paths });

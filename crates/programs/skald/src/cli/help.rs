@@ -9,13 +9,16 @@ struct Group {
 }
 
 const GROUPS: [Group; 7] = [
-    Group { heading: "Run a server", commands: &["demo", "serve", "config", "auth", "health"] },
-    Group { heading: "Send logs", commands: &["push", "collect", "import", "ingestion"] },
+    Group {
+        heading: "Most used",
+        commands: &["demo", "view", "serve", "push", "runs", "errors", "query", "tail"],
+    },
+    Group { heading: "Operate a server", commands: &["config", "auth", "health"] },
+    Group { heading: "Send logs", commands: &["collect", "import", "ingestion"] },
     Group {
         heading: "Explore logs",
-        commands: &["view", "query", "tail", "searches", "labels", "series", "stats", "mcp"],
+        commands: &["patterns", "compare", "cost", "searches", "labels", "series", "stats", "mcp"],
     },
-    Group { heading: "Analyze logs", commands: &["runs", "errors", "patterns", "compare", "cost"] },
     Group { heading: "Alert", commands: &["rules"] },
     Group {
         heading: "Manage stored data",
@@ -80,7 +83,7 @@ mod tests {
     fn help_lists_commands_under_their_task() {
         let help = with_grouped_commands(Cli::command()).render_help().to_string();
 
-        for expected in ["Usage: skald", "\n\nSend logs:\n  push ", "\n\nOptions:\n  -h", "Quick start:"] {
+        for expected in ["Usage: skald", "\n\nMost used:\n  demo ", "\n\nOptions:\n  -h", "Quick start:"] {
             assert!(help.contains(expected), "{help}");
         }
         assert!(!help.contains("Commands:"), "{help}");

@@ -11,8 +11,8 @@ use skald_server_config::{self as config, Config, Flag, LoadedConfig, Sources};
 #[derive(Clone, Debug, Default, Args)]
 #[command(args_override_self = true)]
 pub(crate) struct ConfigArgs {
-    /// The HTTP listen address.
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    /// The HTTP listen address, or only its port.
+    #[arg(long, alias = "port", value_name = "ADDRESS:PORT")]
     listen: Option<String>,
     /// The directory for the write-ahead log and, unless other storage is configured, for the tables.
     #[arg(long, value_name = "DIR")]

@@ -32,9 +32,10 @@ pub(crate) struct HealthArgs {
 
 /// Succeeds if the server's readiness endpoint returns 200 or 204.
 pub(crate) fn run(args: &HealthArgs) -> Result<()> {
+    let scheme = if args.addr.expose().contains("://") { "" } else { "http://" };
     let url = match &args.readiness_url {
         Some(url) => url.clone(),
-        None => format!("{}/ready", args.addr.expose().trim_end_matches('/')).into(),
+        None => format!("{scheme}{}/ready", args.addr.expose().trim_end_matches('/')).into(),
     };
     request("GET", &url, None, &args.tls, TIMEOUT)
 }
