@@ -25,7 +25,7 @@ async function visit(name, search, selector) {
 }
 
 try {
-  await visit('nodes', 'tab=runs&sums=node', 'tr:has-text("suspect")')
+  await visit('nodes', 'tab=runs&run_group=node&from=now-80m&to=now', 'tr:has-text("suspect")')
   await visit('compare', 'tab=compare', '.changed-patterns li:has-text("failed to decode")')
   await visit('cost', 'tab=cost', 'role=region[name="Patterns and savings"] >> tbody tr')
   await visit('ui', '', '.fields .value')

@@ -2846,7 +2846,7 @@ data:
       - alert: NodeSuspect
         annotations:
           description: 'In the last 7 days: {{ $labels.evidence }}'
-          skald_view: tab=runs&sums=node&from=now-7d&to=now
+          skald_view: tab=runs&run_group=node&from=now-7d&to=now
           summary: Node {{ $labels.node }} is suspect
         expr: topk by (node) (1, sum by (node, evidence) (count_over_time({__event__="node"}
           | json node, evidence [5m]))) > 0

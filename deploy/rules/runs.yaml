@@ -42,4 +42,4 @@ groups:
     annotations:
       summary: "Node {{ $labels.node }} is suspect"
       description: "In the last 7 days: {{ $labels.evidence }}"
-      skald_view: tab=runs&sums=node&from=now-7d&to=now
+      skald_view: tab=runs&run_group=node&from=now-7d&to=now

@@ -2,13 +2,13 @@
 
 import { useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
-import { type Entry, get } from './api'
+import { type Entry, get, queryLogs } from './api'
 import { type EntryField, entryFields } from './clicks'
 import { categorize, showContext } from './context'
 import { Icon, type IconName } from './icons'
 import { correlationIds, parseEntry } from './line'
 import { WebLink } from './link'
-import { useLoad } from './load'
+import { useAction, useLoad } from './load'
 import { matchAllSelector, quote } from './logql'
 import { LogText } from './logtext'
 import { encodeMeasure, parseQuantity } from './numbers'
@@ -16,28 +16,37 @@ import { RunOfLine } from './runlink'
 import { copyToClipboard, navigate, search, toggleColumn, utc, view, viewToUrl } from './state'
 import { plainText } from './terminal'
 import { isRunId, sameIdSearch } from './terms'
-import { SECOND, dateTimeParts, formatAgo, isLive, resolveRange } from './time'
+import { SECOND, dateTimeParts, formatAgo, now, resolveRange } from './time'
+import { translate } from './translation'
 
 /** How far before and after a line the other lines of its request and of its run are looked for. */
 const REQUEST_MARGIN = 86400n * SECOND
 const RUN_MARGIN = 7n * 86400n * SECOND
+/** An ID that was logged this recently may get more lines. */
+const ONGOING_MARGIN = 300n * SECOND
 const MAX_LINKS = 5
 
-/** Searches all streams for an ID, in a time range that is wide enough for all its lines. */
-function followId(entry: Entry, name: string, value: string) {
-  const { range } = view.value
-  const { start, end } = resolveRange(range)
+/** Shows the lines of all streams that have an ID, oldest first, in the time range from the first of them to the last. */
+async function followId(entry: Entry, name: string, value: string) {
+  const origin = view.value
+  const text = sameIdSearch(name, value) ?? `${matchAllSelector.value} |= field(${quote(`${name}=${value}`)})`
+  const at = BigInt(entry.ts)
   const margin = isRunId(name) ? RUN_MARGIN : REQUEST_MARGIN
-  const from = BigInt(entry.ts) - margin
-  const to = BigInt(entry.ts) + margin
-  navigate({
-    query: sameIdSearch(name, value) ?? `${matchAllSelector.value} |= field(${quote(`${name}=${value}`)})`,
-    tab: 'lines',
-    range: {
-      from: from < start ? String(from) : range.from,
-      to: to > end && !isLive(range) ? String(to) : range.to,
-    },
-  })
+  const { start, end } = resolveRange(origin.range)
+  const span = { start: start < at - margin ? start : at - margin, end: end > at + margin ? end : at + margin }
+
+  const { query } = await translate(text, span)
+  // Where a search fails, the whole span is shown, and the Lines tab reports the error.
+  const findEnd = (direction: 'forward' | 'backward', fallback: bigint) =>
+    queryLogs({ query, ...span, limit: 1, direction }).then(
+      ([found]) => BigInt((found ?? entry).ts),
+      () => fallback,
+    )
+  const [first, last] = await Promise.all([findEnd('forward', span.start), findEnd('backward', span.end)])
+  if (view.value !== origin) return
+
+  const range = { from: String(first), to: last > now() - ONGOING_MARGIN ? 'now' : String(last + 1n) }
+  navigate({ query: text, tab: 'lines', range, order: 'oldest', at: entry.ts })
 }
 
 /** Links to the other tools that `server.ui_field_links` names for the fields of a line. */
@@ -87,6 +96,7 @@ export function Details(props: { entry: Entry }) {
   const { message, parser } = parseEntry(entry)
   const { parsed, metadata, labels } = entryFields(entry, search.value)
   const at = BigInt(entry.ts)
+  const lookup = useAction()
   const permalink = () => {
     const range = { from: String(at - 1800n * SECOND), to: String(at + 1800n * SECOND) }
     return location.origin + viewToUrl({ ...view.value, range, at: entry.ts, tab: 'lines', sort: '' })
@@ -99,7 +109,7 @@ export function Details(props: { entry: Entry }) {
           Show context
         </button>
         {correlationIds(entry).map(({ name, value }) => (
-          <button key={name} onClick={() => followId(entry, name, value)} title={value}>
+          <button key={name} onClick={() => lookup.run(() => followId(entry, name, value))} title={value}>
             <Icon name="correlate" />
             Same {name}
           </button>
@@ -116,6 +126,7 @@ export function Details(props: { entry: Entry }) {
         <LineLinks line={entry.line} />
         {/* It comes last, so that no button moves when it appears. */}
         <RunOfLine entry={entry} />
+        {lookup.isRunning && <span role="status">Searching…</span>}
         <span class="muted">
           {dateTimeParts(at, utc.value).date} {dateTimeParts(at, utc.value).time}, {formatAgo(at)}
         </span>

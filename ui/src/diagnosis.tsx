@@ -2,6 +2,7 @@
 
 import { rfc3339ToNanos } from './api'
 import { formatCount } from './histogram'
+import { StackTrace } from './stacktrace'
 import { navigate, utc } from './state'
 import { type TimeSpan, formatDuration, formatTimeInput, needsDate } from './time'
 
@@ -234,12 +235,7 @@ export function Findings({ report, span }: { report: Report; span: TimeSpan }) {
           {describe(finding)}
         </h3>
         {finding === causes[0] && <Circumstances run={report} />}
-        {!finding.message.endsWith(finding.text) && (
-          // The end of a traceback has the exception and the failing call.
-          <div class="excerpt" tabIndex={0}>
-            <pre>{finding.text}</pre>
-          </div>
-        )}
+        {!finding.message.endsWith(finding.text) && <StackTrace text={finding.text} />}
         <p class="run-actions">
           <button class="link" onClick={() => showRunLines(report, report.context_query, finding.time)}>
             Show in the run’s lines

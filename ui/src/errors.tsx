@@ -4,10 +4,10 @@ import { useSignal } from '@preact/signals'
 import { formatMoment } from './diagnosis'
 import { formatCount } from './histogram'
 import { isUnnamed } from './line'
-import { LogText } from './logtext'
 import { NotifyButton } from './notify'
 import { Sparkline } from './patterns'
 import { OrderChoice, Pending, Warnings, showLines, useReport } from './report'
+import { StackTrace } from './stacktrace'
 import { following, search, view } from './state'
 import { plainText } from './terminal'
 import { extend } from './terms'
@@ -79,7 +79,9 @@ export function Errors() {
           </b>{' '}
           in {is_sampled && 'about '}
           {formatCount(errors)} error{errors === 1 ? '' : 's'}
-          {total > kinds.length && `. Only ${formatCount(kinds.length)} are listed: the new and the most frequent.`}
+          {errors > 0 && '. The lines of one stack trace are one error.'}
+          {total > kinds.length &&
+            ` Only ${formatCount(kinds.length)} kinds are listed: the new and the most frequent.`}
         </p>
         <OrderChoice names={Object.keys(ORDERS)} order={order} />
       </div>
@@ -153,11 +155,7 @@ function KindRow({ kind, span }: { kind: Kind; span: TimeSpan }) {
           <NotifyButton class="link" preset={{ name: plainText(signature), search: lines, condition: 'any' }} />
         </div>
       </div>
-      {isOpen.value && (
-        <pre tabIndex={0}>
-          <LogText text={kind.example} />
-        </pre>
-      )}
+      {isOpen.value && <StackTrace text={kind.example} />}
     </li>
   )
 }

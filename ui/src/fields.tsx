@@ -99,7 +99,7 @@ function FieldItem({
   initiallyOpen: boolean
   hasFieldColumn: boolean
 }) {
-  const { name, cardinality, parser, unit } = field
+  const { name, parser, unit } = field
   const by = groupKey(field)
   const isOpen = useSignal(initiallyOpen)
   const showsDistribution = useSignal(isMeasurement(field))
@@ -115,9 +115,7 @@ function FieldItem({
             {name}
             {hasFieldColumn && <Icon name="bolt" />}
           </span>
-          <small>
-            {isMeasurement(field) ? '#' : cardinality > 1 || !isOpen.value ? formatCount(cardinality) : ''}
-          </small>
+          {isMeasurement(field) && <small>#</small>}
         </button>
         <span class={`overlay${isGrouping || isColumn ? ' active' : ''}`}>
           <button

@@ -318,6 +318,8 @@ export function Histogram({ children }: { children: ComponentChildren }) {
             >
               <i class={`dot ${colorClass(group)}`} />
               {groupName(group)} <b>{formatCount(count)}</b>
+              {/* The Errors tab has another number, because it counts a stack trace once. */}
+              {!field && group === 'error' && (count === 1 ? ' line' : ' lines')}
             </button>
           ))}
         {field && (

@@ -179,7 +179,7 @@ export function condenseHeader(original: string): string {
     .replace(LEADING_TIME, '')
     .replace(/ \d+ --- /, ' ')
     .replace(/\b(?:[a-z]\w*\.){2,}(?=[A-Z])/, '…')
-    .replace(/\b([0-9a-f]{6})[0-9a-f]{10,}\b/g, '$1…')
+    .replace(/\b(?:(?:Trace|Span)ID: )?([0-9a-f]{6})[0-9a-f]{10,}\b/g, '$1…')
     .replace(/\[ *([^\]\s]{6})[^\]\s]{6,}([^\]\s]{6}\d)\]/, '[$1…$2]')
     .replace(/ {2,}/g, ' ')
   return header + line.slice(length)

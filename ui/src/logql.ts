@@ -234,14 +234,14 @@ export function toggleLevel(query: string, values: string[]): string {
   return existing ? removeFilter(query, existing) : appendStage(query, `| ${condition}`)
 }
 
-/** Returns a regular expression that matches the query's search terms, for highlighting. */
-export function highlightPattern(query: string): RegExp | undefined {
+/** Returns a regular expression that matches the query's search terms, for highlighting, except those that `skipped` matches. */
+export function highlightPattern(query: string, skipped?: RegExp): RegExp | undefined {
   if (query === matchAllSelector.value) return undefined
   const parts = parseQuery(query).filters.flatMap(({ kind, text }) => {
     if (kind !== 'text' || !/^\|[=~]/.test(text)) return []
     return [...text.replace(UNHIGHLIGHTED_OPERAND, '').matchAll(OPERAND)].flatMap(([, name = '', literal]) => {
       const value = unquote(literal)
-      if (!value || name === 'ip' || name === 'pattern') return []
+      if (!value || name === 'ip' || name === 'pattern' || skipped?.test(value)) return []
       const isRegex = text[1] === '~' || name === 'regex'
       if (name !== 'field') return [isRegex ? value.replace(/^\(\?i\)/, '') : escapeRegExp(value)]
       const [, expected] = value.match(/^[^<>=]*=([^]+)/) ?? []

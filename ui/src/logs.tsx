@@ -35,7 +35,7 @@ interface TabSpec {
   hidesFields?: boolean
 }
 
-/** The tabs, in display order. The View menu and the Status page lead to Cost. */
+/** The tabs, in display order. */
 const TABS: Record<LogTab, TabSpec> = {
   lines: { label: 'Lines', Content: RankedLines },
   errors: { label: 'Errors', Content: Errors },
@@ -133,18 +133,16 @@ export function LogsPage() {
                 <span>Fields</span>
               </button>
               <div class="tabs" role="tablist">
-                {Object.entries(TABS)
-                  .filter(([name]) => name !== 'cost' || name === tab)
-                  .map(([name, { label }]) => (
-                    <button
-                      key={name}
-                      role="tab"
-                      aria-selected={tab === name}
-                      onClick={() => navigate({ tab: name as LogTab })}
-                    >
-                      {label}
-                    </button>
-                  ))}
+                {Object.entries(TABS).map(([name, { label }]) => (
+                  <button
+                    key={name}
+                    role="tab"
+                    aria-selected={tab === name}
+                    onClick={() => navigate({ tab: name as LogTab })}
+                  >
+                    {label}
+                  </button>
+                ))}
               </div>
               <SavedMenu />
               <NotifyButton />

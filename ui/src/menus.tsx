@@ -181,7 +181,7 @@ export function ViewMenu() {
   const { columns } = view.value
   return (
     <Menu icon="more" label="View" title="View">
-      {(close) => (
+      {() => (
         <div class="options">
           <Checkbox label="Wrap long lines" state={wrap} />
           <Checkbox label="Oldest first" state={isOldestFirst} />
@@ -189,14 +189,6 @@ export function ViewMenu() {
           <Checkbox label="Use UTC" state={utc} />
           <Checkbox label="Relative timestamps" state={relative} />
           <Checkbox label="Query plan" state={showsPlan} />
-          <button
-            onClick={() => {
-              close()
-              navigate({ tab: 'cost' })
-            }}
-          >
-            Cost of these logs
-          </button>
           {columns.length > 0 && (
             <button onClick={() => navigate({ columns: [], sort: '' })}>
               Remove columns: {columns.join(', ')}

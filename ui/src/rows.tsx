@@ -43,6 +43,8 @@ const MAX_COLUMN_WIDTH = 36
 
 /** The width of a character in the widest monospace fonts. */
 const CHARACTER_EM = 0.62
+/** A search term that is a trace ID or a UUID, possibly with the name of its field. */
+const ID_TERM = /^([\w.-]+=)?([a-z]{2,8}-)?([\da-f]{16,}|[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12})$/i
 
 interface Column extends Shortening {
   name: string
@@ -56,6 +58,8 @@ interface RowOptions {
   columns: Column[]
   showDate: boolean
   highlight?: RegExp
+  /** The matches that a row keeps in view. An ID is not among them: it is the same in all rows, whose messages matter. */
+  revealed?: RegExp
   /** The characters of a line that are in view. */
   width: number
   utc: boolean
@@ -120,6 +124,7 @@ export function Rows({ feed, order = 'newest', target: at = '', isContext = fals
   const showDate = !relative.value && !isContext && needsDate(resolveRange(range), utc.value)
   const marked = view.value.marks === 'off' ? '' : query.value
   const highlight = useMemo(() => (marked ? highlightPattern(marked) : undefined), [marked])
+  const revealed = useMemo(() => (marked ? highlightPattern(marked, ID_TERM) : undefined), [marked])
   const width = useSignal(Infinity)
   useLayoutEffect(() => {
     const measure = () => {
@@ -144,6 +149,7 @@ export function Rows({ feed, order = 'newest', target: at = '', isContext = fals
       columns: layout,
       showDate,
       highlight,
+      revealed,
       width: width.value,
       utc: utc.value,
       raw: raw.value,
@@ -392,18 +398,18 @@ interface RowProps {
 }
 
 /** Returns the `parts` of a row as plain text that shows the match, or nothing if that is in view anyway. */
-function excerptOf(parts: string[], { highlight, width }: RowOptions): string | undefined {
-  if (!highlight) return undefined
+function excerptOf(parts: string[], { revealed, width }: RowOptions): string | undefined {
+  if (!revealed) return undefined
   const lines = parts
     .filter(Boolean)
     .join(' ')
     .split('\n')
     .map((line) => plainText(line))
   // A phone shows only the first rows of a record.
-  if (isMobile() && lines.findIndex((line) => line.search(highlight) >= 0) > 0)
-    return revealMatch(lines.join(' ↵ ').replace(/\s+/g, ' '), highlight, width)
+  if (isMobile() && lines.findIndex((line) => line.search(revealed) >= 0) > 0)
+    return revealMatch(lines.join(' ↵ ').replace(/\s+/g, ' '), revealed, width)
 
-  const shortened = lines.map((line) => revealMatch(line, highlight, width))
+  const shortened = lines.map((line) => revealMatch(line, revealed, width))
   return shortened.some((line, i) => line !== lines[i]) ? shortened.join('\n') : undefined
 }
 
@@ -433,7 +439,7 @@ class Row extends Component<RowProps> {
     const exception =
       !options.raw && (exception_stacktrace ?? [exception_type, exception_message].filter(Boolean).join(': '))
     const condensed = condenseHeader(parsed.message)
-    const hidesMatch = options.highlight && condensed.search(options.highlight) < 0
+    const hidesMatch = options.revealed && condensed.search(options.revealed) < 0
     const message = options.raw ? entry.line : hidesMatch ? parsed.message : condensed
     const excerpt = excerptOf([message, ...pairs.map(({ key, value }) => `${key}=${value}`)], options)
     return (

@@ -143,7 +143,7 @@ function PlatformState({ report: { platform } }: { report: Report }) {
       {schedule && (
         <ViewLink
           title="List the runs of this schedule"
-          change={{ ...pageView('runs'), sums: '', runStatus: '', runCategory: '', runSearch: schedule }}
+          change={{ ...pageView('runs'), runGroup: '', runStatus: '', runCategory: '', runSearch: schedule }}
         >
           Schedule {schedule}
         </ViewLink>
@@ -220,7 +220,13 @@ function Nodes({ report: { node, nodes, failed_nodes } }: { report: Report }) {
           <li key={name}>
             <ViewLink
               title="List the runs on this node"
-              change={{ ...pageView('runs'), sums: '', runStatus: '', runCategory: '', runSearch: `node=${name}` }}
+              change={{
+                ...pageView('runs'),
+                runGroup: '',
+                runStatus: '',
+                runCategory: '',
+                runSearch: `node=${name}`,
+              }}
             >
               {name}
             </ViewLink>

@@ -60,6 +60,9 @@ export function RunOfSearch({ text }: { text: string }) {
     [text],
   )
   if (!run || isLoading) return null
+  // A trace ID looks like that of an MLflow run, so the server also names a service that has merely logged it.
+  const isNamed = [run.id, ...(run.aliases ?? [])].some((name) => name.includes(text))
+  if (!isNamed && !run.platform && run.loss === null) return null
   return (
     <p class="alternative" role="status">
       This names the run <ViewLink change={runPage(run)}>{run.id}</ViewLink>: <Outcome run={run} text={run.cause} />

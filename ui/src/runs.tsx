@@ -9,6 +9,7 @@ import {
   ErrorCount,
   Progress,
   type Run,
+  compare,
   formatHours,
   formatMoment,
   rangeOfRuns,
@@ -20,11 +21,10 @@ import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { ViewLink } from './link'
 import { Pending, Warnings, useReport } from './report'
+import { type Group, LostHours, type Summary, groupAsSummary, groupByCause } from './rungroups'
 import { RECENT } from './runlink'
 import { MetricChoice, type Metrics, isLowerBetter, useMetrics } from './runmetrics'
-import { RunSums } from './runsums'
 import {
-  PROBLEMS,
   STATUSES,
   type SortValue,
   categoryName,
@@ -53,10 +53,9 @@ interface Column {
 
 const REFRESH_INTERVAL_MS = 30_000
 const PAGE_ROWS = 200
-const GROUPINGS = ['node', 'owner', 'category']
+/** The groupings for which the server has sums. */
+const SUMMED = ['node', 'owner', 'category']
 const ALL_TIME = { from: 'now-1000w', to: 'now' }
-
-const causeKey = ({ status, category, signature }: Run) => `${status} ${category} ${signature}`
 
 /** Returns the columns after the run and its outcome, without those that are empty for all `runs`. */
 function detailColumns(runs: Run[], span: TimeSpan, metrics: Metrics): Column[] {
@@ -123,7 +122,7 @@ function detailColumns(runs: Run[], span: TimeSpan, metrics: Metrics): Column[] 
       ),
     ),
     numeric(
-      'Errors',
+      'Error lines',
       (run) => run.errors,
       (run) => <ErrorCount run={run} query={run.context_query} errors={run.errors} />,
     ),
@@ -154,36 +153,22 @@ function useDiagnosed(listed: Run[], span: TimeSpan): Run[] {
 }
 
 export function Runs() {
-  const { sums, runKey, query } = view.value
-  const listGroup = (name: string) =>
-    navigate({ sums: '', runSearch: `${sums}=${name}`, runStatus: '', runCategory: '' })
+  const { runKey: by, query } = view.value
+  // A list that is diagnosed run by run would start over.
+  const refreshMs = ({ runs }: RunList) =>
+    isLive(view.value.range) && runs.every(({ status }) => status !== 'unknown') ? REFRESH_INTERVAL_MS : 0
+  const { report, error, span } = useReport('api/v1/runs', () => ({ by }), [by], refreshMs)
   return (
     <>
-      <div class="run-views" role="group" aria-label="View">
-        {['', ...GROUPINGS].map((name) => (
-          <button aria-pressed={sums === name} onClick={() => navigate({ sums: name })}>
-            {name ? `By ${name}` : 'List'}
-          </button>
-        ))}
-      </div>
       {query && (
         <p class="note">
           Only the lines of <code>{query}</code> are considered.{' '}
           <ViewLink change={{ query: '' }}>Consider all lines</ViewLink>
         </p>
       )}
-      {GROUPINGS.includes(sums) ? <RunSums groupBy={sums} by={runKey} onOpen={listGroup} /> : <ListedRuns />}
+      {report ? <LoadedRuns report={report} span={span} error={error} /> : <Pending error={error} />}
     </>
   )
-}
-
-function ListedRuns() {
-  const by = view.value.runKey
-  // A list that is diagnosed run by run would start over.
-  const refreshMs = ({ runs }: RunList) =>
-    isLive(view.value.range) && runs.every(({ status }) => status !== 'unknown') ? REFRESH_INTERVAL_MS : 0
-  const { report, error, span } = useReport('api/v1/runs', () => ({ by }), [by], refreshMs)
-  return report ? <LoadedRuns report={report} span={span} error={error} /> : <Pending error={error} />
 }
 
 function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; error?: string }) {
@@ -194,6 +179,7 @@ function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; 
     (run) => (!runStatus || run.status === runStatus) && (!runCategory || run.category === runCategory),
   )
   const charted = view.value.charted.flatMap((key) => runs.filter((run) => runKey(run) === key))
+  const Table = SUMMED.includes(runGroup) ? SummedRunTable : RunTable
   return (
     <div class="runs">
       <div class="run-filters">
@@ -207,12 +193,16 @@ function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; 
         <Filter label="Status" parameter="runStatus" runs={found} value={(run) => run.status} />
         <Filter label="Category" parameter="runCategory" runs={found} value={(run) => run.category ?? ''} />
         <label>
-          <input
-            type="checkbox"
-            checked={!!runGroup}
-            onChange={() => navigate({ runGroup: runGroup ? '' : 'cause' })}
-          />
-          Group by cause
+          Group by
+          <select
+            aria-label="Group by"
+            value={runGroup}
+            onChange={(event) => navigate({ runGroup: event.currentTarget.value })}
+          >
+            {['', 'cause', ...SUMMED].map((name) => (
+              <option value={name}>{name || 'nothing'}</option>
+            ))}
+          </select>
         </label>
         {runs.length > 0 && <MetricChoice runs={shown} />}
         <span role="status">
@@ -223,7 +213,7 @@ function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; 
       <div>
         <Warnings warnings={error ? [`not up to date: ${error}`] : report.warnings} />
       </div>
-      {shown.length > 0 && <RunTable runs={shown} span={span} />}
+      {shown.length > 0 && <Table key={runGroup} runs={shown} span={span} />}
       {!found.length && /^[^\s=]+$/.test(runSearch.trim()) && (
         <p class="empty">
           <ViewLink change={{ run: `=${runSearch.trim()}`, range: RECENT }}>
@@ -244,10 +234,23 @@ function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; 
       )}
       {charted.length > 0 && (
         <div class="run-curves">
+          {charted.length === 2 && <CompareButton runs={charted} />}
           <Curves runs={charted.map(({ id, query }) => ({ name: id, query }))} range={rangeOfRuns(charted)} />
         </div>
       )}
     </div>
+  )
+}
+
+/** Compares the lines of two runs. The one that ended better, or else the earlier one, is the baseline. */
+function CompareButton({ runs }: { runs: Run[] }) {
+  const [run, baseline] = runs.toSorted(
+    (a, b) => STATUSES.indexOf(a.status) - STATUSES.indexOf(b.status) || Date.parse(b.first) - Date.parse(a.first),
+  )
+  return (
+    <button class="link" onClick={() => compare(run, run.context_query, baseline.context_query, baseline)}>
+      Compare the lines of these two runs
+    </button>
   )
 }
 
@@ -284,10 +287,28 @@ function Filter({
   )
 }
 
-function RunTable({ runs, span }: { runs: Run[]; span: TimeSpan }) {
-  const { runSort, runGroup } = view.value
+function SummedRunTable({ runs, span }: { runs: Run[]; span: TimeSpan }) {
+  const { runGroup, runKey: by, range } = view.value
+  const { report, error } = useReport<Summary>(
+    'api/v1/runs/summary',
+    () => ({ group_by: runGroup, by }),
+    [runGroup, by],
+    () => (isLive(range) ? REFRESH_INTERVAL_MS : 0),
+  )
+  if (!report) return <Pending error={error} />
+  return (
+    <RunTable
+      runs={runs}
+      span={span}
+      summary={error ? { ...report, warnings: [`not up to date: ${error}`] } : report}
+    />
+  )
+}
+
+function RunTable({ runs, span, summary }: { runs: Run[]; span: TimeSpan; summary?: Summary }) {
+  const { runSort, runGroup, runSearch, runStatus, runCategory } = view.value
   const direction = runSort.startsWith('-') ? -1 : 1
-  const openCause = useSignal('')
+  const openKey = useSignal<string | undefined>(undefined)
   const maxRows = useSignal(PAGE_ROWS)
 
   const { metrics, note } = useMetrics(runs)
@@ -298,30 +319,36 @@ function RunTable({ runs, span }: { runs: Run[]; span: TimeSpan }) {
   const sorted = sortRuns(runs, sortedBy.value, direction)
 
   const row = (run: Run) => <RunRow key={runKey(run)} run={run} details={details} />
-  const group = ([key, members]: [string, Run[]]) => {
-    const isOpen = openCause.value === key
+  const group = ({ key, members, total = 0, title }: Group) => {
+    const isOpen = openKey.value === key
     const header = (
-      <tr key={key} class="cause">
+      <tr key={key} class="run-group">
         <td colSpan={columns.length}>
-          <button aria-expanded={isOpen} onClick={() => (openCause.value = isOpen ? '' : key)}>
+          <button aria-expanded={isOpen} onClick={() => (openKey.value = isOpen ? undefined : key)}>
             <Icon name={isOpen ? 'down' : 'right'} />
-            <b class="count">{formatCount(members.length)}</b>
-            <Outcome run={members[0]} text={members[0].signature} />
+            <span class="count">
+              {formatCount(members.length)}
+              {members.length < total && ` of ${formatCount(total)}`}{' '}
+              {Math.max(members.length, total) === 1 ? 'run' : 'runs'}
+            </span>
+            {title}
           </button>
         </td>
       </tr>
     )
     return isOpen ? [header, ...members.map(row)] : [header]
   }
-  const isHarmless = ([, [run]]: [string, Run[]]) => Number(!PROBLEMS.includes(run.status))
-  const rows = runGroup
-    ? groupRuns(sorted, causeKey)
-        .sort((a, b) => isHarmless(a) - isHarmless(b))
-        .flatMap(group)
+  const groups = summary ? groupAsSummary(sorted, summary) : runGroup === 'cause' && groupByCause(sorted)
+  // The list has only the latest runs, so without a filter, a group stays even if none of its runs is listed.
+  const isFiltered = runSearch || runStatus || runCategory
+  const rows = groups
+    ? groups.filter(({ members }) => members.length || !isFiltered).flatMap(group)
     : sorted.map(row)
 
   return (
     <div class="run-list">
+      <Warnings warnings={summary?.warnings ?? []} />
+      {summary && <LostHours {...summary.totals} />}
       {note && <p class="note">{note}</p>}
       <table aria-label="Runs">
         <thead>

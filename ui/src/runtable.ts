@@ -34,15 +34,12 @@ export function causeOrReason({ cause, status, platform }: Run): string {
   return [platform.reason, platform.message].filter(Boolean).join(': ')
 }
 
-/** Returns the groups of the server's summaries that `run` is in, as `node=gpu1`. */
-function groupNames(run: Run): string[] {
+/** Returns the groups of the server's summaries that `run` is in. The empty name stands for an unknown one. */
+export function groupNames(run: Run): Record<string, string[]> {
   const hasHung = run.status === 'stalled' || HANGS.includes(run.signature)
-  const category = hasHung ? 'hang' : (run.category ?? run.status)
-  return [
-    `owner=${run.owner}`,
-    `category=${category}`,
-    ...[...run.nodes, ...run.failed_nodes].map((node) => `node=${node}`),
-  ]
+  const ending = run.category ?? (run.status === 'unknown' ? '' : run.status)
+  const nodes = [...new Set([...run.nodes, ...run.failed_nodes])]
+  return { node: nodes.length ? nodes : [''], owner: [run.owner], category: [hasHung ? 'hang' : ending] }
 }
 
 /** Returns true if each word of `search` is in the run's name, aliases, outcome, owner, service or path, or is a group or setting as `name=value`. */
@@ -64,10 +61,9 @@ export function matchesSearch(run: Run, search: string): boolean {
   ]
     .join(' ')
     .toLowerCase()
+  const groups = Object.entries(groupNames(run)).flatMap(([key, names]) => names.map((name) => [key, name]))
   const hasSetting = (word: string) =>
-    [...Object.entries(run.settings).map((pair) => pair.join('=')), ...groupNames(run)].some(
-      (pair) => pair.toLowerCase() === word,
-    )
+    [...Object.entries(run.settings), ...groups].some((pair) => pair.join('=').toLowerCase() === word)
   return words.every((word) => text.includes(word) || (word.includes('=') && hasSetting(word)))
 }
 
@@ -84,13 +80,14 @@ export function sortRuns(runs: Run[], value: (run: Run) => SortValue, direction:
   })
 }
 
-/** Returns the runs by `key`, the largest group first. */
-export function groupRuns(runs: Run[], key: (run: Run) => string): [string, Run[]][] {
+/** Returns the runs by `key`, the largest group first. A run with several keys is in several groups. */
+export function groupRuns(runs: Run[], key: (run: Run) => string | string[]): [string, Run[]][] {
   const groups = new Map<string, Run[]>()
   for (const run of runs) {
-    const name = key(run)
-    if (!groups.has(name)) groups.set(name, [])
-    groups.get(name)!.push(run)
+    for (const name of [key(run)].flat()) {
+      if (!groups.has(name)) groups.set(name, [])
+      groups.get(name)!.push(run)
+    }
   }
   return [...groups].sort(([, a], [, b]) => b.length - a.length)
 }

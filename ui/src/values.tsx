@@ -144,7 +144,7 @@ export function Values({ field }: { field: FieldInfo }) {
         />
       )}
       <ul>{[...shown, ...unlisted.map((value) => ({ value, lines: 0 }))].map(row)}</ul>
-      {!shown.length && <p class="muted">No values</p>}
+      {!shown.length && <p class="muted">No values in the lines of this search</p>}
       {hasMore && (
         <button class="link" onClick={() => (limit.value += MORE_VALUES)}>
           More values

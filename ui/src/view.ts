@@ -80,14 +80,12 @@ const PARAMETERS = {
   runSearch: text('run_search'),
   runStatus: text('status'),
   runCategory: text('category'),
-  /** `cause` groups the listed runs. */
+  /** What the listed runs are grouped by: `cause`, `node`, `owner` or `category`. */
   runGroup: text('run_group'),
   /** The column that sorts the runs, after a `-` if it descends. */
   runSort: text('run_sort'),
   /** The numeric fields that are columns of the runs. */
   metrics: list('metric'),
-  /** What the Runs page adds up by, such as `node`. Empty lists the runs. */
-  sums: text('sums'),
   /** The runs whose curves are charted, each as `key=ID`. */
   charted: list('chart'),
   /** The field and the horizontal axis of the curves of runs. Empty selects the server's default. */

@@ -44,8 +44,7 @@ export default {
     for (const isFlushed of [false, true]) {
       if (isFlushed) expect((await fetch(`${server.url}/flush`, { method: 'POST' })).ok, 'the flush succeeds')
       const act = await startTask(page, server)
-      await act(() => page.getByRole('button', { name: /^View/ }).click())
-      await act(() => page.getByRole('button', { name: 'Cost of these logs' }).click())
+      await act(() => page.getByRole('tab', { name: 'Cost' }).click())
       await waitVisible(page.getByRole('heading', { name: 'media-store stores the most' }))
       await expectRanking(page, ['media-store', 'tracer', 'edge-proxy'])
       expect((await page.getByText('not flushed').count()) === Number(!isFlushed), 'only an estimate is marked')

@@ -68,6 +68,26 @@ export default {
     await checkAccessibility(page)
   },
 
+  async 'the sidebar counts only the lines of the search, and takes no prose for a field'({ page }) {
+    const server = await Server.start('sidebar')
+    const line = () => 'INFO the answer is <200,Response(status=1, msg=Success)>'
+    await server.push([
+      { stream: { app: 'orders' }, values: makeEntries(5, line) },
+      ...['a', 'b'].map((app) => ({ stream: { app }, values: makeEntries(1, () => 'up') })),
+    ])
+    await page.goto(`${server.url}/?query=answer`)
+    await waitVisible(field(page, 'app').getByRole('listitem'))
+    deepStrictEqual((await field(page, 'app').innerText()).split(/\s+/), ['app', 'orders', '5'])
+    const names = await page.locator('.field .name').allInnerTexts()
+    deepStrictEqual(names.map((name) => name.trim()).sort(), [
+      'app',
+      'detected_level',
+      'msg',
+      'service_name',
+      'status',
+    ])
+  },
+
   async 'a number has a distribution and percentiles'({ page }) {
     await page.goto((await startWithRequests()).url)
     for (const [name, expected] of [

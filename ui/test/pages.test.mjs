@@ -64,6 +64,17 @@ export default {
     strictEqual(await page.getByRole('combobox', { name: 'Status' }).inputValue(), 'failed')
   },
 
+  async 'no tab is cut off at any width'({ page, server }) {
+    await page.goto(server.url)
+    await waitVisible(page.getByRole('tab', { name: 'Cost' }))
+    for (const width of [1101, 1001, 801, 701, 360]) {
+      await page.setViewportSize({ width, height: 800 })
+      const hidden = await page.getByRole('tablist').evaluate((tabs) => tabs.scrollWidth - tabs.clientWidth)
+      strictEqual(hidden, 0, `at ${width} pixels`)
+    }
+    await checkAccessibility(page)
+  },
+
   async 'the demo has a hung run, a bad node, a new error and an alert'({ page }) {
     const { url } = await Server.start('demo', '', 'demo')
     const views = {
@@ -77,7 +88,7 @@ export default {
       ],
       compare: ['tab=compare', page.locator('.changed-patterns li', { hasText: /new.*\/min.*failed to decode/ })],
       chart: ['tab=chart&query=app:gateway&group=path.json', page.locator('.chart').getByText('path=/v1/rank')],
-      nodes: ['tab=runs&sums=node', page.locator('tr', { hasText: /node07\s+suspect/ })],
+      nodes: ['tab=runs&run_group=node&from=now-80m&to=now', page.locator('tr', { hasText: /node07\s+suspect/ })],
       runs: ['tab=runs', page.locator('tbody:has(.is-failed):has(.is-stalled)')],
     }
     for (const [name, [search, content]] of Object.entries(views)) {

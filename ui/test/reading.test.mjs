@@ -12,6 +12,7 @@ import {
 } from './harness.mjs'
 
 const SECOND = 1_000_000_000n
+const mentions = (response, text) => (response.url() + response.request().postData()).includes(text)
 const focusedRow = (page) =>
   page.evaluate(() => document.activeElement.closest('.row')?.querySelector('.text').innerText)
 
@@ -49,6 +50,30 @@ export default {
     await rows(page, 'answered').locator('.time').click()
     await page.getByRole('button', { name: 'Same request_id' }).click()
     await waitVisible(rows(page, 'accepted'))
+  },
+
+  async 'task: a trace shows its messages, oldest first, in its own time range'({ page }) {
+    const server = await Server.start('spring')
+    const id = '0af7651916cd43dd8448eb211c80319c'
+    const messages = ['the seat is held', 'the price is known', 'the order is placed']
+    const line = (i) =>
+      `17:04:32.086 INFO  org.example.orders.OrderService#17 TraceID: ${id} SpanID: b7ad6b7169203331 ${messages[i]}`
+    await server.push([{ stream: { app: 'orders' }, values: makeEntries(3, line, SECOND) }])
+    await page.goto(server.url)
+    await rows(page, messages[1]).locator('.time').click()
+    const diagnosis = page.waitForResponse((response) => /diagnosis/.test(response.url()) && mentions(response, id))
+    await page.getByRole('button', { name: /^Same/ }).click()
+    await waitVisible(page.locator('.row.target'))
+    deepStrictEqual(
+      await page.locator('.row .text').allInnerTexts(),
+      messages.map((message) => `INFO …OrderService#17 0af765… b7ad6b… ${message}`),
+    )
+    const { from, to } = Object.fromEntries(new URL(page.url()).searchParams)
+    deepStrictEqual([from, to], [String(START), String(START + 2n * SECOND + 1n)])
+
+    await (await diagnosis).finished()
+    await checkAccessibility(page)
+    strictEqual(await page.getByText('This names the run').count(), 0)
   },
 
   async 'a line of text has its fields and its IDs'({ page }) {

@@ -1,4 +1,5 @@
 // The Runs page: finding runs, and finding out why one failed.
+import { deepStrictEqual } from 'node:assert'
 import { readFileSync } from 'node:fs'
 import {
   START,
@@ -36,6 +37,7 @@ async function startWithJobs() {
 }
 
 const runRow = (page, id) => page.locator('.run-list > table > tbody > tr', { hasText: id }).first()
+const groupBy = (page, name) => page.getByRole('combobox', { name: 'Group by' }).selectOption(name)
 const runLink = (page, id) => page.getByRole('link', { name: id, exact: true })
 
 export default {
@@ -138,17 +140,61 @@ export default {
 
     const act = await startTask(page, server)
     await act(() => pageLink(page, 'Runs').click())
-    await act(() => page.getByRole('button', { name: 'By node' }).click())
+    await act(() => groupBy(page, 'node'))
     await waitVisible(page.getByText('4.00 of 48.00 GPU hours'))
     const first = await runRow(page, 'gpu').innerText()
-    expect(/^gpu7 suspect 4 failures of 4 owners/.test(first), `the bad node comes first: ${first}`)
+    expect(
+      /^4 runs\s+gpu7 suspect 4 distinct failures of 4 owners/.test(first),
+      `the bad node comes first: ${first}`,
+    )
     await checkAccessibility(page)
     await screenshot(page, 'runs-by-node')
     await act(() => page.getByRole('button', { name: 'gpu7' }).click())
-    await waitVisible(page.getByText('4 of 48 runs'))
+    const listed = () => page.locator('.run-name a').allInnerTexts()
+    await waitVisible(runLink(page, '7'))
+    deepStrictEqual((await listed()).sort(), ['19', '31', '43', '7'])
+
+    await page.setViewportSize({ width: 360, height: 800 })
+    const { height } = await runRow(page, 'gpu7').boundingBox()
+    expect(height < 150, `on a phone, a group takes a few lines, not ${height} pixels`)
+    await checkAccessibility(page)
+
+    await page.getByRole('searchbox', { name: 'Search runs' }).fill('owner=user0')
+    await waitVisible(page.getByRole('button', { name: /^1 of 4 runs gpu7/ }))
+    deepStrictEqual(await listed(), ['7'])
   },
 
-  async 'a diagnosis links to comparisons, and ticked runs are charted'({ page }) {
+  async 'jobs without GPUs are grouped without GPU hours'({ page }) {
+    const server = await Server.start('cpu')
+    const second = Number(START / SECOND)
+    const facts = { job: '1', state: 'FAILED', owner: 'ada', start_second: second - 600, end_second: second }
+    const stream = { job: 'slurm', job_id: '1', stream: 'scheduler' }
+    await server.push([{ stream, values: [[String(START), JSON.stringify(facts)]] }])
+    await page.goto(`${server.url}/?tab=runs&run_group=owner`)
+    await waitVisible(page.getByRole('button', { name: '1 run ada 1 failed' }))
+    expect(!(await page.getByText('GPU').count()), 'the page does not speak of GPUs')
+  },
+
+  async 'a long traceback shows the frames of the program'({ page }) {
+    const server = await Server.start('frames')
+    const frame = (file) => [`  File "${file}", line 3, in run`, '    run()']
+    const lines = [
+      'Traceback (most recent call last):',
+      ...frame('/app/train.py'),
+      ...Array.from({ length: 22 }, (_, i) => frame(`/env/site-packages/pandas/m${i}.py`)).flat(),
+      'KeyError: lr',
+    ]
+    await server.push([{ stream: { run_id: 'fit' }, values: makeEntries(lines.length, (i) => lines[i]) }])
+    await page.goto(`${server.url}/?tab=runs&run=run_id=fit`)
+    const excerpt = page.locator('.excerpt')
+    const text = await excerpt.innerText()
+    expect(/train\.py.*m0\.py.*20 frames of libraries.*m21\.py.*KeyError/s.test(text), `it is folded: ${text}`)
+    expect(await excerpt.evaluate((box) => box.scrollHeight === box.clientHeight), 'nothing is scrolled away')
+    await page.getByRole('button', { name: 'Show all frames' }).click()
+    await waitVisible(excerpt.getByText('m10.py'))
+  },
+
+  async 'a diagnosis links to comparisons, and ticked runs are charted and compared'({ page }) {
     const server = await startWithJobs()
     for (const [link, baseline] of [
       ['Compare rank 3 with the others', /bert-4.*rank!~/],
@@ -165,6 +211,9 @@ export default {
     for (const id of ['bert-1', 'bert-3']) await page.getByRole('checkbox', { name: `Chart ${id}` }).check()
     await waitVisible(page.locator('.run-curves').getByText('bert-3'))
     await screenshot(page, 'runs-curves')
+    await page.getByRole('button', { name: 'Compare the lines of these two runs' }).click()
+    const compared = ['query', 'baseline'].map((name) => new URL(page.url()).searchParams.get(name))
+    expect(/bert-3.*bert-1/.test(compared), `the successful run is the baseline: ${compared}`)
   },
 
   async 'the table of a sweep is searched, filtered, sorted and grouped'({ page }) {
@@ -197,8 +246,8 @@ export default {
     expect(!(await page.getByTitle('Sort by layers').count()), 'a setting that does not differ has no column')
     await page.getByRole('combobox', { name: 'Category' }).selectOption('out_of_memory')
     await waitForRuns('16,32')
-    await page.getByRole('checkbox', { name: 'Group by cause' }).check()
-    await page.getByRole('button', { name: /^2 failed out of memory/ }).click()
+    await groupBy(page, 'cause')
+    await page.getByRole('button', { name: /^2 runs failed out of memory/ }).click()
     await page.getByRole('searchbox', { name: 'Search runs' }).fill('batch_size=32')
     await waitForRuns('32')
     await checkAccessibility(page)
@@ -245,7 +294,7 @@ export default {
     const [headers, cells] = await Promise.all(
       ['th', 'td'].map((tag) => page.locator(`main ${tag}`).allInnerTexts()),
     )
-    expect(/[1-9]/.test(cells[headers.indexOf('Errors')]), `the traceback counts as an error: ${cells}`)
+    expect(/[1-9]/.test(cells[headers.indexOf('Error lines')]), `the traceback counts as an error: ${cells}`)
     await runLink(page, 'tuning-7').click()
     await page.getByRole('button', { name: 'rank 1', exact: true }).click()
     await page.waitForFunction(() => document.querySelectorAll('.row').length === 3)

@@ -183,7 +183,7 @@ fn group_row(group: &Group) -> String {
 fn sums(totals: &Totals) -> String {
     let Totals { runs, failed, hung, unmetered, gpu_hours, lost_gpu_hours, hung_gpu_hours } = totals;
     let mut text = format!("{runs} runs, {failed} failed, {hung} hung");
-    if unmetered < runs {
+    if *gpu_hours > 0.0 {
         let _ = write!(
             text,
             ", {lost_gpu_hours:.1} of {gpu_hours:.1} GPU hours lost, {hung_gpu_hours:.1} in hangs"

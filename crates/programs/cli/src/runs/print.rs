@@ -118,7 +118,7 @@ pub(super) fn summary_totals(totals: &Totals) -> String {
     let runs = format_quantity(totals.runs, "run", "runs");
     let mut parts =
         vec![format!("{runs}: {} failed, {} hung", format_count(totals.failed), format_count(totals.hung))];
-    if totals.unmetered < totals.runs {
+    if totals.gpu_hours > 0.0 {
         let lost = format_hours(totals.lost_gpu_hours);
         let all = format_hours(totals.gpu_hours);
         parts.push(format!(
