@@ -14,8 +14,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub const REDACTED: &str = "<secret>";
 
 /// The path segments of well-known APIs. Any other segment may be a token, as in the URL of a webhook.
-const PUBLIC_SEGMENTS: &str = "alertmanager alerts api insert logs loki metrics oauth oauth2 otlp prom \
-                               prometheus push receive token traces v1 v2 write";
+const PUBLIC_SEGMENTS: &str = "alertmanager alerts api flush insert logs loki metrics oauth oauth2 otlp prom \
+                               prometheus push ready receive token traces v1 v2 write";
 
 /// A password, token, key or header value. It prints as `<secret>`, or as nothing if it is empty.
 ///
