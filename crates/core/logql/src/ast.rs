@@ -336,7 +336,7 @@ pub enum MetricExpr {
 
 impl MetricExpr {
     /// Returns the direct subexpressions, from left to right.
-    pub(crate) fn operands(&self) -> Vec<&Self> {
+    pub fn operands(&self) -> Vec<&Self> {
         match self {
             MetricExpr::Vector(vector) => vec![&vector.inner],
             MetricExpr::LabelReplace(replace) => vec![&replace.inner],

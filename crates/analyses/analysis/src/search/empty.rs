@@ -6,9 +6,9 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
-use skald_logql::{Expr, LogExpr};
+use skald_logql::{Expr, LogExpr, MetricExpr};
 use skald_model::empty_result::{Reason, ReasonKind};
-use skald_model::time::DAY;
+use skald_model::time::{DAY, TimestampExt as _};
 use skald_model::{Direction, Kind, MatchOp, Matcher, Result, TimeRange, Timestamp};
 use skald_rpc::frontend::{QueryData, RangeQuery};
 
@@ -19,6 +19,8 @@ use crate::patterns::SERVICE;
 /// The number of terms or stages that are probed one by one.
 const MAX_PARTS: usize = 8;
 const MAX_CORRECTED_BYTES: usize = 64;
+/// The number of labels or values that a reason names.
+const MAX_LISTED: usize = 12;
 /// How far before and after the range matches are looked for if the tenant's limits refuse all time. It is within Loki's default
 /// `max_query_length`.
 const LOOKAROUND: i64 = 30 * DAY;
@@ -71,32 +73,66 @@ impl Reasons {
     }
 }
 
-/// Adds to `reasons` why `text` finds nothing in the translator's range. It adds none if the text finds lines, or is a metric
-/// query. This can take as long as a search of all time, so the caller should set a deadline.
+/// Adds to `reasons` why `text` finds nothing in the translator's range. It adds none if the text finds lines. For a metric
+/// query, it explains the first of its log queries that finds none.
+///
+/// This can take as long as a search of all time, so the caller should set a deadline.
 ///
 /// # Errors
 /// Fails if the text is invalid, or a probe fails.
 pub async fn explain(translator: &Translator, text: &str, reasons: &mut Reasons) -> Result<()> {
     let translation = translator.translate(text).await?;
-    if translation.selector.is_none() || translator.has_lines(&translation.query).await? {
-        return Ok(());
+    if translation.selector.is_some() {
+        return translator.explain_search(text, &translation, reasons).await;
     }
 
-    if !translator.has_lines(&translator.selector).await? {
-        reasons.inside.push(translator.explain_empty_range().await?);
-        if !text.trim().is_empty() {
-            translator.look_around(&translation.query, &mut reasons.outside).await?;
+    let parsed = translator.analyzer.compute(move |_| Ok(skald_logql::parse(&translation.query)?)).await?;
+    let Expr::Metric(metric) = parsed else { return Ok(()) };
+    for Selection { query, range } in inputs(&metric, translator.range).into_iter().take(MAX_PARTS) {
+        let translator = Translator { range, ..translator.clone() };
+        if !translator.has_lines(&query).await? {
+            return translator.explain_search(&query, &translator.translate(&query).await?, reasons).await;
         }
-        return Ok(());
     }
+    Ok(())
+}
 
-    let outside = translator.look_around(&translation.query, &mut reasons.outside);
-    let inside = translator.look_inside(text.trim(), &translation, &mut reasons.inside);
-    let (outside, inside) = futures::future::join(outside, inside).await;
-    outside.and(inside)
+/// Returns the lines that `metric` reads when it is evaluated from the start of `times` to their end.
+fn inputs(metric: &MetricExpr, times: TimeRange) -> Vec<Selection> {
+    let MetricExpr::Range(aggregation) = metric else {
+        return metric.operands().into_iter().flat_map(|operand| inputs(operand, times)).collect();
+    };
+    let start = times.start.minus(aggregation.interval).saturating_sub(aggregation.offset_nanos);
+    let end = times.end.saturating_sub(aggregation.offset_nanos);
+    let query = skald_logql::canonical(&Expr::Log(aggregation.log.clone()));
+    vec![Selection { query, range: TimeRange::new(start.max(0), end.max(0)) }]
 }
 
 impl Translator {
+    async fn explain_search(
+        &self,
+        text: &str,
+        translation: &Translation,
+        reasons: &mut Reasons,
+    ) -> Result<()> {
+        if self.has_lines(&translation.query).await? {
+            return Ok(());
+        }
+
+        if !self.has_lines(&self.selector).await? {
+            reasons.inside.push(self.explain_empty_range().await?);
+            if !text.trim().is_empty() {
+                self.look_around(&translation.query, &mut reasons.outside).await?;
+            }
+            return Ok(());
+        }
+
+        let outside = self.look_around(&translation.query, &mut reasons.outside);
+        let inside = self.look_inside(text.trim(), translation, &mut reasons.inside);
+        let (outside, inside) = futures::future::join(outside, inside).await;
+        outside.and(inside)
+    }
+
     async fn explain_empty_range(&self) -> Result<Reason> {
         let older = self.nearest(&self.selector, Direction::Backward).await?;
         let newer = self.nearest(&self.selector, Direction::Forward).await?;
@@ -152,7 +188,7 @@ impl Translator {
             .chain(respell(text))
             .collect();
         for (index, term) in terms.iter().enumerate().take(MAX_PARTS) {
-            if terms.len() > 1 && self.finds(&term.text).await {
+            if terms.len() > 1 && self.try_finds(&term.text).await? {
                 // Some line may mention a service by chance.
                 respelled.extend(
                     respell(&term.text)
@@ -162,7 +198,7 @@ impl Translator {
                 continue;
             }
             let search = self.if_it_finds(replace_term(terms, index, "")).await;
-            reasons.push(Reason { search, ..self.explain_term(term).await });
+            reasons.push(Reason { search, ..self.explain_term(term).await? });
             let spellings = respell(&term.text)
                 .chain(super::with_substrings(&term.text))
                 .chain(self.correct_value(term).await);
@@ -187,17 +223,38 @@ impl Translator {
         }
     }
 
-    async fn explain_term(&self, term: &Reading) -> Reason {
+    async fn explain_term(&self, term: &Reading) -> Result<Reason> {
+        let no_line = format!("No line in this time range matches “{}”", term.text);
         let message = match &term.name {
-            Some(name) if !self.finds(&format!("{name}=*")).await && !name.contains("level") => {
-                format!(
-                    "No line in this time range matches “{}”, or has a field or label named {name}.",
-                    term.text
-                )
+            Some(name) if !self.try_finds(&format!("{name}=*")).await? && !name.contains("level") => {
+                format!("{no_line}, or has a field or label named {name}.{}", self.list_labels().await?)
             }
-            _ => format!("No line in this time range matches “{}”.", term.text),
+            Some(name) => format!("{no_line}.{}", self.list_values(name).await?),
+            None => format!("{no_line}."),
         };
-        Reason::new(ReasonKind::Term, message)
+        Ok(Reason::new(ReasonKind::Term, message))
+    }
+
+    /// Returns a sentence that says what exists instead of the first of `matchers` that no stream satisfies.
+    async fn list_alternatives(&self, matchers: &[Matcher]) -> Result<String> {
+        for matcher in matchers.iter().take(MAX_PARTS) {
+            if !self.finds(&format!("{{{matcher}}}")).await {
+                let values = self.list_values(&matcher.name).await?;
+                return if values.is_empty() { self.list_labels().await } else { Ok(values) };
+            }
+        }
+        Ok(String::new())
+    }
+
+    async fn list_labels(&self) -> Result<String> {
+        let request = self.analyzer.metadata_request(self.range, Vec::new());
+        Ok(listing("The stream labels are", &self.analyzer.frontend.label_names(request).await?))
+    }
+
+    async fn list_values(&self, name: &str) -> Result<String> {
+        let request = self.analyzer.metadata_request(self.range, Vec::new());
+        let values = self.analyzer.frontend.label_values(request, name).await?;
+        Ok(listing(&format!("The values of the label {name} are"), &values))
     }
 
     /// Finds the last term without which the others have a match.
@@ -223,7 +280,10 @@ impl Translator {
             if !self.has_lines(&prefix).await? {
                 let message = match log.stages[..count].last() {
                     Some(stage) => format!("No line passes the stage {stage}."),
-                    None => format!("No stream in this time range matches {prefix}."),
+                    None => {
+                        let alternatives = self.list_alternatives(&log.selector.matchers).await?;
+                        format!("No stream in this time range matches {prefix}.{alternatives}")
+                    }
                 };
                 return Ok(Some(Reason { search: previous, ..Reason::new(ReasonKind::Term, message) }));
             }
@@ -236,10 +296,15 @@ impl Translator {
         self.finds(&search).await.then_some(search)
     }
 
-    /// Returns `true` if a variant of the search is valid and has a match in the range.
+    /// Returns `true` if a variant of the search is known to have a match in the range.
     async fn finds(&self, search: &str) -> bool {
-        let Ok(translation) = self.translate(search).await else { return false };
-        self.has_lines(&translation.query).await.unwrap_or(false)
+        self.try_finds(search).await.unwrap_or(false)
+    }
+
+    /// Like [`Self::finds`], for a reason that would be false if the probe had only failed.
+    async fn try_finds(&self, search: &str) -> Result<bool> {
+        let Ok(translation) = self.translate(search).await else { return Ok(false) };
+        self.has_lines(&translation.query).await
     }
 
     async fn has_lines(&self, query: &str) -> Result<bool> {
@@ -311,6 +376,16 @@ impl Translator {
         let values = self.analyzer.frontend.label_values(request, name).await.ok()?;
         let typed = typed.to_lowercase();
         self.analyzer.compute(move |_| Ok(closest_value(&typed, values))).await.ok()?
+    }
+}
+
+/// Returns a space and a sentence that names the first of `items`, or nothing if there are none.
+fn listing(introduction: &str, items: &[String]) -> String {
+    let listed = Vec::from_iter(items.iter().take(MAX_LISTED).map(String::as_str)).join(", ");
+    match items.len() {
+        0 => String::new(),
+        1..=MAX_LISTED => format!(" {introduction} {listed}."),
+        count => format!(" {introduction} {listed} and {} more.", count - MAX_LISTED),
     }
 }
 
