@@ -101,11 +101,20 @@ paths:
     post: {operationId: pushLines, summary: "Push plain lines, timestamped on arrival", tags: [Ingestion], x-access: write,
       requestBody: {$ref: "#/components/requestBodies/Documents"},
       responses: {"204": {$ref: "#/components/responses/Done"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/status:
+    parameters: [{$ref: "#/components/parameters/Tenant"}]
+    get: {operationId: getHealth, summary: List the faults that affect the tenant, tags: [Cluster],
+      x-access: read, responses: {"200": {$ref: "#/components/responses/Health"}, default: {$ref: "#/components/responses/Error"}}}
+    post: {operationId: getHealthPost, summary: "List the faults that affect the tenant (form)", tags: [Cluster],
+      x-access: read, responses: {"200": {$ref: "#/components/responses/Health"}, default: {$ref: "#/components/responses/Error"}}}
+  /api/v1/status/all:
+    get: {operationId: getClusterHealth, summary: List all faults of the cluster, tags: [Cluster],
+      x-access: operate, responses: {"200": {$ref: "#/components/responses/Health"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/rejections:
     parameters: [{$ref: "#/components/parameters/Tenant"}]
-    get: {operationId: listRejections, summary: List why this distributor rejected pushes in the last hour, tags: [Ingestion],
+    get: {operationId: listRejections, summary: List why the distributors rejected pushes in the last hour, tags: [Ingestion],
       x-access: read, responses: {"200": {$ref: "#/components/responses/Rejections"}, default: {$ref: "#/components/responses/Error"}}}
-    post: {operationId: listRejectionsPost, summary: "List why this distributor rejected pushes in the last hour (form)", tags: [Ingestion],
+    post: {operationId: listRejectionsPost, summary: "List why the distributors rejected pushes in the last hour (form)", tags: [Ingestion],
       x-access: read, responses: {"200": {$ref: "#/components/responses/Rejections"}, default: {$ref: "#/components/responses/Error"}}}
   /elasticsearch/_bulk:
     parameters: &bulkParameters [{$ref: "#/components/parameters/Tenant"}, {$ref: "#/components/parameters/StaticLabels"},
@@ -1268,12 +1277,29 @@ components:
           schema:
             type: object
             properties:
+              unknown_distributors: {type: integer, description: The number of distributors that did not answer.}
               rejections:
                 type: array
                 items:
                   type: object
                   properties: {tenant: {type: string}, reason: {type: string}, pushes: {type: integer}, example: {type: string},
+                    lines: {type: [integer, "null"]}, setting: {type: [string, "null"]}, sender: {type: string},
                     first: {type: string, format: date-time}, last: {type: string, format: date-time}}
+    Health:
+      description: One sentence, and the findings with the root cause first. There are none if Skald is healthy.
+      content:
+        application/json:
+          schema:
+            type: object
+            properties:
+              summary: {type: string}
+              findings:
+                type: array
+                items:
+                  type: object
+                  properties: {fault: {type: string}, what: {type: string}, members: {$ref: "#/components/schemas/Strings"},
+                    tenant: {type: [string, "null"]}, since: {type: [string, "null"], format: date-time}, effect: {type: string},
+                    action: {type: string}}
     LegacyStreams:
       description: The matching entries.
       content:
@@ -1352,8 +1378,8 @@ components:
       description: HTML, or JSON if `Accept` names it.
       content: {application/json: {schema: {$ref: "#/components/schemas/Members"}}, text/html: {}}
     CompactorStatus:
-      description: HTML, or JSON if `Accept` names it.
-      content: {application/json: {schema: {$ref: "#/components/schemas/CompactorStatus"}}, text/html: {}}
+      description: The tables of one compactor.
+      content: {application/json: {schema: {$ref: "#/components/schemas/CompactorStatus"}}}
 
   schemas:
     Run:

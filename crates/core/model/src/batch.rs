@@ -2,14 +2,14 @@
 //!
 //! A request is decoded into a [`Push`] without copying lines: entries hold offsets into the decoded body.
 //! The distributor parses the labels and hashes the streams to produce a [`Batch`], which ingesters hold by
-//! reference until it is flushed. Both types share one encoding, which is compressed as a whole
+//! reference until it is flushed. A batch has one encoding, which is compressed as a whole
 //! for the wire and for the WAL:
 //!
 //! ```text
 //! header:  u8 version (2), u8 body codec (0 plain, 1 raw Snappy block),
 //!          varint body length, varint decoded body length,
 //!          varint n, n × stream, the metadata bytes of all entries
-//! stream:  u8 label kind (0 text, 1 packed), varint length, labels, u64 ID (little-endian; 0 in a push),
+//! stream:  u8 label kind (1, packed), varint length, labels, u64 ID (little-endian),
 //!          varint n, n × entry
 //! entry:   zigzag varint (timestamp − previous timestamp), zigzag varint (line offset − end of previous line),
 //!          varint line length, varint metadata
@@ -133,7 +133,7 @@ pub struct Batch {
     pub entries: Entries,
 }
 
-/// An encoded [`Push`] or [`Batch`], in pieces, so that it can be compressed without a copy.
+/// An encoded [`Batch`], in pieces, so that it can be compressed without a copy.
 #[derive(Clone, Debug)]
 pub struct Encoded<'a> {
     /// Describes the streams and entries, and holds their metadata.
@@ -155,7 +155,7 @@ pub struct BatchSize {
     pub streams: usize,
 }
 
-/// An error from decoding a [`Push`] or [`Batch`].
+/// An error from decoding a [`Batch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ends early, or an offset or length is out of bounds.
@@ -182,52 +182,18 @@ pub const VERSION: u8 = 2;
 const PLAIN: u8 = 0;
 const SNAPPY: u8 = 1;
 
-// Label kinds.
-const TEXT_LABELS: u8 = 0;
+/// The only kind of labels.
 const PACKED_LABELS: u8 = 1;
 
 /// The bit of an entry's `metadata` varint that marks a slot of [`RecentMetadata`].
 const SHARED_METADATA: u64 = 1;
-
-impl Push {
-    /// Encodes the push.
-    pub fn encode(&self) -> Encoded<'_> {
-        let mut encoder = Encoder::new(&self.entries);
-        for stream in &self.streams {
-            match &stream.labels {
-                PushLabels::Text(text) => encoder.put_stream(TEXT_LABELS, text, StreamId(0)),
-                PushLabels::Set(labels) => encoder.put_stream(PACKED_LABELS, labels.packed(), StreamId(0)),
-            }
-            encoder.put_entries(&stream.entries);
-        }
-        encoder.finish()
-    }
-
-    /// Decodes the concatenated header and body from [`Push::encode`].
-    ///
-    /// # Errors
-    /// Fails if `bytes` is truncated or corrupt, or has an unsupported version or codec.
-    pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let mut streams = Vec::new();
-        let entries = decode(bytes, &|_, _| None, |stream| {
-            let labels = match stream.label_kind {
-                TEXT_LABELS => PushLabels::Text(stream.labels),
-                _ => PushLabels::Set(stream.unpack_labels()?),
-            };
-            streams.push(PushStream { labels, entries: stream.entries });
-            Ok(())
-        })?;
-        Ok(Self { streams, entries, ..Self::default() })
-    }
-}
 
 impl Batch {
     /// Encodes the streams whose indexes pass `keep`.
     pub fn encode(&self, keep: impl Fn(usize) -> bool) -> Encoded<'_> {
         let mut encoder = Encoder::new(&self.entries);
         for (_, stream) in self.streams.iter().enumerate().filter(|(index, _)| keep(*index)) {
-            encoder.put_stream(PACKED_LABELS, stream.labels.packed(), stream.id);
-            encoder.put_entries(&stream.entries);
+            encoder.put_stream(stream);
         }
         encoder.finish()
     }
@@ -237,13 +203,36 @@ impl Batch {
     /// # Errors
     /// Fails if `bytes` is truncated or corrupt, or has an unsupported version or codec.
     pub fn decode(bytes: &Bytes, decompress: Decompress<'_>) -> Result<Self, DecodeError> {
+        let mut reader = Reader { bytes, pos: 0 };
+        let version = reader.u8()?;
+        if version != VERSION {
+            return Err(DecodeError::Unknown(version));
+        }
+        let codec = reader.u8()?;
+        let encoded_body_len = reader.length_field()?;
+        let body_len = reader.length_field()?;
+        let stream_count = reader.varint()?;
+
+        let mut decoder = StreamDecoder { body_len, ..StreamDecoder::default() };
         let mut streams = Vec::new();
-        let entries = decode(bytes, decompress, |stream| {
-            let labels = stream.unpack_labels()?;
-            streams.push(BatchStream { id: stream.id, labels, entries: stream.entries });
-            Ok(())
-        })?;
-        Ok(Self { streams, entries })
+        for _ in 0..stream_count {
+            streams.push(decoder.read_stream(&mut reader)?);
+        }
+
+        let metadata = reader.slice(decoder.metadata_len)?;
+        validate_metadata(&metadata, &decoder.refs)?;
+
+        let body = reader.slice(encoded_body_len)?;
+        let body = match codec {
+            PLAIN => body,
+            SNAPPY => decompress(&body, body_len).ok_or(DecodeError::Body)?.into(),
+            other => return Err(DecodeError::Unknown(other)),
+        };
+        if body.len() != body_len {
+            return Err(DecodeError::Body);
+        }
+        decoder.refs.shrink_to_fit();
+        Ok(Self { streams, entries: Entries { body, metadata, refs: decoder.refs } })
     }
 
     /// Returns the entries of `stream`.
@@ -327,13 +316,14 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Starts a stream. [`Self::put_entries`] must follow.
-    fn put_stream(&mut self, label_kind: u8, labels: &[u8], id: StreamId) {
+    fn put_stream(&mut self, stream: &BatchStream) {
+        let labels = stream.labels.packed();
         self.stream_count += 1;
-        self.header.push(label_kind);
+        self.header.push(PACKED_LABELS);
         put_varint(&mut self.header, labels.len() as u64);
         self.header.extend_from_slice(labels);
-        self.header.extend_from_slice(&id.0.to_le_bytes());
+        self.header.extend_from_slice(&stream.id.0.to_le_bytes());
+        self.put_entries(&stream.entries);
     }
 
     fn put_entries(&mut self, range: &Range<u32>) {
@@ -384,56 +374,6 @@ impl<'a> Encoder<'a> {
     }
 }
 
-/// A stream whose labels have not been validated.
-struct DecodedStream {
-    label_kind: u8,
-    labels: Bytes,
-    id: StreamId,
-    entries: Range<u32>,
-}
-
-impl DecodedStream {
-    fn unpack_labels(&self) -> Result<Labels, DecodeError> {
-        Labels::from_packed(&self.labels).ok_or(DecodeError::Labels)
-    }
-}
-
-fn decode(
-    bytes: &Bytes,
-    decompress: Decompress<'_>,
-    mut on_stream: impl FnMut(DecodedStream) -> Result<(), DecodeError>,
-) -> Result<Entries, DecodeError> {
-    let mut reader = Reader { bytes, pos: 0 };
-    let version = reader.u8()?;
-    if version != VERSION {
-        return Err(DecodeError::Unknown(version));
-    }
-    let codec = reader.u8()?;
-    let encoded_body_len = reader.length_field()?;
-    let body_len = reader.length_field()?;
-    let stream_count = reader.varint()?;
-
-    let mut decoder = StreamDecoder { body_len, ..StreamDecoder::default() };
-    for _ in 0..stream_count {
-        on_stream(decoder.read_stream(&mut reader)?)?;
-    }
-
-    let metadata = reader.slice(decoder.metadata_len)?;
-    validate_metadata(&metadata, &decoder.refs)?;
-
-    let body = reader.slice(encoded_body_len)?;
-    let body = match codec {
-        PLAIN => body,
-        SNAPPY => decompress(&body, body_len).ok_or(DecodeError::Body)?.into(),
-        other => return Err(DecodeError::Unknown(other)),
-    };
-    if body.len() != body_len {
-        return Err(DecodeError::Body);
-    }
-    decoder.refs.shrink_to_fit();
-    Ok(Entries { body, metadata, refs: decoder.refs })
-}
-
 fn validate_metadata(metadata: &[u8], refs: &[EntryRef]) -> Result<(), DecodeError> {
     let mut validated_end = 0;
     for span in refs.iter().map(EntryRef::metadata_span) {
@@ -461,15 +401,15 @@ struct StreamDecoder {
 }
 
 impl StreamDecoder {
-    fn read_stream(&mut self, reader: &mut Reader<'_>) -> Result<DecodedStream, DecodeError> {
-        let label_kind = reader.u8()?;
+    fn read_stream(&mut self, reader: &mut Reader<'_>) -> Result<BatchStream, DecodeError> {
+        let _label_kind = reader.u8()?;
         let labels_len = reader.length_field()?;
-        let labels = reader.slice(labels_len)?;
+        let labels = Labels::from_packed(&reader.slice(labels_len)?).ok_or(DecodeError::Labels)?;
         let id = StreamId(reader.u64_le()?);
 
         let first_entry = self.refs.len() as u32;
         self.read_entries(reader)?;
-        Ok(DecodedStream { label_kind, labels, id, entries: first_entry..self.refs.len() as u32 })
+        Ok(BatchStream { id, labels, entries: first_entry..self.refs.len() as u32 })
     }
 
     fn read_entries(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {

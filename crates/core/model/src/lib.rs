@@ -31,6 +31,7 @@ pub mod error;
 pub mod events;
 pub mod explain;
 pub mod hazard;
+pub mod health;
 pub mod interner;
 pub mod label_policy;
 pub mod label_text;

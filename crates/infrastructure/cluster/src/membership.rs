@@ -215,6 +215,12 @@ impl Membership {
         self.watcher.lock().known_members()
     }
 
+    /// Returns the members that gossip has forgotten in the last six hours, as they were last known. A member that stays
+    /// frozen would otherwise stop being a fault after `memberlist.left_ingesters_timeout`.
+    pub fn forgotten_members(&self) -> Vec<KnownMember> {
+        self.watcher.lock().forgotten_members()
+    }
+
     /// Publishes the lifecycle state of this process. [`State::Active`] is an [announcement](MemberInfo::announcement)
     /// until [`Self::wait_until_known`] returns.
     pub async fn set_state(&self, state: State) {

@@ -11,8 +11,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use skald_model::time::TimestampExt as _;
 use skald_model::{StreamId, TenantId, TimeRange, lost_wal, rfc3339};
+use skald_rpc::grpc::DistributorClient;
 use skald_rpc::ingester::WriteQuorum;
-use skald_rpc::{Distributor, Ingester, Querier, QueryFrontend};
+use skald_rpc::{Ingester, Querier, QueryFrontend};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -57,7 +58,7 @@ pub struct View {
     lost_periods: Vec<TimeRange>,
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
-    peer_distributors: Vec<Arc<dyn Distributor>>,
+    peer_distributors: Vec<DistributorClient>,
     pub(crate) recipients: Vec<Recipient>,
     /// Of `ingesters` and `absent`.
     quorums: Quorums,
@@ -213,12 +214,12 @@ impl View {
 
     /// Sets the [peer distributors](Self::peer_distributors).
     #[must_use]
-    pub fn with_peer_distributors(self, peer_distributors: Vec<Arc<dyn Distributor>>) -> Self {
+    pub fn with_peer_distributors(self, peer_distributors: Vec<DistributorClient>) -> Self {
         Self { peer_distributors, ..self }
     }
 
     /// Returns the active distributors of other processes, which share each tenant's ingestion rate limit.
-    pub fn peer_distributors(&self) -> &[Arc<dyn Distributor>] {
+    pub fn peer_distributors(&self) -> &[DistributorClient] {
         &self.peer_distributors
     }
 

@@ -9,7 +9,7 @@ use skald_rpc::grpc::{
     ClientConfig, Connection, DistributorClient, ForwardClient, IngesterClient, QuerierClient,
     QueryFrontendClient, Services,
 };
-use skald_rpc::{Distributor, Ingester, Querier, QueryFrontend};
+use skald_rpc::{Ingester, Querier, QueryFrontend};
 use skald_runtime::grpc::MessageLimits;
 use skald_runtime::tls::ClientTls;
 
@@ -106,13 +106,9 @@ impl ViewPlan {
         }
     }
 
-    /// Returns how the zones of two members relate, as the value of a metric's label.
-    fn locality(&self, member: &str, other: &str) -> &'static str {
-        match (self.zones.get(member), self.zones.get(other)) {
-            (Some(zone), Some(other_zone)) if zone == other_zone => "same_zone",
-            (Some(_), Some(_)) => "cross_zone",
-            _ => "unknown",
-        }
+    /// Returns whether two members are in the same zone, or `None` if one has no zone.
+    fn share_zone(&self, member: &str, other: &str) -> Option<bool> {
+        Some(self.zones.get(member)? == self.zones.get(other)?)
     }
 
     fn has_ingester(&self, name: &str) -> bool {
@@ -145,7 +141,11 @@ pub struct Connector {
 }
 
 impl Connector {
-    pub(crate) fn connect(&self, address: &str) -> skald_model::Result<Connection> {
+    /// Returns a new connection to the member at `address`, which connects on its first call.
+    ///
+    /// # Errors
+    /// Fails if `address` is invalid.
+    pub fn connect(&self, address: &str) -> skald_model::Result<Connection> {
         let cluster_id = self.cluster_id.map(|id| id.to_string());
         let connection = Connection::new(address, &self.config, self.limits, self.tls.as_ref())?;
         Ok(connection.with_token(self.tokens.own()).with_cluster_id(cluster_id.as_deref()))
@@ -164,7 +164,6 @@ pub struct ViewBuilder {
 /// The clients for one member.
 #[derive(Clone)]
 struct Clients {
-    distributor: Arc<dyn Distributor>,
     /// An ingester's client is made for each view, because it names the incarnation.
     connection: Connection,
     querier: Arc<dyn Querier>,
@@ -213,15 +212,19 @@ impl ViewBuilder {
             .with_absent(absent)
             .with_peer_distributors(self.peer_distributors(plan, local))
             .with_frontends(frontends);
-        view.recipients = self.recipients(&plan.recipients, local);
+        view.recipients = self.recipients(plan, local);
         for (role, names) in &plan.active {
             view = view.with_active(*role, names.clone());
         }
 
         if let Some(traffic) = &self.traffic {
             for (endpoint, clients) in &self.connections {
-                clients
-                    .count_traffic(&traffic.with_label_values(&[plan.locality(&local.name, &endpoint.name)]));
+                let locality = match plan.share_zone(&local.name, &endpoint.name) {
+                    Some(true) => "same_zone",
+                    Some(false) => "cross_zone",
+                    None => "unknown",
+                };
+                clients.count_traffic(&traffic.with_label_values(&[locality]));
             }
         }
         view
@@ -244,7 +247,7 @@ impl ViewBuilder {
             Some(service) if endpoint.name == local.name => Some(service.clone()),
             _ => {
                 let connection = self.get_or_connect(endpoint)?.connection;
-                Some(Arc::new(IngesterClient::for_incarnation(connection, &endpoint.name, incarnation)))
+                Some(Arc::new(IngesterClient::new(connection, &endpoint.name, incarnation)))
             }
         }
     }
@@ -265,7 +268,7 @@ impl ViewBuilder {
         Some(Member { name: endpoint.name.clone(), service })
     }
 
-    fn peer_distributors(&mut self, plan: &ViewPlan, local: &LocalServices) -> Vec<Arc<dyn Distributor>> {
+    fn peer_distributors(&mut self, plan: &ViewPlan, local: &LocalServices) -> Vec<DistributorClient> {
         let is_peer = |member: &&MemberInfo| member.has_role(Role::Distributor) && member.name != local.name;
         let connect =
             |member: &MemberInfo| self.get_or_connect(&Endpoint::new(&member.name, &member.grpc_addr));
@@ -273,23 +276,22 @@ impl ViewBuilder {
             .iter()
             .filter(is_peer)
             .filter_map(connect)
-            .map(|clients| clients.distributor)
+            .map(|clients| DistributorClient::new(clients.connection))
             .collect()
     }
 
-    fn recipients(&mut self, members: &[MemberInfo], local: &LocalServices) -> Vec<Recipient> {
-        let own_zone = members.iter().find(|member| member.name == local.name).map(|member| &member.zone);
+    fn recipients(&mut self, plan: &ViewPlan, local: &LocalServices) -> Vec<Recipient> {
         let connect = |member: &MemberInfo| {
             Some(Recipient {
                 name: member.name.clone(),
                 roles: member.roles.clone(),
-                is_in_own_zone: !member.zone.is_empty() && Some(&member.zone) == own_zone,
+                is_in_own_zone: plan.share_zone(&local.name, &member.name) == Some(true),
                 client: ForwardClient::new(
                     self.get_or_connect(&Endpoint::new(&member.name, &member.grpc_addr))?.forward,
                 ),
             })
         };
-        members.iter().filter_map(connect).collect()
+        plan.recipients.iter().filter_map(connect).collect()
     }
 
     fn get_or_connect(&mut self, endpoint: &Endpoint) -> Option<Clients> {
@@ -307,7 +309,6 @@ impl ViewBuilder {
         };
 
         let clients = Clients {
-            distributor: Arc::new(DistributorClient::new(connection.clone())),
             connection: connection.clone(),
             querier: Arc::new(QuerierClient::new(connection.clone())),
             frontend: Arc::new(QueryFrontendClient::new(connection)),

@@ -11,6 +11,9 @@ use tokio::time::Instant;
 
 use crate::member::{MemberInfo, Role};
 
+/// How long a member is remembered after gossip has forgotten it.
+const REMEMBERED_FOR: Duration = Duration::from_hours(6);
+
 /// A snapshot of one node in the gossip state.
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedNode {
@@ -51,6 +54,8 @@ pub(crate) struct Watcher {
     missing_since: HashMap<String, Instant>,
     heartbeats: HashMap<ChitchatId, LastHeartbeat>,
     known_members: Vec<KnownMember>,
+    /// The members that have disappeared from `known_members`, by name, and when that happened.
+    forgotten: BTreeMap<String, (KnownMember, Instant)>,
 }
 
 /// The latest heartbeat of a node.
@@ -95,6 +100,7 @@ impl Watcher {
             .collect();
         self.apply_grace_period(&mut live, now);
 
+        self.remember_forgotten(&latest, now);
         self.known_members = latest
             .into_values()
             .map(|Incarnation { id, info, .. }| KnownMember {
@@ -114,6 +120,14 @@ impl Watcher {
         }
         self.published = live;
         Some(self.published.values().cloned().collect())
+    }
+
+    fn remember_forgotten(&mut self, latest: &BTreeMap<String, Incarnation>, now: Instant) {
+        for member in self.known_members.iter().filter(|member| !latest.contains_key(&member.info.name)) {
+            let member = KnownMember { alive: false, ..member.clone() };
+            self.forgotten.insert(member.info.name.clone(), (member, now));
+        }
+        self.forgotten.retain(|name, (_, since)| !latest.contains_key(name) && now - *since < REMEMBERED_FOR);
     }
 
     /// Replaces what gossip says about a member if a probe has newer news.
@@ -177,6 +191,10 @@ impl Watcher {
     /// Returns all members in the gossip state, sorted by name.
     pub(crate) fn known_members(&self) -> Vec<KnownMember> {
         self.known_members.clone()
+    }
+
+    pub(crate) fn forgotten_members(&self) -> Vec<KnownMember> {
+        self.forgotten.values().map(|(member, _)| member.clone()).collect()
     }
 }
 
@@ -263,6 +281,24 @@ mod tests {
         assert!(!watcher.known_members()[1].alive);
         let members = watcher.update(both(true), at(1700), 7);
         assert_eq!(addresses(members), Some(vec!["a:1".into(), "b:1".into()]));
+    }
+
+    #[test]
+    fn remembers_a_member_that_gossip_has_forgotten_until_it_returns() {
+        let mut watcher = Watcher::new(GRACE_PERIOD, FAILURE_TIMEOUT);
+        let start = Instant::now();
+        let mut forgotten_after = |nodes, elapsed| {
+            watcher.update(nodes, start + elapsed, 1);
+            watcher.forgotten_members().len()
+        };
+        let member = || vec![observed("a", 1, State::Active, true)];
+
+        assert_eq!(forgotten_after(member(), Duration::ZERO), 0);
+        assert_eq!(forgotten_after(Vec::new(), GRACE_PERIOD), 1);
+        assert_eq!(forgotten_after(Vec::new(), REMEMBERED_FOR), 1);
+        assert_eq!(forgotten_after(member(), REMEMBERED_FOR), 0);
+        assert_eq!(forgotten_after(Vec::new(), REMEMBERED_FOR), 1);
+        assert_eq!(forgotten_after(Vec::new(), 2 * REMEMBERED_FOR), 0);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use skald_runtime::MetricFactory;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::service_error::clarify;
+use super::service_error::{clarify, describe_briefly};
 
 /// The values of the `operation` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +65,16 @@ pub struct StoreMetrics {
     instruments: Arc<[Instruments]>,
     /// The start of the first request after the last timely response.
     unanswered_since: Arc<Mutex<Option<Instant>>>,
+    last_failure: Arc<Mutex<Option<Failure>>>,
+}
+
+/// Why a request has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// Whether the store has refused the credentials, or what they ask for.
+    pub is_refusal: bool,
+    /// The cause, with a remedy if one is known.
+    pub message: String,
 }
 
 /// The metrics of one operation.
@@ -107,7 +117,11 @@ impl StoreMetrics {
             failures: failures.with_label_values(&[name]),
             seconds: seconds.with_label_values(&[name]),
         });
-        Ok(Self { instruments: instruments.collect(), unanswered_since: Arc::default() })
+        Ok(Self {
+            instruments: instruments.collect(),
+            unanswered_since: Arc::default(),
+            last_failure: Arc::default(),
+        })
     }
 
     /// Creates metrics that are not exported.
@@ -131,6 +145,11 @@ impl StoreMetrics {
         self.unanswered_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
+    /// Returns the last failure, unless a request has succeeded since.
+    pub fn last_failure(&self) -> Option<Failure> {
+        self.last_failure.lock().clone()
+    }
+
     /// Records the start of a request, and returns its time.
     fn begin(&self) -> Instant {
         let now = Instant::now();
@@ -150,12 +169,18 @@ impl StoreMetrics {
         match result {
             Ok(_)
             | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
+                *self.last_failure.lock() = None;
                 // The latency of a deletion is unknown, so it says nothing about a slow store.
                 if operation != Operation::Delete && start.elapsed() < LATE_RESPONSE {
                     *self.unanswered_since.lock() = None;
                 }
             }
-            Err(_) => failures.inc(),
+            Err(error) => {
+                failures.inc();
+                let is_refusal =
+                    matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. });
+                *self.last_failure.lock() = Some(Failure { is_refusal, message: describe_briefly(error) });
+            }
         }
     }
 }

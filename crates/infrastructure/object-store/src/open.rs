@@ -40,7 +40,7 @@ pub async fn open(
 }
 
 /// A store, and the metrics of its requests.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct MeteredStore {
     /// The store with all its layers.
     pub store: Arc<dyn ObjectStore>,

@@ -60,8 +60,20 @@ pub(super) fn describe(error: &Error) -> String {
     summary.unwrap_or_else(|| format_error_chain(error))
 }
 
+/// Like [`describe`], but without the request, and with only the innermost cause of a failed connection.
+pub(super) fn describe_briefly(error: &Error) -> String {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    let innermost = causes.last().map_or_else(|| error.to_string(), ToString::to_string);
+    summarize_document(&innermost).unwrap_or(innermost)
+}
+
 fn summarize(description: &str) -> Option<String> {
     let (request, document) = description.split_at(description.find('<')?);
+    let summary = summarize_document(document)?;
+    Some(format!("{summary} ({})", request.trim_end_matches([':', ' ', '\u{feff}'])))
+}
+
+fn summarize_document(document: &str) -> Option<String> {
     let code = element(document, "Code")?;
 
     let mut summary = code.to_owned();
@@ -72,7 +84,7 @@ fn summarize(description: &str) -> Option<String> {
     if let Some((_, remedy)) = REMEDIES.iter().find(|(codes, _)| codes.contains(&code)) {
         summary = format!("{summary}; {remedy}");
     }
-    Some(format!("{summary} ({})", request.trim_end_matches([':', ' ', '\u{feff}'])))
+    Some(summary)
 }
 
 fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {

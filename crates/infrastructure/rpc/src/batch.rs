@@ -11,16 +11,16 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use skald_model::Batch;
 use skald_model::batch::{BatchSize, DecodeError, Encoded};
 use skald_model::varint::{get_varint, put_varint};
-use skald_model::{Batch, Push};
 use skald_runtime::pool::MAX_INLINE_BYTES;
 
 const VERSION: u8 = 3;
 /// Higher levels save a few percent of the bytes for several times the CPU.
 const ZSTD_LEVEL: i32 = 1;
 
-/// A compressed [`Batch`] or [`Push`]. Clones share their buffers.
+/// A compressed [`Batch`]. Clones share their buffers.
 ///
 /// # Examples
 /// ```
@@ -103,11 +103,6 @@ impl CompressedBatch {
             return Err(DecodeError::Body);
         }
         Ok(batch)
-    }
-
-    /// Like [`Self::decompress`], for a push.
-    pub(crate) fn decompress_push(&self) -> Result<Push, DecodeError> {
-        Push::decode(&self.decompress_frame()?)
     }
 
     fn decompress_frame(&self) -> Result<Bytes, DecodeError> {

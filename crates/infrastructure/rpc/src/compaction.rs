@@ -46,6 +46,8 @@ pub struct TableStatus {
     pub last_run: Option<Timestamp>,
     /// The error of that run, if it failed.
     pub last_error: Option<String>,
+    /// When the first of the runs that have failed in a row ended, in nanoseconds.
+    pub failing_since: Option<Timestamp>,
     /// Bytes read by rewrites since process start.
     pub rewritten_bytes_read: u64,
     /// Bytes written by rewrites since process start.

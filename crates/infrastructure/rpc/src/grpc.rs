@@ -18,6 +18,7 @@ mod forward;
 mod frontend;
 mod ingester;
 mod ingester_name;
+mod health;
 mod probe;
 mod querier;
 mod rejections;
@@ -54,6 +55,7 @@ pub use distributor::DistributorClient;
 pub use forward::{ForwardClient, ForwardError, forwarded_routes};
 pub use frontend::QueryFrontendClient;
 pub use ingester::IngesterClient;
+pub use health::ReporterClient;
 pub use probe::ProbeClient;
 pub use querier::QuerierClient;
 
@@ -259,13 +261,15 @@ pub struct Services {
     pub frontend: Option<Arc<dyn crate::QueryFrontend>>,
     /// Describes this member of a cluster.
     pub probe: Option<Arc<dyn crate::Probe>>,
+    /// Reports the faults of this member.
+    pub reporter: Option<Arc<dyn crate::health::Reporter>>,
 }
 
 impl Services {
     /// Converts the services into routes for [`skald_runtime::grpc::router`]. `name` is this process's name
     /// in the cluster; calls addressed to a different ingester are rejected.
     pub fn into_routes(self, limits: MessageLimits, name: &str) -> Routes {
-        let Self { distributor, ingester, lineage, querier, frontend, probe } = self;
+        let Self { distributor, ingester, lineage, querier, frontend, probe, reporter } = self;
         let mut routes = Routes::builder();
         if let Some(service) = distributor {
             routes.add_service(distributor::server(service, limits));
@@ -281,6 +285,9 @@ impl Services {
         }
         if let Some(service) = probe {
             routes.add_service(probe::server(service));
+        }
+        if let Some(service) = reporter {
+            routes.add_service(health::server(service));
         }
         routes.routes()
     }

@@ -19,7 +19,7 @@
 //! async fn flush_remote_ingester() -> skald_rpc::Result<()> {
 //!     let config = ClientConfig::default();
 //!     let connection = Connection::new("10.0.0.7:9095", &config, MessageLimits::default(), None)?;
-//!     let ingester: Arc<dyn Ingester> = Arc::new(IngesterClient::new(connection, "ingester-0"));
+//!     let ingester: Arc<dyn Ingester> = Arc::new(IngesterClient::new(connection, "ingester-0", ""));
 //!     ingester.flush(None).await
 //! }
 //! ```
@@ -35,6 +35,7 @@ pub mod deletes;
 pub mod distributor;
 pub mod frontend;
 pub mod grpc;
+pub mod health;
 pub mod ingester;
 pub mod memory;
 pub mod precondition;

@@ -115,9 +115,9 @@ impl Rejections {
     }
 }
 
-/// Defines [`DiscardReason`] from rows of variant, wire code, metric label and description.
+/// Defines [`DiscardReason`] from rows of variant, wire code, metric label, description and setting.
 macro_rules! discard_reasons {
-    ($($variant:ident = $code:literal, $label:literal, $description:literal;)*) => {
+    ($($variant:ident = $code:literal, $label:literal, $description:literal $(, $setting:literal)?;)*) => {
         /// Why an entry was rejected. The discriminant is its code in gRPC messages.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
@@ -139,8 +139,16 @@ macro_rules! discard_reasons {
             /// Returns a description for clients, which names the setting.
             pub fn description(self) -> &'static str {
                 match self {
-                    $(Self::$variant => $description,)*
+                    $(Self::$variant => concat!($description $(, " (", $setting, ")")?),)*
                 }
+            }
+
+            /// Returns the setting that would admit the entry, if there is one.
+            pub fn setting(self) -> Option<&'static str> {
+                let setting = match self {
+                    $(Self::$variant => concat!("" $(, $setting)?),)*
+                };
+                Some(setting).filter(|setting| !setting.is_empty())
             }
         }
     };
@@ -149,29 +157,29 @@ macro_rules! discard_reasons {
 discard_reasons! {
     InvalidLabels = 1, "invalid_labels", "the labels are malformed";
     MaxLabelNamesPerSeries = 2, "max_label_names_per_series",
-        "too many labels (limits_config.max_label_names_per_series)";
+        "too many labels", "limits_config.max_label_names_per_series";
     LabelNameTooLong = 3, "label_name_too_long",
-        "a label name is too long (limits_config.max_label_name_length)";
+        "a label name is too long", "limits_config.max_label_name_length";
     LabelValueTooLong = 4, "label_value_too_long",
-        "a label value is too long (limits_config.max_label_value_length)";
+        "a label value is too long", "limits_config.max_label_value_length";
     MissingEnforcedLabels = 5, "missing_enforced_labels",
-        "a required label is missing (limits_config.enforced_labels)";
+        "a required label is missing", "limits_config.enforced_labels";
     BlockedIngestionPolicy = 6, "blocked_ingestion_policy",
-        "the stream's policy is blocked (limits_config.block_ingestion_policy_until)";
-    LineTooLong = 7, "line_too_long", "the line is too long (limits_config.max_line_size)";
+        "the stream's policy is blocked", "limits_config.block_ingestion_policy_until";
+    LineTooLong = 7, "line_too_long", "the line is too long", "limits_config.max_line_size";
     GreaterThanMaxSampleAge = 8, "greater_than_max_sample_age",
-        "the timestamp is too old (limits_config.reject_old_samples_max_age)";
-    TooFarInFuture = 9, "too_far_in_future", "the timestamp is too new (limits_config.creation_grace_period)";
+        "the timestamp is too old", "limits_config.reject_old_samples_max_age";
+    TooFarInFuture = 9, "too_far_in_future", "the timestamp is too new", "limits_config.creation_grace_period";
     DisallowedStructuredMetadata = 10, "disallowed_structured_metadata",
-        "structured metadata is not allowed (limits_config.allow_structured_metadata)";
+        "structured metadata is not allowed", "limits_config.allow_structured_metadata";
     StructuredMetadataTooLarge = 11, "structured_metadata_too_large",
-        "the structured metadata is too large (limits_config.max_structured_metadata_size)";
+        "the structured metadata is too large", "limits_config.max_structured_metadata_size";
     StructuredMetadataTooMany = 12, "structured_metadata_too_many",
-        "too many structured metadata pairs (limits_config.max_structured_metadata_entries_count)";
+        "too many structured metadata pairs", "limits_config.max_structured_metadata_entries_count";
     TooFarBehind = 13, "too_far_behind", "the timestamp is too far behind the newest entry of the stream";
-    StreamLimit = 14, "stream_limit", "too many active streams (limits_config.max_global_streams_per_user)";
+    StreamLimit = 14, "stream_limit", "too many active streams", "limits_config.max_global_streams_per_user";
     PerStreamRateLimit = 15, "per_stream_rate_limit",
-        "the stream exceeds its rate limit (limits_config.per_stream_rate_limit)";
+        "the stream exceeds its rate limit", "limits_config.per_stream_rate_limit";
     InvalidStateReport = 16, "invalid_state_report", "the line is not a state report, though its stream is run_state";
 }
 

@@ -24,6 +24,7 @@
 mod body;
 mod handlers;
 mod headers;
+mod health;
 mod metrics;
 pub mod push;
 mod request;

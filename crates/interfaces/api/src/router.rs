@@ -21,6 +21,7 @@ use skald_http::browser_guard::{self, BrowserGuard};
 use skald_http::config::Config;
 use skald_http::error::ApiError;
 use skald_model::TenantLimits;
+use skald_rpc::health::Reporter;
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::{Compaction, Distributor, QueryFrontend, Rules, SavedSearches};
 use skald_runtime::pool::WorkPool;
@@ -39,9 +40,9 @@ use crate::handlers::rules::RuleState;
 use crate::handlers::status::{Flush, FlushState, Node, StatusState};
 use crate::handlers::tail::TailState;
 use crate::handlers::ui::UiState;
+use crate::health::{Inspector, LocalReporter};
 use crate::metrics::{Metrics, RouteObserver, observe};
 use crate::push::otlp;
-use crate::push::rejections::RejectionLog;
 use crate::push::state::PushState;
 use crate::request::context::{self, Handler, Shared};
 use crate::response::parquet::{PARQUET_MEDIA_TYPE, ResultEncoderFactory};
@@ -73,7 +74,9 @@ pub struct ApiDeps {
     /// Flushes in-memory entries on request.
     pub flush: Option<Arc<dyn Flush>>,
     /// Reports cluster membership.
-    pub members: Option<Arc<dyn Members>>,
+    pub members: Arc<dyn Members>,
+    /// Reports the faults of this process, apart from its rejections.
+    pub reporter: Arc<dyn Reporter>,
     /// The members to which a query frontend forwards requests. `None` outside a cluster.
     pub topology: Option<Arc<Topology>>,
     /// Shuts down this process's ingester.
@@ -103,6 +106,8 @@ pub struct Api {
     pub local: Router,
     /// The routes registered in `local`.
     pub routes: Vec<Route>,
+    /// Reports the faults and the rejections of this process to other members.
+    pub reporter: Arc<dyn Reporter>,
 }
 
 /// Builds the router.
@@ -139,6 +144,8 @@ struct Builder {
     metrics: Metrics,
     shared: Arc<Shared>,
     auth: Option<Arc<Auth>>,
+    reporter: Arc<LocalReporter>,
+    inspector: Arc<Inspector>,
 }
 
 impl Builder {
@@ -160,12 +167,25 @@ impl Builder {
             pool: Arc::new(WorkPool::new(0)),
             encoders: Arc::new(WorkPool::new(0)),
         });
-        Ok(Self { router: Router::new(), routes: Vec::new(), metrics, shared, auth: deps.auth.clone() })
+
+        let reporter = Arc::new(LocalReporter { process: deps.reporter.clone(), rejections: Arc::default() });
+        let inspector = Arc::new(Inspector::new(deps.members.clone(), reporter.clone(), deps.clock.clone()));
+        Ok(Self {
+            router: Router::new(),
+            routes: Vec::new(),
+            metrics,
+            shared,
+            auth: deps.auth.clone(),
+            reporter,
+            inspector,
+        })
     }
 
     /// Adds the status endpoints, the start page and the sign-in.
     fn add_process_routes(&mut self, deps: &ApiDeps) -> prometheus::Result<()> {
-        let status = StatusState { node: deps.node.clone(), registry: deps.registry.clone() };
+        let inspector = self.inspector.clone();
+        self.add_routes(routes::health_routes(), &inspector);
+        let status = StatusState { node: deps.node.clone(), registry: deps.registry.clone(), inspector };
         self.add_routes(routes::process_routes(), &status);
 
         if deps.config.ui_enabled && deps.frontend.is_some() {
@@ -193,11 +213,9 @@ impl Builder {
                 otlp_rules: Arc::default(),
             };
 
-            let rejections = Arc::new(RejectionLog::default());
             for RouteEntry { route, bind } in routes::distributor_routes() {
-                self.add_route(route, rejections.clone().observe(bind(push.clone())));
+                self.add_route(route, self.reporter.rejections.clone().observe(bind(push.clone())));
             }
-            self.add_routes(routes::rejection_routes(), &rejections);
         }
 
         if let Some(deletes) = &deps.deletes {
@@ -210,7 +228,7 @@ impl Builder {
         let Some(frontend) = &deps.frontend else { return };
         let queries =
             QueryState { frontend: frontend.clone(), parquet_encoders: deps.parquet_encoders.clone() };
-        let mcp = self.mcp_state(&queries, deps.searches.as_ref(), auditor.clone());
+        let mcp = self.mcp_state(&queries, auditor.clone());
         let tail = TailState { frontend: frontend.clone(), tasks: deps.tasks.clone() };
 
         self.add_routes(routes::query_frontend_routes(), &queries);
@@ -236,9 +254,7 @@ impl Builder {
         if let Some(rules) = deps.rules {
             self.add_routes(routes::ruler_routes(), &RuleState { rules });
         }
-        if let Some(members) = deps.members {
-            self.add_routes(routes::cluster_routes(), &ClusterState { members });
-        }
+        self.add_routes(routes::cluster_routes(), &ClusterState { members: deps.members });
     }
 
     fn add_routes<S: Clone>(&mut self, routes: Vec<RouteEntry<S>>, state: &S) {
@@ -263,17 +279,10 @@ impl Builder {
     }
 
     /// Gives the MCP tools a router of their own, with the same middleware but only the routes that read.
-    fn mcp_state(
-        &self,
-        queries: &QueryState,
-        searches: Option<&Arc<dyn SavedSearches>>,
-        auditor: Arc<Auditor>,
-    ) -> McpState {
+    fn mcp_state(&self, queries: &QueryState, auditor: Arc<Auditor>) -> McpState {
         let mut builder = self.without_routes();
         builder.add_routes(only_reads(routes::query_frontend_routes()), queries);
-        if let Some(searches) = searches {
-            builder.add_routes(only_reads(routes::saved_search_routes()), searches);
-        }
+        builder.add_routes(only_reads(routes::health_routes()), &self.inspector);
         McpState { read_api: builder.finish(auditor).router }
     }
 
@@ -315,7 +324,7 @@ impl Builder {
             );
             router = router.layer(compression);
         }
-        Api { local: router.clone(), router, routes: self.routes }
+        Api { local: router.clone(), router, routes: self.routes, reporter: self.reporter }
     }
 }
 

@@ -25,8 +25,8 @@ use crate::handlers::status::{self, FlushState, StatusState};
 use crate::handlers::tail::{self, TailState};
 use crate::handlers::ui::{self, UiState};
 use crate::handlers::{active_queries, analysis, detected, drilldown, entries, query, searches, volume};
+use crate::health::{self, Inspector};
 use crate::push;
-use crate::push::rejections::{self, RejectionLog};
 use crate::push::state::PushState;
 use crate::push::{documents, elasticsearch};
 use crate::request::context::{Handler, RequestContext};
@@ -42,7 +42,7 @@ pub fn tables() -> Vec<Vec<Route>> {
     vec![
         without_handlers(&process_routes()),
         without_handlers(&distributor_routes()),
-        without_handlers(&rejection_routes()),
+        without_handlers(&health_routes()),
         without_handlers(&query_frontend_routes()),
         without_handlers(&saved_search_routes()),
         without_handlers(&tail_routes()),
@@ -106,8 +106,12 @@ pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
     ]
 }
 
-pub(crate) fn rejection_routes() -> Vec<RouteEntry<Arc<RejectionLog>>> {
-    vec![route(Read, GET.or(POST), "/api/v1/rejections", rejections::list)]
+pub(crate) fn health_routes() -> Vec<RouteEntry<Arc<Inspector>>> {
+    vec![
+        route(Read, GET.or(POST), "/api/v1/status", health::status),
+        route(Operate, GET, "/api/v1/status/all", health::status_for_operator),
+        route(Read, GET.or(POST), "/api/v1/rejections", health::list_rejections),
+    ]
 }
 
 pub(crate) fn query_frontend_routes() -> Vec<RouteEntry<QueryState>> {

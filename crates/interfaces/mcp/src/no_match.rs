@@ -1,22 +1,13 @@
 //! Explains an empty result, which is more often a mistake in the query or the time range than an answer.
 
-use serde::Deserialize;
 use skald_logql::syntax::quote;
-use skald_model::empty_result::{Explanation, Reason};
+use skald_model::TimeRange;
+use skald_model::empty_result::{Explanation, Reason, ReasonKind};
+use skald_model::health::RejectionList;
 
 use crate::api::{Api, Form};
 use crate::response::{Response, Share};
 use crate::selection::Selection;
-
-#[derive(Deserialize)]
-struct RejectionList {
-    rejections: Vec<Rejection>,
-}
-
-#[derive(Deserialize)]
-struct Rejection {
-    example: String,
-}
 
 /// Returns the response for a `selection` without lines.
 pub(crate) async fn explain(api: &Api<'_>, selection: &Selection) -> Response {
@@ -32,28 +23,27 @@ pub(crate) async fn explain(api: &Api<'_>, selection: &Selection) -> Response {
     }
 
     report_rejections(api, &mut response).await;
-    report_reasons(api, selection, &mut response).await;
+    report_reasons(api, &selection.text, selection.range, &mut response).await;
     response
 }
 
 async fn report_rejections(api: &Api<'_>, response: &mut Response) {
-    // A process without a distributor has no such list.
-    let Ok(RejectionList { rejections }) = api.json("/api/v1/rejections", Form::default()).await else {
-        return;
-    };
+    let list = api.json::<RejectionList>("/api/v1/rejections", Form::default()).await.ok();
+    if list.as_ref().is_none_or(|list| list.unknown_distributors > 0) {
+        response.note("Whether pushes were rejected is not fully known. The tool status says why.");
+    }
+
+    let Some(RejectionList { rejections, .. }) = list else { return };
     if !rejections.is_empty() {
         response.note("The server has rejected pushes in the last hour:");
-        let examples: Vec<_> = rejections.iter().map(|rejection| quote(&rejection.example)).collect();
+        let examples: Vec<_> = rejections.iter().map(|rejection| quote(&rejection.to_string())).collect();
         response.rows(&examples, Share::Quarter);
     }
 }
 
 /// Reports the server's reasons: the terms that match nothing, and the searches and times that have lines.
-async fn report_reasons(api: &Api<'_>, selection: &Selection, response: &mut Response) {
-    let form = Form::default()
-        .with("text", &selection.text)
-        .with_time("start", selection.range.start)
-        .with_time("end", selection.range.end);
+pub(crate) async fn report_reasons(api: &Api<'_>, text: &str, range: TimeRange, response: &mut Response) {
+    let form = Form::default().with("text", text).with_time("start", range.start).with_time("end", range.end);
     // The empty result is the answer, so a failure to explain it only makes the explanation incomplete.
     let Explanation { reasons, is_complete } =
         api.json("/api/v1/search/explanation", form).await.unwrap_or_default();
@@ -66,10 +56,13 @@ async fn report_reasons(api: &Api<'_>, selection: &Selection, response: &mut Res
 }
 
 fn describe(reason: Reason) -> String {
-    let Reason { message, search, time, .. } = reason;
+    let Reason { kind, message, search, time } = reason;
     match (search, time) {
         (_, Some(time)) => format!("{message} The nearest is at {time}."),
         (Some(search), None) if !search.is_empty() => format!("{message} Try the query {}", quote(&search)),
+        _ if kind == ReasonKind::NoLogs => {
+            format!("{message} The address or the tenant of this MCP server may be wrong.")
+        }
         _ => message,
     }
 }

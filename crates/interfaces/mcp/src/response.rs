@@ -121,6 +121,14 @@ impl Response {
         }
     }
 
+    /// Says so if an optional `part` of the response has failed. The other parts remain useful.
+    pub(crate) fn unknown_if_failed(&mut self, part: &str, outcome: Result<()>) {
+        if let Err(error) = outcome {
+            self.note(format!("The {part} are unknown, because their request failed:"));
+            self.rows(&[error.to_string()], Share::Quarter);
+        }
+    }
+
     /// Adds those of `warnings` that the tool has not shown. They may exceed the budget, by one note.
     pub(crate) fn with_loss_warnings(mut self, warnings: BTreeSet<String>) -> Self {
         let missing = Vec::from_iter(warnings.into_iter().filter(|warning| !self.text.contains(warning)));

@@ -176,6 +176,10 @@ impl Selection {
         }
     }
 
+    pub(crate) async fn has_lines(&self, api: &Api<'_>) -> Result<bool> {
+        Ok(api.first_entry(&self.query, self.range, Direction::Backward).await?.is_some())
+    }
+
     /// Returns `true` if the query seems to have a parser, a label filter or a format.
     pub(crate) fn has_label_stages(&self) -> bool {
         // Skips quoted strings, and then matches a `|` before a name or a parenthesis. That excludes the line

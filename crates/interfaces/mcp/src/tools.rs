@@ -12,8 +12,8 @@ mod errors;
 mod overview;
 mod patterns;
 mod runs;
-mod saved;
 mod search;
+mod status;
 
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
@@ -42,7 +42,7 @@ pub(crate) static TOOLS: LazyLock<Vec<RegisteredTool>> = LazyLock::new(|| {
         RegisteredTool::new::<runs::Runs>("runs"),
         RegisteredTool::new::<diagnose::DiagnoseRun>("diagnose_run"),
         RegisteredTool::new::<curve::Curve>("curve"),
-        RegisteredTool::new::<saved::SavedSearches>("saved_searches"),
+        RegisteredTool::new::<status::Status>("status"),
     ]
 });
 

@@ -23,8 +23,8 @@ use crate::{search, time};
 /// Arguments of `skald compare`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// The selection: words to search for, or a LogQL log query such as '{app="checkout"}'
-    query: String,
+    #[command(flatten)]
+    search: search::Words,
     /// Log query to compare with, in the same time range [default: QUERY, in the period before]
     #[arg(long, value_name = "QUERY")]
     baseline: Option<String>,
@@ -119,15 +119,29 @@ struct Field {
 /// Prints the totals of both sides, then the patterns and fields that differ.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let parameters = request_parameters(args, &session).await?;
-    if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/compare", parameters).await? {
+    let report: Report = args.output.fetch(&mut session, "/api/v1/compare", parameters).await?;
+    if args.output.is_text() {
         report.write(&mut session.out, &args.output).context("failed to write")?;
     }
-    session.out.flush().context("failed to write")
+    session.out.flush().context("failed to write")?;
+
+    let range = args.times.range(session.now)?;
+    let is_same_period =
+        args.baseline_from.is_none() && args.baseline_to.is_none() && args.baseline_offset.is_none();
+    if report.selection.lines == 0 {
+        search::report_empty(&session, "lines", &args.search.text(), range).await;
+    } else if let Some(baseline) = &args.baseline
+        && report.baseline.lines == 0
+        && is_same_period
+    {
+        search::report_empty(&session, "lines of the baseline", baseline, range).await;
+    }
+    Ok(())
 }
 
 async fn request_parameters(args: &Args, session: &Session) -> Result<Vec<(&'static str, String)>> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", search::to_logql(session, &args.query, RetryMode::FailFast).await?));
+    parameters.push(("query", search::to_logql(session, &args.search.text(), RetryMode::FailFast).await?));
     if let Some(baseline) = &args.baseline {
         parameters.push(("baseline", search::to_logql(session, baseline, RetryMode::FailFast).await?));
     }

@@ -177,9 +177,17 @@ fn invalid_header_message(source: &str) -> String {
     format!("invalid {source}: contains characters that are not allowed in an HTTP header")
 }
 
+/// Returns the URL of a server's `address`, whose scheme is `http` unless it has one.
+pub fn with_scheme(address: &SecretUrl) -> SecretUrl {
+    if address.expose().contains("://") {
+        address.clone()
+    } else {
+        format!("http://{}", address.expose()).into()
+    }
+}
+
 fn parse_address(text: &SecretUrl) -> Result<Url> {
-    let scheme = if text.expose().contains("://") { "" } else { "http://" };
-    match Url::parse(&format!("{scheme}{}", text.expose())) {
+    match Url::parse(with_scheme(text).expose()) {
         Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(url),
         _ => bail!("invalid server address {text}: expected a URL such as {DEFAULT_ADDRESS}"),
     }

@@ -82,18 +82,20 @@ struct Saving {
 
 /// Prints the groups, and the patterns and savings of one of them.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
+    let selector = search::to_selector(&session, &args.selector).await?;
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.extend([
-        ("query", search::to_selector(&session, &args.selector).await?),
+        ("query", selector.clone()),
         ("by", args.by.clone()),
         ("group", args.group.clone().unwrap_or_default()),
         ("patterns", args.patterns.to_string()),
     ]);
 
-    match args.output.fetch::<Report>(&mut session, "/api/v1/cost", parameters).await? {
-        Some(report) if report.groups.is_empty() => session.reporter.info("no entries in the time range"),
-        Some(report) => write_report(&mut session.out, &report, &args.output).context("failed to write")?,
-        None => {}
+    let report: Report = args.output.fetch(&mut session, "/api/v1/cost", parameters).await?;
+    if report.groups.is_empty() {
+        search::report_empty(&session, "entries", &selector, args.times.range(session.now)?).await;
+    } else if args.output.is_text() {
+        write_report(&mut session.out, &report, &args.output).context("failed to write")?;
     }
     session.out.flush().context("failed to write")
 }

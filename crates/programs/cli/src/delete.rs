@@ -177,7 +177,12 @@ async fn preview(session: &mut Session, selection: &Selection) -> Result<()> {
         printer.write(&mut session.out, &entries).context("failed to write")?;
     }
 
-    let entries = format_quantity(count(session, &selection.query, range).await?, "entry", "entries");
+    let count = count(session, &selection.query, range).await?;
+    if count == 0 {
+        // An explanation would suggest wider searches, which is no advice for a deletion.
+        session.reporter.info("nothing matches; `skald query` with the same search and time range says why");
+    }
+    let entries = format_quantity(count, "entry", "entries");
     writeln!(
         session.out,
         "would delete {entries} from {} to {}",

@@ -1,6 +1,8 @@
 //! `skald errors`: groups the errors of a query by kind.
 
+use std::fs::{self, FileType};
 use std::io::{self, Write};
+use std::os::unix::fs::FileTypeExt as _;
 
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
@@ -18,11 +20,8 @@ use crate::session::Session;
 /// Arguments of `skald errors`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// A search, or a LogQL log query [default: all logs]
-    query: Option<String>,
-    /// More words of the search
-    #[arg(value_name = "WORD", hide = true)]
-    words: Vec<String>,
+    #[command(flatten)]
+    search: search::Words,
     #[command(flatten)]
     output: ReportFlags,
     /// Print one whole stack trace of each kind
@@ -59,16 +58,21 @@ struct Kind {
 
 /// Prints the new kinds, and then the most frequent.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let query = match &args.query {
-        Some(text) => {
-            search::to_logql(&session, &search::join_words(text, &args.words), RetryMode::FailFast).await?
-        }
-        None => search::widest_selector(&session.client).await?,
-    };
-    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", query));
+    let is_input = |kind: FileType| kind.is_file() || kind.is_fifo();
+    if fs::metadata("/dev/stdin").is_ok_and(|stdin| is_input(stdin.file_type())) {
+        session.reporter.info(
+            "this command searches the server, and ignores standard input; `skald view PATH` reads files",
+        );
+    }
 
-    if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/errors", parameters).await? {
+    let text = args.search.text();
+    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
+    parameters.push(("query", search::to_logql(&session, &text, RetryMode::FailFast).await?));
+
+    let report: Report = args.output.fetch(&mut session, "/api/v1/errors", parameters).await?;
+    if report.kinds.is_empty() {
+        search::report_empty(&session, "errors on the server", &text, args.times.range(session.now)?).await;
+    } else if args.output.is_text() {
         session.reporter.info(&summarize(&report));
         for kind in &report.kinds {
             write_kind(&mut session.out, kind, args).context("failed to write")?;
@@ -81,7 +85,6 @@ fn summarize(report: &Report) -> String {
     let errors = format_quantity(report.errors, "error", "errors");
     let kinds = format_quantity(report.total_kinds, "kind", "kinds");
     match report.kinds.len() as u64 {
-        0 => "no errors on the server in this time range; change it with --since or --from".to_owned(),
         shown if shown < report.total_kinds => format!("{errors} of {kinds}; showing {shown} (--limit)"),
         _ => format!("{errors} of {kinds}"),
     }

@@ -23,7 +23,7 @@ pub struct TimeFlags {
     #[arg(long, value_name = "TIME", conflicts_with = "since")]
     pub(crate) from: Option<String>,
     /// End time, exclusive [default: now]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, alias = "until", value_name = "TIME")]
     pub(crate) to: Option<String>,
 }
 

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use rustls::ClientConfig;
+use serde::Deserialize;
 use skald_http_client::{Error, HttpClient, HttpSettings, Request, RetryPolicy};
 use skald_mcp::Reply;
 use skald_runtime::Backoff;
@@ -30,6 +31,12 @@ pub(crate) enum RetryMode {
     ExceptTimeouts,
     /// Retry connection errors, so that a long-running command survives a server restart.
     WaitForServer,
+}
+
+/// The part of a JSON response that says why it is approximate or incomplete.
+#[derive(Deserialize)]
+struct Warnings {
+    warnings: Vec<String>,
 }
 
 /// A Loki API client bound to one server and one set of credentials. Reports prolonged retries on stderr.
@@ -61,6 +68,11 @@ impl Client {
     /// Returns an error if the server is unreachable, rejects the request, or still fails after all retries.
     pub async fn get(&self, path: &str, parameters: &[(&str, String)]) -> Result<Bytes, Error> {
         self.get_with_headers(path, parameters, HeaderMap::new(), RetryMode::FailFast).await
+    }
+
+    /// Returns `true` if the requests name a tenant.
+    pub(crate) fn has_tenant(&self) -> bool {
+        self.settings.headers.contains_key("x-scope-orgid")
     }
 
     /// Returns a new client with a copy of the settings, modified by `update`.
@@ -154,7 +166,7 @@ impl Client {
         Ok(self.http.open(&request).await?.headers().clone())
     }
 
-    /// Sends a request and returns the response body.
+    /// Sends a request, prints the warnings of the response, and returns its body.
     pub(crate) async fn send(
         &self,
         method: Method,
@@ -168,7 +180,11 @@ impl Client {
         if !parameters.is_empty() {
             url.query_pairs_mut().extend_pairs(parameters);
         }
-        Ok(self.fetch(&Request { method, url, headers, body }, mode).await?.body)
+        let body = self.fetch(&Request { method, url, headers, body }, mode).await?.body;
+        if let Ok(Warnings { warnings }) = serde_json::from_slice(&body) {
+            self.reporter.warn_all(&warnings);
+        }
+        Ok(body)
     }
 
     /// Sends `request`, retries it as `mode` says, and prints the warnings in the header of the response.

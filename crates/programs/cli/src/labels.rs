@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 use url::form_urlencoded::byte_serialize;
 
@@ -17,8 +17,8 @@ pub struct Args {
     /// Label whose values to list; lists all label names if omitted
     name: Option<String>,
     /// Consider only streams that match this search or selector
-    #[arg(long, value_name = "SELECTOR")]
-    selector: Option<String>,
+    #[arg(long, value_name = "SELECTOR", default_value = "", hide_default_value = true)]
+    selector: String,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
@@ -35,6 +35,9 @@ struct LabelsResponse {
 /// Writes one name or value per line.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let path = match &args.name {
+        Some(name) if name.contains(['=', ':', '{']) => {
+            bail!("expected the name of a label; pass a search as --selector")
+        }
         // Form encoding turns a space into `+`, but a path segment needs `%20`.
         Some(name) => {
             let name = byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20");
@@ -43,16 +46,31 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         None => "/loki/api/v1/labels".to_owned(),
     };
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    if let Some(selector) = &args.selector {
-        parameters.push(("query", search::to_selector(&session, selector).await?));
+    let selector = search::to_selector(&session, &args.selector).await?;
+    if !selector.is_empty() {
+        parameters.push(("query", selector.clone()));
     }
 
     let body = session.client.get(&path, &parameters).await?;
     let response: LabelsResponse =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki labels response")?;
 
+    if response.data.is_empty() {
+        let searched = match &args.name {
+            Some(name) => with_label(&selector, name),
+            None => selector,
+        };
+        search::report_empty(&session, "labels", &searched, args.times.range(session.now)?).await;
+    }
     for name in response.data {
         writeln!(session.out, "{name}").context("failed to write")?;
     }
     session.out.flush().context("failed to write")
+}
+
+/// Narrows `selector`, which may be empty, to the streams that have the label `name`.
+fn with_label(selector: &str, name: &str) -> String {
+    let matchers = selector.trim().trim_start_matches('{').trim_end_matches('}').trim();
+    let separator = if matchers.is_empty() { "" } else { ", " };
+    format!(r#"{{{matchers}{separator}{name}=~".+"}}"#)
 }

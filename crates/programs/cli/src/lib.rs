@@ -58,6 +58,7 @@ mod searches;
 mod series;
 mod session;
 mod stats;
+mod status;
 mod table;
 mod tail;
 mod time;
@@ -67,7 +68,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub use connection::{Connection, CredentialFlags};
+pub use connection::{Connection, CredentialFlags, with_scheme};
 pub use console::{confirm, write_stderr, write_stdout};
 pub use flags::TimeFlags;
 pub use http::Client;
@@ -78,6 +79,8 @@ pub use tls::TlsFlags;
 
 use session::is_broken_pipe;
 
+/// Exit code of `status` if the server does not answer.
+const EXIT_UNKNOWN: u8 = 2;
 /// Exit code after Ctrl-C. By shell convention, it is 128 plus the signal number (SIGINT is 2).
 const EXIT_INTERRUPTED: u8 = 130;
 
@@ -85,7 +88,7 @@ const EXIT_INTERRUPTED: u8 = 130;
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a search or a LogQL query and print the results.
-    #[command(aliases = ["search", "logs"])]
+    #[command(aliases = ["search", "logs", "grep"])]
     Query(query::Args),
     /// Stream new log entries as they arrive.
     Tail(tail::Args),
@@ -107,6 +110,8 @@ pub enum Command {
     Cost(cost::Args),
     /// Show how jobs ended and why, from log files or from the server.
     Runs(runs::Args),
+    /// Say what is wrong with the server or the cluster, and what to do.
+    Status(status::Args),
     /// Serve read-only log tools to a coding assistant (MCP on stdin and stdout).
     Mcp(mcp::Args),
     /// Push log lines from stdin, files or a command.
@@ -129,12 +134,31 @@ pub fn run(command: &Command) -> ExitCode {
         Ok(Outcome::Success) => ExitCode::SUCCESS,
         Ok(Outcome::Verdict(verdict)) => ExitCode::from(runs::verdict::exit_code(verdict)),
         Ok(Outcome::Incomplete) => ExitCode::FAILURE,
+        Ok(Outcome::Unknown) => ExitCode::from(EXIT_UNKNOWN),
         Ok(Outcome::Interrupted) => ExitCode::from(EXIT_INTERRUPTED),
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             write_stderr(&format!("error: {}", skald_runtime::format_error_chain(error.as_ref())));
+            if let Some(tip) = connection_tip(command, &error) {
+                write_stderr(tip);
+            }
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Returns what to check if `error` says that the server is unreachable, or does not know the caller.
+fn connection_tip(command: &Command, error: &anyhow::Error) -> Option<&'static str> {
+    match error.chain().find_map(|cause| cause.downcast_ref::<skald_http_client::Error>())? {
+        // It talks to two servers.
+        _ if matches!(command, Command::Import(_)) => None,
+        skald_http_client::Error::Connect { .. } => Some(
+            "tip: set the address with --addr or SKALD_ADDR, start a server with `skald serve`, or read files with `skald view PATH`",
+        ),
+        cause if cause.status() == Some(::http::StatusCode::UNAUTHORIZED) => {
+            Some("tip: check --tenant, and the credentials in --bearer-token or --username and --password")
+        }
+        _ => None,
     }
 }
 
@@ -142,8 +166,10 @@ pub fn run(command: &Command) -> ExitCode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Success,
-    /// The command finished, but some entries were rejected or are missing.
+    /// The command finished, but some entries were rejected or are missing, or `status` has findings.
     Incomplete,
+    /// `status` got no answer.
+    Unknown,
     /// The run has failed, and its verdict was asked for.
     Verdict(skald_diagnosis::RetryVerdict),
     /// The user pressed Ctrl-C.
@@ -199,6 +225,7 @@ impl Command {
             Command::Compare(args) => &args.connection,
             Command::Cost(args) => &args.connection,
             Command::Runs(args) => &args.connection,
+            Command::Status(args) => &args.connection,
             Command::Mcp(args) => &args.connection,
             Command::Push(args) => &args.connection,
             Command::Import(args) => &args.connection,
@@ -222,6 +249,7 @@ impl Command {
             Command::Delete(command) => delete::run(command, session).await?,
             Command::Ingestion(ingestion::Command::Preview(args)) => ingestion::run(args, session).await?,
             Command::Mcp(_) => mcp::run(session).await?,
+            Command::Status(args) => return status::run(args, session).await,
             Command::Query(args) => return query::run(args, session).await,
             Command::Push(args) => return push::run(args, session).await,
             Command::Import(args) => return import::run(args, session).await,

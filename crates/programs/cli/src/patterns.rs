@@ -22,11 +22,8 @@ const MAX_CELL_CHARS: usize = 200;
 /// Arguments of `skald patterns`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Words to search for, or a LogQL log query such as '{app="checkout"} |= "failed"'
-    query: String,
-    /// More words of the search
-    #[arg(value_name = "WORD", hide = true)]
-    words: Vec<String>,
+    #[command(flatten)]
+    search: search::Words,
     #[command(flatten)]
     output: ReportFlags,
     #[command(flatten)]
@@ -60,11 +57,6 @@ pub(crate) enum ReportFormat {
 }
 
 #[derive(Deserialize)]
-struct Warnings {
-    warnings: Vec<String>,
-}
-
-#[derive(Deserialize)]
 struct Report {
     lines: u64,
     bytes: u64,
@@ -83,14 +75,14 @@ struct Pattern {
 
 /// Prints the most frequent patterns.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
+    let text = args.search.text();
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push((
-        "query",
-        search::to_logql(&session, &search::join_words(&args.query, &args.words), RetryMode::FailFast)
-            .await?,
-    ));
+    parameters.push(("query", search::to_logql(&session, &text, RetryMode::FailFast).await?));
 
-    if let Some(report) = args.output.fetch::<Report>(&mut session, "/api/v1/patterns", parameters).await? {
+    let report: Report = args.output.fetch(&mut session, "/api/v1/patterns", parameters).await?;
+    if report.lines == 0 {
+        search::report_empty(&session, "lines", &text, args.times.range(session.now)?).await;
+    } else if args.output.is_text() {
         session.reporter.info(&summarize(&report));
         write_report(&mut session.out, &report, &args.output).context("failed to write")?;
     }
@@ -117,38 +109,32 @@ fn write_report(out: &mut impl Write, report: &Report, flags: &ReportFlags) -> i
             rows.push(continuation(query.clone()));
         }
     }
-    if rows.is_empty() {
-        return Ok(());
-    }
 
     let align = [Align::Right, Align::Right, Align::Right, Align::Left, Align::Left];
     write_table(out, ["LINES", "SHARE", "BYTES", "LEVEL", "PATTERN"], &rows, align)
 }
 
 impl ReportFlags {
-    /// Requests an analysis and prints its warnings. For JSON output, also prints the response, and returns `None`.
+    /// Returns `true` if the caller of [`Self::fetch`] has to print the report.
+    pub(crate) fn is_text(&self) -> bool {
+        self.output == ReportFormat::Default
+    }
+
+    /// Requests an analysis. For JSON output, also prints the response.
     pub(crate) async fn fetch<T: DeserializeOwned>(
         &self,
         session: &mut Session,
         path: &str,
         mut parameters: Vec<(&str, String)>,
-    ) -> Result<Option<T>> {
+    ) -> Result<T> {
         parameters.push(("limit", self.limit.to_string()));
         let body = session.client.get(path, &parameters).await?;
 
-        let Warnings { warnings } = parse_response(path, &body)?;
-        session.reporter.warn_all(&warnings);
-
-        if self.output == ReportFormat::Json {
+        if !self.is_text() {
             session.out.write_all(&body).context("failed to write")?;
-            return Ok(None);
         }
-        parse_response(path, &body)
+        serde_json::from_slice(&body).with_context(|| format!("unexpected response from {path}"))
     }
-}
-
-fn parse_response<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
-    serde_json::from_slice(body).with_context(|| format!("unexpected response from {path}"))
 }
 
 /// Returns `text` as one line of limited length that cannot control the terminal.

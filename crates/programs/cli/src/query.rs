@@ -23,23 +23,20 @@ use crate::http::{RetryMode, is_timeout};
 use crate::output::{DisplayFlags, Printer};
 use crate::pagination::TimestampOverflow;
 use crate::reporter::format_quantity;
-use crate::response::{self, Entry, QueryResponse, QueryResult, QueryStats};
+use crate::response::{self, Entry, QueryResult, QueryStats};
 use crate::session::Session;
-use crate::{Outcome, metric, search, time};
+use crate::{Outcome, metric, search};
 
 /// Arguments of `skald query`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Words to search for, or a LogQL query such as '{app="checkout"} |= "failed"'
-    query: String,
-    /// More words of the search
-    #[arg(value_name = "WORD", hide = true)]
-    words: Vec<String>,
+    #[command(flatten)]
+    search: search::Words,
     /// Evaluate a metric query at a single time, given by --to
     #[arg(long, conflicts_with_all = ["since", "from", "forward", "step"])]
     instant: bool,
     /// Maximum number of lines to print; 0 means unlimited
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
+    #[arg(short = 'n', long, alias = "tail", value_name = "N", default_value_t = 100)]
     limit: u64,
     /// Lines per request; larger results are paginated
     #[arg(long, value_name = "N", default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..))]
@@ -93,13 +90,22 @@ enum Ending {
 
 /// Runs the query and prints the results.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
-    let args = &Args { query: search::join_words(&args.query, &args.words), ..args.clone() };
+    session.zone = args.display.zone();
+    let interrupt = session.interrupt.clone();
+    let text = args.search.text();
+    let translation = search::to_logql(&session, &text, RetryMode::FailFast);
+    let Some(logql) = interrupt.run_until_cancelled(translation).await.transpose()? else {
+        return Ok(Outcome::Interrupted);
+    };
+    if args.explain && logql != text {
+        session.reporter.info(&format!("LogQL: {logql}"));
+    }
+
     let mut stats = QueryStats::default();
     let result = if args.instant {
-        let interrupt = session.interrupt.clone();
-        until_interrupted(&interrupt, run_instant(args, &mut session, &mut stats)).await
+        until_interrupted(&interrupt, run_instant(args, &logql, &mut session, &mut stats)).await
     } else {
-        run_range(args, &mut session, &mut stats).await
+        run_range(args, &logql, &mut session, &mut stats).await
     };
     session.reporter.clear_progress();
     if result? == Outcome::Interrupted {
@@ -130,39 +136,32 @@ async fn until_interrupted(
     }
 }
 
-async fn run_instant(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<()> {
+async fn run_instant(args: &Args, logql: &str, session: &mut Session, stats: &mut QueryStats) -> Result<()> {
     let time = args.times.range(session.now)?.end;
     let mut parameters =
-        vec![("query", args.query.clone()), ("time", time.to_string()), ("limit", args.limit.to_string())];
+        vec![("query", logql.to_owned()), ("time", time.to_string()), ("limit", args.limit.to_string())];
     parameters.extend(args.optional_parameters());
 
     let body = session.client.get("/loki/api/v1/query", &parameters).await?;
-    let response = parse_response(session, stats, &body)?;
-
-    if response.data.is_empty() {
-        session.reporter.info(&format!("no results at {}", time::format_millis(time, args.display.zone())));
-    }
-    metric::write(&mut session.out, args.output, args.display.zone(), &response.data)
-        .context("failed to write")
+    let samples = parse_response(stats, &body)?;
+    ensure!(
+        !matches!(samples, QueryResult::Streams(_)),
+        "--instant needs a metric query; omit it to see the lines"
+    );
+    print_samples(session, args, TimeRange::new(time, time), &samples).await
 }
 
-async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -> Result<Outcome> {
-    let interrupt = session.interrupt.clone();
-    let translation = search::to_logql(session, &args.query, RetryMode::FailFast);
-    let Some(logql) = interrupt.run_until_cancelled(translation).await else {
-        return Ok(Outcome::Interrupted);
-    };
-    let text = &args.query;
-    let args = &Args { query: logql?, ..args.clone() };
-    if args.explain && args.query != *text {
-        session.reporter.info(&format!("LogQL: {}", args.query));
-    }
-
+async fn run_range(
+    args: &Args,
+    logql: &str,
+    session: &mut Session,
+    stats: &mut QueryStats,
+) -> Result<Outcome> {
     let range = args.times.range(session.now)?;
     let with_context = args.context.is_enabled();
     ensure!(!with_context || args.limit > 0, "context lines (-A, -B, -C) require a --limit greater than 0");
 
-    let mut query = RangeQuery::new(args, range);
+    let mut query = RangeQuery::new(args, logql, range);
     let mut printer = Printer::new(args.output, args.display.clone(), session.use_color);
     let mut matches = Vec::new();
     let ending = loop {
@@ -178,9 +177,9 @@ async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -
             ControlFlow::Break(ending) => break ending,
         };
 
-        let streams = match parse_response(session, stats, &page.body)?.data {
+        let streams = match parse_response(stats, &page.body)? {
             QueryResult::Streams(streams) => streams,
-            samples => return print_samples(session, args, range, &samples).map(|()| Outcome::Success),
+            samples => return print_samples(session, args, range, &samples).await.map(|()| Outcome::Success),
         };
         let entries = query.accept(&page, response::flatten_streams(streams));
         if with_context {
@@ -193,14 +192,13 @@ async fn run_range(args: &Args, session: &mut Session, stats: &mut QueryStats) -
     // An unfinished search prints its matches too, because its continuation will not find them again.
     let printed = print_with_context(session, args, &mut printer, &matches).await?;
     let searched = report_ending(session, args, &query, ending)?;
-    if searched == Outcome::Success && query.matches() == 0 && !args.connection.quiet {
-        let explanation = search::explain_empty_result(&session.client, text, range);
-        report_no_results(
-            session,
-            args,
-            range,
-            &interrupt.run_until_cancelled(explanation).await.unwrap_or_default(),
-        );
+    if searched == Outcome::Success && query.matches() == 0 {
+        search::report_empty(session, "results", &args.search.text(), range).await;
+    } else if args.limit > 0 && query.matches() == args.limit {
+        session.reporter.info(&format!(
+            "stopped at --limit {}; there may be more lines, and --limit 0 prints all",
+            args.limit
+        ));
     }
     Ok(if printed == Outcome::Interrupted { printed } else { searched })
 }
@@ -253,9 +251,14 @@ async fn print_with_context(
     Ok(outcome)
 }
 
-fn print_samples(session: &mut Session, args: &Args, range: TimeRange, samples: &QueryResult) -> Result<()> {
+async fn print_samples(
+    session: &mut Session,
+    args: &Args,
+    range: TimeRange,
+    samples: &QueryResult,
+) -> Result<()> {
     if samples.is_empty() {
-        report_no_results(session, args, range, &[]);
+        search::report_empty(session, "results", &args.search.text(), range).await;
     }
     metric::write(&mut session.out, args.output, args.display.zone(), samples).context("failed to write")
 }
@@ -292,17 +295,6 @@ fn report_unfinished(session: &Session, args: &Args, reason: &str, progress: Pro
     ));
 }
 
-fn report_no_results(session: &Session, args: &Args, range: TimeRange, reasons: &[String]) {
-    let zone = args.display.zone();
-    let start = time::format_millis(range.start, zone);
-    let end = time::format_millis(range.end, zone);
-    let hint = if reasons.is_empty() { " (change the range with --since or --from)" } else { "" };
-    session.reporter.info(&format!("no results from {start} to {end}{hint}"));
-    for reason in reasons {
-        session.reporter.info(reason);
-    }
-}
-
 /// Prints `entries` to stdout. If the common labels changed, prints them to stderr first.
 pub(crate) fn print_entries(session: &mut Session, printer: &mut Printer, entries: &[Entry]) -> Result<()> {
     if let Some(common) = printer.update_common_labels(entries) {
@@ -311,11 +303,9 @@ pub(crate) fn print_entries(session: &mut Session, printer: &mut Printer, entrie
     printer.write(&mut session.out, entries).and_then(|()| session.out.flush()).context("failed to write")
 }
 
-fn parse_response(session: &Session, stats: &mut QueryStats, body: &[u8]) -> Result<QueryResponse> {
-    let response = response::parse(body)?;
-    session.reporter.warn_all(&response.warnings);
+fn parse_response(stats: &mut QueryStats, body: &[u8]) -> Result<QueryResult> {
     stats.add(QueryStats::from_response(body));
-    Ok(response)
+    Ok(response::parse(body)?.data)
 }
 
 fn print_stats(session: &Session, stats: &QueryStats) {

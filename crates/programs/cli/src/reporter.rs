@@ -89,6 +89,11 @@ impl Reporter {
         }
     }
 
+    /// Returns `true` if `--quiet` is set.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.quiet
+    }
+
     /// Returns `true` if stderr is a terminal.
     pub(crate) fn is_terminal(&self) -> bool {
         self.is_terminal

@@ -19,9 +19,6 @@ pub(crate) type LabelMap = BTreeMap<String, String>;
 #[derive(Debug, Deserialize)]
 pub(crate) struct QueryResponse {
     pub(crate) data: QueryResult,
-    /// Warnings reported by the server.
-    #[serde(default)]
-    pub(crate) warnings: Vec<String>,
 }
 
 /// A query result, tagged by its `resultType`.

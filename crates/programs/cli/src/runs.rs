@@ -16,6 +16,7 @@ use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use serde::{Deserialize, Serialize};
 use skald_diagnosis::summary::{GroupBy, RunSummary, Tally};
 use skald_diagnosis::{Category, Run, RunList, RunReport, Status};
+use skald_logql::Expr;
 use skald_model::TimeRange;
 use skald_model::time::DAY;
 
@@ -23,7 +24,9 @@ use crate::Outcome;
 use crate::connection::Connection;
 use crate::files::walk::STDIN;
 use crate::flags::TimeFlags;
+use crate::http::RetryMode;
 use crate::patterns::ReportFormat;
+use crate::search;
 use crate::session::Session;
 use crate::time::Zone;
 
@@ -100,6 +103,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
         );
     }
 
+    session.zone = if args.utc { Zone::Utc } else { Zone::Local };
     let mut response = match &args.targets[..] {
         [] => request(args, &session, args.run.as_deref()).await?,
         [name] if !is_path(name) => {
@@ -113,7 +117,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
 
     let warnings = match &mut response {
         Response::List(list) => {
-            list.runs.retain(|run| args.selects(run));
+            apply_filters(args, &session, list);
             &list.warnings
         }
         Response::Diagnosis(report) => &report.warnings,
@@ -122,7 +126,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
     session.reporter.warn_all(warnings);
 
     let out = &mut session.out;
-    let zone = if args.utc { Zone::Utc } else { Zone::Local };
+    let zone = session.zone;
     match &response {
         _ if args.output == ReportFormat::Json => writeln!(out, "{}", serde_json::to_string(&response)?)?,
         Response::Diagnosis(report) => print::diagnosis(out, report, zone)?,
@@ -134,11 +138,23 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
     out.flush().context("failed to write")?;
 
     match &response {
-        Response::List(list) => session.reporter.info(&print::totals(&list.runs)),
-        Response::Summary(summary) => session.reporter.info(&print::summary_totals(&summary.totals)),
-        Response::Diagnosis(_) => {}
+        Response::List(list) if !list.runs.is_empty() => session.reporter.info(&print::totals(&list.runs)),
+        Response::Summary(summary) if summary.totals.runs > 0 => {
+            session.reporter.info(&print::summary_totals(&summary.totals));
+        }
+        _ => {}
     }
     if args.verdict.exit_verdict { verdict_outcome(&response) } else { Ok(Outcome::Success) }
+}
+
+/// Removes the runs that `--status` and `--category` exclude. If that leaves none, says which there are.
+fn apply_filters(args: &Args, session: &Session, list: &mut RunList) {
+    if !list.runs.is_empty() && !list.runs.iter().any(|run| args.selects(run)) {
+        session
+            .reporter
+            .info(&format!("--status and --category leave none of {}", print::totals(&list.runs)));
+    }
+    list.runs.retain(|run| args.selects(run));
 }
 
 fn verdict_outcome(response: &Response) -> Result<Outcome> {
@@ -192,6 +208,7 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
     let reading = tokio::task::spawn_blocking(move || local::diagnose(&paths, wanted.as_deref(), &site, now));
     let local::Reports { mut reports, warnings } = reading.await??;
 
+    let found = reports.len();
     let range = args.times.range(now)?;
     if args.has_start() {
         reports.retain(|report| report.run.last.0 >= range.start);
@@ -202,7 +219,12 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
     if let Some(name) = &args.run
         && reports.is_empty()
     {
-        bail!("these files have no run {name:?}");
+        bail!("these files have no run {name:?}; omit --run to list their runs");
+    }
+    if found == 0 {
+        session.reporter.info("no runs found: the files are empty or do not look like logs; a file that is named alone is always read");
+    } else if reports.is_empty() {
+        session.reporter.info("no runs found: all runs in these files are outside the time range; omit --since, --from and --to");
     }
 
     if let Some(group_by) = args.group_by() {
@@ -231,10 +253,8 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
     }
 
     let mut range = args.times.range(session.now)?;
-    let query = match &args.query {
-        Some(query) => crate::search::to_logql(session, query, crate::http::RetryMode::FailFast).await?,
-        None => crate::search::widest_selector(&session.client).await?,
-    };
+    let text = args.query.as_deref().unwrap_or_default();
+    let query = search::to_logql(session, text, RetryMode::FailFast).await?;
 
     let group_by = if run.is_none() { args.group_by() } else { None };
     let long = TimeRange::new(range.end - LONG_DAYS * DAY, range.end);
@@ -249,11 +269,19 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
 
     if let Some(group_by) = group_by {
         let parameters = parameters(range, "group_by", group_by.to_string());
-        return get(session, "/api/v1/runs/summary", &parameters).await.map(Response::Summary);
+        let summary: RunSummary = get(session, "/api/v1/runs/summary", &parameters).await?;
+        if summary.totals.runs == 0 {
+            report_no_runs(session, text, range).await;
+        }
+        return Ok(Response::Summary(summary));
     }
     let Some(run) = run else {
         let parameters = parameters(range, "limit", args.limit.to_string());
-        return get(session, "/api/v1/runs", &parameters).await.map(Response::List);
+        let list: RunList = get(session, "/api/v1/runs", &parameters).await?;
+        if list.runs.is_empty() {
+            report_no_runs(session, text, range).await;
+        }
+        return Ok(Response::List(list));
     };
 
     let path = "/api/v1/runs/diagnosis";
@@ -267,6 +295,13 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
     report.map(Response::Diagnosis)
 }
 
+async fn report_no_runs(session: &Session, text: &str, range: TimeRange) {
+    search::report_empty(session, "runs found on the server", text, range).await;
+    session
+        .reporter
+        .info("--by takes node, owner, category, or the label or field that identifies a run. `skald runs PATH` reads files.");
+}
+
 /// Returns the longest time range that is quick to search and that the server permits.
 async fn widen(query: &str, session: &Session, mut range: TimeRange) -> TimeRange {
     #[derive(Deserialize)]
@@ -274,9 +309,13 @@ async fn widen(query: &str, session: &Session, mut range: TimeRange) -> TimeRang
         bytes: u64,
     }
 
+    // The index knows only whole streams.
+    let Ok(Expr::Log(log)) = skald_logql::parse(query) else { return range };
+    let selector = log.selector.to_string();
+
     for days in DEFAULT_DAYS {
         let wider = TimeRange::new((range.end - days * DAY).max(0), range.end);
-        let parameters = selection(query, wider);
+        let parameters = selection(&selector, wider);
         let stats = match session.client.get_once("/loki/api/v1/index/stats", &parameters).await {
             Ok(body) => serde_json::from_slice::<Stats>(&body).ok(),
             Err(error) if error.status().is_some() => None,
@@ -285,7 +324,7 @@ async fn widen(query: &str, session: &Session, mut range: TimeRange) -> TimeRang
         };
 
         if stats.is_none_or(|stats| stats.bytes > MAX_DEFAULT_BYTES) {
-            let start = crate::time::format_minutes(range.start, Zone::Local);
+            let start = crate::time::format_minutes(range.start, session.zone);
             session.reporter.info(&format!("searching from {start}; pass --since for older runs"));
             break;
         }

@@ -7,30 +7,31 @@ use serde::de::DeserializeOwned;
 use skald_http_client::Error;
 use skald_logql::{Expr, MetricExpr};
 use skald_model::TimeRange;
-use skald_model::empty_result::{Explanation, Reason};
+use skald_model::empty_result::{Explanation, Reason, ReasonKind};
+use skald_model::health::RejectionList;
 
 use crate::http::{Client, RetryMode};
 use crate::session::Session;
+use crate::time::format_millis;
+
+/// A search or a LogQL query, which a shell may have split into words.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Words {
+    /// Words to search for, or a LogQL query such as '{app="checkout"} |= "failed"' [default: all logs]
+    #[arg(value_name = "QUERY")]
+    words: Vec<String>,
+}
+
+impl Words {
+    pub(crate) fn text(&self) -> String {
+        self.words.join(" ")
+    }
+}
 
 #[derive(Deserialize)]
 struct Translation {
     query: String,
     alternative: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct RejectionList {
-    rejections: Vec<Rejection>,
-}
-
-#[derive(Deserialize)]
-struct Rejection {
-    example: String,
-}
-
-/// Returns the search that a shell has split into `first` and more `words`.
-pub(crate) fn join_words(first: &str, words: &[String]) -> String {
-    words.iter().fold(first.to_owned(), |text, word| format!("{text} {word}"))
 }
 
 /// Returns the LogQL for `text`. LogQL needs no request.
@@ -95,28 +96,58 @@ fn warn_if_path(session: &Session, text: &str) {
     }
 }
 
-/// Returns the widest selector that the server allows.
-pub(crate) async fn widest_selector(client: &Client) -> Result<String> {
-    let body = client.get("/api/v1/search", &[("text", String::new())]).await?;
-    Ok(parse_translation(&body)?.query)
-}
-
 fn parse_translation(body: &[u8]) -> Result<Translation> {
     serde_json::from_slice(body).context("unexpected response from /api/v1/search")
 }
 
+/// Says that there are no `things` for `text` in `range`, and why. Every command reports an empty answer this way, because
+/// it is more often a mistake in the search or the range than an all-clear.
+pub(crate) async fn report_empty(session: &Session, things: &str, text: &str, range: TimeRange) {
+    if session.reporter.is_quiet() {
+        return;
+    }
+
+    let subject = if text.is_empty() { "all logs" } else { text };
+    let end = format_millis(range.end, session.zone);
+    let times = if range.is_empty() {
+        format!("at {end}")
+    } else {
+        format!("from {} to {end}", format_millis(range.start, session.zone))
+    };
+    session.reporter.info(&format!("no {things} {times}; searched: {subject}"));
+
+    let explanation = explain_empty_result(&session.client, text, range);
+    for sentence in session.interrupt.run_until_cancelled(explanation).await.unwrap_or_default() {
+        session.reporter.info(&sentence);
+    }
+}
+
 /// Returns sentences that say why `text` finds nothing in `range`, as far as the server can tell.
-pub(crate) async fn explain_empty_result(client: &Client, text: &str, range: TimeRange) -> Vec<String> {
+async fn explain_empty_result(client: &Client, text: &str, range: TimeRange) -> Vec<String> {
     let parameters =
         [("text", text.to_owned()), ("start", range.start.to_string()), ("end", range.end.to_string())];
-    let Some(Explanation { reasons, .. }) = get(client, "/api/v1/search/explanation", &parameters).await
-    else {
-        return Vec::new();
+    let Explanation { reasons, is_complete } =
+        get(client, "/api/v1/search/explanation", &parameters).await.unwrap_or_default();
+
+    let is_dead_end = reasons
+        .iter()
+        .all(|reason| reason.kind == ReasonKind::Term && reason.search.as_deref().is_none_or(str::is_empty));
+    let tip = match reasons[..] {
+        _ if !is_complete => {
+            Some("The server could not check every reason. Try fewer terms, or a longer --since.")
+        }
+        [] if text.is_empty() || is_logql(text) => {
+            Some("There are lines in this range. For other times, use --since or --from.")
+        }
+        [] => Some(
+            "The search matches some lines. A word is looked for only in their text; service:NAME selects a service.",
+        ),
+        _ => is_dead_end.then_some("`skald patterns` and `skald labels` show what is there."),
     };
 
     let mut sentences = Vec::new();
     let mut has_suggestion = false;
-    for Reason { message, search, time, .. } in reasons {
+    for Reason { kind, message, search, time } in reasons {
         sentences.push(match (search, time) {
             (_, Some(time)) => {
                 format!("{message} The nearest is at {time}; change the range with --since or --from.")
@@ -125,14 +156,27 @@ pub(crate) async fn explain_empty_result(client: &Client, text: &str, range: Tim
                 has_suggestion = true;
                 format!("{message} Try: {search}")
             }
+            _ if kind == ReasonKind::NoLogs => {
+                format!("{message} Check --addr and --tenant, or send some with `skald push`.")
+            }
             _ => message,
         });
     }
+    sentences.extend(tip.map(str::to_owned));
 
-    if let Some(RejectionList { rejections }) = get(client, "/api/v1/rejections", &[]).await {
-        sentences.extend(rejections.iter().map(|Rejection { example }| {
-            format!("The server has rejected pushes in the last hour: {example}")
-        }));
+    if let Some(RejectionList { rejections, unknown_distributors }) =
+        get(client, "/api/v1/rejections", &[]).await
+    {
+        sentences.extend(
+            rejections
+                .iter()
+                .map(|rejection| format!("The server has rejected pushes in the last hour: {rejection}")),
+        );
+        if unknown_distributors > 0 {
+            sentences.push(
+                "A distributor does not answer, and may have lost pushes. See `skald status`.".to_owned(),
+            );
+        }
     }
     sentences
 }

@@ -36,14 +36,20 @@ pub struct Args {
 /// Prints one stream per line, or the cardinality table for `--analyze-labels`.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    for selector in &args.selectors {
-        parameters.push(("match[]", search::to_selector(&session, selector).await?));
+    let mut selectors = Vec::new();
+    for text in &args.selectors {
+        selectors.push(search::to_selector(&session, text).await?);
     }
+    parameters.extend(selectors.iter().map(|selector| ("match[]", selector.clone())));
     let body = session.client.get("/loki/api/v1/series", &parameters).await?;
     let response: SeriesResponse =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki series response")?;
 
-    if args.analyze_labels {
+    if response.data.is_empty() {
+        for selector in &selectors {
+            search::report_empty(&session, "streams", selector, args.times.range(session.now)?).await;
+        }
+    } else if args.analyze_labels {
         session.reporter.info(&format!("{} streams", format_count(response.data.len() as u64)));
         let align = [Align::Left, Align::Right, Align::Right];
         let rows = label_cardinality(&response.data);

@@ -10,6 +10,7 @@ use crate::connection::Connection;
 use crate::console::Output;
 use crate::http::Client;
 use crate::reporter::Reporter;
+use crate::time::Zone;
 
 /// How long a command may keep running after Ctrl-C before the process exits.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -26,6 +27,8 @@ pub struct Session {
     pub(crate) interrupt: CancellationToken,
     /// Whether stdout is a terminal and `NO_COLOR` is unset or empty.
     pub(crate) use_color: bool,
+    /// The zone of the times in messages.
+    pub(crate) zone: Zone,
 }
 
 impl Session {
@@ -54,6 +57,7 @@ impl Session {
             now: SystemClock.now(),
             interrupt: CancellationToken::new(),
             use_color,
+            zone: Zone::Local,
         })
     }
 }

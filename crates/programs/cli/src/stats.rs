@@ -19,6 +19,7 @@ use crate::table::{Align, write_table};
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// A search for labels such as app:checkout, or a stream selector such as '{app="checkout"}'
+    #[arg(default_value = "{}")]
     selector: String,
     /// Also print the volume in bytes per label value, largest first
     #[arg(long)]
@@ -47,7 +48,8 @@ struct IndexStats {
 /// Prints the number of streams, chunks, entries and bytes.
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", search::to_selector(&session, &args.selector).await?));
+    let selector = search::to_selector(&session, &args.selector).await?;
+    parameters.push(("query", selector.clone()));
     let body = session.client.get("/loki/api/v1/index/stats", &parameters).await?;
     let stats: IndexStats =
         serde_json::from_slice(&body).context("unexpected response: expected a Loki index stats response")?;
@@ -62,7 +64,10 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         writeln!(session.out, "{name:<8} {value}")?;
     }
 
-    if args.volume {
+    if stats.streams == 0 {
+        session.out.flush().context("failed to write")?;
+        search::report_empty(&session, "streams", &selector, args.times.range(session.now)?).await;
+    } else if args.volume {
         writeln!(session.out)?;
         print_volume(args, &mut session, parameters).await?;
     }
@@ -82,6 +87,11 @@ async fn print_volume(args: &Args, session: &mut Session, mut parameters: Vec<(&
         anyhow::bail!("unexpected volume result type: expected a vector")
     };
 
+    if series.is_empty() {
+        session.reporter.info("no stream has the labels of --by; `skald labels` lists them");
+    } else if series.len() as u64 == args.limit {
+        session.reporter.info(&format!("stopped at --limit {}; there may be more rows", args.limit));
+    }
     let rows: Vec<_> = series
         .iter()
         .map(|point| [format_bytes(point.value.count()), format_label_map(&point.metric)])

@@ -21,7 +21,7 @@ use crate::http::{Client, RetryMode};
 use crate::output::{DisplayFlags, Printer};
 use crate::pagination::{Pager, UNLIMITED, fetch_next_page};
 use crate::reporter::{Reporter, format_count};
-use crate::response::{self, Entry, QueryResponse, QueryResult};
+use crate::response::{self, Entry, QueryResult};
 use crate::search;
 use crate::session::Session;
 use frame::Frame;
@@ -40,16 +40,13 @@ const STABLE_CONNECTION_AFTER: Duration = Duration::from_secs(10);
 /// Arguments of `skald tail`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Words to search for, or a LogQL log query such as '{app="checkout"} |= "failed"'
-    query: String,
-    /// More words of the search
-    #[arg(value_name = "WORD", hide = true)]
-    words: Vec<String>,
+    #[command(flatten)]
+    search: search::Words,
     /// Start with entries from this long ago or from this time: 5m, 14:30, yesterday
     #[arg(long, alias = "last", value_name = "DURATION|TIME", default_value = "1h")]
     since: Since,
     /// Maximum number of past entries to print first
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
+    #[arg(short = 'n', long, alias = "tail", value_name = "N", default_value_t = 100)]
     limit: u64,
     /// Seconds (0 to 5) for which the server delays entries, so that late arrivals are sorted correctly
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=5))]
@@ -64,41 +61,46 @@ pub struct Args {
 }
 
 /// Tails the query until it is interrupted, fails, or runs out of reconnect attempts.
-pub(crate) async fn run(args: &Args, session: Session) -> Result<()> {
-    let query =
-        search::to_logql(&session, &search::join_words(&args.query, &args.words), RetryMode::WaitForServer)
-            .await?;
-    let Session { client, mut out, reporter, now, use_color, .. } = session;
+pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
+    session.zone = args.display.zone();
+    let text = args.search.text();
+    let query = search::to_logql(&session, &text, RetryMode::WaitForServer).await?;
+    let start = args.since.resolve(session.now, session.now)?;
+    let past = TimeRange::new(start.min(session.now - SECOND), session.now);
+    if !has_entries(&session.client, &query, past).await? {
+        search::report_empty(&session, "lines so far", &text, past).await;
+        session.reporter.info("waiting for new lines");
+    }
+    let Session { client, mut out, reporter, use_color, .. } = session;
 
     // Don't omit common labels, because later entries may not share them.
     let display = DisplayFlags { include_common_labels: true, ..args.display.clone() };
     let mut printer = Printer::new(args.output, display, use_color);
 
-    validate_query(&client, &query, now).await?;
     let tailer = Tailer {
         client,
         reporter,
         query,
         limit: args.limit,
         delay_for: Duration::from_secs(args.delay_for),
-        start: args.since.resolve(now, now)?,
+        start,
         recent: RecentEntries::default(),
         failures: 0,
     };
     tailer.run(|entries: &[Entry]| printer.write(&mut out, entries).and_then(|()| out.flush())).await
 }
 
-/// Rejects invalid and metric queries up front. Servers accept the WebSocket before they validate the query,
-/// so a rejection would otherwise look like a connection failure.
-async fn validate_query(client: &Client, query: &str, now: Timestamp) -> Result<()> {
-    let mut pager = Pager::single_entry(Direction::Backward, TimeRange::new(now - SECOND, now));
+/// Also rejects invalid and metric queries. Servers accept the WebSocket before they validate the query, so a
+/// rejection would otherwise look like a connection failure.
+async fn has_entries(client: &Client, query: &str, range: TimeRange) -> Result<bool> {
+    let mut pager = Pager::single_entry(Direction::Backward, range);
     let Some(page) = fetch_next_page(client, &mut pager, query, &[], RetryMode::WaitForServer).await? else {
-        return Ok(());
+        return Ok(false);
     };
 
-    match serde_json::from_slice::<QueryResponse>(&page.body) {
-        Ok(QueryResponse { data: QueryResult::Streams(_), .. }) | Err(_) => Ok(()),
-        Ok(_) => anyhow::bail!("cannot tail a metric query: expected a log query"),
+    match response::parse(&page.body)?.data {
+        QueryResult::Streams(streams) => Ok(!streams.is_empty()),
+        _ => anyhow::bail!("cannot tail a metric query: expected a log query"),
     }
 }
 

@@ -5,7 +5,7 @@ mod help;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use skald_config::flags;
 use skald_server_config::is_flag;
@@ -40,7 +40,7 @@ impl Cli {
         let matches = help::with_grouped_commands(Self::command())
             .try_get_matches_from(&arguments)
             .unwrap_or_else(|mut error| {
-                if let Some(tip) = tip(&arguments) {
+                if let Some(tip) = tip(&arguments, error.kind()) {
                     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
                 }
                 error.exit()
@@ -50,11 +50,18 @@ impl Cli {
 }
 
 /// Returns what to use instead of invalid `arguments` that similar programs accept.
-fn tip(arguments: &[OsString]) -> Option<&'static str> {
+fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
     let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
     match arguments.get(1)?.to_str()? {
         "query" | "search" | "logs" if has("-f") || has("--follow") => {
             Some("to follow new lines, use `skald tail`")
+        }
+        "query" | "search" | "logs" | "grep" | "tail" | "errors" | "patterns"
+            if kind == ErrorKind::UnknownArgument =>
+        {
+            Some(
+                "filters are words that ignore case, as in `app=api level=error timeout`; put `--` before a word such as -health",
+            )
         }
         "runs" if has("--failed") => Some("use `skald runs --status failed`"),
         "run" | "exec" => Some("to run a command and store its output, use `skald push --exec COMMAND`"),
@@ -284,7 +291,11 @@ mod tests {
         assert_normalized("serve --port 3200", "serve --port 3200");
         for input in ["query -f error", "runs --failed", "run python3 train.py"] {
             let arguments = normalize_args(format!("skald {input}").split(' '));
-            assert!(Cli::try_parse_from(&arguments).is_err() && tip(&arguments).is_some(), "{input}");
+            assert!(
+                Cli::try_parse_from(&arguments).is_err()
+                    && tip(&arguments, ErrorKind::UnknownArgument).is_some(),
+                "{input}"
+            );
         }
     }
 

@@ -17,6 +17,7 @@ mod notices;
 mod otlp;
 mod peers;
 mod process;
+mod reporter;
 mod roles;
 mod routes;
 mod safeguards;
@@ -37,6 +38,7 @@ use listeners::{ServerTask, StartupGate};
 use process::{Phase, ProcessStatus};
 use prometheus::Registry;
 use roles::Roles;
+use skald_api::router::Api;
 use skald_auth::{Auth, MetricsOpen};
 use skald_cluster::{PeerTokens, Role};
 use skald_rpc::grpc::Services;
@@ -352,13 +354,13 @@ impl Node {
         let api = routes::http_api(
             &config,
             &context,
-            roles.handles.clone(),
+            &roles,
             self.process.clone(),
             self.address,
             auth,
             shutdown_handler.clone(),
         )?;
-        let grpc = self.serve_peers(&config.server, &context, &roles, api.local, tokens);
+        let grpc = self.serve_peers(&config.server, &context, &roles, &api, tokens);
 
         // Admit HTTP requests last, when nothing can fail anymore.
         self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler, audit: context.audit });
@@ -374,7 +376,7 @@ impl Node {
         if ingester.is_some() {
             LastStart::record(config, self.address)?;
         }
-        let process = safeguards::start(config, context, ingester)?;
+        let process = safeguards::start(config, context, ingester);
         notices::watch(context, roles, process, presence_interval(&config.common.storage))?;
 
         // In a cluster, the ingester rejects pushes until every query frontend has discovered it, because
@@ -435,19 +437,23 @@ impl Node {
         config: &config::Server,
         context: &NodeContext,
         roles: &Roles,
-        local_api: axum::Router,
+        api: &Api,
         tokens: PeerTokens,
     ) -> Option<ServerTask> {
         let server = self.grpc.take()?;
         let port = server.address().port();
 
         let cluster = context.cluster.as_deref();
-        let mut services = Services { probe: cluster.map(Cluster::probe), ..roles.handles.services.clone() };
+        let mut services = Services {
+            probe: cluster.map(Cluster::probe),
+            reporter: Some(api.reporter.clone()),
+            ..roles.handles.services.clone()
+        };
         if let Some(ingester) = &roles.handles.ingester {
             let lineage = &ingester.instance().lineage;
             services.lineage = lineage.predecessors().chain([lineage.current()]).map(str::to_owned).collect();
         }
-        let router = routes::grpc_router(config, context, services, local_api);
+        let router = routes::grpc_router(config, context, services, api.local.clone());
         let router = peers::require_membership(router, tokens, cluster.and_then(|cluster| cluster.id));
         let limits = listeners::grpc_limits(config);
         let task = ServerTask::spawn(server, router, limits, &self.metrics, self.drain_timeout);

@@ -184,7 +184,40 @@ not json
     assert_eq!(run_client(&server, &["query", "--no-such-flag"], "").status.code(), Some(2));
     let unreachable =
         run_with_stdin(skald(&["labels", "--addr", "http://127.0.0.1:1"]).env_remove("SKALD_ADDR"), "");
-    assert!(stderr(&unreachable).contains("failed to connect to http://127.0.0.1:1: "), "{unreachable:?}");
+    assert_contains(&stderr(&unreachable), &["failed to connect to http://127.0.0.1:1: ", "--addr"]);
+}
+
+#[test]
+fn empty_answers_say_what_was_searched_and_what_exists() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let said = |arguments: &[&str]| {
+        let output = run_client(&server, arguments, "");
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+        stderr(&output)
+    };
+    assert_contains(&said(&["errors"]), &["searched: all logs", "no logs yet", "--tenant"]);
+
+    server.push(&[(now() - 60_000_000_000, "one"), (now() - 60_000_000_000, "two")]);
+    let values = "The values of the label app are test.";
+    for command in ["query", "errors", "patterns", "compare", "cost", "series", "stats"] {
+        assert_contains(&said(&[command, "app:shop"]), &["searched: ", "shop", values]);
+    }
+    for (arguments, expected) in [
+        (&["errors", "app:shop", "-o", "json"][..], values),
+        (&["query", "--instant", r#"rate({app="test"}[1h]) / rate({app="shop"}[1h])"#], values),
+        (&["compare", "one", "--baseline", "app:shop"], values),
+        (&["runs", "--query", "app:shop"], values),
+        (&["delete", "preview", "app:shop", "--since", "1h"], "nothing matches"),
+        (&["errors", "three"], "show what is there"),
+        (&["errors"], "ignores standard input"),
+        (&["labels", "team"], "The stream labels are app, service_name."),
+        (&["labels", "--from", "2020-01-01", "--to", "2020-01-02"], "All logs are newer"),
+        (&["errors", "one"], "service:NAME selects a service"),
+        (&["query", "--limit", "1"], "stopped at --limit 1"),
+    ] {
+        assert_contains(&said(arguments), &[expected]);
+    }
+    assert_eq!(said(&["errors", "app:shop", "--quiet"]), "");
 }
 
 #[test]

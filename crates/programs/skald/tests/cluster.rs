@@ -2,6 +2,7 @@
 //! even when members crash, restart or leave.
 
 mod front_door;
+mod status;
 mod traces;
 
 use std::collections::BTreeMap;

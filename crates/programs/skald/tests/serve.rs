@@ -3,13 +3,10 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use skald_rpc::Distributor as _;
 use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
 use skald_runtime::grpc::MessageLimits;
 
-use crate::support::{
-    Server, assert_contains, expect_failure, list_files, now, poll_until, run, single_line_push, skald,
-};
+use crate::support::{Server, assert_contains, expect_failure, list_files, now, poll_until, run, skald};
 
 #[test]
 fn entries_survive_restarts() {
@@ -115,13 +112,12 @@ fn write_target_serves_grpc() {
     let mut server = Server::start(dir.path(), &arguments);
     let address = server.wait_for_log("protocol=grpc").split("address=").nth(1).unwrap().to_owned();
     assert_eq!(server.get("/loki/api/v1/labels").0, 404);
-    let push = single_line_push();
+    server.push(&[(now(), "one")]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let connection =
             Connection::new(&address, &ClientConfig::default(), MessageLimits::default(), None).unwrap();
-        let tenant = skald_model::TenantId::new("fake").unwrap();
-        DistributorClient::new(connection).push(&tenant, push).await.unwrap().into_result().unwrap();
+        DistributorClient::new(connection).report_usage(&[]).await.unwrap();
     });
     // Dropping the runtime closes the connection, so that graceful shutdown does not wait for it.
     drop(runtime);

@@ -347,15 +347,3 @@ pub(crate) fn replace_file(path: &Path, content: &str) {
     std::fs::write(&temp_path, content).unwrap();
     std::fs::rename(&temp_path, path).unwrap();
 }
-
-/// Returns an internal push request with the line `one` in the stream `{app="test"}`, at the current time.
-pub(crate) fn single_line_push() -> skald_model::Push {
-    use skald_model::{EntryRef, PushLabels, PushStream};
-    let entry = EntryRef { timestamp: now(), line_start: 0, line_len: 3, metadata_start: 0, metadata_len: 0 };
-    let labels = PushLabels::Text("{app=\"test\"}".into());
-    skald_model::Push {
-        streams: vec![PushStream { labels, entries: 0..1 }],
-        entries: skald_model::batch::Entries { body: "one".into(), refs: vec![entry], ..Default::default() },
-        ..Default::default()
-    }
-}

@@ -7,7 +7,7 @@ use std::process::Output;
 
 use skald_testkit::Authority;
 
-use crate::support::{Server, expect_failure, run, single_line_push, skald};
+use crate::support::{Server, expect_failure, run, skald};
 
 /// Starts a server with its data in `dir`, passing each of `settings` with `--set`.
 fn start(dir: &Path, settings: &[String]) -> Server {
@@ -134,7 +134,6 @@ fn reports_invalid_tls_files_at_startup() {
 
 #[test]
 fn serves_grpc_over_mutual_tls() {
-    use skald_rpc::Distributor as _;
     use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient};
     use skald_runtime::grpc::MessageLimits;
     use skald_runtime::tls::{ClientTls, ClientTlsConfig};
@@ -158,19 +157,12 @@ fn serves_grpc_over_mutual_tls() {
     };
     let tls = ClientTls::load("ingester_client.grpc_client_config", &config).unwrap();
 
-    let push = single_line_push();
-    let tenant = skald_model::TenantId::new("fake").unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let connect =
             |tls| Connection::new(&peer, &ClientConfig::default(), MessageLimits::default(), tls).unwrap();
-        DistributorClient::new(connect(tls.as_ref()))
-            .push(&tenant, push.clone())
-            .await
-            .unwrap()
-            .into_result()
-            .unwrap();
-        let error = DistributorClient::new(connect(None)).push(&tenant, push).await.unwrap_err();
+        DistributorClient::new(connect(tls.as_ref())).report_usage(&[]).await.unwrap();
+        let error = DistributorClient::new(connect(None)).report_usage(&[]).await.unwrap_err();
         assert_eq!(error.kind, skald_model::Kind::Unavailable, "{error}");
     });
     drop(runtime);

@@ -227,6 +227,7 @@ impl Compactor {
         let error = result.as_ref().err().map(ToString::to_string);
         self.status.update(tenant, |status| {
             status.last_run = Some(now);
+            status.failing_since = error.as_ref().map(|_| status.failing_since.unwrap_or(now));
             status.last_error = error;
         });
 

@@ -178,7 +178,7 @@ pub(crate) fn exceeded_error(
          be increased (limits_config.ingestion_rate_mb, limits_config.ingestion_burst_size_mb)",
         rate as u64
     );
-    Error::limit(message, retry_after)
+    Error::limit(message, retry_after).with_limit("limits_config.ingestion_rate_mb")
 }
 
 #[cfg(test)]

@@ -111,6 +111,7 @@ pub(crate) async fn run_worker(core: Arc<Core>, queue: FlushQueue, token: Cancel
 /// Delays the tenant's next flush, and reports `error` to the operator and to waiting callers.
 fn record_failure(core: &Core, tenant: &Tenant, error: Error) {
     let delay = tenant.lock().flush_failed(Instant::now(), |failures| backoff(&core.config).delay(failures));
+    tenant.lock().set_flush_error(core.clock.now(), error.message.clone());
     core.metrics.flushes.with_label_values(&["error"]).inc();
     core.unusable_tables.record_flush(&tenant.id, Err(&error));
 

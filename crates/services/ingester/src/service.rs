@@ -25,6 +25,7 @@ use skald_model::{Batch, Error, GroupVolume, Result, StreamId, TenantId, TenantL
 use skald_removal::RulesCache;
 use skald_rpc::Rejections;
 use skald_rpc::batch::CompressedBatch;
+use skald_rpc::health::{Condition, Fault};
 use skald_rpc::ingester::{
     ArrivalReport, FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes, WriteQuorum,
 };
@@ -285,6 +286,26 @@ impl Ingester {
     /// Returns why all pushes are being rejected, if they are. The ingester is then not ready.
     pub fn rejection_reason(&self) -> Option<String> {
         self.core.rejection().map(|e| e.message)
+    }
+
+    /// Returns what keeps this ingester from writing its WAL, or from flushing.
+    pub fn conditions(&self) -> Vec<Condition> {
+        let wal_failure = self.core.wal.failure();
+        let mut conditions =
+            Vec::from_iter(wal_failure.map(|reason| Condition::new(Fault::WalFailing, reason.to_string())));
+
+        for tenant in self.core.all_tenants() {
+            if let Some((since, error)) = tenant.lock().flush_failure() {
+                conditions.push(Condition::for_tenant(Fault::FlushFailing, tenant.id.as_str(), error, since));
+            }
+        }
+        for tenant in self.core.unusable_tables.unreplayed_tenants() {
+            if let Err(error) = self.core.unusable_tables.check_replayed(&tenant) {
+                let condition = Condition::new(Fault::FlushFailing, error.message);
+                conditions.push(Condition { tenant: Some(tenant.to_string()), ..condition });
+            }
+        }
+        conditions
     }
 
     /// Closes all live tails and rejects new ones, because their connections would block a graceful shutdown.

@@ -88,6 +88,8 @@ pub(crate) struct TenantState {
     flush_started_at: Option<Timestamp>,
     /// Number of flush attempts that failed since the last success.
     consecutive_failures: u32,
+    /// When the first of them failed, and the error of the last.
+    flush_failure: Option<(Timestamp, String)>,
     last_used_at: Timestamp,
     /// Whether the tenant was evicted from the ingester's tenant map.
     is_retired: bool,
@@ -132,6 +134,7 @@ impl Tenant {
             next_flush_at: None,
             flush_started_at: None,
             consecutive_failures: 0,
+            flush_failure: None,
             last_used_at: now,
             is_retired: false,
         };
@@ -329,6 +332,7 @@ impl TenantState {
         self.is_scheduled = false;
         self.flush_started_at = None;
         self.consecutive_failures = 0;
+        self.flush_failure = None;
         self.next_flush_at = if self.sealed.is_written_through() { None } else { next };
     }
 
@@ -342,6 +346,17 @@ impl TenantState {
         let delay = backoff(self.consecutive_failures);
         self.next_flush_at = Some(now + delay);
         delay
+    }
+
+    /// Records why the last flush attempt has failed.
+    pub(crate) fn set_flush_error(&mut self, now: Timestamp, error: String) {
+        let since = self.flush_failure.as_ref().map_or(now, |(since, _)| *since);
+        self.flush_failure = Some((since, error));
+    }
+
+    /// Returns since when flushes fail, and why, unless there is nothing left to flush.
+    pub(crate) fn flush_failure(&self) -> Option<(Timestamp, String)> {
+        self.flush_failure.clone().filter(|_| !self.sealed.is_empty())
     }
 
     /// Starts a refresh of the table state. Returns `None` if there are no sealed memtables.

@@ -17,6 +17,7 @@ use skald_model::label_text::ascii_name;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Labels, TenantId, TenantLimits, TimeRange, Timestamp};
 use skald_relabel::Relabeling;
+use skald_rpc::health::Condition;
 use skald_runtime::{CancellationToken, Clock, Tasks};
 
 use crate::config::{AlertmanagerConfig, Config};
@@ -200,6 +201,13 @@ impl Notifier {
         let notifier = Arc::new(self.start_tenant(tenant, config));
         tenants.insert(tenant.clone(), notifier.clone());
         notifier
+    }
+
+    /// Returns a condition for each Alertmanager that does not accept its queued alerts.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let tenants = self.tenants.lock();
+        let alertmanagers = tenants.values().flat_map(|tenant| &tenant.alertmanagers);
+        alertmanagers.filter_map(|alertmanager| alertmanager.condition()).collect()
     }
 
     /// Shrinks each queue to at most `level` bytes.

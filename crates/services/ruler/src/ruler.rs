@@ -1,5 +1,6 @@
 //! Rule manager: syncs all tenants' rule groups from the rule store and evaluates those this ruler owns.
 
+mod conditions;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -121,7 +121,7 @@ def assistant(request, address):
 @pytest.mark.parametrize("mode", ["auto", "legacy"])
 def test_lists_few_read_only_tools(assistant, mode):
     tools = assistant.session(lambda client: client.list_tools(), mode=mode).tools
-    assert {tool.name for tool in tools} == {"saved_searches", *(tool for tool, _ in PROBES)}
+    assert {tool.name for tool in tools} == {"status", *(tool for tool, _ in PROBES)}
     assert len(tools) <= 11
     assert all(tool.description and tool.annotations.read_only_hint for tool in tools)
 
@@ -212,11 +212,8 @@ PROBES = [
 ]
 
 
-def test_lists_saved_searches(address, assistant):
-    with http_client("root", "team", httpx2.Client) as http:
-        http.put(f"{address}/api/v1/searches?name=Refusals", json={"view": "query=refused"}).raise_for_status()
-    assert '"Refusals" now-1h now refused' in assistant.call("saved_searches")
-    assert "Refusals" not in assistant.call("saved_searches", "restricted")
+def test_status_says_whether_the_server_is_healthy(assistant):
+    assert "Skald is healthy" in assistant.call("status")
 
 
 def test_restricted_account_sees_what_a_tenant_with_only_its_streams_does(assistant):

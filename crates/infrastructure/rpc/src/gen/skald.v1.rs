@@ -447,25 +447,6 @@ impl VolumeGrouping {
         }
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PushRequest {
-    #[prost(string, tag = "1")]
-    pub tenant: ::prost::alloc::string::String,
-    /// A push in the compressed form of skald-rpc.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub push: ::prost::bytes::Bytes,
-    /// The entries are imported from another log store.
-    #[prost(bool, tag = "3")]
-    pub imported: bool,
-    /// The sender states that the entries are old logs.
-    #[prost(bool, tag = "4")]
-    pub is_history: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PushResponse {
-    #[prost(message, optional, tag = "1")]
-    pub rejections: ::core::option::Option<Rejections>,
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportUsageRequest {
     #[prost(message, repeated, tag = "1")]
@@ -561,27 +542,6 @@ pub mod distributor_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Stores a push. All entries that the response does not reject are durable.
-        pub async fn push(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PushRequest>,
-        ) -> std::result::Result<tonic::Response<super::PushResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skald.v1.Distributor/Push",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("skald.v1.Distributor", "Push"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Tells the distributor what the caller has accepted since its last report. It counts toward the tenants' rate limits.
         pub async fn report_usage(
             &mut self,
@@ -622,11 +582,6 @@ pub mod distributor_server {
     /// Generated trait containing gRPC methods that should be implemented for use with DistributorServer.
     #[async_trait]
     pub trait Distributor: std::marker::Send + std::marker::Sync + 'static {
-        /// Stores a push. All entries that the response does not reject are durable.
-        async fn push(
-            &self,
-            request: tonic::Request<super::PushRequest>,
-        ) -> std::result::Result<tonic::Response<super::PushResponse>, tonic::Status>;
         /// Tells the distributor what the caller has accepted since its last report. It counts toward the tenants' rate limits.
         async fn report_usage(
             &self,
@@ -712,49 +667,6 @@ pub mod distributor_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/skald.v1.Distributor/Push" => {
-                    #[allow(non_camel_case_types)]
-                    struct PushSvc<T: Distributor>(pub Arc<T>);
-                    impl<T: Distributor> tonic::server::UnaryService<super::PushRequest>
-                    for PushSvc<T> {
-                        type Response = super::PushResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PushRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Distributor>::push(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PushSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/skald.v1.Distributor/ReportUsage" => {
                     #[allow(non_camel_case_types)]
                     struct ReportUsageSvc<T: Distributor>(pub Arc<T>);
@@ -4399,6 +4311,11 @@ pub mod query_frontend_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JsonDocument {
+    #[prost(string, tag = "1")]
+    pub json: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4429,6 +4346,7 @@ pub mod probe_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Complements gossip, which may be blocked while calls work.
     #[derive(Debug, Clone)]
     pub struct ProbeClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4544,6 +4462,7 @@ pub mod probe_server {
             tonic::Status,
         >;
     }
+    /// Complements gossip, which may be blocked while calls work.
     #[derive(Debug)]
     pub struct ProbeServer<T> {
         inner: Arc<T>,
@@ -4700,6 +4619,287 @@ pub mod probe_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "skald.v1.Probe";
     impl<T> tonic::server::NamedService for ProbeServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod reporter_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Tells what the member knows to be wrong, for `skald status`.
+    #[derive(Debug, Clone)]
+    pub struct ReporterClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ReporterClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ReporterClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ReporterClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Takes an `Inquiry` and returns a `Report`, as `skald_rpc::health` defines them.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JsonDocument>,
+        ) -> std::result::Result<tonic::Response<super::JsonDocument>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/skald.v1.Reporter/Report");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("skald.v1.Reporter", "Report"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod reporter_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ReporterServer.
+    #[async_trait]
+    pub trait Reporter: std::marker::Send + std::marker::Sync + 'static {
+        /// Takes an `Inquiry` and returns a `Report`, as `skald_rpc::health` defines them.
+        async fn report(
+            &self,
+            request: tonic::Request<super::JsonDocument>,
+        ) -> std::result::Result<tonic::Response<super::JsonDocument>, tonic::Status>;
+    }
+    /// Tells what the member knows to be wrong, for `skald status`.
+    #[derive(Debug)]
+    pub struct ReporterServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ReporterServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ReporterServer<T>
+    where
+        T: Reporter,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/skald.v1.Reporter/Report" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSvc<T: Reporter>(pub Arc<T>);
+                    impl<T: Reporter> tonic::server::UnaryService<super::JsonDocument>
+                    for ReportSvc<T> {
+                        type Response = super::JsonDocument;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JsonDocument>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Reporter>::report(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ReporterServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "skald.v1.Reporter";
+    impl<T> tonic::server::NamedService for ReporterServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

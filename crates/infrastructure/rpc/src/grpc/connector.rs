@@ -105,14 +105,14 @@ mod tests {
         }
     }
 
-    async fn push(peer: &str, tls: Option<&ClientTls>) -> Result<()> {
+    async fn call(peer: &str, tls: Option<&ClientTls>) -> Result<()> {
         let connection = Connection::new(peer, &ClientConfig::default(), MessageLimits::default(), tls)?;
-        DistributorClient::new(connection).push(&TenantId::new("a")?, Push::default()).await?.into_result()
+        DistributorClient::new(connection).report_usage(&[]).await
     }
 
     async fn assert_rejected(peer: &str, config: &ClientTlsConfig, reason: &str) {
         let tls = ClientTls::load(SECTION, config).unwrap();
-        let error = push(peer, tls.as_ref()).await.unwrap_err();
+        let error = call(peer, tls.as_ref()).await.unwrap_err();
         assert_eq!(error.kind, Kind::Unavailable, "{error}");
         assert!(error.message.contains(peer) && error.message.contains(reason), "{error}");
     }
@@ -123,15 +123,15 @@ mod tests {
         let authority = Authority::new("own");
         let (peer, _server) = serve(&authority, dir.path()).await;
         let trusted = config(&authority, dir.path(), &authority.sign());
-        push(&peer, ClientTls::load(SECTION, &trusted).unwrap().as_ref()).await.unwrap();
+        call(&peer, ClientTls::load(SECTION, &trusted).unwrap().as_ref()).await.unwrap();
         let by_name = peer.replace("127.0.0.1", "localhost");
-        push(&by_name, ClientTls::load(SECTION, &trusted).unwrap().as_ref()).await.unwrap();
+        call(&by_name, ClientTls::load(SECTION, &trusted).unwrap().as_ref()).await.unwrap();
 
         let wrong_name = ClientTlsConfig { tls_server_name: "ingester.example".into(), ..trusted.clone() };
         assert_rejected(&peer, &wrong_name, "ingester.example").await;
         let skip_verify = ClientTlsConfig { tls_insecure_skip_verify: true, ..wrong_name };
-        push(&peer, ClientTls::load(SECTION, &skip_verify).unwrap().as_ref()).await.unwrap();
-        let plaintext_error = push(&peer, None).await.unwrap_err();
+        call(&peer, ClientTls::load(SECTION, &skip_verify).unwrap().as_ref()).await.unwrap();
+        let plaintext_error = call(&peer, None).await.unwrap_err();
         assert_eq!(plaintext_error.kind, Kind::Unavailable, "{plaintext_error}");
         let no_client_cert = ClientTlsConfig { tls_cert_path: "".into(), tls_key_path: "".into(), ..trusted };
         assert_rejected(&peer, &no_client_cert, "").await;
@@ -156,9 +156,9 @@ mod tests {
         let tls = ClientTls::load(SECTION, &config).unwrap().unwrap();
         let tasks = Tasks::new();
         tls.watch(&tasks, Duration::from_millis(10));
-        push(&peer, Some(&tls)).await.unwrap_err();
+        call(&peer, Some(&tls)).await.unwrap_err();
         authority.sign().write(dir.path(), "client");
-        while push(&peer, Some(&tls)).await.is_err() {
+        while call(&peer, Some(&tls)).await.is_err() {
             tokio::task::yield_now().await;
         }
         tasks.shutdown(Duration::from_secs(10)).await;

@@ -145,11 +145,11 @@ fn transport_error(status: &Status, peer: &str) -> Error {
         _ => (Kind::Unavailable, ""),
     };
 
+    // The innermost cause says the most, and the outer ones repeat it.
+    let innermost = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
     let mut cause = status.message().to_owned();
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        cause = format!("{cause}: {error}");
-        source = error.source();
+    if let Some(innermost) = innermost.map(ToString::to_string).filter(|text| !cause.contains(text)) {
+        cause = format!("{cause}: {innermost}");
     }
     Error::new(kind, format!("call to {peer} failed: {cause}{hint}"))
 }

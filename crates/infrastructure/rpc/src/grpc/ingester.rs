@@ -43,13 +43,9 @@ pub struct IngesterClient {
 }
 
 impl IngesterClient {
-    /// Creates a client for the ingester `name`. Calls fail if `connection` leads to a different ingester.
-    pub fn new(connection: Connection, name: &str) -> Self {
-        Self::for_incarnation(connection, name, "")
-    }
-
-    /// Creates a client whose calls also fail if the ingester's WAL does not descend from `incarnation`, unless that is empty.
-    pub fn for_incarnation(connection: Connection, name: &str, incarnation: &str) -> Self {
+    /// Creates a client for the ingester `name`. Calls fail if `connection` leads to a different ingester, or to one whose
+    /// WAL does not descend from `incarnation`, unless that is empty.
+    pub fn new(connection: Connection, name: &str, incarnation: &str) -> Self {
         let attach = AttachIngesterName { name: name.to_owned(), incarnation: incarnation.to_owned() };
         let channel = InterceptedService::new(connection.channel(), attach);
         let client = Generated::new(channel)

@@ -17,9 +17,9 @@ use skald_model::explain::Rejection;
 use skald_model::removal::{CutoffRule, DeleteRule, RemovalSpec};
 use skald_model::{
     Batch, BatchStream, CacheStats, Digest, Direction, EntryHash, EntryLabels, EntryRef, Error, Explain,
-    GroupVolume, Kind, Labels, LabelsRef, LogEntry, MatchOp, Matcher, Push, PushLabels, PushStamp,
-    PushStream, QueryStats, Result, Selector, Step, StepStats, StepVolume, StreamId, SummarySpec, TenantId,
-    TimeRange, VolumeGroups, VolumeSpec,
+    GroupVolume, Kind, Labels, LabelsRef, LogEntry, MatchOp, Matcher, Push, PushStamp, QueryStats, Result,
+    Selector, Step, StepStats, StepVolume, StreamId, SummarySpec, TenantId, TimeRange, VolumeGroups,
+    VolumeSpec,
 };
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
@@ -536,6 +536,7 @@ async fn serve(fake: Arc<FakeService>, config: &ClientConfig) -> (Connection, Dr
         querier: Some(fake.clone()),
         frontend: Some(fake),
         probe: None,
+        reporter: None,
     };
     serve_services(services, config).await
 }
@@ -587,20 +588,18 @@ async fn distributor_client_matches_local_service() {
     let fake = Arc::new(FakeService::default());
     let (connection, _server) = serve(fake.clone(), &ClientConfig::default()).await;
     let client = DistributorClient::new(connection);
-    let Batch { streams, entries } = batch();
-    let text = PushStream { labels: PushLabels::Text(Bytes::from_static(b"{app=\"a\"}")), entries: 0..1 };
-    let set = PushStream { labels: PushLabels::Set(streams[0].labels.clone()), entries: 1..2 };
-    let push = Push { streams: vec![text, set], entries, imported: true, is_history: true };
-    assert_same_response!(fake, client, Distributor, |s| s.push(&tenant(), push.clone()));
     let report = [crate::distributor::Usage { tenant: tenant(), bytes: 7 }];
-    assert_same_response!(fake, client, Distributor, |s| s.report_usage(&report));
+    client.report_usage(&report).await.unwrap();
+    fake.report_usage(&report).await.unwrap();
+    let requests = fake.requests.lock();
+    assert_eq!(requests[0], requests[1]);
 }
 
 #[tokio::test]
 async fn ingester_client_matches_local_service() {
     let fake = Arc::new(FakeService { entry_count: 4000, ..FakeService::default() });
     let (connection, _server) = serve(fake.clone(), &ClientConfig::default()).await;
-    let client = IngesterClient::new(connection, "i");
+    let client = IngesterClient::new(connection, "i", "");
     let push = IngesterPush {
         tenant: tenant(),
         stamp: PushStamp {
@@ -719,7 +718,7 @@ async fn unreachable_peer_error_names_peer() {
     let peer = "127.0.0.1:1".to_owned();
     let connection =
         Connection::new(&peer, &ClientConfig::default(), MessageLimits::default(), None).unwrap();
-    let error = Ingester::flush(&IngesterClient::new(connection, "i"), None).await.unwrap_err();
+    let error = Ingester::flush(&IngesterClient::new(connection, "i", ""), None).await.unwrap_err();
     assert_eq!(error.kind, Kind::Unavailable);
     assert!(error.message.contains(&peer), "{error}");
 }
@@ -728,8 +727,8 @@ async fn unreachable_peer_error_names_peer() {
 #[tokio::test]
 async fn rejects_call_for_different_ingester() {
     let (connection, _server) = serve(Arc::default(), &ClientConfig::default()).await;
-    IngesterClient::new(connection.clone(), "i").flush_progress().await.unwrap();
-    let error = IngesterClient::new(connection, "j").flush_progress().await.unwrap_err();
+    IngesterClient::new(connection.clone(), "i", "").flush_progress().await.unwrap();
+    let error = IngesterClient::new(connection, "j", "").flush_progress().await.unwrap_err();
     assert_eq!(error.kind, Kind::Unavailable);
     assert_eq!(error.message, "this is ingester i, not j");
 }
@@ -738,7 +737,7 @@ async fn rejects_call_for_different_ingester() {
 #[tokio::test]
 async fn rejects_call_for_a_wal_that_is_gone() {
     let (connection, _server) = serve(Arc::default(), &ClientConfig::default()).await;
-    let client = |incarnation| IngesterClient::for_incarnation(connection.clone(), "i", incarnation);
+    let client = |incarnation| IngesterClient::new(connection.clone(), "i", incarnation);
     client("first").flush_progress().await.unwrap();
     assert_eq!(client("wiped").flush_progress().await.unwrap_err().kind, Kind::Unavailable);
 }
@@ -751,11 +750,14 @@ async fn call_times_out_at_deadline() {
         async fn push(&self, _: &TenantId, _: Push) -> Result<Rejections> {
             std::future::pending().await
         }
+        async fn report_usage(&self, _: &[crate::distributor::Usage]) -> Result<()> {
+            std::future::pending().await
+        }
     }
     let config = ClientConfig { remote_timeout: Duration::from_millis(30), ..ClientConfig::default() };
     let services = Services { distributor: Some(Arc::new(Stuck)), ..Services::default() };
     let (connection, _server) = serve_services(services, &config).await;
-    let error = DistributorClient::new(connection).push(&tenant(), Push::default()).await.unwrap_err();
+    let error = DistributorClient::new(connection).report_usage(&[]).await.unwrap_err();
     assert_eq!(error.kind, Kind::Timeout);
 }
 
@@ -782,9 +784,7 @@ async fn push_above_message_limit_is_too_large() {
         write_quorum: WriteQuorum::ONE,
         assumed_zone: String::new(),
     };
-    let error = IngesterClient::new(connection.clone(), "i").push(push).await.unwrap_err();
-    assert_eq!(error.kind, Kind::TooLarge);
-    let error = DistributorClient::new(connection).push(&tenant(), Push::default()).await.unwrap_err();
+    let error = IngesterClient::new(connection, "i", "").push(push).await.unwrap_err();
     assert_eq!(error.kind, Kind::TooLarge);
 }
 
@@ -855,23 +855,12 @@ fn rejects_batch_that_is_truncated_or_misstates_its_size() {
 }
 
 #[tokio::test]
-async fn distributor_refuses_push_that_decompresses_beyond_the_limit() {
+async fn counts_the_traffic_of_a_connection() {
     let (connection, _server) = serve(Arc::default(), &ClientConfig::default()).await;
-    let mut entries = batch().entries;
-    entries.body = vec![b'x'; 1 << 20].into();
-    entries.refs =
-        vec![EntryRef { line_len: 1 << 20, ..entries.refs[0] }; (MessageLimits::default().receive >> 20) + 1];
-    let stream = PushStream {
-        labels: PushLabels::Set(labels(&[("app", "a")])),
-        entries: 0..entries.refs.len() as u32,
-    };
-    let push = Push { streams: vec![stream], entries, ..Push::default() };
-
     let traffic = prometheus::IntCounter::new("traffic", "traffic").unwrap();
     connection.count_traffic(traffic.clone());
-    let error = DistributorClient::new(connection).push(&tenant(), push).await.unwrap_err();
-    assert_eq!(error.kind, Kind::TooLarge);
-    assert!((1..1 << 20).contains(&traffic.get()), "{}", traffic.get());
+    DistributorClient::new(connection).report_usage(&[]).await.unwrap();
+    assert!(traffic.get() > 0);
 }
 
 fn any_labels() -> impl Strategy<Value = Labels> {

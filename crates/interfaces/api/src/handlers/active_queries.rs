@@ -44,7 +44,7 @@ pub(crate) async fn cancel(_: QueryState, request: RequestContext) -> HandlerRes
 }
 
 /// Returns the tenants to which an authenticating proxy has limited a request, if it has.
-fn proxy_scope(request: &RequestContext) -> Result<Option<TenantId>, Error> {
+pub(crate) fn proxy_scope(request: &RequestContext) -> Result<Option<TenantId>, Error> {
     let is_scoped = request.caller.account.is_none()
         && request.shared.config.auth_enabled
         && request.parts.headers.contains_key(TENANT_HEADER);

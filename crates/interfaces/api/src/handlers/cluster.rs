@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
 use skald_http::response::json_response;
-use skald_model::{Result, rfc3339};
+use skald_model::{Error, Result, rfc3339};
+use skald_rpc::health::{Inquiry, Report};
 
 use crate::headers::header_text;
 use crate::request::context::RequestContext;
@@ -27,6 +28,19 @@ pub use self::member::MemberStatus;
 pub trait Members: Send + Sync + 'static {
     /// Returns all known members sorted by name, including those that failed or left.
     fn members(&self) -> Vec<MemberStatus>;
+
+    /// Returns the members that failed or left so long ago that [`Self::members`] no longer lists them.
+    fn forgotten(&self) -> Vec<MemberStatus> {
+        Vec::new()
+    }
+
+    /// Asks another member for its report.
+    ///
+    /// # Errors
+    /// Fails if the member cannot be reached.
+    async fn report(&self, member: &MemberStatus, _inquiry: &Inquiry) -> Result<Report> {
+        Err(Error::unavailable(format!("{} is not a member of a cluster with this process", member.name)))
+    }
 
     /// Removes a dead ingester from the registry. Entries that only this ingester held are lost.
     ///

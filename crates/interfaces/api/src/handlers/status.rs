@@ -16,6 +16,7 @@ use skald_rpc::Ingester;
 use skald_runtime::Tasks;
 use skald_runtime::metrics::BuildInfo;
 
+use crate::health::Inspector;
 use crate::request::context::RequestContext;
 
 /// The Loki API version that Skald reports. Grafana enables features based on it.
@@ -68,6 +69,7 @@ pub enum ConfigView {
 pub(crate) struct StatusState {
     pub(crate) node: Arc<dyn Node>,
     pub(crate) registry: Registry,
+    pub(crate) inspector: Arc<Inspector>,
 }
 
 /// `GET /ready`
@@ -81,7 +83,7 @@ pub(crate) async fn ready(state: StatusState, _: RequestContext) -> Response {
 /// `GET /metrics`
 pub(crate) async fn metrics(state: StatusState, _: RequestContext) -> HandlerResult {
     let encoder = TextEncoder::new();
-    let mut out = Vec::new();
+    let mut out = state.inspector.metrics().await.into_bytes();
     encoder.encode(&state.registry.gather(), &mut out).map_err(|e| {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to encode metrics: {e}"))
     })?;

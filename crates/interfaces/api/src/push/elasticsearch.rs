@@ -15,7 +15,7 @@ use skald_model::{Error, Kind};
 use skald_rpc::{DiscardReason, Rejections};
 
 use super::documents::Upload;
-use super::rejections::{BLOCKED, MALFORMED, note};
+use super::rejections::{MALFORMED, note};
 use crate::headers::header_text;
 use crate::push::state::PushState;
 use crate::request::context::RequestContext;
@@ -65,8 +65,7 @@ async fn store_bulk(state: &PushState, request: RequestContext) -> Result<String
             }
         }
         // The status for blocked ingestion may be a 2xx, and clients then expect a result for each item.
-        Err(Error { kind: Kind::Blocked(_), message, .. }) => {
-            note(&request, BLOCKED, &message);
+        Err(Error { kind: Kind::Blocked(_), .. }) => {
             for position in positions {
                 items[position as usize]
                     .reject(blocked_status, "ingestion is blocked (limits_config.block_ingestion_until)");

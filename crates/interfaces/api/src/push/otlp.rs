@@ -21,7 +21,7 @@ use skald_model::limits::PushDecoding;
 use skald_model::{Error, Kind, Push, TenantId};
 
 use self::format::declared_format;
-use super::rejections::{BLOCKED, MALFORMED, note};
+use super::rejections::{MALFORMED, note};
 use super::state::{PushState, RawBody, decode_with_budget, memory_bytes};
 use crate::body::budget::BodyReservation;
 use crate::request::context::RequestContext;
@@ -162,7 +162,6 @@ async fn distribute(
     match state.distribute(request, tenant, push, reservation).await {
         Ok(rejections) => Ok(Refusal { records: rejections.iter().count(), error: rejections.to_error() }),
         Err(error) if is_blocked_silently(&error) => {
-            note(request, BLOCKED, &error.message);
             Ok(Refusal { records, error: Some(error) })
         }
         Err(error) => Err(error),

@@ -3,36 +3,42 @@
 //! [`RejectionLog::observe`] wraps each push handler and records any error response. A handler adds a [`note`] if it
 //! knows a more exact reason, or if it reports rejected records in a successful response.
 
+use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
 use futures::FutureExt as _;
-use http::StatusCode;
+use http::{HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
-use skald_http::error::{ErrorMessage, HandlerResult};
-use skald_http::response::json_response;
+use skald_http::error::{ErrorMessage, HandlerResult, http_status};
 use skald_ingestion_rules::credentials;
+use skald_model::health::Rejection;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Kind, TenantId, Timestamp, rfc3339};
-use skald_rpc::Rejections;
+use skald_model::{Error, Kind, TenantId, Timestamp, rfc3339};
+use skald_rpc::health::{Condition, Fault};
+use skald_rpc::{DiscardReason, Rejections};
 use skald_runtime::KeyedLogThrottle;
+use skald_runtime::http::PeerAddress;
 
 use crate::request::context::{Handler, RequestContext};
 
 /// The reason for a record or a request that cannot be decoded.
 pub(super) const MALFORMED: &str = "malformed";
-/// The reason for a push during `block_ingestion_until`.
-pub(super) const BLOCKED: &str = "blocked_ingestion";
 
 /// A reason is forgotten this long after its last push. That also bounds how long an example outlives a delete request.
 const RETENTION: Duration = Duration::from_secs(3600);
+/// A reason is a fault until it has not occurred for this long.
+const FAULT_LASTS: Duration = Duration::from_secs(60);
 /// The maximum number of pairs of a tenant and a reason.
 const MAX_RECORDS: usize = 4096;
+/// The maximum number of them in a list.
+const MAX_LISTED: usize = 200;
 /// An example quotes labels, which can be arbitrarily long.
 const MAX_EXAMPLE_BYTES: usize = 1024;
+const MAX_USER_AGENT_BYTES: usize = 80;
 
 /// The recent rejections of this process, by tenant and reason.
 #[derive(Default)]
@@ -42,80 +48,174 @@ pub(crate) struct RejectionLog {
 }
 
 struct Record {
+    /// The note of the last push, with the lines of all of them.
+    note: Note,
+    sender: String,
     pushes: u64,
     first: Timestamp,
     last: Timestamp,
+    /// The first push after the last pause of [`FAULT_LASTS`].
+    streak_start: Timestamp,
+}
+
+/// What one request was rejected for.
+#[derive(Clone)]
+struct Note {
+    fault: Fault,
+    lines: Option<u64>,
+    setting: Option<String>,
     example: String,
 }
 
-/// An example for each reason of one request.
+/// The notes of one request, by reason.
 #[derive(Clone, Default)]
-struct Notes(Arc<Mutex<BTreeMap<&'static str, String>>>);
+struct Notes(Arc<Mutex<BTreeMap<&'static str, Note>>>);
 
-/// `GET /api/v1/rejections`. A caller with a label policy gets none, because an example may name any stream.
-pub(crate) async fn list(log: Arc<RejectionLog>, request: RequestContext) -> HandlerResult {
-    let scope = request.scope()?;
-    let is_visible = |tenant: &TenantId| {
-        scope.tenant.tenants().any(|own| own == *tenant) && scope.policy.for_tenant(tenant).is_unrestricted()
-    };
-    Ok(json_response(&json!({"rejections": log.to_json(request.now, is_visible)})))
+/// Who has sent a request. It is described only if the request is rejected.
+struct Sender {
+    address: Option<PeerAddress>,
+    account: String,
+    user_agent: Option<HeaderValue>,
 }
 
-/// Notes that a part of `request` is rejected for `reason`.
+/// Notes that a part of `request` is rejected for `reason`, before its lines were counted.
 pub(super) fn note(request: &RequestContext, reason: &'static str, example: &str) {
-    if let Some(notes) = request.parts.extensions.get::<Notes>() {
-        notes.add(reason, example);
-    }
+    add_note(request, reason, Note::new(Fault::PushesRejected, None, example));
+}
+
+/// Notes that the distributor has refused all `lines` of a push.
+pub(super) fn note_refusal(request: &RequestContext, lines: usize, error: &Error) {
+    let (reason, mut note) = match error.kind {
+        Kind::Blocked(_) => {
+            let setting = Some("limits_config.block_ingestion_until");
+            ("blocked_ingestion", Note::new(Fault::PushesRejected, setting, &error.message))
+        }
+        Kind::LimitExceeded if error.exceeded_limit().is_some() => {
+            ("rate_limited", Note::new(Fault::RateLimited, error.exceeded_limit(), &error.message))
+        }
+        kind => classify(http_status(kind), &error.message),
+    };
+    note.lines = Some(lines as u64);
+    add_note(request, reason, note);
 }
 
 /// Notes each reason for which the distributor has rejected entries.
 pub(super) fn note_entries(request: &RequestContext, rejections: &Rejections) {
-    let mut reasons = Vec::new();
+    let mut counts = Vec::<(DiscardReason, u64)>::new();
     for (_, reason) in rejections.iter() {
-        if !reasons.contains(&reason) {
-            reasons.push(reason);
+        match counts.iter_mut().find(|(known, _)| *known == reason) {
+            Some((_, lines)) => *lines += 1,
+            None => counts.push((reason, 1)),
         }
     }
 
-    for reason in &reasons {
+    for &(reason, lines) in &counts {
         // The retryable reasons share one message, and so do the others. It may describe only the first of them.
         let is_retryable = reason.is_retryable();
-        let is_only_reason = reasons.iter().filter(|other| other.is_retryable() == is_retryable).count() == 1;
+        let is_only_reason =
+            counts.iter().filter(|(other, _)| other.is_retryable() == is_retryable).count() == 1;
         let example =
             match rejections.errors().find(|error| (error.kind == Kind::LimitExceeded) == is_retryable) {
                 Some(error) if is_only_reason => &error.message,
                 _ => reason.description(),
             };
-        note(request, reason.as_str(), example);
+
+        let fault = if is_retryable { Fault::RateLimited } else { Fault::PushesRejected };
+        let note = Note { lines: Some(lines), ..Note::new(fault, reason.setting(), example) };
+        add_note(request, reason.as_str(), note);
+    }
+}
+
+fn add_note(request: &RequestContext, reason: &'static str, note: Note) {
+    if let Some(notes) = request.parts.extensions.get::<Notes>() {
+        notes.0.lock().entry(reason).or_insert(note);
+    }
+}
+
+/// Returns the reason and the note for an error of which only the status is known.
+fn classify(status: StatusCode, message: &str) -> (&'static str, Note) {
+    let rejected = |setting| Note::new(Fault::PushesRejected, setting, message);
+    match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => ("unauthorized", rejected(None)),
+        StatusCode::PAYLOAD_TOO_LARGE => (
+            "too_large",
+            rejected(Some("distributor.max_recv_msg_size or distributor.max_decompressed_size")),
+        ),
+        // A memory budget is exhausted, and the message names it.
+        StatusCode::TOO_MANY_REQUESTS => ("overloaded", Note::new(Fault::PushesFailing, None, message)),
+        status if status.is_server_error() => ("unavailable", Note::new(Fault::PushesFailing, None, message)),
+        _ => (MALFORMED, rejected(None)),
+    }
+}
+
+/// Merges the lists of several distributors into one, the newest first.
+pub(crate) fn merge(mut rejections: Vec<Rejection>) -> Vec<Rejection> {
+    let parse = |time: &str| rfc3339::parse(time.as_bytes());
+    rejections.sort_by_cached_key(|rejection| Reverse(parse(&rejection.last)));
+
+    let mut merged = Vec::<Rejection>::new();
+    let mut positions = BTreeMap::new();
+    for older in rejections {
+        match positions.entry((older.tenant.clone(), older.reason.clone())) {
+            Entry::Vacant(entry) => {
+                entry.insert(merged.len());
+                merged.push(older);
+            }
+            Entry::Occupied(entry) => {
+                let newer = &mut merged[*entry.get()];
+                newer.pushes += older.pushes;
+                newer.lines = add_lines(newer.lines, older.lines);
+                if parse(&older.first) < parse(&newer.first) {
+                    newer.first = older.first;
+                }
+            }
+        }
+    }
+    merged
+}
+
+/// A sum is unknown if one of its parts is.
+fn add_lines(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    Some(a? + b?)
+}
+
+impl Note {
+    fn new(fault: Fault, setting: Option<&str>, example: &str) -> Self {
+        // The example is logged, and may quote a malformed record, which no ingestion rule has seen.
+        let example = credentials::mask(&example[..example.floor_char_boundary(2 * MAX_EXAMPLE_BYTES)]);
+        let example = example[..example.floor_char_boundary(MAX_EXAMPLE_BYTES)].trim_end().to_owned();
+        Self { fault, lines: None, setting: setting.map(str::to_owned), example }
     }
 }
 
 impl Notes {
-    fn add(&self, reason: &'static str, example: &str) {
-        // The example is logged, and may quote a malformed record, which no ingestion rule has seen.
-        let example = credentials::mask(&example[..example.floor_char_boundary(2 * MAX_EXAMPLE_BYTES)]);
-        let example = &example[..example.floor_char_boundary(MAX_EXAMPLE_BYTES)];
-        self.0.lock().entry(reason).or_insert_with(|| example.trim_end().to_owned());
-    }
-
     /// Notes the error of `response`, unless the handler has noted its causes.
     fn add_response(&self, response: &Response) {
         let Some(ErrorMessage(message)) = response.extensions().get() else { return };
-        let reason = match response.status() {
-            // Elasticsearch clients probe for APIs.
-            StatusCode::NOT_FOUND => return,
-            StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => MALFORMED,
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "unauthorized",
-            StatusCode::PAYLOAD_TOO_LARGE => "too_large",
-            StatusCode::TOO_MANY_REQUESTS => "rate_limited",
-            status if status.is_server_error() => "unavailable",
-            _ => BLOCKED,
-        };
-
-        let is_explained = !self.0.lock().is_empty() && !response.status().is_server_error();
-        if !is_explained {
-            self.add(reason, message);
+        let status = response.status();
+        let mut notes = self.0.lock();
+        // Elasticsearch clients probe for APIs.
+        if status != StatusCode::NOT_FOUND && (notes.is_empty() || status.is_server_error()) {
+            let (reason, note) = classify(status, message);
+            notes.entry(reason).or_insert(note);
         }
+    }
+}
+
+impl Sender {
+    /// Returns a text such as `10.0.0.7, account agent, promtail/3.5.0`.
+    fn describe(&self) -> String {
+        let address =
+            self.address.map_or_else(|| "an unknown address".to_owned(), |address| address.0.to_string());
+        let mut parts = vec![address];
+        if !self.account.is_empty() {
+            parts.push(format!("account {}", self.account));
+        }
+        // `to_str` accepts only ASCII, so any length is a character boundary.
+        if let Some(Ok(agent)) = self.user_agent.as_ref().map(HeaderValue::to_str) {
+            parts.push(credentials::mask(&agent[..agent.len().min(MAX_USER_AGENT_BYTES)]));
+        }
+        parts.join(", ")
     }
 }
 
@@ -124,13 +224,18 @@ impl RejectionLog {
     pub(crate) fn observe(self: Arc<Self>, handler: Handler) -> Handler {
         Arc::new(move |mut request| {
             // An empty push loses nothing. `skald push` sends one to learn whether it may import.
-            if request.parts.headers.get(http::header::CONTENT_LENGTH).is_some_and(|length| length == "0") {
+            if request.parts.headers.get(header::CONTENT_LENGTH).is_some_and(|length| length == "0") {
                 return handler(request);
             }
 
             let log = self.clone();
             let tenant = request.tenant().ok();
             let now = request.now;
+            let sender = Sender {
+                address: request.parts.extensions.get().copied(),
+                account: request.account_name().to_owned(),
+                user_agent: request.parts.headers.get(header::USER_AGENT).cloned(),
+            };
             let notes = Notes::default();
             request.parts.extensions.insert(notes.clone());
 
@@ -138,24 +243,38 @@ impl RejectionLog {
                 if let Ok(response) = result {
                     notes.add_response(response);
                 }
-                for (reason, example) in std::mem::take(&mut *notes.0.lock()) {
-                    log.record(tenant.as_ref(), reason, example, now);
+                for (reason, note) in std::mem::take(&mut *notes.0.lock()) {
+                    log.record(tenant.as_ref(), reason, note, sender.describe(), now);
                 }
             };
             handler(request).inspect(record).boxed()
         })
     }
 
-    fn record(&self, tenant: Option<&TenantId>, reason: &'static str, example: String, now: Timestamp) {
+    fn record(
+        &self,
+        tenant: Option<&TenantId>,
+        reason: &'static str,
+        note: Note,
+        sender: String,
+        now: Timestamp,
+    ) {
         if let Some(pushes) = self.throttle.record((tenant, reason)) {
             let tenant = tenant.map(TenantId::as_str);
-            tracing::warn!(tenant, reason, pushes, example, "rejected a push, or a part of it");
+            tracing::warn!(
+                tenant,
+                reason,
+                pushes,
+                sender,
+                example = note.example,
+                "rejected a push, or a part of it"
+            );
         }
 
         let Some(tenant) = tenant else { return };
         let key = (tenant.clone(), reason);
         let mut records = self.records.lock();
-        let earlier = records.remove(&key).filter(|record| record.is_recent(now));
+        let earlier = records.remove(&key).filter(|record| record.is_within(RETENTION, now));
         if records.len() == MAX_RECORDS
             && let Some(oldest) =
                 records.iter().min_by_key(|(_, record)| record.last).map(|(key, _)| key.clone())
@@ -163,54 +282,126 @@ impl RejectionLog {
             records.remove(&oldest);
         }
 
-        let pushes = earlier.as_ref().map_or(0, |record| record.pushes) + 1;
-        let first = earlier.map_or(now, |record| record.first);
-        records.insert(key, Record { pushes, first, last: now, example });
+        let mut record = Record { note, sender, pushes: 1, first: now, last: now, streak_start: now };
+        if let Some(earlier) = earlier {
+            record.note.lines = add_lines(record.note.lines, earlier.note.lines);
+            record.pushes += earlier.pushes;
+            record.first = earlier.first;
+            if earlier.is_within(FAULT_LASTS, now) {
+                record.streak_start = earlier.streak_start;
+            }
+        }
+        records.insert(key, record);
     }
 
-    /// Returns the recent records, newest first.
-    fn to_json(&self, now: Timestamp, is_visible: impl Fn(&TenantId) -> bool) -> Vec<Value> {
+    /// Returns the recent rejections of `tenants`, the newest first.
+    pub(crate) fn list(&self, now: Timestamp, tenants: &[String]) -> Vec<Rejection> {
         let mut records = self.records.lock();
-        records.retain(|_, record| record.is_recent(now));
+        records.retain(|_, record| record.is_within(RETENTION, now));
 
-        let mut visible: Vec<_> = records.iter().filter(|((tenant, _), _)| is_visible(tenant)).collect();
-        visible.sort_by_key(|((_, reason), record)| (-record.last, *reason));
-        visible.into_iter().map(|((tenant, reason), record)| record.to_json(tenant, reason)).collect()
+        let mut visible: Vec<_> = records
+            .iter()
+            .filter(|((tenant, _), _)| tenants.iter().any(|own| own == tenant.as_str()))
+            .collect();
+        visible.sort_by_key(|((_, reason), record)| (Reverse(record.last), *reason));
+        visible.truncate(MAX_LISTED);
+        visible.into_iter().map(|((tenant, reason), record)| record.to_rejection(tenant, reason)).collect()
+    }
+
+    /// Returns a condition for each reason that still occurs.
+    pub(crate) fn conditions(&self, now: Timestamp) -> Vec<Condition> {
+        let records = self.records.lock();
+        let mut conditions = Vec::new();
+        for ((tenant, reason), record) in
+            records.iter().filter(|(_, record)| record.is_within(FAULT_LASTS, now))
+        {
+            let Record { note: Note { fault, setting, example, .. }, sender, streak_start, .. } = record;
+            let known = DiscardReason::ALL.iter().find(|known| known.as_str() == *reason);
+            let detail = match (known, setting) {
+                (Some(known), _) => format!("{}, last from {sender}", known.description()),
+                (None, Some(setting)) => {
+                    format!("{} ({setting}), last from {sender}", reason.replace('_', " "))
+                }
+                (None, None) => format!("{reason}, last from {sender}: {example}"),
+            };
+            conditions.push(Condition::for_tenant(*fault, tenant.as_str(), detail, *streak_start));
+        }
+        conditions
     }
 }
 
 impl Record {
-    fn is_recent(&self, now: Timestamp) -> bool {
-        now < self.last.plus(RETENTION)
+    fn is_within(&self, age: Duration, now: Timestamp) -> bool {
+        now < self.last.plus(age)
     }
 
-    fn to_json(&self, tenant: &TenantId, reason: &str) -> Value {
-        json!({
-            "tenant": tenant.as_str(),
-            "reason": reason,
-            "pushes": self.pushes,
-            "first": rfc3339::format(self.first),
-            "last": rfc3339::format(self.last),
-            "example": self.example,
-        })
+    fn to_rejection(&self, tenant: &TenantId, reason: &str) -> Rejection {
+        Rejection {
+            tenant: tenant.to_string(),
+            reason: reason.to_owned(),
+            pushes: self.pushes,
+            lines: self.note.lines,
+            setting: self.note.setting.clone(),
+            first: rfc3339::format(self.first),
+            last: rfc3339::format(self.last),
+            sender: self.sender.clone(),
+            example: self.note.example.clone(),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    fn record(log: &RejectionLog, tenant: &str, lines: Option<u64>, now: Timestamp) {
+        let note = Note { lines, ..Note::new(Fault::PushesRejected, None, &now.to_string()) };
+        log.record(Some(&TenantId::new(tenant).unwrap()), MALFORMED, note, String::new(), now);
+    }
 
     #[test]
     fn forgets_expired_records_and_evicts_oldest() {
         let log = RejectionLog::default();
-        let tenant = |number: usize| TenantId::new(&format!("t{number}")).unwrap();
         for number in 0..=MAX_RECORDS {
-            log.record(Some(&tenant(number)), MALFORMED, String::new(), number as Timestamp);
+            record(&log, &format!("t{number}"), None, number as Timestamp);
         }
-        assert_eq!(log.to_json(0, |_| true).len(), MAX_RECORDS);
-        assert!(log.to_json(0, |own| *own == tenant(0)).is_empty());
+        let tenants = ["t0".to_owned(), "t1".to_owned(), format!("t{MAX_RECORDS}")];
+        assert_eq!(log.list(0, &tenants).len(), 2);
 
         let later = (MAX_RECORDS as Timestamp - 1).plus(RETENTION);
-        assert_eq!(log.to_json(later, |_| true).len(), 1);
+        assert_eq!(log.list(later, &tenants).len(), 1);
+    }
+
+    #[test]
+    fn fault_ends_after_a_pause_and_then_begins_anew() {
+        let log = RejectionLog::default();
+        let since = |now| log.conditions(now).first().and_then(|condition| condition.since);
+        record(&log, "a", None, 1);
+        record(&log, "a", None, 2);
+        assert_eq!(since(3), Some(1));
+
+        let later = 2.plus(FAULT_LASTS);
+        assert_eq!(since(later), None);
+        record(&log, "a", None, later);
+        assert_eq!(since(later), Some(later));
+    }
+
+    proptest! {
+        #[test]
+        fn lists_of_several_distributors_merge_into_that_of_one(
+            pushes in prop::collection::vec((0..3usize, "[ab]", prop::option::weighted(0.9, 0..9u64)), 0..20),
+        ) {
+            let tenants = ["a".to_owned(), "b".to_owned()];
+            let whole = RejectionLog::default();
+            let parts: [RejectionLog; 3] = Default::default();
+            for (now, (part, tenant, lines)) in (0..).zip(pushes) {
+                record(&whole, &tenant, lines, now);
+                record(&parts[part], &tenant, lines, now);
+            }
+            let lists = parts.iter().flat_map(|part| part.list(20, &tenants));
+            prop_assert_eq!(merge(lists.collect()), whole.list(20, &tenants));
+        }
     }
 }

@@ -75,9 +75,13 @@ impl PushState {
             reservation.resize(reservation.bytes() + copies).await?;
         }
 
-        let rejections = self.distributor.push(tenant, push).await?;
-        rejections::note_entries(request, &rejections);
-        Ok(rejections)
+        let lines = push.entries.refs.len();
+        let result = self.distributor.push(tenant, push).await;
+        match &result {
+            Ok(rejections) => rejections::note_entries(request, rejections),
+            Err(error) => rejections::note_refusal(request, lines, error),
+        }
+        result
     }
 
     pub(super) fn decompressed_limit(&self) -> SizeLimit {

@@ -76,9 +76,7 @@ impl Builder {
 fn missing_roles(deps: &ApiDeps) -> Vec<(Role, Vec<Route>)> {
     let mut missing = Vec::new();
     if deps.distributor.is_none() {
-        let mut routes = without_handlers(&routes::distributor_routes());
-        routes.extend(without_handlers(&routes::rejection_routes()));
-        missing.push((Role::Distributor, routes));
+        missing.push((Role::Distributor, without_handlers(&routes::distributor_routes())));
     }
     if deps.rules.is_none() {
         missing.push((Role::Ruler, without_handlers(&routes::ruler_routes())));

@@ -20,7 +20,7 @@ const WITHOUT_ENTRIES: [&str; 10] = [
     "active-queries",
     "rejections",
     "format_query",
-    "buildinfo",
+    "status",
     "mcp",
 ];
 

@@ -61,10 +61,10 @@ const READ_PATHS: &str = "
     query query_range labels label label/{name}/values series tail patterns format_query status/buildinfo
     index/stats index/shards index/volume index/volume_range drilldown-limits /config/tenant/v1/limits
     detected_labels detected_fields detected_field/{name}/values field-columns search search/explanation entries compare cost
-    errors records runs runs/diagnosis runs/summary curves active-queries rejections alerts notifications searches /mcp";
+    errors records runs runs/diagnosis runs/summary curves active-queries status rejections alerts notifications searches /mcp";
 const OPERATOR_PATHS: &str = "
     /services /config /runtime_config /log_level /flush /ring /memberlist /compactor/ring /compactor/status
-    /ingester/prepare_shutdown /ingester/shutdown active-queries/all /metrics /ruler/rule_groups";
+    /ingester/prepare_shutdown /ingester/shutdown active-queries/all status/all /metrics /ruler/rule_groups";
 
 fn kind(method: &Method, path: &str) -> Kind {
     let prefixes = ["/loki/api/v1/", "/api/v1/", "/api/prom/", "/prometheus/api/v1/"];

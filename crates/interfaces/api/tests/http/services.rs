@@ -23,6 +23,7 @@ use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest, QueryData,
     QueryResponse, RangeQuery, StoredVolumes, SummaryQuery, SummaryResponse, VolumeQuery,
 };
+use skald_rpc::health::{Inquiry, Report, Reporter};
 use skald_rpc::ingester::{FlushProgress, IngesterPush, IngesterStreams, MemorySource, ReceiveTimes};
 use skald_rpc::rules::{Change, GroupDocument, GroupFilter, RuleFilter};
 use skald_rpc::searches::SavedSearch;
@@ -273,10 +274,18 @@ impl Ingester for MockServices {
 #[async_trait]
 impl Members for MockServices {
     fn members(&self) -> Vec<MemberStatus> {
-        vec![]
+        let roles = skald_cluster::Role::ALL.map(|role| role.name().to_owned()).into();
+        vec![MemberStatus { name: "local".to_owned(), roles, is_local: true, ..MemberStatus::default() }]
     }
     async fn forget(&self, name: &str) -> Result<()> {
         self.record_call(format!("forget {name}"), ())
+    }
+}
+
+#[async_trait]
+impl Reporter for MockServices {
+    async fn report(&self, _: &Inquiry) -> Result<Report> {
+        Ok(Report { now: NOW, ..Report::default() })
     }
 }
 
@@ -358,7 +367,8 @@ pub fn deps(services: &Arc<MockServices>, config: Config, auth: Option<Arc<Auth>
         parquet_encoders: None,
         deletes: Some(DeleteApi { requests: services.clone(), max_interval: Duration::from_secs(3600) }),
         flush: Some(services.clone()),
-        members: Some(services.clone()),
+        members: services.clone(),
+        reporter: services.clone(),
         topology: None,
         lifecycle: Some(services.clone()),
         compaction: Some(services.clone()),

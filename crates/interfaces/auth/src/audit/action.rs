@@ -6,7 +6,8 @@ use crate::Access;
 use crate::route::Route;
 
 /// Words in the paths of `Read` routes that do not query entries.
-const INSPECTED: [&str; 8] = [
+const INSPECTED: [&str; 9] = [
+    "status",
     "rules",
     "alerts",
     "notifications",

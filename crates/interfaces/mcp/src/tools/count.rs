@@ -102,7 +102,9 @@ impl Count {
             lines::time(extent.end - 1)
         ));
 
-        if !self.by.is_empty() {
+        if !self.by.is_empty() && result.series.iter().all(|series| series.labels.is_empty()) {
+            response.note("No line has a label or field of by. overview lists those that exist.");
+        } else if !self.by.is_empty() {
             response.note(format!(
                 "{} groups, largest first. A field counts only in lines that are wholly JSON or logfmt; {{}} holds the others:",
                 result.series.len()
@@ -199,6 +201,9 @@ impl Count {
                 lines::span(selection.range.start, selection.range.end)
             ));
             self.write_steps(&mut response, &result.series);
+            if result.series.is_empty() {
+                no_match::report_reasons(api, &selection.query, selection.range, &mut response).await;
+            }
         } else {
             let result = metric::at_end(api, &selection.query, selection.range).await?;
             response.warnings(&result.warnings);
@@ -208,6 +213,10 @@ impl Count {
                 lines::time(selection.range.end)
             ));
             self.write_groups(&mut response, &result.series);
+            if result.series.is_empty() {
+                let instant = TimeRange::new(selection.range.end, selection.range.end);
+                no_match::report_reasons(api, &selection.query, instant, &mut response).await;
+            }
         }
         Ok(response)
     }

@@ -8,9 +8,9 @@ use skald_diagnosis::Rfc3339;
 use super::{Tool, diagnose};
 use crate::api::{Api, Form};
 use crate::error::Result;
-use crate::lines;
 use crate::response::{Response, Share};
 use crate::selection::{Lookback, SelectionArgs, ui_view};
+use crate::{lines, no_match};
 
 const SHOWN_POINTS: usize = 25;
 const SHOWN_FIELDS: usize = 80;
@@ -76,6 +76,9 @@ impl Tool for Curve {
         };
         let report: Report =
             api.json("/api/v1/curves", form.with("field", self.field.unwrap_or_default())).await?;
+        if self.run.is_none() && report.fields.is_empty() && !selection.has_lines(api).await? {
+            return Ok(no_match::explain(api, &selection).await);
+        }
 
         response.warnings(&report.warnings);
         match report.series.first().filter(|series| !series.points.is_empty()) {

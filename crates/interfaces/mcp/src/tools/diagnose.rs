@@ -80,9 +80,12 @@ impl Tool for DiagnoseRun {
         write_tasks(&mut response, &report.tasks);
         write_workers(&mut response, &report.workers);
         if let Some(cause) = report.findings.first() {
-            write_excerpt(&mut response, api, run, "Lines before the cause", cause.time.0).await?;
+            let excerpt =
+                write_excerpt(&mut response, api, run, "Lines before the cause", cause.time.0).await;
+            response.unknown_if_failed("lines before the cause", excerpt);
         }
-        write_excerpt(&mut response, api, run, "Last lines", time_range(run).end).await?;
+        let excerpt = write_excerpt(&mut response, api, run, "Last lines", time_range(run).end).await;
+        response.unknown_if_failed("last lines", excerpt);
         response.note("For more lines, call search or context with the run's query.");
         write_settings(&mut response, run);
         Ok(response)

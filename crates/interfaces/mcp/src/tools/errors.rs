@@ -3,7 +3,6 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use skald_diagnosis::Rfc3339;
-use skald_model::Direction;
 
 use super::{Tool, bounded};
 use crate::api::{Api, Form};
@@ -53,9 +52,7 @@ impl Tool for Errors {
         let selection = self.selection.resolve_logs(api, Lookback::Hour).await?;
         let form = Form::new(&selection.query, selection.range).with("limit", MAX_KINDS);
         let report: Report = api.json("/api/v1/errors", form).await?;
-        if report.errors == 0
-            && api.first_entry(&selection.query, selection.range, Direction::Backward).await?.is_none()
-        {
+        if report.errors == 0 && !selection.has_lines(api).await? {
             return Ok(no_match::explain(api, &selection).await);
         }
 
@@ -65,7 +62,9 @@ impl Tool for Errors {
             "{} errors of {} kinds, new ones first. For a kind's trace, repeat with its query.",
             report.errors, report.total_kinds
         ));
-        if selection.start == Start::OldestLine {
+        if report.errors == 0 && !selection.text.is_empty() {
+            response.note("A word is looked for only in the text of lines; service:NAME selects a service.");
+        } else if selection.start == Start::OldestLine {
             response.note("No kind can be new, since no logs precede this range. To see the new ones, set start=now-1h.");
         }
 

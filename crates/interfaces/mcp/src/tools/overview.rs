@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use skald_logql::syntax::quote;
+use skald_model::TimeRange;
 
 use super::Tool;
 use crate::api::{Api, Form};
@@ -58,22 +59,35 @@ impl Tool for Overview {
             return Ok(no_match::explain(api, &selection).await);
         };
 
-        let query = format!(
-            "sum by (service_name, detected_level) (count_over_time({}\n{}))",
-            selection.query,
-            metric::window(selection.range)
-        );
-        let counts = metric::at_end(api, &query, selection.range).await?;
-        let total: f64 = counts.series.iter().map(|series| series.sum).sum();
-
         let mut response = selection.respond(api, "lines");
-        response.warnings(&counts.warnings);
-        response.note(format!("{total} lines, {}.", lines::span(extent.start, extent.end - 1)));
-        write_services(&mut response, &counts.series);
-        write_labels(&mut response, api, &selection).await?;
-        write_fields(&mut response, api, &selection).await?;
+        let counts = write_counts(&mut response, api, &selection, extent).await;
+        response.unknown_if_failed("services and their numbers of lines", counts);
+        let labels = write_labels(&mut response, api, &selection).await;
+        response.unknown_if_failed("labels", labels);
+        let fields = write_fields(&mut response, api, &selection).await;
+        response.unknown_if_failed("fields", fields);
         Ok(response)
     }
+}
+
+async fn write_counts(
+    response: &mut Response,
+    api: &Api<'_>,
+    selection: &Selection,
+    extent: TimeRange,
+) -> Result<()> {
+    let query = format!(
+        "sum by (service_name, detected_level) (count_over_time({}\n{}))",
+        selection.query,
+        metric::window(selection.range)
+    );
+    let counts = metric::at_end(api, &query, selection.range).await?;
+    let total: f64 = counts.series.iter().map(|series| series.sum).sum();
+
+    response.warnings(&counts.warnings);
+    response.note(format!("{total} lines, {}.", lines::span(extent.start, extent.end - 1)));
+    write_services(response, &counts.series);
+    Ok(())
 }
 
 fn write_services(response: &mut Response, counts: &[Series]) {
@@ -140,13 +154,7 @@ fn leading_values(values: &[String]) -> String {
 
 async fn write_fields(response: &mut Response, api: &Api<'_>, selection: &Selection) -> Result<()> {
     let form = Form::new(&selection.query, selection.range).with("line_limit", SAMPLED_LINES);
-    let detected: Detected = match api.json("/loki/api/v1/detected_fields", form).await {
-        Err(error) if error.is_bad_request() => {
-            response.note("The tenant's limits allow no sample of fields. Call search to see some lines.");
-            return Ok(());
-        }
-        result => result?,
-    };
+    let detected: Detected = api.json("/loki/api/v1/detected_fields", form).await?;
     let names: Vec<_> = detected.fields.iter().map(|field| field.label.as_str()).collect();
 
     if !names.is_empty() {

@@ -9,7 +9,6 @@ use serde::Deserialize;
 use skald_diagnosis::summary::{Group, GroupBy, RunSummary, Totals};
 use skald_diagnosis::{Run, RunList, Status};
 use skald_logql::syntax::quote;
-use skald_model::Direction;
 
 use super::Tool;
 use crate::api::{Api, Form};
@@ -52,9 +51,7 @@ impl Tool for Runs {
         }
 
         let list = fetch(api, &selection, self.by.as_deref()).await?;
-        if list.runs.is_empty()
-            && api.first_entry(&selection.query, selection.range, Direction::Backward).await?.is_none()
-        {
+        if list.runs.is_empty() && !selection.has_lines(api).await? {
             return Ok(no_match::explain(api, &selection).await);
         }
 
@@ -94,6 +91,9 @@ impl Runs {
             Form::new(&selection.query, selection.range).with("by", self.by.as_deref().unwrap_or_default());
         let summary: RunSummary =
             api.json("/api/v1/runs/summary", form.with("group_by", group_by.to_string())).await?;
+        if summary.totals.runs == 0 && !selection.has_lines(api).await? {
+            return Ok(no_match::explain(api, selection).await);
+        }
 
         let mut response = selection.respond(api, "runs");
         response.warnings(&summary.warnings);

@@ -115,6 +115,9 @@ impl Progress {
             let is_finished = state.done >= self.total;
             text += if is_finished { "; all verified in the target" } else { "; import is incomplete" };
         }
+        if state.lines == 0 && state.present == 0 && self.resumed.is_zero() {
+            text += "; check --since, --selector and --from-tenant";
+        }
         if state.missing > 0 {
             text += &format!("; {} lines are missing", format_count(state.missing));
         }

@@ -23,6 +23,7 @@ const MAX_REFUSALS: u32 = 3;
 #[derive(Debug)]
 pub(super) struct RangeQuery<'a> {
     args: &'a Args,
+    logql: &'a str,
     range: TimeRange,
     pager: Pager,
     /// Entries at the timestamp where the last page ended. A continued search starts at that timestamp and
@@ -41,11 +42,11 @@ pub(super) struct Page {
 }
 
 impl<'a> RangeQuery<'a> {
-    /// Prepares the LogQL query of `args` for `range`.
-    pub(super) fn new(args: &'a Args, mut range: TimeRange) -> Self {
+    /// Prepares `logql`, the query of `args`, for `range`.
+    pub(super) fn new(args: &'a Args, logql: &'a str, mut range: TimeRange) -> Self {
         // Only log queries are split into windows, because splitting would shift the steps of a metric query. A query
         // that this client cannot parse is not split either, as it may be a metric query.
-        let log_query = match skald_logql::parse(&args.query) {
+        let log_query = match skald_logql::parse(logql) {
             Ok(Expr::Log(log_query)) => Some(log_query),
             Ok(Expr::Metric(_)) | Err(_) => None,
         };
@@ -61,7 +62,7 @@ impl<'a> RangeQuery<'a> {
         if log_query.is_some() {
             pager.enable_windows();
         }
-        Self { args, range, pager, held_back: Vec::new(), matches: 0 }
+        Self { args, logql, range, pager, held_back: Vec::new(), matches: 0 }
     }
 
     /// Returns the next page, or `None` after the last. Retries a timeout or a limit error with a shorter window.
@@ -75,7 +76,7 @@ impl<'a> RangeQuery<'a> {
         let mut refusals = 0;
         loop {
             let started = Instant::now();
-            let result = fetch_next_page(client, &mut self.pager, &self.args.query, &parameters, mode).await;
+            let result = fetch_next_page(client, &mut self.pager, self.logql, &parameters, mode).await;
             let error = match result {
                 Ok(None) => return Ok(None),
                 Ok(Some(FetchedPage { request, body })) => {
@@ -220,7 +221,8 @@ mod tests {
         /// Runs `skald query` with `arguments`, and stops it after `max_pages`.
         async fn search(&self, arguments: &str, max_pages: usize) -> SearchResult {
             let args = Cli::parse_from(["query"].into_iter().chain(arguments.split(' '))).args;
-            let mut query = RangeQuery::new(&args, args.times.range(NOW).unwrap());
+            let logql = args.search.text();
+            let mut query = RangeQuery::new(&args, &logql, args.times.range(NOW).unwrap());
 
             let mut lines = Vec::new();
             for _ in 0..max_pages {

@@ -160,7 +160,13 @@ impl Folder {
     /// Reads the accounting files in `directory`, and returns its other files that could belong to a run.
     fn list_siblings(&mut self, directory: &Path) -> Vec<(PathBuf, RunFile)> {
         // The parent of a bare file name is empty, which `read_dir` rejects without the dot.
-        let Ok(entries) = fs::read_dir(directory.join(".")) else { return Vec::new() };
+        let Ok(entries) = fs::read_dir(directory.join(".")) else {
+            self.warnings.push(format!(
+                "failed to list {}, which may have more files of the run",
+                directory.join(".").display()
+            ));
+            return Vec::new();
+        };
         let mut siblings = Vec::new();
         for entry in entries.flatten() {
             let path = directory.join(entry.file_name());

@@ -61,10 +61,6 @@ pub(super) fn causes(out: &mut impl Write, runs: &[Run]) -> io::Result<()> {
 
 /// Returns a line such as `3 runs: 1 failed, 2 succeeded`.
 pub(super) fn totals(runs: &[Run]) -> String {
-    if runs.is_empty() {
-        return "no runs found".to_owned();
-    }
-
     let mut counts = BTreeMap::<Status, u64>::new();
     for run in runs {
         *counts.entry(run.status).or_default() += 1;
@@ -111,10 +107,6 @@ pub(super) fn summary(out: &mut impl Write, summary: &RunSummary) -> io::Result<
 
 /// Returns the totals of a summary, and says how they are counted.
 pub(super) fn summary_totals(totals: &Totals) -> String {
-    if totals.runs == 0 {
-        return "no runs found".to_owned();
-    }
-
     let runs = format_quantity(totals.runs, "run", "runs");
     let mut parts =
         vec![format!("{runs}: {} failed, {} hung", format_count(totals.failed), format_count(totals.hung))];

@@ -13,7 +13,7 @@ const GROUPS: [Group; 7] = [
         heading: "Most used",
         commands: &["demo", "view", "serve", "push", "runs", "errors", "query", "tail"],
     },
-    Group { heading: "Operate a server", commands: &["config", "auth", "health"] },
+    Group { heading: "Operate a server", commands: &["status", "config", "auth", "health"] },
     Group { heading: "Send logs", commands: &["collect", "import", "ingestion"] },
     Group {
         heading: "Explore logs",

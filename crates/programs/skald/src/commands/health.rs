@@ -10,7 +10,7 @@ use clap::Args;
 use http::HeaderValue;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
-use skald_cli::TlsFlags;
+use skald_cli::{TlsFlags, with_scheme};
 use skald_secret::SecretUrl;
 use skald_server_config::env_var;
 
@@ -32,10 +32,9 @@ pub(crate) struct HealthArgs {
 
 /// Succeeds if the server's readiness endpoint returns 200 or 204.
 pub(crate) fn run(args: &HealthArgs) -> Result<()> {
-    let scheme = if args.addr.expose().contains("://") { "" } else { "http://" };
     let url = match &args.readiness_url {
         Some(url) => url.clone(),
-        None => format!("{scheme}{}/ready", args.addr.expose().trim_end_matches('/')).into(),
+        None => format!("{}/ready", with_scheme(&args.addr).expose().trim_end_matches('/')).into(),
     };
     request("GET", &url, None, &args.tls, TIMEOUT)
 }

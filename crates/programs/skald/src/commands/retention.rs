@@ -53,7 +53,7 @@ async fn describe(config: Config, tenants: &[String]) -> Result<String> {
     }
 
     if tenants.is_empty() {
-        out += "no tenant has flushed entries yet\n";
+        let _ = writeln!(out, "no tenant has flushed entries yet in {}", config.common.storage.location());
     }
     for tenant in tenants {
         let has_table = catalog.snapshot(&tenant).await?.version != skald_storage::table::NO_VERSION;

@@ -21,6 +21,7 @@ use report::{Report, ReportFormat};
 
 /// The evaluation interval for groups that do not set one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
+const NO_RESULT_TIP: &str = "tip: `skald rules check --with-server` finds selectors that match no stream, and --since sets the time range";
 
 /// Subcommands of `skald rules`.
 #[derive(Debug, Subcommand)]

@@ -17,7 +17,7 @@ mod lease;
 mod members;
 mod metrics;
 mod readiness;
-mod registry_watcher;
+pub(super) mod registry_watcher;
 mod store_monitor;
 #[cfg(test)]
 mod tests;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use futures::future::{FutureExt as _, join, join_all, join3};
+use futures::future::{FutureExt as _, join, join_all, join4};
 use identity::StoredIdentity;
 use metrics::ViewMetrics;
 use parking_lot::Mutex;
@@ -88,6 +88,7 @@ pub(super) struct Cluster {
     membership: Arc<Membership>,
     registry_watcher: Arc<RegistryWatcher>,
     prober: Prober,
+    connector: Connector,
     store_monitor: StoreMonitor,
     pub(super) topology: Arc<Topology>,
     /// `None` if the store has no ID, and this process may not write one.
@@ -151,6 +152,7 @@ impl Cluster {
         let cluster = Arc::new(Self {
             registry_watcher: Arc::new(RegistryWatcher::new(ingester_registry, membership.members())),
             prober: Prober::new(membership.clone(), topology.clone(), connector.clone()),
+            connector: connector.clone(),
             store_monitor: StoreMonitor::new(stored_identity, store.metrics),
             membership,
             topology,
@@ -177,18 +179,16 @@ impl Cluster {
         let this = self.clone();
         tasks.spawn("cluster-view", move |token| this.run_view_updater(view_builder, token));
 
-        // One task wakes up once for all three.
+        // One task wakes up once for all four.
         let this = self.clone();
         tasks.spawn_cancellable("cluster-health", async move {
-            join3(this.prober.run(), this.store_monitor.run(), this.run_health_checks()).await;
+            let lease = async {
+                if this.roles.contains(&Role::QueryFrontend) {
+                    lease::maintain(&this.topology, || retry_forever(|| this.registry_watcher.poll())).await;
+                }
+            };
+            join4(this.prober.run(), this.store_monitor.run(), this.run_health_checks(), lease).await;
         });
-
-        if self.roles.contains(&Role::QueryFrontend) {
-            let this = self.clone();
-            tasks.spawn_cancellable("cluster-lease", async move {
-                lease::maintain(&this.topology, || retry_forever(|| this.registry_watcher.poll())).await;
-            });
-        }
 
         if self.roles.contains(&Role::Ingester) {
             // A dead ingester is deregistered once its peers have flushed all pushes received up to `margin`

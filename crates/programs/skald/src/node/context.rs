@@ -28,6 +28,7 @@ use skald_storage::table::{self, Catalog, CatalogConfig};
 use super::audit::Audit;
 use super::cluster::{Cluster, NetworkOptions};
 use super::process::ProcessStatus;
+use super::safeguards::Alarms;
 use super::{bootstrap, standalone};
 use crate::stores::{self, Access};
 use crate::{backup, disk, format_level, last_start};
@@ -42,7 +43,9 @@ pub(super) struct NodeContext {
     pub(super) limits: Arc<dyn TenantLimits>,
     pub(super) registry: Registry,
     pub(super) tasks: Tasks,
+    pub(super) store: MeteredStore,
     pub(super) catalog: Arc<Catalog>,
+    pub(super) alarms: Alarms,
     pub(super) announcements: Arc<Announcements>,
     pub(super) caches: CacheMetrics,
     /// Each tenant's stored delete requests.
@@ -124,7 +127,8 @@ impl NodeContext {
         if config.is_clustered() {
             let name = ingester_name.clone();
             let clock = clock.clone();
-            let started = Cluster::start(config, name, network, store, clock, &registry, &tasks).await?;
+            let started =
+                Cluster::start(config, name, network, store.clone(), clock, &registry, &tasks).await?;
             started.watch_registry(announcements.listen(), &tasks);
             cluster = Some(started);
         }
@@ -156,6 +160,8 @@ impl NodeContext {
         };
 
         Ok(Self {
+            alarms: Alarms::new(&registry)?,
+            store,
             audit,
             deletes: Arc::new(deletes.with_archive(archive.clone())),
             clock_guard: Arc::new(clock_guard),

@@ -19,6 +19,7 @@ use skald_cluster::Role;
 use skald_ingester::Ingester;
 use skald_model::TenantId;
 use skald_rpc::grpc::Services;
+use skald_rpc::health::Condition;
 use skald_rpc::{Compaction, Rules};
 use skald_server_config::Config;
 use skald_server_config::target::Targets;
@@ -48,6 +49,11 @@ pub(super) struct RoleHandles {
 pub(super) trait RunningRole: Send + Sync {
     /// Adds this role's services to `handles`.
     fn register(self: Arc<Self>, handles: &mut RoleHandles);
+
+    /// Returns what the role knows to be wrong. It does no I/O.
+    fn conditions(&self) -> Vec<Condition> {
+        Vec::new()
+    }
 
     /// Catches up with a command's change to a tenant's table or rules.
     fn reload_tenant(&self, _tenant: &TenantId) {}

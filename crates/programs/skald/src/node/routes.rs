@@ -25,21 +25,22 @@ use skald_storage::response::ParquetResponseWriter;
 use super::context::NodeContext;
 use super::lifecycle::ShutdownHandler;
 use super::process::ProcessStatus;
-use super::roles::RoleHandles;
+use super::reporter::ProcessReporter;
+use super::roles::{RoleHandles, Roles};
 use super::standalone::StandaloneMembers;
 
 /// Builds the HTTP API. `address` is the address that it will be served on.
 pub(super) fn http_api(
     config: &Config,
     context: &NodeContext,
-    handles: RoleHandles,
+    roles: &Roles,
     process: Arc<ProcessStatus>,
     address: SocketAddr,
     auth: Option<Arc<Auth>>,
     shutdown_handler: Arc<ShutdownHandler>,
 ) -> Result<Api> {
-    let flush = flush_handler(context, &handles);
-    let RoleHandles { services, ingester, compaction, rules } = handles;
+    let flush = flush_handler(context, &roles.handles);
+    let RoleHandles { services, ingester, compaction, rules } = roles.handles.clone();
     let lifecycle: Option<Arc<dyn Lifecycle>> =
         if ingester.is_some() { Some(shutdown_handler) } else { None };
 
@@ -58,7 +59,8 @@ pub(super) fn http_api(
             max_interval: config.compactor.removal.delete_max_interval,
         }),
         flush,
-        members: Some(members(context, address)),
+        members: members(context, address),
+        reporter: Arc::new(ProcessReporter::new(config, context, roles)),
         topology: context.cluster.as_ref().map(|cluster| cluster.topology.clone()),
         lifecycle,
         compaction,

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use prometheus::IntGauge;
+use prometheus::{IntGauge, Registry};
 use skald_cluster::Role;
 use skald_compactor::Compactor;
 use skald_ingester::Ingester;
 use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
+use skald_rpc::health::{Condition, Fault};
 use skald_runtime::{Clock, LogThrottle, MetricFactory};
 use skald_server_config::{Config, Storage};
 use skald_storage::announcements::{Announcements, FALLBACK_INTERVAL, Listener};
@@ -34,22 +35,54 @@ const POLLS_UNTIL_STOPPED: u32 = 2;
 /// Timeout for deleting this process's heartbeat at shutdown.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
+const CLOCK_JUMP: &str = "the clock has jumped ahead, or Skald was down for that long; retention is paused at the last \
+                          trusted time. If the clock is right, restart once with compactor.max_clock_jump=0s";
 const DUPLICATE_INGESTER: &str =
     "another ingester has this name, probably from a cloned volume; stop one of them";
 const DUPLICATE_STANDALONE: &str = "another standalone Skald uses this store; stop one of them, or form a \
                                     cluster with memberlist.join_members";
 
+/// What the safeguards have found. Both gauges are normally 0.
+#[derive(Clone)]
+pub(super) struct Alarms {
+    clock_jump_seconds: IntGauge,
+    duplicates: IntGauge,
+}
+
+impl Alarms {
+    pub(super) fn new(registry: &Registry) -> Result<Self> {
+        let factory = MetricFactory(registry);
+        Ok(Self {
+            clock_jump_seconds: factory.gauge(
+                "skald_retention_clock_jump_seconds",
+                "Seconds by which the clock is ahead of the last trusted time used for retention; normally 0.",
+            )?,
+            duplicates: factory.gauge(
+                "skald_duplicate_processes",
+                "Other standalone processes on this store, or other ingesters with this name.",
+            )?,
+        })
+    }
+
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let mut conditions = Vec::new();
+        if self.duplicates.get() > 0 {
+            conditions.push(Condition::new(Fault::DuplicateProcess, ""));
+        }
+        if self.clock_jump_seconds.get() > 0 {
+            conditions.push(Condition::new(Fault::ClockSkew, CLOCK_JUMP));
+        }
+        conditions
+    }
+}
+
 /// Starts the process-wide safeguards. Returns how the heartbeat names this process.
-pub(super) fn start(
-    config: &Config,
-    context: &NodeContext,
-    ingester: Option<&Arc<Ingester>>,
-) -> Result<Process> {
-    watch_clock(context)?;
+pub(super) fn start(config: &Config, context: &NodeContext, ingester: Option<&Arc<Ingester>>) -> Process {
+    watch_clock(context);
     purge_disk_cache_periodically(config, context);
     match ingester {
         Some(ingester) => watch_duplicates(config, context, ingester.clone()),
-        None => Ok(announce_presence(config, context)),
+        None => announce_presence(config, context),
     }
 }
 
@@ -84,9 +117,8 @@ pub(super) fn watch_disk(storage: &Storage, context: &NodeContext, compactor: Ar
 /// Retention is evaluated at the *trusted time*, which follows the wall clock but, after a large jump,
 /// advances only with uptime. This task advances the trusted time and reports how far the clock is ahead. A
 /// compactor also saves the trusted time in the store, so that a jump is detected across restarts.
-fn watch_clock(context: &NodeContext) -> Result<()> {
-    let help = "Seconds by which the clock is ahead of the last trusted time used for retention; normally 0.";
-    let gauge = MetricFactory(&context.registry).gauge("skald_retention_clock_jump_seconds", help)?;
+fn watch_clock(context: &NodeContext) {
+    let gauge = context.alarms.clock_jump_seconds.clone();
     let guard = context.clock_guard.clone();
     let clock = context.clock.clone();
     let should_save = context.targets.has(Role::Compactor);
@@ -99,11 +131,7 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
 
             // Log a jump when it is first seen, and repeat the message at the interval of the saves.
             if ahead_seconds > 0 && (is_save_tick || gauge.get() == 0) {
-                tracing::error!(
-                    ahead_seconds,
-                    "the clock has jumped ahead, or Skald was down for that long; retention is paused at the last trusted time. If \
-                     the clock is right, restart once with compactor.max_clock_jump=0s"
-                );
+                tracing::error!(ahead_seconds, "{CLOCK_JUMP}");
             }
             gauge.set(ahead_seconds);
 
@@ -116,7 +144,6 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
             sleep(CLOCK_CHECK_INTERVAL).await;
         }
     });
-    Ok(())
 }
 
 /// Detects a second standalone process on this store, or a second ingester with this name, through heartbeat
@@ -124,10 +151,7 @@ fn watch_clock(context: &NodeContext) -> Result<()> {
 /// the other, so this process flushes continuously while the duplicate exists.
 ///
 /// The heartbeat of a process that has stopped means that its WAL was lost, which is reported too.
-fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Result<Process> {
-    let help = "Other standalone processes on this store, or other ingesters with this name.";
-    let gauge = MetricFactory(&context.registry).gauge("skald_duplicate_processes", help)?;
-
+fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingester>) -> Process {
     let instance = ingester.instance();
     let identity = match context.cluster {
         Some(_) => format!("ingester-{}", instance.id),
@@ -150,7 +174,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
         ingester,
         clock: context.clock.clone(),
         is_clustered: context.cluster.is_some(),
-        duplicates: gauge,
+        duplicates: context.alarms.duplicates.clone(),
     };
     let period = presence_interval(&config.common.storage);
     context.tasks.spawn("duplicate-processes", move |token| async move {
@@ -158,7 +182,7 @@ fn watch_duplicates(config: &Config, context: &NodeContext, ingester: Arc<Ingest
         watcher.presence.set_unflushed_since(watcher.ingester.oldest_stamp());
         withdraw(watcher.presence).await;
     });
-    Ok(process)
+    process
 }
 
 /// The task of [`watch_duplicates`].

@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use async_trait::async_trait;
@@ -17,12 +16,13 @@ use skald_model::{Error, Kind, Result};
 use skald_rpc::grpc::Services;
 use skald_runtime::Clock;
 use skald_storage::registry::Registry;
+use tokio::sync::watch;
 
+use super::cluster::registry_watcher::RegistryWatcher;
 use super::context::NodeContext;
 
 /// The member name of a standalone process.
 pub(super) const MEMBER_NAME: &str = "local";
-const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Publishes the view of the local `services`, and again whenever the lost periods in the store change.
 pub(super) async fn publish(context: &NodeContext, services: Services) -> anyhow::Result<()> {
@@ -33,23 +33,17 @@ pub(super) async fn publish(context: &NodeContext, services: Services) -> anyhow
         topology.publish(view(&services, ingester_name.as_deref(), &roles).with_lost_periods(lost_periods));
     };
 
-    let registry = Registry::new(context.catalog.store().clone());
-    let mut listener = context.announcements.listen();
-    let mut published = registry.list_all().await.context("failed to list the lost periods")?.lost_periods;
-    publish_view(published.clone());
+    let (_, no_gossip) = watch::channel(Arc::default());
+    let watcher = Arc::new(RegistryWatcher::new(Registry::new(context.catalog.store().clone()), no_gossip));
+    let listener = context.announcements.listen();
+    watcher.poll().await.context("failed to list the lost periods")?;
+    let mut listed = watcher.subscribe();
+    publish_view(listed.borrow().lost_periods.clone());
 
+    context.tasks.spawn("registry-watcher", move |token| watcher.run(listener, token));
     context.tasks.spawn_cancellable("lost-periods", async move {
-        let mut retry_delay = None;
-        loop {
-            listener.changed_or_retry(retry_delay).await;
-            let listing = registry.list_all().await;
-            retry_delay = listing.is_err().then_some(RETRY_DELAY);
-            if let Ok(listing) = listing
-                && listing.lost_periods != published
-            {
-                published = listing.lost_periods;
-                publish_view(published.clone());
-            }
+        while listed.changed().await.is_ok() {
+            publish_view(listed.borrow().lost_periods.clone());
         }
     });
     Ok(())
@@ -90,6 +84,7 @@ impl Members for StandaloneMembers {
             roles: self.roles.iter().map(|role| role.name().to_owned()).collect(),
             state: State::Active.name().to_owned(),
             is_alive: true,
+            is_local: true,
             http: self.http.to_string(),
             tokens: ring_member.map(|member| member.tokens.clone()).unwrap_or_default(),
             ownership: view.ring().ownership().first().copied().unwrap_or_default(),

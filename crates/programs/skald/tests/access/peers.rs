@@ -86,7 +86,7 @@ fn grpc_accepts_only_callers_with_a_key() {
         let result = runtime.block_on(async {
             let connection =
                 Connection::new(&address, &ClientConfig::default(), MessageLimits::default(), None).unwrap();
-            let client = IngesterClient::new(connection.with_token(tokens.own()), "one");
+            let client = IngesterClient::new(connection.with_token(tokens.own()), "one", "");
             client.flush(Some(TenantId::new("a").unwrap())).await
         });
         assert_eq!(result.is_ok(), is_accepted, "{key:?}: {result:?}");

@@ -25,8 +25,16 @@ const METHODS: [(&str, MethodFilter); 5] = [
     ("DELETE", MethodFilter::DELETE),
 ];
 /// The paths whose successful responses describe the processes.
-const VARYING_PATHS: [&str; 7] =
-    ["/metrics", "/services", "/config", "/ring", "/memberlist", "/compactor/ring", "/compactor/status"];
+const VARYING_PATHS: [&str; 8] = [
+    "/api/v1/status/all",
+    "/metrics",
+    "/services",
+    "/config",
+    "/ring",
+    "/memberlist",
+    "/compactor/ring",
+    "/compactor/status",
+];
 const RULE_GROUP: &str =
     "name: x\ninterval: 1h\nrules:\n- {alert: A, expr: 'count_over_time({app=\"none\"}[1m]) > 0'}";
 
@@ -181,7 +189,7 @@ fn broken_upload_is_the_fault_of_the_client() {
     let cluster = Cluster::new();
     let frontend = cluster.start("front", "query-frontend", cluster.seed_port);
     let _backend = cluster.start("back", "distributor", 0);
-    frontend.wait_for_status("/api/v1/rejections", 200);
+    frontend.wait_for_status("/elasticsearch", 200);
 
     let mut client = TcpStream::connect(frontend.address()).unwrap();
     let head = "POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: chunked";

@@ -146,6 +146,7 @@ fn start_member(data: &Path, name: &str, seed: &str) -> Server {
 
     let settings = [
         "limits_config.reject_old_samples=false",
+        "no_auth_tenant=team",
         "common.replication_factor=1",
         "server.grpc_listen_port=0",
         "ingester.lifecycler.join_after=0s",

@@ -17,6 +17,7 @@ use skald_http_client::{
     Authorization, HttpClient, Request, RetryPolicy, SrvRecord, lookup_srv, printable_host,
 };
 use skald_model::{Labels, TenantId};
+use skald_rpc::health::{Condition, Fault};
 use skald_runtime::{Backoff, Clock, LogThrottle};
 use skald_secret::SecretUrl;
 use tokio::sync::Notify;
@@ -64,6 +65,8 @@ pub(super) struct Alertmanager {
     dropped: IntCounter,
     queue_length: IntGauge,
     error_throttle: LogThrottle,
+    /// Set while queued alerts cannot be delivered.
+    condition: Mutex<Option<Condition>>,
 }
 
 impl Alertmanager {
@@ -112,6 +115,7 @@ impl Alertmanager {
             dropped: metrics.dropped.with_label_values(&[tenant.as_str()]),
             queue_length: metrics.queue_length.with_label_values(&[tenant.as_str()]),
             error_throttle: LogThrottle::default(),
+            condition: Mutex::default(),
             tenant: tenant.clone(),
             url,
             name,
@@ -174,6 +178,7 @@ impl Alertmanager {
         loop {
             let batch = self.take_batch();
             if batch.is_empty() {
+                *self.condition.lock() = None;
                 self.wake.notified().await;
                 continue;
             }
@@ -184,11 +189,13 @@ impl Alertmanager {
             match self.post_to_all(&mut dns_cache, body).await {
                 Ok(()) => {
                     failures = 0;
+                    *self.condition.lock() = None;
                     self.sent.inc_by(count);
                 }
                 Err(error) => {
                     failures += 1;
                     self.report_failure(count, &error);
+                    self.set_failing(&error);
                     self.requeue(batch);
                     tokio::time::sleep(BACKOFF.delay(failures)).await;
                 }
@@ -204,6 +211,21 @@ impl Alertmanager {
             Err(error) => self.report_failure(alerts.len() as u64, error),
         }
         result
+    }
+
+    pub(super) fn condition(&self) -> Option<Condition> {
+        self.condition.lock().clone()
+    }
+
+    /// The condition names neither the URL nor the response, because the tenant may read it.
+    fn set_failing(&self, error: &anyhow::Error) {
+        let detail = match error.downcast_ref().and_then(skald_http_client::Error::status) {
+            Some(status) => format!("an Alertmanager responds with {status}"),
+            None => "an Alertmanager cannot be reached".to_owned(),
+        };
+        let mut condition = self.condition.lock();
+        let since = condition.as_ref().and_then(|earlier| earlier.since).unwrap_or_else(|| self.clock.now());
+        *condition = Some(Condition::for_tenant(Fault::ReceiverFailing, self.tenant.as_str(), detail, since));
     }
 
     fn report_failure(&self, alerts: u64, error: &anyhow::Error) {

@@ -6,7 +6,7 @@ use skald_model::time::{Timestamp, TimestampExt};
 use super::member::MemberStatus;
 
 /// Opening markup and styles shared by all status pages. Leaves `<head>` open for the title.
-pub(crate) const HTML_HEAD: &str = "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
+const HTML_HEAD: &str = "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
 <meta name=\"viewport\" content=\"width=device-width\">\
 <style>body{font:15px/1.4 system-ui,sans-serif;margin:2em;color:#222}\
 table{border-collapse:collapse}th,td{padding:.3em .9em;border-bottom:1px solid #ddd;text-align:left}\
@@ -95,7 +95,7 @@ fn row_class(member: &MemberStatus) -> &'static str {
 }
 
 /// Formats the time elapsed since `time`, such as `2 s ago`. A `time` of 0 means never.
-pub(crate) fn format_age(time: Timestamp, now: Timestamp) -> String {
+fn format_age(time: Timestamp, now: Timestamp) -> String {
     match time {
         0 => "never".to_owned(),
         time => format!("{} s ago", now.since(time).as_secs()),

@@ -55,6 +55,9 @@ pub(super) async fn run(args: &Args) -> Result<ExitCode> {
     }
 
     outln!("{samples} samples written");
+    if samples == 0 {
+        skald_cli::write_stderr(super::NO_RESULT_TIP);
+    }
     Ok(ExitCode::SUCCESS)
 }
 

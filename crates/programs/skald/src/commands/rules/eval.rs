@@ -72,6 +72,9 @@ pub(super) async fn run(args: &Args) -> Result<ExitCode> {
 
     let history = replay(dry_run, range).await?;
     print_history(&history, args.output)?;
+    if history.is_empty() {
+        skald_cli::write_stderr(super::NO_RESULT_TIP);
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -110,7 +110,7 @@ pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
 }
 
 /// Returns the ruler's warnings about the `desired` groups, each with the names of those that it concerns. They are
-/// advice, so errors are ignored.
+/// advice, so an error is only printed.
 async fn fetch_warnings(client: &Client, desired: &Groups) -> BTreeMap<String, Vec<String>> {
     let alerting: Vec<_> =
         desired.iter().filter(|(_, group)| group.rules.iter().any(Rule::is_alerting)).collect();
@@ -121,7 +121,10 @@ async fn fetch_warnings(client: &Client, desired: &Groups) -> BTreeMap<String, V
 
     let mut loaded = Vec::new();
     for _ in 0..LOAD_CHECKS {
-        let Some(groups) = fetch_loaded_groups(client).await else { break };
+        let Some(groups) = fetch_loaded_groups(client).await else {
+            skald_cli::write_stderr("warning: failed to ask the ruler for its warnings about the rules");
+            break;
+        };
         let find =
             |(id, group): &(&GroupId, &RuleGroup)| groups.iter().find(|loaded| loaded.is(id, group)).cloned();
         loaded = alerting.iter().filter_map(find).collect();

@@ -7,38 +7,43 @@
 use std::time::Duration;
 
 use skald_cluster::Topology;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Interval};
 
 /// Shorter than the default of `ingester.lifecycler.join_after`, for which a new ingester waits in any case.
 const LEASE: Duration = Duration::from_secs(2);
-const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+/// The time from a listing to the first renewal, in which the new view is published.
+const PUBLISH_DELAY: Duration = Duration::from_millis(500);
 
 /// Renews the lease of `topology` until the future is dropped, and calls `list_registry` after each stall.
 pub(super) async fn maintain<F: Future<Output = ()>>(topology: &Topology, list_registry: impl Fn() -> F) {
+    let mut checks = skald_cluster::prober::checks();
     loop {
-        until_stall(|now| topology.renew_lease(now + LEASE)).await;
+        until_stall(&mut checks, |now| topology.renew_lease(now + LEASE)).await;
         tracing::info!("this process was stalled, so queries wait for a new listing of the ingesters");
         loop {
             // A listing from before another stall is no better than the old one.
             tokio::select! {
                 biased;
-                () = until_stall(|_| {}) => {}
+                () = until_stall(&mut checks, |_| {}) => {}
                 () = list_registry() => break,
             }
         }
     }
 }
 
-/// Calls `on_tick` at each interval, and returns when one has taken longer than the lease. The first interval leaves time to publish the view.
-async fn until_stall(on_tick: impl Fn(Instant)) {
-    let mut last_tick = Instant::now();
+/// Calls `on_tick` at each of the `checks` after [`PUBLISH_DELAY`], and returns when two are further apart than the lease.
+async fn until_stall(checks: &mut Interval, on_tick: impl Fn(Instant)) {
+    let started = Instant::now();
+    let mut last_tick = started;
     loop {
-        sleep(RENEWAL_INTERVAL).await;
+        checks.tick().await;
         let now = Instant::now();
         if now - last_tick >= LEASE {
             return;
         }
-        on_tick(now);
+        if now - started >= PUBLISH_DELAY {
+            on_tick(now);
+        }
         last_tick = now;
     }
 }
@@ -47,6 +52,7 @@ async fn until_stall(on_tick: impl Fn(Instant)) {
 mod tests {
     use skald_cluster::View;
     use tokio::sync::Semaphore;
+    use tokio::time::sleep;
 
     use super::*;
 

@@ -10,6 +10,8 @@ use skald_api::cluster::{MemberStatus, Members};
 use skald_cluster::{AbsentIngester, KnownMember, Role, View};
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Result};
+use skald_rpc::grpc::ReporterClient;
+use skald_rpc::health::{Inquiry, Report, Reporter as _};
 use skald_rpc::ingester::FlushProgress;
 use skald_runtime::CancellationToken;
 use skald_storage::registry::Registration;
@@ -139,15 +141,19 @@ impl Members for Cluster {
         let registered = registered.borrow();
 
         let mut rows: Vec<_> = self.membership.known_members().iter().map(member_status).collect();
+        let forgotten = self.membership.forgotten_members();
         for registration in registered.iter() {
             if !rows.iter().any(|row| row.name == registration.name) {
-                rows.push(absent_status(registration));
+                let last_known = forgotten.iter().find(|member| member.info.name == registration.name);
+                let last_heartbeat = last_known.map_or(0, |member| member.last_heartbeat);
+                rows.push(MemberStatus { last_heartbeat, ..absent_status(registration) });
             }
         }
 
         let ring = view.ring().members();
         let ownership = view.ring().ownership();
         for row in &mut rows {
+            row.is_local = row.name == self.name();
             if let Some(index) = ring.iter().position(|member| member.name == row.name) {
                 row.tokens = ring[index].tokens.clone();
                 row.ownership = ownership[index];
@@ -160,6 +166,18 @@ impl Members for Cluster {
 
         rows.sort_by(|a, b| a.name.cmp(&b.name));
         rows
+    }
+
+    fn forgotten(&self) -> Vec<MemberStatus> {
+        let registered = self.registry_watcher.subscribe();
+        let mut forgotten = self.membership.forgotten_members();
+        forgotten.retain(|member| registered.borrow().get(&member.info.name).is_none());
+        forgotten.iter().map(member_status).collect()
+    }
+
+    async fn report(&self, member: &MemberStatus, inquiry: &Inquiry) -> Result<Report> {
+        // Use a new connection, because an old one backs off for as long as an outage has lasted.
+        ReporterClient::new(self.connector.connect(&member.grpc)?).report(inquiry).await
     }
 
     async fn forget(&self, name: &str) -> Result<()> {
@@ -197,6 +215,7 @@ fn member_status(member: &KnownMember) -> MemberStatus {
         zone: info.zone.clone(),
         grpc: info.grpc_addr.clone(),
         http: info.http_addr.clone(),
+        started_at: info.generation.cast_signed(),
         last_heartbeat: member.last_heartbeat,
         ..MemberStatus::default()
     }

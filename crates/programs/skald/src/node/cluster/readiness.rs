@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use skald_cluster::readiness::{Dependencies, Handover, Impairment, StandDown, should_stand_down};
 use skald_cluster::{KnownMember, Role, State};
+use skald_model::time::TimestampExt as _;
+use skald_rpc::health::{Condition, Fault};
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
@@ -53,6 +55,15 @@ impl Cluster {
         let (role, impaired) =
             readiness.impaired.iter().find(|(_, impaired)| impaired.stand_down.is_some())?;
         Some(format!("leaving the role {} to other members: {}", role.name(), impaired.impairment))
+    }
+
+    /// Returns a condition for each impaired role.
+    pub(in crate::node) fn conditions(&self) -> Vec<Condition> {
+        let condition = |impaired: &ImpairedRole| Condition {
+            since: Some(self.clock.now().minus(impaired.since.elapsed())),
+            ..Condition::new(Fault::StandingDown, impaired.impairment.to_string())
+        };
+        self.readiness.lock().impaired.values().map(condition).collect()
     }
 
     fn missing_dependency(&self) -> Option<String> {

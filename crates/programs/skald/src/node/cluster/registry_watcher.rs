@@ -3,7 +3,7 @@
 //! The registry has one object per ingester that may hold unflushed entries. Queries count an absent ingester
 //! as a missing replica.
 //!
-//! Each registration has the ingester's [`Guarantee`].
+//! Each registration has the ingester's [`Guarantee`]. A standalone process uses only the lost periods of the listing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 
 /// The ingesters that may have unflushed entries, by name.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct RegisteredIngesters {
+pub(crate) struct RegisteredIngesters {
     by_name: BTreeMap<String, Registration>,
     /// From the same listing, so that a lost WAL is always either absent or one of these.
-    pub(super) lost_periods: Vec<TimeRange>,
+    pub(crate) lost_periods: Vec<TimeRange>,
     is_complete: bool,
 }
 
@@ -115,7 +115,7 @@ impl RegisteredIngesters {
 }
 
 /// Polls the ingester registry and publishes changes.
-pub(super) struct RegistryWatcher {
+pub(crate) struct RegistryWatcher {
     pub(super) store: Registry,
     members: watch::Receiver<Arc<Vec<MemberInfo>>>,
     registered: watch::Sender<RegisteredIngesters>,
@@ -130,7 +130,8 @@ pub(super) struct RegistryWatcher {
 }
 
 impl RegistryWatcher {
-    pub(super) fn new(store: Registry, members: watch::Receiver<Arc<Vec<MemberInfo>>>) -> Self {
+    /// Without gossip, `members` is a closed channel.
+    pub(crate) fn new(store: Registry, members: watch::Receiver<Arc<Vec<MemberInfo>>>) -> Self {
         Self {
             store,
             members,
@@ -142,7 +143,7 @@ impl RegistryWatcher {
         }
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<RegisteredIngesters> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<RegisteredIngesters> {
         self.registered.subscribe()
     }
 
@@ -211,7 +212,7 @@ impl RegistryWatcher {
     }
 
     /// Lists the registry after announcements and membership changes, until `token` is cancelled.
-    pub(super) async fn run(self: Arc<Self>, mut listener: Listener, token: CancellationToken) {
+    pub(crate) async fn run(self: Arc<Self>, mut listener: Listener, token: CancellationToken) {
         let mut members = self.members.clone();
         let mut fast_until = Instant::now() + FAST_POLL_DURATION;
         loop {
@@ -220,19 +221,18 @@ impl RegistryWatcher {
                 .await
                 .inspect_err(|error| tracing::warn!(%error, "failed to sync the ingester registry"));
 
-            let is_fast = polled.is_err() || Instant::now() < fast_until || self.has_absent_ingester();
+            let has_gossip = members.has_changed().is_ok();
+            let is_unsettled = has_gossip && (Instant::now() < fast_until || self.has_absent_ingester());
+            let is_fast = polled.is_err() || is_unsettled;
             let next_poll = Instant::now() + FAST_POLL_INTERVAL;
 
             // Until the next poll is due, apply the membership changes that gossip reports.
             loop {
-                let changed = tokio::select! {
+                tokio::select! {
                     () = token.cancelled() => return,
                     () = tokio::time::sleep_until(next_poll), if is_fast => break,
                     () = listener.changed(), if !is_fast => break,
-                    changed = members.changed() => changed,
-                };
-                if changed.is_err() {
-                    return;
+                    Ok(()) = members.changed() => {}
                 }
 
                 let current = members.borrow_and_update().clone();
@@ -245,7 +245,7 @@ impl RegistryWatcher {
         }
     }
 
-    pub(super) async fn poll(&self) -> registry::Result<()> {
+    pub(crate) async fn poll(&self) -> registry::Result<()> {
         let _guard = self.poll_lock.acquire().await;
         // Read this process's registration before listing. If the process registers during the listing, the
         // listing may lack it, and `apply_listing` would conclude that it had been removed.

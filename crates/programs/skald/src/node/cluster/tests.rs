@@ -1,16 +1,19 @@
 //! Tests that an ingester stays registered as long as it may have unflushed entries.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use skald_cluster::View;
 use skald_cluster::quorum::Quorums;
 use skald_cluster::view_builder::{Connector, LocalServices, ViewBuilder, ViewPlan};
 use skald_cluster::{MemberInfo, Role, State};
 use skald_rpc::ingester::FlushProgress;
-use skald_storage::registry::{Listing, Registration};
+use skald_storage::announcements::Announcements;
+use skald_storage::registry::{Listing, Registration, Registry};
+use tokio::time::sleep;
 
 use super::members::is_flushed_through;
-use super::registry_watcher::RegisteredIngesters;
+use super::registry_watcher::{RegisteredIngesters, RegistryWatcher};
 
 fn member(name: &str, state: State) -> MemberInfo {
     let joining = MemberInfo::new(name, 1, ([127, 0, 0, 1], 7946).into(), &[Role::Ingester]);
@@ -68,6 +71,32 @@ fn joining_ingester_is_acknowledged_once_its_incarnation_is_listed() {
     let registered =
         RegisteredIngesters::from_listing(Listing { registrations, ..Listing::default() }, &members);
     assert_eq!(registered.acknowledgeable(&members), [members[0].clone(), members[2].clone()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_gossip_only_an_announcement_causes_a_listing() {
+    let period = Duration::from_secs(10);
+    let store = Arc::new(object_store::memory::InMemory::new());
+    let registry = Registry::new(store.clone());
+    registry.register(&registration("a")).await.unwrap();
+    let announcements = Announcements::new(store.clone(), period);
+    let (_, no_gossip) = tokio::sync::watch::channel(Arc::default());
+    let watcher = Arc::new(RegistryWatcher::new(Registry::new(store), no_gossip));
+    let listed = watcher.subscribe();
+
+    let changes = async {
+        sleep(period).await;
+        registry.register(&registration("b")).await.unwrap();
+        sleep(period).await;
+        assert_eq!(names(&listed.borrow()), ["a"]);
+        announcements.wake();
+        sleep(period).await;
+        assert_eq!(names(&listed.borrow()), ["a", "b"]);
+    };
+    tokio::select! {
+        () = watcher.run(announcements.listen(), Default::default()) => unreachable!(),
+        () = changes => {}
+    }
 }
 
 /// Returns a cluster view with the active ingesters `a` and `b`.

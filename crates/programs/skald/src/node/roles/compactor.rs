@@ -7,6 +7,8 @@ use async_trait::async_trait;
 use skald_cluster::Ownership;
 use skald_compactor::{Compactor, Dependencies, RetentionAndDeletes};
 use skald_model::TenantId;
+use skald_rpc::Compaction as _;
+use skald_rpc::health::{Condition, Fault};
 use skald_runtime::sanitize_file_name;
 use skald_server_config::{CompactorSection, Storage};
 use skald_storage::notice::DeletedTenant;
@@ -67,6 +69,19 @@ pub(super) async fn create(
 impl RunningRole for Compactor {
     fn register(self: Arc<Self>, handles: &mut RoleHandles) {
         handles.compaction = Some(self);
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        let mut conditions = Vec::new();
+        for table in self.tables() {
+            // One failure may stem from an outage that has long ended, because the next pass is minutes away.
+            if let (Some(since), Some(error)) = (table.failing_since, table.last_error)
+                && table.last_run > Some(since)
+            {
+                conditions.push(Condition::for_tenant(Fault::CompactionFailing, &table.tenant, error, since));
+            }
+        }
+        conditions
     }
 
     async fn erase_tenant(&self, tenant: &TenantId, _: &DeletedTenant) -> skald_model::Result<()> {

@@ -9,6 +9,7 @@ use skald_ingester::delta::{DeltaTable, FlushDeletes};
 use skald_ingester::takeover::{ReplicaOrder, RingOrder};
 use skald_ingester::{Config, Ingester, Instance};
 use skald_model::TenantId;
+use skald_rpc::health::Condition;
 use skald_server_config::CompactorSection;
 use skald_storage::block::BlockOptions;
 use skald_storage::notice::DeletedTenant;
@@ -95,6 +96,10 @@ impl RunningRole for Ingester {
     fn register(self: Arc<Self>, handles: &mut RoleHandles) {
         handles.services.ingester = Some(self.clone());
         handles.ingester = Some(self);
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        Ingester::conditions(self)
     }
 
     fn close_streams(&self) {

@@ -11,6 +11,7 @@ use skald_auth::Auth;
 use skald_cluster::Ownership;
 use skald_model::TenantId;
 use skald_monitor::{Feed, Monitor};
+use skald_rpc::health::Condition;
 use skald_rpc::rules::Accounts;
 use skald_ruler::store::{
     BucketRuleStore, KubernetesRuleWatcher, LocalRuleStore, PersonalRuleStore, RuleStore,
@@ -131,6 +132,10 @@ impl RunningRole for Ruler {
         if self.is_api_enabled() {
             handles.rules = Some(self);
         }
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        Ruler::conditions(self)
     }
 
     fn reload_tenant(&self, tenant: &TenantId) {

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use skald_logql::{Expr, MetricQuery, PartialAggregate, QueryLimits, QueryValue, Steps};
 use skald_model::batch::Entries;
 use skald_model::{
-    Batch, BatchStream, Digest, Direction, EntryHash, EntryRef, Kind, Labels, Push, PushLabels, PushStamp,
-    PushStream, StreamId, SummarySpec, TenantId, TimeRange,
+    Batch, BatchStream, Digest, Direction, EntryHash, EntryRef, Kind, Labels, PushStamp, StreamId,
+    SummarySpec, TenantId, TimeRange,
 };
 use skald_rpc::frontend::SummaryQuery;
-use skald_rpc::grpc::{ClientConfig, Connection, DistributorClient, IngesterClient, QueryFrontendClient};
+use skald_rpc::grpc::{ClientConfig, Connection, IngesterClient, QueryFrontendClient};
 use skald_rpc::ingester::{IngesterPush, MemorySource};
 use skald_rpc::tasks::{EntryKey, EntryKeysTask, LogTask, MetricResult, MetricTask, StreamsTask};
-use skald_rpc::{DiscardReason, Distributor as _, Ingester as _, QueryFrontend as _};
+use skald_rpc::{Ingester as _, QueryFrontend as _};
 use skald_runtime::grpc::MessageLimits;
 use skald_storage::table::NO_VERSION;
 use tokio::runtime::Runtime;
@@ -72,9 +72,16 @@ fn make_calls(directory: &Path, mode: Mode) {
     for (query, expected) in AGGREGATES {
         calls.aggregate(query, expected);
     }
-    calls.push_to_distributor();
+    push_other_stream(&server);
     calls.summarize();
     calls.fail();
+}
+
+fn push_other_stream(server: &Server) {
+    let values =
+        Vec::from_iter(ENTRIES[..2].iter().map(|(timestamp, line)| json!([timestamp.to_string(), line])));
+    let body = json!({"streams": [{"stream": {"app": "b"}, "values": values}]}).to_string();
+    assert_eq!(server.post("/loki/api/v1/push", "application/json", &body).0, 204);
 }
 
 struct Calls<'a> {
@@ -174,18 +181,7 @@ impl Calls<'_> {
         assert!((samples[0].value - expected).abs() < 1e-9, "{query}: {samples:?}");
     }
 
-    fn push_to_distributor(&self) {
-        let streams = vec![
-            PushStream { labels: PushLabels::Text(r#"{app="b"}"#.into()), entries: 0..2 },
-            PushStream { labels: PushLabels::Text("{app=".into()), entries: 2..3 },
-        ];
-        let push = Push { streams, entries: entries(), ..Push::default() };
-        let client = DistributorClient::new(self.connect("distributor-push"));
-        let rejections = self.runtime.block_on(client.push(&tenant(), push)).unwrap();
-        assert_eq!(rejections.iter().collect::<Vec<_>>(), [(2, DiscardReason::InvalidLabels)]);
-    }
-
-    /// The label policy leaves only the entries of [`Self::push_to_distributor`].
+    /// The label policy leaves only the entries of [`push_other_stream`].
     fn summarize(&self) {
         let query = SummaryQuery {
             tenant: tenant(),
@@ -216,7 +212,7 @@ impl Calls<'_> {
     }
 
     fn ingester(&self, call: &str) -> IngesterClient {
-        IngesterClient::new(self.connect(call), "golden")
+        IngesterClient::new(self.connect(call), "golden", "")
     }
 
     fn connect(&self, call: &str) -> Connection {

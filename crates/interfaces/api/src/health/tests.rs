@@ -1,0 +1,196 @@
+use proptest::prelude::*;
+use skald_cluster::State;
+use skald_model::time::SECOND;
+use skald_rpc::health::Condition;
+
+use super::*;
+
+const FAULTS: [Fault; 12] = [
+    Fault::DiskFull,
+    Fault::WalFailing,
+    Fault::StoreRefusing,
+    Fault::StoreUnavailable,
+    Fault::DuplicateProcess,
+    Fault::FlushFailing,
+    Fault::CompactionFailing,
+    Fault::StandingDown,
+    Fault::PushesFailing,
+    Fault::ReceiverFailing,
+    Fault::RateLimited,
+    Fault::PushesRejected,
+];
+
+fn member(name: &str, role: Role) -> MemberStatus {
+    MemberStatus {
+        name: name.to_owned(),
+        roles: vec![role.name().to_owned()],
+        state: State::Active.name().to_owned(),
+        is_alive: true,
+        http: format!("{name}:80"),
+        last_heartbeat: 10 * SECOND,
+        ..MemberStatus::default()
+    }
+}
+
+fn answer(conditions: Vec<Condition>, clock_offset: i64) -> Answer {
+    Answer::Report { report: Report { conditions, ..Report::default() }, clock_offset }
+}
+
+/// Returns a healthy cluster with one member for each role, in the order of [`Role::ALL`].
+fn cluster() -> Vec<Observation> {
+    let observe = |role: Role| Observation {
+        member: member(&format!("{}-host", role.name()), role),
+        answer: answer(Vec::new(), 0),
+    };
+    Role::ALL.map(observe).into()
+}
+
+fn faults(observations: &[Observation]) -> Vec<Fault> {
+    diagnose(observations).problems.iter().map(|problem| problem.fault).collect()
+}
+
+fn stop(observation: &mut Observation) {
+    observation.member.state = State::Left.name().to_owned();
+    observation.member.is_alive = false;
+    observation.answer = Answer::NotAsked;
+}
+
+#[test]
+fn outage_of_the_store_is_one_finding() {
+    let mut observations = cluster();
+    for observation in &mut observations {
+        let symptoms =
+            [Fault::StandingDown, Fault::FlushFailing, Fault::PushesFailing, Fault::StoreUnavailable];
+        observation.answer = answer(symptoms.map(|fault| Condition::new(fault, "refused")).into(), 0);
+    }
+
+    let health = wording::for_operator(&diagnose(&observations));
+    assert_eq!(health.summary, "The object store is down or slow for all members: refused.");
+    assert_eq!(health.findings.len(), 1);
+}
+
+#[test]
+fn names_a_hanging_member_instead_of_its_role() {
+    let mut observations = cluster();
+    observations[2].answer = Answer::Timeout;
+    observations[3].answer = answer(vec![Condition::new(Fault::StandingDown, "no querier responds")], 0);
+
+    let health = wording::for_operator(&diagnose(&observations));
+    let [finding] = health.findings.as_slice() else { panic!("{health}") };
+    assert_eq!(finding.members, ["querier-host"]);
+    assert_eq!(finding.since.as_deref(), Some("1970-01-01T00:00:10Z"));
+    assert_eq!(finding.effect, "Queries and rules fail.");
+}
+
+#[test]
+fn member_that_starts_or_leaves_is_no_fault_while_it_lives() {
+    for state in [State::Joining, State::Leaving] {
+        let mut observations = cluster();
+        observations[1].member.state = state.name().to_owned();
+        observations[1].answer = Answer::NotAsked;
+        assert_eq!(faults(&observations), []);
+
+        observations[1].member.is_alive = false;
+        assert_eq!(faults(&observations), [Fault::MemberDown]);
+    }
+}
+
+#[test]
+fn misses_a_ruler_only_if_there_was_one() {
+    let mut observations = cluster();
+    stop(&mut observations[5]);
+    assert_eq!(wording::for_operator(&diagnose(&observations)).summary, "No ruler is running.");
+
+    observations.pop();
+    assert_eq!(faults(&observations), []);
+    observations.pop();
+    assert_eq!(wording::for_operator(&diagnose(&observations)).summary, "No compactor is running.");
+}
+
+#[test]
+fn stopped_ingester_is_down_while_it_is_registered() {
+    let mut observations = cluster();
+    observations.push(Observation { member: member("second", Role::Ingester), answer: Answer::NotAsked });
+    stop(&mut observations[6]);
+    assert_eq!(faults(&observations), []);
+
+    observations[6].member.registered_at = 1;
+    assert_eq!(faults(&observations), [Fault::MemberDown]);
+}
+
+#[test]
+fn blames_the_clock_that_differs_from_most_even_if_it_is_the_local_one() {
+    let mut observations = cluster();
+    for observation in &mut observations[1..] {
+        observation.answer = answer(Vec::new(), -600 * SECOND);
+    }
+    let problems = diagnose(&observations).problems;
+    assert_eq!(problems[0].members, ["distributor-host"]);
+    assert_eq!(problems[0].detail, "distributor-host is 10m ahead of the rest of the cluster");
+}
+
+#[test]
+fn slow_answer_is_no_skew() {
+    assert_eq!([0, 5, 9, 12].map(|time| offset(time, 2, 9)), [-2, 0, 0, 3]);
+}
+
+#[test]
+fn one_successor_replaces_one_dead_member() {
+    let dead = |name| MemberStatus { is_alive: false, ..member(name, Role::Querier) };
+    let started =
+        |name, seconds| MemberStatus { started_at: seconds * SECOND, ..member(name, Role::Querier) };
+    let names = |members| without_replaced(members).into_iter().map(|member| member.name).collect::<Vec<_>>();
+
+    assert_eq!(names(vec![dead("a"), started("peer", 9)]), ["a", "peer"]);
+    assert_eq!(names(vec![dead("a"), dead("b"), started("new", 11)]), ["b", "new"]);
+    assert_eq!(
+        names(vec![started("a", 0), MemberStatus { http: "a:80".into(), ..started("new", 9) }]),
+        ["new"]
+    );
+    assert_eq!(names(vec![MemberStatus { registered_at: 1, ..dead("a") }, started("new", 11)]), ["a", "new"]);
+}
+
+fn any_answer() -> impl Strategy<Value = Answer> {
+    let condition = (prop::sample::select(&FAULTS[..]), prop::bool::ANY).prop_map(|(fault, is_own)| {
+        let tenant = if is_own { "own" } else { "secret-tenant" };
+        if fault >= Fault::FlushFailing && fault != Fault::StandingDown {
+            Condition::for_tenant(fault, tenant, format!("detail of {tenant}"), 0)
+        } else {
+            Condition::new(fault, "secret-path")
+        }
+    });
+    prop_oneof![
+        8 => prop::collection::vec(condition, 0..2).prop_map(|conditions| answer(conditions, 0)),
+        1 => Just(Answer::Timeout),
+        1 => Just(Answer::Failed("secret-address".to_owned())),
+    ]
+}
+
+fn any_cluster() -> impl Strategy<Value = Vec<Observation>> {
+    prop::collection::vec(any_answer(), Role::ALL.len()).prop_map(|answers| {
+        cluster()
+            .into_iter()
+            .zip(answers)
+            .map(|(healthy, answer)| Observation { answer, ..healthy })
+            .collect()
+    })
+}
+
+proptest! {
+    #[test]
+    fn first_finding_is_the_most_basic_fault_and_silence_is_never_health(observations in any_cluster()) {
+        let basic_fault = |observation: &Observation| match &observation.answer {
+            Answer::Report { report, .. } => report.conditions.iter().map(|condition| condition.fault).min(),
+            Answer::Timeout => Some(Fault::MemberHanging),
+            _ => Some(Fault::MemberDown),
+        };
+        prop_assert_eq!(faults(&observations).first().copied(), observations.iter().filter_map(basic_fault).min());
+    }
+
+    #[test]
+    fn tenant_learns_nothing_of_members_or_other_tenants(observations in any_cluster()) {
+        let health = wording::for_tenants(&diagnose(&observations), &["own".to_owned()]);
+        let json = serde_json::to_string(&health).unwrap();
+        prop_assert!(!json.contains("secret") && !json.contains("-host"), "{}", json);
+    }
+}

@@ -1,0 +1,107 @@
+//! What this process knows to be wrong with itself and with the object store.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use object_store::ObjectStoreExt as _;
+use skald_cluster::Role;
+use skald_model::Result;
+use skald_model::time::TimestampExt as _;
+use skald_rpc::health::{Condition, Fault, Inquiry, Report, Reporter};
+use skald_runtime::Clock;
+use skald_server_config::Config;
+use skald_storage::layout::Content;
+use skald_storage::store::{MeteredStore, disk_space, is_nearly_full};
+
+use super::cluster::Cluster;
+use super::context::NodeContext;
+use super::roles::{Roles, RunningRole};
+use super::safeguards::Alarms;
+
+/// The store counts as unavailable if it takes this long to answer. The member that asks waits a second longer.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct ProcessReporter {
+    name: String,
+    clock: Arc<dyn Clock>,
+    store: MeteredStore,
+    store_location: String,
+    /// The directories that the roles of this process write to.
+    directories: Vec<PathBuf>,
+    cluster: Option<Arc<Cluster>>,
+    roles: Vec<Arc<dyn RunningRole>>,
+    alarms: Alarms,
+}
+
+impl ProcessReporter {
+    pub(super) fn new(config: &Config, context: &NodeContext, roles: &Roles) -> Self {
+        let has_ingester = context.targets.has(Role::Ingester);
+        let mut directories = Vec::new();
+        if has_ingester && config.ingester.wal.enabled {
+            directories.push(config.ingester.wal.dir.clone());
+        }
+        if has_ingester || context.targets.has(Role::Compactor) {
+            directories
+                .extend(config.common.storage.store_config().filesystem.map(|tables| tables.directory));
+        }
+
+        Self {
+            name: context.member_name().to_owned(),
+            clock: context.clock.clone(),
+            store: context.store.clone(),
+            store_location: config.common.storage.location(),
+            directories,
+            cluster: context.cluster.clone(),
+            roles: roles.running.clone(),
+            alarms: context.alarms.clone(),
+        }
+    }
+
+    async fn conditions(&self, inquiry: &Inquiry) -> Vec<Condition> {
+        let mut conditions = Vec::new();
+        if *inquiry == Inquiry::Conditions || self.store.metrics.unanswered_for() >= STORE_TIMEOUT {
+            conditions.extend(self.probe_store().await);
+        }
+        conditions.extend(self.directories.iter().find_map(|directory| check_disk(directory)));
+        conditions.extend(self.alarms.conditions());
+        conditions.extend(self.cluster.iter().flat_map(|cluster| cluster.conditions()));
+        conditions.extend(self.roles.iter().flat_map(|role| role.conditions()));
+        conditions
+    }
+
+    /// Reads one small object, which need not exist.
+    async fn probe_store(&self) -> Option<Condition> {
+        let path = Content::ClusterId.path().into();
+        let result = tokio::time::timeout(STORE_TIMEOUT, self.store.store.get(&path)).await;
+        if matches!(result, Ok(Ok(_) | Err(object_store::Error::NotFound { .. }))) {
+            return None;
+        }
+
+        let (fault, cause) = match self.store.metrics.last_failure() {
+            Some(failure) if failure.is_refusal => (Fault::StoreRefusing, failure.message),
+            Some(failure) => (Fault::StoreUnavailable, failure.message),
+            None => (Fault::StoreUnavailable, format!("no answer within {STORE_TIMEOUT:?}")),
+        };
+        let since = Some(self.clock.now().minus(self.store.metrics.unanswered_for()));
+        Some(Condition { since, ..Condition::new(fault, format!("{}: {cause}", self.store_location)) })
+    }
+}
+
+fn check_disk(directory: &Path) -> Option<Condition> {
+    let space = disk_space(directory).ok().filter(|_| is_nearly_full(directory))?;
+    let [free, total] = [space.free_bytes, space.total_bytes].map(|bytes| bytes / 1_000_000);
+    Some(Condition::new(Fault::DiskFull, format!("{} has {free} of {total} MB free", directory.display())))
+}
+
+#[async_trait]
+impl Reporter for ProcessReporter {
+    async fn report(&self, inquiry: &Inquiry) -> Result<Report> {
+        let conditions = match inquiry {
+            Inquiry::Faults | Inquiry::Conditions => self.conditions(inquiry).await,
+            Inquiry::Rejections(_) => Vec::new(),
+        };
+        Ok(Report { name: self.name.clone(), now: self.clock.now(), conditions, rejections: Vec::new() })
+    }
+}

@@ -1,0 +1,77 @@
+//! Any member says what is wrong with the whole cluster.
+
+use serde_json::{Value, json};
+
+use super::{Cluster, get_json};
+use crate::support::{Server, assert_contains, poll_for, poll_until, run};
+
+/// Returns the exit code and the output of `skald status`.
+fn status(server: &Server, flags: &[&str]) -> (Option<i32>, String) {
+    let output = run(&[&["status", "--addr", server.address()], flags].concat());
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+}
+
+/// Waits until the output begins with `start`, and returns the exit code.
+fn wait_for_sentence(server: &Server, start: &str) -> Option<i32> {
+    let probe = || Some(status(server, &[])).filter(|(_, text)| text.starts_with(start));
+    poll_for(probe, || status(server, &[]).1).0
+}
+
+#[test]
+fn names_a_killed_member_and_a_missing_role_until_they_are_repaired() {
+    let cluster = Cluster::new();
+    let gateway = cluster.start_with_factor("gateway", "distributor,ingester,query-frontend", 1);
+    let querier = cluster.start_with_factor("reader", "querier", 1);
+    assert_eq!(wait_for_sentence(&querier, "No compactor is running."), Some(1));
+
+    let compactor = cluster.start_with_factor("merger", "compactor", 1);
+    for server in [&gateway, &compactor] {
+        assert_eq!(wait_for_sentence(server, "Skald is healthy, and 3 members answer."), Some(0));
+    }
+
+    querier.kill();
+    assert_eq!(wait_for_sentence(&compactor, "The member reader (querier) is down"), Some(1));
+    let series = "skald_health_finding{fault=\"member_down\",member=\"reader\"} 1";
+    assert_contains(&gateway.get("/metrics").1, &[series, "skald_health_findings 1"]);
+
+    let _successor = cluster.start_with_factor("successor", "querier", 1);
+    assert_eq!(wait_for_sentence(&compactor, "Skald is healthy"), Some(0));
+}
+
+#[test]
+fn rejections_of_all_distributors_are_shown_to_their_tenant_alone() {
+    let cluster = Cluster::new();
+    let start = |name, port| Server::spawn(cluster.command(name, "all", port).arg("--set=auth_enabled=true"));
+    let members = [start("a", cluster.seed_port), start("b", 0)];
+    let old =
+        json!({"streams": [{"stream": {"app": "backfill"}, "values": [["1", "x"], ["2", "y"]]}]}).to_string();
+    for member in &members {
+        member.wait_for_status("/ready", 200);
+        let count = || get_json(member, "/memberlist")["members"].as_array().unwrap().len();
+        poll_until(|| count() == 2, || member.log());
+    }
+    for member in &members {
+        let headers = [("X-Scope-OrgID", "late"), ("User-Agent", "shipper/1")];
+        assert_eq!(member.post_with_headers("/loki/api/v1/push", &headers, &old).0, 400);
+    }
+
+    let list = |tenant| -> Value {
+        serde_json::from_str(&members[0].tenant_request(tenant, "/api/v1/rejections", None).1).unwrap()
+    };
+    let rejection = &list("late")["rejections"][0];
+    assert_eq!(
+        json!([rejection["pushes"], rejection["lines"], rejection["sender"], rejection["setting"]]),
+        json!([2, 4, "127.0.0.1, shipper/1", "limits_config.reject_old_samples_max_age"])
+    );
+    assert_eq!(list("other"), json!({"rejections": [], "unknown_distributors": 0}));
+
+    assert_contains(&status(&members[1], &["--tenant=late"]).1, &["Lines of tenant late are rejected"]);
+    assert_eq!(status(&members[1], &["--tenant=other"]), (Some(0), "Skald is healthy.\n".to_owned()));
+}
+
+#[test]
+fn server_that_does_not_answer_is_not_healthy() {
+    let output = run(&["status", "--addr=127.0.0.1:1", "-o", "json"]);
+    assert_eq!(output.status.code(), Some(2));
+    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["findings"], Value::Null);
+}
