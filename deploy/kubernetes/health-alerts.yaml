@@ -15,14 +15,176 @@ spec:
   groups:
   - name: skald
     rules:
+    - alert: SkaldDiskFull
+      annotations:
+        runbook: docs/runbooks.md#skalddiskfull
+        summary: '{{ $labels.member }}: the disk is full'
+      expr: max by (namespace, member) (skald_health_finding{fault="disk_full"})
+      for: 3m
+      labels:
+        severity: critical
+    - alert: SkaldWalFailing
+      annotations:
+        runbook: docs/runbooks.md#skaldwalfailing
+        summary: '{{ $labels.member }}: the write-ahead log cannot be written, so this
+          ingester rejects pushes'
+      expr: max by (namespace, member) (skald_health_finding{fault="wal_failing"})
+      for: 3m
+      labels:
+        severity: critical
+    - alert: SkaldStoreRefusing
+      annotations:
+        runbook: docs/runbooks.md#skaldstorerefusing
+        summary: The object store refuses Skald's credentials
+      expr: max by (namespace) (skald_health_finding{fault="store_refusing"})
+      for: 3m
+      labels:
+        severity: critical
+    - alert: SkaldStoreUnavailable
+      annotations:
+        runbook: docs/runbooks.md#skaldstoreunavailable
+        summary: The object store is down or too slow
+      expr: max by (namespace) (skald_health_finding{fault="store_unavailable"})
+      for: 3m
+      labels:
+        severity: critical
+    - alert: SkaldMemberDown
+      annotations:
+        runbook: docs/runbooks.md#skaldmemberdown
+        summary: '{{ $labels.member }} does not answer the other members: it is down,
+          frozen or cut off'
+      expr: |
+        count by (namespace, member) (skald_health_finding{fault=~"member_hanging|member_down"}) > on (namespace) group_left
+          max by (namespace) (count by (namespace, member) (skald_health_finding{fault=~"member_hanging|member_down"})) / 2
+      for: 3m
+      labels:
+        severity: critical
+    - alert: SkaldClockSkew
+      annotations:
+        runbook: docs/runbooks.md#skaldclockskew
+        summary: '{{ $labels.member }}: the clock has jumped, or differs from that of
+          the other members'
+      expr: max by (namespace, member) (skald_health_finding{fault="clock_skew"})
+      for: 3m
+      labels:
+        severity: warning
+    - alert: SkaldRoleMissing
+      annotations:
+        runbook: docs/runbooks.md#skaldrolemissing
+        summary: The cluster has no {{ $labels.role }}
+      expr: |
+        max by (namespace, role) (skald_cluster_members) == 0
+          and (max by (namespace, role) (max_over_time(skald_cluster_members[6h])) > 0
+            or max by (namespace, role) (skald_cluster_members{role!="ruler"}))
+          and on (namespace) skald_health_finding{fault="role_missing"}
+      for: 3m
+      labels:
+        severity: critical
+    - alert: SkaldFlushesFail
+      annotations:
+        runbook: docs/runbooks.md#skaldflushesfail
+        summary: Flushes are failing; pushes will be rejected once the ingesters' memory
+          budget is exhausted
+      expr: max by (namespace) (skald_health_finding{fault="flush_failing"})
+      for: 5m
+      labels:
+        severity: critical
+    - expr: |
+        max by (namespace) (max_over_time(ALERTS{alertstate="firing",
+            alertname=~"Skald(DiskFull|WalFailing|StoreRefusing|StoreUnavailable|MemberDown|RoleMissing|FlushesFail)"}[5m]))
+          or 0 * max by (namespace) (skald_health_findings)
+      record: namespace:skald_outage:max5m
+    - alert: SkaldCompactionFailing
+      annotations:
+        runbook: docs/runbooks.md#skaldcompactionfailing
+        summary: Compaction does not succeed; queries slow down and retention is not
+          applied
+      expr: |
+        (max by (namespace) (skald_health_finding{fault="compaction_failing"})
+          or time() - max by (namespace) (loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds) > 3 * 3600)
+          unless on (namespace) namespace:skald_outage:max5m == 1
+      for: 1h
+      labels:
+        severity: warning
+    - alert: SkaldMemberStandingDown
+      annotations:
+        runbook: docs/runbooks.md#skaldmemberstandingdown
+        summary: '{{ $labels.member }} lacks something that its role needs, and leaves
+          its work to other members'
+      expr: max by (namespace, member) (skald_health_finding{fault="standing_down"})
+      for: 5m
+      labels:
+        severity: warning
+    - alert: SkaldChannelFailing
+      annotations:
+        runbook: docs/runbooks.md#skaldchannelfailing
+        summary: '{{ $labels.channel }}: notifications do not reach this channel'
+      expr: |
+        sum by (namespace, user, channel) (rate(skald_ruler_channel_failures_total[2m])) > 0
+          or sum by (namespace, user, channel) (skald_ruler_channel_pending_notifications) > 0
+            and on (namespace) skald_health_finding{fault="receiver_failing"}
+          or sum by (namespace, user, channel) (skald_ruler_channel_dropped_notifications_total
+            unless skald_ruler_channel_dropped_notifications_total offset 30m) > 0
+          or sum by (namespace, user, channel) (increase(skald_ruler_channel_dropped_notifications_total[30m])) > 0
+          or label_replace(sum by (namespace, user) (rate(loki_prometheus_notifications_errors_total[5m])) > 0,
+            "channel", "(Alertmanager)", "", "")
+      for: 5m
+      labels:
+        severity: critical
+    - alert: SkaldRateLimited
+      annotations:
+        runbook: docs/runbooks.md#skaldratelimited
+        summary: Tenant {{ $labels.tenant }} exceeds its rate limit, so its logs arrive
+          late or are dropped
+      expr: |
+        sum by (namespace, tenant) (rate(loki_discarded_samples_total{reason=~"rate_limited|per_stream_rate_limit"}[5m])) > 0
+          and on (namespace) max_over_time(skald_health_finding{fault="rate_limited"}[5m])
+      for: 15m
+      labels:
+        severity: warning
+    - alert: SkaldEntriesRejected
+      annotations:
+        runbook: docs/runbooks.md#skaldentriesrejected
+        summary: 'Tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason
+          }}'
+      expr: |
+        sum by (namespace, tenant, reason) (rate(loki_discarded_samples_total{reason!~"rate_limited|per_stream_rate_limit"}[5m])) > 0
+          and on (namespace) max_over_time(skald_health_finding{fault=~"rate_limited|pushes_rejected"}[5m])
+      for: 15m
+      labels:
+        severity: warning
+    - alert: SkaldProcessDown
+      annotations:
+        runbook: docs/runbooks.md#skaldprocessdown
+        summary: '{{ $labels.job }} {{ $labels.instance }}: Skald is down'
+      expr: |
+        (up == 0 and on (namespace, job, instance) max_over_time(loki_build_info{product="skald"}[6h])
+          or max by (namespace, job) (max_over_time(loki_build_info{product="skald"}[6h])) unless on (namespace, job) up)
+          unless on (namespace) ALERTS{alertstate="firing", alertname=~"SkaldMemberDown|SkaldRoleMissing"}
+      for: 5m
+      labels:
+        severity: critical
+    - alert: SkaldStoreErrors
+      annotations:
+        runbook: docs/runbooks.md#skaldstoreerrors
+        summary: '{{ printf "%.0f" $value }}% of the requests to the object store are
+          failing'
+      expr: |
+        100 * sum by (namespace) (rate(loki_objstore_bucket_operation_failures_total[5m]))
+          / sum by (namespace) (rate(loki_objstore_bucket_operations_total[5m])) > 10
+          unless on (namespace) namespace:skald_outage:max5m == 1
+      for: 10m
+      labels:
+        severity: warning
     - alert: SkaldRequestErrors
       annotations:
         runbook: docs/runbooks.md#skaldrequesterrors
         summary: '{{ $labels.job }} {{ $labels.route }}: {{ printf "%.0f" $value }}%
           of requests are failing'
       expr: |
-        100 * sum by (namespace, job, route) (rate(loki_request_duration_seconds_count{status_code=~"5.."}[5m]))
+        100 * sum by (namespace, job, route) (rate(loki_request_duration_seconds_count{route!="ready", status_code=~"5.."}[5m]))
           / sum by (namespace, job, route) (rate(loki_request_duration_seconds_count[5m])) > 10
+          unless on (namespace) namespace:skald_outage:max5m == 1
       for: 15m
       labels:
         severity: critical
@@ -34,32 +196,7 @@ spec:
       expr: |
         histogram_quantile(0.99, sum by (namespace, job, route, le)
           (rate(loki_request_duration_seconds_bucket{route!~"(?i).*tail.*"}[5m]))) > 1
-      for: 15m
-      labels:
-        severity: warning
-    - alert: SkaldPanics
-      annotations:
-        runbook: docs/runbooks.md#skaldpanics
-        summary: '{{ $labels.job }}: Skald panicked; search its log for panic'
-      expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
-      labels:
-        severity: critical
-    - alert: SkaldCompactorNotRunning
-      annotations:
-        runbook: docs/runbooks.md#skaldcompactornotrunning
-        summary: Compaction has not succeeded for 3 hours; queries slow down and retention
-          is not applied
-      expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds)
-        > 3 * 3600
-      for: 1h
-      labels:
-        severity: critical
-    - alert: SkaldEntriesRejected
-      annotations:
-        runbook: docs/runbooks.md#skaldentriesrejected
-        summary: 'tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason
-          }}'
-      expr: sum by (tenant, reason) (rate(loki_discarded_samples_total[5m])) > 0
+          unless on (namespace) namespace:skald_outage:max5m == 1
       for: 15m
       labels:
         severity: warning
@@ -68,8 +205,31 @@ spec:
         runbook: docs/runbooks.md#skaldmemoryrejections
         summary: '{{ $labels.job }}: pushes are being rejected because ingester.memory_budget
           is exhausted'
-      expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m]))
-        > 0
+      expr: |
+        sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m])) > 0
+          unless on (namespace) namespace:skald_outage:max5m == 1
+      for: 10m
+      labels:
+        severity: warning
+    - alert: SkaldPushesFail
+      annotations:
+        runbook: docs/runbooks.md#skaldpushesfail
+        summary: Some pushes keep failing, so logs arrive late; run skald status for
+          the error
+      expr: |
+        max by (namespace) (skald_health_finding{fault="pushes_failing"})
+          unless on (namespace) namespace:skald_outage:max5m == 1
+          unless on (namespace) ALERTS{alertstate="firing", alertname=~"SkaldRequestErrors|SkaldMemoryRejections"}
+      for: 20m
+      labels:
+        severity: warning
+    - alert: SkaldDiskFilling
+      annotations:
+        runbook: docs/runbooks.md#skalddiskfilling
+        summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }}% full'
+      expr: |
+        100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
+          unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldDiskFull"}
       for: 10m
       labels:
         severity: warning
@@ -79,16 +239,20 @@ spec:
         summary: '{{ $labels.job }}: the ruler cannot query logs or read its rules,
           so alerts on logs cannot start or end'
       expr: |
-        max by (namespace, job, user) (skald_ruler_group_stalled_seconds) > 90
-          or max by (namespace, job) (min_over_time(increase(skald_ruler_sync_failures_total[2m])[150s:30s])) > 0
-      for: 1m
+        (max by (namespace, job, user) (skald_ruler_group_stalled_seconds) > 90
+          or max by (namespace, job) (min_over_time(increase(skald_ruler_sync_failures_total[2m])[150s:30s])) > 0)
+          unless on (namespace) namespace:skald_outage:max5m == 1
+      for: 3m
       labels:
         severity: critical
     - alert: SkaldRulesNotLoaded
       annotations:
         runbook: docs/runbooks.md#skaldrulesnotloaded
         summary: '{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated'
-      expr: min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+      expr: |
+        min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+          unless on (namespace) namespace:skald_outage:max5m == 1
+          unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
       for: 10m
       labels:
         severity: warning
@@ -97,9 +261,58 @@ spec:
         runbook: docs/runbooks.md#skaldrulesfail
         summary: '{{ $labels.rule_group }}: rule evaluations are failing; see /prometheus/api/v1/rules
           for the error'
-      expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m]))
-        > 0
+      expr: |
+        sum by (namespace, user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m])) > 0
+          unless on (namespace) namespace:skald_outage:max5m == 1
+          unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
       for: 10m
+      labels:
+        severity: warning
+    - alert: SkaldRunMonitorLagging
+      annotations:
+        runbook: docs/runbooks.md#skaldrunmonitorlagging
+        summary: '{{ $labels.job }}: failures and hangs of runs are reported over five
+          minutes late'
+      expr: |
+        max by (namespace, job) (skald_run_monitor_lag_seconds) > 300
+          unless on (namespace) namespace:skald_outage:max5m == 1
+          unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
+      for: 5m
+      labels:
+        severity: warning
+    - alert: SkaldTenantNotErased
+      annotations:
+        runbook: docs/runbooks.md#skaldtenantnoterased
+        summary: A server cannot catch up with a deleted or restored tenant
+      expr: |
+        sum by (namespace) (increase(skald_tenant_notice_failures_total[10m])) > 0
+          unless on (namespace) namespace:skald_outage:max5m == 1
+      for: 15m
+      labels:
+        severity: warning
+    - alert: SkaldAggregatesFail
+      annotations:
+        runbook: docs/runbooks.md#skaldaggregatesfail
+        summary: '{{ $labels.instance }}: stored aggregates are failing, so dashboards
+          and rules read their logs again'
+      expr: |
+        increase(skald_query_frontend_aggregate_failures_total[30m]) > 0
+          unless on (namespace) namespace:skald_outage:max5m == 1
+      for: 1h
+      labels:
+        severity: warning
+    - alert: SkaldCollectorStalled
+      annotations:
+        runbook: docs/runbooks.md#skaldcollectorstalled
+        summary: '{{ $labels.instance }}: the collector cannot deliver entries'
+      expr: |
+        max without (host) (
+          skald_collector_oldest_unacknowledged_seconds > 300
+            or min_over_time(skald_collector_backlog_entries[5m]) > 0 unless rate(promtail_sent_entries_total[5m]) > 0
+            or min_over_time(skald_collector_spool_bytes[5m]) > 0 and ignoring (tenant) rate(promtail_batch_retries_total[5m]) > 0)
+          unless on (namespace) namespace:skald_outage:max5m == 1
+          unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldProcessDown"}
+      for: 5m
       labels:
         severity: warning
     - alert: SkaldRulesMissed
@@ -111,44 +324,22 @@ spec:
         > 0
       labels:
         severity: warning
-    - alert: SkaldRunMonitorFailing
+    - alert: SkaldAuditEventsDropped
       annotations:
-        runbook: docs/runbooks.md#skaldrunmonitorfailing
-        summary: '{{ $labels.job }}: runs cannot be examined, so the events of failures
-          and hangs are late'
-      expr: sum by (namespace, job) (rate(skald_run_monitor_failures_total[5m])) > 0
-      for: 15m
-      labels:
-        severity: warning
-    - alert: SkaldRunMonitorLagging
-      annotations:
-        runbook: docs/runbooks.md#skaldrunmonitorlagging
-        summary: '{{ $labels.job }}: failures and hangs of runs are reported over five
-          minutes late'
-      expr: max by (namespace, job) (skald_run_monitor_lag_seconds) > 300
-      for: 5m
-      labels:
-        severity: warning
-    - alert: SkaldAlertDeliveryFailing
-      annotations:
-        runbook: docs/runbooks.md#skaldalertdeliveryfailing
-        summary: '{{ $labels.alertmanager }}: sending alerts to this Alertmanager is
-          failing'
-      expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m]))
+        runbook: docs/runbooks.md#skaldauditeventsdropped
+        summary: '{{ $labels.instance }}: audit events of the class {{ $labels.class
+          }} were not stored'
+      expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m]))
         > 0
-      for: 5m
       labels:
         severity: critical
-    - alert: SkaldChannelFailing
+    - alert: SkaldCollectorDropsEntries
       annotations:
-        runbook: docs/runbooks.md#skaldchannelfailing
-        summary: '{{ $labels.channel }}: notifications do not reach this channel'
-      expr: |
-        sum by (user, channel) (rate(skald_ruler_channel_failures_total[2m])) > 0
-          or sum by (user, channel) (skald_ruler_channel_dropped_notifications_total
-            unless skald_ruler_channel_dropped_notifications_total offset 30m) > 0
-          or sum by (user, channel) (increase(skald_ruler_channel_dropped_notifications_total[30m])) > 0
-      for: 5m
+        runbook: docs/runbooks.md#skaldcollectordropsentries
+        summary: '{{ $labels.instance }}: the collector has dropped entries: {{ $labels.reason
+          }}'
+      expr: sum by (namespace, job, instance, reason) (increase(promtail_dropped_entries_total[15m]))
+        > 0
       labels:
         severity: critical
     - alert: SkaldCorruptObjects
@@ -168,11 +359,11 @@ spec:
       expr: max by (namespace, job) (skald_compactor_quarantined_files) > 0
       labels:
         severity: critical
-    - alert: SkaldClockJumped
+    - alert: SkaldPanics
       annotations:
-        runbook: docs/runbooks.md#skaldclockjumped
-        summary: '{{ $labels.job }}: the clock jumped forward; retention is paused'
-      expr: max by (namespace, job) (skald_retention_clock_jump_seconds) > 0
+        runbook: docs/runbooks.md#skaldpanics
+        summary: '{{ $labels.job }}: Skald panicked; search its log for panic'
+      expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
       labels:
         severity: critical
     - alert: SkaldDuplicateProcesses
@@ -181,36 +372,6 @@ spec:
         summary: '{{ $labels.job }}: two processes use the same store or ingester name;
           stop one of them'
       expr: max by (namespace, job) (skald_duplicate_processes) > 0
-      for: 3m
-      labels:
-        severity: critical
-    - alert: SkaldProcessDown
-      annotations:
-        runbook: docs/runbooks.md#skaldprocessdown
-        summary: '{{ $labels.job }} {{ $labels.instance }}: Skald is down'
-      expr: |
-        up == 0 and on (namespace, job, instance) max_over_time(loki_build_info{product="skald"}[6h])
-          or max by (namespace, job) (max_over_time(loki_build_info{product="skald"}[6h])) unless on (namespace, job) up
-      for: 5m
-      labels:
-        severity: critical
-    - alert: SkaldRoleMissing
-      annotations:
-        runbook: docs/runbooks.md#skaldrolemissing
-        summary: the cluster has no {{ $labels.role }}
-      expr: |
-        max by (namespace, role) (skald_cluster_members) == 0
-          and max by (namespace, role) (max_over_time(skald_cluster_members[6h])) > 0
-          or max by (namespace, role) (skald_cluster_members{role=~"querier|compactor"}) == 0
-      for: 3m
-      labels:
-        severity: critical
-    - alert: SkaldIngesterMissing
-      annotations:
-        runbook: docs/runbooks.md#skaldingestermissing
-        summary: '{{ $value }} ingesters with unflushed entries are missing from the
-          ring'
-      expr: max by (namespace) (skald_cluster_missing_ingesters) > 0
       for: 3m
       labels:
         severity: critical
@@ -224,15 +385,6 @@ spec:
       for: 15m
       labels:
         severity: warning
-    - alert: SkaldMemberStandingDown
-      annotations:
-        runbook: docs/runbooks.md#skaldmemberstandingdown
-        summary: '{{ $labels.instance }} cannot work as a {{ $labels.role }}, and leaves
-          that to other members'
-      expr: max by (namespace, instance, role) (skald_cluster_standing_down) > 0
-      for: 5m
-      labels:
-        severity: warning
     - alert: SkaldMembersLeftBehind
       annotations:
         runbook: docs/runbooks.md#skaldmembersleftbehind
@@ -241,51 +393,6 @@ spec:
       for: 1h
       labels:
         severity: warning
-    - alert: SkaldTenantNotErased
-      annotations:
-        runbook: docs/runbooks.md#skaldtenantnoterased
-        summary: A server cannot catch up with a deleted or restored tenant
-      expr: sum by (namespace) (increase(skald_tenant_notice_failures_total[10m])) >
-        0
-      for: 15m
-      labels:
-        severity: warning
-    - alert: SkaldDiskFilling
-      annotations:
-        runbook: docs/runbooks.md#skalddiskfilling
-        summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }}% full'
-      expr: 100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
-      for: 10m
-      labels:
-        severity: warning
-    - alert: SkaldFlushesFail
-      annotations:
-        runbook: docs/runbooks.md#skaldflushesfail
-        summary: '{{ $labels.instance }}: flushes are failing; pushes will be rejected
-          once the ingester''s memory budget is exhausted'
-      expr: sum by (namespace, job, instance) (rate(skald_ingester_flushes_total{outcome="error"}[5m]))
-        > 0
-      for: 10m
-      labels:
-        severity: critical
-    - alert: SkaldAggregatesFail
-      annotations:
-        runbook: docs/runbooks.md#skaldaggregatesfail
-        summary: '{{ $labels.instance }}: stored aggregates are failing, so dashboards
-          and rules read their logs again'
-      expr: increase(skald_query_frontend_aggregate_failures_total[30m]) > 0
-      for: 1h
-      labels:
-        severity: warning
-    - alert: SkaldAuditEventsDropped
-      annotations:
-        runbook: docs/runbooks.md#skaldauditeventsdropped
-        summary: '{{ $labels.instance }}: audit events of the class {{ $labels.class
-          }} were not stored'
-      expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m]))
-        > 0
-      labels:
-        severity: critical
     - alert: SkaldUsersFileInvalid
       annotations:
         runbook: docs/runbooks.md#skaldusersfileinvalid
@@ -313,24 +420,3 @@ spec:
       for: 5m
       labels:
         severity: warning
-    - alert: SkaldCollectorStalled
-      annotations:
-        runbook: docs/runbooks.md#skaldcollectorstalled
-        summary: '{{ $labels.instance }}: the collector cannot deliver entries'
-      expr: |
-        max without (host) (
-          skald_collector_oldest_unacknowledged_seconds > 300
-            or min_over_time(skald_collector_backlog_entries[5m]) > 0 unless rate(promtail_sent_entries_total[5m]) > 0
-            or min_over_time(skald_collector_spool_bytes[5m]) > 0 and ignoring (tenant) rate(promtail_batch_retries_total[5m]) > 0)
-      for: 5m
-      labels:
-        severity: warning
-    - alert: SkaldCollectorDropsEntries
-      annotations:
-        runbook: docs/runbooks.md#skaldcollectordropsentries
-        summary: '{{ $labels.instance }}: the collector has dropped entries: {{ $labels.reason
-          }}'
-      expr: sum by (namespace, job, instance, reason) (increase(promtail_dropped_entries_total[15m]))
-        > 0
-      labels:
-        severity: critical

@@ -554,6 +554,10 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -644,7 +648,68 @@ data:
                 "showPoints": "never"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^2..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^3..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "blue"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^4..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "orange"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(5..|-1)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -908,6 +973,10 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -956,6 +1025,10 @@ data:
                 "stacking": {
                   "mode": "normal"
                 }
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -1001,6 +1074,10 @@ data:
                 "fillOpacity": 80,
                 "showPoints": "never",
                 "drawStyle": "bars"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -1049,9 +1126,89 @@ data:
                 "stacking": {
                   "mode": "normal"
                 }
+              },
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "#8e8e8e"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(critical|fatal)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "purple"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^error$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^warn$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "yellow"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^info$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(debug|trace)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "blue"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -1097,6 +1254,10 @@ data:
                 "stacking": {
                   "mode": "normal"
                 }
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -1286,6 +1447,17 @@ data:
             "current": {
               "text": ".*",
               "value": ".*"
+            }
+          },
+          {
+            "type": "textbox",
+            "name": "ui_url",
+            "label": "Skald's address",
+            "description": "Where your browser reaches the web UI. The links of runs lead there.",
+            "query": "http://127.0.0.1:3100",
+            "current": {
+              "text": "http://127.0.0.1:3100",
+              "value": "http://127.0.0.1:3100"
             }
           }
         ]
@@ -1574,9 +1746,89 @@ data:
                 "stacking": {
                   "mode": "normal"
                 }
+              },
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "#8e8e8e"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "failed"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "diverged"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "purple"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "stalled"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "orange"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "lost"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "yellow"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "succeeded"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "legend": {
@@ -1601,28 +1853,129 @@ data:
           }
         },
         {
-          "type": "logs",
+          "type": "table",
           "title": "Failures and hangs",
-          "description": "Newest first.",
+          "description": "The newest 200. Click a run to open its page in Skald.",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
           },
           "fieldConfig": {
             "defaults": {},
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "Reported"
+                },
+                "properties": [
+                  {
+                    "id": "unit",
+                    "value": "dateTimeAsIso"
+                  },
+                  {
+                    "id": "custom.width",
+                    "value": 170
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "Run"
+                },
+                "properties": [
+                  {
+                    "id": "links",
+                    "value": [
+                      {
+                        "title": "Open in Skald",
+                        "url": "${ui_url:raw}/runs/${__value.raw:percentencode}",
+                        "targetBlank": true
+                      }
+                    ]
+                  },
+                  {
+                    "id": "custom.width",
+                    "value": 360
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "Owner"
+                },
+                "properties": [
+                  {
+                    "id": "custom.width",
+                    "value": 120
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "Status"
+                },
+                "properties": [
+                  {
+                    "id": "mappings",
+                    "value": [
+                      {
+                        "type": "value",
+                        "options": {
+                          "failed": {
+                            "color": "red"
+                          },
+                          "diverged": {
+                            "color": "purple"
+                          },
+                          "stalled": {
+                            "color": "orange"
+                          },
+                          "lost": {
+                            "color": "yellow"
+                          }
+                        }
+                      }
+                    ]
+                  },
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "text"
+                    }
+                  },
+                  {
+                    "id": "custom.cellOptions",
+                    "value": {
+                      "type": "color-text"
+                    }
+                  },
+                  {
+                    "id": "custom.width",
+                    "value": 100
+                  }
+                ]
+              }
+            ]
           },
           "options": {
-            "showTime": true,
-            "wrapLogMessage": true,
-            "enableLogDetails": true,
-            "sortOrder": "Descending"
+            "showHeader": true,
+            "sortBy": [
+              {
+                "displayName": "Reported",
+                "desc": true
+              }
+            ]
           },
           "targets": [
             {
               "refId": "A",
-              "expr": "{__event__=\"run\"} | json id, owner, status, cause, incident | owner=~`$owner` | incident!=`` | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
-              "queryType": "range"
+              "expr": "topk(200, max_over_time({__event__=\"run\"} | json id, owner, status, cause, incident | owner=~`$owner` | incident!=`` | label_format reported=`{{ __timestamp__ | unixEpochMillis }}` | unwrap reported [$__range]) by (id, owner, status, cause))",
+              "queryType": "instant"
             }
           ],
           "id": 8,
@@ -1631,7 +1984,33 @@ data:
             "y": 20,
             "w": 24,
             "h": 12
-          }
+          },
+          "transformations": [
+            {
+              "id": "organize",
+              "options": {
+                "excludeByName": {
+                  "Time": true
+                },
+                "indexByName": {
+                  "Value": 0,
+                  "Value #A": 0,
+                  "id": 1,
+                  "owner": 2,
+                  "status": 3,
+                  "cause": 4
+                },
+                "renameByName": {
+                  "Value": "Reported",
+                  "Value #A": "Reported",
+                  "id": "Run",
+                  "owner": "Owner",
+                  "status": "Status",
+                  "cause": "Cause"
+                }
+              }
+            }
+          ]
         }
       ]
     }
@@ -1639,7 +2018,7 @@ data:
     {
       "uid": "skald-operation",
       "title": "Skald",
-      "description": "Ingestion, query and storage metrics for a single Skald process or a cluster.",
+      "description": "The health of a single Skald process or a cluster, and its pushes, queries and storage.",
       "tags": [
         "logs",
         "skald"
@@ -1689,13 +2068,693 @@ data:
       "panels": [
         {
           "type": "row",
+          "title": "Health",
+          "collapsed": false,
+          "panels": [],
+          "id": 25,
+          "gridPos": {
+            "x": 0,
+            "y": 0,
+            "w": 24,
+            "h": 1
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Findings",
+          "description": "What is wrong with the cluster, without the symptoms. `skald status` and the Status page add the details, and what to do.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "green",
+                    "value": 0
+                  },
+                  {
+                    "color": "orange",
+                    "value": 1
+                  },
+                  {
+                    "color": "red",
+                    "value": 2
+                  }
+                ]
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "textMode": "name",
+            "colorMode": "background",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 22,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "2 * max by (member) (skald_health_finding{job=~\"$job\", fault=\"disk_full\"})",
+              "legendFormat": "The disk of {{member}} is full",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "2 * max by (member) (skald_health_finding{job=~\"$job\", fault=\"wal_failing\"})",
+              "legendFormat": "{{member}} cannot write its WAL",
+              "instant": true
+            },
+            {
+              "refId": "C",
+              "expr": "2 * label_replace(max by (member) (skald_health_finding{job=~\"$job\", fault=\"store_refusing\"}), \"where\", \" for $1\", \"member\", \"(.+)\")",
+              "legendFormat": "The store refuses the credentials{{where}}",
+              "instant": true
+            },
+            {
+              "refId": "D",
+              "expr": "2 * label_replace(max by (member) (skald_health_finding{job=~\"$job\", fault=\"store_unavailable\"}), \"where\", \" for $1\", \"member\", \"(.+)\")",
+              "legendFormat": "The store is down or slow{{where}}",
+              "instant": true
+            },
+            {
+              "refId": "E",
+              "expr": "2 + 0 * (count by (member) (skald_health_finding{job=~\"$job\", fault=\"member_hanging\"}) > scalar(max(count by (member) (skald_health_finding{job=~\"$job\", fault=~\"member_.+\"}))) / 2)",
+              "legendFormat": "{{member}} is frozen or cut off",
+              "instant": true
+            },
+            {
+              "refId": "F",
+              "expr": "2 + 0 * (count by (member) (skald_health_finding{job=~\"$job\", fault=\"member_down\"}) > scalar(max(count by (member) (skald_health_finding{job=~\"$job\", fault=~\"member_.+\"}))) / 2)",
+              "legendFormat": "{{member}} is down",
+              "instant": true
+            },
+            {
+              "refId": "G",
+              "expr": "2 * max by (member) (skald_health_finding{job=~\"$job\", fault=\"duplicate_process\"})",
+              "legendFormat": "A second process takes the place of {{member}}",
+              "instant": true
+            },
+            {
+              "refId": "H",
+              "expr": "max by (member) (skald_health_finding{job=~\"$job\", fault=\"clock_skew\"})",
+              "legendFormat": "The clock of {{member}} is wrong",
+              "instant": true
+            },
+            {
+              "refId": "I",
+              "expr": "2 + (max by (role) (skald_cluster_members{job=~\"$job\"}) == 0 and (max by (role) (max_over_time(skald_cluster_members{job=~\"$job\"}[6h])) > 0 or max by (role) (skald_cluster_members{job=~\"$job\", role!=\"ruler\"})) and on () skald_health_finding{job=~\"$job\", fault=\"role_missing\"})",
+              "legendFormat": "No {{role}} is running",
+              "instant": true
+            },
+            {
+              "refId": "J",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"flush_failing\"})",
+              "legendFormat": "Flushes fail",
+              "instant": true
+            },
+            {
+              "refId": "K",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"compaction_failing\"})",
+              "legendFormat": "Compaction fails",
+              "instant": true
+            },
+            {
+              "refId": "L",
+              "expr": "max by (member) (skald_health_finding{job=~\"$job\", fault=\"standing_down\"})",
+              "legendFormat": "{{member}} stands down",
+              "instant": true
+            },
+            {
+              "refId": "M",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"pushes_failing\"})",
+              "legendFormat": "Pushes fail",
+              "instant": true
+            },
+            {
+              "refId": "N",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"receiver_failing\"})",
+              "legendFormat": "A receiver of notifications fails",
+              "instant": true
+            },
+            {
+              "refId": "O",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"rate_limited\"})",
+              "legendFormat": "A tenant exceeds its rate limit",
+              "instant": true
+            },
+            {
+              "refId": "P",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"pushes_rejected\"})",
+              "legendFormat": "A tenant's lines are rejected",
+              "instant": true
+            },
+            {
+              "refId": "Q",
+              "expr": "max(skald_health_findings{job=~\"$job\"}) == 0",
+              "legendFormat": "Healthy",
+              "instant": true
+            },
+            {
+              "refId": "R",
+              "expr": "2 * absent(skald_health_findings{job=~\"$job\"})",
+              "legendFormat": "Unknown: no process reports",
+              "instant": true
+            }
+          ],
+          "id": 26,
+          "gridPos": {
+            "x": 0,
+            "y": 1,
+            "w": 7,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Members",
+          "description": "The active members of each role, and the processes that Prometheus cannot scrape.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "red",
+                    "value": 0
+                  },
+                  {
+                    "color": "text",
+                    "value": 1
+                  }
+                ]
+              },
+              "decimals": 0
+            },
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "not scraped"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
+          },
+          "options": {
+            "textMode": "value_and_name",
+            "colorMode": "value",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 15,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "max by (role) (skald_cluster_members{job=~\"$job\"}) and (max by (role) (max_over_time(skald_cluster_members{job=~\"$job\"}[6h])) > 0 or max by (role) (skald_cluster_members{job=~\"$job\", role!=\"ruler\"}))",
+              "legendFormat": "{{role}}",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "count(loki_build_info{job=~\"$job\", product=\"skald\"} unless on (job, instance) skald_cluster_members)",
+              "legendFormat": "standalone",
+              "instant": true
+            },
+            {
+              "refId": "C",
+              "expr": "count(up == 0 and on (job, instance) max_over_time(loki_build_info{job=~\"$job\", product=\"skald\"}[6h]))",
+              "legendFormat": "not scraped",
+              "instant": true
+            }
+          ],
+          "id": 27,
+          "gridPos": {
+            "x": 7,
+            "y": 1,
+            "w": 3,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Ring",
+          "description": "The number of ingesters that all members reach in time, and the names of the others. A standalone process has no ring.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "No data",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "red",
+                    "value": 0
+                  },
+                  {
+                    "color": "green",
+                    "value": 1
+                  }
+                ]
+              },
+              "mappings": [
+                {
+                  "type": "value",
+                  "options": {
+                    "0": {
+                      "text": "failing"
+                    }
+                  }
+                }
+              ],
+              "decimals": 0
+            },
+            "overrides": []
+          },
+          "options": {
+            "textMode": "value_and_name",
+            "colorMode": "value",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 15,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "count(min by (ingester) (skald_cluster_ingester_healthy{job=~\"$job\"}) == 1)",
+              "legendFormat": "healthy",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "min by (ingester) (skald_cluster_ingester_healthy{job=~\"$job\"}) == 0 or 0 * max by (ingester) (label_replace(skald_health_finding{job=~\"$job\", fault=~\"member_.+\"}, \"ingester\", \"$1\", \"member\", \"(.+)\")) and on (ingester) max_over_time(skald_cluster_ingester_healthy{job=~\"$job\"}[6h])",
+              "legendFormat": "{{ingester}}",
+              "instant": true
+            }
+          ],
+          "id": 28,
+          "gridPos": {
+            "x": 10,
+            "y": 1,
+            "w": 3,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Store",
+          "description": "The share of the requests to the object store that fail, and their latency. A request that hangs counts only once it ends.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  }
+                ]
+              },
+              "decimals": 0
+            },
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "failed requests"
+                },
+                "properties": [
+                  {
+                    "id": "unit",
+                    "value": "percentunit"
+                  },
+                  {
+                    "id": "thresholds",
+                    "value": {
+                      "mode": "absolute",
+                      "steps": [
+                        {
+                          "color": "green",
+                          "value": null
+                        },
+                        {
+                          "color": "orange",
+                          "value": 0.01
+                        },
+                        {
+                          "color": "red",
+                          "value": 0.1
+                        }
+                      ]
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "p99 latency"
+                },
+                "properties": [
+                  {
+                    "id": "unit",
+                    "value": "s"
+                  },
+                  {
+                    "id": "thresholds",
+                    "value": {
+                      "mode": "absolute",
+                      "steps": [
+                        {
+                          "color": "green",
+                          "value": null
+                        },
+                        {
+                          "color": "orange",
+                          "value": 1
+                        },
+                        {
+                          "color": "red",
+                          "value": 5
+                        }
+                      ]
+                    }
+                  }
+                ]
+              }
+            ]
+          },
+          "options": {
+            "textMode": "value_and_name",
+            "colorMode": "value",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 15,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(rate(loki_objstore_bucket_operation_failures_total{job=~\"$job\"}[$__rate_interval])) / (sum(rate(loki_objstore_bucket_operations_total{job=~\"$job\"}[$__rate_interval])) > 0)",
+              "legendFormat": "failed requests",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_objstore_bucket_operation_duration_seconds_bucket{job=~\"$job\"}[$__rate_interval]))) > 0",
+              "legendFormat": "p99 latency",
+              "instant": true
+            },
+            {
+              "refId": "C",
+              "expr": "sum(rate(loki_objstore_bucket_operations_total{job=~\"$job\"}[$__rate_interval])) == 0",
+              "legendFormat": "completed requests",
+              "instant": true
+            }
+          ],
+          "id": 29,
+          "gridPos": {
+            "x": 13,
+            "y": 1,
+            "w": 3,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Restarts",
+          "description": "A process that comes back under a new address is no restart to Prometheus, but it has the shortest uptime.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "green",
+                    "value": 0
+                  },
+                  {
+                    "color": "orange",
+                    "value": 1
+                  }
+                ]
+              },
+              "decimals": 0
+            },
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "shortest uptime"
+                },
+                "properties": [
+                  {
+                    "id": "unit",
+                    "value": "s"
+                  },
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "text"
+                    }
+                  }
+                ]
+              }
+            ]
+          },
+          "options": {
+            "textMode": "value_and_name",
+            "colorMode": "value",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 15,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(changes(process_start_time_seconds{job=~\"$job\"}[1h]) and on (job, instance) max_over_time(loki_build_info{job=~\"$job\", product=\"skald\"}[1h]))",
+              "legendFormat": "in the last hour",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "time() - max(process_start_time_seconds{job=~\"$job\"} and on (job, instance) loki_build_info{job=~\"$job\", product=\"skald\"})",
+              "legendFormat": "shortest uptime",
+              "instant": true
+            }
+          ],
+          "id": 30,
+          "gridPos": {
+            "x": 16,
+            "y": 1,
+            "w": 3,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Firing alerts",
+          "description": "The alerts of deploy/prometheus that fire in this Prometheus. docs/runbooks.md has a runbook for each.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "green",
+                    "value": 0
+                  },
+                  {
+                    "color": "orange",
+                    "value": 1
+                  },
+                  {
+                    "color": "red",
+                    "value": 2
+                  }
+                ]
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "textMode": "name",
+            "colorMode": "background",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 22,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "2 * max by (alertname) (ALERTS{alertstate=\"firing\", alertname=~\"Skald.+\", severity=\"critical\"})",
+              "legendFormat": "{{alertname}}",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "max by (alertname) (ALERTS{alertstate=\"firing\", alertname=~\"Skald.+\", severity!=\"critical\"})",
+              "legendFormat": "{{alertname}}",
+              "instant": true
+            },
+            {
+              "refId": "C",
+              "expr": "0 * max(namespace:skald_outage:max5m) unless on () ALERTS{alertstate=\"firing\", alertname=~\"Skald.+\"}",
+              "legendFormat": "None",
+              "instant": true
+            },
+            {
+              "refId": "D",
+              "expr": "-absent(namespace:skald_outage:max5m) unless on () ALERTS{alertstate=\"firing\", alertname=~\"Skald.+\"}",
+              "legendFormat": "Unknown",
+              "instant": true
+            }
+          ],
+          "id": 31,
+          "gridPos": {
+            "x": 19,
+            "y": 1,
+            "w": 5,
+            "h": 8
+          }
+        },
+        {
+          "type": "row",
           "title": "Pushes",
           "collapsed": false,
           "panels": [],
           "id": 1,
           "gridPos": {
             "x": 0,
-            "y": 0,
+            "y": 9,
             "w": 24,
             "h": 1
           }
@@ -1739,7 +2798,7 @@ data:
           "id": 2,
           "gridPos": {
             "x": 0,
-            "y": 1,
+            "y": 10,
             "w": 8,
             "h": 8
           }
@@ -1786,7 +2845,7 @@ data:
           "id": 3,
           "gridPos": {
             "x": 8,
-            "y": 1,
+            "y": 10,
             "w": 8,
             "h": 8
           }
@@ -1807,6 +2866,10 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -1831,7 +2894,7 @@ data:
           "id": 4,
           "gridPos": {
             "x": 16,
-            "y": 1,
+            "y": 10,
             "w": 8,
             "h": 8
           }
@@ -1856,7 +2919,68 @@ data:
                 }
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^2..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^3..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "blue"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^4..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "orange"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(5..|-1)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -1871,14 +2995,14 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval]))",
+              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\".*_push|.*v1_logs|opentelemetry_.*|insert_.*\"}[$__rate_interval]))",
               "legendFormat": "{{status_code}}"
             }
           ],
           "id": 5,
           "gridPos": {
             "x": 0,
-            "y": 9,
+            "y": 18,
             "w": 12,
             "h": 8
           }
@@ -1915,19 +3039,19 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\".*_push|.*v1_logs|opentelemetry_.*|insert_.*\"}[$__rate_interval])))",
               "legendFormat": "p50"
             },
             {
               "refId": "B",
-              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\".*_push|.*v1_logs|opentelemetry_.*|insert_.*\"}[$__rate_interval])))",
               "legendFormat": "p99"
             }
           ],
           "id": 6,
           "gridPos": {
             "x": 12,
-            "y": 9,
+            "y": 18,
             "w": 12,
             "h": 8
           }
@@ -1940,7 +3064,7 @@ data:
           "id": 7,
           "gridPos": {
             "x": 0,
-            "y": 17,
+            "y": 26,
             "w": 24,
             "h": 1
           }
@@ -1965,7 +3089,68 @@ data:
                 }
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^2..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^3..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "blue"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^4..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "orange"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(5..|-1)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -1980,17 +3165,18 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"loki_api_v1_.*\", route!~\"loki_api_v1_(push|tail)\"}[$__rate_interval]))",
+              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"(loki|prometheus)_api_.*|api_.*|config_tenant_.*|mcp\", route!~\".*_(push|tail)\"}[$__rate_interval]))",
               "legendFormat": "{{status_code}}"
             }
           ],
           "id": 8,
           "gridPos": {
             "x": 0,
-            "y": 18,
+            "y": 27,
             "w": 8,
             "h": 8
-          }
+          },
+          "description": "Loki's API, Skald's own API, which the web UI and the command line use, and MCP. Live tails are left out."
         },
         {
           "type": "timeseries",
@@ -2024,14 +3210,14 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "histogram_quantile(0.99, sum by (le, route) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_.*\", route!~\"loki_api_v1_(push|tail)\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.99, sum by (le, route) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"(loki|prometheus)_api_.*|api_.*|config_tenant_.*|mcp\", route!~\".*_(push|tail)\"}[$__rate_interval])))",
               "legendFormat": "{{route}}"
             }
           ],
           "id": 9,
           "gridPos": {
             "x": 8,
-            "y": 18,
+            "y": 27,
             "w": 8,
             "h": 8
           }
@@ -2075,7 +3261,7 @@ data:
           "id": 10,
           "gridPos": {
             "x": 16,
-            "y": 18,
+            "y": 27,
             "w": 8,
             "h": 8
           }
@@ -2088,7 +3274,7 @@ data:
           "id": 11,
           "gridPos": {
             "x": 0,
-            "y": 26,
+            "y": 35,
             "w": 24,
             "h": 1
           }
@@ -2134,7 +3320,7 @@ data:
           "id": 12,
           "gridPos": {
             "x": 0,
-            "y": 27,
+            "y": 36,
             "w": 8,
             "h": 8
           }
@@ -2178,7 +3364,7 @@ data:
           "id": 13,
           "gridPos": {
             "x": 8,
-            "y": 27,
+            "y": 36,
             "w": 8,
             "h": 8
           }
@@ -2223,7 +3409,7 @@ data:
           "id": 14,
           "gridPos": {
             "x": 16,
-            "y": 27,
+            "y": 36,
             "w": 8,
             "h": 8
           }
@@ -2268,7 +3454,7 @@ data:
           "id": 15,
           "gridPos": {
             "x": 0,
-            "y": 35,
+            "y": 44,
             "w": 8,
             "h": 8
           }
@@ -2288,9 +3474,29 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "green"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^error$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -2312,7 +3518,7 @@ data:
           "id": 16,
           "gridPos": {
             "x": 8,
-            "y": 35,
+            "y": 44,
             "w": 8,
             "h": 8
           }
@@ -2357,7 +3563,7 @@ data:
           "id": 17,
           "gridPos": {
             "x": 16,
-            "y": 35,
+            "y": 44,
             "w": 8,
             "h": 8
           }
@@ -2401,7 +3607,7 @@ data:
           "id": 22,
           "gridPos": {
             "x": 0,
-            "y": 43,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2421,6 +3627,10 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -2445,7 +3655,7 @@ data:
           "id": 23,
           "gridPos": {
             "x": 8,
-            "y": 43,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2489,7 +3699,7 @@ data:
           "id": 24,
           "gridPos": {
             "x": 16,
-            "y": 43,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2502,7 +3712,7 @@ data:
           "id": 18,
           "gridPos": {
             "x": 0,
-            "y": 51,
+            "y": 60,
             "w": 24,
             "h": 1
           }
@@ -2546,7 +3756,7 @@ data:
           "id": 19,
           "gridPos": {
             "x": 0,
-            "y": 52,
+            "y": 61,
             "w": 8,
             "h": 8
           }
@@ -2590,7 +3800,7 @@ data:
           "id": 20,
           "gridPos": {
             "x": 8,
-            "y": 52,
+            "y": 61,
             "w": 8,
             "h": 8
           }
@@ -2612,7 +3822,38 @@ data:
                 "showPoints": "never"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/ warn$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "yellow"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/ error$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -2634,7 +3875,7 @@ data:
           "id": 21,
           "gridPos": {
             "x": 16,
-            "y": 52,
+            "y": 61,
             "w": 8,
             "h": 8
           }
@@ -3643,7 +4884,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-rules-1910ffb6
+  name: loki-rules-256f4a1c
   namespace: logging
   labels:
     app: loki-rules
@@ -3653,7 +4894,7 @@ spec:
   template:
     metadata:
       annotations:
-        checksum/rules: 9e55f26a8e62c6a83d3e5f9d582590be8d0dd7c5e9ec8b835ad3e92f1575f6ad
+        checksum/rules: 0112418f8d8d68960c6bbaa7e0f16f9921ca357b7bf97773cf4c25c292ef1c16
         linkerd.io/inject: disabled
         sidecar.istio.io/inject: "false"
       labels:

@@ -229,6 +229,10 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -319,7 +323,68 @@ data:
                 "showPoints": "never"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^2..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^3..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "blue"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^4..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "orange"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(5..|-1)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -583,6 +648,10 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -631,6 +700,10 @@ data:
                 "stacking": {
                   "mode": "normal"
                 }
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -676,6 +749,10 @@ data:
                 "fillOpacity": 80,
                 "showPoints": "never",
                 "drawStyle": "bars"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -724,9 +801,89 @@ data:
                 "stacking": {
                   "mode": "normal"
                 }
+              },
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "#8e8e8e"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(critical|fatal)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "purple"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^error$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^warn$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "yellow"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^info$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(debug|trace)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "blue"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -772,6 +929,10 @@ data:
                 "stacking": {
                   "mode": "normal"
                 }
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -961,6 +1122,17 @@ data:
             "current": {
               "text": ".*",
               "value": ".*"
+            }
+          },
+          {
+            "type": "textbox",
+            "name": "ui_url",
+            "label": "Skald's address",
+            "description": "Where your browser reaches the web UI. The links of runs lead there.",
+            "query": "http://127.0.0.1:3100",
+            "current": {
+              "text": "http://127.0.0.1:3100",
+              "value": "http://127.0.0.1:3100"
             }
           }
         ]
@@ -1249,9 +1421,89 @@ data:
                 "stacking": {
                   "mode": "normal"
                 }
+              },
+              "color": {
+                "mode": "fixed",
+                "fixedColor": "#8e8e8e"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "failed"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "diverged"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "purple"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "stalled"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "orange"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "lost"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "yellow"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "succeeded"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "legend": {
@@ -1276,28 +1528,129 @@ data:
           }
         },
         {
-          "type": "logs",
+          "type": "table",
           "title": "Failures and hangs",
-          "description": "Newest first.",
+          "description": "The newest 200. Click a run to open its page in Skald.",
           "datasource": {
             "type": "loki",
             "uid": "${loki}"
           },
           "fieldConfig": {
             "defaults": {},
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "Reported"
+                },
+                "properties": [
+                  {
+                    "id": "unit",
+                    "value": "dateTimeAsIso"
+                  },
+                  {
+                    "id": "custom.width",
+                    "value": 170
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "Run"
+                },
+                "properties": [
+                  {
+                    "id": "links",
+                    "value": [
+                      {
+                        "title": "Open in Skald",
+                        "url": "${ui_url:raw}/runs/${__value.raw:percentencode}",
+                        "targetBlank": true
+                      }
+                    ]
+                  },
+                  {
+                    "id": "custom.width",
+                    "value": 360
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "Owner"
+                },
+                "properties": [
+                  {
+                    "id": "custom.width",
+                    "value": 120
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "Status"
+                },
+                "properties": [
+                  {
+                    "id": "mappings",
+                    "value": [
+                      {
+                        "type": "value",
+                        "options": {
+                          "failed": {
+                            "color": "red"
+                          },
+                          "diverged": {
+                            "color": "purple"
+                          },
+                          "stalled": {
+                            "color": "orange"
+                          },
+                          "lost": {
+                            "color": "yellow"
+                          }
+                        }
+                      }
+                    ]
+                  },
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "text"
+                    }
+                  },
+                  {
+                    "id": "custom.cellOptions",
+                    "value": {
+                      "type": "color-text"
+                    }
+                  },
+                  {
+                    "id": "custom.width",
+                    "value": 100
+                  }
+                ]
+              }
+            ]
           },
           "options": {
-            "showTime": true,
-            "wrapLogMessage": true,
-            "enableLogDetails": true,
-            "sortOrder": "Descending"
+            "showHeader": true,
+            "sortBy": [
+              {
+                "displayName": "Reported",
+                "desc": true
+              }
+            ]
           },
           "targets": [
             {
               "refId": "A",
-              "expr": "{__event__=\"run\"} | json id, owner, status, cause, incident | owner=~`$owner` | incident!=`` | line_format `{{.id}} {{.owner}} {{.status}}: {{.cause}}`",
-              "queryType": "range"
+              "expr": "topk(200, max_over_time({__event__=\"run\"} | json id, owner, status, cause, incident | owner=~`$owner` | incident!=`` | label_format reported=`{{ __timestamp__ | unixEpochMillis }}` | unwrap reported [$__range]) by (id, owner, status, cause))",
+              "queryType": "instant"
             }
           ],
           "id": 8,
@@ -1306,7 +1659,33 @@ data:
             "y": 20,
             "w": 24,
             "h": 12
-          }
+          },
+          "transformations": [
+            {
+              "id": "organize",
+              "options": {
+                "excludeByName": {
+                  "Time": true
+                },
+                "indexByName": {
+                  "Value": 0,
+                  "Value #A": 0,
+                  "id": 1,
+                  "owner": 2,
+                  "status": 3,
+                  "cause": 4
+                },
+                "renameByName": {
+                  "Value": "Reported",
+                  "Value #A": "Reported",
+                  "id": "Run",
+                  "owner": "Owner",
+                  "status": "Status",
+                  "cause": "Cause"
+                }
+              }
+            }
+          ]
         }
       ]
     }
@@ -1314,7 +1693,7 @@ data:
     {
       "uid": "skald-operation",
       "title": "Skald",
-      "description": "Ingestion, query and storage metrics for a single Skald process or a cluster.",
+      "description": "The health of a single Skald process or a cluster, and its pushes, queries and storage.",
       "tags": [
         "logs",
         "skald"
@@ -1364,13 +1743,693 @@ data:
       "panels": [
         {
           "type": "row",
+          "title": "Health",
+          "collapsed": false,
+          "panels": [],
+          "id": 25,
+          "gridPos": {
+            "x": 0,
+            "y": 0,
+            "w": 24,
+            "h": 1
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Findings",
+          "description": "What is wrong with the cluster, without the symptoms. `skald status` and the Status page add the details, and what to do.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "green",
+                    "value": 0
+                  },
+                  {
+                    "color": "orange",
+                    "value": 1
+                  },
+                  {
+                    "color": "red",
+                    "value": 2
+                  }
+                ]
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "textMode": "name",
+            "colorMode": "background",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 22,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "2 * max by (member) (skald_health_finding{job=~\"$job\", fault=\"disk_full\"})",
+              "legendFormat": "The disk of {{member}} is full",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "2 * max by (member) (skald_health_finding{job=~\"$job\", fault=\"wal_failing\"})",
+              "legendFormat": "{{member}} cannot write its WAL",
+              "instant": true
+            },
+            {
+              "refId": "C",
+              "expr": "2 * label_replace(max by (member) (skald_health_finding{job=~\"$job\", fault=\"store_refusing\"}), \"where\", \" for $1\", \"member\", \"(.+)\")",
+              "legendFormat": "The store refuses the credentials{{where}}",
+              "instant": true
+            },
+            {
+              "refId": "D",
+              "expr": "2 * label_replace(max by (member) (skald_health_finding{job=~\"$job\", fault=\"store_unavailable\"}), \"where\", \" for $1\", \"member\", \"(.+)\")",
+              "legendFormat": "The store is down or slow{{where}}",
+              "instant": true
+            },
+            {
+              "refId": "E",
+              "expr": "2 + 0 * (count by (member) (skald_health_finding{job=~\"$job\", fault=\"member_hanging\"}) > scalar(max(count by (member) (skald_health_finding{job=~\"$job\", fault=~\"member_.+\"}))) / 2)",
+              "legendFormat": "{{member}} is frozen or cut off",
+              "instant": true
+            },
+            {
+              "refId": "F",
+              "expr": "2 + 0 * (count by (member) (skald_health_finding{job=~\"$job\", fault=\"member_down\"}) > scalar(max(count by (member) (skald_health_finding{job=~\"$job\", fault=~\"member_.+\"}))) / 2)",
+              "legendFormat": "{{member}} is down",
+              "instant": true
+            },
+            {
+              "refId": "G",
+              "expr": "2 * max by (member) (skald_health_finding{job=~\"$job\", fault=\"duplicate_process\"})",
+              "legendFormat": "A second process takes the place of {{member}}",
+              "instant": true
+            },
+            {
+              "refId": "H",
+              "expr": "max by (member) (skald_health_finding{job=~\"$job\", fault=\"clock_skew\"})",
+              "legendFormat": "The clock of {{member}} is wrong",
+              "instant": true
+            },
+            {
+              "refId": "I",
+              "expr": "2 + (max by (role) (skald_cluster_members{job=~\"$job\"}) == 0 and (max by (role) (max_over_time(skald_cluster_members{job=~\"$job\"}[6h])) > 0 or max by (role) (skald_cluster_members{job=~\"$job\", role!=\"ruler\"})) and on () skald_health_finding{job=~\"$job\", fault=\"role_missing\"})",
+              "legendFormat": "No {{role}} is running",
+              "instant": true
+            },
+            {
+              "refId": "J",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"flush_failing\"})",
+              "legendFormat": "Flushes fail",
+              "instant": true
+            },
+            {
+              "refId": "K",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"compaction_failing\"})",
+              "legendFormat": "Compaction fails",
+              "instant": true
+            },
+            {
+              "refId": "L",
+              "expr": "max by (member) (skald_health_finding{job=~\"$job\", fault=\"standing_down\"})",
+              "legendFormat": "{{member}} stands down",
+              "instant": true
+            },
+            {
+              "refId": "M",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"pushes_failing\"})",
+              "legendFormat": "Pushes fail",
+              "instant": true
+            },
+            {
+              "refId": "N",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"receiver_failing\"})",
+              "legendFormat": "A receiver of notifications fails",
+              "instant": true
+            },
+            {
+              "refId": "O",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"rate_limited\"})",
+              "legendFormat": "A tenant exceeds its rate limit",
+              "instant": true
+            },
+            {
+              "refId": "P",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"pushes_rejected\"})",
+              "legendFormat": "A tenant's lines are rejected",
+              "instant": true
+            },
+            {
+              "refId": "Q",
+              "expr": "max(skald_health_findings{job=~\"$job\"}) == 0",
+              "legendFormat": "Healthy",
+              "instant": true
+            },
+            {
+              "refId": "R",
+              "expr": "2 * absent(skald_health_findings{job=~\"$job\"})",
+              "legendFormat": "Unknown: no process reports",
+              "instant": true
+            }
+          ],
+          "id": 26,
+          "gridPos": {
+            "x": 0,
+            "y": 1,
+            "w": 7,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Members",
+          "description": "The active members of each role, and the processes that Prometheus cannot scrape.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "red",
+                    "value": 0
+                  },
+                  {
+                    "color": "text",
+                    "value": 1
+                  }
+                ]
+              },
+              "decimals": 0
+            },
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "not scraped"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
+          },
+          "options": {
+            "textMode": "value_and_name",
+            "colorMode": "value",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 15,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "max by (role) (skald_cluster_members{job=~\"$job\"}) and (max by (role) (max_over_time(skald_cluster_members{job=~\"$job\"}[6h])) > 0 or max by (role) (skald_cluster_members{job=~\"$job\", role!=\"ruler\"}))",
+              "legendFormat": "{{role}}",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "count(loki_build_info{job=~\"$job\", product=\"skald\"} unless on (job, instance) skald_cluster_members)",
+              "legendFormat": "standalone",
+              "instant": true
+            },
+            {
+              "refId": "C",
+              "expr": "count(up == 0 and on (job, instance) max_over_time(loki_build_info{job=~\"$job\", product=\"skald\"}[6h]))",
+              "legendFormat": "not scraped",
+              "instant": true
+            }
+          ],
+          "id": 27,
+          "gridPos": {
+            "x": 7,
+            "y": 1,
+            "w": 3,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Ring",
+          "description": "The number of ingesters that all members reach in time, and the names of the others. A standalone process has no ring.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "No data",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "red",
+                    "value": 0
+                  },
+                  {
+                    "color": "green",
+                    "value": 1
+                  }
+                ]
+              },
+              "mappings": [
+                {
+                  "type": "value",
+                  "options": {
+                    "0": {
+                      "text": "failing"
+                    }
+                  }
+                }
+              ],
+              "decimals": 0
+            },
+            "overrides": []
+          },
+          "options": {
+            "textMode": "value_and_name",
+            "colorMode": "value",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 15,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "count(min by (ingester) (skald_cluster_ingester_healthy{job=~\"$job\"}) == 1)",
+              "legendFormat": "healthy",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "min by (ingester) (skald_cluster_ingester_healthy{job=~\"$job\"}) == 0 or 0 * max by (ingester) (label_replace(skald_health_finding{job=~\"$job\", fault=~\"member_.+\"}, \"ingester\", \"$1\", \"member\", \"(.+)\")) and on (ingester) max_over_time(skald_cluster_ingester_healthy{job=~\"$job\"}[6h])",
+              "legendFormat": "{{ingester}}",
+              "instant": true
+            }
+          ],
+          "id": 28,
+          "gridPos": {
+            "x": 10,
+            "y": 1,
+            "w": 3,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Store",
+          "description": "The share of the requests to the object store that fail, and their latency. A request that hangs counts only once it ends.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  }
+                ]
+              },
+              "decimals": 0
+            },
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "failed requests"
+                },
+                "properties": [
+                  {
+                    "id": "unit",
+                    "value": "percentunit"
+                  },
+                  {
+                    "id": "thresholds",
+                    "value": {
+                      "mode": "absolute",
+                      "steps": [
+                        {
+                          "color": "green",
+                          "value": null
+                        },
+                        {
+                          "color": "orange",
+                          "value": 0.01
+                        },
+                        {
+                          "color": "red",
+                          "value": 0.1
+                        }
+                      ]
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "p99 latency"
+                },
+                "properties": [
+                  {
+                    "id": "unit",
+                    "value": "s"
+                  },
+                  {
+                    "id": "thresholds",
+                    "value": {
+                      "mode": "absolute",
+                      "steps": [
+                        {
+                          "color": "green",
+                          "value": null
+                        },
+                        {
+                          "color": "orange",
+                          "value": 1
+                        },
+                        {
+                          "color": "red",
+                          "value": 5
+                        }
+                      ]
+                    }
+                  }
+                ]
+              }
+            ]
+          },
+          "options": {
+            "textMode": "value_and_name",
+            "colorMode": "value",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 15,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(rate(loki_objstore_bucket_operation_failures_total{job=~\"$job\"}[$__rate_interval])) / (sum(rate(loki_objstore_bucket_operations_total{job=~\"$job\"}[$__rate_interval])) > 0)",
+              "legendFormat": "failed requests",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_objstore_bucket_operation_duration_seconds_bucket{job=~\"$job\"}[$__rate_interval]))) > 0",
+              "legendFormat": "p99 latency",
+              "instant": true
+            },
+            {
+              "refId": "C",
+              "expr": "sum(rate(loki_objstore_bucket_operations_total{job=~\"$job\"}[$__rate_interval])) == 0",
+              "legendFormat": "completed requests",
+              "instant": true
+            }
+          ],
+          "id": 29,
+          "gridPos": {
+            "x": 13,
+            "y": 1,
+            "w": 3,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Restarts",
+          "description": "A process that comes back under a new address is no restart to Prometheus, but it has the shortest uptime.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "green",
+                    "value": 0
+                  },
+                  {
+                    "color": "orange",
+                    "value": 1
+                  }
+                ]
+              },
+              "decimals": 0
+            },
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byName",
+                  "options": "shortest uptime"
+                },
+                "properties": [
+                  {
+                    "id": "unit",
+                    "value": "s"
+                  },
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "text"
+                    }
+                  }
+                ]
+              }
+            ]
+          },
+          "options": {
+            "textMode": "value_and_name",
+            "colorMode": "value",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 15,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "sum(changes(process_start_time_seconds{job=~\"$job\"}[1h]) and on (job, instance) max_over_time(loki_build_info{job=~\"$job\", product=\"skald\"}[1h]))",
+              "legendFormat": "in the last hour",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "time() - max(process_start_time_seconds{job=~\"$job\"} and on (job, instance) loki_build_info{job=~\"$job\", product=\"skald\"})",
+              "legendFormat": "shortest uptime",
+              "instant": true
+            }
+          ],
+          "id": 30,
+          "gridPos": {
+            "x": 16,
+            "y": 1,
+            "w": 3,
+            "h": 8
+          }
+        },
+        {
+          "type": "stat",
+          "title": "Firing alerts",
+          "description": "The alerts of deploy/prometheus that fire in this Prometheus. docs/runbooks.md has a runbook for each.",
+          "datasource": {
+            "type": "prometheus",
+            "uid": "${prometheus}"
+          },
+          "fieldConfig": {
+            "defaults": {
+              "noValue": "Unknown",
+              "color": {
+                "mode": "thresholds"
+              },
+              "thresholds": {
+                "mode": "absolute",
+                "steps": [
+                  {
+                    "color": "#8e8e8e",
+                    "value": null
+                  },
+                  {
+                    "color": "green",
+                    "value": 0
+                  },
+                  {
+                    "color": "orange",
+                    "value": 1
+                  },
+                  {
+                    "color": "red",
+                    "value": 2
+                  }
+                ]
+              }
+            },
+            "overrides": []
+          },
+          "options": {
+            "textMode": "name",
+            "colorMode": "background",
+            "graphMode": "none",
+            "orientation": "horizontal",
+            "text": {
+              "titleSize": 22,
+              "valueSize": 22
+            },
+            "reduceOptions": {
+              "calcs": [
+                "last"
+              ],
+              "values": false
+            }
+          },
+          "targets": [
+            {
+              "refId": "A",
+              "expr": "2 * max by (alertname) (ALERTS{alertstate=\"firing\", alertname=~\"Skald.+\", severity=\"critical\"})",
+              "legendFormat": "{{alertname}}",
+              "instant": true
+            },
+            {
+              "refId": "B",
+              "expr": "max by (alertname) (ALERTS{alertstate=\"firing\", alertname=~\"Skald.+\", severity!=\"critical\"})",
+              "legendFormat": "{{alertname}}",
+              "instant": true
+            },
+            {
+              "refId": "C",
+              "expr": "0 * max(namespace:skald_outage:max5m) unless on () ALERTS{alertstate=\"firing\", alertname=~\"Skald.+\"}",
+              "legendFormat": "None",
+              "instant": true
+            },
+            {
+              "refId": "D",
+              "expr": "-absent(namespace:skald_outage:max5m) unless on () ALERTS{alertstate=\"firing\", alertname=~\"Skald.+\"}",
+              "legendFormat": "Unknown",
+              "instant": true
+            }
+          ],
+          "id": 31,
+          "gridPos": {
+            "x": 19,
+            "y": 1,
+            "w": 5,
+            "h": 8
+          }
+        },
+        {
+          "type": "row",
           "title": "Pushes",
           "collapsed": false,
           "panels": [],
           "id": 1,
           "gridPos": {
             "x": 0,
-            "y": 0,
+            "y": 9,
             "w": 24,
             "h": 1
           }
@@ -1414,7 +2473,7 @@ data:
           "id": 2,
           "gridPos": {
             "x": 0,
-            "y": 1,
+            "y": 10,
             "w": 8,
             "h": 8
           }
@@ -1461,7 +2520,7 @@ data:
           "id": 3,
           "gridPos": {
             "x": 8,
-            "y": 1,
+            "y": 10,
             "w": 8,
             "h": 8
           }
@@ -1482,6 +2541,10 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -1506,7 +2569,7 @@ data:
           "id": 4,
           "gridPos": {
             "x": 16,
-            "y": 1,
+            "y": 10,
             "w": 8,
             "h": 8
           }
@@ -1531,7 +2594,68 @@ data:
                 }
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^2..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^3..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "blue"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^4..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "orange"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(5..|-1)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -1546,14 +2670,14 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval]))",
+              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\".*_push|.*v1_logs|opentelemetry_.*|insert_.*\"}[$__rate_interval]))",
               "legendFormat": "{{status_code}}"
             }
           ],
           "id": 5,
           "gridPos": {
             "x": 0,
-            "y": 9,
+            "y": 18,
             "w": 12,
             "h": 8
           }
@@ -1590,19 +2714,19 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.5, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\".*_push|.*v1_logs|opentelemetry_.*|insert_.*\"}[$__rate_interval])))",
               "legendFormat": "p50"
             },
             {
               "refId": "B",
-              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_push|otlp_v1_logs|v1_logs|api_prom_push\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.99, sum by (le) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\".*_push|.*v1_logs|opentelemetry_.*|insert_.*\"}[$__rate_interval])))",
               "legendFormat": "p99"
             }
           ],
           "id": 6,
           "gridPos": {
             "x": 12,
-            "y": 9,
+            "y": 18,
             "w": 12,
             "h": 8
           }
@@ -1615,7 +2739,7 @@ data:
           "id": 7,
           "gridPos": {
             "x": 0,
-            "y": 17,
+            "y": 26,
             "w": 24,
             "h": 1
           }
@@ -1640,7 +2764,68 @@ data:
                 }
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^2..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "green"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^3..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "blue"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^4..$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "orange"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^(5..|-1)$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -1655,17 +2840,18 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"loki_api_v1_.*\", route!~\"loki_api_v1_(push|tail)\"}[$__rate_interval]))",
+              "expr": "sum by (status_code) (rate(loki_request_duration_seconds_count{job=~\"$job\", route=~\"(loki|prometheus)_api_.*|api_.*|config_tenant_.*|mcp\", route!~\".*_(push|tail)\"}[$__rate_interval]))",
               "legendFormat": "{{status_code}}"
             }
           ],
           "id": 8,
           "gridPos": {
             "x": 0,
-            "y": 18,
+            "y": 27,
             "w": 8,
             "h": 8
-          }
+          },
+          "description": "Loki's API, Skald's own API, which the web UI and the command line use, and MCP. Live tails are left out."
         },
         {
           "type": "timeseries",
@@ -1699,14 +2885,14 @@ data:
           "targets": [
             {
               "refId": "A",
-              "expr": "histogram_quantile(0.99, sum by (le, route) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"loki_api_v1_.*\", route!~\"loki_api_v1_(push|tail)\"}[$__rate_interval])))",
+              "expr": "histogram_quantile(0.99, sum by (le, route) (rate(loki_request_duration_seconds_bucket{job=~\"$job\", route=~\"(loki|prometheus)_api_.*|api_.*|config_tenant_.*|mcp\", route!~\".*_(push|tail)\"}[$__rate_interval])))",
               "legendFormat": "{{route}}"
             }
           ],
           "id": 9,
           "gridPos": {
             "x": 8,
-            "y": 18,
+            "y": 27,
             "w": 8,
             "h": 8
           }
@@ -1750,7 +2936,7 @@ data:
           "id": 10,
           "gridPos": {
             "x": 16,
-            "y": 18,
+            "y": 27,
             "w": 8,
             "h": 8
           }
@@ -1763,7 +2949,7 @@ data:
           "id": 11,
           "gridPos": {
             "x": 0,
-            "y": 26,
+            "y": 35,
             "w": 24,
             "h": 1
           }
@@ -1809,7 +2995,7 @@ data:
           "id": 12,
           "gridPos": {
             "x": 0,
-            "y": 27,
+            "y": 36,
             "w": 8,
             "h": 8
           }
@@ -1853,7 +3039,7 @@ data:
           "id": 13,
           "gridPos": {
             "x": 8,
-            "y": 27,
+            "y": 36,
             "w": 8,
             "h": 8
           }
@@ -1898,7 +3084,7 @@ data:
           "id": 14,
           "gridPos": {
             "x": 16,
-            "y": 27,
+            "y": 36,
             "w": 8,
             "h": 8
           }
@@ -1943,7 +3129,7 @@ data:
           "id": 15,
           "gridPos": {
             "x": 0,
-            "y": 35,
+            "y": 44,
             "w": 8,
             "h": 8
           }
@@ -1963,9 +3149,29 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "green"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/^error$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -1987,7 +3193,7 @@ data:
           "id": 16,
           "gridPos": {
             "x": 8,
-            "y": 35,
+            "y": 44,
             "w": 8,
             "h": 8
           }
@@ -2032,7 +3238,7 @@ data:
           "id": 17,
           "gridPos": {
             "x": 16,
-            "y": 35,
+            "y": 44,
             "w": 8,
             "h": 8
           }
@@ -2076,7 +3282,7 @@ data:
           "id": 22,
           "gridPos": {
             "x": 0,
-            "y": 43,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2096,6 +3302,10 @@ data:
                 "lineWidth": 1,
                 "fillOpacity": 20,
                 "showPoints": "never"
+              },
+              "color": {
+                "mode": "shades",
+                "fixedColor": "red"
               }
             },
             "overrides": []
@@ -2120,7 +3330,7 @@ data:
           "id": 23,
           "gridPos": {
             "x": 8,
-            "y": 43,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2164,7 +3374,7 @@ data:
           "id": 24,
           "gridPos": {
             "x": 16,
-            "y": 43,
+            "y": 52,
             "w": 8,
             "h": 8
           }
@@ -2177,7 +3387,7 @@ data:
           "id": 18,
           "gridPos": {
             "x": 0,
-            "y": 51,
+            "y": 60,
             "w": 24,
             "h": 1
           }
@@ -2221,7 +3431,7 @@ data:
           "id": 19,
           "gridPos": {
             "x": 0,
-            "y": 52,
+            "y": 61,
             "w": 8,
             "h": 8
           }
@@ -2265,7 +3475,7 @@ data:
           "id": 20,
           "gridPos": {
             "x": 8,
-            "y": 52,
+            "y": 61,
             "w": 8,
             "h": 8
           }
@@ -2287,7 +3497,38 @@ data:
                 "showPoints": "never"
               }
             },
-            "overrides": []
+            "overrides": [
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/ warn$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "yellow"
+                    }
+                  }
+                ]
+              },
+              {
+                "matcher": {
+                  "id": "byRegexp",
+                  "options": "/ error$/"
+                },
+                "properties": [
+                  {
+                    "id": "color",
+                    "value": {
+                      "mode": "fixed",
+                      "fixedColor": "red"
+                    }
+                  }
+                ]
+              }
+            ]
           },
           "options": {
             "tooltip": {
@@ -2309,7 +3550,7 @@ data:
           "id": 21,
           "gridPos": {
             "x": 16,
-            "y": 52,
+            "y": 61,
             "w": 8,
             "h": 8
           }
@@ -2341,14 +3582,176 @@ data:
     groups:
     - name: skald
       rules:
+      - alert: SkaldDiskFull
+        annotations:
+          runbook: docs/runbooks.md#skalddiskfull
+          summary: '{{ $labels.member }}: the disk is full'
+        expr: max by (namespace, member) (skald_health_finding{fault="disk_full"})
+        for: 3m
+        labels:
+          severity: critical
+      - alert: SkaldWalFailing
+        annotations:
+          runbook: docs/runbooks.md#skaldwalfailing
+          summary: '{{ $labels.member }}: the write-ahead log cannot be written, so this
+            ingester rejects pushes'
+        expr: max by (namespace, member) (skald_health_finding{fault="wal_failing"})
+        for: 3m
+        labels:
+          severity: critical
+      - alert: SkaldStoreRefusing
+        annotations:
+          runbook: docs/runbooks.md#skaldstorerefusing
+          summary: The object store refuses Skald's credentials
+        expr: max by (namespace) (skald_health_finding{fault="store_refusing"})
+        for: 3m
+        labels:
+          severity: critical
+      - alert: SkaldStoreUnavailable
+        annotations:
+          runbook: docs/runbooks.md#skaldstoreunavailable
+          summary: The object store is down or too slow
+        expr: max by (namespace) (skald_health_finding{fault="store_unavailable"})
+        for: 3m
+        labels:
+          severity: critical
+      - alert: SkaldMemberDown
+        annotations:
+          runbook: docs/runbooks.md#skaldmemberdown
+          summary: '{{ $labels.member }} does not answer the other members: it is down,
+            frozen or cut off'
+        expr: |
+          count by (namespace, member) (skald_health_finding{fault=~"member_hanging|member_down"}) > on (namespace) group_left
+            max by (namespace) (count by (namespace, member) (skald_health_finding{fault=~"member_hanging|member_down"})) / 2
+        for: 3m
+        labels:
+          severity: critical
+      - alert: SkaldClockSkew
+        annotations:
+          runbook: docs/runbooks.md#skaldclockskew
+          summary: '{{ $labels.member }}: the clock has jumped, or differs from that of
+            the other members'
+        expr: max by (namespace, member) (skald_health_finding{fault="clock_skew"})
+        for: 3m
+        labels:
+          severity: warning
+      - alert: SkaldRoleMissing
+        annotations:
+          runbook: docs/runbooks.md#skaldrolemissing
+          summary: The cluster has no {{ $labels.role }}
+        expr: |
+          max by (namespace, role) (skald_cluster_members) == 0
+            and (max by (namespace, role) (max_over_time(skald_cluster_members[6h])) > 0
+              or max by (namespace, role) (skald_cluster_members{role!="ruler"}))
+            and on (namespace) skald_health_finding{fault="role_missing"}
+        for: 3m
+        labels:
+          severity: critical
+      - alert: SkaldFlushesFail
+        annotations:
+          runbook: docs/runbooks.md#skaldflushesfail
+          summary: Flushes are failing; pushes will be rejected once the ingesters' memory
+            budget is exhausted
+        expr: max by (namespace) (skald_health_finding{fault="flush_failing"})
+        for: 5m
+        labels:
+          severity: critical
+      - expr: |
+          max by (namespace) (max_over_time(ALERTS{alertstate="firing",
+              alertname=~"Skald(DiskFull|WalFailing|StoreRefusing|StoreUnavailable|MemberDown|RoleMissing|FlushesFail)"}[5m]))
+            or 0 * max by (namespace) (skald_health_findings)
+        record: namespace:skald_outage:max5m
+      - alert: SkaldCompactionFailing
+        annotations:
+          runbook: docs/runbooks.md#skaldcompactionfailing
+          summary: Compaction does not succeed; queries slow down and retention is not
+            applied
+        expr: |
+          (max by (namespace) (skald_health_finding{fault="compaction_failing"})
+            or time() - max by (namespace) (loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds) > 3 * 3600)
+            unless on (namespace) namespace:skald_outage:max5m == 1
+        for: 1h
+        labels:
+          severity: warning
+      - alert: SkaldMemberStandingDown
+        annotations:
+          runbook: docs/runbooks.md#skaldmemberstandingdown
+          summary: '{{ $labels.member }} lacks something that its role needs, and leaves
+            its work to other members'
+        expr: max by (namespace, member) (skald_health_finding{fault="standing_down"})
+        for: 5m
+        labels:
+          severity: warning
+      - alert: SkaldChannelFailing
+        annotations:
+          runbook: docs/runbooks.md#skaldchannelfailing
+          summary: '{{ $labels.channel }}: notifications do not reach this channel'
+        expr: |
+          sum by (namespace, user, channel) (rate(skald_ruler_channel_failures_total[2m])) > 0
+            or sum by (namespace, user, channel) (skald_ruler_channel_pending_notifications) > 0
+              and on (namespace) skald_health_finding{fault="receiver_failing"}
+            or sum by (namespace, user, channel) (skald_ruler_channel_dropped_notifications_total
+              unless skald_ruler_channel_dropped_notifications_total offset 30m) > 0
+            or sum by (namespace, user, channel) (increase(skald_ruler_channel_dropped_notifications_total[30m])) > 0
+            or label_replace(sum by (namespace, user) (rate(loki_prometheus_notifications_errors_total[5m])) > 0,
+              "channel", "(Alertmanager)", "", "")
+        for: 5m
+        labels:
+          severity: critical
+      - alert: SkaldRateLimited
+        annotations:
+          runbook: docs/runbooks.md#skaldratelimited
+          summary: Tenant {{ $labels.tenant }} exceeds its rate limit, so its logs arrive
+            late or are dropped
+        expr: |
+          sum by (namespace, tenant) (rate(loki_discarded_samples_total{reason=~"rate_limited|per_stream_rate_limit"}[5m])) > 0
+            and on (namespace) max_over_time(skald_health_finding{fault="rate_limited"}[5m])
+        for: 15m
+        labels:
+          severity: warning
+      - alert: SkaldEntriesRejected
+        annotations:
+          runbook: docs/runbooks.md#skaldentriesrejected
+          summary: 'Tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason
+            }}'
+        expr: |
+          sum by (namespace, tenant, reason) (rate(loki_discarded_samples_total{reason!~"rate_limited|per_stream_rate_limit"}[5m])) > 0
+            and on (namespace) max_over_time(skald_health_finding{fault=~"rate_limited|pushes_rejected"}[5m])
+        for: 15m
+        labels:
+          severity: warning
+      - alert: SkaldProcessDown
+        annotations:
+          runbook: docs/runbooks.md#skaldprocessdown
+          summary: '{{ $labels.job }} {{ $labels.instance }}: Skald is down'
+        expr: |
+          (up == 0 and on (namespace, job, instance) max_over_time(loki_build_info{product="skald"}[6h])
+            or max by (namespace, job) (max_over_time(loki_build_info{product="skald"}[6h])) unless on (namespace, job) up)
+            unless on (namespace) ALERTS{alertstate="firing", alertname=~"SkaldMemberDown|SkaldRoleMissing"}
+        for: 5m
+        labels:
+          severity: critical
+      - alert: SkaldStoreErrors
+        annotations:
+          runbook: docs/runbooks.md#skaldstoreerrors
+          summary: '{{ printf "%.0f" $value }}% of the requests to the object store are
+            failing'
+        expr: |
+          100 * sum by (namespace) (rate(loki_objstore_bucket_operation_failures_total[5m]))
+            / sum by (namespace) (rate(loki_objstore_bucket_operations_total[5m])) > 10
+            unless on (namespace) namespace:skald_outage:max5m == 1
+        for: 10m
+        labels:
+          severity: warning
       - alert: SkaldRequestErrors
         annotations:
           runbook: docs/runbooks.md#skaldrequesterrors
           summary: '{{ $labels.job }} {{ $labels.route }}: {{ printf "%.0f" $value }}%
             of requests are failing'
         expr: |
-          100 * sum by (namespace, job, route) (rate(loki_request_duration_seconds_count{status_code=~"5.."}[5m]))
+          100 * sum by (namespace, job, route) (rate(loki_request_duration_seconds_count{route!="ready", status_code=~"5.."}[5m]))
             / sum by (namespace, job, route) (rate(loki_request_duration_seconds_count[5m])) > 10
+            unless on (namespace) namespace:skald_outage:max5m == 1
         for: 15m
         labels:
           severity: critical
@@ -2360,32 +3763,7 @@ data:
         expr: |
           histogram_quantile(0.99, sum by (namespace, job, route, le)
             (rate(loki_request_duration_seconds_bucket{route!~"(?i).*tail.*"}[5m]))) > 1
-        for: 15m
-        labels:
-          severity: warning
-      - alert: SkaldPanics
-        annotations:
-          runbook: docs/runbooks.md#skaldpanics
-          summary: '{{ $labels.job }}: Skald panicked; search its log for panic'
-        expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
-        labels:
-          severity: critical
-      - alert: SkaldCompactorNotRunning
-        annotations:
-          runbook: docs/runbooks.md#skaldcompactornotrunning
-          summary: Compaction has not succeeded for 3 hours; queries slow down and retention
-            is not applied
-        expr: time() - max(loki_boltdb_shipper_compact_tables_operation_last_successful_run_timestamp_seconds)
-          > 3 * 3600
-        for: 1h
-        labels:
-          severity: critical
-      - alert: SkaldEntriesRejected
-        annotations:
-          runbook: docs/runbooks.md#skaldentriesrejected
-          summary: 'tenant {{ $labels.tenant }}: entries are being rejected: {{ $labels.reason
-            }}'
-        expr: sum by (tenant, reason) (rate(loki_discarded_samples_total[5m])) > 0
+            unless on (namespace) namespace:skald_outage:max5m == 1
         for: 15m
         labels:
           severity: warning
@@ -2394,8 +3772,31 @@ data:
           runbook: docs/runbooks.md#skaldmemoryrejections
           summary: '{{ $labels.job }}: pushes are being rejected because ingester.memory_budget
             is exhausted'
-        expr: sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m]))
-          > 0
+        expr: |
+          sum by (namespace, job) (rate(skald_ingester_memory_rejections_total[5m])) > 0
+            unless on (namespace) namespace:skald_outage:max5m == 1
+        for: 10m
+        labels:
+          severity: warning
+      - alert: SkaldPushesFail
+        annotations:
+          runbook: docs/runbooks.md#skaldpushesfail
+          summary: Some pushes keep failing, so logs arrive late; run skald status for
+            the error
+        expr: |
+          max by (namespace) (skald_health_finding{fault="pushes_failing"})
+            unless on (namespace) namespace:skald_outage:max5m == 1
+            unless on (namespace) ALERTS{alertstate="firing", alertname=~"SkaldRequestErrors|SkaldMemoryRejections"}
+        for: 20m
+        labels:
+          severity: warning
+      - alert: SkaldDiskFilling
+        annotations:
+          runbook: docs/runbooks.md#skalddiskfilling
+          summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }}% full'
+        expr: |
+          100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
+            unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldDiskFull"}
         for: 10m
         labels:
           severity: warning
@@ -2405,16 +3806,20 @@ data:
           summary: '{{ $labels.job }}: the ruler cannot query logs or read its rules,
             so alerts on logs cannot start or end'
         expr: |
-          max by (namespace, job, user) (skald_ruler_group_stalled_seconds) > 90
-            or max by (namespace, job) (min_over_time(increase(skald_ruler_sync_failures_total[2m])[150s:30s])) > 0
-        for: 1m
+          (max by (namespace, job, user) (skald_ruler_group_stalled_seconds) > 90
+            or max by (namespace, job) (min_over_time(increase(skald_ruler_sync_failures_total[2m])[150s:30s])) > 0)
+            unless on (namespace) namespace:skald_outage:max5m == 1
+        for: 3m
         labels:
           severity: critical
       - alert: SkaldRulesNotLoaded
         annotations:
           runbook: docs/runbooks.md#skaldrulesnotloaded
           summary: '{{ $labels.job }}: some rules cannot be loaded, and may not be evaluated'
-        expr: min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+        expr: |
+          min by (namespace, job) (loki_ruler_config_last_reload_successful) == 0
+            unless on (namespace) namespace:skald_outage:max5m == 1
+            unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
         for: 10m
         labels:
           severity: warning
@@ -2423,9 +3828,58 @@ data:
           runbook: docs/runbooks.md#skaldrulesfail
           summary: '{{ $labels.rule_group }}: rule evaluations are failing; see /prometheus/api/v1/rules
             for the error'
-        expr: sum by (user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m]))
-          > 0
+        expr: |
+          sum by (namespace, user, rule_group) (rate(loki_prometheus_rule_evaluation_failures_total[5m])) > 0
+            unless on (namespace) namespace:skald_outage:max5m == 1
+            unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
         for: 10m
+        labels:
+          severity: warning
+      - alert: SkaldRunMonitorLagging
+        annotations:
+          runbook: docs/runbooks.md#skaldrunmonitorlagging
+          summary: '{{ $labels.job }}: failures and hangs of runs are reported over five
+            minutes late'
+        expr: |
+          max by (namespace, job) (skald_run_monitor_lag_seconds) > 300
+            unless on (namespace) namespace:skald_outage:max5m == 1
+            unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldAlertingStalled"}
+        for: 5m
+        labels:
+          severity: warning
+      - alert: SkaldTenantNotErased
+        annotations:
+          runbook: docs/runbooks.md#skaldtenantnoterased
+          summary: A server cannot catch up with a deleted or restored tenant
+        expr: |
+          sum by (namespace) (increase(skald_tenant_notice_failures_total[10m])) > 0
+            unless on (namespace) namespace:skald_outage:max5m == 1
+        for: 15m
+        labels:
+          severity: warning
+      - alert: SkaldAggregatesFail
+        annotations:
+          runbook: docs/runbooks.md#skaldaggregatesfail
+          summary: '{{ $labels.instance }}: stored aggregates are failing, so dashboards
+            and rules read their logs again'
+        expr: |
+          increase(skald_query_frontend_aggregate_failures_total[30m]) > 0
+            unless on (namespace) namespace:skald_outage:max5m == 1
+        for: 1h
+        labels:
+          severity: warning
+      - alert: SkaldCollectorStalled
+        annotations:
+          runbook: docs/runbooks.md#skaldcollectorstalled
+          summary: '{{ $labels.instance }}: the collector cannot deliver entries'
+        expr: |
+          max without (host) (
+            skald_collector_oldest_unacknowledged_seconds > 300
+              or min_over_time(skald_collector_backlog_entries[5m]) > 0 unless rate(promtail_sent_entries_total[5m]) > 0
+              or min_over_time(skald_collector_spool_bytes[5m]) > 0 and ignoring (tenant) rate(promtail_batch_retries_total[5m]) > 0)
+            unless on (namespace) namespace:skald_outage:max5m == 1
+            unless on (namespace) ALERTS{alertstate="firing", alertname="SkaldProcessDown"}
+        for: 5m
         labels:
           severity: warning
       - alert: SkaldRulesMissed
@@ -2437,44 +3891,22 @@ data:
           > 0
         labels:
           severity: warning
-      - alert: SkaldRunMonitorFailing
+      - alert: SkaldAuditEventsDropped
         annotations:
-          runbook: docs/runbooks.md#skaldrunmonitorfailing
-          summary: '{{ $labels.job }}: runs cannot be examined, so the events of failures
-            and hangs are late'
-        expr: sum by (namespace, job) (rate(skald_run_monitor_failures_total[5m])) > 0
-        for: 15m
-        labels:
-          severity: warning
-      - alert: SkaldRunMonitorLagging
-        annotations:
-          runbook: docs/runbooks.md#skaldrunmonitorlagging
-          summary: '{{ $labels.job }}: failures and hangs of runs are reported over five
-            minutes late'
-        expr: max by (namespace, job) (skald_run_monitor_lag_seconds) > 300
-        for: 5m
-        labels:
-          severity: warning
-      - alert: SkaldAlertDeliveryFailing
-        annotations:
-          runbook: docs/runbooks.md#skaldalertdeliveryfailing
-          summary: '{{ $labels.alertmanager }}: sending alerts to this Alertmanager is
-            failing'
-        expr: sum by (user, alertmanager) (rate(loki_prometheus_notifications_errors_total[5m]))
+          runbook: docs/runbooks.md#skaldauditeventsdropped
+          summary: '{{ $labels.instance }}: audit events of the class {{ $labels.class
+            }} were not stored'
+        expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m]))
           > 0
-        for: 5m
         labels:
           severity: critical
-      - alert: SkaldChannelFailing
+      - alert: SkaldCollectorDropsEntries
         annotations:
-          runbook: docs/runbooks.md#skaldchannelfailing
-          summary: '{{ $labels.channel }}: notifications do not reach this channel'
-        expr: |
-          sum by (user, channel) (rate(skald_ruler_channel_failures_total[2m])) > 0
-            or sum by (user, channel) (skald_ruler_channel_dropped_notifications_total
-              unless skald_ruler_channel_dropped_notifications_total offset 30m) > 0
-            or sum by (user, channel) (increase(skald_ruler_channel_dropped_notifications_total[30m])) > 0
-        for: 5m
+          runbook: docs/runbooks.md#skaldcollectordropsentries
+          summary: '{{ $labels.instance }}: the collector has dropped entries: {{ $labels.reason
+            }}'
+        expr: sum by (namespace, job, instance, reason) (increase(promtail_dropped_entries_total[15m]))
+          > 0
         labels:
           severity: critical
       - alert: SkaldCorruptObjects
@@ -2494,11 +3926,11 @@ data:
         expr: max by (namespace, job) (skald_compactor_quarantined_files) > 0
         labels:
           severity: critical
-      - alert: SkaldClockJumped
+      - alert: SkaldPanics
         annotations:
-          runbook: docs/runbooks.md#skaldclockjumped
-          summary: '{{ $labels.job }}: the clock jumped forward; retention is paused'
-        expr: max by (namespace, job) (skald_retention_clock_jump_seconds) > 0
+          runbook: docs/runbooks.md#skaldpanics
+          summary: '{{ $labels.job }}: Skald panicked; search its log for panic'
+        expr: sum by (namespace, job) (increase(loki_panic_total[10m])) > 0
         labels:
           severity: critical
       - alert: SkaldDuplicateProcesses
@@ -2507,36 +3939,6 @@ data:
           summary: '{{ $labels.job }}: two processes use the same store or ingester name;
             stop one of them'
         expr: max by (namespace, job) (skald_duplicate_processes) > 0
-        for: 3m
-        labels:
-          severity: critical
-      - alert: SkaldProcessDown
-        annotations:
-          runbook: docs/runbooks.md#skaldprocessdown
-          summary: '{{ $labels.job }} {{ $labels.instance }}: Skald is down'
-        expr: |
-          up == 0 and on (namespace, job, instance) max_over_time(loki_build_info{product="skald"}[6h])
-            or max by (namespace, job) (max_over_time(loki_build_info{product="skald"}[6h])) unless on (namespace, job) up
-        for: 5m
-        labels:
-          severity: critical
-      - alert: SkaldRoleMissing
-        annotations:
-          runbook: docs/runbooks.md#skaldrolemissing
-          summary: the cluster has no {{ $labels.role }}
-        expr: |
-          max by (namespace, role) (skald_cluster_members) == 0
-            and max by (namespace, role) (max_over_time(skald_cluster_members[6h])) > 0
-            or max by (namespace, role) (skald_cluster_members{role=~"querier|compactor"}) == 0
-        for: 3m
-        labels:
-          severity: critical
-      - alert: SkaldIngesterMissing
-        annotations:
-          runbook: docs/runbooks.md#skaldingestermissing
-          summary: '{{ $value }} ingesters with unflushed entries are missing from the
-            ring'
-        expr: max by (namespace) (skald_cluster_missing_ingesters) > 0
         for: 3m
         labels:
           severity: critical
@@ -2550,15 +3952,6 @@ data:
         for: 15m
         labels:
           severity: warning
-      - alert: SkaldMemberStandingDown
-        annotations:
-          runbook: docs/runbooks.md#skaldmemberstandingdown
-          summary: '{{ $labels.instance }} cannot work as a {{ $labels.role }}, and leaves
-            that to other members'
-        expr: max by (namespace, instance, role) (skald_cluster_standing_down) > 0
-        for: 5m
-        labels:
-          severity: warning
       - alert: SkaldMembersLeftBehind
         annotations:
           runbook: docs/runbooks.md#skaldmembersleftbehind
@@ -2567,51 +3960,6 @@ data:
         for: 1h
         labels:
           severity: warning
-      - alert: SkaldTenantNotErased
-        annotations:
-          runbook: docs/runbooks.md#skaldtenantnoterased
-          summary: A server cannot catch up with a deleted or restored tenant
-        expr: sum by (namespace) (increase(skald_tenant_notice_failures_total[10m])) >
-          0
-        for: 15m
-        labels:
-          severity: warning
-      - alert: SkaldDiskFilling
-        annotations:
-          runbook: docs/runbooks.md#skalddiskfilling
-          summary: '{{ $labels.instance }}: the disk is {{ printf "%.0f" $value }}% full'
-        expr: 100 * loki_storage_bytes_used / loki_storage_bytes_total > 85
-        for: 10m
-        labels:
-          severity: warning
-      - alert: SkaldFlushesFail
-        annotations:
-          runbook: docs/runbooks.md#skaldflushesfail
-          summary: '{{ $labels.instance }}: flushes are failing; pushes will be rejected
-            once the ingester''s memory budget is exhausted'
-        expr: sum by (namespace, job, instance) (rate(skald_ingester_flushes_total{outcome="error"}[5m]))
-          > 0
-        for: 10m
-        labels:
-          severity: critical
-      - alert: SkaldAggregatesFail
-        annotations:
-          runbook: docs/runbooks.md#skaldaggregatesfail
-          summary: '{{ $labels.instance }}: stored aggregates are failing, so dashboards
-            and rules read their logs again'
-        expr: increase(skald_query_frontend_aggregate_failures_total[30m]) > 0
-        for: 1h
-        labels:
-          severity: warning
-      - alert: SkaldAuditEventsDropped
-        annotations:
-          runbook: docs/runbooks.md#skaldauditeventsdropped
-          summary: '{{ $labels.instance }}: audit events of the class {{ $labels.class
-            }} were not stored'
-        expr: sum by (namespace, job, instance, class) (increase(skald_audit_events_dropped_total[15m]))
-          > 0
-        labels:
-          severity: critical
       - alert: SkaldUsersFileInvalid
         annotations:
           runbook: docs/runbooks.md#skaldusersfileinvalid
@@ -2639,27 +3987,6 @@ data:
         for: 5m
         labels:
           severity: warning
-      - alert: SkaldCollectorStalled
-        annotations:
-          runbook: docs/runbooks.md#skaldcollectorstalled
-          summary: '{{ $labels.instance }}: the collector cannot deliver entries'
-        expr: |
-          max without (host) (
-            skald_collector_oldest_unacknowledged_seconds > 300
-              or min_over_time(skald_collector_backlog_entries[5m]) > 0 unless rate(promtail_sent_entries_total[5m]) > 0
-              or min_over_time(skald_collector_spool_bytes[5m]) > 0 and ignoring (tenant) rate(promtail_batch_retries_total[5m]) > 0)
-        for: 5m
-        labels:
-          severity: warning
-      - alert: SkaldCollectorDropsEntries
-        annotations:
-          runbook: docs/runbooks.md#skaldcollectordropsentries
-          summary: '{{ $labels.instance }}: the collector has dropped entries: {{ $labels.reason
-            }}'
-        expr: sum by (namespace, job, instance, reason) (increase(promtail_dropped_entries_total[15m]))
-          > 0
-        labels:
-          severity: critical
   prometheus.yaml: |
     global:
       scrape_interval: 15s

@@ -19,6 +19,12 @@ tests:
     values: "0x400"
   - series: 'loki_discarded_samples_total{tenant="t", reason="rate_limited"}'
     values: "0+5x60"
+  - series: 'loki_discarded_samples_total{tenant="u", reason="line_too_long"}'
+    values: "0+5x60"
+  - series: 'skald_health_finding{fault="rate_limited"}'
+    values: "1x60"
+  - series: 'skald_health_finding{fault="pushes_rejected"}'
+    values: "1x60"
   - series: 'skald_ingester_memory_rejections_total{job="skald"}'
     values: "0+1x60"
   - series: 'loki_prometheus_rule_evaluation_failures_total{user="t", rule_group="g"}'
@@ -51,20 +57,27 @@ tests:
       exp_annotations:
         summary: "skald: Skald panicked; search its log for panic"
         runbook: docs/runbooks.md#skaldpanics
-  - {eval_time: 2h, alertname: SkaldCompactorNotRunning}
+  - {eval_time: 2h, alertname: SkaldCompactionFailing}
   - eval_time: 5h
-    alertname: SkaldCompactorNotRunning
+    alertname: SkaldCompactionFailing
     exp_alerts:
-    - exp_labels: {severity: critical}
+    - exp_labels: {severity: warning}
       exp_annotations:
-        summary: Compaction has not succeeded for 3 hours; queries slow down and retention is not applied
-        runbook: docs/runbooks.md#skaldcompactornotrunning
+        summary: Compaction does not succeed; queries slow down and retention is not applied
+        runbook: docs/runbooks.md#skaldcompactionfailing
+  - eval_time: 30m
+    alertname: SkaldRateLimited
+    exp_alerts:
+    - exp_labels: {severity: warning, tenant: t}
+      exp_annotations:
+        summary: Tenant t exceeds its rate limit, so its logs arrive late or are dropped
+        runbook: docs/runbooks.md#skaldratelimited
   - eval_time: 30m
     alertname: SkaldEntriesRejected
     exp_alerts:
-    - exp_labels: {severity: warning, tenant: t, reason: rate_limited}
+    - exp_labels: {severity: warning, tenant: u, reason: line_too_long}
       exp_annotations:
-        summary: "tenant t: entries are being rejected: rate_limited"
+        summary: "Tenant u: entries are being rejected: line_too_long"
         runbook: docs/runbooks.md#skaldentriesrejected
   - eval_time: 30m
     alertname: SkaldMemoryRejections
@@ -88,19 +101,17 @@ tests:
         summary: "g: rule evaluations were missed, so alerts may not have fired"
         runbook: docs/runbooks.md#skaldrulesmissed
   - eval_time: 30m
-    alertname: SkaldAlertDeliveryFailing
+    alertname: SkaldChannelFailing
     exp_alerts:
-    - exp_labels: {severity: critical, user: t, alertmanager: "http://a"}
+    - exp_labels: {severity: critical, user: t, channel: (Alertmanager)}
       exp_annotations:
-        summary: "http://a: sending alerts to this Alertmanager is failing"
-        runbook: docs/runbooks.md#skaldalertdeliveryfailing
+        summary: "(Alertmanager): notifications do not reach this channel"
+        runbook: docs/runbooks.md#skaldchannelfailing
 - interval: 1m
   input_series:
   - series: 'skald_storage_corruptions_total{job="skald"}'
     values: "0x5 1x20"
   - series: 'skald_compactor_quarantined_files{job="skald"}'
-    values: "0x5 1x20"
-  - series: 'skald_retention_clock_jump_seconds{job="skald"}'
     values: "0x5 1x20"
   - series: 'skald_duplicate_processes{job="skald"}'
     values: "0x5 1x20"
@@ -119,13 +130,6 @@ tests:
       exp_annotations:
         summary: "skald: unreferenced blocks contain entries that are missing from their table; run skald table check"
         runbook: docs/runbooks.md#skaldquarantinedblocks
-  - eval_time: 15m
-    alertname: SkaldClockJumped
-    exp_alerts:
-    - exp_labels: {job: skald, severity: critical}
-      exp_annotations:
-        summary: "skald: the clock jumped forward; retention is paused"
-        runbook: docs/runbooks.md#skaldclockjumped
   - eval_time: 15m
     alertname: SkaldDuplicateProcesses
     exp_alerts:
@@ -156,11 +160,9 @@ tests:
     values: "50x5 90x30"
   - series: 'loki_storage_bytes_total{instance="a"}'
     values: "100x35"
-  - series: 'skald_ingester_flushes_total{instance="a", outcome="error"}'
-    values: "0x5 1+1x30"
   - series: 'promtail_dropped_entries_total{instance="d", reason="rate_limited"}'
     values: "0x15 7x20"
-  - series: 'skald_collector_oldest_unacknowledged_seconds{instance="d"}'
+  - series: 'skald_collector_oldest_unacknowledged_seconds{namespace="other", instance="d"}'
     values: "0+60x35"
   alert_rule_test:
   - {eval_time: 5m, alertname: SkaldProcessDown}
@@ -183,14 +185,6 @@ tests:
       exp_annotations:
         summary: "a: the disk is 90% full"
         runbook: docs/runbooks.md#skalddiskfilling
-  - {eval_time: 5m, alertname: SkaldFlushesFail}
-  - eval_time: 20m
-    alertname: SkaldFlushesFail
-    exp_alerts:
-    - exp_labels: {severity: critical, instance: a}
-      exp_annotations:
-        summary: "a: flushes are failing; pushes will be rejected once the ingester's memory budget is exhausted"
-        runbook: docs/runbooks.md#skaldflushesfail
   - {eval_time: 5m, alertname: SkaldCollectorDown}
   - eval_time: 20m
     alertname: SkaldCollectorDown
@@ -203,7 +197,7 @@ tests:
   - eval_time: 20m
     alertname: SkaldCollectorStalled
     exp_alerts:
-    - exp_labels: {severity: warning, instance: d}
+    - exp_labels: {severity: warning, namespace: other, instance: d}
       exp_annotations:
         summary: "d: the collector cannot deliver entries"
         runbook: docs/runbooks.md#skaldcollectorstalled
@@ -243,21 +237,20 @@ tests:
         runbook: docs/runbooks.md#skaldusersfileinvalid
 - interval: 1m
   input_series:
-  - {series: 'skald_ruler_group_stalled_seconds{job="skald", rule_group="g"}', values: "0+60x20"}
+  - {series: 'skald_ruler_group_stalled_seconds{namespace="a", job="skald", rule_group="g"}', values: "0+60x20"}
   - {series: 'loki_ruler_config_last_reload_successful{job="skald"}', values: "0x20"}
   - {series: 'skald_run_monitor_lag_seconds{job="skald"}', values: "0+60x20"}
-  - {series: 'skald_run_monitor_failures_total{job="skald"}', values: "0+6x20"}
-  - {series: 'skald_cluster_members{role="distributor"}', values: "1 0x20"}
+  - {series: 'skald_cluster_members{namespace="b", role="distributor"}', values: "1 0x20"}
   # A cluster that never had a ruler needs none.
-  - {series: 'skald_cluster_members{role="ruler"}', values: "0x20"}
-  - {series: skald_cluster_missing_ingesters, values: "2x20"}
+  - {series: 'skald_cluster_members{namespace="b", role="ruler"}', values: "0x20"}
+  - {series: 'skald_health_finding{namespace="b", fault="role_missing"}', values: "_ 1x20"}
   - {series: 'loki_runtime_config_last_reload_successful{instance="a"}', values: "0x20"}
   alert_rule_test:
-  - {eval_time: 2m, alertname: SkaldAlertingStalled}
-  - eval_time: 3m
+  - {eval_time: 4m, alertname: SkaldAlertingStalled}
+  - eval_time: 5m
     alertname: SkaldAlertingStalled
     exp_alerts:
-    - exp_labels: {severity: critical, job: skald}
+    - exp_labels: {severity: critical, namespace: a, job: skald}
       exp_annotations:
         summary: "skald: the ruler cannot query logs or read its rules, so alerts on logs cannot start or end"
         runbook: docs/runbooks.md#skaldalertingstalled
@@ -268,13 +261,6 @@ tests:
       exp_annotations:
         summary: "skald: some rules cannot be loaded, and may not be evaluated"
         runbook: docs/runbooks.md#skaldrulesnotloaded
-  - eval_time: 18m
-    alertname: SkaldRunMonitorFailing
-    exp_alerts:
-    - exp_labels: {severity: warning, job: skald}
-      exp_annotations:
-        summary: "skald: runs cannot be examined, so the events of failures and hangs are late"
-        runbook: docs/runbooks.md#skaldrunmonitorfailing
   - eval_time: 12m
     alertname: SkaldRunMonitorLagging
     exp_alerts:
@@ -285,17 +271,10 @@ tests:
   - eval_time: 4m
     alertname: SkaldRoleMissing
     exp_alerts:
-    - exp_labels: {severity: critical, role: distributor}
+    - exp_labels: {severity: critical, namespace: b, role: distributor}
       exp_annotations:
-        summary: "the cluster has no distributor"
+        summary: "The cluster has no distributor"
         runbook: docs/runbooks.md#skaldrolemissing
-  - eval_time: 3m
-    alertname: SkaldIngesterMissing
-    exp_alerts:
-    - exp_labels: {severity: critical}
-      exp_annotations:
-        summary: "2 ingesters with unflushed entries are missing from the ring"
-        runbook: docs/runbooks.md#skaldingestermissing
   - eval_time: 5m
     alertname: SkaldOverridesInvalid
     exp_alerts:
@@ -318,15 +297,15 @@ tests:
         runbook: docs/runbooks.md#skaldcollectorstalled
 - interval: 1m
   input_series:
-  - {series: 'skald_cluster_standing_down{instance="lasting", role="querier"}', values: "1x10"}
-  - {series: 'skald_cluster_standing_down{instance="brief", role="querier"}', values: "0 0 0 0 1 1 1 0"}
+  - {series: 'skald_health_finding{fault="standing_down", member="lasting"}', values: "1x10"}
+  - {series: 'skald_health_finding{fault="standing_down", member="brief"}', values: "_ _ _ _ 1 1 1 stale"}
   alert_rule_test:
   - eval_time: 6m
     alertname: SkaldMemberStandingDown
     exp_alerts:
-    - exp_labels: {severity: warning, instance: lasting, role: querier}
+    - exp_labels: {severity: warning, member: lasting}
       exp_annotations:
-        summary: "lasting cannot work as a querier, and leaves that to other members"
+        summary: "lasting lacks something that its role needs, and leaves its work to other members"
         runbook: docs/runbooks.md#skaldmemberstandingdown
 - interval: 1m
   input_series:
@@ -350,10 +329,16 @@ tests:
     values: "1 3x20"
   - series: 'skald_ruler_channel_dropped_notifications_total{user="t", channel="refusing"}'
     values: "1x20"
+  - series: 'skald_ruler_channel_pending_notifications{user="t", channel="throttling"}'
+    values: "1x20"
+  - series: 'skald_health_finding{fault="receiver_failing"}'
+    values: "1x20"
   alert_rule_test:
   - eval_time: 10m
     alertname: SkaldChannelFailing
     exp_alerts:
+    - exp_labels: {severity: critical, user: t, channel: throttling}
+      exp_annotations: {summary: "throttling: notifications do not reach this channel", runbook: "docs/runbooks.md#skaldchannelfailing"}
     - exp_labels: {severity: critical, user: t, channel: down}
       exp_annotations: {summary: "down: notifications do not reach this channel", runbook: "docs/runbooks.md#skaldchannelfailing"}
     - exp_labels: {severity: critical, user: t, channel: refusing}
@@ -393,3 +378,136 @@ tests:
       exp_annotations:
         summary: "loki: 2 ingesters run on shared, so its loss can lose unflushed entries"
         runbook: docs/runbooks.md#skaldreplicassharenode
+- name: two hours without the store raise one alert, during the outage and after it
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_finding{instance="a", fault="store_unavailable"}', values: "1x120 stale"}
+  - {series: 'skald_health_finding{instance="b", fault="store_unavailable"}', values: "1x120 stale"}
+  - {series: 'loki_objstore_bucket_operations_total', values: "0+60x160"}
+  - {series: 'loki_objstore_bucket_operation_failures_total', values: "0+60x120 7200x40"}
+  - {series: 'loki_request_duration_seconds_count{route="loki_api_v1_query", status_code="503"}', values: "0+60x120 7200x40"}
+  - {series: 'loki_request_duration_seconds_bucket{route="loki_api_v1_query", le="1"}', values: "0x160"}
+  - {series: 'loki_request_duration_seconds_bucket{route="loki_api_v1_query", le="5"}', values: "0+60x120 7200x40"}
+  - {series: 'loki_request_duration_seconds_bucket{route="loki_api_v1_query", le="+Inf"}', values: "0+60x120 7200x40"}
+  - {series: 'skald_ingester_memory_rejections_total', values: "0+60x120 7200x40"}
+  - {series: 'loki_discarded_samples_total{reason="rate_limited"}', values: "0+60x120 7200x40"}
+  - {series: 'skald_ruler_group_stalled_seconds', values: "0+60x120 0x40"}
+  - {series: 'skald_ruler_sync_failures_total', values: "0+60x120 7200x40"}
+  - {series: 'loki_ruler_config_last_reload_successful', values: "0x120 1x40"}
+  - {series: 'loki_prometheus_rule_evaluation_failures_total', values: "0+60x120 7200x40"}
+  - {series: 'skald_run_monitor_lag_seconds', values: "0+60x120 0x40"}
+  - {series: 'skald_tenant_notice_failures_total', values: "0+60x120 7200x40"}
+  - {series: 'skald_query_frontend_aggregate_failures_total', values: "0+60x120 7200x40"}
+  - {series: 'skald_collector_oldest_unacknowledged_seconds', values: "0+60x120 0x40"}
+  promql_expr_test:
+  - eval_time: 122m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+  - eval_time: 160m
+    expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[3h]))
+    exp_samples: [{labels: '{alertname="SkaldStoreUnavailable"}', value: 1}]
+- name: a frozen ingester raises one alert, also when it is later taken for dead
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_finding{instance="a", fault="member_hanging", member="c"}', values: "1x5 stale"}
+  - {series: 'skald_health_finding{instance="a", fault="member_down", member="c"}', values: "_x6 1x30"}
+  - {series: 'up{instance="c"}', values: "0x30"}
+  - {series: 'loki_build_info{instance="c", product="skald"}', values: "1 stale"}
+  promql_expr_test:
+  - eval_time: 7m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="SkaldMemberDown", member="c"}', value: 1}
+  - eval_time: 30m
+    expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[3h]))
+    exp_samples: [{labels: '{alertname="SkaldMemberDown"}', value: 1}]
+- name: a member that is cut off does not accuse the others
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_finding{instance="a", fault="member_down", member="c"}', values: "1x5"}
+  - {series: 'skald_health_finding{instance="b", fault="member_down", member="c"}', values: "1x5"}
+  - {series: 'skald_health_finding{instance="c", fault="member_down", member="a"}', values: "1x5"}
+  - {series: 'skald_health_finding{instance="c", fault="member_down", member="b"}', values: "1x5"}
+  promql_expr_test:
+  - eval_time: 5m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="SkaldMemberDown", member="c"}', value: 1}
+- name: a full disk silences only the alerts that repeat it
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_finding{instance="a", fault="disk_full", member="a"}', values: "1x20"}
+  - {series: 'loki_storage_bytes_used', values: "100x20"}
+  - {series: 'loki_storage_bytes_total', values: "100x20"}
+  - {series: 'skald_health_finding{instance="a", fault="clock_skew", member="b"}', values: "1x20"}
+  - {series: 'skald_auth_file_last_reload_successful', values: "0x20"}
+  promql_expr_test:
+  - eval_time: 20m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="SkaldDiskFull", member="a"}', value: 1}
+    - {labels: '{alertname="SkaldClockSkew", member="b"}', value: 1}
+    - {labels: '{alertname="SkaldUsersFileInvalid"}', value: 1}
+- name: the other findings have their alerts
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_finding{instance="a", fault="wal_failing", member="a"}', values: "1x10"}
+  - {series: 'skald_health_finding{instance="a", fault="store_refusing"}', values: "1x10"}
+  - {series: 'skald_health_finding{instance="a", fault="flush_failing", member="b"}', values: "1x10"}
+  - {series: 'skald_health_finding{instance="a", fault="flush_failing", member="c"}', values: "1x10"}
+  - {series: 'skald_health_finding{namespace="other", fault="compaction_failing"}', values: "1x70"}
+  promql_expr_test:
+  - eval_time: 2m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+  - eval_time: 10m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="SkaldWalFailing", member="a"}', value: 1}
+    - {labels: '{alertname="SkaldStoreRefusing"}', value: 1}
+    - {labels: '{alertname="SkaldFlushesFail"}', value: 1}
+  - eval_time: 65m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="SkaldCompactionFailing"}', value: 1}
+- name: errors of the store that no finding explains raise an alert
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_findings', values: "0x20"}
+  - {series: 'loki_objstore_bucket_operations_total', values: "0+100x20"}
+  - {series: 'loki_objstore_bucket_operation_failures_total', values: "0+20x20"}
+  - {series: 'skald_health_finding{instance="a", fault="member_down", member="brief"}', values: "_x4 1 1 stale"}
+  promql_expr_test:
+  - eval_time: 12m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="SkaldStoreErrors"}', value: 1}
+- name: a stalled ruler raises one alert
+  interval: 1m
+  input_series:
+  - {series: 'skald_ruler_group_stalled_seconds', values: "0+60x30"}
+  - {series: 'loki_ruler_config_last_reload_successful', values: "0x30"}
+  - {series: 'loki_prometheus_rule_evaluation_failures_total', values: "0+1x30"}
+  - {series: 'skald_run_monitor_lag_seconds', values: "0+60x30"}
+  promql_expr_test:
+  - eval_time: 30m
+    expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[3h]))
+    exp_samples: [{labels: '{alertname="SkaldAlertingStalled"}', value: 1}]
+- name: failures of the monitor raise no alert while it keeps up with the runs
+  interval: 1m
+  input_series:
+  - {series: 'skald_run_monitor_failures_total', values: "0+6x30"}
+  - {series: 'skald_run_monitor_lag_seconds', values: "10x30"}
+  promql_expr_test:
+  - eval_time: 30m
+    expr: count by (alertname, member) (ALERTS{alertstate="firing"})
+- name: failing pushes raise an alert unless another names their cause
+  interval: 1m
+  input_series:
+  - {series: 'skald_health_finding{namespace="a", fault="pushes_failing"}', values: "1x30"}
+  - {series: 'skald_health_finding{namespace="b", fault="pushes_failing"}', values: "1x30"}
+  - {series: 'skald_ingester_memory_rejections_total{namespace="b"}', values: "0+1x30"}
+  promql_expr_test:
+  - eval_time: 30m
+    expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+    exp_samples:
+    - {labels: '{alertname="SkaldPushesFail", namespace="a"}', value: 1}
+    - {labels: '{alertname="SkaldMemoryRejections", namespace="b"}', value: 1}

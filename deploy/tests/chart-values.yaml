@@ -333,7 +333,7 @@
     ingress: {enabled: true, hosts: [{host: logs.example.com, paths: [{path: /loki}]}]}
     route: {public: {enabled: true, parentRefs: [{name: edge}]}}
     monitoring: {dashboards: {grafanaOperator: {enabled: true}}}
-  renders: [192.0.2.0/24, 'path: "/loki"', "kind: HTTPRoute", "name: loki\n      port: 3100", "kind: GrafanaDashboard"]
+  renders: [192.0.2.0/24, 'path: "/loki"', "kind: HTTPRoute", "name: loki\n      port: 3100", "kind: GrafanaDashboard", '"query": "http://logs.example.com"']
 
 - name: reports values without effect
   arguments: [--values=deploy/helm/microservices.yaml]

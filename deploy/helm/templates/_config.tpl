@@ -155,9 +155,19 @@ ruler_storage:
 {{- $file := .Files.Get "files/generated/health-alerts.yaml" | fromYaml -}}
 {{- range $file.groups -}}
 {{- range $rule := .rules -}}
+{{- if $rule.alert -}}
 {{- with $.Values.monitoring.runbookUrl }}{{ $_ := set $rule.annotations "runbook_url" (printf "%s#%s" . (lower $rule.alert)) }}{{ end -}}
 {{- with $.Values.monitoring.alerts.additionalRuleLabels }}{{ $_ := mergeOverwrite $rule.labels . }}{{ end -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
 {{- toYaml $file -}}
+{{- end -}}
+
+{{/* The dashboards, as the data of a ConfigMap. Their links lead where those of messages do. Takes the root and a glob. */}}
+{{- define "skald.dashboards" -}}
+{{- $root := first . -}}
+{{- $default := "http://127.0.0.1:3100" -}}
+{{- $url := (include "skald.config" $root | fromYaml).ruler.ui_url | default $default | trimSuffix "/" -}}
+{{- ($root.Files.Glob (print "files/generated/dashboards/" (last .))).AsConfig | replace $default $url -}}
 {{- end -}}

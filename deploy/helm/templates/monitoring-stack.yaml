@@ -25,7 +25,7 @@ apiVersion: v1
 kind: ConfigMap
 {{ include "skald.metadata" (list . "grafana-dashboards" $placement) }}
 data:
-  {{- (.Files.Glob "files/generated/dashboards/*").AsConfig | nindent 2 }}
+  {{- include "skald.dashboards" (list . "*") | nindent 2 }}
 ---
 apiVersion: v1
 kind: ConfigMap

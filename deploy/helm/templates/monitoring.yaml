@@ -7,7 +7,7 @@ apiVersion: v1
 kind: ConfigMap
 {{ include "skald.metadata" (list . (print $name "-dashboards") $values.dashboards) }}
 data:
-  {{- (.Files.Glob "files/generated/dashboards/*.json").AsConfig | nindent 2 }}
+  {{- include "skald.dashboards" (list . "*.json") | nindent 2 }}
 {{- $operator := $values.dashboards.grafanaOperator }}
 {{- if ($operator).enabled }}
 {{- range $path, $_ := .Files.Glob "files/generated/dashboards/*.json" }}

@@ -202,7 +202,8 @@ class Site:
         print(f"        {self.name}: {alert} by {time.monotonic() - self.began:.0f} s", flush=True)
 
     def expect_stalled_alerting(self, cause):
-        self.expect("SkaldAlertingStalled", 5)
+        """Also waits until the alerts on symptoms would have fired."""
+        self.wait("17 minutes", lambda: time.monotonic() - self.began > 17 * MINUTE, 18)
         self.wait("the heartbeat to stop", lambda: "SkaldHeartbeat" not in self.delivered(), 4)
         self.expect_page("/prometheus/api/v1/rules", cause)
         self.expect_page("/prometheus/api/v1/alerts", "JobFailed")
@@ -241,23 +242,20 @@ def bucket_down(site):
     site.bucket.refusal = lambda _: 503
     # These few lines would wait for `ingester.max_flush_delay`.
     request(f"{site.skald.url}/flush", "", timeout=2)
+    site.expect("SkaldStoreUnavailable", 5)
     site.expect_stalled_alerting("503")
-    site.expect("SkaldFlushesFail", 15)
     site.bucket.refusal = None
-    # The monitor cannot read the table either. Whether its alerts have waited long enough depends on the length of the outage.
-    site.expect_recovery({"SkaldAlertingStalled", "SkaldFlushesFail", "SkaldRulesFail", "SkaldRulesNotLoaded",
-                          "SkaldRunMonitorFailing", "SkaldRunMonitorLagging"})
+    site.expect_recovery({"SkaldStoreUnavailable"})
 
 
 def bucket_read_only(site):
     site.start()
     site.bucket.refusal = lambda method: None if method in ("GET", "HEAD") else 403
     request(f"{site.skald.url}/flush", "", timeout=2)
-    site.expect("SkaldFlushesFail", 15)
+    site.expect("SkaldFlushesFail", 8)
     site.expect_log("skald", "403")
     site.bucket.refusal = None
-    # The monitor cannot write its checkpoint either.
-    site.expect_recovery({"SkaldFlushesFail", "SkaldRunMonitorFailing"})
+    site.expect_recovery({"SkaldFlushesFail"})
 
 
 def no_querier(site):
@@ -267,8 +265,7 @@ def no_querier(site):
         site.flush_failure()
         site.expect("SkaldRoleMissing", 5)
         site.expect_stalled_alerting("querier")
-        site.expect("SkaldRulesFail", 15)
-    site.expect_recovery({"SkaldRoleMissing", "SkaldAlertingStalled", "SkaldRulesFail", "SkaldRunMonitorFailing"})
+    site.expect_recovery({"SkaldRoleMissing"})
 
 
 def no_compactor(site):
@@ -282,9 +279,9 @@ def no_compactor(site):
 def ingester_missing(site):
     site.start({"skald": "all", "b": "ingester", "c": "ingester"})
     with site.without("c", signal.SIGKILL):
-        site.expect("SkaldIngesterMissing", 5)
+        site.expect("SkaldMemberDown", 5)
         site.expect_page("/ring", "Unhealthy")
-    site.expect_recovery({"SkaldIngesterMissing"})
+    site.expect_recovery({"SkaldMemberDown"})
 
 
 def full_disk(site):
@@ -295,19 +292,19 @@ def full_disk(site):
     site.start(has_bucket=False)
 
     subprocess.run(["cp", "/dev/zero", disk / "filler"], capture_output=True, check=False)
-    site.expect("SkaldDiskFilling", 12)
+    site.expect("SkaldDiskFull", 5)
     subprocess.run(["mount", "-o", "remount,size=512m", disk], check=True)
-    site.expect_recovery({"SkaldDiskFilling", "SkaldCollectorStalled", "SkaldRequestErrors"})
+    site.expect_recovery({"SkaldDiskFull"})
 
 
 def alertmanager_down(site):
     site.start()
     site.alertmanager.stop()
-    site.expect("SkaldAlertDeliveryFailing", 9, site.firing)
+    site.expect("SkaldChannelFailing", 9, site.firing)
     site.expect_log("skald", "failed to connect")
     site.alertmanager.start()
     site.wait("the alert to be sent again", lambda: "JobFailed" in request(f"{site.alertmanager.url}/api/v2/alerts").text, 3)
-    site.expect_recovery({"SkaldAlertDeliveryFailing"})
+    site.expect_recovery({"SkaldChannelFailing"})
 
 
 def stuck_collector(site):

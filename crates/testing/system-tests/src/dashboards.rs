@@ -127,6 +127,10 @@ fn panel_queries() -> Result<Vec<PanelQuery>> {
         let dashboard: Value =
             serde_json::from_str(&text).with_context(|| format!("{} is not JSON", path.display()))?;
         for panel in dashboard["panels"].as_array().into_iter().flatten() {
+            // These show the faults of a cluster, so `python/faults.py` checks them.
+            if dashboard["uid"] == "skald-operation" && panel["type"] == "stat" {
+                continue;
+            }
             for target in panel["targets"].as_array().into_iter().flatten() {
                 queries.push(PanelQuery {
                     name: format!("{}, {}", dashboard["title"], panel["title"]),
@@ -155,11 +159,8 @@ fn check_logql(client: &Client, query: &str) -> Result<Option<String>> {
 fn missing_metric(metrics: &str, query: &str) -> Option<String> {
     let words = query.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let mut names = words.filter(|word| METRIC_PREFIXES.iter().any(|prefix| word.starts_with(prefix)));
-    // Names that start with `loki_api_` are values of the route label, not metrics.
-    let missing = names.find(|name| {
-        !name.starts_with("loki_api_")
-            && !metrics.lines().any(|line| line.split(['{', ' ']).next() == Some(name))
-    })?;
+    let missing =
+        names.find(|name| !metrics.lines().any(|line| line.split(['{', ' ']).next() == Some(name)))?;
     Some(format!("metric {missing} is not exported"))
 }
 
