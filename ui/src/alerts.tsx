@@ -1,25 +1,27 @@
 /** Alerts page: one list of the rules and subscriptions, firing first, each with its alerts and messages. */
 
 import { useSignal } from '@preact/signals'
-import { useEffect } from 'preact/hooks'
-import { type Labels, tenant } from './api'
+import { type Labels } from './api'
 import { ViewLink } from './link'
-import { useLoad, useTicks } from './load'
 import { extractLogQuery, filterBy } from './logql'
 import { LogText } from './logtext'
 import { NotifyButton } from './notify'
-import { Warnings } from './report'
-import { type Alert, type Notification, type Rule, fetchNotifications, loadRules, rules, rulesError } from './ruler'
+import { Failure, Pending, Warnings } from './report'
+import {
+  type Alert,
+  type Notification,
+  PAGE_REFRESH_INTERVAL_MS,
+  type Rule,
+  rules,
+  useNotifications,
+} from './ruler'
 import { logSources } from './sources'
-import { nextPaint, refreshCount, utc } from './state'
+import { utc } from './state'
 import { NAMESPACE, describe, fromAnnotations } from './subscription'
 import { Controls, Messages, deliveryWarnings, muting } from './subscriptions'
 import { SECOND, formatAgo, formatDuration, formatShort, parseTime, secondsToNanos } from './time'
 import { parseView } from './view'
 
-const REFRESH_INTERVAL_MS = 15_000
-/** The same while the page is open. */
-const PAGE_REFRESH_INTERVAL_MS = 5000
 const PAGE_SIZE = 200
 const FIRST_ALERTS = 3
 /** In the order of the list. */
@@ -33,14 +35,17 @@ function stateOf({ state = 'recording', health }: Rule) {
 const isFrom = (message: Notification, { name, group }: Rule) =>
   message.rule === name && message.group === group.name && message.namespace === group.file
 
-/** The number of firing rules. It is always mounted, and keeps the rules up to date. */
+/** The number of firing rules. */
 export function AlertsBadge() {
-  useEffect(() => {
-    void nextPaint().then(loadRules)
-    const timer = setInterval(() => !document.hidden && void loadRules(), REFRESH_INTERVAL_MS)
-    return () => clearInterval(timer)
-  }, [tenant.value])
-  const count = rules.value?.filter(({ state }) => state === 'firing').length
+  const { value, error } = rules.value
+  if (error)
+    return (
+      <span class="badge unknown" title={`Firing alerts: unknown, ${error}`}>
+        ?
+      </span>
+    )
+
+  const count = value?.filter(({ state }) => state === 'firing').length
   return count ? (
     <span class="badge">
       {count}
@@ -53,40 +58,33 @@ const isFiring = ({ state }: Alert) => state === 'firing'
 const parseTimestamp = (text: string) => parseTime(text, 0n) ?? 0n
 
 export function Alerts() {
-  const ticks = useTicks(PAGE_REFRESH_INTERVAL_MS)
-  useEffect(() => void loadRules(), [refreshCount.value, ticks])
   const maxRules = useSignal(PAGE_SIZE)
-  const sent = useLoad(fetchNotifications, [ticks])
-  const failure = rulesError.value && (
-    <p class="note" role="alert">
-      Failed to load the rules: {rulesError.value}
-    </p>
-  )
-  if (failure && !rules.value?.length) return failure
-  if (!rules.value) return <p class="empty muted">Loading…</p>
+  const sent = useNotifications(PAGE_REFRESH_INTERVAL_MS)
+  const { value: known, error } = rules.value
+  if (!known && !error) return <Pending />
 
   const messages = sent.value?.notifications ?? []
-  const sorted = rules.value.toSorted((a, b) => STATES.indexOf(stateOf(a)) - STATES.indexOf(stateOf(b)))
-  // The server sends these without a rule, such as for failed runs.
-  const builtIn = messages.filter((message) => !sorted.some((rule) => isFrom(message, rule)))
+  const sorted = (known ?? []).toSorted((a, b) => STATES.indexOf(stateOf(a)) - STATES.indexOf(stateOf(b)))
+  // The server sends some without a rule, such as for failed runs.
+  const others = messages.filter((message) => !sorted.some((rule) => isFrom(message, rule)))
   const counts = STATES.flatMap((state) => {
     const { length } = sorted.filter((rule) => stateOf(rule) === state)
     return length ? `${length} ${state}` : []
   })
   const warnings = [
-    ...new Set(rules.value.flatMap(({ group }) => group.warning ?? [])),
-    ...new Set(rules.value.flatMap(({ group }) => group.lossWarnings ?? [])),
+    ...new Set(sorted.flatMap(({ group }) => group.warning ?? [])),
+    ...new Set(sorted.flatMap(({ group }) => group.lossWarnings ?? [])),
     ...(sent.value ? deliveryWarnings(sent.value) : []),
-    ...(sent.error ? [`Failed to load the notifications: ${sent.error}`] : []),
   ]
   return (
     <div class="alerts">
       <div class="toolbar">
-        <h2>{counts.join(', ') || 'No alerting rules'}</h2>
+        <h2>{counts.join(', ') || (known ? 'No alerting rules' : 'Alerts')}</h2>
         <span class="muted">To add one, choose “Notify me” on a search, or run “skald rules sync FILE”.</span>
         <NotifyButton label="Notify me of runs" class="primary" />
       </div>
-      {failure}
+      <Failure name="Rules and their alerts" {...rules.value} />
+      <Failure name="Messages" {...sent} />
       <Warnings warnings={warnings} />
       <ul aria-label="Alerts">
         {sorted.slice(0, maxRules.value).map((rule) => (
@@ -96,10 +94,10 @@ export function Alerts() {
             messages={messages.filter((message) => isFrom(message, rule))}
           />
         ))}
-        {builtIn.length > 0 && (
+        {others.length > 0 && (
           <li>
-            <h3>{builtIn[0].rule}</h3>
-            <Messages messages={builtIn} />
+            <h3>{known ? others[0].rule : 'Messages'}</h3>
+            <Messages messages={others} />
           </li>
         )}
       </ul>

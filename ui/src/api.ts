@@ -13,19 +13,24 @@ export const tenant = signal(linkedTenant() || (localStorage.getItem('tenant') ?
 /** The tenant that the URL names, if the account may not read it. */
 export const refusedTenant = signal('')
 export const needsTenant = signal(false)
-/** True while the server is unreachable or responds with 502 or 503. */
+/** True from when a request finds the server unreachable, until one gets an answer. */
 export const offline = signal(false)
 
 /** Undefined if the server does not authenticate, or could not be reached. */
 export const account = signal<Account | undefined>(undefined)
+export const accountError = signal('')
 export const isSignedOut = signal(false)
 
-const fetchAccount = () => fetch(new URL('api/v1/whoami', BASE_URL))
+/** How long to wait for an answer that takes no search. The server itself ends a search that takes too long. */
+export const DEADLINE_MS = 10_000
+
+const fetchAccount = () => fetch(new URL('api/v1/whoami', BASE_URL), { signal: AbortSignal.timeout(DEADLINE_MS) })
 
 /** Resolves when the account and its tenant are known. `index.html` preloads the response. */
 export const accountLoaded = fetchAccount()
   .then(async (response) => {
     if (response.status === 401) return location.assign(signInUrl())
+    if (!response.ok) throw await toError(response)
     const body = await response.json()
     if (body.kind === 'anonymous') return
     account.value = body
@@ -35,7 +40,7 @@ export const accountLoaded = fetchAccount()
     tenant.value = initial ?? ''
     needsTenant.value = initial === undefined
   })
-  .catch(() => {})
+  .catch((error) => void (accountError.value = error.message))
 
 /** Returns the current tenant, also if it needs no header. Empty if only the server knows it. */
 export const tenantName = () =>
@@ -77,7 +82,7 @@ async function renewSession() {
 }
 
 /** Like `fetch`, but names the tenant, and signs in again if the session has ended. */
-export async function fetchAsAccount(url: URL, options: RequestInit = {}): Promise<Response> {
+async function fetchAsAccount(url: URL, options: RequestInit = {}): Promise<Response> {
   await accountLoaded
   const headers = new Headers(options.headers)
   if (tenant.value) headers.set('X-Scope-OrgID', tenant.value)
@@ -133,47 +138,67 @@ export function apiUrl(path: string, params: QueryParams): URL {
   return url
 }
 
-const getJson = async (path: string, params: QueryParams, abort?: AbortSignal) =>
-  (await request(path, params, { signal: abort })).json()
+/** Why the answers to the requests with one signal may be incomplete. `useLoad` shows these above the page. */
+export const receivedWarnings = new WeakMap<AbortSignal, string[]>()
+
+function recordWarnings(abort: AbortSignal | null | undefined, warnings: string[]) {
+  if (abort) receivedWarnings.set(abort, [...new Set([...(receivedWarnings.get(abort) ?? []), ...warnings])])
+}
+
+const headerWarnings = (response: Response) => response.headers.get('x-skald-warning')?.split(', ') ?? []
+
+async function getJson(path: string, params: QueryParams, abort?: AbortSignal) {
+  const body = await (await request(path, params, { signal: abort })).json()
+  // An analysis shows the warnings of its report beside what they concern.
+  if (path.startsWith('loki/')) recordWarnings(abort, body.warnings ?? [])
+  return body
+}
+
+/** Returns true if the server answers, even that it is not ready. A 502 comes from a proxy. */
+export const isReachable = () =>
+  fetch(new URL('ready', BASE_URL)).then(
+    ({ status }) => status !== 502,
+    () => false,
+  )
 
 /** Proxies commonly reject request lines of more than 8 KB. */
 const MAX_URL_LENGTH = 4096
 
 /** Sends a request, as a form if its URL would be too long. Throws `ApiError` unless the status is 2xx. */
-export async function request(path: string, params: QueryParams, options: RequestInit = {}): Promise<Response> {
-  const headers: Record<string, string> = {
-    Accept: 'application/json',
-    'X-Loki-Response-Encoding-Flags': 'categorize-labels',
-  }
-  const abort = options.signal
+export async function request(
+  path: string,
+  params: QueryParams = {},
+  options: RequestInit = {},
+): Promise<Response> {
+  const headers = { Accept: 'application/json', 'X-Loki-Response-Encoding-Flags': 'categorize-labels' }
   const url = apiUrl(path, params)
   const form = url.href.length > MAX_URL_LENGTH && { method: 'POST', body: new URLSearchParams(url.search) }
   if (form) url.search = ''
   const requestedTenant = tenant.value
-  let response
-  try {
-    response = await fetchAsAccount(url, { headers, ...form, ...options })
-  } catch (error) {
-    if (!abort?.aborted) offline.value = true
-    throw error
+  const response = await fetchAsAccount(url, { headers, ...form, ...options }).catch((error) => {
+    if (error.name === 'TimeoutError') throw new ApiError(504, 'the server did not answer in time')
+    if (options.signal?.aborted) throw error
+    return new Response('the server cannot be reached', { status: 502 })
+  })
+  if (response.ok) {
+    offline.value = false
+    recordWarnings(options.signal, headerWarnings(response))
+    return response
   }
-  offline.value = response.status === 502 || response.status === 503
-  if (response.ok) return response
-  const text = (await response.text()).trim()
+
+  const error = await toError(response)
+  // A gateway may fail to reach only the ruler. Then only the parts that need it fail.
+  offline.value = error.status === 502 && !(await isReachable())
   // The user may have entered a tenant since the request was sent.
-  if (response.status === 401 && text.includes('org id') && tenant.value === requestedTenant)
+  if (error.status === 401 && error.message.includes('org id') && tenant.value === requestedTenant)
     needsTenant.value = true
-  throw new ApiError(response.status, text || `request failed with status ${response.status}`)
+  throw error
 }
 
-/**
- * Like `request`, for an endpoint that the ruler serves or that changes something. It throws the server's message, and
- * does not report the whole server as unreachable if a gateway cannot reach the ruler.
- */
-export async function send(path: string, params: QueryParams = {}, options: RequestInit = {}): Promise<Response> {
-  const response = await fetchAsAccount(apiUrl(path, params), options)
-  if (response.ok) return response
-  throw new ApiError(response.status, (await response.text()).trim() || `status ${response.status}`)
+async function toError(response: Response): Promise<ApiError> {
+  // A web page comes from a proxy.
+  const text = response.headers.get('Content-Type')?.includes('html') ? '' : (await response.text()).trim()
+  return new ApiError(response.status, text || `the request failed with status ${response.status}`)
 }
 
 /** Returns the headers with which a change fails unless its subject has `version`, or without one, does not exist. */
@@ -183,6 +208,8 @@ export const precondition = (version?: string): Record<string, string> =>
 export const isAbort = (error: unknown) => error instanceof DOMException && error.name === 'AbortError'
 
 export const isTimeout = (error: unknown) => error instanceof ApiError && error.status === 504
+
+export const isUnavailable = (error: unknown) => error instanceof ApiError && [502, 503].includes(error.status)
 
 export interface LogQuery {
   query: string
@@ -235,7 +262,7 @@ export async function fetchEntries(
         metadata,
       }
     })
-  return { entries, next, warnings: response.headers.get('x-skald-warning')?.split(', ') ?? [] }
+  return { entries, next, warnings: headerWarnings(response) }
 }
 
 /** Converts a UTC timestamp such as `2026-01-31T03:15:00.123456789Z` to Unix nanoseconds. */
@@ -255,13 +282,17 @@ export interface ActiveQuery {
   entries: number
 }
 
-/** Lists the active queries of all tenants, or of the current tenant if the account lacks that permission. */
-export async function activeQueries(abort?: AbortSignal): Promise<ActiveQuery[]> {
-  const ofTenant = () => getJson('api/v1/active-queries', {}, abort)
-  // A proxy may also refuse the list of all tenants.
-  const body = await (may('operate') ? getJson('api/v1/active-queries/all', {}, abort).catch(ofTenant) : ofTenant())
-  return body.queries
+/** Fetches `path` for all tenants, or for the current tenant if the account or a proxy does not permit that. */
+export async function getWidest<T>(path: string, abort?: AbortSignal): Promise<T> {
+  if (!may('operate')) return getJson(path, {}, abort)
+  return getJson(`${path}/all`, {}, abort).catch((error) => {
+    if (![401, 403, 404].includes(error.status)) throw error
+    return getJson(path, {}, abort)
+  })
 }
+
+export const activeQueries = async (abort?: AbortSignal) =>
+  (await getWidest<{ queries: ActiveQuery[] }>('api/v1/active-queries', abort)).queries
 
 /** The executed plan of a query. See "Query plans" in docs/api.md. */
 export interface Plan {
@@ -274,18 +305,18 @@ export async function explainLogs(query: LogQuery, abort?: AbortSignal): Promise
   return (await getJson('loki/api/v1/query_range', { ...query, explain: 'true' }, abort)).data.stats.explain
 }
 
-/** Evaluates a metric query over a time range, and passes its plan and warnings to `onPlan`. `step` is in seconds. */
+/** Evaluates a metric query over a time range, and passes its plan to `onPlan`. `step` is in seconds. */
 export async function queryRange(
   query: string,
   start: bigint,
   end: bigint,
   step: number,
   abort?: AbortSignal,
-  onPlan?: (plan: Plan, warnings: string[]) => void,
+  onPlan?: (plan: Plan) => void,
 ): Promise<Series[]> {
   const params = { query, start, end, step, explain: onPlan ? 'true' : '' }
   const body = await getJson('loki/api/v1/query_range', params, abort)
-  onPlan?.(body.data.stats.explain, body.warnings ?? [])
+  onPlan?.(body.data.stats.explain)
   return body.data.result.map((result: { metric: Labels; values: [number, string][] }) => ({
     metric: toLabels(result.metric),
     values: result.values.map(([time, value]) => [time, Number(value.replace('Inf', 'Infinity'))]),
@@ -302,8 +333,8 @@ export async function queryInstant(query: string, time: bigint, abort?: AbortSig
   return samples.sort((a: [Labels, number], b: [Labels, number]) => b[1] - a[1])
 }
 
-export async function labelNames(start: bigint, end: bigint): Promise<string[]> {
-  return (await getJson('loki/api/v1/labels', { start, end })).data ?? []
+export async function labelNames(start: bigint, end: bigint, abort?: AbortSignal): Promise<string[]> {
+  return (await getJson('loki/api/v1/labels', { start, end }, abort)).data ?? []
 }
 
 export async function labelValues(name: string, start: bigint, end: bigint, query = ''): Promise<string[]> {

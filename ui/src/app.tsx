@@ -5,13 +5,14 @@ import { render } from 'preact'
 import { useEffect } from 'preact/hooks'
 import { readableTenants } from './account'
 import { Alerts } from './alerts'
-import { account, isSignedOut, needsTenant, offline, refusedTenant } from './api'
+import { account, isReachable, isSignedOut, needsTenant, offline, refusedTenant } from './api'
 import { Header, isHelpOpen } from './header'
-import { isReady, showsFeed, startInitialSearch } from './lines'
+import { showsFeed, startInitialSearch } from './lines'
 import { LogsPage } from './logs'
 import { Help, ShareMenu, TenantForm, TimeMenu } from './menus'
 import { NotifyButton } from './notify'
 import { isShortcut } from './rows'
+import { useRules } from './ruler'
 import { RunPage } from './run'
 import { Runs } from './runs'
 import { SavedMenu } from './saved'
@@ -45,10 +46,11 @@ function Root() {
 }
 
 function App() {
+  useRules()
   useEffect(() => {
     if (!offline.value) return
     const timer = setInterval(async () => {
-      if (!(await isReady())) return
+      if (!(await isReachable())) return
       offline.value = false
       refreshCount.value++
     }, RETRY_INTERVAL_MS)

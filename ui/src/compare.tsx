@@ -5,7 +5,17 @@ import { type QueryParams, rfc3339ToNanos } from './api'
 import { formatCount } from './histogram'
 import { extractSelector, parseLevel, parseQuery } from './logql'
 import { Patterns } from './patterns'
-import { type Example, Examples, Pending, PatternText, Warnings, formatShare, showLines, useReport } from './report'
+import {
+  type Example,
+  Examples,
+  Failure,
+  PatternText,
+  Pending,
+  Warnings,
+  formatShare,
+  showLines,
+  useReport,
+} from './report'
 import { navigate, query, utc, view } from './state'
 import { plainText } from './terminal'
 import { SECOND, type TimeSpan, formatDuration, formatRange, now, parseTime, resolveRange } from './time'
@@ -75,7 +85,7 @@ export function Compare() {
       </div>
       {report && <Sides report={report} />}
       {!report ? (
-        <Pending error={error} />
+        <Pending name="Comparison" error={error} />
       ) : report.status === 'compared' ? (
         <Differences report={report} />
       ) : report.status === 'empty_baseline' ? (
@@ -108,7 +118,13 @@ function WholeStreams({ span, params }: { span: TimeSpan; params: QueryParams })
     [],
   )
   if (!report && !error) return <Pending />
-  if (!report?.patterns.length && !report?.fields.length) return <SelectionPatterns />
+  if (!report?.patterns.length && !report?.fields.length)
+    return (
+      <>
+        <Failure name="Comparison without the filters" error={error} />
+        <SelectionPatterns />
+      </>
+    )
   return (
     <>
       <p class="note">

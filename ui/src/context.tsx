@@ -5,6 +5,7 @@ import { type Entry, fetchEntries } from './api'
 import { Feed } from './feed'
 import { Icon } from './icons'
 import { ViewLink } from './link'
+import { usePageWarnings } from './load'
 import { filterBy, parseQuery, streamQuery } from './logql'
 import { SearchProgress } from './progress'
 import { Pending } from './report'
@@ -31,7 +32,7 @@ export async function categorize(entry: Entry): Promise<Entry> {
     direction: 'forward',
     cursor: '',
   } as const
-  const { entries } = await fetchEntries(request).catch(() => ({ entries: [] }))
+  const { entries } = await fetchEntries(request)
   const labels = Object.entries({ ...entry.stream, ...entry.fields })
   const isSame = ({ line, stream, fields }: Entry) =>
     line === entry.line && labels.every(([name, value]) => (fields[name] ?? stream[name]) === value)
@@ -47,7 +48,9 @@ export function contextQuery({ stream, metadata }: Entry): string {
 }
 
 export async function showContext(entry: Entry) {
-  navigate({ context: contextQuery(await categorize(entry)), contextAt: entry.ts })
+  // The panel names the streams that it shows, also if they are a guess.
+  const categorized = await categorize(entry).catch(() => entry)
+  navigate({ context: contextQuery(categorized), contextAt: entry.ts })
 }
 
 export function ContextPanel() {
@@ -67,7 +70,8 @@ export function ContextPanel() {
     void feed.loadNewer()
   }
 
-  const { entries, hasNewest, loading, error } = feed.state.value
+  const { entries, hasNewest, loading, error, interruption } = feed.state.value
+  usePageWarnings(feed.pager.warnings.value)
   const labels = plainText(
     parseQuery(context)
       .filters.map(({ text }) => text)
@@ -92,9 +96,9 @@ export function ContextPanel() {
       {entries.length ? (
         <Rows feed={feed} order="oldest" target={contextAt} isContext />
       ) : error || loading ? (
-        <Pending error={error} />
+        <Pending error={error} retry={() => void feed.start(at)} />
       ) : (
-        <p class="empty">This stream has no lines around that time.</p>
+        !interruption && <p class="empty">This stream has no lines around that time.</p>
       )}
       {hasNewest && feed.span.end > now() && (
         <button class="link end" onClick={loadNewer}>

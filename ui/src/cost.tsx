@@ -2,13 +2,13 @@
 
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
-import { useEffect } from 'preact/hooks'
 import * as api from './api'
 import { formatCount } from './histogram'
 import { Icon } from './icons'
+import { useLoad } from './load'
 import { extractSelector, matchAllSelector, parseLevel } from './logql'
-import { PatternText, Pending, Warnings, formatShare, useReport } from './report'
-import { copyToClipboard, navigate, query } from './state'
+import { Failure, Nothing, PatternText, Pending, Warnings, formatShare, useReport } from './report'
+import { copyToClipboard, navigate, query, view } from './state'
 import { formatBytes } from './status'
 
 /** The response of `/api/v1/cost`. See docs/cost.md. */
@@ -54,21 +54,15 @@ const groupName = ({ value }: Group, by: string) => value || `(no ${by})`
 export function Cost() {
   const by = useSignal(SERVICE_NAME)
   const chosen = useSignal('')
-  const labels = useSignal<string[]>([])
   const selector = extractSelector(query.value)
   // The ranking scans no lines, so it is requested separately and shown first.
   const streams = { query: selector === matchAllSelector.value ? '' : selector, by: by.value }
   const { report, error, span } = useReport<Report>('api/v1/cost', () => ({ ...streams, patterns: 0 }), [by.value])
-  useEffect(() => {
-    if (!report) return
-    api.labelNames(span.start, span.end).then(
-      (names) => (labels.value = names.filter((name) => !name.startsWith('__'))),
-      () => {},
-    )
-  }, [report])
+  const labels = useLoad((abort) => api.labelNames(span.start, span.end, abort), [view.value.range])
+  const labelNames = labels.value?.filter((name) => !name.startsWith('__')) ?? []
 
-  if (!report) return <Pending error={error} />
-  if (!report.groups.length) return <p class="empty">No logs in this time range.</p>
+  if (!report) return <Pending name="Cost" error={error} />
+  if (!report.groups.length) return <Nothing text="No logs in this time range." warnings={report.warnings} />
   const [largest] = report.groups
   const group = report.groups.find(({ query }) => query === chosen.value) ?? largest
   return (
@@ -85,12 +79,13 @@ export function Cost() {
             value={by.value}
             onChange={(event) => (by.value = event.currentTarget.value)}
           >
-            {[...new Set([SERVICE_NAME, by.value, ...labels.value])].map((name) => (
+            {[...new Set([SERVICE_NAME, by.value, ...labelNames])].map((name) => (
               <option key={name}>{name}</option>
             ))}
           </select>
           {query.value.trim() !== selector && ' Only the stream selector of the search applies.'}
         </p>
+        <Failure name="Labels to group by" {...labels} />
         <Warnings warnings={report.warnings} />
         <SizeTable
           name={report.by === SERVICE_NAME ? 'Service' : report.by}
@@ -130,9 +125,11 @@ function Detail({ params, group, shown }: { params: api.QueryParams; group: Grou
   return (
     <section aria-label="Patterns and savings">
       <h2>What {name} stores</h2>
-      <p class="muted">
-        {report ? 'Sizes by pattern are estimated from a sample.' : (error ?? 'Finding patterns…')}
-      </p>
+      {error ? (
+        <Failure error={error} />
+      ) : (
+        <p class="muted">{report ? 'Sizes by pattern are estimated from a sample.' : 'Finding patterns…'}</p>
+      )}
       <Warnings warnings={report?.warnings.filter((text) => !shown.warnings.includes(text)) ?? []} />
       {detail && (
         <>

@@ -1,12 +1,12 @@
 /** Charts a numeric field of several runs against step or time. See "Curves" in docs/api.md. */
 
-import { useSignal } from '@preact/signals'
-import { useEffect, useMemo } from 'preact/hooks'
-import { isAbort, request, rfc3339ToNanos } from './api'
+import { useMemo } from 'preact/hooks'
+import { get, rfc3339ToNanos } from './api'
 import { Chart, type HorizontalAxis, type Point, type Series } from './chart'
-import { Warnings } from './report'
+import { useLoad } from './load'
+import { Failure, Warnings } from './report'
 import { formatValue, linearAxis, widen } from './scale'
-import { following, navigate, refreshCount, smoothing, view } from './state'
+import { following, navigate, smoothing, view } from './state'
 import { type TimeRange, isLive, resolveRange } from './time'
 
 /** The server's limit on the number of `query` parameters. */
@@ -101,52 +101,22 @@ function horizontalAxis(x: string, series: Series[]): HorizontalAxis {
 }
 
 export function Curves({ runs, range }: { runs: Run[]; range: TimeRange }) {
-  const result = useSignal<{ report: Report; runs: Run[]; series: Series[] } | undefined>(undefined)
-  const error = useSignal('')
-  const isLoading = useSignal(true)
   const { field, x } = view.value
   const charted = runs.slice(0, MAX_RUNS)
-
-  useEffect(() => {
-    if (!charted.length) return
-    const abort = new AbortController()
-    let timer = 0
-    const load = async () => {
+  const { value, error, isStale, isLoading } = useLoad(
+    async (abort) => {
       const path = `api/v1/curves?${new URLSearchParams(charted.map(({ query }) => ['query', query]))}`
-      try {
-        const response = await request(path, { ...resolveRange(range), field, x }, { signal: abort.signal })
-        const report: Report = await response.json()
-        result.value = { report, runs: charted, series: toSeries(report, charted) }
-        error.value = ''
-      } catch (failure) {
-        if (isAbort(failure)) return
-        error.value = (failure as Error).message
-        if (isLoading.value) result.value = undefined
-      }
-      isLoading.value = false
-      scheduleRefresh()
-    }
-    const scheduleRefresh = () => {
-      const refresh = () => (following.value && !document.hidden ? load() : scheduleRefresh())
-      if (isLive(range)) timer = window.setTimeout(refresh, REFRESH_INTERVAL_MS)
-    }
-    isLoading.value = true
-    void load()
-    return () => {
-      abort.abort()
-      clearTimeout(timer)
-    }
-  }, [JSON.stringify(charted), range.from, range.to, field, x, refreshCount.value])
+      const report = await get<Report>(path, abort, { ...resolveRange(range), field, x })
+      return { report, runs: charted, series: toSeries(report, charted) }
+    },
+    [charted, range, field, x],
+    { refreshMs: isLive(range) && following.value ? REFRESH_INTERVAL_MS : 0 },
+  )
 
-  if (!charted.length) return null
   return (
-    <section class="chart curves" aria-label="Curves" aria-busy={isLoading.value}>
-      {error.value && <p role="alert">{error.value}</p>}
-      {result.value ? (
-        <CurveChart {...result.value} range={range} />
-      ) : (
-        !error.value && <p class="muted">Loading…</p>
-      )}
+    <section class="chart curves" aria-label="Curves" aria-busy={isLoading}>
+      <Failure name="Curves" error={error} isStale={isStale} />
+      {value ? <CurveChart {...value} range={range} /> : isLoading && <p class="muted">Loading…</p>}
       {runs.length > MAX_RUNS && <p class="muted">Only the first {MAX_RUNS} runs are charted.</p>}
     </section>
   )

@@ -1,7 +1,5 @@
 /** Details of an expanded log line: its fields and the actions on it. */
 
-import { useSignal } from '@preact/signals'
-import { useEffect } from 'preact/hooks'
 import { type Entry, get, queryLogs } from './api'
 import { type EntryField, entryFields } from './clicks'
 import { categorize, showContext } from './context'
@@ -12,6 +10,7 @@ import { useAction, useLoad } from './load'
 import { matchAllSelector, quote } from './logql'
 import { LogText } from './logtext'
 import { encodeMeasure, parseQuantity } from './numbers'
+import { Failure } from './report'
 import { RunOfLine } from './runlink'
 import { copyToClipboard, navigate, search, toggleColumn, utc, view, viewToUrl } from './state'
 import { plainText } from './terminal'
@@ -60,6 +59,7 @@ function FieldLinks({ fields }: { fields: EntryField[] }) {
   })
   return (
     <>
+      <Failure name="Links to other tools" {...settings} />
       {links.map(({ linked, url }) => (
         <a key={linked} href={url} target="_blank" rel="noopener noreferrer" title={url}>
           <Icon name="external" />
@@ -90,9 +90,8 @@ function LineLinks({ line }: { line: string }) {
 }
 
 export function Details(props: { entry: Entry }) {
-  const categorized = useSignal(props.entry)
-  useEffect(() => void categorize(props.entry).then((entry) => (categorized.value = entry)), [])
-  const entry = categorized.value
+  const categorized = useLoad(() => categorize(props.entry), [])
+  const entry = categorized.value ?? props.entry
   const { message, parser } = parseEntry(entry)
   const { parsed, metadata, labels } = entryFields(entry, search.value)
   const at = BigInt(entry.ts)
@@ -131,6 +130,8 @@ export function Details(props: { entry: Entry }) {
           {dateTimeParts(at, utc.value).date} {dateTimeParts(at, utc.value).time}, {formatAgo(at)}
         </span>
       </div>
+      <Failure name="Lines with this ID" error={lookup.error} />
+      <Failure name="Which fields are labels" {...categorized} />
       {!parser && (message.length > 80 || /[\n\r]./.test(message)) && (
         <pre class="message" tabIndex={0}>
           <LogText text={message} />

@@ -12,6 +12,7 @@ import {
   formatQuantity,
   statisticQuery,
 } from './numbers'
+import { Failure } from './report'
 import { query, view } from './state'
 import { isPlainName } from './terms'
 import { type TimeSpan, asWindow, resolveRange } from './time'
@@ -54,7 +55,8 @@ export function Distribution({ measure }: { measure: Measure }) {
     (abort) => loadDistribution(query.value, measure, resolveRange(range), abort),
     [query.value, measure, range],
   )
-  if (!value) return <p class="muted">{error ?? 'Computing…'}</p>
+  if (error) return <Failure error={error} />
+  if (!value) return <p class="muted">Computing…</p>
 
   const { values, buckets, counts } = value
   const bound = (index: number) => formatQuantity(buckets.low + index * buckets.width, unit)

@@ -6,8 +6,9 @@ import type { FeedState } from './feed'
 import { Icon } from './icons'
 import { type Feeds, showsFeed } from './lines'
 import { ViewLink } from './link'
-import { useLoad } from './load'
-import { type Rejection, Rejections, loadRejections } from './rejections'
+import { type Loaded, useLoad } from './load'
+import { type RejectionList, Rejections, concerns, unknownDistributors, useRejections } from './rejections'
+import { Failure } from './report'
 import { copyToClipboard, query, refreshCount, utc, view } from './state'
 import { SECOND, type TimeRange, formatAgo, formatShort, now, resolveRange } from './time'
 
@@ -22,11 +23,12 @@ interface Reason {
 }
 
 export interface Emptiness {
-  /** Unset while they load. */
+  /** Unset while they load, and after an error. */
   reasons?: Reason[]
+  error?: string
   /** False if the server gave up before it had tried everything. */
   isComplete: boolean
-  rejections: Rejection[]
+  rejections: Loaded<RejectionList | undefined>
   /** True if there are no logs at any time, and the user could send some. */
   isNewStore: boolean
 }
@@ -38,51 +40,46 @@ export function useEmptiness({ current, next }: Feeds): Emptiness {
   const { query: text, range } = view.value
   const isSettled = isEmpty && !next && current?.query === query.value
 
-  const { value, isLoading } = useLoad(
+  const { value, error, isLoading } = useLoad(
     async (abort) => {
       if (!isEmpty) return undefined
       // The previous explanation stays until the next search has ended.
       if (!isSettled) return new Promise<never>(() => {})
-      const [explanation, rejections] = await Promise.all([
-        get<{ reasons: Reason[]; is_complete: boolean }>('api/v1/search/explanation', abort, {
-          text,
-          ...resolveRange(range),
-        }).catch(() => ({ reasons: [], is_complete: false })),
-        loadRejections(abort),
-      ])
-      return { ...explanation, rejections }
+      const params = { text, ...resolveRange(range) }
+      return get<{ reasons: Reason[]; is_complete: boolean }>('api/v1/search/explanation', abort, params)
     },
     [isEmpty, isSettled, text, range],
   )
+  const rejections = useRejections(isEmpty, [text, range])
 
   const isNewStore = showsFeed.value && value?.reasons[0]?.kind === 'no_logs' && may('write')
   useEffect(() => {
-    if (!isNewStore) return
+    // A refresh would abort the request for the rejections, which waits for members that hang.
+    if (!isNewStore || rejections.isLoading) return
     const timer = setInterval(() => document.hidden || refreshCount.value++, POLL_INTERVAL_MS)
-    return () => {
-      clearInterval(timer)
-      // The first line may have come by the live tail, before its labels were known.
-      refreshCount.value++
-    }
-  }, [isNewStore])
+    return () => clearInterval(timer)
+  }, [isNewStore, rejections.isLoading])
+  // The first line may have come by the live tail, before its labels were known.
+  useEffect(() => (isNewStore ? () => void refreshCount.value++ : undefined), [isNewStore])
 
   const reasons = isLoading ? undefined : value?.reasons
-  return { reasons, isComplete: value?.is_complete ?? true, rejections: value?.rejections ?? [], isNewStore }
+  return { reasons, error, isComplete: value?.is_complete ?? true, rejections, isNewStore }
 }
 
 export function NoResults({ state, emptiness }: { state: FeedState; emptiness: Emptiness }) {
-  if (state.error) return <p class="empty">The query failed. See the error below the search field.</p>
+  if (state.error || (state.interruption?.message && !state.searched)) return null
   if (state.loading || state.interruption) return <p class="empty muted">No matching lines so far.</p>
 
-  const { reasons, isComplete, rejections } = emptiness
+  const { reasons, error, isComplete, rejections } = emptiness
   const { query: text, range } = view.value
   // If the search has matches elsewhere, those are the ones to show.
   const hasMatches = reasons?.some(({ kind }) => kind === 'outside_range')
   return (
     <div class="empty no-results">
       <h2>{text.trim() ? 'No lines match in this time range' : 'No logs in this time range'}</h2>
-      <ul aria-label="Reasons" aria-busy={!reasons}>
-        {!reasons && <li class="muted">Finding out why…</li>}
+      <Failure name="The reason" error={error} />
+      <ul aria-label="Reasons" aria-busy={!reasons && !error}>
+        {!reasons && !error && <li class="muted">Finding out why…</li>}
         {reasons?.map((reason) => (
           <li key={reason.message}>
             {reason.message} {!(hasMatches && reason.kind === 'empty_range') && <Remedy reason={reason} />}
@@ -97,7 +94,7 @@ export function NoResults({ state, emptiness }: { state: FeedState; emptiness: E
           </li>
         )}
       </ul>
-      <RejectionNotice rejections={rejections} />
+      <RejectionNotice loaded={rejections} search={text} />
     </div>
   )
 }
@@ -128,13 +125,29 @@ function rangeAround(at: bigint): TimeRange {
   return { from: String(at - margin), to: at < now() && at + day > now() ? 'now' : String(at + day) }
 }
 
-function RejectionNotice({ rejections }: { rejections: Rejection[] }) {
-  if (!rejections.length) return null
+/** Shows the rejections that concern `search`. The others get one line. */
+function RejectionNotice({
+  loaded: { value, error },
+  search,
+}: {
+  loaded: Emptiness['rejections']
+  search: string
+}) {
+  const relevant = value?.rejections.filter((rejection) => concerns(rejection, search)) ?? []
+  if (relevant.length)
+    return (
+      <section class="rejected" aria-label="Rejected pushes">
+        <h2>The server has rejected logs in the last hour</h2>
+        <Rejections rejections={relevant} isPartial={!!value?.unknown_distributors} />
+      </section>
+    )
+  if (!value?.rejections.length)
+    return <Failure name="Rejected pushes" error={error ?? unknownDistributors(value)} />
   return (
-    <section class="rejected" aria-label="Rejected pushes">
-      <h2>The server has rejected logs in the last hour</h2>
-      <Rejections rejections={rejections} />
-    </section>
+    <p class="other-rejections muted">
+      <ViewLink change={{ tab: 'status', query: '' }}>Status</ViewLink> lists pushes that were rejected in the last
+      hour.
+    </p>
   )
 }
 
@@ -149,8 +162,12 @@ export function Welcome({ emptiness }: { emptiness: Emptiness }) {
   return (
     <main class="single">
       <div class="empty welcome">
-        <RejectionNotice rejections={emptiness.rejections} />
-        <h2>{emptiness.rejections.length ? 'No logs are stored yet' : 'Skald is ready to receive logs'}</h2>
+        <RejectionNotice loaded={emptiness.rejections} search="" />
+        <h2>
+          {emptiness.rejections.value?.rejections.length
+            ? 'No logs are stored yet'
+            : 'Skald is ready to receive logs'}
+        </h2>
         {tenant.value && (
           <p>
             The tenant <b>{tenant.value}</b> has no logs. If you expected some, check its name.

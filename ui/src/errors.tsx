@@ -6,7 +6,7 @@ import { formatCount } from './histogram'
 import { isUnnamed } from './line'
 import { NotifyButton } from './notify'
 import { Sparkline } from './patterns'
-import { OrderChoice, Pending, Warnings, showLines, useReport } from './report'
+import { Failure, OrderChoice, Pending, Warnings, showLines, useReport } from './report'
 import { StackTrace } from './stacktrace'
 import { following, search, view } from './state'
 import { plainText } from './terminal'
@@ -67,7 +67,7 @@ export function Errors() {
     [],
     ({ errors }, isRefreshed) => (errors && !isRefreshed ? FIRST_REFRESH_MS : liveRefreshMs),
   )
-  if (!report) return <Pending error={error} />
+  if (!report) return <Pending name="Errors" error={error} />
 
   const { errors, total_kinds: total, is_sampled, kinds, warnings } = report
   return (
@@ -85,7 +85,8 @@ export function Errors() {
         </p>
         <OrderChoice names={Object.keys(ORDERS)} order={order} />
       </div>
-      <Warnings warnings={error ? [...warnings, `failed to tell what is new: ${error}`] : warnings} />
+      <Failure name="Errors, and which of them are new" error={error} isStale />
+      <Warnings warnings={warnings} />
       {!errors && (
         <p class="empty">
           No line of this search and time range has a stack trace, or the level error. For logs without levels, see

@@ -5,7 +5,7 @@
  */
 
 import { signal } from '@preact/signals'
-import { type Entry, isAbort, isTimeout, queryLogs, tail, toLabels } from './api'
+import { type Entry, isAbort, isTimeout, isUnavailable, queryLogs, tail, toLabels } from './api'
 import { type Direction, type Page, Pager, cursorAfter } from './pager'
 import { SECOND, type TimeSpan, now } from './time'
 
@@ -39,6 +39,8 @@ export interface FeedState {
   loading: Load | ''
   /** Why the query was rejected, or empty. */
   error: string
+  /** Why the last poll for new entries failed. */
+  tailError?: string
   /** The time that has been searched, including evicted pages. Undefined before the first response. */
   searched?: TimeSpan
   interruption?: Interruption
@@ -92,6 +94,8 @@ export class Feed {
   atNewest = true
   /** Tailed entries are buffered until this Unix time in milliseconds, so that rows stay under the pointer. */
   pausedUntil = 0
+  /** True if the error of the query may pass by itself. */
+  wasUnavailable = false
   /** Newest first. */
   private pages: Page[] = []
   readonly pager: Pager
@@ -103,6 +107,8 @@ export class Feed {
   private loadAbort = new AbortController()
   private socket?: WebSocket
   private timer = 0
+  /** The end of the last poll that succeeded. */
+  private polledUntil = 0n
   private pending: Entry[] = []
   /** Number of tailed entries that were discarded because `pending` overflowed. */
   private discarded = 0
@@ -168,6 +174,7 @@ export class Feed {
     const socket = tail(this.query, start)
     const startPolling = () => {
       clearInterval(this.timer)
+      this.polledUntil = now()
       this.timer = window.setInterval(() => void this.poll(), 1000)
     }
     if (!socket) return startPolling()
@@ -224,6 +231,7 @@ export class Feed {
       this.loadAbort.abort()
 
       const message = errorMessage(error)
+      this.wasUnavailable = isUnavailable(error) && !this.pages.length
       if (isTimeout(error)) this.update({ loading: '', interruption: { reason: 'timeout', message, load } })
       else if (this.pages.length) this.update({ loading: '', interruption: { reason: 'error', message, load } })
       else this.update({ loading: '', error: message })
@@ -381,19 +389,27 @@ export class Feed {
     return evicted ? { hasOldest: false } : {}
   }
 
-  /** Fallback for the WebSocket tail. Each poll covers the last 4 seconds to include late entries. */
+  /** Fallback for the WebSocket tail. Each poll overlaps the last by 3 seconds to include late entries. */
   private async poll() {
     try {
       const end = now()
       this.pending.push(
         ...(await queryLogs(
-          { query: this.query, start: end - 4n * SECOND, end, limit: POLL_LIMIT, direction: 'backward' },
+          {
+            query: this.query,
+            start: this.polledUntil - 3n * SECOND,
+            end,
+            limit: POLL_LIMIT,
+            direction: 'backward',
+          },
           this.abort.signal,
         )),
       )
+      this.polledUntil = end
+      if (this.state.value.tailError) this.update({ tailError: '' })
       this.flushPending()
     } catch (error) {
-      if (!isAbort(error)) this.update({ error: errorMessage(error) })
+      if (!isAbort(error)) this.update({ tailError: errorMessage(error) })
     }
   }
 

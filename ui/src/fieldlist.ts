@@ -34,11 +34,22 @@ const rank = (name: string) => PREFERRED_LABELS.indexOf(name) + 1 || 99
 /** Returns the field as the parameter `by` names it. */
 export const groupKey = ({ name, parser }: FieldInfo) => (parser ? `${name}.${parser}` : name)
 
-async function loadFields(): Promise<FieldInfo[]> {
+interface FieldList {
+  fields: FieldInfo[]
+  /** Why the labels or the other fields are missing. */
+  errors: { labels?: string; fields?: string }
+}
+
+async function loadFields(): Promise<FieldList> {
+  const errors: FieldList['errors'] = {}
+  const fail = (part: keyof typeof errors) => (error: Error) => {
+    errors[part] = error.message
+    return []
+  }
   const { start, end } = resolveRange(view.value.range)
   const [labels, fields] = await Promise.all([
-    api.streamLabels(extractSelector(query.value), start, end).catch(() => []),
-    api.detectedFields(query.value, start, end).catch(() => []),
+    api.streamLabels(extractSelector(query.value), start, end).catch(fail('labels')),
+    api.detectedFields(query.value, start, end).catch(fail('fields')),
   ])
 
   const merged = labels.map(({ label, cardinality }): FieldInfo => ({
@@ -67,12 +78,12 @@ async function loadFields(): Promise<FieldInfo[]> {
         isRenamed,
       })
   }
-  return merged
+  return { fields: merged, errors }
 }
 
-let cached: { key: string; fields: Promise<FieldInfo[]> } | undefined
+let cached: { key: string; fields: Promise<FieldList> } | undefined
 
-export function currentFields(): Promise<FieldInfo[]> {
+export function currentFields(): Promise<FieldList> {
   const key = JSON.stringify([query.value, view.value.range, refreshCount.value])
   if (cached?.key !== key) cached = { key, fields: loadFields() }
   return cached.fields

@@ -8,6 +8,7 @@ import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { useLoad } from './load'
 import { extractSelector } from './logql'
+import { Failure } from './report'
 import { navigate, query, search, toggleColumn, view } from './state'
 import { chosenValues } from './terms'
 import { resolveRange } from './time'
@@ -21,11 +22,11 @@ const MIN_COLUMN_COVERAGE = 0.5
 const FIELD_COLUMN_TOOLTIP = 'Field column: queries can filter and group by this field without reading log lines'
 
 export function Fields() {
-  const allFields = useFields()
+  const { fields: allFields, errors } = useFields() ?? {}
   const nameFilter = useSignal('')
   const selector = extractSelector(query.value)
   const { range } = view.value
-  const { value: coverage } = useLoad(
+  const { value: coverage, error: columnsError } = useLoad(
     (abort) => {
       const { start, end } = resolveRange(range)
       return fieldColumns(selector, start, end, abort)
@@ -64,6 +65,8 @@ export function Fields() {
         />
       )}
       {!allFields && <p class="muted">Loading…</p>}
+      <Failure name="Labels" error={errors?.labels} />
+      <Failure name="Detected fields" error={errors?.fields} />
       {groups.map(
         ([title, fields]) =>
           fields.length > 0 && (
@@ -86,6 +89,7 @@ export function Fields() {
             </section>
           ),
       )}
+      <Failure name="Field columns" error={columnsError} />
     </aside>
   )
 }

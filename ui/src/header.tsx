@@ -3,8 +3,10 @@
 import { effect, signal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
 import { AlertsBadge } from './alerts'
-import { account, needsTenant, offline, tenant } from './api'
+import { account, accountError, needsTenant, offline, tenant } from './api'
 import { ViewLink } from './link'
+import { pageWarnings } from './load'
+import { Failure, toSentence } from './report'
 import { AccountMenu, PolicyNotice } from './session'
 import { view } from './state'
 import { EMPTY_VIEW, type Page, type View, pageOfTab } from './view'
@@ -65,6 +67,16 @@ export function Header({ children }: { children: ComponentChildren }) {
         </p>
       )}
       <PolicyNotice />
+      {(accountError.value || pageWarnings.value.length > 0) && (
+        <section class="page-warnings" aria-label="Warnings">
+          <Failure name="Your account" error={accountError.value} retry={() => location.reload()} />
+          {pageWarnings.value.map((text) => (
+            <p class="note" key={text}>
+              {toSentence(text)}
+            </p>
+          ))}
+        </section>
+      )}
     </>
   )
 }

@@ -2,11 +2,13 @@
 
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
-import { useEffect, useRef } from 'preact/hooks'
-import { isAbort, queryInstant, queryRange, toLabels } from './api'
+import { useRef } from 'preact/hooks'
+import { queryInstant, queryRange, toLabels } from './api'
+import { useLoad } from './load'
 import { LEVELS, countBy, parseLevel } from './logql'
+import { Failure } from './report'
 import { planShortening, shorten } from './shorten'
-import { following, navigate, query, refreshCount, search, utc, view } from './state'
+import { following, navigate, query, search, utc, view } from './state'
 import { plainText } from './terminal'
 import { narrow, toggleLevels } from './terms'
 import {
@@ -34,8 +36,6 @@ interface Bar {
 interface HistogramData {
   step: number
   bars: Bar[]
-  loading: boolean
-  error: string
 }
 
 /** Long ranges are split into up to 8 queries, newest first, so that recent bars appear early. */
@@ -127,7 +127,8 @@ function limitGroups(bars: Bar[], field: string) {
 
 /** `children` are appended to the legend. */
 export function Histogram({ children }: { children: ComponentChildren }) {
-  const data = useSignal<HistogramData>({ step: 60, bars: [], loading: true, error: '' })
+  /** What has been counted before the first result, or before an error. */
+  const partial = useSignal<HistogramData>({ step: 60, bars: [] })
   const hoverIndex = useSignal(-1)
   const drag = useSignal<[number, number] | undefined>(undefined)
   const plot = useRef<HTMLDivElement>(null)
@@ -135,47 +136,36 @@ export function Histogram({ children }: { children: ComponentChildren }) {
   const { range, by } = view.value
   const [field, parser] = by.split('.')
 
-  useEffect(() => {
-    const abort = new AbortController()
-    let isLoading = false
-    const load = async (isInitial: boolean) => {
-      isLoading = true
+  const { value, error, isStale, isLoading } = useLoad(
+    async (abort, isRefresh) => {
       const span = resolveRange(range)
       const width = plot.current?.clientWidth ?? 800
       const step = niceStep(span, Math.max(20, Math.min(120, width / 9)))
       const bars = emptyBars(span, step)
-      if (isInitial) data.value = { step, bars, loading: true, error: '' }
       const splitCount = Math.max(1, Math.min(8, Math.ceil((bars.length * step) / SPLIT_INTERVAL_SECONDS)))
       const barsPerSplit = Math.ceil(bars.length / splitCount)
-      try {
-        for (let end = bars.length; end > 0; end -= barsPerSplit) {
-          await countBars(bars.slice(Math.max(0, end - barsPerSplit), end), step, text, by, abort.signal)
-          if (isInitial || end <= barsPerSplit)
-            data.value = { step, bars: [...bars], loading: end > barsPerSplit, error: '' }
-        }
-      } catch (error) {
-        if (!isAbort(error)) data.value = { ...data.value, loading: false, error: String((error as Error).message) }
+      for (let end = bars.length; end > 0; end -= barsPerSplit) {
+        abort.throwIfAborted()
+        if (!isRefresh) partial.value = { step, bars: [...bars] }
+        await countBars(bars.slice(Math.max(0, end - barsPerSplit), end), step, text, by, abort)
       }
-      isLoading = false
-    }
-    void load(true)
-    const timer = setInterval(() => {
-      if (!isLoading && isLive(range) && following.value && !document.hidden) void load(false)
-    }, REFRESH_INTERVAL_MS)
-    return () => {
-      abort.abort()
-      clearInterval(timer)
-    }
-  }, [text, by, range.from, range.to, refreshCount.value])
+      return { step, bars }
+    },
+    [text, by, range],
+    { refreshMs: isLive(range) && following.value ? REFRESH_INTERVAL_MS : 0 },
+  )
 
-  const { step, loading, error } = data.value
-  const { bars, groups, colorClass } = limitGroups(data.value.bars, field)
+  const complete = isLoading ? undefined : value
+  const { step, bars: allBars } = complete ?? partial.value
+  const { bars, groups, colorClass } = limitGroups(allBars, field)
   const sum = (bar: Bar) => Object.values(bar.counts).reduce((acc, count) => acc + count, 0)
   const maxCount = scaleMaximum(Math.max(...bars.map(sum)))
   const totals = groups.map(
     (group) => [group, bars.reduce((acc, bar) => acc + (bar.counts[group] ?? 0), 0)] as const,
   )
   const total = totals.reduce((acc, [, count]) => acc + count, 0)
+  let totalText = `${complete ? '' : 'At least '}${formatCount(total)} line${total === 1 ? '' : 's'}`
+  if (!complete && !total) totalText = error ? 'Count unknown' : 'Counting…'
   const shortening = planShortening(groups.map(plainText), MAX_GROUP_WIDTH)
   const groupName = (group: string) =>
     group === OTHERS ? 'others' : group === NONE ? `no ${field}` : shorten(plainText(group), shortening)
@@ -199,7 +189,7 @@ export function Histogram({ children }: { children: ComponentChildren }) {
     })
   }
   const filterByGroup = (group: string) => {
-    const values = new Set(data.value.bars.flatMap(({ counts }) => Object.keys(counts)))
+    const values = new Set(allBars.flatMap(({ counts }) => Object.keys(counts)))
     navigate({
       query: field
         ? narrow(search.value, { name: field, value: group, isLabel: false, parser })
@@ -234,13 +224,13 @@ export function Histogram({ children }: { children: ComponentChildren }) {
     <section class="histogram" aria-label="Log volume">
       {total > 0 && <Scale maximum={maxCount} />}
       <div
-        class={`plot${loading ? ' loading' : ''}`}
+        class={`plot${isLoading ? ' loading' : ''}`}
         ref={plot}
         role="img"
         tabIndex={0}
         onKeyDown={onKeyDown}
         onBlur={leave}
-        aria-label={`${formatCount(total)} lines, ${totals
+        aria-label={`${totalText}, ${totals
           .filter(([, count]) => count)
           .map(([group, count]) => `${count} ${groupName(group)}`)
           .join(', ')}`}
@@ -294,18 +284,13 @@ export function Histogram({ children }: { children: ComponentChildren }) {
                 </span>
               ) : null,
             )}
-            {!sum(hovered) && <span>no lines</span>}
+            {!sum(hovered) && <span>{complete ? 'no lines' : 'unknown'}</span>}
           </div>
-        )}
-        {error && !total && !/parse error/.test(error) && (
-          <p class="muted">Failed to load the histogram: {error}</p>
         )}
       </div>
       <Axis bars={bars} step={step} />
       <div class="legend">
-        <span class="total">
-          {loading && !total ? 'Counting…' : `${formatCount(total)} line${total === 1 ? '' : 's'}`}
-        </span>
+        <span class="total">{totalText}</span>
         {total > 0 && <span class="muted">{formatDuration(step)} per bar</span>}
         {totals
           .filter(([, count]) => count)
@@ -338,6 +323,8 @@ export function Histogram({ children }: { children: ComponentChildren }) {
         )}
         {children}
       </div>
+      {/* The search field shows a syntax error. */}
+      {!error?.includes('parse error') && <Failure name="Histogram" error={error} isStale={isStale} />}
     </section>
   )
 }

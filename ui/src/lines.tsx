@@ -1,44 +1,49 @@
 /** The Lines tab: starts a feed for each view, follows it, and replaces it with the next one. */
 
-import { computed, useSignal } from '@preact/signals'
+import { computed, signal, useSignal } from '@preact/signals'
 import { useLayoutEffect } from 'preact/hooks'
-import { labelNames, offline, tenant } from './api'
+import { isReachable, labelNames, offline, request, tenant } from './api'
 import { type Emptiness, NoResults } from './empty'
 import { Feed } from './feed'
+import { usePageWarnings } from './load'
 import { matchAllSelector } from './logql'
 import { SearchProgress } from './progress'
-import { Warnings } from './report'
+import { Failure } from './report'
 import { Rows } from './rows'
 import { following, isMetric, navigate, nextPaint, oldestFirst, query, refreshCount, view } from './state'
 import { SECOND, isLive, now, parseTime, resolveRange } from './time'
-import { hasUnnamedStreams, translate } from './translation'
+import { translate } from './translation'
 import { DEFAULT_RANGE } from './view'
 
 const RECONNECT_DELAY_MS = 2000
+const RETRY_DELAY_MS = 5000
 
 export const showsFeed = computed(() => view.value.tab === 'lines' && !view.value.sort && !isMetric.value)
-
-export const isReady = () =>
-  fetch(new URL('../ready', import.meta.url)).then(
-    ({ ok }) => ok,
-    () => false,
-  )
 
 /** Stream label names. Tail responses mix labels and fields, and this set separates them. */
 let streamLabels = new Set<string>()
 
-/** Also corrects the selector of the empty search, if it misses streams or may be why a query was rejected. */
+/** Why it is not known whether the selector of the empty search matches all streams, or empty. */
+const selectorError = signal('')
+
+/** Also corrects the selector of the empty search, if it may miss streams or be why a query was rejected. */
 async function loadLabelNames(wasRejected = false) {
   const end = now()
   const start = end - 30n * 86400n * SECOND
   const [names, missesStreams] = await Promise.all([
-    labelNames(start, end).catch(() => []),
-    hasUnnamedStreams(start, end),
+    labelNames(start, end).catch(() => undefined),
+    // A stream gets a `service_name` on ingestion by default.
+    request('loki/api/v1/labels', { query: '{service_name=""}', start, end })
+      .then(async (response) => (await response.json()).data?.length > 0)
+      .catch(() => true),
   ])
   streamLabels = new Set(names)
-  if (wasRejected || missesStreams || (names.length && !streamLabels.has('service_name'))) {
-    const { query, error } = await translate('')
-    if (!error) matchAllSelector.value = query
+  try {
+    if (wasRejected || missesStreams || !names || (names.length && !streamLabels.has('service_name')))
+      matchAllSelector.value = (await translate('')).query
+    selectorError.value = ''
+  } catch (error) {
+    selectorError.value = (error as Error).message
   }
 }
 
@@ -86,10 +91,11 @@ export function useFeeds(): Feeds {
       nextFeed.value = undefined
       if (offline.value && feed.value) return
       error.value = queryError
+      if (next.wasUnavailable) setTimeout(() => !cancelled && refreshCount.value++, RETRY_DELAY_MS)
       if (queryError && feed.value) return
       if (feed.value !== next) feed.value?.close()
       feed.value = next
-      if (!streamLabels.size && (entries.length || queryError)) {
+      if ((!streamLabels.size || selectorError.value) && (entries.length || queryError)) {
         await nextPaint()
         await loadLabelNames(queryError.includes('required'))
       }
@@ -97,7 +103,7 @@ export function useFeeds(): Feeds {
     }
     /** Handles a closed tail: either it reached the server's maximum duration or the server is down. */
     const reconnect = async () => {
-      if (!(await isReady())) offline.value = true
+      if (!(await isReachable())) offline.value = true
       else if (!next.atNewest) next.markStale()
       else setTimeout(() => !cancelled && refreshCount.value++, RECONNECT_DELAY_MS)
     }
@@ -120,13 +126,18 @@ export function jumpToNewest() {
   else refreshCount.value++
 }
 
-export function Lines({ feeds: { current, next }, emptiness }: { feeds: Feeds; emptiness: Emptiness }) {
+export function Lines({ feeds: { current, next, error }, emptiness }: { feeds: Feeds; emptiness: Emptiness }) {
   const latest = next ?? current
   const { at, order } = view.value
+  usePageWarnings(current?.pager.warnings.value)
+  if (error && !current?.state.value.entries.length)
+    return <p class="empty">The query failed. See the error below the search field.</p>
   return (
     <>
       {latest && <SearchProgress key={latest} feed={latest} />}
-      <Warnings warnings={current?.pager.warnings.value ?? []} />
+      {error && <Failure name="Lines" error="the search failed, and these are from the previous one" isStale />}
+      <Failure name="Live tail" error={current?.state.value.tailError} isStale />
+      <Failure name="Whether all streams are searched" error={selectorError.value} />
       {!current ? (
         <p class="empty muted">Loading…</p>
       ) : current.state.value.entries.length ? (

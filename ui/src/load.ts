@@ -1,45 +1,89 @@
 /** The hook with which components load data. */
 
-import { useSignal } from '@preact/signals'
+import { computed, signal, useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
-import { tenant } from './api'
+import { receivedWarnings, tenant } from './api'
 import { refreshCount } from './state'
 
+/** Whoever shows `value` also shows `error`, with `Failure` or `Pending`. */
 export interface Loaded<T> {
-  /** While `isLoading` is set, this is still the result for the previous inputs. Unset after an error. */
+  /** While `isLoading` is set, this is still the result for the previous inputs. */
   value?: T
   error?: string
+  /** True if a refresh has failed, so that `value` is an earlier result. After any other error, it is unset. */
+  isStale?: boolean
+  /** Whether it has been loaded again in the background, or that has failed. */
+  isRefreshed?: boolean
   isLoading: boolean
 }
 
-/** Calls `load`, and again whenever `inputs` or the tenant change, or the view is refreshed. Aborts outdated calls. */
-export function useLoad<T>(load: (abort: AbortSignal) => Promise<T>, inputs: unknown[]): Loaded<T> {
-  const key = JSON.stringify([inputs, refreshCount.value, tenant.value])
-  const result = useSignal<{ key: string; value?: T; error?: string }>({ key: '' })
-  useEffect(() => {
-    const abort = new AbortController()
-    load(abort.signal)
-      .then(
-        (value) => ({ value }),
-        (cause) => ({ error: cause.message }),
-      )
-      .then((outcome) => abort.signal.aborted || (result.value = { key, ...outcome }))
-    return () => abort.abort()
-  }, [key])
-
-  const isLoading = result.value.key !== key
-  return { value: result.value.value, error: isLoading ? undefined : result.value.error, isLoading }
+interface Options<T> {
+  /** The time from the end of one call to the next, in the background. 0 stands for never. */
+  refreshMs?: number | ((value: T, isRefreshed: boolean) => number)
+  /** A call that takes longer fails. */
+  deadlineMs?: number
 }
 
-/** Returns a number that grows every `intervalMs` while the browser tab is visible and `isEnabled` is set. */
-export function useTicks(intervalMs: number, isEnabled = true): number {
-  const ticks = useSignal(0)
+/** Calls `load`, and again whenever `inputs` or the tenant change, or the view is refreshed. Aborts outdated calls. */
+export function useLoad<T>(
+  load: (abort: AbortSignal, isRefresh: boolean) => Promise<T>,
+  inputs: unknown[],
+  { refreshMs = 0, deadlineMs }: Options<T> = {},
+): Loaded<T> {
+  const key = JSON.stringify([inputs, refreshCount.value, tenant.value])
+  const result = useSignal<{ key: string; warnings?: string[] } & Omit<Loaded<T>, 'isLoading'>>({ key: '' })
+  const refreshes = useSignal(0)
   useEffect(() => {
-    if (!isEnabled) return
-    const timer = setInterval(() => document.hidden || ticks.value++, intervalMs)
+    const abort = new AbortController()
+    const previous = result.value.key === key ? result.value : undefined
+    withDeadline(load(abort.signal, !!previous), deadlineMs)
+      .then(
+        (value) => ({ value, warnings: receivedWarnings.get(abort.signal) }),
+        (cause) => ({ ...previous, error: cause.message, isStale: previous?.value !== undefined }),
+      )
+      .then((outcome) => {
+        if (!abort.signal.aborted) result.value = { ...outcome, key, isRefreshed: !!previous }
+        abort.abort()
+      })
+    return () => abort.abort()
+  }, [key, refreshes.value])
+
+  const { value, error, isStale, isRefreshed = false, warnings } = result.value
+  const isLoading = result.value.key !== key
+  const delayMs = typeof refreshMs === 'number' ? refreshMs : value && refreshMs(value, isRefreshed)
+  useEffect(() => {
+    if (isLoading || !delayMs) return
+    const timer = setInterval(() => {
+      if (document.hidden) return
+      clearInterval(timer)
+      refreshes.value++
+    }, delayMs)
     return () => clearInterval(timer)
-  }, [isEnabled])
-  return ticks.value
+  }, [isLoading, delayMs, result.value])
+
+  usePageWarnings(warnings)
+  return isLoading ? { value, isLoading } : { value, error, isStale, isRefreshed, isLoading }
+}
+
+function withDeadline<T>(work: Promise<T>, deadlineMs?: number): Promise<T> {
+  if (!deadlineMs) return work
+  return new Promise((resolve, reject) => {
+    const timer = setTimeout(() => reject(new Error(`no answer within ${deadlineMs / 1000} s`)), deadlineMs)
+    work.then(resolve, reject).finally(() => clearTimeout(timer))
+  })
+}
+
+const warningLists = signal<string[][]>([])
+/** Why the parts of the page may be incomplete. Most parts get the same warnings, so the header shows each once. */
+export const pageWarnings = computed(() => [...new Set(warningLists.value.flat())])
+
+export function usePageWarnings(warnings: string[] = []) {
+  useEffect(() => {
+    if (!warnings.length) return
+    const list = [...warnings]
+    warningLists.value = [...warningLists.value, list]
+    return () => void (warningLists.value = warningLists.value.filter((other) => other !== list))
+  }, [warnings.join()])
 }
 
 /** Returns `value` once it has not changed for `delayMs`. It must be comparable with `===`. */

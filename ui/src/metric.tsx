@@ -4,8 +4,9 @@ import { useSignal } from '@preact/signals'
 import { useEffect, useMemo } from 'preact/hooks'
 import * as api from './api'
 import { Chart, type HorizontalAxis, type Series } from './chart'
+import { useLoad } from './load'
 import { PlanDisclosure, PlanTables } from './plan'
-import { Warnings } from './report'
+import { Failure, Pending } from './report'
 import { type LogSource, logSources } from './sources'
 import { following, navigate, refreshCount, utc, view } from './state'
 import {
@@ -77,63 +78,35 @@ interface Props {
   hidesSources?: boolean
   /** Set if a step without a value has the value 0. */
   isAdditive?: boolean
-  onError: (message: string) => void
+  deadlineMs?: number
+  onError?: (message: string) => void
 }
 
-export function MetricChart({ queryForStep, points = 240, hidesSources, isAdditive, onError }: Props) {
-  const result = useSignal<{ series: Series[]; span: TimeSpan } | undefined>(undefined)
+export function MetricChart({ queryForStep, points = 240, hidesSources, isAdditive, deadlineMs, onError }: Props) {
   /** The plan of the first load. Refreshes mostly read the results cache. */
   const plan = useSignal<api.Plan | undefined>(undefined)
-  const warnings = useSignal<string[]>([])
   const { from, to } = view.value.range
   const step = useMemo(() => niceStep(resolveRange({ from, to }), points), [from, to, refreshCount.value])
   const text = queryForStep(step)
 
-  useEffect(() => {
-    const abort = new AbortController()
-    let isLoading = false
-    const load = () => {
-      isLoading = true
+  const { value, error, isStale, isLoading } = useLoad(
+    async (abort, isRefresh) => {
       const span = resolveRange({ from, to })
       // Points at multiples of the step stay in place, so a refresh can use cached results.
       const start = span.start - (span.start % (BigInt(step) * SECOND))
       // A point stands for the step before it, so the newest lines of a range that has ended need one more.
       const end = hidesSources && !isLive({ from, to }) ? span.end + BigInt(step) * SECOND - 1n : span.end
-      api
-        .queryRange(text, start, end, step, abort.signal, (executed, received) => {
-          plan.value ??= executed
-          warnings.value = received
-        })
-        .then(
-          (series) =>
-            (result.value = {
-              series: toSeries(isAdditive ? withZeros(series, { start, end }, step) : series),
-              span,
-            }),
-        )
-        .catch((error) => {
-          // If a refresh fails, keep the previous result.
-          if (api.isAbort(error) || result.value) return
-          onError(error.message)
-          result.value = { series: [], span }
-        })
-        .finally(() => (isLoading = false))
-    }
-    result.value = plan.value = undefined
-    warnings.value = []
-    onError('')
-    load()
-    const timer = setInterval(() => {
-      if (!isLoading && isLive({ from, to }) && following.value && !document.hidden) load()
-    }, REFRESH_INTERVAL_MS)
-    return () => {
-      abort.abort()
-      clearInterval(timer)
-    }
-  }, [text, from, to, refreshCount.value])
+      if (!isRefresh) plan.value = undefined
+      const series = await api.queryRange(text, start, end, step, abort, (executed) => (plan.value ??= executed))
+      return { series: toSeries(isAdditive ? withZeros(series, { start, end }, step) : series), span }
+    },
+    [text, from, to],
+    { refreshMs: isLive({ from, to }) && following.value ? REFRESH_INTERVAL_MS : 0, deadlineMs },
+  )
+  useEffect(() => void onError?.(value ? '' : (error ?? '')), [error])
 
-  if (!result.value) return <p class="empty muted">Loading…</p>
-  const { series, span } = result.value
+  if (!value || isLoading) return <Pending name="Chart" error={error} />
+  const { series, span } = value
   const sources = hidesSources ? [] : logSources(text)
   const links = plan.value && (
     <div class="legend">
@@ -155,7 +128,7 @@ export function MetricChart({ queryForStep, points = 240, hidesSources, isAdditi
   }
   return (
     <div class="chart">
-      <Warnings warnings={warnings.value} />
+      <Failure name="Chart" error={error} isStale={isStale} />
       {series.length ? (
         <Chart
           label={`${series.length} series`}

@@ -7,8 +7,8 @@ import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { useAction, useLoad, useSettled } from './load'
 import { extractSelector, parseQuery } from './logql'
-import { Warnings } from './report'
-import { type Notifications, type StoredGroup, fetchNotifications, storeGroup, testChannel } from './ruler'
+import { Failure, Warnings } from './report'
+import { type Notifications, type StoredGroup, storeGroup, testChannel, useNotifications } from './ruler'
 import { slotNames } from './slots'
 import { query, search, showToast, view } from './state'
 import {
@@ -103,13 +103,11 @@ async function toLogQuery(subscription: Subscription): Promise<string> {
   // The stream labels of this time decide how the search is read.
   const end = now()
   const span = { start: end - 7n * 24n * 60n * MINUTE, end, for: 'rule' as const }
-  const { query, error } = await translate(lineSearch(subscription), span)
-  if (error) throw new Error(error)
+  const { query } = await translate(lineSearch(subscription), span)
   if (parseQuery(query).isMetric)
     throw new Error('Enter a search for lines. For a metric query, write a rule file.')
   // A rule must name a label that its streams have.
   const widest = await translate('', span)
-  if (widest.error) throw new Error(widest.error)
   return query.replace(/^\{\s*\}/, widest.query)
 }
 
@@ -152,7 +150,7 @@ export function NotifyForm({ initial, stored, close }: Props) {
   const dialog = useRef<HTMLDialogElement>(null)
   useEffect(() => dialog.current?.showModal(), [])
   const draft = useSignal({ ...initial, name: initial.name.slice(0, MAX_NAME_LENGTH) })
-  const receivers = useLoad(fetchNotifications, [])
+  const receivers = useNotifications()
   const saving = useAction()
 
   const channels = receivers.value?.channels ?? []
@@ -256,7 +254,7 @@ export function NotifyForm({ initial, stored, close }: Props) {
         {receivers.value && (
           <Channel receivers={receivers.value} channel={subscription.channel} onChange={onInput('channel')} />
         )}
-        {receivers.error && <p role="alert">Cannot reach the ruler: {receivers.error}</p>}
+        <Failure name="Channels" {...receivers} />
         {saving.error && <p role="alert">Not saved: {saving.error}</p>}
         <div class="buttons">
           <button class="primary" disabled={receivers.isLoading}>
@@ -271,7 +269,7 @@ export function NotifyForm({ initial, stored, close }: Props) {
   )
 }
 
-/** Says why the search `text` may miss lines. */
+/** Says why the search `text` may miss lines. `Preview` translates it too, and reports an error. */
 function SearchWarnings({ text }: { text: string }) {
   const settled = useSettled(text, TYPING_DELAY_MS)
   return <Warnings warnings={useLoad(() => translate(settled), [settled]).value?.warnings ?? []} />
@@ -336,10 +334,10 @@ function Preview({ subscription }: { subscription: Subscription }) {
     more: 'It fires again after the count has fallen.',
     none: 'It fires again after a match.',
   }[subscription.condition]
+  if (error && settled === key) return <Failure name="Preview" error={error} />
   return (
     <p class="preview" role="status">
-      {isLoading || settled !== key ? 'Checking the last day…' : error ? `No preview: ${error}` : outcome}{' '}
-      <span class="muted">{repeat}</span>
+      {isLoading || settled !== key ? 'Checking the last day…' : outcome} <span class="muted">{repeat}</span>
     </p>
   )
 }

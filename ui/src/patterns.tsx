@@ -9,9 +9,10 @@ import { parseLevel, parseQuery, quote } from './logql'
 import {
   type Example,
   Examples,
+  Nothing,
   OrderChoice,
-  Pending,
   PatternText,
+  Pending,
   Warnings,
   formatShare,
   showLines,
@@ -65,8 +66,8 @@ export function Patterns() {
     (span) => ({ step: niceStep(span, 4 * SPARKLINE_BUCKETS), limit: MAX_PATTERNS }),
     [],
   )
-  if (!report) return <Pending error={error} />
-  if (!report.lines) return <p class="empty">No lines match in this time range.</p>
+  if (!report) return <Pending name="Patterns" error={error} />
+  if (!report.lines) return <Nothing text="No lines match in this time range." warnings={report.warnings} />
   const { patterns, total_patterns: total } = report
   return (
     <div class="report patterns">
@@ -111,7 +112,7 @@ function PatternRow({ row, total, span }: { row: Pattern; total: number; span: T
   const show = () => showLines(lines.length > MAX_SEARCH_LENGTH ? row.query : lines, span.start, span.end)
   const exclude = () => navigate({ query: extend(search.value, `-pattern(${quote(row.pattern)})`) })
   const count = async (slot: number) => {
-    const taken = (await currentFields()).filter(({ parser }) => !parser).map(({ name }) => name)
+    const taken = (await currentFields()).fields.filter(({ parser }) => !parser).map(({ name }) => name)
     const { name, pattern } = nameSlot(row.pattern, slot, taken)
     navigate({
       query: extend(search.value, `pattern(${quote(pattern)})`),

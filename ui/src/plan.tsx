@@ -1,11 +1,11 @@
 /** The executed plan of the current query: its steps, and why cheaper steps were rejected. */
 
-import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
-import { useEffect } from 'preact/hooks'
-import { type Plan, explainLogs, isAbort } from './api'
+import { type Plan, explainLogs } from './api'
 import { formatCount } from './histogram'
-import { query, refreshCount, showsPlan, view } from './state'
+import { useLoad } from './load'
+import { Failure } from './report'
+import { query, showsPlan, view } from './state'
 import { formatBytes } from './status'
 import { resolveRange } from './time'
 
@@ -22,21 +22,15 @@ export const PlanDisclosure = ({ children }: { children: ComponentChildren }) =>
 
 /** Runs the current log query again, because the endpoint that the log list uses returns no plan. */
 export function LogPlan() {
-  const plan = useSignal<Plan | undefined>(undefined)
-  const error = useSignal('')
   const { range } = view.value
-  useEffect(() => {
-    const abort = new AbortController()
-    const { start, end } = resolveRange(range)
-    plan.value = undefined
-    error.value = ''
-    explainLogs({ query: query.value, start, end, limit: LINE_LIMIT, direction: 'backward' }, abort.signal)
-      .then((result) => (plan.value = result))
-      .catch((failure) => isAbort(failure) || (error.value = failure.message))
-    return () => abort.abort()
-  }, [query.value, range.from, range.to, refreshCount.value])
-  if (!plan.value) return <p role="status">{error.value || 'Running the query…'}</p>
-  return <PlanTables plan={plan.value} caption={`Steps to find the newest ${LINE_LIMIT} lines`} />
+  const { value, error, isLoading } = useLoad(
+    (abort) =>
+      explainLogs({ query: query.value, ...resolveRange(range), limit: LINE_LIMIT, direction: 'backward' }, abort),
+    [query.value, range],
+  )
+  if (error) return <Failure name="Query plan" error={error} />
+  if (!value || isLoading) return <p role="status">Running the query…</p>
+  return <PlanTables plan={value} caption={`Steps to find the newest ${LINE_LIMIT} lines`} />
 }
 
 const formatMillis = (seconds: number) => `${(seconds * 1000).toFixed(1)} ms`

@@ -15,7 +15,7 @@ import { useLoad } from './load'
 import { appendStage, extractLogQuery, quote } from './logql'
 import { parseQuantity } from './numbers'
 import { Pager } from './pager'
-import { Pending } from './report'
+import { Failure } from './report'
 import { type EntryList, Rows } from './rows'
 import { query, view } from './state'
 import { type TimeSpan, resolveRange } from './time'
@@ -83,14 +83,15 @@ export function RankedLines() {
   const list = useMemo(() => staticList(entries), [entries])
   const subject = `${entries.length} lines with the ${sign > 0 ? 'highest' : 'lowest'} ${name}`
   let summary = `The ${subject} in the whole time range.`
-  if (isLoading || error) summary = `The ${subject} in ${percent}% of the time range so far.`
+  if (error && !entries.length) summary = `The lines are ranked by ${name}.`
+  else if (isLoading || error) summary = `The ${subject} in ${percent}% of the time range so far.`
   else if (!entries.length) summary = `The lines are ranked by ${name}, but none of this search has such a number.`
   return (
     <div class="ranked">
       <p class="note">
         <span role="status">{summary}</span> <ViewLink change={{ sort: '' }}>Sort by time</ViewLink>
       </p>
-      {error && <Pending error={error} />}
+      <Failure name="Ranking" error={error} />
       {entries.length > 0 && <Rows feed={list} order="given" />}
     </div>
   )

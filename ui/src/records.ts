@@ -33,6 +33,8 @@ class Records {
   private parts = new Map<string, Entry[]>()
   private isBusy = false
   readonly abort = new AbortController()
+  /** Why some traces are shown line by line. */
+  error?: string
 
   constructor(private query: string) {}
 
@@ -45,15 +47,15 @@ class Records {
     if (!loose.length) return
 
     this.isBusy = true
+    this.error = undefined
     const params = {
       query: appendStage(this.query, `|~ ${quote(TRACE_HINT)}`),
       start: BigInt(loose.at(-1)!.ts),
       end: BigInt(loose[0].ts) + 1n,
       limit: MAX_ASKED,
     }
-    // Without an answer, the lines stay as they are stored.
     const answer = await get<{ records: StoredRecord[] }>('api/v1/records', this.abort.signal, params).catch(
-      () => {},
+      (error) => void (this.error = error.message),
     )
     this.forgetAllBut(entries)
     for (const record of answer?.records ?? []) this.add(record, entries)
@@ -84,7 +86,7 @@ class Records {
 }
 
 /** Returns the `entries` of `query`, with one entry in place of those of each trace. An empty `query` changes nothing. */
-export function useRecords(entries: Entry[], query: string): Entry[] {
+export function useRecords(entries: Entry[], query: string) {
   const records = useMemo(() => new Records(query), [query])
   const version = useSignal(0)
   useEffect(() => () => records.abort.abort(), [records])
@@ -92,8 +94,9 @@ export function useRecords(entries: Entry[], query: string): Entry[] {
     if (query && !transformingStages(query).length) void records.update(entries, () => version.value++)
   }, [records, entries, version.value])
 
-  return useMemo(
+  const joined = useMemo(
     () => [...new Set(entries.map((entry) => records.find(entry) ?? entry))],
     [records, entries, version.value],
   )
+  return { entries: joined, error: records.error }
 }

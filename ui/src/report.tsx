@@ -1,9 +1,8 @@
-/** What the analysis tabs share: loading a report, and displaying patterns. */
+/** What the views share: loading a report, saying what failed or is incomplete, and displaying patterns. */
 
-import { type Signal, useSignal } from '@preact/signals'
-import { useEffect, useRef } from 'preact/hooks'
-import { type QueryParams, get, tenant } from './api'
-import { useLoad } from './load'
+import { type Signal } from '@preact/signals'
+import { type QueryParams, get } from './api'
+import { pageWarnings, useLoad } from './load'
 import type { Level } from './logql'
 import { LogText } from './logtext'
 import { splitPattern } from './slots'
@@ -23,7 +22,7 @@ interface Loaded<T> {
   span: TimeSpan
   params: QueryParams
   /** Whether it has been loaded again in the background, or that has failed. */
-  isRefreshed: boolean
+  isRefreshed?: boolean
 }
 
 /**
@@ -37,57 +36,68 @@ export function useReport<T>(
   refreshMs = (_report: T, _isRefreshed: boolean) => 0,
 ): Loaded<T> {
   const { range } = view.value
-  const subject = JSON.stringify([query.value, range, inputs, refreshCount.value, tenant.value])
-  const refreshes = useSignal(0)
-  const latest = useRef<Loaded<T> & { subject: string }>(null)
-  const { value, error, isLoading } = useLoad(
-    async (abort) => {
+  const { value, error, isRefreshed, isLoading } = useLoad(
+    async (abort, isRefresh) => {
       const span = resolveRange(range)
-      const isRefreshed = latest.current?.subject === subject
-      const params = extraParams(span, isRefreshed)
-      return {
-        report: await get<T>(path, abort, { query: query.value, ...span, ...params }),
-        span,
-        params,
-        subject,
-        isRefreshed,
-      }
+      const params = extraParams(span, isRefresh)
+      return { report: await get<T>(path, abort, { query: query.value, ...span, ...params }), span, params }
     },
-    [subject, refreshes.value],
+    [query.value, range, inputs],
+    { refreshMs: ({ report }, isRefreshed) => refreshMs(report, isRefreshed) },
   )
-
-  latest.current = value ?? latest.current
-  const shown = latest.current?.subject === subject ? latest.current : undefined
-  const isRefreshed = !!(shown?.isRefreshed || error)
-  const delayMs = shown?.report && !isLoading ? refreshMs(shown.report, isRefreshed) : 0
-  useEffect(() => {
-    const timer = delayMs && window.setInterval(() => document.hidden || refreshes.value++, delayMs)
-    return () => clearInterval(timer)
-  }, [delayMs])
-  return { span: resolveRange(range), params: {}, ...shown, error, isRefreshed }
+  return { span: resolveRange(range), params: {}, ...(!isLoading && value), error, isRefreshed }
 }
 
 /** Opens the Lines tab. The range is absolute, so that it has the counted lines and no newer ones. */
 export const showLines = (query: string, from: bigint | string, to: bigint | string) =>
   navigate({ query, range: { from: String(from), to: String(to) }, tab: 'lines' })
 
-export function Pending({ error }: { error?: string }) {
-  return error ? (
-    <p class="empty" role="alert">
-      {error}
+interface FailureProps {
+  /** The part of the page. Unset if a heading or a label names it. */
+  name?: string
+  error?: string
+  /** Set if an earlier result is still shown. */
+  isStale?: boolean
+  retry?: () => void
+}
+
+/** Says that a part of the page failed to load, and why. Shows nothing without an `error`. */
+export function Failure({ name, error, isStale, retry = () => refreshCount.value++ }: FailureProps) {
+  if (!error) return null
+  const state = isStale ? 'not up to date' : 'unknown'
+  return (
+    <p class="failure" role="alert">
+      <b>{toSentence(name ? `${name}: ${state}` : state)}</b> {toSentence(error)}{' '}
+      <button type="button" class="link" onClick={retry}>
+        Try again
+      </button>
     </p>
-  ) : (
-    <p class="empty muted">Loading…</p>
   )
 }
 
+/** Stands in for a part that has not loaded. */
+export const Pending = (props: FailureProps) =>
+  props.error ? <Failure {...props} /> : <p class="empty muted">Loading…</p>
+
+export const toSentence = (text: string) => text[0].toUpperCase() + text.slice(1).replace(/\.?$/, '.')
+
 export const Warnings = ({ warnings }: { warnings: string[] }) => (
   <>
-    {warnings.map((text) => (
-      <p class="note" key={text}>
-        {text[0].toUpperCase() + text.slice(1)}.
-      </p>
-    ))}
+    {warnings
+      .filter((text) => !pageWarnings.value.includes(text))
+      .map((text) => (
+        <p class="note" key={text}>
+          {toSentence(text)}
+        </p>
+      ))}
+  </>
+)
+
+/** An empty result, whose `warnings` say why there may be something all the same. */
+export const Nothing = ({ text, warnings }: { text: string; warnings: string[] }) => (
+  <>
+    <Warnings warnings={warnings} />
+    <p class="empty">{text}</p>
   </>
 )
 

@@ -15,6 +15,7 @@ import { highlightPattern } from './logql'
 import { LogText } from './logtext'
 import { parseQuantity } from './numbers'
 import { replacedEntries, useRecords } from './records'
+import { Failure } from './report'
 import { type Shortening, planShortening, shorten } from './shorten'
 import {
   isMobile,
@@ -106,7 +107,7 @@ function planColumn(entries: Entry[], name: string, isSource: boolean): Column {
 
 export function Rows({ feed, order = 'newest', target: at = '', isContext = false, onJumpToNewest }: RowsProps) {
   const { entries: stored, hasNewest, hasOldest, loading, unseen, dropped } = feed.state.value
-  const entries = useRecords(stored, isContext || order === 'given' || raw.value ? '' : query.value)
+  const { entries, error } = useRecords(stored, isContext || order === 'given' || raw.value ? '' : query.value)
   const scroller = useRef<HTMLDivElement>(null)
   const expanded = useSignal<ReadonlySet<number>>(new Set())
   /** The key of the entry that the keyboard acts on, or 0. */
@@ -254,6 +255,7 @@ export function Rows({ feed, order = 'newest', target: at = '', isContext = fals
           {unseen ? `${formatCount(unseen)} new lines` : 'Jump to newest'}
         </button>
       )}
+      <Failure name="Which lines belong to one stack trace" error={error} />
       {dropped > 0 && (
         <p class="note">
           {formatCount(dropped)} lines arrived too fast for live tail. They are stored; run the query again to see

@@ -1,7 +1,10 @@
 /** Client for the ruler: the rules and their alerts, the groups of subscriptions, and notifications. */
 
-import { effect, signal } from '@preact/signals'
-import { type Labels, precondition, send, tenant } from './api'
+import { signal } from '@preact/signals'
+import { useLayoutEffect } from 'preact/hooks'
+import { DEADLINE_MS, type Labels, get, precondition, request } from './api'
+import { type Loaded, useLoad } from './load'
+import { view } from './state'
 import { MUTED_ANNOTATION, NAMESPACE, type RuleGroup } from './subscription'
 
 export interface Alert {
@@ -69,33 +72,34 @@ export interface Notifications {
 /** The ruler loads a change in the background, and another ruler a little later. */
 const RELOAD_DELAYS_MS = [200, 1000, 3000]
 
-export const rules = signal<Rule[] | undefined>(undefined)
-export const rulesError = signal('')
-effect(() => {
-  void tenant.value
-  rules.value = undefined
-  rulesError.value = ''
-})
+const REFRESH_INTERVAL_MS = 15_000
+/** The same while the Alerts page is open. */
+export const PAGE_REFRESH_INTERVAL_MS = 5000
 
-export async function loadRules() {
-  const requestedTenant = tenant.value
-  try {
-    const groups: Group[] = (await (await send('prometheus/api/v1/rules')).json()).data.groups ?? []
-    if (tenant.value !== requestedTenant) return
-    rules.value = groups.flatMap((group) => group.rules.map((rule) => ({ ...rule, group })))
-    rulesError.value = ''
-  } catch (cause) {
-    if (tenant.value === requestedTenant) rulesError.value = (cause as Error).message
-  }
+export const rules = signal<Loaded<Rule[]>>({ isLoading: true })
+const changes = signal(0)
+
+/** Keeps `rules` up to date, for the header of every page. */
+export function useRules() {
+  const isShown = view.value.tab === 'alerts'
+  const loaded = useLoad(
+    async (abort) => {
+      const { data } = await get<{ data: { groups?: Group[] } }>('prometheus/api/v1/rules', abort)
+      return (data.groups ?? []).flatMap((group) => group.rules.map((rule) => ({ ...rule, group })))
+    },
+    [isShown, changes.value],
+    { refreshMs: isShown ? PAGE_REFRESH_INTERVAL_MS : REFRESH_INTERVAL_MS, deadlineMs: DEADLINE_MS },
+  )
+  useLayoutEffect(() => void (rules.value = loaded), [loaded.value, loaded.error])
 }
 
-const reloadSoon = () => RELOAD_DELAYS_MS.forEach((delay) => setTimeout(loadRules, delay))
+const reloadSoon = () => RELOAD_DELAYS_MS.forEach((delay) => setTimeout(() => changes.value++, delay))
 
-export const fetchNotifications = async (signal?: AbortSignal): Promise<Notifications> =>
-  (await send('api/v1/notifications', {}, { signal })).json()
+export const useNotifications = (refreshMs = 0) =>
+  useLoad((abort) => get<Notifications>('api/v1/notifications', abort), [], { refreshMs, deadlineMs: DEADLINE_MS })
 
 export const testChannel = (channel: string) =>
-  send(`api/v1/channels/${encodeURIComponent(channel)}/test`, {}, { method: 'POST' })
+  request(`api/v1/channels/${encodeURIComponent(channel)}/test`, {}, { method: 'POST' })
 
 const NAMESPACE_PATH = `loki/api/v1/rules/${NAMESPACE}`
 const groupPath = (name: string) => `${NAMESPACE_PATH}/${encodeURIComponent(name)}`
@@ -106,18 +110,18 @@ export interface StoredGroup {
 }
 
 export async function fetchGroup(name: string): Promise<StoredGroup> {
-  const response = await send(groupPath(name), { format: 'json' }, { cache: 'no-store' })
+  const response = await request(groupPath(name), { format: 'json' }, { cache: 'no-store' })
   return { group: await response.json(), version: response.headers.get('ETag') ?? '' }
 }
 
 /** Replaces the group if it still has `version`. Without one, creates it. */
 export async function storeGroup(group: RuleGroup, version?: string) {
-  await send(NAMESPACE_PATH, {}, { method: 'POST', body: JSON.stringify(group), headers: precondition(version) })
+  await request(NAMESPACE_PATH, {}, { method: 'POST', body: JSON.stringify(group), headers: precondition(version) })
   reloadSoon()
 }
 
 export async function deleteGroup(name: string) {
-  await send(groupPath(name), {}, { method: 'DELETE' })
+  await request(groupPath(name), {}, { method: 'DELETE' })
   reloadSoon()
 }
 
@@ -133,6 +137,6 @@ export async function muteGroup(name: string, time?: Date) {
 
 /** Returns the group as a rule file. */
 export async function exportGroup(name: string): Promise<string> {
-  const yaml = await (await send(groupPath(name), {}, { cache: 'no-store' })).text()
+  const yaml = await (await request(groupPath(name), {}, { cache: 'no-store' })).text()
   return `groups:\n- ${yaml.trimEnd().replace(/\n(?=.)/g, '\n  ')}\n`
 }

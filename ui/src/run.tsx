@@ -18,7 +18,7 @@ import { formatCount } from './histogram'
 import { ViewLink, WebLink } from './link'
 import { useLoad } from './load'
 import { LogText } from './logtext'
-import { Pending, Warnings, useReport } from './report'
+import { Failure, Pending, Warnings, useReport } from './report'
 import { Outcome, type RunList } from './runs'
 import { RECENT } from './runlink'
 import { findBaseline } from './runtable'
@@ -60,13 +60,14 @@ export function RunPage() {
       {!report && error?.includes('there is no run') ? (
         <NotFound id={id} />
       ) : !report ? (
-        <Pending error={error} />
+        <Pending name="This run" error={error} />
       ) : (
         <>
           <Actions report={report} />
           <PlatformState report={report} />
           <OtherTools report={report} />
-          <Warnings warnings={error ? [`not up to date: ${error}`] : report.warnings} />
+          <Failure name="This run" error={error} isStale />
+          <Warnings warnings={report.warnings} />
           <Findings report={report} span={span} />
           {report.tasks.length > 0 && (
             <section>
@@ -166,13 +167,13 @@ function LastLines({ report: { context_query: query, first, last } }: { report: 
       <h2>
         Last lines <span class="muted">{formatAgo(toNanos(last))}</span>
       </h2>
-      <pre class="last-lines">
-        {error ??
-          entries?.toReversed().map(({ line }) => (
-            <div>
-              <LogText text={line.trimEnd()} compact />
-            </div>
-          ))}
+      <Failure error={error} />
+      <pre class="last-lines" hidden={!!error}>
+        {entries?.toReversed().map(({ line }) => (
+          <div>
+            <LogText text={line.trimEnd()} compact />
+          </div>
+        ))}
       </pre>
     </section>
   )
@@ -180,7 +181,7 @@ function LastLines({ report: { context_query: query, first, last } }: { report: 
 
 function Actions({ report }: { report: Report }) {
   const { runKey } = view.value
-  const list = useReport<RunList>('api/v1/runs', () => ({ by: runKey }), [runKey]).report
+  const { report: list, error } = useReport<RunList>('api/v1/runs', () => ({ by: runKey }), [runKey])
   const baseline = list && findBaseline(report, list.runs)
   const settings = Object.entries(report.settings).map((pair) => pair.join('='))
   const facts = [
@@ -190,7 +191,7 @@ function Actions({ report }: { report: Report }) {
     ...settings.slice(0, 6),
   ]
   return (
-    <p class="run-actions">
+    <div class="run-actions">
       {report.progress?.fraction != null && <Progress run={report} />}
       <span class="muted">{facts.filter(Boolean).join(' · ')}</span>
       <button class="link" onClick={() => showRunLines(report, report.context_query)}>
@@ -204,7 +205,8 @@ function Actions({ report }: { report: Report }) {
           Compare with {baseline.id} ({baseline.status})
         </button>
       )}
-    </p>
+      <Failure name="Runs to compare with" error={error} />
+    </div>
   )
 }
 

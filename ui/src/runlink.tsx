@@ -1,11 +1,12 @@
 /** Links from a line and from a search to the page of a run. */
 
-import { type Entry, type QueryParams, send } from './api'
+import { type Entry, type QueryParams, request } from './api'
 import { contextQuery } from './context'
 import { type Run, runKey, runRange } from './diagnosis'
 import { Icon } from './icons'
 import { ViewLink } from './link'
 import { useLoad } from './load'
+import { Failure } from './report'
 import { Outcome } from './runs'
 import { resolveRange } from './time'
 import { translate } from './translation'
@@ -16,11 +17,13 @@ export const RECENT = { from: 'now-30d', to: 'now' }
 /** The ID of an MLflow run, a name that MLflow has made up, or the ID of a DAG run. */
 const RUN_ID = /^([0-9a-f]{32}|[a-z]+-[a-z]+-\d{1,3}|\S+__\d{4}-\d\d-\d\dT\S+)$/
 
-/** Returns nothing if there is no such run. These links are extras, so no error is shown. */
+/** Returns nothing if there is no such run. */
 const diagnose = (params: QueryParams, abort: AbortSignal): Promise<Run | undefined> =>
-  send('api/v1/runs/diagnosis', params, { signal: abort }).then(
+  request('api/v1/runs/diagnosis', params, { signal: abort }).then(
     (response) => response.json(),
-    () => undefined,
+    (error) => {
+      if (!error.message.startsWith("invalid parameter 'run'")) throw error
+    },
   )
 
 function runPage(run: Run) {
@@ -34,11 +37,11 @@ function runPage(run: Run) {
 export function RunOfLine({ entry }: { entry: Entry }) {
   const query = entry.isTailed ? '' : contextQuery(entry)
   const start = BigInt(entry.ts)
-  const { value: run } = useLoad(
+  const { value: run, error } = useLoad(
     async (abort) => (query ? diagnose({ query, start, end: start + 1n }, abort) : undefined),
     [query, entry.ts],
   )
-  if (!run) return null
+  if (!run) return <Failure name="Run of this line" error={error} />
   return (
     <ViewLink class="" change={runPage(run)} title={run.cause}>
       <Icon name="right" />
@@ -49,17 +52,21 @@ export function RunOfLine({ entry }: { entry: Entry }) {
 
 /** Names the run whose ID or alias `text` is, also if it is older than the time range of the search. */
 export function RunOfSearch({ text }: { text: string }) {
-  const { value: run, isLoading } = useLoad(
+  const {
+    value: run,
+    error,
+    isLoading,
+  } = useLoad(
     async (abort) => {
       if (!RUN_ID.test(text)) return undefined
       const span = resolveRange(RECENT)
       // Most such searches are for a trace. With the ID in the query, the indexes rule out a run.
-      const { query, error } = await translate(text.includes(':') ? `"${text.split('/').at(-1)}"` : text, span)
-      return error ? undefined : diagnose({ query, ...span, run: text }, abort)
+      const { query } = await translate(text.includes(':') ? `"${text.split('/').at(-1)}"` : text, span)
+      return diagnose({ query, ...span, run: text }, abort)
     },
     [text],
   )
-  if (!run || isLoading) return null
+  if (!run || isLoading) return <Failure name="Whether this names a run" error={error} />
   // A trace ID looks like that of an MLflow run, so the server also names a service that has merely logged it.
   const isNamed = [run.id, ...(run.aliases ?? [])].some((name) => name.includes(text))
   if (!isNamed && !run.platform && run.loss === null) return null

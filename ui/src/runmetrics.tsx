@@ -5,11 +5,13 @@ import { get } from './api'
 import type { Report } from './curves'
 import { type Run, runKey, runRange } from './diagnosis'
 import { useLoad } from './load'
+import { Failure } from './report'
 import { navigate, view } from './state'
 
 /** The number of runs whose fields are offered. */
 const SURVEYED_RUNS = 6
 const CONCURRENT_RUNS = 4
+const MAX_WARNINGS = 3
 
 export const isLowerBetter = (field: string) =>
   /loss|err|perplexity|ppl|(^|_)(wer|cer|mae|r?mse|fid|nll|bp[bc])($|_)/.test(field)
@@ -24,19 +26,22 @@ function loadCurve(run: Run, field: string, abort: AbortSignal) {
 /** Reads the chosen fields of a few runs at a time, each once unless the run has logged more. */
 export function useMetrics(runs: Run[]) {
   const fields = view.value.metrics
-  const known = useSignal(new Map<string, ReturnType<Metrics> & { asOf: string }>())
+  const known = useSignal(new Map<string, ReturnType<Metrics> & { asOf: string; warnings: string[] }>())
   const metrics: Metrics = (run, field) => known.value.get(`${field} ${runKey(run)}`)
 
   const read = async (run: Run, field: string, abort: AbortSignal) => {
     const key = `${field} ${runKey(run)}`
     if (known.value.get(key)?.asOf === run.last) return
-    const [{ last, points }] = (await loadCurve(run, field, abort)).series
+    const { series, warnings } = await loadCurve(run, field, abort)
+    const [{ last, points }] = series
     const values = points.flatMap(({ y, min, max }) => [y, min, max]).filter((y) => typeof y === 'number')
     const best = values.length ? (isLowerBetter(field) ? Math.min : Math.max)(...values) : null
     known.value = new Map(known.value).set(key, {
       last: typeof last === 'number' ? last : null,
       best,
       asOf: run.last,
+      // The table shows a dash for a run without the field.
+      warnings: points.length ? warnings.map((text) => text.replace(/^query 1/, `run ${run.id}`)) : [],
     })
   }
   const { error } = useLoad(
@@ -49,7 +54,14 @@ export function useMetrics(runs: Run[]) {
   )
 
   const unread = runs.filter((run) => fields.some((field) => !metrics(run, field))).length
-  return { metrics, note: error ?? (unread ? `Reading the metrics of ${unread} more runs…` : '') }
+  const warnings = runs.flatMap((run) =>
+    fields.flatMap((field) => known.value.get(`${field} ${runKey(run)}`)?.warnings ?? []),
+  )
+  const notes =
+    unread && !error
+      ? [`reading the metrics of ${unread} more runs`]
+      : [...new Set(warnings)].slice(0, MAX_WARNINGS)
+  return { metrics, notes, error }
 }
 
 /** Adds or removes a field. It offers those of runs with different names. */
@@ -61,7 +73,7 @@ export function MetricChoice({ runs }: { runs: Run[] }) {
     0,
     SURVEYED_RUNS,
   )
-  const { value: fields = [] } = useLoad(
+  const { value: fields = [], error } = useLoad(
     async (abort) => {
       const reports = await Promise.all(surveyed.map((run) => loadCurve(run, '', abort)))
       return reports.flatMap(({ fields }) => fields)
@@ -74,13 +86,16 @@ export function MetricChoice({ runs }: { runs: Run[] }) {
       ? navigate({ metrics: metrics.filter((other) => other !== field) })
       : navigate({ metrics: [...metrics, field], runSort: isLowerBetter(field) ? `min ${field}` : `-max ${field}` })
   return (
-    <select aria-label="Add a metric" value="" onChange={(event) => toggle(event.currentTarget.value)}>
-      <option value="">Add a metric…</option>
-      {[...new Set([...metrics, ...fields])].map((field) => (
-        <option key={field} value={field}>
-          {metrics.includes(field) ? `Remove ${field}` : field}
-        </option>
-      ))}
-    </select>
+    <>
+      <select aria-label="Add a metric" value="" onChange={(event) => toggle(event.currentTarget.value)}>
+        <option value="">Add a metric…</option>
+        {[...new Set([...metrics, ...fields])].map((field) => (
+          <option key={field} value={field}>
+            {metrics.includes(field) ? `Remove ${field}` : field}
+          </option>
+        ))}
+      </select>
+      <Failure name="Metrics to add" error={error} />
+    </>
   )
 }

@@ -2,8 +2,8 @@
 
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
-import { useEffect, useMemo } from 'preact/hooks'
-import { request } from './api'
+import { useMemo } from 'preact/hooks'
+import { get } from './api'
 import { Curves } from './curves'
 import {
   ErrorCount,
@@ -20,7 +20,8 @@ import {
 import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { ViewLink } from './link'
-import { Pending, Warnings, useReport } from './report'
+import { useLoad } from './load'
+import { Failure, Pending, Warnings, useReport } from './report'
 import { type Group, LostHours, type Summary, groupAsSummary, groupByCause } from './rungroups'
 import { RECENT } from './runlink'
 import { MetricChoice, type Metrics, isLowerBetter, useMetrics } from './runmetrics'
@@ -133,23 +134,22 @@ function detailColumns(runs: Run[], span: TimeSpan, metrics: Metrics): Column[] 
 }
 
 /** Returns `listed`, in which the runs that the server left without a status get one as time goes on. */
-function useDiagnosed(listed: Run[], span: TimeSpan): Run[] {
+function useDiagnosed(listed: Run[], span: TimeSpan) {
   const diagnosed = useSignal(new Map<Run, Run>())
-  useEffect(() => {
-    const abort = new AbortController()
-    const diagnoseRest = async () => {
+  const { error } = useLoad(
+    async (abort) => {
       for (const run of listed.filter(({ status }) => status === 'unknown')) {
         const params = { query: run.query, by: run.by, start: toNanos(run.first), end: span.end }
-        const response = await request('api/v1/runs', params, { signal: abort.signal })
-        const { runs }: RunList = await response.json()
+        const { runs } = await get<RunList>('api/v1/runs', abort, params)
         diagnosed.value = new Map(diagnosed.value).set(run, { ...run, ...runs[0], id: run.id })
       }
-    }
-    // After an error, the rest stay unknown. Opening one shows why.
-    diagnoseRest().catch(() => {})
-    return () => abort.abort()
-  }, [listed])
-  return useMemo(() => listed.map((run) => diagnosed.value.get(run) ?? run), [listed, diagnosed.value])
+    },
+    [String(span.end)],
+  )
+  return {
+    runs: useMemo(() => listed.map((run) => diagnosed.value.get(run) ?? run), [listed, diagnosed.value]),
+    error,
+  }
 }
 
 export function Runs() {
@@ -166,14 +166,14 @@ export function Runs() {
           <ViewLink change={{ query: '' }}>Consider all lines</ViewLink>
         </p>
       )}
-      {report ? <LoadedRuns report={report} span={span} error={error} /> : <Pending error={error} />}
+      {report ? <LoadedRuns report={report} span={span} error={error} /> : <Pending name="Runs" error={error} />}
     </>
   )
 }
 
 function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; error?: string }) {
   const { runSearch, runStatus, runCategory, runGroup } = view.value
-  const runs = useDiagnosed(report.runs, span)
+  const { runs, error: diagnosisError } = useDiagnosed(report.runs, span)
   const found = runs.filter((run) => matchesSearch(run, runSearch))
   const shown = found.filter(
     (run) => (!runStatus || run.status === runStatus) && (!runCategory || run.category === runCategory),
@@ -211,7 +211,9 @@ function LoadedRuns({ report, span, error }: { report: RunList; span: TimeSpan; 
         </span>
       </div>
       <div>
-        <Warnings warnings={error ? [`not up to date: ${error}`] : report.warnings} />
+        <Failure name="Runs" error={error} isStale />
+        <Failure name="The status of some runs" error={diagnosisError} />
+        <Warnings warnings={report.warnings} />
       </div>
       {shown.length > 0 && <Table key={runGroup} runs={shown} span={span} />}
       {!found.length && /^[^\s=]+$/.test(runSearch.trim()) && (
@@ -295,13 +297,12 @@ function SummedRunTable({ runs, span }: { runs: Run[]; span: TimeSpan }) {
     [runGroup, by],
     () => (isLive(range) ? REFRESH_INTERVAL_MS : 0),
   )
-  if (!report) return <Pending error={error} />
+  if (!report && !error) return <Pending />
   return (
-    <RunTable
-      runs={runs}
-      span={span}
-      summary={error ? { ...report, warnings: [`not up to date: ${error}`] } : report}
-    />
+    <>
+      <Failure name={`Sums by ${runGroup}`} error={error} isStale={!!report} />
+      <RunTable runs={runs} span={span} summary={report} />
+    </>
   )
 }
 
@@ -311,7 +312,7 @@ function RunTable({ runs, span, summary }: { runs: Run[]; span: TimeSpan; summar
   const openKey = useSignal<string | undefined>(undefined)
   const maxRows = useSignal(PAGE_ROWS)
 
-  const { metrics, note } = useMetrics(runs)
+  const { metrics, notes, error } = useMetrics(runs)
   const details = detailColumns(runs, span, metrics)
   const outcome: Column = { name: 'Outcome', value: (run) => STATUSES.indexOf(run.status), class: '' }
   const columns: Column[] = [{ name: 'Run', value: (run) => run.id, class: '' }, outcome, ...details]
@@ -349,7 +350,8 @@ function RunTable({ runs, span, summary }: { runs: Run[]; span: TimeSpan; summar
     <div class="run-list">
       <Warnings warnings={summary?.warnings ?? []} />
       {summary && <LostHours {...summary.totals} />}
-      {note && <p class="note">{note}</p>}
+      <Failure name="Metrics" error={error} />
+      <Warnings warnings={notes} />
       <table aria-label="Runs">
         <thead>
           <tr>

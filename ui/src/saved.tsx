@@ -1,11 +1,12 @@
 /** The menu of saved searches: named views that the users of a tenant share. */
 
 import { useSignal } from '@preact/signals'
-import { may, precondition, send } from './api'
+import { DEADLINE_MS, may, precondition, request } from './api'
 import { Icon } from './icons'
 import { ViewLink } from './link'
 import { useAction, useLoad } from './load'
 import { Menu } from './menus'
+import { Failure } from './report'
 import { following, showToast, view } from './state'
 import { isLive } from './time'
 import { parseView, viewParameters } from './view'
@@ -31,8 +32,9 @@ function SavedSearches({ close }: { close: () => void }) {
   const text = useSignal('')
   const changes = useSignal(0)
   const list = useLoad<SavedSearch[]>(
-    async (signal) => (await (await send(PATH, {}, { signal })).json()).searches,
+    async (signal) => (await (await request(PATH, {}, { signal })).json()).searches,
     [changes.value],
+    { deadlineMs: DEADLINE_MS },
   )
   const { run, error } = useAction()
 
@@ -50,14 +52,14 @@ function SavedSearches({ close }: { close: () => void }) {
     if (!name || !may('rules')) return
     const body = JSON.stringify({ view: String(new URLSearchParams(viewParameters(view.value))) })
     void change(async () => {
-      await send(PATH, { name }, { method: 'PUT', body, headers: precondition(existing?.version) })
+      await request(PATH, { name }, { method: 'PUT', body, headers: precondition(existing?.version) })
       showToast(`Saved as “${name}”`)
       close()
     })
   }
   const remove = ({ name, version }: SavedSearch) =>
     confirm(`Delete “${name}” for everybody?`) &&
-    change(() => send(PATH, { name }, { method: 'DELETE', headers: precondition(version) }))
+    change(() => request(PATH, { name }, { method: 'DELETE', headers: precondition(version) }))
   const onOpen = (search: SavedSearch) => {
     following.value = isLive(parseView(search.view).range)
     close()
@@ -76,7 +78,8 @@ function SavedSearches({ close }: { close: () => void }) {
         />
         {may('rules') && <button class="primary">{existing ? 'Replace' : 'Save'}</button>}
       </form>
-      {(error || list.error) && <p role="alert">{error || list.error}</p>}
+      {error && <p role="alert">{error}</p>}
+      <Failure name="Saved searches" {...list} />
       {list.value?.length === 0 && <p class="muted">Nothing is saved yet. Your team sees what you save.</p>}
       <ul>
         {matching.map((search) => (

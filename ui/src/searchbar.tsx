@@ -13,26 +13,31 @@ import { Menu } from './menus'
 import { Warnings } from './report'
 import { RunOfSearch } from './runlink'
 import { SearchField } from './search'
-import { copyToClipboard, isMetric, navigate, query, translation, view } from './state'
+import { copyToClipboard, isMetric, navigate, query, showToast, translation, view } from './state'
 import { plainText } from './terminal'
 import { type Term, joinTerms, keepChoices, mergeWords } from './terms'
 import { resolveRange } from './time'
+
+function reportNoCompletions(error: Error) {
+  showToast(`Completions: unknown, ${error.message}`)
+  return []
+}
 
 /** The search field is a singleton that outlives the component that mounts it. */
 export const searchField: SearchField = new SearchField(
   {
     labels() {
       const { start, end } = resolveRange(view.value.range)
-      return labelNames(start, end).catch(() => [])
+      return labelNames(start, end).catch(reportNoCompletions)
     },
     values(name, selector) {
       const { start, end } = resolveRange(view.value.range)
-      return labelValues(name, start, end, selector).catch(() => [])
+      return labelValues(name, start, end, selector).catch(reportNoCompletions)
     },
-    fields: async () => (await currentFields()).filter(({ isLabel }) => !isLabel).map(({ name }) => name),
+    fields: async () => (await currentFields()).fields.filter(({ isLabel }) => !isLabel).map(({ name }) => name),
     fieldValues(name) {
       const { start, end } = resolveRange(view.value.range)
-      return fieldValues(name, extractSelector(query.value), start, end).catch(() => [])
+      return fieldValues(name, extractSelector(query.value), start, end).catch(reportNoCompletions)
     },
   },
   (typed) => {
@@ -149,7 +154,7 @@ const BARE_COMPARISON = /^-?([\w.]+) ?:?[<>]=? ?[\d.]+$/
 
 /** Warns that `latency>30` also holds for `122µs`. */
 function UnitHint({ terms }: { terms: Term[] }) {
-  const fields = useFields() ?? []
+  const fields = useFields()?.fields ?? []
   for (const { text } of terms) {
     const name = text.match(BARE_COMPARISON)?.[1].replaceAll('.', '_')
     const unit = fields.find((field) => field.name === name)?.unit

@@ -8,7 +8,7 @@ import { accountLoaded, linkedTenant, offline, tenant, tenantName } from './api'
 import { matchAllSelector, parseQuery } from './logql'
 import { type Search, toSearch } from './terms'
 import { isLive, resolveRange } from './time'
-import { NO_TRANSLATION, translate } from './translation'
+import { NO_TRANSLATION, translateOrKeep } from './translation'
 import { type View, applyChange, parseView, viewParameters } from './view'
 
 export const view = signal<View>(parseView(location.search))
@@ -56,7 +56,11 @@ async function show(next: View, isRefresh = false) {
   const isSameText = text === translation.value.text
   // The stream labels of the time range decide how a search is translated.
   const isCurrent = isSameText && !isRefresh && from === next.range.from && to === next.range.to
-  const result = !text ? NO_TRANSLATION : isCurrent ? undefined : await translate(text, resolveRange(next.range))
+  const result = !text
+    ? NO_TRANSLATION
+    : isCurrent
+      ? undefined
+      : await translateOrKeep(text, resolveRange(next.range))
   if (target !== next) return
   batch(() => {
     view.value = next

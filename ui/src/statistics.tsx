@@ -1,6 +1,5 @@
 /** The Chart tab: the count of lines or a statistic of a field, by group, over the whole range and over time. */
 
-import { useSignal } from '@preact/signals'
 import { queryInstant } from './api'
 import { saveCsv } from './download'
 import { type FieldInfo, groupKey, isMeasurement, useFields } from './fieldlist'
@@ -18,7 +17,7 @@ import {
   isCount,
   statisticQuery,
 } from './numbers'
-import { Pending } from './report'
+import { Failure, Pending } from './report'
 import { navigate, query, search, view } from './state'
 import { Table } from './status'
 import { plainText } from './terminal'
@@ -59,7 +58,7 @@ const columns = ({ statistic }: Choice): Statistic[] => [
 const describe = ({ statistic, measure }: Choice) => (measure ? `${statistic} of ${measure.name}` : 'Lines')
 
 export function Statistics() {
-  const fields = useFields()
+  const { fields, errors } = useFields() ?? {}
   const { group: by, range } = view.value
   const named = Object.hasOwn(STATISTICS, view.value.statistic) && (view.value.statistic as Statistic)
   const statistic = named || (view.value.measure ? 'p95' : 'count')
@@ -106,15 +105,18 @@ export function Statistics() {
           Edit as LogQL
         </ViewLink>
       </div>
+      <Failure name="Fields to choose from" error={errors?.fields ?? errors?.labels} />
       {chosen || statistic === 'count' ? (
         <Result choice={choice} />
       ) : !fields ? (
         <Pending />
       ) : (
-        <p class="empty">
-          The newest lines of this search have no numeric field, such as duration=35. To make one from plain text,
-          click a placeholder in Patterns.
-        </p>
+        !errors?.fields && (
+          <p class="empty">
+            The newest lines of this search have no numeric field, such as duration=35. To make one from plain text,
+            click a placeholder in Patterns.
+          </p>
+        )
       )}
     </div>
   )
@@ -123,24 +125,21 @@ export function Statistics() {
 function Result({ choice }: { choice: Choice }) {
   const { statistic, measure, by } = choice
   const { range } = view.value
-  const chartError = useSignal('')
   const {
     value: groups,
     error,
     isLoading,
   } = useLoad((abort) => loadGroups(choice, resolveRange(range), abort), [query.value, choice, range])
-  if (!groups || isLoading) return <Pending error={error} />
-  if (!groups.length) return <p class="empty">No lines match in this time range.</p>
+  if (isLoading) return <Pending />
+  if (groups && !groups.length) return <p class="empty">No lines match in this time range.</p>
+  // Without the groups, it is not known which of them to chart.
+  if (!groups && by) return <Failure name="Groups" error={error} />
 
-  const charted = groups.length > MAX_CURVES ? groups.slice(0, MAX_CURVES).map(({ name }) => name) : undefined
+  const charted =
+    groups && groups.length > MAX_CURVES ? groups.slice(0, MAX_CURVES).map(({ name }) => name) : undefined
   return (
     <>
-      <Summary choice={choice} groups={groups} />
-      {chartError.value && (
-        <p class="note" role="alert">
-          {chartError.value}
-        </p>
-      )}
+      {groups ? <Summary choice={choice} groups={groups} /> : <Failure name="Whole time range" error={error} />}
       <h2>
         {describe(choice)} per {formatDuration(niceStep(resolveRange(range), POINTS))}
         {measure?.unit === 'duration' && !isCount(statistic) && ', in seconds'}
@@ -151,7 +150,6 @@ function Result({ choice }: { choice: Choice }) {
         points={POINTS}
         hidesSources
         isAdditive={isCount(statistic) || statistic === 'sum'}
-        onError={(message) => (chartError.value = message)}
       />
     </>
   )

@@ -1,18 +1,35 @@
-/** Status page for operators: active queries, ingestion, storage, delete requests and cluster members. */
+/** Status page: the health of the cluster, and what an operator looks at next. Each part loads by itself. */
 
-import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
+import { type Signal, useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
 import * as api from './api'
 import { formatCount } from './histogram'
 import { ViewLink } from './link'
-import { useLoad, useTicks } from './load'
+import { type Loaded, useAction, useLoad } from './load'
 import { matchAllSelector } from './logql'
 import { MetricChart } from './metric'
-import { type Rejection, Rejections, loadRejections } from './rejections'
-import { fetchNotifications } from './ruler'
-import { showToast, utc, view } from './state'
+import { parseQuantity } from './numbers'
+import { type RejectionList, Rejections, maySeeRejections, unknownDistributors, useRejections } from './rejections'
+import { Failure } from './report'
+import { useNotifications } from './ruler'
+import { utc, view } from './state'
 import { SECOND, formatAgo, formatDuration, formatShort, parseTime, resolveRange } from './time'
+
+/** See `/api/v1/status`. */
+interface Health {
+  summary: string
+  findings: Finding[]
+}
+
+interface Finding {
+  fault: string
+  what: string
+  members: string[]
+  since: string | null
+  effect: string
+  action: string
+}
 
 interface TableStatus {
   tenant: string
@@ -39,21 +56,9 @@ interface DeleteRequest {
   status: string
 }
 
-interface StatusData {
-  version: string
-  /** The bytes of the caller's streams, at all times. */
-  stored?: number
-  lag?: number | null
-  ingested: { streams: number; bytes: number }
-  rejections: Rejection[]
-  tables: TableStatus[]
-  retention: string
-  members: Member[]
-  deleteRequests: DeleteRequest[]
-}
-
 const REFRESH_INTERVAL_MS = 10_000
 const QUERY_POLL_INTERVAL_MS = 2000
+const CHART_DEADLINE_MS = 30_000
 
 export function formatBytes(bytes: number): string {
   for (const [unit, name] of [
@@ -69,99 +74,231 @@ export function formatBytes(bytes: number): string {
 
 const parseTimestamp = (text: string) => parseTime(text, 0n) ?? 0n
 
-/** Describes the retention policy. Rejects if the account may not read the configuration. */
-async function describeRetention(abort: AbortSignal): Promise<string> {
-  const getText = async (path: string) => (await api.request(path, {}, { signal: abort })).text()
-  const [config, limits] = await Promise.all([getText('config'), getText('config/tenant/v1/limits')])
-  const period = limits.match(/^ *retention_period: *(\S+)/m)?.[1] ?? '0s'
-  if (!/^ *retention_enabled: *true/m.test(config) || /^0\w*$/.test(period))
-    return 'Logs are retained indefinitely.'
-  return `Logs are retained for ${period}${/^ *retention_stream: *$/m.test(limits) ? ', with per-stream overrides' : ''}.`
-}
-
-async function loadStatus(from: string, to: string, abort: AbortSignal): Promise<StatusData> {
-  // A permitted request can also fail: a proxy may refuse it, or this process may not run the required role.
-  const load = async <T,>(permission: 'delete' | 'operate', send: () => Promise<T>, fallback: T) =>
-    api.may(permission) ? send().catch(() => fallback) : fallback
-  const get = <T,>(path: string) => api.get<T>(path, abort)
-  const { start, end } = resolveRange({ from, to })
-  const [version, lag, ingested, rejections, tables, retention, members, deleteRequests] = await Promise.all([
-    get<{ skaldVersion: string }>('loki/api/v1/status/buildinfo').then(
-      (build) => build.skaldVersion,
-      () => 'unknown',
-    ),
-    fetchNotifications(abort).then(
-      (sent) => sent.monitor_lag_seconds,
-      () => undefined,
-    ),
-    api.indexStats(matchAllSelector.value, start, end, abort).catch(() => ({ streams: 0, bytes: 0 })),
-    loadRejections(abort),
-    load('operate', async () => (await get<{ tables: TableStatus[] }>('compactor/status')).tables, []),
-    load('operate', () => describeRetention(abort), ''),
-    load('operate', async () => (await get<{ members: Member[] }>('memberlist')).members, []),
-    load('delete', () => get<DeleteRequest[]>('loki/api/v1/delete'), []),
-  ])
-  return { version, lag, ingested, rejections, tables, retention, members, deleteRequests }
-}
+const usePart = <T,>(
+  load: (abort: AbortSignal) => Promise<T>,
+  inputs: unknown[] = [],
+  refreshMs = REFRESH_INTERVAL_MS,
+) => useLoad(load, inputs, { refreshMs, deadlineMs: api.DEADLINE_MS })
 
 export function Status() {
-  const { from, to } = view.value.range
-  const { value } = useLoad((abort) => loadStatus(from, to, abort), [from, to, useTicks(REFRESH_INTERVAL_MS)])
-  const stored = useLoad(
-    (abort) => api.get<{ stored_bytes: number }>('api/v1/cost', abort, { start: 1, patterns: 0, limit: 1 }),
-    [],
-  ).value?.stored_bytes
-  if (!value) return <p class="empty muted">Loading…</p>
-
-  const { rejections, tables, retention, members, deleteRequests } = value
+  const findings = useSignal<Finding[]>([])
+  const rejections = useRejections(maySeeRejections(), [], REFRESH_INTERVAL_MS)
   return (
     <div class="status">
-      <Figures {...value} stored={stored} />
-      {rejections.length > 0 && (
+      <HealthReport findings={findings} />
+      <Figures rejections={rejections} />
+      {!!rejections.value?.rejections.length && (
         <Section title="Rejected pushes" description="In the last hour, in whole or in part.">
-          <Rejections rejections={rejections} />
+          <Rejections
+            rejections={rejections.value.rejections}
+            isPartial={!!rejections.value.unknown_distributors}
+          />
         </Section>
       )}
+      {api.may('operate') && <Members findings={findings.value} />}
       <Ingestion />
       <ActiveQueries />
-      {(tables.length > 0 || retention) && (
-        <Section title="Storage at the compactor’s last pass" description={retention}>
-          {tables.length > 0 && <StorageTable tables={tables} />}
-        </Section>
-      )}
-      {deleteRequests.length > 0 && (
-        <Section title="Delete requests">
-          <Table headers={['Query', '#Status']}>
-            {deleteRequests.map(({ request_id, query, status }) => (
-              <tr key={request_id}>
-                <td>
-                  <code>{query}</code>
-                </td>
-                <td class="number">{status}</td>
-              </tr>
-            ))}
-          </Table>
-        </Section>
-      )}
-      {members.length > 0 && (
-        <Section title="Cluster members">
-          <Table headers={['Name', 'Roles', 'State', '#Last heartbeat']}>
-            {members.map(({ name, roles, state, alive, last_heartbeat }) => (
-              <tr key={name}>
-                <td>{name}</td>
-                <td>{roles.join(', ')}</td>
-                <td class={alive ? '' : 'errors'}>{alive ? state.toLowerCase() : 'unreachable'}</td>
-                <td class="number">{formatAgo(parseTimestamp(last_heartbeat))}</td>
-              </tr>
-            ))}
-          </Table>
-        </Section>
-      )}
+      {api.may('operate') && <Storage />}
+      {api.may('operate') && <Retention />}
+      {api.may('delete') && <DeleteRequests />}
     </div>
   )
 }
 
-export function Section({
+/** Text with code in backticks. */
+const Prose = ({ text }: { text: string }) => (
+  <>{text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? <code>{part}</code> : part))}</>
+)
+
+/** As the first part, it sends its request first. A browser sends six at a time, and those of other parts may hang. */
+function HealthReport({ findings }: { findings: Signal<Finding[]> }) {
+  const { value, error, isStale } = usePart((abort) => api.getWidest<Health>('api/v1/status', abort))
+  useEffect(() => void (findings.value = value?.findings ?? []), [value])
+
+  const state = !value || error ? '' : value.findings.length ? 'is-faulty' : 'is-healthy'
+  return (
+    <section class={`health ${state}`} aria-label="Health">
+      <Failure name="Health" error={error} isStale={isStale} />
+      {!value && !error && <p>Asking the members…</p>}
+      {value && (
+        <h2 aria-live="polite">
+          {isStale && 'Earlier: '}
+          <Prose text={value.summary} />
+        </h2>
+      )}
+      {value?.findings.map(({ what, since, effect, action }, index) => (
+        <div class="fault">
+          {/* The summary has said what the first finding is. */}
+          {index > 0 && (
+            <h3>
+              <Prose text={what} />
+            </h3>
+          )}
+          <dl>
+            <dt>Seen since</dt>
+            <dd>
+              {since
+                ? `${formatShort(parseTimestamp(since), utc.value)} (${formatAgo(parseTimestamp(since))})`
+                : 'unknown'}
+            </dd>
+            <dt>Effect</dt>
+            <dd>
+              <Prose text={effect} />
+            </dd>
+            <dt>What to do</dt>
+            <dd>
+              <Prose text={action} />
+            </dd>
+          </dl>
+        </div>
+      ))}
+    </section>
+  )
+}
+
+/** A section that shows what `children` makes of a loaded value, or why there is none. */
+function Part<T>({
+  title,
+  of,
+  children,
+}: {
+  title: string
+  of: Loaded<T>
+  children: (value: T) => ComponentChildren
+}) {
+  return (
+    <Section title={title}>
+      <Failure {...of} />
+      {of.value !== undefined ? children(of.value) : of.isLoading && <p>Loading…</p>}
+    </Section>
+  )
+}
+
+function Members({ findings }: { findings: Finding[] }) {
+  const members = usePart((abort) => api.get<{ members: Member[] }>('memberlist', abort))
+  // A member that hangs counts as alive until it has missed several heartbeats.
+  const faults = ({ name }: Member) =>
+    findings.filter(({ members }) => members.includes(name)).map(({ fault }) => fault.replaceAll('_', ' '))
+  const severity = (member: Member) => (member.alive ? Math.min(1, faults(member).length) : 2)
+  const describe = (member: Member) =>
+    member.alive ? [member.state.toLowerCase(), ...new Set(faults(member))].join(', ') : 'unreachable'
+  return (
+    <Part title="Cluster members" of={members}>
+      {({ members }) => (
+        <Table headers={['Name', 'State', 'Last heartbeat', 'Roles']}>
+          {members
+            .toSorted((a, b) => severity(b) - severity(a))
+            .map((member) => (
+              <tr key={member.name} class="member">
+                <td>{member.name}</td>
+                <td class={severity(member) ? 'errors' : ''}>{describe(member)}</td>
+                <td>{formatAgo(parseTimestamp(member.last_heartbeat))}</td>
+                <td>{member.roles.join(', ')}</td>
+              </tr>
+            ))}
+        </Table>
+      )}
+    </Part>
+  )
+}
+
+function Storage() {
+  const status = usePart((abort) => api.get<{ tables: TableStatus[] }>('compactor/status', abort))
+  return (
+    <Part title="Storage at the compactor’s last pass" of={status}>
+      {({ tables }) =>
+        tables.length ? (
+          <StorageTable tables={tables} />
+        ) : (
+          <p>The compactor of this process has not examined a table yet.</p>
+        )
+      }
+    </Part>
+  )
+}
+
+/** Formats a duration of the configuration, such as `720h`, as `30 days`. */
+function formatPeriod(period = '0s'): string {
+  const hours = (parseQuantity(period)?.value ?? NaN) / 3600
+  if (hours === 0) return 'forever'
+  if (!Number.isInteger(hours)) return `for ${period}`
+  const [count, unit] = hours % 24 ? [hours, 'hour'] : [hours / 24, 'day']
+  return `for ${formatCount(count)} ${unit}${count === 1 ? '' : 's'}`
+}
+
+/** Reads the retention settings from the YAML that the server writes. */
+async function loadRetention(abort: AbortSignal) {
+  const getText = async (path: string) => (await api.request(path, {}, { signal: abort })).text()
+  const [config, allLimits] = await Promise.all([getText('config'), getText('config/tenant/v1/limits')])
+  const limits = /^ *retention_enabled: *true/m.test(config) ? allLimits : ''
+  const rules =
+    limits
+      .match(/^retention_stream:\n((?:[- ] .*\n)+)/m)?.[1]
+      .split(/^-/m)
+      .slice(1) ?? []
+  const setting = (yaml: string, name: string) => yaml.match(new RegExp(`^ *${name}: "?(.*?)"?$`, 'm'))?.[1]
+  return {
+    period: formatPeriod(setting(limits, 'retention_period')),
+    maxSize: setting(limits, 'retention_bytes')?.replace(/^0\D*$/, ''),
+    overrides: rules.map((rule) => ({
+      selector: setting(rule, 'selector')?.replace(/\\(["\\])/g, '$1'),
+      period: formatPeriod(setting(rule, 'period')),
+      priority: Number(setting(rule, 'priority') ?? 0),
+    })),
+  }
+}
+
+const Retention = () => (
+  <Part title="Retention" of={usePart(loadRetention)}>
+    {({ period, maxSize, overrides }) => (
+      <>
+        <p>
+          Logs are kept {period}
+          {overrides.length > 0 && ', apart from the streams below, for which the highest priority wins'}.
+          {maxSize && ` The oldest are removed when the tenant stores more than ${maxSize}.`}
+        </p>
+        {overrides.length > 0 && (
+          <Table headers={['Streams', 'Kept', '#Priority']}>
+            {overrides
+              .toSorted((a, b) => b.priority - a.priority)
+              .map(({ selector, period, priority }) => (
+                <tr>
+                  <td>
+                    <code>{selector}</code>
+                  </td>
+                  <td>{period}</td>
+                  <td class="number">{priority}</td>
+                </tr>
+              ))}
+          </Table>
+        )}
+      </>
+    )}
+  </Part>
+)
+
+function DeleteRequests() {
+  const requests = usePart((abort) => api.get<DeleteRequest[]>('loki/api/v1/delete', abort))
+  if (!requests.error && !requests.value?.length) return null
+  return (
+    <Part title="Delete requests" of={requests}>
+      {(requests) => (
+        <Table headers={['Query', '#Status']}>
+          {requests.map(({ request_id, query, status }) => (
+            <tr key={request_id}>
+              <td>
+                <code>{query}</code>
+              </td>
+              <td class="number">{status}</td>
+            </tr>
+          ))}
+        </Table>
+      )}
+    </Part>
+  )
+}
+
+function Section({
   title,
   description,
   children,
@@ -201,94 +338,118 @@ export function Table({ headers, children }: { headers: string[]; children: Comp
 
 /** Lists the active queries, each with a cancel button if the account may cancel it. */
 function ActiveQueries() {
-  const queries = useSignal<api.ActiveQuery[]>([])
-  useEffect(() => {
-    const abort = new AbortController()
-    const poll = () =>
-      api.activeQueries(abort.signal).then(
-        (active) => (queries.value = active),
-        () => {},
-      )
-    void poll()
-    const timer = setInterval(() => !document.hidden && void poll(), QUERY_POLL_INTERVAL_MS)
-    return () => {
-      abort.abort()
-      clearInterval(timer)
-    }
-  }, [])
-  const cancel = async ({ id }: api.ActiveQuery) => {
-    try {
-      await api.request(`api/v1/active-queries/${id}`, {}, { method: 'DELETE' })
-      queries.value = queries.value.filter((query) => query.id !== id)
-    } catch (error) {
-      showToast((error as Error).message)
-    }
-  }
-  if (!queries.value.length) return <Section title="Active queries" description="No queries are running." />
+  const active = usePart(api.activeQueries, [], QUERY_POLL_INTERVAL_MS)
+  const { run, error } = useAction()
+  const cancel = (id: string) => run(() => api.request(`api/v1/active-queries/${id}`, {}, { method: 'DELETE' }))
   const mayCancel = api.may('admin') || api.may('operate')
   return (
-    <Section title="Active queries">
-      <Table headers={['Query', 'Tenant', '#Duration', '#Lines', ...(mayCancel ? ['#Action'] : [])]}>
-        {queries.value.map((query) => (
-          <tr key={query.id}>
-            <td>
-              <code>{query.query}</code>
-            </td>
-            <td>{query.tenant}</td>
-            <td class="number">{formatDuration(query.seconds)}</td>
-            <td class="number">{query.entries ? formatCount(query.entries) : ''}</td>
-            {mayCancel && (
-              <td class="number">
-                <button class="link" onClick={() => void cancel(query)}>
-                  Cancel
-                </button>
-              </td>
-            )}
-          </tr>
-        ))}
-      </Table>
-    </Section>
+    <Part title="Active queries" of={active}>
+      {(queries) =>
+        queries.length ? (
+          <>
+            {error && <p role="alert">Not canceled: {error}</p>}
+            <Table headers={['Query', 'Tenant', '#Duration', '#Lines', ...(mayCancel ? ['#Action'] : [])]}>
+              {queries.map((query) => (
+                <tr key={query.id}>
+                  <td>
+                    <code>{query.query}</code>
+                  </td>
+                  <td>{query.tenant}</td>
+                  <td class="number">{formatDuration(query.seconds)}</td>
+                  <td class="number">{query.entries ? formatCount(query.entries) : ''}</td>
+                  {mayCancel && (
+                    <td class="number">
+                      <button class="link" onClick={() => cancel(query.id)}>
+                        Cancel
+                      </button>
+                    </td>
+                  )}
+                </tr>
+              ))}
+            </Table>
+          </>
+        ) : (
+          !active.error && <p>No queries are running.</p>
+        )
+      }
+    </Part>
   )
 }
 
-function Ingestion() {
-  const error = useSignal('')
-  return (
-    <Section title="Ingestion" description={error.value || 'Bytes per second, by the time of the lines.'}>
-      <MetricChart
-        queryForStep={(step) => `sum(bytes_rate(${matchAllSelector.value} [${step}s]))`}
-        points={60}
-        hidesSources
-        isAdditive
-        onError={(message) => (error.value = message)}
-      />
-    </Section>
-  )
-}
+const Ingestion = () => (
+  <Section title="Ingestion" description="Bytes per second, by the time of the lines.">
+    <MetricChart
+      queryForStep={(step) => `sum(bytes_rate(${matchAllSelector.value} [${step}s]))`}
+      points={60}
+      hidesSources
+      isAdditive
+      deadlineMs={CHART_DEADLINE_MS}
+    />
+  </Section>
+)
 
-function Figures({ version, ingested, stored, lag, rejections }: StatusData) {
-  const span = resolveRange(view.value.range)
-  const figures = {
-    Version: version,
-    [`Logs in ${formatDuration(Number((span.end - span.start) / SECOND))}`]: formatBytes(ingested.bytes),
-    Streams: formatCount(ingested.streams),
-    'Stored size': (
-      <ViewLink title="Show stored bytes by service" change={{ tab: 'cost' }}>
-        {stored === undefined ? 'by service' : formatBytes(stored)}
-      </ViewLink>
-    ),
-    'Lag of the run monitor': lag === undefined ? 'unknown' : lag === null ? 'off' : `${formatCount(lag)} s`,
-    'Rejected pushes in 1h': formatCount(rejections.reduce((sum, { pushes }) => sum + pushes, 0)),
-  }
+function Figures({ rejections }: { rejections: Loaded<RejectionList | undefined> }) {
+  const { range } = view.value
+  const { start, end } = resolveRange(range)
+  const build = usePart((abort) => api.get<{ skaldVersion: string }>('loki/api/v1/status/buildinfo', abort))
+  const ingested = usePart((abort) => api.indexStats(matchAllSelector.value, start, end, abort), [range])
+  // This adds up all blocks, so it is not refreshed.
+  const stored = usePart(
+    (abort) => api.get<{ stored_bytes: number }>('api/v1/cost', abort, { start: 1, patterns: 0, limit: 1 }),
+    [],
+    0,
+  )
+  const sent = useNotifications(REFRESH_INTERVAL_MS)
+
+  const pushes = rejections.value?.rejections.reduce((sum, { pushes }) => sum + pushes, 0)
+  const unanswered = unknownDistributors(rejections.value)
   return (
     <dl class="figures">
-      {Object.entries(figures).map(([name, value]) => (
-        <div>
-          <dt>{name}</dt>
-          <dd>{value}</dd>
-        </div>
-      ))}
+      <Figure name="Version" of={build} show={({ skaldVersion }) => skaldVersion} />
+      <Figure
+        name={`Logs in ${formatDuration(Number((end - start) / SECOND))}`}
+        of={ingested}
+        show={({ bytes }) => formatBytes(bytes)}
+      />
+      <Figure name="Streams" of={ingested} show={({ streams }) => formatCount(streams)} />
+      <Figure
+        name="Stored size"
+        of={stored}
+        show={({ stored_bytes }) => (
+          <ViewLink title="Show stored bytes by service" change={{ tab: 'cost' }}>
+            {formatBytes(stored_bytes)}
+          </ViewLink>
+        )}
+      />
+      <Figure
+        name="Lag of the run monitor"
+        of={sent}
+        show={({ monitor_lag_seconds: lag }) => (lag === null ? 'off' : `${formatCount(lag)} s`)}
+      />
+      {maySeeRejections() && (
+        <Figure
+          name="Rejected pushes in 1h"
+          of={
+            unanswered && !pushes
+              ? { error: rejections.error ?? unanswered, isLoading: false }
+              : { ...rejections, value: pushes }
+          }
+          show={(pushes) => (unanswered ? 'at least ' : '') + formatCount(pushes)}
+        />
+      )}
     </dl>
+  )
+}
+
+function Figure<T>({ name, of, show }: { name: string; of: Loaded<T>; show: (value: T) => ComponentChildren }) {
+  return (
+    <div>
+      <dt>{name}</dt>
+      <dd>
+        {of.isLoading ? '…' : of.value !== undefined && show(of.value)}
+        <Failure {...of} />
+      </dd>
+    </div>
   )
 }
 

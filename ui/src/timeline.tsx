@@ -4,6 +4,7 @@ import { queryLogs } from './api'
 import { type Finding, type Report, STATES, formatMoment, showRunLines } from './diagnosis'
 import { useLoad } from './load'
 import { quote } from './logql'
+import { Failure } from './report'
 import type { TimeSpan } from './time'
 
 const MAX_LANES = 16
@@ -37,7 +38,10 @@ async function loadEvents({ id, by }: Report, span: TimeSpan, abort: AbortSignal
 }
 
 export function Timeline({ report, span }: { report: Report; span: TimeSpan }) {
-  const events = useLoad((abort) => loadEvents(report, span, abort), [report.id, report.last]).value ?? []
+  const { value: events = [], error } = useLoad(
+    (abort) => loadEvents(report, span, abort),
+    [report.id, report.last],
+  )
   const findings = report.findings.slice(0, MAX_MOMENTS)
   const moments: Moment[] = [
     { time: report.first, text: 'First line' },
@@ -62,6 +66,7 @@ export function Timeline({ report, span }: { report: Report; span: TimeSpan }) {
   return (
     <section class="timeline" aria-label="Timeline">
       <h2>Timeline</h2>
+      <Failure name="What the monitor reported" error={error} />
       {/* The lines of a file without timestamps all have about the same time. */}
       {length >= 1000 && (
         <div class="lanes" role="img" aria-label="How long each rank logged. The list below has the times.">

@@ -7,24 +7,18 @@ import type { TimeSpan } from './time'
 /** The translation of the empty search. */
 export const NO_TRANSLATION: Translation = { text: '', query: '', isLogQL: false, terms: [], error: '' }
 
-/** Returns true if the tenant has a stream without a `service_name`, which is added on ingestion by default. */
-export const hasUnnamedStreams = (start: bigint, end: bigint) =>
-  request('loki/api/v1/labels', { query: '{service_name=""}', start, end })
-    .then(async (response) => (await response.json()).data?.length > 0)
-    .catch(() => false)
+/** The page waits for the translation, for which the server looks up labels. */
+const TRANSLATION_DEADLINE_MS = 30_000
 
 export async function translate(text: string, span?: TimeSpan & { for?: 'rule' }): Promise<Translation> {
-  try {
-    const {
-      query,
-      is_logql,
-      terms = [],
-      alternative,
-      warnings,
-    } = await (await request('api/v1/search', { text, ...span })).json()
-    return { text, query, isLogQL: is_logql, terms, alternative, warnings, error: '' }
-  } catch (error) {
-    const message = (error as Error).message.replace(/^invalid parameter 'text': /, '')
-    return { text, query: text, isLogQL: true, terms: [], error: message }
-  }
+  const signal = AbortSignal.timeout(TRANSLATION_DEADLINE_MS)
+  const response = await request('api/v1/search', { text, ...span }, { signal }).catch((error) => {
+    throw new Error(error.message.replace(/^invalid parameter 'text': /, ''))
+  })
+  const { query, is_logql, terms = [], alternative, warnings } = await response.json()
+  return { text, query, isLogQL: is_logql, terms, alternative, warnings, error: '' }
 }
+
+/** Like `translate`, but after an error, takes the text to be LogQL. */
+export const translateOrKeep = (text: string, span: TimeSpan): Promise<Translation> =>
+  translate(text, span).catch((error) => ({ text, query: text, isLogQL: true, terms: [], error: error.message }))

@@ -8,6 +8,7 @@ import { formatCount } from './histogram'
 import { Icon } from './icons'
 import { useLoad } from './load'
 import { appendStage, countBy, escapeRegExp, exposeField, matchAllSelector, quote } from './logql'
+import { Failure } from './report'
 import { planShortening, shorten } from './shorten'
 import { navigate, search, view } from './state'
 import { plainText } from './terminal'
@@ -85,7 +86,7 @@ export function Values({ field }: { field: FieldInfo }) {
     },
     [unrestricted ?? current.query, matchAllSelector.value, range, part.value, limit.value],
   )
-  if (error) return <p class="muted">{error}</p>
+  if (error) return <Failure error={error} />
   if (!counts) return <p class="muted">Counting…</p>
 
   const shown = counts.slice(0, limit.value)

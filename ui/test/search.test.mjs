@@ -188,7 +188,7 @@ export default {
     const rejection = await server.push(daysAgo(200n)).catch((error) => error)
     expect(rejection, 'the push is rejected')
     await page.goto(server.url)
-    await waitVisible(page.getByRole('region', { name: 'Rejected pushes' }).getByText('timestamp too old'))
+    await waitVisible(page.getByRole('region', { name: 'Rejected pushes' }).getByText(/1 line in 1 push/))
     await checkAccessibility(page)
     await screenshot(page, 'search-rejected')
 
