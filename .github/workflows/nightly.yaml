@@ -15,8 +15,8 @@ jobs:
       fail-fast: false
       matrix:
         command:
-          - system-test crash --kills 100 --faults
-          - system-test cluster --seconds 900 --faults
+          - system-test crash --kills 100
+          - system-test cluster --seconds 900
           - system-test collector --seconds 900
           - system-test power-loss -- --share 1 --mutations --seed "$(date +%s)"
           - system-test fuzz-requests --count 200000 --seed "$(date +%s)"

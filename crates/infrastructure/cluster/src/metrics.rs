@@ -1,7 +1,6 @@
 //! Membership metrics. They use Loki's names where Loki has an equivalent.
 
-use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Registry};
-use skald_runtime::MetricFactory;
+use prometheus::{IntCounterVec, IntGauge, IntGaugeVec};
 
 use crate::member::{Role, State};
 use crate::watcher::KnownMember;
@@ -9,39 +8,20 @@ use crate::watcher::KnownMember;
 /// The ring state of a member that stopped sending heartbeats without shutting down.
 const UNHEALTHY: &str = "Unhealthy";
 
-pub(crate) struct Metrics {
-    members: IntGauge,
-    ring_members: IntGaugeVec,
-    ring_tokens: IntGaugeVec,
-    pub(crate) rejected_packets: IntCounterVec,
+skald_runtime::metrics! {
+    pub(crate) struct Metrics {
+        /// Number of live cluster members, including this one.
+        members: IntGauge = "loki_memberlist_client_cluster_members_count";
+        /// Number of ring members, by state.
+        ring_members: IntGaugeVec = "loki_ring_members", labels: ["name", "state"];
+        /// Number of tokens in the ring.
+        ring_tokens: IntGaugeVec = "loki_ring_tokens_total", labels: ["name"];
+        /// Number of rejected gossip packets.
+        pub(crate) rejected_packets: IntCounterVec = "skald_gossip_rejected_packets_total", labels: ["reason"];
+    }
 }
 
 impl Metrics {
-    pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let instruments = MetricFactory(registry);
-        Ok(Self {
-            members: instruments.gauge(
-                "loki_memberlist_client_cluster_members_count",
-                "Number of live cluster members, including this one.",
-            )?,
-            ring_members: instruments.gauge_vec(
-                "loki_ring_members",
-                "Number of ring members, by state.",
-                &["name", "state"],
-            )?,
-            ring_tokens: instruments.gauge_vec(
-                "loki_ring_tokens_total",
-                "Number of tokens in the ring.",
-                &["name"],
-            )?,
-            rejected_packets: instruments.counter_vec(
-                "skald_gossip_rejected_packets_total",
-                "Number of rejected gossip packets.",
-                &["reason"],
-            )?,
-        })
-    }
-
     pub(crate) fn update(&self, known_members: &[KnownMember]) {
         let live = known_members.iter().filter(|member| member.alive && member.info.state.is_running());
         self.members.set(live.count() as i64);

@@ -282,13 +282,13 @@ async fn back_off(error: &io::Error) {
 #[cfg(test)]
 mod tests {
     use chitchat::ProtocolVersion;
-    use skald_runtime::MetricFactory;
+    use skald_runtime::Metric;
 
     use super::*;
 
     fn transport(keys: &str) -> GossipTransport {
         let rejected_packets =
-            MetricFactory(&prometheus::Registry::new()).counter_vec("refused", "x", &["reason"]).unwrap();
+            Metric::new("refused", "x").labels(["reason"]).register(&prometheus::Registry::new()).unwrap();
         let keys = Arc::new(Keys::parse(keys).unwrap());
         GossipTransport {
             pace: Arc::new(Mutex::new(Pace::new(

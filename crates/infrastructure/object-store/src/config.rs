@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use skald_secret::{Secret, SecretUrl};
 
-use super::fault::FaultConfig;
 use super::hedge::HedgingConfig;
 
 /// Object store configuration. At most one backend may be set; the default is the local directory
@@ -36,9 +35,6 @@ pub struct StoreConfig {
     /// Skips the write probe when opening, for read-only commands. A local directory must already exist.
     #[serde(skip)]
     pub read_only: bool,
-    /// Fault injection for system tests. Intentionally omitted from the user documentation.
-    #[serde(skip)]
-    pub faults: Option<FaultConfig>,
 }
 
 impl StoreConfig {

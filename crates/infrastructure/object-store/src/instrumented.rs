@@ -15,8 +15,7 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
 use parking_lot::Mutex;
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, Registry};
-use skald_runtime::MetricFactory;
+use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, Registry};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -41,15 +40,8 @@ pub enum Operation {
     Exists,
 }
 
-const OPERATIONS: [(Operation, &str); 7] = [
-    (Operation::Get, "get"),
-    (Operation::GetRange, "get_range"),
-    (Operation::Attributes, "attributes"),
-    (Operation::Upload, "upload"),
-    (Operation::Delete, "delete"),
-    (Operation::Iter, "iter"),
-    (Operation::Exists, "exists"),
-];
+/// The label values, in the order of [`Operation`].
+const OPERATIONS: [&str; 7] = ["get", "get_range", "attributes", "upload", "delete", "iter", "exists"];
 
 /// The buckets of the latency histogram, in seconds.
 const LATENCY_BUCKETS: [f64; 15] =
@@ -77,6 +69,18 @@ pub struct Failure {
     pub message: String,
 }
 
+skald_runtime::metrics! {
+    struct RequestMetrics {
+        /// Requests sent to the object store.
+        total: IntCounterVec = "loki_objstore_bucket_operations_total", labels: ["operation"];
+        /// Failed object store requests, excluding not-found, already-exists and precondition errors.
+        failures: IntCounterVec = "loki_objstore_bucket_operation_failures_total", labels: ["operation"];
+        /// Latency of object store requests in seconds.
+        seconds: HistogramVec = "loki_objstore_bucket_operation_duration_seconds", labels: ["operation"],
+            buckets: LATENCY_BUCKETS;
+    }
+}
+
 /// The metrics of one operation.
 #[derive(Debug)]
 struct Instruments {
@@ -92,27 +96,8 @@ impl StoreMetrics {
     /// # Errors
     /// Fails if the metrics are already registered.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let factory = MetricFactory(registry);
-        let labels = &["operation"];
-        let total = factory.counter_vec(
-            "loki_objstore_bucket_operations_total",
-            "Requests sent to the object store.",
-            labels,
-        )?;
-        let failures = factory.counter_vec(
-            "loki_objstore_bucket_operation_failures_total",
-            "Failed object store requests, excluding not-found, already-exists and precondition errors.",
-            labels,
-        )?;
-
-        let options = HistogramOpts::new(
-            "loki_objstore_bucket_operation_duration_seconds",
-            "Latency of object store requests in seconds.",
-        );
-        let seconds = HistogramVec::new(options.buckets(LATENCY_BUCKETS.to_vec()), labels)?;
-        registry.register(Box::new(seconds.clone()))?;
-
-        let instruments = OPERATIONS.iter().map(|(_, name)| Instruments {
+        let RequestMetrics { total, failures, seconds } = RequestMetrics::new(registry)?;
+        let instruments = OPERATIONS.iter().map(|name| Instruments {
             total: total.with_label_values(&[name]),
             failures: failures.with_label_values(&[name]),
             seconds: seconds.with_label_values(&[name]),
@@ -124,19 +109,9 @@ impl StoreMetrics {
         })
     }
 
-    /// Creates metrics that are not exported.
-    pub fn unregistered() -> Self {
-        Self::new(&Registry::new()).expect("metric names are valid and unique")
-    }
-
     /// Returns the number of `operation` requests so far.
     pub fn requests(&self, operation: Operation) -> u64 {
         self.for_operation(operation).total.get()
-    }
-
-    /// Returns the number of requests so far, across all operations.
-    pub fn requests_total(&self) -> u64 {
-        self.instruments.iter().map(|instruments| instruments.total.get()).sum()
     }
 
     /// Returns for how long requests have been made without one that succeeded within a second. A request that was
@@ -158,8 +133,7 @@ impl StoreMetrics {
     }
 
     fn for_operation(&self, operation: Operation) -> &Instruments {
-        let index = OPERATIONS.iter().position(|(o, _)| *o == operation).unwrap_or(0);
-        &self.instruments[index]
+        &self.instruments[operation as usize]
     }
 
     fn record<T>(&self, operation: Operation, start: Instant, result: &Result<T>) {
@@ -322,7 +296,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn late_response_counts_as_none() {
-        let metrics = StoreMetrics::unregistered();
+        let metrics = StoreMetrics::new(&Registry::new()).unwrap();
         let unanswered_after = async |latency: Duration| {
             let start = metrics.begin();
             tokio::time::advance(latency).await;

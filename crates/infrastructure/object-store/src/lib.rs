@@ -1,7 +1,7 @@
 //! The object store stack.
 //!
 //! Each layer implements `ObjectStore` and wraps the previous one. From the inside out: the backend (a
-//! durable local directory, S3, GCS or Azure), [`fault`] injection (tests only), [`instrumented`] for
+//! durable local directory, S3, GCS or Azure), [`instrumented`] for
 //! per-request metrics, and [`retry`] for retries and hedging. Callers see only an `Arc<dyn ObjectStore>`.
 //!
 //! # Non-goals
@@ -25,7 +25,6 @@
 mod cloud;
 mod config;
 mod error;
-pub mod fault;
 mod hedge;
 pub mod instrumented;
 mod local;

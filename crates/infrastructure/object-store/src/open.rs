@@ -13,7 +13,6 @@ use skald_secret::{SecretUrl, omit_input};
 
 use super::cloud::{Access, Client, Environment, azure, gcs, s3};
 use super::config::{AzureConfig, GcsConfig, S3Config, StoreConfig};
-use super::fault::FaultStore;
 use super::hedge::HedgingConfig;
 use super::instrumented::{InstrumentedStore, StoreMetrics};
 use super::local::{IsDataFile, LocalStore};
@@ -59,7 +58,11 @@ async fn open_with_metrics(
     if !config.prefix.is_empty() {
         backend = Arc::new(PrefixStore::new(backend, config.prefix.as_str()));
     }
-    Ok(MeteredStore { store: add_layers(backend, config, metrics.clone()), metrics })
+
+    let hedging = if config.is_directory() { HedgingConfig::OFF } else { config.hedging };
+    let instrumented = InstrumentedStore::new(backend, metrics.clone());
+    let store = Arc::new(RetryStore::new(instrumented, RetryPolicy::default()).with_hedging(hedging));
+    Ok(MeteredStore { store, metrics })
 }
 
 /// Like [`open()`], but retries indefinitely while the bucket is unavailable or does not exist yet. Logs the
@@ -85,24 +88,6 @@ pub async fn open_when_usable(
         failures += 1;
         tokio::time::sleep(OPEN_BACKOFF.delay(failures)).await;
     }
-}
-
-/// Wraps the backend in fault injection (if configured), metrics, and retries with hedging.
-fn add_layers(
-    backend: Arc<dyn ObjectStore>,
-    config: &StoreConfig,
-    metrics: StoreMetrics,
-) -> Arc<dyn ObjectStore> {
-    let backend = match &config.faults {
-        Some(faults) => {
-            tracing::warn!(faults = %String::from(faults.clone()), "injecting faults into the object store");
-            Arc::new(FaultStore::new(backend, faults.clone()))
-        }
-        None => backend,
-    };
-    let hedging = if config.is_directory() { HedgingConfig::OFF } else { config.hedging };
-    let instrumented = InstrumentedStore::new(backend, metrics);
-    Arc::new(RetryStore::new(instrumented, RetryPolicy::default()).with_hedging(hedging))
 }
 
 async fn open_backend(config: &StoreConfig, is_data_file: IsDataFile) -> Result<Arc<dyn ObjectStore>> {

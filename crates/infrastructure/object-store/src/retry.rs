@@ -1,7 +1,7 @@
 //! Time-bounded retries of idempotent requests, with exponential backoff.
 //!
 //! The `object_store` clients already retry failed HTTP requests. This layer covers the rest: interrupted
-//! response bodies, local I/O errors and injected faults. It does not retry:
+//! response bodies and local I/O errors. It does not retry:
 //! - conditional puts, because the first attempt may have succeeded and only the caller can recognize its own
 //!   object;
 //! - listings that have returned an object;

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,8 +14,8 @@ use object_store::{
     ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
 };
 use prometheus::Registry;
+use skald_testkit::fault::{Fault, FaultConfig, FaultStore, Request};
 
-use super::fault::{Fault, FaultConfig, FaultStore, Request};
 use super::instrumented::{InstrumentedStore, Operation, StoreMetrics};
 use super::local::LocalStore;
 use super::retry::{RetryPolicy, RetryStore};
@@ -236,20 +235,6 @@ async fn local_listings_are_sorted() {
     assert_eq!(after, expected[20..]);
 }
 
-#[test]
-fn parses_fault_config() {
-    let config: FaultConfig = "seed:42,error:0.05,lost:0.1,slow:0.2,torn:0.02,slow_ms_max:7".parse().unwrap();
-    assert_eq!(
-        (config.seed, config.error, config.lost, config.slow, config.torn),
-        (42, 0.05, 0.1, 0.2, 0.02)
-    );
-    assert_eq!(config.max_delay, Duration::from_millis(7));
-    assert_eq!(String::from(config.clone()).parse(), Ok(config));
-    for bad in ["error", "error:2", "error:x", "seed:-1", "flood:0.1"] {
-        assert!(bad.parse::<FaultConfig>().is_err(), "{bad}");
-    }
-}
-
 /// Returns whether each of 50 puts succeeds under random faults, and checks the fault counts.
 async fn outcomes(seed: u64) -> Vec<bool> {
     let config = FaultConfig { seed, error: 0.2, lost: 0.2, ..Default::default() };
@@ -305,7 +290,7 @@ async fn armed_faults_fire_once() {
 async fn retries_transient_errors_except_conditional_put() {
     let faults = FaultStore::new(InMemory::new(), FaultConfig::default());
     let handle = faults.handle();
-    let metrics = StoreMetrics::unregistered();
+    let metrics = StoreMetrics::new(&Registry::new()).unwrap();
     let store = RetryStore::new(InstrumentedStore::new(faults, metrics.clone()), RetryPolicy::default());
     let path = Path::from("x");
 
@@ -353,7 +338,7 @@ async fn retries_listings() {
 async fn listings_pass_through_all_layers() {
     let backend = Overwriting(InMemory::new());
     let faulty = FaultStore::new(backend, FaultConfig::default());
-    let instrumented = InstrumentedStore::new(faulty, StoreMetrics::unregistered());
+    let instrumented = InstrumentedStore::new(faulty, StoreMetrics::new(&Registry::new()).unwrap());
     let store = RetryStore::new(instrumented, RetryPolicy::default());
     assert!(paths(&store).await.is_empty());
     for path in ["a", "b/c", "d"] {

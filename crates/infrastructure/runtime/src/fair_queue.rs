@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus::IntGauge;
 use skald_model::{Error, Result};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -22,7 +21,6 @@ use tokio::time::Instant;
 pub struct FairQueue<K> {
     state: Arc<Mutex<QueueState<K, oneshot::Sender<()>>>>,
     max_queue_length: usize,
-    queue_length: Option<IntGauge>,
 }
 
 /// A permit from a [`FairQueue`]. It is released on drop.
@@ -40,10 +38,9 @@ impl<K: Clone + Eq + Hash> Permit<K> {
 }
 
 impl<K: Clone + Eq + Hash> FairQueue<K> {
-    /// Creates a queue that allows up to `max_queue_length` waiting tasks per key. The `queue_length` gauge
-    /// tracks the total number of waiting tasks.
-    pub fn new(max_queue_length: usize, queue_length: Option<IntGauge>) -> Self {
-        Self { state: Arc::default(), max_queue_length, queue_length }
+    /// Creates a queue that allows up to `max_queue_length` waiting tasks per key.
+    pub fn new(max_queue_length: usize) -> Self {
+        Self { state: Arc::default(), max_queue_length }
     }
 
     /// Prevents starvation by long tasks. When all permits are taken, a key that holds none gets one extra
@@ -82,9 +79,6 @@ impl<K: Clone + Eq + Hash> FairQueue<K> {
 
         // The limit may have increased.
         self.wake_waiters();
-        if let Some(gauge) = &self.queue_length {
-            gauge.inc();
-        }
 
         let start = Instant::now();
         let mut guard = WaitGuard { queue: self, key, receiver };
@@ -135,10 +129,6 @@ struct WaitGuard<'a, K: Clone + Eq + Hash> {
 
 impl<K: Clone + Eq + Hash> Drop for WaitGuard<'_, K> {
     fn drop(&mut self) {
-        if let Some(gauge) = &self.queue.queue_length {
-            gauge.dec();
-        }
-
         self.receiver.close();
         // A permit was granted, but the future was dropped before it received it.
         if self.receiver.try_recv().is_ok() {
@@ -256,10 +246,6 @@ mod tests {
     type Name = &'static str;
     type AcquireFuture<'a> = BoxFuture<'a, Result<Permit<Name>>>;
 
-    fn queue(max_queue_length: usize) -> FairQueue<Name> {
-        FairQueue::new(max_queue_length, Some(IntGauge::new("waiting", "Waiting.").unwrap()))
-    }
-
     #[test]
     fn serves_keys_round_robin() {
         let mut state = QueueState::default();
@@ -280,7 +266,7 @@ mod tests {
 
     #[tokio::test]
     async fn bounds_queue_and_skips_cancelled_waiters() {
-        let queue = queue(2);
+        let queue = FairQueue::<Name>::new(2);
         let a = "a";
         let b = "b";
         let permit = queue.acquire(&a, 1).await.unwrap();
@@ -288,7 +274,6 @@ mod tests {
         let mut first = Box::pin(queue.acquire(&a, 1));
         let mut second = Box::pin(queue.acquire(&a, 1));
         assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
-        assert_eq!(queue.queue_length.as_ref().unwrap().get(), 2);
         let error = queue.acquire(&a, 1).await.err().unwrap();
         assert_eq!(
             (error.kind, &*error.message),
@@ -305,12 +290,11 @@ mod tests {
         let permit = (&mut other).now_or_never().unwrap().unwrap();
         drop(permit);
         assert!((&mut third).now_or_never().unwrap().is_ok());
-        assert_eq!(queue.queue_length.as_ref().unwrap().get(), 0);
     }
 
     #[tokio::test]
     async fn raised_limit_applies_immediately() {
-        let queue = queue(10);
+        let queue = FairQueue::<Name>::new(10);
         let a = "a";
         let _one = queue.acquire(&a, 1).await.unwrap();
         let mut two = Box::pin(queue.acquire(&a, 1));
@@ -322,7 +306,7 @@ mod tests {
 
     #[tokio::test]
     async fn overcommit_prevents_starvation() {
-        let queue = queue(10).with_overcommit();
+        let queue = FairQueue::<Name>::new(10).with_overcommit();
         let _long_running = [queue.acquire(&"a", 2).await.unwrap(), queue.acquire(&"a", 2).await.unwrap()];
         let mut queued_a = Box::pin(queue.acquire(&"a", 2));
         assert!((&mut queued_a).now_or_never().is_none());
@@ -340,7 +324,7 @@ mod tests {
         /// waits, and none leaks.
         #[test]
         fn never_leaks_permits(steps in prop::collection::vec((0usize..3, 0usize..8), 1..80), limit in 1usize..4, overcommit: bool) {
-            let queue = if overcommit { queue(100).with_overcommit() } else { queue(100) };
+            let queue = if overcommit { FairQueue::<Name>::new(100).with_overcommit() } else { FairQueue::<Name>::new(100) };
             let max_running = if overcommit { 2 * limit } else { limit };
             let keys = ["a", "b", "c"];
             let mut waiting: Vec<AcquireFuture<'_>> = Vec::new();

@@ -32,18 +32,18 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, StatusCode, Version, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Registry};
+use prometheus::{IntCounter, IntCounterVec, IntGaugeVec};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
 use self::exchange::{BudgetExhausted, Exchange, LagLimits, Peer, ResponseBudget, UnreadBody};
 use self::socket::{ConnectionPermit, PermitKind, Socket};
-use crate::MetricFactory;
+use crate::LogThrottle;
 use crate::memory::{MemoryBudget, Reservation};
 use crate::slow_clients::SlowClients;
 use crate::telemetry::propagation::remote_parent;
@@ -63,8 +63,6 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 const EVICTION_INTERVAL: Duration = Duration::from_millis(10);
 /// How long to pause after an `accept` error.
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(50);
-/// Minimum interval between log messages about `accept` errors.
-const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// On a public port, new HTTP/2 connections get large flow-control windows while at most this many
 /// connections are open.
 const MAX_LARGE_WINDOW_CONNECTIONS: i64 = 64;
@@ -134,37 +132,18 @@ impl Default for ConnectionLimits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PeerAddress(pub std::net::IpAddr);
 
-/// Metrics shared by all servers of a process.
-#[derive(Clone)]
-pub struct ServerMetrics {
-    panics: IntCounter,
-    connections: IntGaugeVec,
-    max_connections: IntGaugeVec,
-    handshakes_failed: IntCounterVec,
-}
-
-impl ServerMetrics {
-    /// Creates and registers the metrics.
-    ///
-    /// # Errors
-    /// Fails if the metrics are already registered.
-    pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let factory = MetricFactory(registry);
-        let label = &["protocol"];
-        Ok(Self {
-            panics: factory.counter("loki_panic_total", "Panics in request handlers.")?,
-            connections: factory.gauge_vec("loki_tcp_connections", "Open TCP connections.", label)?,
-            max_connections: factory.gauge_vec(
-                "loki_tcp_connections_limit",
-                "Maximum number of open TCP connections; 0 is unlimited.",
-                label,
-            )?,
-            handshakes_failed: factory.counter_vec(
-                "skald_tls_handshakes_failed_total",
-                "Failed TLS handshakes.",
-                label,
-            )?,
-        })
+crate::metrics! {
+    /// Metrics shared by all servers of a process.
+    #[derive(Clone)]
+    pub struct ServerMetrics {
+        /// Panics in request handlers.
+        panics: IntCounter = "loki_panic_total";
+        /// Open TCP connections.
+        connections: IntGaugeVec = "loki_tcp_connections", labels: ["protocol"];
+        /// Maximum number of open TCP connections; 0 is unlimited.
+        max_connections: IntGaugeVec = "loki_tcp_connections_limit", labels: ["protocol"];
+        /// Failed TLS handshakes.
+        handshakes_failed: IntCounterVec = "skald_tls_handshakes_failed_total", labels: ["protocol"];
     }
 }
 
@@ -393,7 +372,7 @@ impl ServerState {
 
     /// Spawns a task for each new connection. Closes the listeners at shutdown.
     async fn accept_until_shutdown(self: &Arc<Self>, mut endpoints: Vec<Endpoint>, tasks: &TaskTracker) {
-        let mut last_logged: Option<Instant> = None;
+        let throttle = LogThrottle::default();
         while let Some(accepted) = self.until_shutdown(accept(&mut endpoints)).await {
             match accepted {
                 Ok((stream, router)) => {
@@ -403,9 +382,8 @@ impl ServerState {
                 }
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
-                    if last_logged.is_none_or(|at| at.elapsed() > ACCEPT_ERROR_LOG_INTERVAL) {
+                    if throttle.record().is_some() {
                         tracing::error!(%error, protocol = self.protocol, "failed to accept connection");
-                        last_logged = Some(Instant::now());
                     }
 
                     // The usual cause is file descriptor exhaustion, so evict a client and back off.
@@ -763,15 +741,8 @@ async fn listen(host: &str, port: u16) -> io::Result<TcpListener> {
         crate::blocking(move || (host.as_str(), port).to_socket_addrs().map(Iterator::collect))
             .await
             .map_err(io::Error::other)??;
-
-    let mut last_error = io::Error::new(io::ErrorKind::AddrNotAvailable, "host resolved to no addresses");
-    for address in addresses {
-        match TcpListener::bind(address).await {
-            Ok(listener) => return Ok(listener),
-            Err(error) => last_error = error,
-        }
-    }
-    Err(last_error)
+    // Binds the first address that is usable.
+    TcpListener::bind(addresses.as_slice()).await
 }
 
 /// Returns `true` if an `accept` error affects only one connection rather than the listener.
@@ -782,6 +753,8 @@ fn is_connection_error(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use prometheus::Registry;
+
     use super::*;
     use axum::routing::get;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

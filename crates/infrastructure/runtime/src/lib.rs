@@ -5,8 +5,8 @@
 //!   for fair scheduling between tenants.
 //! - Backpressure: [`memory::MemoryBudget`], and slow-client eviction in [`slow_clients`].
 //! - Networking: [`http::Server`] for HTTP and gRPC, and [`tls`].
-//! - Observability: [`telemetry`] for logs and traces, [`MetricFactory`] and [`metrics`] for Prometheus
-//!   metrics.
+//! - Observability: [`telemetry`] for logs and traces, [`metrics!`] to declare Prometheus metrics, and
+//!   [`mod@metrics`] for those of the process.
 //! - Shared machines: [`threads`] for the limit on processes, and [`PrivateDir`] for temporary files.
 //! - Other programs: [`process::Process`].
 //! - Deterministic simulation: [`deterministic`].
@@ -44,7 +44,6 @@ pub mod grpc;
 pub mod http;
 mod log_throttle;
 pub mod memory;
-mod metric_factory;
 pub mod metrics;
 pub mod pool;
 mod private_dir;
@@ -64,7 +63,7 @@ pub use error_chain::format_error_chain;
 pub use fair_queue::{FairQueue, Permit};
 pub use file::{create_dir_durably, replace_file, sanitize_file_name, segment_numbers, sync_dir};
 pub use log_throttle::{KeyedLogThrottle, LogThrottle};
-pub use metric_factory::MetricFactory;
+pub use metrics::declaration::{Instrument, Metric};
 pub use private_dir::PrivateDir;
 pub use tasks::Tasks;
 pub use tokio_util::sync::CancellationToken;

@@ -1,11 +1,14 @@
 //! Standard Prometheus process metrics, read from `/proc`, and build information.
 
+pub(crate) mod declaration;
+
 use std::fs;
 
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{Counter, Gauge, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{Counter, Gauge, IntGauge, IntGaugeVec, Registry};
 
+use crate::Metric;
 use crate::clock::{Clock as _, SystemClock};
 
 /// Registers the `process_*` metrics and `loki_build_info`.
@@ -15,12 +18,12 @@ use crate::clock::{Clock as _, SystemClock};
 pub fn register(registry: &Registry, build: &BuildInfo) -> prometheus::Result<()> {
     register_process(registry)?;
 
-    let info = IntGaugeVec::new(
-        Opts::new("loki_build_info", "Build information in labels; the value is always 1."),
-        &["version", "revision", "branch", "builddate", "product"],
-    )?;
+    let info: IntGaugeVec =
+        Metric::new("loki_build_info", "Build information in labels; the value is always 1.")
+            .labels(["version", "revision", "branch", "builddate", "product"])
+            .register(registry)?;
     info.with_label_values(&[build.version, build.revision, build.branch, build.date, "skald"]).set(1);
-    registry.register(Box::new(info))
+    Ok(())
 }
 
 /// Registers the `process_*` metrics.
@@ -28,7 +31,11 @@ pub fn register(registry: &Registry, build: &BuildInfo) -> prometheus::Result<()
 /// # Errors
 /// Fails if the metrics are already registered.
 pub fn register_process(registry: &Registry) -> prometheus::Result<()> {
-    registry.register(Box::new(ProcessCollector::new()?))
+    // `registry` gets the collector instead of its fields, so that each scrape refreshes them.
+    let collector = ProcessCollector::new(&Registry::new())?;
+    let started = start_time().unwrap_or_else(|| (SystemClock.now() as f64 / 1e9).floor());
+    collector.start_seconds.set(started);
+    registry.register(Box::new(collector))
 }
 
 /// Version information about this binary.
@@ -53,44 +60,28 @@ const USER_TIME_FIELD: usize = 14;
 const SYSTEM_TIME_FIELD: usize = 15;
 const START_TIME_FIELD: usize = 22;
 
-struct ProcessCollector {
-    cpu_seconds: Counter,
-    resident_bytes: IntGauge,
-    max_resident_bytes: IntGauge,
-    virtual_bytes: IntGauge,
-    open_fds: IntGauge,
-    max_fds: IntGauge,
-    threads: IntGauge,
-    start_seconds: Gauge,
+crate::metrics! {
+    struct ProcessCollector {
+        /// Total user and system CPU time in seconds.
+        cpu_seconds: Counter = "process_cpu_seconds_total";
+        /// Resident memory size in bytes.
+        resident_bytes: IntGauge = "process_resident_memory_bytes";
+        /// Peak resident memory size in bytes.
+        max_resident_bytes: IntGauge = "process_resident_memory_max_bytes";
+        /// Virtual memory size in bytes.
+        virtual_bytes: IntGauge = "process_virtual_memory_bytes";
+        /// Number of open file descriptors.
+        open_fds: IntGauge = "process_open_fds";
+        /// Maximum number of open file descriptors.
+        max_fds: IntGauge = "process_max_fds";
+        /// Number of OS threads in the process.
+        threads: IntGauge = "process_threads";
+        /// Start time of the process in seconds since the Unix epoch.
+        start_seconds: Gauge = "process_start_time_seconds";
+    }
 }
 
 impl ProcessCollector {
-    fn new() -> prometheus::Result<Self> {
-        let collector = Self {
-            cpu_seconds: Counter::new(
-                "process_cpu_seconds_total",
-                "Total user and system CPU time in seconds.",
-            )?,
-            resident_bytes: IntGauge::new("process_resident_memory_bytes", "Resident memory size in bytes.")?,
-            max_resident_bytes: IntGauge::new(
-                "process_resident_memory_max_bytes",
-                "Peak resident memory size in bytes.",
-            )?,
-            virtual_bytes: IntGauge::new("process_virtual_memory_bytes", "Virtual memory size in bytes.")?,
-            open_fds: IntGauge::new("process_open_fds", "Number of open file descriptors.")?,
-            max_fds: IntGauge::new("process_max_fds", "Maximum number of open file descriptors.")?,
-            threads: IntGauge::new("process_threads", "Number of OS threads in the process.")?,
-            start_seconds: Gauge::new(
-                "process_start_time_seconds",
-                "Start time of the process in seconds since the Unix epoch.",
-            )?,
-        };
-
-        let started = start_time().unwrap_or_else(|| (SystemClock.now() as f64 / 1e9).floor());
-        collector.start_seconds.set(started);
-        Ok(collector)
-    }
-
     /// Updates the metrics. An unreadable value is left unchanged, so that a scrape never fails.
     fn refresh(&self) {
         if let Ok(stat) = fs::read_to_string("/proc/self/stat")

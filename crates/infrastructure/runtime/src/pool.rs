@@ -52,7 +52,7 @@ impl WorkPool {
             _ => concurrency,
         };
         let default_tenant = TenantId::new("nobody").expect("tenant ID is valid");
-        Self { queue: FairQueue::new(usize::MAX, None).with_overcommit(), concurrency, default_tenant }
+        Self { queue: FairQueue::new(usize::MAX).with_overcommit(), concurrency, default_tenant }
     }
 
     /// Returns the concurrency limit, excluding overcommit.

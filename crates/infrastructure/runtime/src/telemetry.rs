@@ -21,7 +21,7 @@ pub use level::{AUDIT_TARGET, LogLevel};
 pub use line::{Format, Sink};
 pub use otlp::{TracingConfig, mark_failed};
 
-use crate::MetricFactory;
+use crate::Metric;
 
 /// Logging configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,13 +71,11 @@ impl Telemetry {
     /// Fails if the level or the endpoint is invalid, or if telemetry is already initialized.
     pub fn start(log: &LogConfig, tracing: &TracingConfig, registry: &Registry) -> Result<Self, Error> {
         let level = LogLevel::new(&log.level)?;
-        let messages = MetricFactory(registry)
-            .counter_vec(
-                "loki_internal_log_messages_total",
-                "Log messages written by this process.",
-                &["level"],
-            )
-            .map_err(|e| Error::AlreadyInitialized(e.to_string()))?;
+        let messages =
+            Metric::new("loki_internal_log_messages_total", "Log messages written by this process.")
+                .labels(["level"])
+                .register(registry)
+                .map_err(|e| Error::AlreadyInitialized(e.to_string()))?;
         let tracer_provider = otlp::provider(tracing)?;
 
         let lines = line::LineLayer::new(log.format, line::stderr(), &messages).with_filter(level.filter());

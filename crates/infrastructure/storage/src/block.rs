@@ -1,8 +1,7 @@
 //! Blocks: Parquet files of log entries, with additional indexes for pruning.
 //!
 //! This module defines the [file format](mod@format) and implements the writer, the indexes and the decoders. Any
-//! Parquet reader can read a block. [`convert_foreign`] converts a file that another engine has rewritten
-//! back into a block.
+//! Parquet reader can read a block.
 //!
 //! The module is sans-I/O: it uses no object store, clock or async runtime. Writers turn rows into bytes.
 //! Readers return the byte ranges they need, and the caller fetches them.
@@ -16,7 +15,6 @@
 
 pub(crate) mod codec;
 mod columns;
-mod convert;
 mod decode;
 mod delta;
 mod derived;
@@ -26,7 +24,6 @@ mod field_rollups;
 mod footer;
 pub mod format;
 mod hybrid;
-mod inspect;
 mod label_summary;
 mod line_index;
 pub mod merge;
@@ -52,7 +49,6 @@ pub(crate) use columns::{
     ColumnVerifier, FIELD_PREFIX, METADATA_SLOTS, SLOT_NAMES_COLUMN, field_column_name, slot_column_name,
 };
 pub use columns::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions, RowGroupColumns};
-pub use convert::convert_foreign;
 pub use decode::ScanBuffers;
 pub(crate) use derived::DerivedVerifier;
 pub use derived::{Derive, DerivedColumns};
@@ -61,7 +57,6 @@ pub use error::{Error, Result};
 pub use fetched::FetchedBytes;
 pub(crate) use fetched::{coalesce, sort_and_dedup};
 pub use field_rollups::{FieldRollups, ROLLUP_FIELDS};
-pub use inspect::inspect;
 pub use label_summary::LabelSummary;
 pub(crate) use line_index::{
     BlockFilter, Dictionaries, DictionariesBuilder, FilterMatrices, FilterShape, MAX_INDEX_PARTS, Matrix,

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 use skald_cache::{LoadingCache, Policy};
-use skald_runtime::MetricFactory;
 use tokio::task::{JoinError, JoinSet};
 use tracing::Instrument as _;
 
@@ -32,33 +31,20 @@ impl<T: Weigh + ?Sized> Weigh for Arc<T> {
 /// Estimated bookkeeping overhead per entry, excluding key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 176;
 
-/// Metrics shared by all caches of a process, named as in Loki.
-#[derive(Clone, Debug)]
-pub struct CacheMetrics {
-    fetched_keys: IntCounterVec,
-    hits: IntCounterVec,
-    bytes: IntGaugeVec,
+skald_runtime::metrics! {
+    /// Metrics shared by all caches of a process, named as in Loki.
+    #[derive(Clone, Debug)]
+    pub struct CacheMetrics {
+        /// Total count of keys requested from cache.
+        fetched_keys: IntCounterVec = "loki_cache_fetched_keys", labels: ["name"];
+        /// Total count of keys found in cache.
+        hits: IntCounterVec = "loki_cache_hits", labels: ["name"];
+        /// Current size of the cache in bytes.
+        bytes: IntGaugeVec = "skald_cache_bytes", labels: ["name"];
+    }
 }
 
 impl CacheMetrics {
-    /// Registers `loki_cache_fetched_keys`, `loki_cache_hits` and `skald_cache_bytes`, labeled by cache name.
-    ///
-    /// # Errors
-    /// Fails if the metrics are already registered.
-    pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let factory = MetricFactory(registry);
-        let label = &["name"];
-        Ok(Self {
-            fetched_keys: factory.counter_vec(
-                "loki_cache_fetched_keys",
-                "Total count of keys requested from cache.",
-                label,
-            )?,
-            hits: factory.counter_vec("loki_cache_hits", "Total count of keys found in cache.", label)?,
-            bytes: factory.gauge_vec("skald_cache_bytes", "Current size of the cache in bytes.", label)?,
-        })
-    }
-
     /// Returns the metrics for the cache called `name`.
     pub(crate) fn instruments(&self, name: &str) -> CacheInstruments {
         CacheInstruments {
@@ -212,6 +198,8 @@ pub(crate) async fn run_in_task<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    use prometheus::Registry;
+
     use super::*;
     use bytes::Bytes;
 

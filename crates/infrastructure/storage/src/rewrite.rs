@@ -11,7 +11,7 @@
 //! A block's *delete generation* is the version of the tenant's list of delete requests up to which all
 //! requests have been applied to the block.
 
-mod export;
+mod copy;
 mod removal;
 mod slices;
 #[cfg(test)]
@@ -31,7 +31,6 @@ use crate::block::{self, BlockMeta, BlockOptions, Compression, FetchedBytes, Fie
 use crate::table::{
     BlockEntry, BlockOrigin, BlockUpload, Catalog, Error, Footer, NewBlock, Result, block_path,
 };
-pub use export::{ExportOptions, ExportTotals};
 pub(crate) use removal::Union;
 pub use removal::{KeepAll, Removal, RowFilter};
 pub use slices::{slice_index, slices};
@@ -73,8 +72,6 @@ pub struct RewriteOptions {
     pub target_bytes: u64,
     /// Approximate memory budget in bytes, split evenly between inputs and output.
     pub memory_bytes: u64,
-    /// Rows outside this time range are dropped.
-    pub range: TimeRange,
     /// The length of a slice; zero means one slice per day. No output block crosses a slice boundary.
     pub slice: Duration,
     /// Compaction level of the output blocks.
@@ -140,7 +137,6 @@ impl RewriteOptions {
                 .map(|fields| FieldOptions { retained: block.summary.fields.clone().into(), ..fields }),
             target_bytes: UNLIMITED_TARGET_BYTES,
             memory_bytes,
-            range: TimeRange::ALL,
             slice: Duration::ZERO,
             level: block.origin.level,
             is_lasting: block.origin.level >= FINAL_LEVEL,
@@ -282,12 +278,7 @@ struct Rewrite<'a> {
 impl<'a> Rewrite<'a> {
     async fn run(&mut self, sorted_runs: &[Vec<Arc<BlockEntry>>]) -> Result<()> {
         let pushes = self.inherited_pushes(sorted_runs).await?;
-        for slice in slices(self.date, nanos(self.options.slice)) {
-            let range = slice.intersect(&self.options.range);
-            if range.is_empty() {
-                continue;
-            }
-
+        for range in slices(self.date, nanos(self.options.slice)) {
             let slice_runs = sorted_runs_in_range(sorted_runs, range);
             if slice_runs.is_empty() {
                 continue;

@@ -6,11 +6,10 @@ use axum::body::HttpBody as _;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use prometheus::{HistogramVec, IntGaugeVec, Registry};
+use prometheus::{HistogramVec, IntGaugeVec};
 use skald_auth::{Caller, Route};
 use skald_http::config::Config;
 use skald_http::tenant::tenant_name;
-use skald_runtime::MetricFactory;
 use skald_runtime::http::UncompressedSize;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -24,29 +23,15 @@ const TRACE_ID_DIGITS: usize = 32;
 const DURATION_BUCKETS: &[f64] =
     &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 50.0, 100.0];
 
-/// Request metrics shared by all routes.
-#[derive(Clone, Debug)]
-pub(crate) struct Metrics {
-    duration: HistogramVec,
-    inflight: IntGaugeVec,
-}
-
-impl Metrics {
-    pub(crate) fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let factory = MetricFactory(registry);
-        Ok(Self {
-            duration: factory.histogram_vec(
-                "loki_request_duration_seconds",
-                "Time until the response headers were ready, in seconds.",
-                &["method", "route", "status_code", "ws"],
-                DURATION_BUCKETS,
-            )?,
-            inflight: factory.gauge_vec(
-                "loki_inflight_requests",
-                "Number of requests in flight.",
-                &["method", "route"],
-            )?,
-        })
+skald_runtime::metrics! {
+    /// Request metrics shared by all routes.
+    #[derive(Clone, Debug)]
+    pub(crate) struct Metrics {
+        /// Time until the response headers were ready, in seconds.
+        duration: HistogramVec = "loki_request_duration_seconds", labels: ["method", "route", "status_code", "ws"],
+            buckets: DURATION_BUCKETS;
+        /// Number of requests in flight.
+        inflight: IntGaugeVec = "loki_inflight_requests", labels: ["method", "route"];
     }
 }
 

@@ -96,7 +96,7 @@ impl PasswordVerifier {
             valid: Cache::new(Policy::new(MAX_CACHED_PASSWORDS).time_to_idle(VALID_CACHE_IDLE_TIMEOUT)),
             invalid: Cache::new(Policy::new(MAX_CACHED_PASSWORDS).time_to_live(INVALID_CACHE_TTL)),
             secret,
-            queue: FairQueue::new(MAX_QUEUED_VERIFICATIONS, None),
+            queue: FairQueue::new(MAX_QUEUED_VERIFICATIONS),
             max_concurrency,
         }
     }

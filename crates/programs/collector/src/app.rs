@@ -100,7 +100,6 @@ struct App {
     environment: EnvLookup,
 }
 
-#[derive(Clone)]
 struct LoadedConfig {
     config: Config,
     /// The raw text of the file, by which a reload detects changes.
@@ -182,13 +181,14 @@ impl App {
         raise_file_limit();
         let runtime = skald_runtime::threads::build_runtime(1).context("failed to start the runtime")?;
 
-        let result = runtime.block_on(self.serve(loaded.config, loaded.text));
+        let result = runtime.block_on(self.serve(loaded));
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
         result
     }
 
     /// Runs until a shutdown signal arrives or standard input ends.
-    async fn serve(&self, config: Config, config_text: String) -> Result<()> {
+    async fn serve(&self, loaded: LoadedConfig) -> Result<()> {
+        let config = &loaded.config;
         let registry = Registry::new();
         let format = if config.server.log_format == "json" { Format::Json } else { Format::Logfmt };
         let log = LogConfig { level: config.server.log_level.clone(), format };
@@ -204,17 +204,17 @@ impl App {
         }
 
         let metrics = Metrics::new()?;
-        let clients = self.build_clients(&config, &metrics)?;
+        let clients = self.build_clients(config, &metrics)?;
         let host_name = skald_runtime::host_name();
         if self.arguments.stdin || config.target_config.stdin {
-            return Box::pin(self.serve_stdin(config, clients, &metrics, host_name)).await;
+            return Box::pin(self.serve_stdin(loaded.config, clients, &metrics, host_name)).await;
         }
 
         let server_metrics = ServerMetrics::new(&registry)?;
         // As in Promtail, `HOSTNAME` overrides the host name. In Kubernetes it is set to the node name.
         let name = (self.environment)("HOSTNAME").filter(|name| !name.is_empty()).unwrap_or(host_name);
         let process = ProcessContext { metrics, server_metrics, host_name: name };
-        Box::pin(self.serve_jobs(config, config_text, clients, process)).await
+        Box::pin(self.serve_jobs(loaded, clients, process)).await
     }
 
     fn build_clients(&self, config: &Config, metrics: &Metrics) -> Result<Clients> {
@@ -246,8 +246,7 @@ impl App {
 
     async fn serve_jobs(
         &self,
-        config: Config,
-        config_text: String,
+        loaded: LoadedConfig,
         clients: Clients,
         process: ProcessContext,
     ) -> Result<()> {
@@ -256,19 +255,13 @@ impl App {
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut hang_up = listen(SignalKind::hangup())?;
 
-        let server = config.server.clone();
+        let server = loaded.config.server.clone();
         let (reloads, mut reload_requests) = mpsc::channel::<ReloadRequest>(1);
         let pages = Arc::new(StatusPages::new(&server, process.metrics.clone(), reloads));
         let listener = bind_server(&server).await?;
 
-        let mut supervisor = Supervisor {
-            process,
-            pages: pages.clone(),
-            config: config.clone(),
-            config_text,
-            service: None,
-            inspect: self.arguments.inspect,
-        };
+        let config = loaded.config.clone();
+        let mut supervisor = Supervisor { app: self, process, pages: pages.clone(), loaded, service: None };
         Box::pin(supervisor.start(config, clients)).await?;
 
         let tasks = Tasks::new();
@@ -293,7 +286,7 @@ impl App {
                 _ = hang_up.recv() => None,
                 Some(reply) = reload_requests.recv() => Some(reply),
             };
-            let result = Box::pin(supervisor.reload(self)).await;
+            let result = Box::pin(supervisor.reload()).await;
             if let Some(reply) = reply {
                 // The client may have disconnected.
                 let _ = reply.send(result);
@@ -323,22 +316,19 @@ async fn bind_server(config: &ServerConfig) -> Result<Option<Server>> {
 }
 
 /// Owns the running [`Service`] and replaces it on a configuration reload.
-struct Supervisor {
+struct Supervisor<'a> {
+    app: &'a App,
     process: ProcessContext,
     pages: Arc<StatusPages>,
     /// The last configuration that started successfully.
-    config: Config,
-    /// The raw text of the active configuration, used to detect changes.
-    config_text: String,
+    loaded: LoadedConfig,
     service: Option<Service>,
-    /// Whether `-inspect` is set.
-    inspect: bool,
 }
 
-impl Supervisor {
+impl Supervisor<'_> {
     async fn start(&mut self, config: Config, clients: Clients) -> Result<()> {
         let yaml = config.to_yaml();
-        let options = RunOptions { inspect: self.inspect, ..RunOptions::default() };
+        let options = RunOptions { inspect: self.app.arguments.inspect, ..RunOptions::default() };
         let plan = ServicePlan::new(config, clients, &self.process.metrics, options)?;
 
         // Stop the old service first: two services must not tail the same files.
@@ -355,47 +345,46 @@ impl Supervisor {
     }
 
     /// Reloads the configuration. If the new one is invalid or fails to start, the old one stays active.
-    async fn reload(&mut self, app: &App) -> Result<()> {
-        let result = Box::pin(self.try_reload(app)).await;
+    async fn reload(&mut self) -> Result<()> {
+        let result = Box::pin(self.try_reload()).await;
         match &result {
             Ok(()) => {
-                self.process.metrics.reloads.inc();
+                self.process.metrics.config.reloads.inc();
                 tracing::info!("configuration reloaded");
             }
             Err(error) => {
-                self.process.metrics.reload_failures.inc();
+                self.process.metrics.config.reload_failures.inc();
                 tracing::error!(error = format!("{error:#}"), "failed to reload configuration");
             }
         }
         result
     }
 
-    async fn try_reload(&mut self, app: &App) -> Result<()> {
-        let LoadedConfig { config, text: config_text } = app.load_config()?;
-        if config_text == self.config_text && self.service.is_some() {
+    async fn try_reload(&mut self) -> Result<()> {
+        let loaded = self.app.load_config()?;
+        if loaded.text == self.loaded.text && self.service.is_some() {
             bail!("config has not changed");
         }
 
-        config.validate()?;
-        let clients = app.build_clients(&config, &self.process.metrics)?;
-        if let Err(error) = Box::pin(self.start(config.clone(), clients)).await {
+        loaded.config.validate()?;
+        let clients = self.app.build_clients(&loaded.config, &self.process.metrics)?;
+        if let Err(error) = Box::pin(self.start(loaded.config.clone(), clients)).await {
             // Some errors, such as a port in use, show only after the old service has stopped.
             if self.service.is_none()
-                && let Err(restore) = Box::pin(self.restore(app)).await
+                && let Err(restore) = Box::pin(self.restore()).await
             {
                 bail!("{error:#}; failed to restore the previous configuration: {restore:#}");
             }
             return Err(error);
         }
 
-        self.config = config;
-        self.config_text = config_text;
+        self.loaded = loaded;
         Ok(())
     }
 
-    async fn restore(&mut self, app: &App) -> Result<()> {
-        let clients = app.build_clients(&self.config, &self.process.metrics)?;
-        Box::pin(self.start(self.config.clone(), clients)).await
+    async fn restore(&mut self) -> Result<()> {
+        let clients = self.app.build_clients(&self.loaded.config, &self.process.metrics)?;
+        Box::pin(self.start(self.loaded.config.clone(), clients)).await
     }
 }
 
@@ -419,7 +408,8 @@ mod tests {
         ));
         let arguments = Arguments { config_files: vec![file.display().to_string()], ..Arguments::default() };
         let app = App { arguments, environment: |_| None };
-        let LoadedConfig { config, text: config_text } = app.load_config().unwrap();
+        let loaded = app.load_config().unwrap();
+        let config = loaded.config.clone();
         let metrics = Metrics::new().unwrap();
         let clients = app.build_clients(&config, &metrics).unwrap();
         let pages = Arc::new(StatusPages {
@@ -431,15 +421,14 @@ mod tests {
         });
         let server_metrics = ServerMetrics::new(&Registry::new()).unwrap();
         let process = ProcessContext { metrics, server_metrics, host_name: "one".into() };
-        let mut supervisor =
-            Supervisor { process, pages, config: config.clone(), config_text, service: None, inspect: false };
+        let mut supervisor = Supervisor { app: &app, process, pages, loaded, service: None };
         Box::pin(supervisor.start(config, clients)).await.unwrap();
 
         let occupied = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = occupied.local_addr().unwrap().port();
         let server = format!("{{http_listen_address: 127.0.0.1, http_listen_port: {port}}}");
         write_config(format!("{{job_name: new, loki_push_api: {{server: {server}}}}}"));
-        let error = Box::pin(supervisor.reload(&app)).await.unwrap_err();
+        let error = Box::pin(supervisor.reload()).await.unwrap_err();
         assert!(error.to_string().starts_with(r#"job "new""#), "{error}");
         let service = supervisor.service.take().unwrap();
         assert_eq!(service.registries[0].0, "old");

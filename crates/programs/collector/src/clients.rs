@@ -109,7 +109,7 @@ impl Clients {
         let mut dirs = dirs.into_iter();
 
         let destinations = self.clients.iter().zip(&self.configs).map(|(client, config)| {
-            let backoff = config.backoff_config;
+            let backoff = &config.backoff_config;
             let settings = SendSettings {
                 backoff: Backoff { min: backoff.min_period.0, max: backoff.max_period.0 },
                 max_attempts: backoff.max_retries,
@@ -186,7 +186,11 @@ impl Client {
         // As in Promtail, -1 means that there was no response.
         let status = response.status.map_or(-1, i32::from).to_string();
         let seconds = start.elapsed().as_secs_f64();
-        self.metrics.request_duration.with_label_values(&[&status, &self.labels.host]).observe(seconds);
+        self.metrics
+            .pushes
+            .request_duration
+            .with_label_values(&[&status, &self.labels.host])
+            .observe(seconds);
 
         if response.status == Some(401)
             && let Some(authorization) = &self.authorization
@@ -200,7 +204,7 @@ impl Client {
     fn create_series(&self, tenant: &str) {
         let host = self.labels.host.as_str();
         let metrics = &self.metrics;
-        metrics.retries.with_label_values(&[host, tenant]);
+        metrics.pushes.retries.with_label_values(&[host, tenant]);
 
         let by_reason = [
             &metrics.batches.dropped_bytes,
@@ -256,8 +260,16 @@ impl Client {
     fn record_backlog(&self, current: Backlog) {
         let previous = std::mem::replace(&mut *self.backlog.lock(), current);
         let labels = [&self.labels.host];
-        self.metrics.backlog_entries.with_label_values(&labels).add(current.entries - previous.entries);
-        self.metrics.spool_bytes.with_label_values(&labels).add(current.spool_bytes - previous.spool_bytes);
+        self.metrics
+            .pushes
+            .backlog_entries
+            .with_label_values(&labels)
+            .add(current.entries - previous.entries);
+        self.metrics
+            .pushes
+            .spool_bytes
+            .with_label_values(&labels)
+            .add(current.spool_bytes - previous.spool_bytes);
     }
 }
 
@@ -271,13 +283,13 @@ impl Destination for Client {
         let metrics = &self.metrics;
         match event {
             Event::Sent { entries, body_bytes } => {
-                metrics.sent_entries.with_label_values(&[host]).inc_by(entries);
-                metrics.sent_bytes.with_label_values(&[host]).inc_by(body_bytes);
+                metrics.pushes.sent_entries.with_label_values(&[host]).inc_by(entries);
+                metrics.pushes.sent_bytes.with_label_values(&[host]).inc_by(body_bytes);
             }
             Event::Dropped(dropped) => self.record_dropped(dropped),
             Event::Retrying { tenant, delay, message: error } => {
                 let tenant = self.tenant(tenant);
-                metrics.retries.with_label_values(&[host, tenant]).inc();
+                metrics.pushes.retries.with_label_values(&[host, tenant]).inc();
                 self.record_error(error);
 
                 let mut logged_at = self.retry_logged_at.lock();

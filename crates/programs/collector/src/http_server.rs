@@ -107,7 +107,7 @@ async fn metrics(State(pages): State<Arc<StatusPages>>) -> Response {
         .iter()
         .filter_map(|(_, registry)| registry.unacknowledged_since())
         .min();
-    pages.metrics.oldest_unacknowledged.set(oldest.map_or(0, |since| (now - since) / SECOND));
+    pages.metrics.sources.oldest_unacknowledged.set(oldest.map_or(0, |since| (now - since) / SECOND));
     (content_type, pages.metrics.encode_text(now)).into_response()
 }
 

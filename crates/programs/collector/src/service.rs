@@ -25,7 +25,7 @@ use crate::clients::Clients;
 use crate::config::{Config, ScrapeConfig};
 use crate::discovery::{Discovery, SlurmDiscoverer};
 use crate::metrics::Metrics;
-use crate::sources::stdin;
+use crate::sources::{SourceContext, stdin};
 use receivers::Receivers;
 
 /// Time allowed for pending deliveries at shutdown. The next start rereads any unacknowledged lines.
@@ -261,8 +261,9 @@ impl Service {
 
         if scrape.has_receivers() {
             let outbox = self.start_inbox(&name, feed, spool);
-            let receivers = Receivers { service: self, process, job_name: &name, relabeling, outbox };
-            return receivers.start(scrape).await;
+            let positions = self.positions.clone();
+            let context = SourceContext { relabeling, outbox, positions, metrics: process.metrics.clone() };
+            return Receivers { service: self, process, job_name: &name, context }.start(scrape).await;
         }
 
         let registry = Arc::new(TargetRegistry::default());
@@ -282,19 +283,22 @@ impl Service {
             files_at_risk.clone(),
         )?;
 
-        let active = process.metrics.targets_active.clone();
+        let active = process.metrics.sources.targets_active.clone();
         let discovery =
             Discovery::new(&scrape, relabeling.clone(), &process.host_name, registry.clone(), active);
         let mut discovery = discovery.with_context(|| format!("job {name:?}"))?;
-        discovery.slurm = scrape.slurm.zip(facts_feed).map(|(config, feed)| SlurmDiscoverer {
+        let slurm = scrape.slurm.zip(facts_feed).map(|(config, feed)| SlurmDiscoverer {
             outbox: self.start_inbox(&format!("{name} (facts)"), feed, spool),
             job_name: name.clone(),
             config,
             relabeling,
             positions: self.positions.clone(),
             registry: registry.clone(),
-            failures: process.metrics.slurm_failures.clone(),
+            failures: process.metrics.sources.slurm_failures.clone(),
         });
+        if let Some(slurm) = slurm {
+            discovery.add(|sink| slurm.run(sink));
+        }
 
         let wake = Arc::new(Notify::new());
         self.registries.push((name.clone(), registry));
@@ -390,7 +394,7 @@ impl Service {
         sender_task.shutdown(DRAIN_TIMEOUT).await;
 
         for (_, registry) in &registries {
-            registry.close(&metrics.targets_active, metrics.jobs.active_files());
+            registry.close(&metrics.sources.targets_active, metrics.jobs.active_files());
         }
         let _ = blocking(move || positions.save_final()).await;
     }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
 use skald_model::Timestamp;
 use skald_model::time::nanos;
-use skald_runtime::MetricFactory;
+use skald_runtime::Metric;
 
 pub(crate) use files::{FileCounters, FileMetrics};
 
@@ -25,27 +25,33 @@ pub struct JobMetrics {
     pub(crate) custom: CustomMetrics,
 }
 
-/// Counters by client `host`. All but `encoded_bytes` also have the labels `reason` and `tenant`.
-#[derive(Clone)]
-pub struct BatchMetrics {
-    /// The compressed size of the submitted pushes.
-    pub encoded_bytes: IntCounterVec,
-    /// The size of the dropped entries.
-    pub dropped_bytes: IntCounterVec,
-    /// Entries that exceeded a limit, or that a client gave up.
-    pub dropped_entries: IntCounterVec,
-    /// Bytes removed by line truncation.
-    pub mutated_bytes: IntCounterVec,
-    /// Entries that were truncated.
-    pub mutated_entries: IntCounterVec,
-}
+skald_runtime::metrics! {
+    /// Counters by client `host`. All but `encoded_bytes` also have the labels `reason` and `tenant`.
+    #[derive(Clone)]
+    pub struct BatchMetrics {
+        /// Bytes encoded and ready to send.
+        pub encoded_bytes: IntCounterVec = "promtail_encoded_bytes_total", labels: ["host"];
+        /// Bytes dropped.
+        pub dropped_bytes: IntCounterVec = "promtail_dropped_bytes_total", labels: ["host", "reason", "tenant"];
+        /// Entries dropped.
+        pub dropped_entries: IntCounterVec = "promtail_dropped_entries_total", labels: ["host", "reason", "tenant"];
+        /// Bytes removed by line truncation.
+        pub mutated_bytes: IntCounterVec = "promtail_mutated_bytes_total", labels: ["host", "reason", "tenant"];
+        /// Entries truncated.
+        pub mutated_entries: IntCounterVec = "promtail_mutated_entries_total", labels: ["host", "reason", "tenant"];
+    }
 
-/// Counters of lines dropped by pipeline stages.
-#[derive(Clone)]
-pub(crate) struct LineMetrics {
-    dropped: IntCounterVec,
-    dropped_by_label: IntCounterVec,
-    pub(crate) split: IntCounter,
+    /// Counters of lines dropped by pipeline stages.
+    #[derive(Clone)]
+    pub(crate) struct LineMetrics {
+        /// Lines dropped by pipeline stages.
+        dropped: IntCounterVec = "logentry_dropped_lines_total", labels: ["reason"];
+        /// Lines dropped by a per-label rate limit.
+        dropped_by_label: IntCounterVec = "logentry_dropped_lines_by_label_total",
+            labels: ["label_name", "label_value"];
+        /// Entries that were split because of their size.
+        pub(crate) split: IntCounter = "skald_collector_split_entries_total";
+    }
 }
 
 /// The default histogram buckets of Prometheus.
@@ -57,11 +63,12 @@ impl JobMetrics {
     /// # Errors
     /// Fails if `registry` has them already.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let factory = MetricFactory(registry);
         Ok(Self {
-            batches: BatchMetrics::new(&factory)?,
-            lines: LineMetrics::new(&factory)?,
-            files: FileMetrics::new(factory.gauge("promtail_files_active_total", "Files being tailed.")?),
+            batches: BatchMetrics::new(registry)?,
+            lines: LineMetrics::new(registry)?,
+            files: FileMetrics::new(
+                Metric::new("promtail_files_active_total", "Files being tailed.").register(registry)?,
+            ),
             custom: CustomMetrics::default(),
         })
     }
@@ -79,61 +86,7 @@ impl JobMetrics {
     }
 }
 
-impl BatchMetrics {
-    fn new(factory: &MetricFactory<'_>) -> prometheus::Result<Self> {
-        let by_host = &["host"];
-        let by_reason = &["host", "reason", "tenant"];
-
-        Ok(Self {
-            encoded_bytes: factory.counter_vec(
-                "promtail_encoded_bytes_total",
-                "Bytes encoded and ready to send.",
-                by_host,
-            )?,
-            dropped_bytes: factory.counter_vec(
-                "promtail_dropped_bytes_total",
-                "Bytes dropped.",
-                by_reason,
-            )?,
-            dropped_entries: factory.counter_vec(
-                "promtail_dropped_entries_total",
-                "Entries dropped.",
-                by_reason,
-            )?,
-            mutated_bytes: factory.counter_vec(
-                "promtail_mutated_bytes_total",
-                "Bytes removed by line truncation.",
-                by_reason,
-            )?,
-            mutated_entries: factory.counter_vec(
-                "promtail_mutated_entries_total",
-                "Entries truncated.",
-                by_reason,
-            )?,
-        })
-    }
-}
-
 impl LineMetrics {
-    fn new(factory: &MetricFactory<'_>) -> prometheus::Result<Self> {
-        Ok(Self {
-            dropped: factory.counter_vec(
-                "logentry_dropped_lines_total",
-                "Lines dropped by pipeline stages.",
-                &["reason"],
-            )?,
-            dropped_by_label: factory.counter_vec(
-                "logentry_dropped_lines_by_label_total",
-                "Lines dropped by a per-label rate limit.",
-                &["label_name", "label_value"],
-            )?,
-            split: factory.counter(
-                "skald_collector_split_entries_total",
-                "Entries that were split because of their size.",
-            )?,
-        })
-    }
-
     /// Counts a line dropped by a stage.
     pub(crate) fn record_dropped(&self, reason: &str) {
         self.dropped.with_label_values(&[reason]).inc();

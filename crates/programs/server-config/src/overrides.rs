@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 use skald_model::limits::{RuleAction, TenantLimits};
 use skald_model::{Limits, TenantId};
 use skald_runtime::reload::{FileSource, FileWatcher};
-use skald_runtime::{MetricFactory, Tasks};
+use skald_runtime::{Metric, Tasks};
 use tokio::time::Instant;
 
 use self::known_failures::KnownFailuresFile;
@@ -79,15 +79,12 @@ impl Overrides {
     /// # Errors
     /// Fails if a file cannot be read or parsed, because there is no earlier version to fall back to.
     pub fn load(base: LimitsSection, config: &RuntimeConfig, registry: &Registry) -> Result<Arc<Self>> {
-        let metrics = MetricFactory(registry);
-        let last_reload_successful = metrics.gauge(
+        let last_reload_successful = Metric::new(
             "loki_runtime_config_last_reload_successful",
             "Whether the last reload of runtime_config.file succeeded.",
-        )?;
-        let invalid_tenants = metrics.gauge(
-            "skald_runtime_config_invalid_tenants",
-            "Number of tenants whose overrides in runtime_config.file were invalid at startup and are ignored.",
-        )?;
+        )
+        .register(registry)?;
+        let invalid_tenants = Metric::new("skald_runtime_config_invalid_tenants", "Number of tenants whose overrides in runtime_config.file were invalid at startup and are ignored.").register(registry)?;
 
         let audit_base = base.for_audit().map_err(|error| anyhow!("audit.retention_period: {error}"))?;
         let files = FileWatcher::load(OverrideFiles {
@@ -100,10 +97,11 @@ impl Overrides {
             masks: Mutex::default(),
         })?;
 
-        let last_reload_successful = metrics.gauge(
+        let last_reload_successful: IntGauge = Metric::new(
             "skald_known_failures_last_reload_successful",
             "Whether the last reload of runtime_config.known_failures_file succeeded.",
-        )?;
+        )
+        .register(registry)?;
         last_reload_successful.set(1);
         let known_failures = match config.known_failures_file.as_str() {
             "" => None,

@@ -377,15 +377,7 @@ impl Storage {
 
     /// Returns the settings for opening the object store.
     pub fn store_config(&self) -> StoreConfig {
-        let Self {
-            kind: _,
-            filesystem: Filesystem { chunks_directory },
-            s3,
-            gcs,
-            azure,
-            prefix,
-            storage_class: _,
-        } = self.clone();
+        let Self { filesystem: Filesystem { chunks_directory }, s3, gcs, azure, prefix, .. } = self.clone();
         let mut config = StoreConfig {
             filesystem: None,
             s3: None,
@@ -394,7 +386,6 @@ impl Storage {
             prefix,
             storage_class: self.class(),
             hedging: HedgingConfig::default(),
-            faults: None,
             read_only: false,
         };
 
@@ -488,12 +479,7 @@ pub struct DistributorSection {
 
 impl Default for DistributorSection {
     fn default() -> Self {
-        let skald_distributor::Config {
-            stream_cache_bytes,
-            hedge_after,
-            write_through,
-            max_background_bytes,
-        } = skald_distributor::Config::default();
+        let distributor = skald_distributor::Config::default();
         let api = skald_api::Config::default();
 
         Self {
@@ -501,10 +487,10 @@ impl Default for DistributorSection {
             max_decompressed_size: api.max_decompressed_size,
             max_inflight_bytes: api.max_inflight_bytes,
             inflight_wait: api.inflight_wait,
-            stream_cache_bytes,
-            hedge_after,
-            write_through,
-            max_background_bytes,
+            stream_cache_bytes: distributor.stream_cache_bytes,
+            hedge_after: distributor.hedge_after,
+            write_through: distributor.write_through,
+            max_background_bytes: distributor.max_background_bytes,
         }
     }
 }
@@ -556,21 +542,16 @@ pub struct QuerierSection {
 
 impl Default for QuerierSection {
     fn default() -> Self {
-        let skald_querier::Config {
-            max_concurrent,
-            block_cache_bytes,
-            max_fetch_bytes,
-            results_cache_bytes: _,
-        } = skald_querier::Config::default();
+        let querier = skald_querier::Config::default();
         let frontend = skald_query_frontend::Config::default();
         let memory = QueryMemoryConfig::default();
 
         Self {
-            max_concurrent,
+            max_concurrent: querier.max_concurrent,
             multi_tenant_queries_enabled: false,
             per_request_limits_enabled: false,
-            block_cache_bytes,
-            max_fetch_bytes,
+            block_cache_bytes: querier.block_cache_bytes,
+            max_fetch_bytes: querier.max_fetch_bytes,
             query_memory_budget: memory.budget,
             max_query_memory: memory.max_query_bytes,
             query_memory_wait: memory.wait,
@@ -586,23 +567,7 @@ impl Default for QuerierSection {
 impl QuerierSection {
     /// Returns the configuration of the querier.
     pub fn into_config(self, query_range: &QueryRangeSection) -> skald_querier::Config {
-        // The destructuring is exhaustive, so that a new setting cannot be forgotten here.
-        let QuerierSection {
-            max_concurrent,
-            multi_tenant_queries_enabled: _,
-            per_request_limits_enabled: _,
-            block_cache_bytes,
-            max_fetch_bytes,
-            query_memory_budget: _,
-            max_query_memory: _,
-            query_memory_wait: _,
-            query_expression_bytes: _,
-            query_entry_bytes: _,
-            query_entry_steps: _,
-            tail_max_duration: _,
-            tail_buffer_bytes: _,
-        } = self;
-
+        let Self { max_concurrent, block_cache_bytes, max_fetch_bytes, .. } = self;
         let results_cache_bytes = query_range.results_cache_bytes();
         skald_querier::Config { max_concurrent, block_cache_bytes, max_fetch_bytes, results_cache_bytes }
     }

@@ -298,12 +298,6 @@ fn creates_columns_for_preferred_fields() {
     );
     let columns = || server.get("/api/v1/field-columns");
     poll_until(|| columns().1.contains(r#""took":1.0"#), || format!("{:?}", columns()));
-    let output = crate::support::run(&["table", "fields", "--data", dir.path().to_str().unwrap()]);
-    let output = String::from_utf8(output.stdout).unwrap();
-    let took: Vec<&str> =
-        output.lines().find(|line| line.starts_with("took")).unwrap().split_whitespace().collect();
-    // The last cell is the number of blocks that have a column for the field.
-    assert_eq!((took[0], took[3]), ("took", "1"), "{output}");
 }
 
 /// The result of a metric query over one day.

@@ -392,7 +392,6 @@ impl Compactor {
             }
             (Err(table::Error::Conflict { reason, .. }), _) if pass.conflicts < MAX_CONFLICTS => {
                 pass.conflicts += 1;
-                self.metrics.conflicts.inc();
                 tracing::debug!(%tenant, reason, "commit conflict, retrying on a new snapshot");
             }
             // Without an index, queries are only slower, so the pass continues.

@@ -185,7 +185,6 @@ impl Compactor {
         let tables = self.tables();
         let metrics = &self.metrics;
         metrics.pending_merges.set(tables.iter().map(|s| s.pending_merges as i64).sum());
-        metrics.tenants.set(tables.len() as i64);
 
         metrics.files_quarantined.set(tables.iter().map(|s| s.files_quarantined as i64).sum());
         let pending_files = tables.iter().map(|s| s.files_pending_vacuum as i64).sum();

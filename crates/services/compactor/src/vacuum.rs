@@ -388,8 +388,6 @@ impl Compactor {
             result = result.and(removed);
         }
 
-        self.metrics.files_removed.inc_by(count);
-        self.metrics.file_bytes_removed.inc_by(bytes);
         self.status.update(tenant, |status| status.files_removed += count);
         tracing::info!(%tenant, files = count, bytes, pending = state.files.len(), "vacuumed");
         Ok(result?)

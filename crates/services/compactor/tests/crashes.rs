@@ -27,21 +27,19 @@ use skald_compactor::{
 };
 use skald_model::limits::StreamRetention;
 use skald_model::time::{DAY, SECOND, epoch_day};
-use skald_model::{
-    Labels, LabelsRef, Limits, StreamId, TenantId, TenantLimits, TimeRange, Timestamp, Verdict,
-};
+use skald_model::{Labels, LabelsRef, Limits, StreamId, TenantId, TenantLimits, Timestamp};
 use skald_rpc::Compaction as _;
 use skald_runtime::{Clock, Deterministic, random};
 use skald_storage::block::{self, BlockMeta, BlockOptions, BlockWriter};
 use skald_storage::day_index::{DayIndex, DayIndexes};
-use skald_storage::rewrite::{ExportOptions, KeepAll};
-use skald_storage::store::fault::{FaultConfig, FaultStore};
+use skald_storage::rewrite::KeepAll;
 use skald_storage::store::retry::{RetryPolicy, RetryStore};
 use skald_storage::table::check::CheckReport;
 use skald_storage::table::{
     BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, RepairOptions, RewriteCommit,
     Snapshot, TableView, VerifyDepth, block_path,
 };
+use skald_testkit::fault::{FaultConfig, FaultStore};
 
 const HOUR: i64 = 3600;
 /// `retention_delete_delay` in seconds: how long vacuum keeps unreferenced files.
@@ -681,27 +679,13 @@ fn reports_and_skips_corrupt_blocks() {
 }
 
 #[test]
-fn exports_time_range_and_rebuilds_lost_delta_log() {
+fn rebuilds_lost_delta_log() {
     simulate(3, || async {
         let sim = Simulation::with_flushes(20).await;
         sim.advance_clock(2 * HOUR);
         assert!(sim.compactor(sim.catalog()).run_round().await);
         let before = sim.snapshot().await;
         let rows = sim.rows(&before).await;
-
-        // Export six hours.
-        let range = TimeRange::new(sim.day_start + 6 * HOUR * SECOND, sim.day_start + 12 * HOUR * SECOND + 5);
-        let target_store = Arc::new(InMemory::new());
-        let target = open_catalog(&target_store);
-        let removal = Arc::new(KeepAll::default());
-        let options = ExportOptions { range, removal, fields: None, memory_bytes: 32 << 20 };
-        let blocks = before.blocks.iter().map(|block| (block.clone(), Verdict::Keep)).collect();
-        let exported = sim.catalog().export(&sim.tenant, blocks, &target, &options).await.unwrap();
-        let copy = target.snapshot(&sim.tenant).await.unwrap();
-        assert_eq!(copy.blocks.len(), exported.blocks);
-        assert_eq!(check(&target, &sim.tenant).await.problem_count(), 0);
-        let expected = rows.iter().filter(|(row, _)| range.contains(row.1));
-        assert_eq!(exported.rows as usize, expected.map(|(_, n)| n).sum::<usize>());
 
         // Delete the Delta log, then rebuild it from the blocks.
         let log = sim.catalog().location(&sim.tenant, "_delta_log");

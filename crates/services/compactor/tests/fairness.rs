@@ -15,10 +15,10 @@ use skald_model::time::{DAY, SECOND};
 use skald_model::{Error, Labels, LabelsRef, Result, StreamId, TenantId, Timestamp};
 use skald_runtime::{Clock, Deterministic, Tasks};
 use skald_storage::block::{BlockOptions, BlockWriter};
-use skald_storage::store::fault::{FaultConfig, FaultStore};
 use skald_storage::table::{
     BlockOrigin, Catalog, CatalogConfig, FlushCommit, NewBlock, TableView, block_path,
 };
+use skald_testkit::fault::{FaultConfig, FaultStore};
 
 const TODAY: i32 = 20_000;
 /// The number of days in a backlog. Each needs one merge.

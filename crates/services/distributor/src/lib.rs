@@ -344,7 +344,7 @@ impl skald_rpc::Distributor for Distributor {
         let replicated = self.replicate(&view, tenant, stamp, validated.batch, shard_size).await;
         let is_fully_stored = replicated.as_ref().is_ok_and(|rejections| rejections.iter().next().is_none());
         if !is_fully_stored {
-            self.metrics.append_failures.inc();
+            self.metrics.replication.append_failures.inc();
         }
 
         // Validation, rules and sharding keep the order of the entries, so the indexes that the ingesters rejected can

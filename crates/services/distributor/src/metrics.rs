@@ -14,7 +14,6 @@ use skald_ingestion_rules::{Applied, RuleSet};
 use skald_model::time::TimestampExt;
 use skald_model::{Push, TenantId, Timestamp};
 use skald_rpc::DiscardReason;
-use skald_runtime::MetricFactory;
 
 use crate::rejections::RejectionsBuilder;
 use crate::validate::entry_bytes;
@@ -33,23 +32,45 @@ const RULE_LABELS: [&str; 3] = ["tenant", "rule", "action"];
 
 pub(crate) struct Metrics {
     tenants: Mutex<TenantTracker>,
-    bytes_received: IntCounterVec,
-    lines_received: IntCounterVec,
-    discarded_samples: IntCounterVec,
-    discarded_bytes: IntCounterVec,
-    mutated_samples: IntCounterVec,
-    mutated_bytes: IntCounterVec,
-    rule_entries: IntCounterVec,
-    rule_bytes: IntCounterVec,
-    pub(crate) append_failures: IntCounter,
+    counters: TenantCounters,
     pub(crate) replication: ReplicationMetrics,
 }
 
-/// Metrics for replication to ingesters.
-#[derive(Clone)]
-pub(crate) struct ReplicationMetrics {
-    pub(crate) hedged_pushes: IntCounter,
-    pub(crate) write_through_pushes: IntCounter,
+skald_runtime::metrics! {
+    /// The counters by tenant. An ingester in the same process shares the `loki_discarded_*` metrics.
+    struct TenantCounters {
+        /// Bytes of lines and structured metadata received, per tenant.
+        bytes_received: IntCounterVec = "loki_distributor_bytes_received_total",
+            labels: ["tenant", "retention_hours", "is_internal_stream", "policy", "format"];
+        /// Lines received, per tenant.
+        lines_received: IntCounterVec = "loki_distributor_lines_received_total",
+            labels: ["tenant", "is_internal_stream", "policy"];
+        /// Entries discarded, by reason.
+        discarded_samples: IntCounterVec = "loki_discarded_samples_total", labels: ["reason", "tenant"],
+            component: "distributor";
+        /// Bytes of discarded entries, by reason.
+        discarded_bytes: IntCounterVec = "loki_discarded_bytes_total", labels: ["reason", "tenant"],
+            component: "distributor";
+        /// Entries modified to fit the limits, by reason.
+        mutated_samples: IntCounterVec = "loki_mutated_samples_total", labels: ["reason", "tenant"];
+        /// Bytes removed from modified entries, by reason.
+        mutated_bytes: IntCounterVec = "loki_mutated_bytes_total", labels: ["reason", "tenant"];
+        /// Entries that an ingestion rule has masked or discarded.
+        rule_entries: IntCounterVec = "skald_ingestion_rule_entries_total", labels: RULE_LABELS;
+        /// Bytes of the text that an ingestion rule has masked, or of the lines that it has discarded.
+        rule_bytes: IntCounterVec = "skald_ingestion_rule_bytes_total", labels: RULE_LABELS;
+    }
+
+    /// Metrics for replication to ingesters.
+    #[derive(Clone)]
+    pub(crate) struct ReplicationMetrics {
+        /// Pushes that failed to replicate to enough ingesters.
+        pub(crate) append_failures: IntCounter = "loki_distributor_ingester_append_failures_total";
+        /// Hedged or retried requests to ingesters, sent because a replica was slow or failed.
+        pub(crate) hedged_pushes: IntCounter = "skald_distributor_hedged_pushes_total";
+        /// Write-through requests to ingesters, sent because no write quorum was available.
+        pub(crate) write_through_pushes: IntCounter = "skald_distributor_write_through_total";
+    }
 }
 
 /// Approximate LRU set of the tenants that have counters. When the young generation is full or an hour old,
@@ -81,64 +102,8 @@ impl TenantTracker {
 
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let factory = MetricFactory(registry);
-        Ok(Self {
-            tenants: Mutex::default(),
-            bytes_received: factory.counter_vec(
-                "loki_distributor_bytes_received_total",
-                "Bytes of lines and structured metadata received, per tenant.",
-                &["tenant", "retention_hours", "is_internal_stream", "policy", "format"],
-            )?,
-            lines_received: factory.counter_vec(
-                "loki_distributor_lines_received_total",
-                "Lines received, per tenant.",
-                &["tenant", "is_internal_stream", "policy"],
-            )?,
-            discarded_samples: discarded_counter(
-                factory,
-                "loki_discarded_samples_total",
-                "Entries discarded, by reason.",
-            )?,
-            discarded_bytes: discarded_counter(
-                factory,
-                "loki_discarded_bytes_total",
-                "Bytes of discarded entries, by reason.",
-            )?,
-            mutated_samples: factory.counter_vec(
-                "loki_mutated_samples_total",
-                "Entries modified to fit the limits, by reason.",
-                &["reason", "tenant"],
-            )?,
-            mutated_bytes: factory.counter_vec(
-                "loki_mutated_bytes_total",
-                "Bytes removed from modified entries, by reason.",
-                &["reason", "tenant"],
-            )?,
-            rule_entries: factory.counter_vec(
-                "skald_ingestion_rule_entries_total",
-                "Entries that an ingestion rule has masked or discarded.",
-                &RULE_LABELS,
-            )?,
-            rule_bytes: factory.counter_vec(
-                "skald_ingestion_rule_bytes_total",
-                "Bytes of the text that an ingestion rule has masked, or of the lines that it has discarded.",
-                &RULE_LABELS,
-            )?,
-            append_failures: factory.counter(
-                "loki_distributor_ingester_append_failures_total",
-                "Pushes that failed to replicate to enough ingesters.",
-            )?,
-            replication: ReplicationMetrics {
-                hedged_pushes: factory.counter(
-                    "skald_distributor_hedged_pushes_total",
-                    "Hedged or retried requests to ingesters, sent because a replica was slow or failed.",
-                )?,
-                write_through_pushes: factory.counter(
-                    "skald_distributor_write_through_total",
-                    "Write-through requests to ingesters, sent because no write quorum was available.",
-                )?,
-            },
-        })
+        let counters = TenantCounters::new(registry)?;
+        Ok(Self { tenants: Mutex::default(), counters, replication: ReplicationMetrics::new(registry)? })
     }
 
     /// Marks `tenant` as active and removes the counters of evicted tenants. Call this before recording
@@ -155,28 +120,28 @@ impl Metrics {
 
     /// Finds the counters by their labels, because the rules that they belong to may be gone.
     fn remove_rule_counters(&self, tenants: &FxHashSet<&str>) {
-        for metric in self.rule_entries.collect().iter().flat_map(|family| family.get_metric()) {
+        for metric in self.counters.rule_entries.collect().iter().flat_map(|family| family.get_metric()) {
             let value =
                 |name| metric.get_label().iter().find(|pair| pair.name() == name).map(|pair| pair.value());
             let labels = RULE_LABELS.map(|name| value(name).unwrap_or_default());
             if tenants.contains(labels[0]) {
-                let _ = self.rule_entries.remove_label_values(&labels);
-                let _ = self.rule_bytes.remove_label_values(&labels);
+                let _ = self.counters.rule_entries.remove_label_values(&labels);
+                let _ = self.counters.rule_bytes.remove_label_values(&labels);
             }
         }
     }
 
     fn remove_counters(&self, tenant: &str) {
         // Removal fails for counters that were never created, which is harmless.
-        let _ = self.bytes_received.remove_label_values(&[tenant, "", "false", "", "loki"]);
-        let _ = self.lines_received.remove_label_values(&[tenant, "false", ""]);
-        for counters in [&self.mutated_samples, &self.mutated_bytes] {
+        let _ = self.counters.bytes_received.remove_label_values(&[tenant, "", "false", "", "loki"]);
+        let _ = self.counters.lines_received.remove_label_values(&[tenant, "false", ""]);
+        for counters in [&self.counters.mutated_samples, &self.counters.mutated_bytes] {
             let _ = counters.remove_label_values(&[DiscardReason::LineTooLong.as_str(), tenant]);
         }
 
         let reasons = DiscardReason::ALL.iter().map(|reason| reason.as_str());
         for reason in reasons.chain([RATE_LIMITED, BLOCKED]) {
-            for counters in [&self.discarded_samples, &self.discarded_bytes] {
+            for counters in [&self.counters.discarded_samples, &self.counters.discarded_bytes] {
                 let _ = counters.remove_label_values(&[reason, tenant]);
             }
         }
@@ -185,16 +150,16 @@ impl Metrics {
     pub(crate) fn record_received(&self, tenant: &TenantId, lines: u64, bytes: u64) {
         let tenant = tenant.as_str();
         // Loki's labels other than `tenant` have constant values.
-        self.bytes_received.with_label_values(&[tenant, "", "false", "", "loki"]).inc_by(bytes);
-        self.lines_received.with_label_values(&[tenant, "false", ""]).inc_by(lines);
+        self.counters.bytes_received.with_label_values(&[tenant, "", "false", "", "loki"]).inc_by(bytes);
+        self.counters.lines_received.with_label_values(&[tenant, "false", ""]).inc_by(lines);
     }
 
     /// Also creates the counters of the rules that have matched nothing, so that they show as 0.
     pub(crate) fn record_rules(&self, tenant: &TenantId, rules: &RuleSet, applied: &Applied) {
         for (rule, count) in rules.rules().iter().zip(&applied.counts) {
             let labels = [tenant.as_str(), &rule.name, rule.action.as_str()];
-            self.rule_entries.with_label_values(&labels).inc_by(count.entries);
-            self.rule_bytes.with_label_values(&labels).inc_by(count.bytes);
+            self.counters.rule_entries.with_label_values(&labels).inc_by(count.entries);
+            self.counters.rule_bytes.with_label_values(&labels).inc_by(count.bytes);
         }
     }
 
@@ -213,8 +178,8 @@ impl Metrics {
     pub(crate) fn record_truncated(&self, tenant: &TenantId, lines: u64, bytes: u64) {
         if lines > 0 {
             let labels = [DiscardReason::LineTooLong.as_str(), tenant.as_str()];
-            self.mutated_samples.with_label_values(&labels).inc_by(lines);
-            self.mutated_bytes.with_label_values(&labels).inc_by(bytes);
+            self.counters.mutated_samples.with_label_values(&labels).inc_by(lines);
+            self.counters.mutated_bytes.with_label_values(&labels).inc_by(bytes);
         }
     }
 
@@ -225,19 +190,9 @@ impl Metrics {
     }
 
     fn record_discarded(&self, reason: &str, tenant: &TenantId, lines: u64, bytes: u64) {
-        self.discarded_samples.with_label_values(&[reason, tenant.as_str()]).inc_by(lines);
-        self.discarded_bytes.with_label_values(&[reason, tenant.as_str()]).inc_by(bytes);
+        self.counters.discarded_samples.with_label_values(&[reason, tenant.as_str()]).inc_by(lines);
+        self.counters.discarded_bytes.with_label_values(&[reason, tenant.as_str()]).inc_by(bytes);
     }
-}
-
-/// Registers a counter by reason and tenant. An ingester in the same process registers one with the same `name`
-/// and `help`.
-fn discarded_counter(
-    factory: MetricFactory<'_>,
-    name: &str,
-    help: &str,
-) -> prometheus::Result<IntCounterVec> {
-    factory.component_counter_vec("distributor", name, help, &["reason", "tenant"])
 }
 
 #[cfg(test)]

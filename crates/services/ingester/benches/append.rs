@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use skald_ingester::memtable::{BufferedBatch, Memtable, memory_cost};
 use skald_ingester::push_lists::PushListCache;
-use skald_ingester::table::{FlushPart, PartCommit, Table, TableWatermark};
+use skald_ingester::table::{FlushPart, Table, TableWatermark};
 use skald_ingester::wal::{EncodedRecord, WalConfig};
 use skald_ingester::{Config, Ingester};
 use skald_model::{
@@ -45,8 +45,8 @@ impl Table for NullTable {
     async fn read_push_lists(&self, id: &TenantId, _: &mut PushListCache, _: i64) -> Result<TableWatermark> {
         self.watermark(id).await
     }
-    async fn commit(&self, _: &TenantId, _: &FlushPart) -> Result<PartCommit> {
-        Ok(PartCommit { version: self.0.fetch_add(1, Ordering::SeqCst) + 1, block_bytes: 0 })
+    async fn commit(&self, _: &TenantId, _: &FlushPart) -> Result<i64> {
+        Ok(self.0.fetch_add(1, Ordering::SeqCst) + 1)
     }
 }
 

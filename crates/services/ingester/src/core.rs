@@ -283,8 +283,6 @@ impl Core {
         self.arrivals.record(id, &buffered.batch, &buffered.stamp, now);
         let inserted = state.insert(buffered, now);
         self.metrics.bytes_received.inc_by(inserted.bytes);
-        self.metrics.entries_received.inc_by(inserted.entries);
-        self.metrics.duplicate_entries.inc_by(inserted.duplicates);
         self.metrics.memory_chunks.add(inserted.new_streams as i64);
 
         if state.active_bytes() >= self.config.seal_threshold_bytes(self.is_replicated()) {
@@ -324,14 +322,9 @@ impl Core {
                     // The tenant was evicted after the lookup.
                     continue;
                 }
-                match state.visible_at(version, self.clock.now()) {
-                    Ok(Some(memtables)) => return Ok(memtables),
-                    // The tenant cannot tell which entries `version` contains until it has the watermark.
-                    Ok(None) => {}
-                    Err(e) => {
-                        self.metrics.snapshots_too_old.inc();
-                        return Err(e);
-                    }
+                // With `None`, the tenant cannot tell which entries `version` contains until it has the watermark.
+                if let Some(memtables) = state.visible_at(version, self.clock.now())? {
+                    return Ok(memtables);
                 }
             }
 

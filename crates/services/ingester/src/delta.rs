@@ -27,7 +27,7 @@ use crate::instance::Instance;
 use crate::lineage::Lineage;
 use crate::memtable::{DayRows, Memtable};
 use crate::push_lists::PushListCache;
-use crate::table::{FlushPart, PartCommit, PartWatermark, Table, TableWatermark};
+use crate::table::{FlushPart, PartWatermark, Table, TableWatermark};
 use crate::wal::Lsn;
 
 /// Maximum number of push lists that one call reads from the object store concurrently.
@@ -263,9 +263,8 @@ impl Table for DeltaTable {
         Ok(self.watermark_at(&table))
     }
 
-    async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<PartCommit> {
+    async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64> {
         let built = self.build_blocks(tenant, part).await?;
-        let block_bytes = built.iter().map(|block| block.bytes.len() as u64).sum();
         let blocks = self.upload(tenant, built).await?;
 
         // A `Complete` part finishes the oldest memtable and advances the flushed LSN. A `Partial` part leaves
@@ -291,7 +290,7 @@ impl Table for DeltaTable {
 
         let committed = self.commit_once(tenant, part, &commit).await?;
         self.maintain(tenant).await;
-        Ok(PartCommit { version: committed.table.version, block_bytes })
+        Ok(committed.table.version)
     }
 }
 

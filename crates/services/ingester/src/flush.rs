@@ -161,22 +161,17 @@ async fn flush_step(core: &Arc<Core>, tenant: &Arc<Tenant>) -> Result<Option<Dur
 async fn flush_part(core: &Core, tenant: &Arc<Tenant>, due: DuePart) -> Result<()> {
     let version = {
         let _permit = core.flush_limiter.acquire(&due.part).await;
-        let timer = core.metrics.flush_seconds.start_timer();
         tenant.lock().sealed.begin_commit(&due);
-        let commit = match core.table.commit(&tenant.id, &due.part).await {
+        match core.table.commit(&tenant.id, &due.part).await {
             // Another replica has just committed some of the same pushes. The next `flush_step` selects a
             // new part without them.
             Err(error) if error.kind == Kind::SnapshotTooOld => return Ok(()),
-            commit => commit?,
-        };
-        timer.observe_duration();
-        core.metrics.flushed_bytes.inc_by(commit.block_bytes);
-        commit.version
+            version => version?,
+        }
     };
 
     core.metrics.flushes.with_label_values(&["success"]).inc();
     if due.taken_over > 0 {
-        core.metrics.streams_taken_over.inc_by(due.taken_over as u64);
         tracing::info!(
             tenant = %tenant.id,
             streams = due.taken_over,

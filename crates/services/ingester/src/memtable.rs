@@ -134,8 +134,6 @@ pub struct InsertStats {
     pub entries: u64,
     /// Total size of the new entries' lines in bytes.
     pub bytes: u64,
-    /// Number of entries dropped as duplicates.
-    pub duplicates: u64,
     /// Number of streams added to the memtable.
     pub new_streams: usize,
 }
@@ -406,7 +404,6 @@ impl Memtable {
             stream.digest.merge(&added.digest.unwrap_or_default());
             inserted.entries += added.entries;
             inserted.bytes += added.bytes;
-            inserted.duplicates += pushed.entries.len() as u64 - added.entries;
             refreshed += added.refreshed;
         }
         inserted.new_streams = self.streams.len() - streams_before;

@@ -69,7 +69,6 @@ pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<()> {
     let ReplayStats { replayed, skipped, quarantined, deferred } = replay_records(core, replay, None).await?;
     crate::flush::truncate_wal(core).await;
 
-    metrics.recovered_records.inc_by(replayed);
     metrics.replay_active.set(0);
     metrics.replay_seconds.set(started.elapsed().as_secs_f64());
 

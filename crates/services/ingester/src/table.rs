@@ -55,15 +55,6 @@ pub enum PartWatermark {
     Partial(Option<Lsn>),
 }
 
-/// The outcome of committing a [`FlushPart`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartCommit {
-    /// A table version that contains the part.
-    pub version: i64,
-    /// The total file size of the part's blocks.
-    pub block_bytes: u64,
-}
-
 /// The tenants' tables, as seen by one ingester.
 #[async_trait]
 pub trait Table: Send + Sync + 'static {
@@ -82,12 +73,12 @@ pub trait Table: Send + Sync + 'static {
         since: i64,
     ) -> Result<TableWatermark>;
 
-    /// Writes and commits `part`.
+    /// Writes and commits `part`. Returns a table version that contains it.
     ///
     /// # Errors
     /// The commit may have succeeded despite an error. Call [`Table::read_push_lists`] to find out.
     /// `Kind::SnapshotTooOld` means that another replica has just committed some of the pushes.
-    async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<PartCommit>;
+    async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64>;
 
     /// Returns the delete requests that the tenant's queries must apply.
     async fn delete_requests(&self, _tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {

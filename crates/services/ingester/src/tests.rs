@@ -24,7 +24,7 @@ use skald_storage::block::PushList;
 use tokio::sync::Notify;
 
 use crate::push_lists::PushListCache;
-use crate::table::{FlushPart, PartCommit, PartWatermark, Table, TableWatermark};
+use crate::table::{FlushPart, PartWatermark, Table, TableWatermark};
 use crate::takeover::ReplicaOrder;
 use crate::test_util::{TestEntry, batch, tenant};
 use crate::wal::{Lsn, WalConfig};
@@ -138,7 +138,7 @@ impl Table for TableHandle {
         Ok(stored.watermark(&self.writer))
     }
 
-    async fn commit(&self, id: &TenantId, part: &FlushPart) -> Result<PartCommit> {
+    async fn commit(&self, id: &TenantId, part: &FlushPart) -> Result<i64> {
         let gate = self.table.commit_gate.lock().clone();
         if let Some(gate) = gate {
             gate.notified().await;
@@ -173,8 +173,7 @@ impl Table for TableHandle {
             }
             block.version
         };
-        let commit = PartCommit { version, block_bytes: 100 };
-        if fault == Some(Fault::LostResponse) { Err(injected_error()) } else { Ok(commit) }
+        if fault == Some(Fault::LostResponse) { Err(injected_error()) } else { Ok(version) }
     }
 }
 
@@ -373,8 +372,6 @@ async fn entries_visible_exactly_once_across_flush_and_restart() {
     assert_eq!((node.visible("t").await, table.version(&tenant("t"))), (all.to_vec(), 0));
     let metrics = &node.ingester.core.metrics;
     assert_eq!(metrics.memory_chunks.get(), 0, "flush should empty memory");
-    // The in-memory table reports 100 bytes for every commit.
-    assert_eq!(metrics.flushed_bytes.get(), 100);
     assert_eq!(node.ingester.core.memory.used(), 0);
     node.push("t", &[("b", &[(START + 2, "four", "")])]).await.unwrap();
     node.crash().await;

@@ -24,9 +24,10 @@ use skald_rpc::memory::QueryMemory;
 use skald_rpc::tasks::{LogTask, StreamsTask};
 use skald_runtime::clock::{Clock, ManualClock};
 use skald_storage::block::{BlockMeta, BlockOptions, Row, scan_all};
-use skald_storage::store::fault::FaultConfig;
+use skald_storage::store::retry::{RetryPolicy, RetryStore};
 use skald_storage::store::{FilesystemConfig, StoreConfig, open};
 use skald_storage::table::{Catalog, CatalogConfig};
+use skald_testkit::fault::{FaultConfig, FaultStore};
 
 /// Half an hour before midnight, so that entries span two days.
 const START: i64 = 20_469 * DAY - 1800 * SECOND;
@@ -49,8 +50,10 @@ impl Process {
     async fn start(dir: &Path, faults: Option<FaultConfig>) -> Self {
         let registry = Registry::new();
         let filesystem = Some(FilesystemConfig { directory: dir.join("table") });
-        let store =
-            open(&StoreConfig { filesystem, faults, ..StoreConfig::default() }, &registry).await.unwrap();
+        let mut store = open(&StoreConfig { filesystem, ..StoreConfig::default() }, &registry).await.unwrap();
+        if let Some(faults) = faults {
+            store = Arc::new(RetryStore::new(FaultStore::new(store, faults), RetryPolicy::default()));
+        }
         let config = CatalogConfig { commit_timeout: Duration::from_millis(300), ..CatalogConfig::default() };
         let catalog = Arc::new(Catalog::new(&config, store, "", &registry).unwrap());
         let clock = ManualClock::new(START);

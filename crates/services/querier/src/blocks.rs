@@ -5,7 +5,6 @@ use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
 use skald_model::{Chunk, Error, QueryStats, Result, Selector, TenantId, TimeRange};
 use skald_removal::{EntrySource, RemovalRules};
@@ -14,7 +13,7 @@ use skald_rpc::tasks::{FieldColumnStats, StreamStats};
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_storage::block::format::{FIELD_ROLLUPS, ROLLUP};
 use skald_storage::block::{
-    self, BlockMeta, BlockOptions, FetchedBytes, FieldRollups, IndexLocation, LoadedIndex, Rollup, Section,
+    self, BlockMeta, FetchedBytes, FieldRollups, IndexLocation, LoadedIndex, Rollup, Section,
 };
 use skald_storage::cache::{ByteCache, CacheMetrics, Lookup, Weigh};
 pub(crate) use skald_storage::reader::ReadPages as Pages;
@@ -25,8 +24,6 @@ use crate::planner::RowGroupInput;
 use crate::streams::StreamCollector;
 use crate::{Config, removals};
 
-/// Maximum uncompressed size of a foreign Parquet file (from another tool). It is converted in memory.
-const MAX_CONVERTED_BYTES: u64 = 512 << 20;
 /// Maximum number of blocks that one task opens concurrently.
 const MAX_CONCURRENT_OPENS: u64 = 32;
 /// Larger sections take milliseconds to decode, which is too long for an async worker.
@@ -53,8 +50,6 @@ pub(crate) struct Block {
     name: Arc<str>,
     tenant: TenantId,
     pub(crate) meta: BlockMeta,
-    /// The entire converted file, if another tool rewrote the block in a foreign layout.
-    converted: Option<Bytes>,
 }
 
 /// A block from [`BlockLoader::open_all`].
@@ -106,7 +101,7 @@ impl BlockLoader {
         // The future is large and unused on a cache hit, so box it only when first polled.
         let load = async move {
             let block = Box::pin(read_tail(catalog, owned_tenant, owned_block)).await?;
-            let bytes = block.meta.memory_bytes() + block.converted.as_ref().map_or(0, Bytes::len);
+            let bytes = block.meta.memory_bytes();
             Ok(CachedSection { value: block, bytes })
         };
 
@@ -265,10 +260,7 @@ impl BlockLoader {
         ranges: Vec<Range<u64>>,
         stats: &mut QueryStats,
     ) -> Result<Pages> {
-        match &block.converted {
-            Some(file) => Ok(self.in_memory(FetchedBytes::from_file(file.clone()))),
-            None => self.read(&block.tenant, &block.name, ranges, stats).await,
-        }
+        self.read(&block.tenant, &block.name, ranges, stats).await
     }
 
     /// Like [`Self::fetch`], for a block that need not be open.
@@ -280,7 +272,13 @@ impl BlockLoader {
         stats: &mut QueryStats,
     ) -> Result<Pages> {
         let Some(end) = ranges.iter().map(|range| range.end).max() else {
-            return Ok(self.in_memory(FetchedBytes::new()));
+            let reservation = self.memory.empty_reservation();
+            return Ok(Pages {
+                fetched: FetchedBytes::new(),
+                bytes_read: 0,
+                cache: Default::default(),
+                reservation,
+            });
         };
         match self.catalog.reader().read(&self.catalog.location(tenant, path), ranges, &self.memory).await {
             Ok(pages) => {
@@ -290,15 +288,6 @@ impl BlockLoader {
             }
             // Diagnosing the failure takes a large future, which is boxed because it is rarely needed.
             Err(e) => Err(Box::pin(self.catalog.read_error(tenant, path, end, e)).await.into()),
-        }
-    }
-
-    fn in_memory(&self, fetched: FetchedBytes) -> Pages {
-        Pages {
-            fetched,
-            bytes_read: 0,
-            cache: Default::default(),
-            reservation: self.memory.empty_reservation(),
         }
     }
 }
@@ -311,15 +300,7 @@ pub(crate) fn tail_bytes(block: &BlockRef) -> u64 {
 /// Reads the tail of a block, and verifies that it is the file that the Delta log describes.
 async fn read_tail(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Result<Arc<Block>> {
     let parsed = catalog.read_block_meta(&tenant, &block.path, block.size, block.tail_offset).await?;
-    let (meta, converted) = match parsed {
-        Ok(meta) => (meta, None),
-        Err(block::Error::Foreign(_)) => {
-            let file = catalog.read_range(&tenant, &block.path, 0..block.size).await?;
-            let ConvertedFile { file, meta } = convert(&block.path, file).await?;
-            (meta, Some(file))
-        }
-        Err(e) => return Err(block_error(&block.path, &e)),
-    };
+    let meta = parsed.map_err(|e| block_error(&block.path, &e))?;
 
     let totals = meta.streams().totals();
     if totals.min_ts < block.min_ts || totals.max_ts > block.max_ts {
@@ -327,30 +308,10 @@ async fn read_tail(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> 
         return Err(Error::corrupt_block(&block.path, reason));
     }
     // The section directory includes the checksums of the sections, so it identifies the file.
-    if converted.is_none() && *meta.sections() != block.sections.clone().into() {
+    if *meta.sections() != block.sections.clone().into() {
         return Err(Error::corrupt_block(&block.path, "the file and the Delta log disagree on the sections"));
     }
-    Ok(Arc::new(Block { name: block.path, tenant, meta, converted }))
-}
-
-struct ConvertedFile {
-    file: Bytes,
-    meta: BlockMeta,
-}
-
-/// Converts a Parquet file from another tool to the block format, in memory.
-async fn convert(name: &str, file: Bytes) -> Result<ConvertedFile> {
-    let converted = skald_runtime::blocking(move || -> block::Result<_> {
-        let block = block::convert_foreign(file, MAX_CONVERTED_BYTES, &BlockOptions::default())?;
-        let file = Bytes::from(block.output);
-        let meta = BlockMeta::parse(&file, file.len() as u64)?;
-        Ok(ConvertedFile { file, meta })
-    });
-
-    match converted.await {
-        Ok(result) => result.map_err(|e| block_error(name, &e)),
-        Err(_) => Err(Error::internal("failed to convert block")),
-    }
+    Ok(Arc::new(Block { name: block.path, tenant, meta }))
 }
 
 impl Block {

@@ -127,7 +127,7 @@ impl Querier {
         let pool = WorkPool::new(config.max_concurrent);
         Ok(Self {
             blocks: BlockLoader::new(catalog, config, cache_metrics),
-            scan_queue: FairQueue::new(usize::MAX, None).with_overcommit(),
+            scan_queue: FairQueue::new(usize::MAX).with_overcommit(),
             optimizations: Optimizations::default(),
             metrics: Metrics::new(registry)?,
             pool,

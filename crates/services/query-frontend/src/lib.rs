@@ -176,7 +176,6 @@ impl Frontend {
                 topology.clone(),
                 config.max_outstanding_per_tenant,
                 MAX_TASKS_PER_QUERIER,
-                Some(metrics.queue_length.clone()),
             ),
             topology,
             resolver: Arc::new(Resolver::new(catalog.clone(), limits.clone(), config.retention_enabled)),
@@ -348,7 +347,7 @@ impl Frontend {
                 }
                 // The block has left the table, for example through a compaction, and may have been vacuumed.
                 Some(_) => {}
-                None if error.kind == Kind::SnapshotTooOld => self.metrics.snapshot_too_old.inc(),
+                None if error.kind == Kind::SnapshotTooOld => {}
                 None if !has_asked_again && replicas.may_regain_read_quorum() => has_asked_again = true,
                 None if unneeded.is_empty() && !replicas.has_read_quorum_without(&[]) => {
                     unneeded = Box::pin(self.ingesters_without_entries(range)).await;

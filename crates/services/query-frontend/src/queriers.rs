@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus::IntGauge;
 use skald_cluster::Topology;
 use skald_cluster::calls::call_any;
 use skald_cluster::topology::Member;
@@ -51,16 +50,11 @@ pub(crate) struct Completed<T> {
 }
 
 impl QuerierPool {
-    /// Creates a pool in which each tenant may queue `max_queued` tasks. `waiting` counts the tasks that have not started.
-    pub(crate) fn new(
-        topology: Arc<Topology>,
-        max_queued: usize,
-        max_tasks: usize,
-        waiting: Option<IntGauge>,
-    ) -> Self {
+    /// Creates a pool in which each tenant may queue `max_queued` tasks.
+    pub(crate) fn new(topology: Arc<Topology>, max_queued: usize, max_tasks: usize) -> Self {
         // With overcommit, a tenant can run one task even while the long tasks of others hold all permits.
-        let queue = FairQueue::new(max_queued, waiting.clone()).with_overcommit();
-        let turns = FairQueue::new(usize::MAX, waiting).with_overcommit();
+        let queue = FairQueue::new(max_queued).with_overcommit();
+        let turns = FairQueue::new(usize::MAX).with_overcommit();
         Self { topology, queue, turns, running: Arc::default(), max_tasks: max_tasks.max(1) }
     }
 
@@ -155,7 +149,7 @@ mod tests {
     use tokio::sync::Semaphore;
 
     fn new_pool(view: skald_cluster::View, max_tasks: usize) -> QuerierPool {
-        QuerierPool::new(Topology::new(view), 10, max_tasks, None)
+        QuerierPool::new(Topology::new(view), 10, max_tasks)
     }
 
     async fn list_streams(querier: Arc<dyn Querier>) -> Result<usize> {
@@ -199,7 +193,7 @@ mod tests {
         let gate = Arc::new(Semaphore::new(0));
         let members = [Arc::new(FakeQuerier { gate: Some(gate), ..FakeQuerier::default() })];
         let view = view(&[], &members, 1, &[]);
-        let pool = QuerierPool::new(Topology::new(view), 0, 1, None);
+        let pool = QuerierPool::new(Topology::new(view), 0, 1);
         let tenant = tenant();
         let route = Route { tenant: &tenant, key: "k", querier: None };
 

@@ -30,7 +30,7 @@ use crate::notifier::Notifier;
 use crate::query_client::QueryClient;
 use crate::remote_write::RemoteWriter;
 use crate::state_store::{EXPIRY_INTERVAL, StateStore, StoredGroup};
-use crate::store::{KubernetesRuleWatcher, MergedRuleStore, OwnedRuleStore, RuleStore, limit_to_owner};
+use crate::store::{AllRules, KubernetesRuleWatcher, RuleStore, limit_to_owner};
 use crate::template::ExternalConfig;
 
 /// How often to check for group state that is due to be persisted.
@@ -76,11 +76,10 @@ pub struct Dependencies {
 pub struct Ruler {
     pub(crate) config: Config,
     pub(crate) limits: Arc<dyn TenantLimits>,
-    pub(crate) rules: Arc<dyn RuleStore>,
+    pub(crate) rules: AllRules,
     pub(crate) tenants: Mutex<BTreeMap<TenantId, GroupsByName<LoadedGroup>>>,
     pub(crate) memory: Budget,
     pool: Arc<WorkPool>,
-    kubernetes: Option<Arc<KubernetesRuleWatcher>>,
     pub(crate) query_client: Arc<dyn QueryClient>,
     external: Arc<ExternalConfig>,
     pub(crate) context: GroupContext,
@@ -94,7 +93,6 @@ pub struct Ruler {
     /// Set if a monitor of runs works beside this ruler.
     pub(crate) monitor_lag: std::sync::OnceLock<prometheus::IntGauge>,
     wake: Notify,
-    accounts: Option<Arc<dyn Accounts>>,
     /// Counts the changes through this ruler's API.
     pub(crate) edits: watch::Sender<u64>,
 }
@@ -138,24 +136,15 @@ impl Ruler {
         let context = group_context(config, &deps, tasks, &metrics, &external, &memory);
 
         let Dependencies { limits, query_client, rules: store, kubernetes, accounts, .. } = deps;
-        let mut rules: Arc<dyn RuleStore> = match &kubernetes {
-            Some(kubernetes) => Arc::new(MergedRuleStore { store, kubernetes: kubernetes.clone() }),
-            None => store,
-        };
-        if let Some(accounts) = accounts.clone() {
-            rules = Arc::new(OwnedRuleStore { store: rules, accounts });
-        }
-
         Ok(Arc::new(Self {
             config: config.clone(),
             limits,
-            rules,
+            rules: AllRules { store, kubernetes, accounts },
             tenants: Mutex::default(),
             monitor_lag: Default::default(),
             memory,
             // A concurrency of 0 means one job per core.
             pool: Arc::new(WorkPool::new(0)),
-            kubernetes,
             query_client,
             external,
             context,
@@ -164,7 +153,6 @@ impl Ruler {
             changed_tenants: Mutex::default(),
             wake: Notify::new(),
             tenants_with_runs: Mutex::default(),
-            accounts,
             edits: watch::Sender::new(0),
         }))
     }
@@ -174,22 +162,12 @@ impl Ruler {
         self.context.writer.start();
 
         let ruler = self.clone();
-        tasks.spawn("ruler", move |token| async move {
-            tokio::select! {
-                biased;
-                () = token.cancelled() => {}
-                () = ruler.run_sync_loop() => {}
-            }
-        });
+        tasks.spawn_cancellable("ruler", async move { ruler.run_sync_loop().await });
 
-        if let Some(kubernetes) = self.kubernetes.clone() {
+        if let Some(kubernetes) = self.rules.kubernetes.clone() {
             let ruler = self.clone();
-            tasks.spawn("ruler-kubernetes", move |token| async move {
-                tokio::select! {
-                    biased;
-                    () = token.cancelled() => {}
-                    () = kubernetes.watch_all(|tenant| ruler.notify_rules_changed(tenant)) => {}
-                }
+            tasks.spawn_cancellable("ruler-kubernetes", async move {
+                kubernetes.watch_all(|tenant| ruler.notify_rules_changed(tenant)).await;
             });
         }
 
@@ -209,7 +187,7 @@ impl Ruler {
         self.evaluations
             .spawn_cancellable("ruler-channels", async move { Dispatcher::new(&ruler).run().await });
 
-        if let Some(accounts) = self.accounts.clone() {
+        if let Some(accounts) = self.rules.accounts.clone() {
             let ruler = self.clone();
             tasks.spawn_every("ruler-owners", OWNER_CHECK_INTERVAL, move || {
                 ruler.check_owners(&*accounts);
@@ -481,7 +459,7 @@ fn group_context(
         clock: clock.clone(),
         // The queue needs no bound, because each group has at most one query outstanding. Overcommit
         // keeps one tenant's slow queries from holding back the rules of the others.
-        queue: FairQueue::new(usize::MAX, None).with_overcommit(),
+        queue: FairQueue::new(usize::MAX).with_overcommit(),
         max_concurrent: config.max_concurrent,
         writer,
         notifier,

@@ -24,7 +24,7 @@ use skald_rpc::rules::{Change, RuleFilter};
 use skald_ruler::store::BucketRuleStore;
 use skald_ruler::{Config, Dependencies, QueryClient, Ruler, Sample};
 use skald_runtime::{Clock, SystemClock, Tasks};
-use skald_storage::store::fault::{FaultConfig, FaultHandle, FaultStore};
+use skald_testkit::fault::{FaultConfig, FaultHandle, FaultStore};
 use tokio::time::{Instant, sleep};
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -275,7 +275,6 @@ pub fn rewrite_options() -> RewriteOptions {
         fields: Some(field_options()),
         target_bytes: 1 << 30,
         memory_bytes: 256 << 20,
-        range: TimeRange::ALL,
         slice: std::time::Duration::ZERO,
         level: 1,
         is_lasting: false,

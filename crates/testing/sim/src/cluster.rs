@@ -22,9 +22,9 @@ use skald_rpc::memory::{QueryMemory, QueryMemoryConfig};
 use skald_runtime::Clock as _;
 use skald_storage::block::FieldOptions;
 use skald_storage::cache::CacheMetrics;
-use skald_storage::store::fault::{FaultConfig, FaultHandle, FaultStore};
 use skald_storage::store::retry::{RetryPolicy, RetryStore};
 use skald_storage::table::{Catalog, CatalogConfig};
+use skald_testkit::fault::{FaultConfig, FaultHandle, FaultStore};
 use tokio_util::task::TaskTracker;
 
 use crate::client::QueryCounts;

@@ -24,7 +24,7 @@ use skald_sim::compaction::push_list_retention;
 use skald_sim::history::Entry;
 use skald_sim::invariants::{check_durability, check_parquet_readable, check_written_once};
 use skald_sim::{Cluster, ClusterConfig, NO_LIMIT, NetworkFaults, Volume, simulate};
-use skald_storage::store::fault::{Fault, FaultConfig, Request};
+use skald_testkit::fault::{Fault, FaultConfig, Request};
 
 const SECOND: i64 = 1_000_000_000;
 

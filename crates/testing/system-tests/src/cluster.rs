@@ -124,9 +124,6 @@ struct Options {
 /// The faults that must be prepared before the members start.
 #[derive(clap::Args, Default)]
 struct Faults {
-    /// Inject object store faults: latency, errors and lost responses.
-    #[arg(long = "faults")]
-    store: bool,
     /// Also inject network partitions (requires Linux and root).
     #[arg(long, conflicts_with = "s3")]
     network: bool,
@@ -226,7 +223,6 @@ fn run_scenario(
     let now = clock::now();
     let directory = crate::temp_dir("skald-cluster-")?;
     let store = if options.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
-    let store_faults = faults.store.then(|| format!("seed:{seed},error:0.03,lost:0.03,slow:0.03"));
     let archive = Archive::new(binary, directory.path())?;
     let settings = SETTINGS.replace("{archive}", &archive.path.display().to_string());
     let settings = settings.replace("{zone}", if options.zones { "{name}" } else { "" });
@@ -241,7 +237,6 @@ fn run_scenario(
         replication_factor: 3,
         settings: &format!("{settings}{}", expirer::RETENTION_RULE),
         store: store.as_ref(),
-        faults: store_faults.as_deref(),
         network: faults.network,
         small_disks: faults.disks,
     })?;

@@ -9,7 +9,7 @@ mod ledger;
 mod pusher;
 mod workload;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, sleep};
@@ -42,9 +42,6 @@ pub(crate) struct Args {
     /// Number of pusher threads. Each adds a block to the previous day, which needs three for an index.
     #[arg(long, default_value_t = 4, value_parser = RangedU64ValueParser::<usize>::new().range(3..))]
     pushers: usize,
-    /// Inject object store faults: latency, errors, torn uploads and lost responses.
-    #[arg(long)]
-    faults: bool,
     /// Use a SeaweedFS server (`weed` on the PATH) as the object store instead of a directory.
     #[arg(long)]
     s3: bool,
@@ -81,11 +78,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let binary = workspace::release_binary(args.binary.as_deref())?;
     let directory = crate::temp_dir("skald-crash-")?;
     let store = if args.s3 { Some(Seaweed::start(&directory.path().join("weed"))?) } else { None };
-    let mut setup = Setup::new(&binary, directory.path(), &config(store.as_ref()))?;
-    if args.faults {
-        let faults = format!("seed:{seed},error:0.05,lost:0.05,slow:0.05,torn:0.02");
-        setup.environment.push(("SKALD_FAULTS".to_owned(), faults));
-    }
+    let setup = Setup::new(&binary, directory.path(), &config(store.as_ref()))?;
 
     let shared = Shared {
         workload: Workload { seed, start: now, pushers: args.pushers },
@@ -100,7 +93,6 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let run = Run {
         setup: &setup,
         shared: &shared,
-        has_faults: args.faults,
         deadline: Instant::now() + Duration::from_secs(args.minutes * 60),
         first_entries: vec![0; args.pushers * workload::STREAMS_PER_PUSHER],
     };
@@ -115,12 +107,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         outcome
     });
 
-    let readers: &[Reader] = match (args.s3, args.faults) {
-        (true, _) => &[],
-        // A torn upload leaves an invalid Parquet file, which only readers that follow the Delta log ignore.
-        (false, true) => &[Reader::Deltalake],
-        (false, false) => &[Reader::DuckdbFiles, Reader::Deltalake],
-    };
+    let readers: &[Reader] = if args.s3 { &[] } else { &[Reader::DuckdbFiles, Reader::Deltalake] };
     let outcome = outcome.and_then(|server| run.finish(server, readers));
     if let Err(error) = &outcome {
         println!("crash-test FAILED with seed {seed}: {error:#}");
@@ -140,7 +127,6 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 struct Run<'a> {
     setup: &'a Setup,
     shared: &'a Shared,
-    has_faults: bool,
     deadline: Instant,
     /// The number of each stream's first entry, from which a full check starts.
     first_entries: Vec<usize>,
@@ -247,16 +233,12 @@ impl Run<'_> {
         self.check_table(readers)?;
         server.stop()?;
         if self.setup.data_dir().join("tables").is_dir() {
-            if self.has_faults {
-                let count = remove_torn_uploads(&table_test::find_table(&self.setup.data_dir())?)?;
-                println!("{count} torn uploads were left for vacuum");
-            }
             print!("{}", self.setup.check_table()?);
         }
         Ok(())
     }
 
-    /// Flushes with retries, because injected store faults can make a flush fail.
+    /// Flushes with retries, because a commit can time out on a busy machine.
     fn flush(&self) -> Result<()> {
         let mut result = Ok(());
         for _ in 0..20 {
@@ -349,29 +331,6 @@ limits_config:
   max_entries_limit_per_query: 5000
 "
     )
-}
-
-/// Removes the blocks of `table` that end early, and returns their number.
-///
-/// A torn upload stays if a kill or another fault prevents its cleanup, and `table check` rightly reports it. If a commit
-/// referenced such a file, the check now reports it as missing.
-fn remove_torn_uploads(table: &Path) -> Result<usize> {
-    let mut count = 0;
-    for partition in std::fs::read_dir(table)? {
-        let partition = partition?;
-        if !partition.file_name().to_string_lossy().starts_with("date=") {
-            continue;
-        }
-
-        for file in std::fs::read_dir(partition.path())? {
-            let path = file?.path();
-            if !std::fs::read(&path)?.ends_with(b"PAR1") {
-                std::fs::remove_file(path)?;
-                count += 1;
-            }
-        }
-    }
-    Ok(count)
 }
 
 #[cfg(test)]

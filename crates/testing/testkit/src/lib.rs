@@ -7,6 +7,7 @@
 
 mod authority;
 mod cpu_time;
+pub mod fault;
 pub mod http;
 pub mod kubernetes;
 

@@ -31,10 +31,6 @@ pub(super) fn scope_from_proto(scope: &str) -> Result<Scope> {
     Ok(Scope { tenant, policy })
 }
 
-pub(super) fn parse_tenant(id: &str) -> Result<TenantId> {
-    TenantId::new(id)
-}
-
 pub(super) fn range_to_proto(range: TimeRange) -> Option<proto::TimeRange> {
     Some(proto::TimeRange { start: range.start, end: range.end })
 }
@@ -138,30 +134,17 @@ pub(super) fn requester_from_proto(requester: Option<proto::Requester>) -> Reque
 }
 
 pub(super) fn range_query_to_proto(query: RangeQuery) -> proto::RangeQueryRequest {
-    let RangeQuery {
-        tenant,
-        policy,
-        query,
-        start,
-        end,
-        step,
-        interval,
-        limit,
-        direction,
-        with_ties,
-        requester,
-    } = query;
     proto::RangeQueryRequest {
-        tenant: scope_to_proto(&tenant, &policy),
-        query,
-        start,
-        end,
-        step,
-        interval,
-        limit: limit as u64,
-        direction: direction_to_proto(direction),
-        with_ties,
-        requester: Some(requester_to_proto(requester)),
+        tenant: scope_to_proto(&query.tenant, &query.policy),
+        query: query.query,
+        start: query.start,
+        end: query.end,
+        step: query.step,
+        interval: query.interval,
+        limit: query.limit as u64,
+        direction: direction_to_proto(query.direction),
+        with_ties: query.with_ties,
+        requester: Some(requester_to_proto(query.requester)),
     }
 }
 

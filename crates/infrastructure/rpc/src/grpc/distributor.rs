@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use skald_model::Result;
+use skald_model::{Result, TenantId};
 use skald_runtime::grpc::MessageLimits;
 use tonic::{Request, Response};
 
@@ -12,7 +12,7 @@ use super::error::to_status;
 use super::proto::distributor_client::DistributorClient as Generated;
 use super::proto::distributor_server::{self, DistributorServer};
 use super::proto::{ReportUsageRequest, ReportUsageResponse, TenantUsage};
-use super::{Channel, Connection, Reply, convert, request_with_deadline};
+use super::{Channel, Connection, Reply, request_with_deadline};
 use crate::Distributor;
 use crate::distributor::Usage;
 
@@ -62,7 +62,7 @@ impl distributor_server::Distributor for Adapter {
     async fn report_usage(&self, request: Request<ReportUsageRequest>) -> Reply<ReportUsageResponse> {
         let mut report = Vec::new();
         for TenantUsage { tenant, bytes } in request.into_inner().tenants {
-            report.push(Usage { tenant: convert::parse_tenant(&tenant).map_err(to_status)?, bytes });
+            report.push(Usage { tenant: TenantId::new(&tenant).map_err(to_status)?, bytes });
         }
         self.service.report_usage(&report).await.map_err(to_status)?;
         Ok(Response::new(ReportUsageResponse {}))

@@ -189,27 +189,19 @@ fn push_to_proto(push: &IngesterPush) -> proto::IngesterPushRequest {
 }
 
 fn push_from_proto(message: proto::IngesterPushRequest) -> Result<IngesterPush> {
-    let proto::IngesterPushRequest {
-        tenant,
-        stamp,
-        batch,
-        write_through,
-        write_quorum,
-        spans_zones,
-        assumed_zone,
-    } = message;
-    let tenant = convert::parse_tenant(&tenant)?;
-    let batch = CompressedBatch::from_bytes(batch).map_err(|error| Error::invalid(error.to_string()))?;
+    let tenant = TenantId::new(&message.tenant)?;
+    let batch =
+        CompressedBatch::from_bytes(message.batch).map_err(|error| Error::invalid(error.to_string()))?;
     let proto::PushStamp { origin, sequence, second, imported, is_history } =
-        stamp.ok_or_else(|| Error::invalid("request is missing the stamp"))?;
+        message.stamp.ok_or_else(|| Error::invalid("request is missing the stamp"))?;
 
     Ok(IngesterPush {
         tenant,
         stamp: PushStamp { origin, sequence, second, partial: false, imported, is_history },
         batch,
-        write_through,
-        write_quorum: WriteQuorum { size: write_quorum as usize, spans_zones },
-        assumed_zone,
+        write_through: message.write_through,
+        write_quorum: WriteQuorum { size: message.write_quorum as usize, spans_zones: message.spans_zones },
+        assumed_zone: message.assumed_zone,
     })
 }
 
@@ -292,7 +284,7 @@ impl ingester_server::Ingester for Adapter {
 
     async fn fence(&self, req: Request<proto::FenceRequest>) -> Reply<proto::FenceResponse> {
         let proto::FenceRequest { tenant, second } = req.into_inner();
-        let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
+        let tenant = TenantId::new(&tenant).map_err(to_status)?;
         let ReceiveTimes { now, latest_stamp } = self.0.fence(tenant, second).await.map_err(to_status)?;
         Ok(Response::new(proto::FenceResponse { now, latest_stamp }))
     }
@@ -313,7 +305,7 @@ impl ingester_server::Ingester for Adapter {
         let proto::FlushRequest { tenant } = req.into_inner();
         let tenant = match tenant.as_str() {
             "" => None,
-            id => Some(convert::parse_tenant(id).map_err(to_status)?),
+            id => Some(TenantId::new(id).map_err(to_status)?),
         };
         self.0.flush(tenant).await.map_err(to_status)?;
         Ok(Response::new(proto::FlushResponse {}))
@@ -360,7 +352,7 @@ fn arrivals_from_proto(arrivals: proto::TenantArrivals) -> Result<Arrivals> {
         })
     });
     Ok(Arrivals {
-        tenant: convert::parse_tenant(&arrivals.tenant)?,
+        tenant: TenantId::new(&arrivals.tenant)?,
         ranges: decode(arrivals.ranges)?,
         streams: streams.collect::<Result<_>>()?,
         event_ranges: decode(arrivals.event_ranges)?,

@@ -12,7 +12,7 @@ use super::error::to_status;
 use super::proto::querier_client::QuerierClient as Generated;
 use super::proto::querier_server::{self, QuerierServer};
 use super::tasks::QuerierTask;
-use super::{Channel, Connection, Reply, convert, proto, request_with_deadline, tasks, volumes};
+use super::{Channel, Connection, Reply, proto, request_with_deadline, tasks, volumes};
 use crate::Querier;
 use crate::querier::BlockRef;
 use crate::tasks::{
@@ -140,7 +140,7 @@ impl querier_server::Querier for Adapter {
 
     async fn field_columns(&self, req: Request<proto::FieldColumnsRequest>) -> Reply<proto::FieldColumns> {
         let proto::FieldColumnsRequest { tenant, blocks } = req.into_inner();
-        let tenant = convert::parse_tenant(&tenant).map_err(to_status)?;
+        let tenant = TenantId::new(&tenant).map_err(to_status)?;
         let columns =
             self.0.field_columns(tenant, tasks::blocks_from_proto(&blocks)).await.map_err(to_status)?;
         Ok(Response::new(volumes::columns_to_proto(columns)))

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
-use skald_model::Result;
+use skald_model::{Result, TenantId};
 use tonic::{Response, Streaming};
 
 use super::convert::Scope;
@@ -84,7 +84,7 @@ pub(super) fn task_to_proto(task: TailTask) -> proto::TailTask {
 
 pub(super) fn task_from_proto(task: proto::TailTask) -> Result<TailTask> {
     let proto::TailTask { tenant, query } = task;
-    Ok(TailTask { tenant: convert::parse_tenant(&tenant)?, query: Arc::from(query) })
+    Ok(TailTask { tenant: TenantId::new(&tenant)?, query: Arc::from(query) })
 }
 
 pub(super) fn query_to_proto(query: TailQuery) -> proto::TailRequest {

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use skald_model::label_text::parse_printed_selector;
-use skald_model::{Error, Result, Selector, TimeRange};
+use skald_model::{Error, Result, Selector, TenantId, TimeRange};
 
 use super::convert::{
     decode_entry_keys, direction_from_proto, direction_to_proto, encode_entry_keys, ids_from_proto,
-    ids_to_proto, parse_tenant, range_from_proto, range_to_proto,
+    ids_to_proto, range_from_proto, range_to_proto,
 };
 use super::proto;
 use super::removals::{removals_from_proto, removals_to_proto};
@@ -93,7 +93,7 @@ pub(super) fn log_task_to_proto(task: LogTask) -> proto::LogTask {
 
 pub(super) fn log_task_from_proto(task: proto::LogTask) -> Result<LogTask> {
     Ok(LogTask {
-        tenant: parse_tenant(&task.tenant)?,
+        tenant: TenantId::new(&task.tenant)?,
         direction: direction_from_proto(task.direction()),
         query: Arc::from(task.query),
         range: range_from_proto(task.range)?,
@@ -154,7 +154,7 @@ pub(super) fn metric_task_from_proto(task: proto::MetricTask) -> Result<MetricTa
     let interval = task.summary_interval;
     Ok(MetricTask {
         summary: task.summary.map(|spec| SummaryTask { spec: spec_from_proto(spec), interval }),
-        tenant: parse_tenant(&task.tenant)?,
+        tenant: TenantId::new(&task.tenant)?,
         query: Arc::from(task.query),
         start: task.start,
         end: task.end,
@@ -193,7 +193,7 @@ pub(super) fn querier_streams_from_proto(
 ) -> Result<QuerierTask<StreamsTask>> {
     let proto::BlockStreamsRequest { tenant: id, blocks, range, selectors, removals } = req;
     let task = StreamsTask {
-        tenant: parse_tenant(&id)?,
+        tenant: TenantId::new(&id)?,
         range: range_from_proto(range)?,
         selectors: selectors_from_proto(&selectors)?,
         removals: removals_from_proto(removals)?,
@@ -218,7 +218,7 @@ pub(super) fn ingester_streams_from_proto(
 ) -> Result<IngesterTask<StreamsTask>> {
     let proto::IngesterStreamsRequest { tenant: id, version, range, selectors, removals, .. } = req;
     let task = StreamsTask {
-        tenant: parse_tenant(&id)?,
+        tenant: TenantId::new(&id)?,
         range: range_from_proto(range)?,
         selectors: selectors_from_proto(&selectors)?,
         removals: removals_from_proto(removals)?,
@@ -244,7 +244,7 @@ pub(super) fn find_entries_from_proto(
 ) -> Result<QuerierTask<FindEntriesTask>> {
     let proto::FindEntriesRequest { tenant: id, blocks, entries, removals } = req;
     let task = FindEntriesTask {
-        tenant: parse_tenant(&id)?,
+        tenant: TenantId::new(&id)?,
         entries: decode_entry_keys(&entries)?,
         removals: removals_from_proto(removals)?,
     };
@@ -270,7 +270,7 @@ pub(super) fn entry_keys_to_proto(
 
 pub(super) fn entry_keys_from_proto(req: proto::EntryKeysRequest) -> Result<EntryKeysTask> {
     Ok(EntryKeysTask {
-        tenant: parse_tenant(&req.tenant)?,
+        tenant: TenantId::new(&req.tenant)?,
         range: range_from_proto(req.range)?,
         streams: ids_from_proto(&req.streams),
         limit: req.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX),

@@ -239,18 +239,15 @@ pub fn client_config_for_versions(
         .with_protocol_versions(versions)
         .map_err(|e| TlsError(format!("no usable TLS version: {e}")))?;
 
+    let custom = |check| Arc::new(CustomVerifier { check, provider: provider.clone() });
     let builder = match trust {
-        Trust::SkipVerification => {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerifier(provider)))
-        }
+        Trust::SkipVerification => builder.dangerous().with_custom_certificate_verifier(custom(Check::Skip)),
         Trust::SignedBy(roots) => builder.with_root_certificates(roots),
         Trust::SignedForName(roots, name) => {
-            let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            let verifier =
-                verifier.map_err(|e| TlsError(format!("failed to build certificate verifier: {e}")))?;
-            builder
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(FixedNameVerifier { name, verifier }))
+            let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+                .build()
+                .map_err(|e| TlsError(format!("failed to build certificate verifier: {e}")))?;
+            builder.dangerous().with_custom_certificate_verifier(custom(Check::ForName(verifier, name)))
         }
     };
 
@@ -262,54 +259,23 @@ pub fn client_config_for_versions(
     }
 }
 
-/// Accepts any certificate. Handshake signatures are still verified, so the server must hold the
+/// Replaces the check of the server's certificate. Handshake signatures are always verified, so the server must hold the
 /// certificate's key.
 #[derive(Debug)]
-struct NoVerifier(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for NoVerifier {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+struct CustomVerifier {
+    check: Check,
+    provider: Arc<CryptoProvider>,
 }
 
-/// Verifies certificates against a fixed name instead of the server's address.
 #[derive(Debug)]
-struct FixedNameVerifier {
-    name: ServerName<'static>,
-    verifier: Arc<WebPkiServerVerifier>,
+enum Check {
+    /// Accepts any certificate.
+    Skip,
+    /// Verifies it against a fixed name instead of the server's address.
+    ForName(Arc<WebPkiServerVerifier>, ServerName<'static>),
 }
 
-impl ServerCertVerifier for FixedNameVerifier {
+impl ServerCertVerifier for CustomVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -318,7 +284,12 @@ impl ServerCertVerifier for FixedNameVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verifier.verify_server_cert(end_entity, intermediates, &self.name, ocsp_response, now)
+        match &self.check {
+            Check::Skip => Ok(ServerCertVerified::assertion()),
+            Check::ForName(verifier, name) => {
+                verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+            }
+        }
     }
 
     fn verify_tls12_signature(
@@ -327,7 +298,8 @@ impl ServerCertVerifier for FixedNameVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signature)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
     fn verify_tls13_signature(
@@ -336,10 +308,11 @@ impl ServerCertVerifier for FixedNameVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signature)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
+        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }

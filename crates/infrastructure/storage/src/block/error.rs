@@ -5,7 +5,7 @@ use super::format::VERSION;
 /// An error while reading or writing a block.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another engine wrote or rewrote the Parquet file. [`super::convert_foreign`] can convert it.
+    /// Another engine wrote or rewrote the Parquet file.
     #[error("not a Skald block: {0}")]
     Foreign(&'static str),
     /// This build cannot read the block's format version.

@@ -2,6 +2,7 @@
 
 pub(crate) mod fixtures;
 mod golden;
+pub(crate) mod parquet_reader;
 
 use bytes::Bytes;
 use parquet::file::reader::{FileReader, SerializedFileReader};
@@ -316,7 +317,7 @@ proptest! {
         let file = Bytes::from(block.write(&options).output);
         let reader = SerializedFileReader::new(file.clone()).unwrap();
         prop_assert_eq!(reader.metadata().file_metadata().num_rows(), block.rows.len() as i64);
-        let converted = convert_foreign(file.clone(), 1 << 30, &options).unwrap();
+        let converted = parquet_reader::read_and_rewrite(file.clone(), &options).unwrap();
         prop_assert_eq!(converted.output, file);
     }
 
@@ -328,7 +329,6 @@ proptest! {
         let file = Bytes::from(corruption.apply(&good.file));
         let _ = BlockMeta::parse(&file, good.file.len() as u64);
         let _ = BlockMeta::parse_for_copy(&FetchedBytes::from_file(file.clone()), file.len() as u64, u64::MAX);
-        let _ = inspect(&file, file.len() as u64);
         let Ok(meta) = BlockMeta::parse(&file, file.len() as u64) else { return Ok(()) };
         prop_assert_eq!(file.len(), good.file.len(), "accepted a truncated file");
         // The footer has no checksum, so it may locate sections outside the file, which fails to fetch them.
@@ -450,17 +450,6 @@ fn narrowed_range_selects_few_pages() {
     for direction in [Direction::Forward, Direction::Backward] {
         let range = all.range_of_first_rows(&opened.meta, TimeRange::ALL, direction, 10).unwrap();
         assert_eq!(opened.select(&Selector::default(), range).row_count(), 200, "one page per stream");
-    }
-}
-
-#[test]
-fn inspect_describes_block() {
-    let file = Bytes::from(one_row().write(&BlockOptions::default()).output);
-    let text = inspect(&file, file.len() as u64).unwrap();
-    for part in
-        ["block format 3", "2025-06-15T15:06:40.123456789Z", "metadata.key_value.value", r#"{app="a\"b"}"#]
-    {
-        assert!(text.contains(part), "{part} in {text}");
     }
 }
 

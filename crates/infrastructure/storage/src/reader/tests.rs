@@ -9,10 +9,10 @@ use object_store::memory::InMemory;
 use prometheus::Registry;
 use proptest::prelude::*;
 use skald_model::{Labels, LabelsRef, StreamId, TenantId};
+use skald_testkit::fault::{FaultConfig, FaultHandle, FaultStore};
 
 use super::*;
 use crate::block::{BlockOptions, BlockWriter};
-use crate::store::fault::{FaultConfig, FaultHandle, FaultStore};
 use crate::store::instrumented::{InstrumentedStore, Operation, StoreMetrics};
 use crate::table::{Catalog, CatalogConfig, block_path};
 
@@ -31,7 +31,7 @@ struct Fixture {
 impl Fixture {
     /// Creates a store with one file of `pages` pages.
     async fn new(pages: u64) -> Self {
-        let metrics = StoreMetrics::unregistered();
+        let metrics = StoreMetrics::new(&Registry::new()).unwrap();
         let slow = FaultStore::new(InMemory::new(), FaultConfig { slow: 1.0, ..FaultConfig::default() });
         let faults = slow.handle();
         faults.set_enabled(false);

@@ -8,11 +8,11 @@ use object_store::memory::InMemory;
 use prometheus::Registry;
 use skald_model::time::{DAY, SECOND, epoch_day};
 use skald_model::{EntryHash, Labels, LabelsRef, StreamId, Timestamp, Verdict};
+use skald_testkit::fault::{Fault, FaultConfig, FaultHandle, FaultStore, Request};
 
 use super::*;
 use crate::block::tests::fixtures::{assert_sections_match_rows, field_options};
 use crate::block::{BlockWriter, PushList, scan_all};
-use crate::store::fault::{Fault, FaultConfig, FaultHandle, FaultStore, Request};
 use crate::store::retry::{RetryPolicy, RetryStore};
 use crate::table::{CatalogConfig, DeletesAppliedCommit, FlushCommit, RewriteCommit};
 
@@ -112,7 +112,6 @@ fn options() -> RewriteOptions {
         fields: None,
         target_bytes: 1 << 20,
         memory_bytes: 32 << 20,
-        range: TimeRange::ALL,
         slice: skald_model::time::duration(4 * HOUR),
         level: 1,
         is_lasting: false,
@@ -384,9 +383,9 @@ async fn copy_aborts_its_upload_after_read_error() {
     // Three parts start a multipart upload, and the fourth is missing.
     let mut block = BlockEntry::clone(&fixture.sorted_runs().await[0][0]);
     block.path = block_path(DATE, "truncated");
-    block.summary.file_size = 4 * export::PART_BYTES as u64;
+    block.summary.file_size = 4 * copy::PART_BYTES as u64;
     block.summary.crc32 = None;
-    catalog.put_block(tenant, &block.path, vec![0; 3 * export::PART_BYTES].into()).await.unwrap();
+    catalog.put_block(tenant, &block.path, vec![0; 3 * copy::PART_BYTES].into()).await.unwrap();
 
     catalog.copy_block(tenant, &block, catalog, &block_path(DATE, "copy")).await.unwrap_err();
     assert_eq!(fixture.faults.aborted_uploads(), 1);

@@ -103,7 +103,7 @@ impl Catalog {
             reader: BlockReader::new(Arc::clone(&store)),
             store,
             root: Path::from(root),
-            metrics: TableMetrics::new(registry)?,
+            metrics: TableMetrics::register(registry)?,
             upload_failures: LogThrottle::default(),
             standalone: None,
             is_shared: AtomicBool::new(false),

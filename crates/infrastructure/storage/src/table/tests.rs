@@ -17,10 +17,10 @@ use object_store::memory::InMemory;
 use prometheus::Registry;
 use skald_model::time::DAY;
 use skald_model::{Digest, TenantId};
+use skald_testkit::fault::{FaultConfig, FaultHandle, FaultStore};
 
 use super::*;
 use crate::rewrite::KeepAll;
-use crate::store::fault::{FaultConfig, FaultHandle, FaultStore};
 use crate::store::instrumented::{InstrumentedStore, StoreMetrics};
 use crate::store::retry::{RetryPolicy, RetryStore};
 
@@ -61,13 +61,19 @@ fn fixture(config: FaultConfig) -> Fixture {
     let inner: Arc<dyn ObjectStore> = memory.clone();
     let faulty = FaultStore::new(inner, config);
     let faults = faulty.handle();
-    let metrics = StoreMetrics::unregistered();
+    let metrics = StoreMetrics::new(&Registry::new()).unwrap();
     let policy = RetryPolicy { min_backoff: Duration::from_millis(1), ..Default::default() };
     let store = Arc::new(RetryStore::new(InstrumentedStore::new(faulty, metrics.clone()), policy));
     Fixture { memory, store, faults, metrics }
 }
 
 impl Fixture {
+    /// Returns the number of requests so far, of any operation.
+    fn requests(&self) -> u64 {
+        use crate::store::instrumented::Operation::{Attributes, Delete, Get, GetRange, Iter, Upload};
+        [Get, GetRange, Attributes, Upload, Delete, Iter].map(|kind| self.metrics.requests(kind)).iter().sum()
+    }
+
     fn catalog(&self) -> Catalog {
         new_catalog(self.store.clone())
     }

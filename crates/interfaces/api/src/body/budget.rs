@@ -20,7 +20,7 @@ use std::time::Duration;
 use prometheus::{IntCounter, IntGauge, Registry};
 use skald_config::units::format_bytes;
 use skald_model::{Error, Kind, Result};
-use skald_runtime::MetricFactory;
+use skald_runtime::Metric;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
 use skald_runtime::slow_clients::SlowClients;
@@ -97,16 +97,17 @@ impl BodyBudget {
         config: BodyBudgetConfig,
         registry: &Registry,
     ) -> prometheus::Result<Arc<Self>> {
-        let metrics = MetricFactory(registry);
         let BodyKind { plural, setting, .. } = kind;
-        let inflight_bytes = metrics.gauge(
+        let inflight_bytes = Metric::new(
             kind.inflight_metric,
             &format!("Memory reserved by in-flight {plural}, in bytes, counted against {setting}."),
-        )?;
-        let rejections = metrics.counter(
+        )
+        .register(registry)?;
+        let rejections = Metric::new(
             kind.rejections_metric,
             &format!("Requests rejected because the memory budget for in-flight {plural} was exhausted."),
-        )?;
+        )
+        .register(registry)?;
 
         let small_capacity = config.capacity / 4;
         Ok(Arc::new(Self {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prometheus::{IntCounter, Registry};
+use prometheus::{IntCounter, IntCounterVec, Registry};
 use skald_model::batch::Entries;
 use skald_model::limits::RateLimit;
 use skald_model::{EntryRef, Error, Kind, Push, PushLabels, PushStream, TenantId};
 use skald_rpc::{Distributor, Rejections};
-use skald_runtime::{Backoff, LogThrottle, MetricFactory, Tasks};
+use skald_runtime::{Backoff, LogThrottle, Metric, Tasks};
 use tokio::sync::{mpsc, oneshot};
 
 use super::event::{EVENT_OVERHEAD_BYTES, Event};
@@ -81,13 +81,14 @@ impl AuditLog {
         tasks: &Tasks,
         registry: &Registry,
     ) -> prometheus::Result<Self> {
-        let factory = MetricFactory(registry);
-        let stored = factory.counter("skald_audit_events_stored_total", "Audit events that were stored.")?;
-        let dropped = factory.counter_vec(
+        let stored = Metric::new("skald_audit_events_stored_total", "Audit events that were stored.")
+            .register(registry)?;
+        let dropped: IntCounterVec = Metric::new(
             "skald_audit_events_dropped_total",
             "Audit events that were written only to the process log.",
-            &["class"],
-        )?;
+        )
+        .labels(["class"])
+        .register(registry)?;
         let counters = ["change", "read", "refusal"].map(|class| dropped.with_label_values(&[class]));
         let drops = Arc::new(Drops { counters, throttle: LogThrottle::default() });
 

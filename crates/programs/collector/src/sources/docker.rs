@@ -33,6 +33,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use url::Url;
 
+use super::SourceContext;
 use crate::config::{DockerDiscovery, TlsConfig};
 use crate::metrics::Metrics;
 use containers::{Container, Details, Event, Network, container_labels};
@@ -103,14 +104,8 @@ struct Follower {
 
 impl DockerSource {
     /// Creates a source. No other has the same `name`.
-    pub(crate) fn new(
-        name: &str,
-        config: DockerDiscovery,
-        relabeling: Relabeling,
-        outbox: Outbox,
-        positions: Arc<Positions>,
-        metrics: Metrics,
-    ) -> Result<Self> {
+    pub(crate) fn new(name: &str, config: DockerDiscovery, context: SourceContext) -> Result<Self> {
+        let SourceContext { relabeling, outbox, positions, metrics } = context;
         let http = build_client(&config)?;
         let server = parse_url("host", &daemon_address(&config).into()).context("docker_sd_configs")?;
         let http = http.with_base_url(&server);
@@ -235,7 +230,7 @@ impl DockerSource {
                 let labels = if is_stderr { &output.streams.stderr } else { &output.streams.stdout };
                 let Some(labels) = labels else { continue };
                 last_timestamp = last_timestamp.max(timestamp.unwrap_or_default().unsigned_abs());
-                self.metrics.docker_entries.inc();
+                self.metrics.sources.docker_entries.inc();
 
                 let line = IncomingLine { timestamp, text, metadata: vec![] };
                 let ack = AckPosition { checkpoint: checkpoint.clone(), position: last_timestamp };
@@ -530,8 +525,8 @@ mod tests {
             .route("/containers/{id}/json", get(async || r#"{"State": {"Running": true}}"#))
             .route("/networks", get(async || "[]"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut config = DockerDiscovery::default();
-        config.host = format!("tcp://{}", listener.local_addr().unwrap()).into();
+        let host = format!("tcp://{}", listener.local_addr().unwrap()).into();
+        let config = DockerDiscovery { host, ..DockerDiscovery::default() };
         tokio::spawn(axum::serve(listener, daemon).into_future());
 
         let rule = RelabelConfig {
@@ -542,8 +537,8 @@ mod tests {
         let relabeling = Relabeling::compile(&[rule]).unwrap();
         let (outbox, _inbox) = channel(&Arc::default(), None);
         let metrics = Metrics::new().unwrap();
-        let source =
-            DockerSource::new("job", config, relabeling, outbox, Positions::in_memory(), metrics).unwrap();
+        let context = SourceContext { relabeling, outbox, positions: Positions::in_memory(), metrics };
+        let source = DockerSource::new("job", config, context).unwrap();
 
         let mut follower = Follower::new(Arc::new(source));
         follower.follow_running().await.unwrap();

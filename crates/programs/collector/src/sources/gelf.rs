@@ -11,16 +11,16 @@ use skald_formats::compression::{Compression, Decompressor};
 use skald_formats::syslog::SEVERITIES;
 use skald_formats::utf8;
 use skald_model::Timestamp;
-use skald_relabel::{Relabeling, TargetLabels};
+use skald_relabel::TargetLabels;
 use skald_runtime::{CancellationToken, blocking};
-use skald_scraper::{IncomingLine, LineBatch, Outbox};
+use skald_scraper::{IncomingLine, LineBatch};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
+use super::SourceContext;
 use crate::config::Gelf;
 use crate::listeners::{MAX_DATAGRAM_BYTES, bind_udp};
 use crate::meta_labels::MetaLabels;
-use crate::metrics::Metrics;
 
 /// The magic bytes at the start of a chunk.
 const CHUNK_MAGIC: [u8; 2] = [0x1e, 0x0f];
@@ -51,9 +51,7 @@ struct Message {
 /// Receives GELF messages and forwards them to a job.
 pub(crate) struct GelfServer {
     pub(crate) config: Gelf,
-    pub(crate) relabeling: Relabeling,
-    pub(crate) outbox: Outbox,
-    pub(crate) metrics: Metrics,
+    pub(crate) context: SourceContext,
 }
 
 /// Reassembles chunked messages, keyed by message ID.
@@ -96,11 +94,11 @@ impl GelfServer {
             let message = blocking(move || decode(&bytes)).await;
             match message.unwrap_or_else(|error| Err(error.into())) {
                 Ok(message) => {
-                    self.metrics.gelf_entries.inc();
-                    self.outbox.send(self.build_batch(message)).await;
+                    self.context.metrics.sources.gelf_entries.inc();
+                    self.context.outbox.send(self.build_batch(message)).await;
                 }
                 Err(error) => {
-                    self.metrics.gelf_errors.inc();
+                    self.context.metrics.sources.gelf_errors.inc();
                     tracing::warn!(%error, "failed to decode GELF message");
                 }
             }
@@ -130,7 +128,7 @@ impl GelfServer {
         }
 
         // As in Promtail, an entry dropped by relabeling is still sent, without labels.
-        if !self.relabeling.apply(&mut labels) {
+        if !self.context.relabeling.apply(&mut labels) {
             return vec![];
         }
         labels.into_iter().filter(|(name, value)| !name.starts_with("__") && !value.is_empty()).collect()

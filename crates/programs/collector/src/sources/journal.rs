@@ -22,6 +22,7 @@ use skald_relabel::{Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock, blocking};
 use skald_scraper::{AckPosition, Checkpoint, FileId, IncomingLine, LineBatch, Outbox, Positions};
 
+use super::SourceContext;
 use crate::config::Journal;
 use crate::metrics::Metrics;
 use file::{EntryHeader, Header, Id128, JournalFile};
@@ -88,13 +89,8 @@ struct Cursor {
 }
 
 impl JournalSource {
-    pub(crate) fn new(
-        job: &str,
-        config: Journal,
-        relabeling: Relabeling,
-        positions: Arc<Positions>,
-        metrics: Metrics,
-    ) -> Self {
+    pub(crate) fn new(job: &str, config: Journal, context: SourceContext) -> Self {
+        let SourceContext { relabeling, positions, metrics, .. } = context;
         let cursor_key = format!("cursor-{job}");
         let min_realtime =
             SystemClock.now() / i64::from(NANOS_PER_MICRO) - config.max_age.0.as_micros() as i64;
@@ -302,11 +298,11 @@ impl JournalSource {
             fields.get("MESSAGE").cloned()
         };
         let Some(text) = text else {
-            self.metrics.journal_errors.inc();
+            self.metrics.sources.journal_errors.inc();
             return None;
         };
 
-        self.metrics.journal_lines.inc();
+        self.metrics.sources.journal_lines.inc();
         self.last_batch_id += 1;
         self.in_flight.push_back(InFlightEntry {
             batch_id: self.last_batch_id,

@@ -12,20 +12,20 @@ use skald_formats::lines::MAX_LINE_BYTES;
 use skald_formats::syslog::{Frame, Framer, Header, Message, Parameter, split_datagram};
 use skald_formats::utf8;
 use skald_http_client::settings::tls_versions;
-use skald_relabel::{Relabeling, TargetLabels};
+use skald_relabel::TargetLabels;
 use skald_runtime::tls::{ClientAuth, MinVersion, ServerTls, ServerTlsConfig};
 use skald_runtime::{CancellationToken, Clock as _, LogThrottle, SystemClock};
-use skald_scraper::{FALLBACK_LEVEL, IncomingLine, LineBatch, Outbox};
+use skald_scraper::{FALLBACK_LEVEL, IncomingLine, LineBatch};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::SourceContext;
 use crate::config::Syslog;
 use crate::listeners::{MAX_DATAGRAM_BYTES, bind_udp, load_server_tls};
 use crate::meta_labels::sanitize_label_name;
-use crate::metrics::Metrics;
 
 /// Maximum number of concurrent TCP connections.
 const MAX_CONNECTIONS: usize = 1000;
@@ -50,9 +50,7 @@ const MAX_BURST_BYTES: usize = 256 << 10;
 /// Receives syslog messages and forwards them to a job.
 pub(crate) struct SyslogServer {
     config: Syslog,
-    relabeling: Relabeling,
-    outbox: Outbox,
-    metrics: Metrics,
+    context: SourceContext,
     /// One permit per TCP connection.
     permits: Arc<Semaphore>,
     malformed_log: LogThrottle,
@@ -121,12 +119,10 @@ fn load_tls(config: &Syslog) -> Result<Option<ServerTls>> {
 }
 
 impl SyslogServer {
-    pub(crate) fn new(config: Syslog, relabeling: Relabeling, outbox: Outbox, metrics: Metrics) -> Arc<Self> {
+    pub(crate) fn new(config: Syslog, context: SourceContext) -> Arc<Self> {
         Arc::new(Self {
             config,
-            relabeling,
-            outbox,
-            metrics,
+            context,
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             malformed_log: LogThrottle::default(),
             connection_log: LogThrottle::default(),
@@ -269,7 +265,7 @@ impl SyslogServer {
 
     async fn send(&self, batches: Vec<LineBatch>) {
         for batch in batches {
-            self.outbox.send(batch).await;
+            self.context.outbox.send(batch).await;
         }
     }
 
@@ -278,10 +274,10 @@ impl SyslogServer {
             let text = utf8::repair(&frame.bytes);
             let text = if frame.is_continuation { &text } else { self.parse_header(&text, peer) };
             if text.is_empty() {
-                self.metrics.syslog_empty.inc();
+                self.context.metrics.sources.syslog_empty.inc();
                 continue;
             }
-            self.metrics.syslog_entries.inc();
+            self.context.metrics.sources.syslog_entries.inc();
 
             let labels = peer.labels.get_or_insert_with(|| self.labels(&peer.header, peer.address));
             let mut line = IncomingLine { text: text.into(), ..IncomingLine::default() };
@@ -309,7 +305,7 @@ impl SyslogServer {
     fn parse_header<'a>(&self, message: &'a str, peer: &mut Peer) -> &'a str {
         let Some(Message { header, text }) = Message::parse(message, &chrono::Local, SystemClock.now())
         else {
-            self.metrics.syslog_errors.inc();
+            self.context.metrics.sources.syslog_errors.inc();
             if let Some(messages) = self.malformed_log.record() {
                 tracing::warn!(from = %peer.address, messages, "syslog message has no header, forwarding it as it is");
             }
@@ -354,7 +350,7 @@ impl SyslogServer {
         }
 
         // As in Promtail, an entry dropped by relabeling is still sent, without labels.
-        if !self.relabeling.apply(&mut labels) {
+        if !self.context.relabeling.apply(&mut labels) {
             return vec![];
         }
         labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect()

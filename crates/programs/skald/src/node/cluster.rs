@@ -22,6 +22,7 @@ mod store_monitor;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,6 +106,8 @@ pub(super) struct Cluster {
     local: watch::Sender<LocalServices>,
     state: watch::Sender<State>,
     readiness: Mutex<Readiness>,
+    /// See [`Self::dismissed`].
+    dismissed: Mutex<BTreeSet<String>>,
     metrics: ViewMetrics,
 }
 
@@ -147,7 +150,7 @@ impl Cluster {
         let write_quorum = Quorums::new(replication_factor).write_quorum();
         let ingester_registry = skald_storage::registry::Registry::new(store.store);
         let topology = Topology::new(View::new(Vec::new(), Vec::new(), replication_factor).into_incomplete());
-        let view_metrics = ViewMetrics::new(metrics_registry, &topology)?;
+        let view_metrics = ViewMetrics::register(metrics_registry, &topology)?;
         let connector = connector(config, network, id);
         let cluster = Arc::new(Self {
             registry_watcher: Arc::new(RegistryWatcher::new(ingester_registry, membership.members())),
@@ -166,6 +169,7 @@ impl Cluster {
             local: watch::Sender::new(local),
             state: watch::Sender::new(State::Joining),
             readiness: Mutex::default(),
+            dismissed: Mutex::default(),
             metrics: view_metrics,
         });
 

@@ -115,7 +115,7 @@ impl NodeContext {
             wal_enabled = config.ingester.wal.enabled,
             "opened storage"
         );
-        disk::register(&registry, data_directory(config))?;
+        disk::register(&registry, &data_directory(config))?;
 
         let mut ingester_name = None;
         if targets.has(Role::Ingester) {
@@ -237,9 +237,8 @@ fn data_directory(config: &Config) -> PathBuf {
 
 /// Waits for the object store.
 async fn open_store(config: &Config, process: &ProcessStatus, registry: &Registry) -> Result<MeteredStore> {
-    let faults = store::fault::FaultConfig::from_env().map_err(anyhow::Error::msg)?;
     let hedging = config.storage_config.hedging;
-    let store_config = StoreConfig { faults, hedging, ..config.common.storage.store_config() };
+    let store_config = StoreConfig { hedging, ..config.common.storage.store_config() };
 
     process.set_waiting_for(Some("the object store".into()));
     let throttle = LogThrottle::default();

@@ -7,7 +7,7 @@ use anyhow::Result;
 use object_store::ObjectStore;
 use prometheus::IntGauge;
 use skald_cluster::MemberInfo;
-use skald_runtime::MetricFactory;
+use skald_runtime::Metric;
 use skald_storage::announcements::FALLBACK_INTERVAL;
 use tokio::time::{Instant, sleep};
 
@@ -38,15 +38,15 @@ struct Watcher {
 
 /// Starts the task that does so.
 pub(super) fn watch(context: &NodeContext) -> Result<()> {
-    let metrics = MetricFactory(&context.registry);
     let watcher = Watcher {
         store: context.catalog.store().clone(),
         cluster: context.cluster.clone(),
         started: Instant::now(),
-        behind: metrics.gauge(
+        behind: Metric::new(
             "skald_cluster_members_behind",
             "Members whose release reads older formats than this one.",
-        )?,
+        )
+        .register(&context.registry)?,
     };
     context.tasks.spawn_cancellable("format-levels", watcher.run());
     Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use prometheus::{IntGauge, Registry};
+use prometheus::IntGauge;
 use skald_cluster::Role;
 use skald_compactor::Compactor;
 use skald_ingester::Ingester;
@@ -13,7 +13,7 @@ use skald_model::rfc3339;
 use skald_model::time::SECOND;
 use skald_rpc::Ingester as _;
 use skald_rpc::health::{Condition, Fault};
-use skald_runtime::{Clock, LogThrottle, MetricFactory};
+use skald_runtime::{Clock, LogThrottle};
 use skald_server_config::{Config, Storage};
 use skald_storage::announcements::{Announcements, FALLBACK_INTERVAL, Listener};
 use skald_storage::presence::{LostWal, Presence, Process, STANDALONE_IDENTITY};
@@ -42,28 +42,18 @@ const DUPLICATE_INGESTER: &str =
 const DUPLICATE_STANDALONE: &str = "another standalone Skald uses this store; stop one of them, or form a \
                                     cluster with memberlist.join_members";
 
-/// What the safeguards have found. Both gauges are normally 0.
-#[derive(Clone)]
-pub(super) struct Alarms {
-    clock_jump_seconds: IntGauge,
-    duplicates: IntGauge,
+skald_runtime::metrics! {
+    /// What the safeguards have found. Both gauges are normally 0.
+    #[derive(Clone)]
+    pub(super) struct Alarms {
+        /// Seconds by which the clock is ahead of the last trusted time used for retention; normally 0.
+        clock_jump_seconds: IntGauge = "skald_retention_clock_jump_seconds";
+        /// Other standalone processes on this store, or other ingesters with this name.
+        duplicates: IntGauge = "skald_duplicate_processes";
+    }
 }
 
 impl Alarms {
-    pub(super) fn new(registry: &Registry) -> Result<Self> {
-        let factory = MetricFactory(registry);
-        Ok(Self {
-            clock_jump_seconds: factory.gauge(
-                "skald_retention_clock_jump_seconds",
-                "Seconds by which the clock is ahead of the last trusted time used for retention; normally 0.",
-            )?,
-            duplicates: factory.gauge(
-                "skald_duplicate_processes",
-                "Other standalone processes on this store, or other ingesters with this name.",
-            )?,
-        })
-    }
-
     pub(super) fn conditions(&self) -> Vec<Condition> {
         let mut conditions = Vec::new();
         if self.duplicates.get() > 0 {

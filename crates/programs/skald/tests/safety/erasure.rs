@@ -13,7 +13,7 @@ fn files_with_secret(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn erases_deleted_text_from_patterns_alerts_exports_and_files() {
+fn erases_deleted_text_from_patterns_alerts_and_files() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let patterns = format!("/loki/api/v1/patterns?query={}", url_encode(ALL_STREAMS));
@@ -38,8 +38,6 @@ fn erases_deleted_text_from_patterns_alerts_exports_and_files() {
         assert!(!server.get(path).1.contains(SECRET), "{path}");
     }
     assert!(server.get(&patterns).1.contains("unrelated"));
-    let export = dir.path().join("export");
-    assert!(assert_succeeds(&data, &["table", "export", "--into", path_str(&export)]).contains(" 100 rows"));
     server.terminate();
 
     let server = start_compacting(&data, &[FAST_DELETES]);

@@ -58,7 +58,6 @@ impl Compactor {
 
     /// Records that `rows` rows with `bytes` bytes of lines were removed from `blocks`.
     fn record_removed_rows(&self, tenant: &TenantId, blocks: &[Arc<BlockEntry>], rows: u64, bytes: u64) {
-        self.metrics.rows_removed.inc_by(rows);
         self.status.update(tenant, |status| status.rows_removed += rows);
 
         let metrics = &self.metrics.removal;
@@ -104,7 +103,6 @@ impl Compactor {
 
         let count = blocks.len();
         let Totals { rows, raw_bytes, .. } = Totals::new(blocks.iter().map(|block| &block.summary));
-        self.metrics.blocks_dropped.inc_by(count as u64);
         self.record_removed_rows(tenant, blocks, rows, raw_bytes);
         tracing::info!(%tenant, blocks = count, rows, version = committed.table.version, "removed blocks");
         Ok(())
@@ -180,7 +178,7 @@ impl Compactor {
         };
 
         let reason = task.kind.label();
-        self.record_rewrite(tenant, reason, inputs.len(), written);
+        self.record_rewrite(tenant, reason, written);
         if removed > 0 {
             let removed_bytes =
                 before.raw_bytes.saturating_sub(after.raw_bytes + written.stats.duplicate_bytes);
@@ -225,17 +223,14 @@ impl Compactor {
         Ok(())
     }
 
-    fn record_rewrite(&self, tenant: &TenantId, reason: &str, inputs: usize, written: &RewriteResult) {
+    fn record_rewrite(&self, tenant: &TenantId, reason: &str, written: &RewriteResult) {
         let metrics = &self.metrics;
         let bytes_written = written.blocks.iter().map(|b| b.summary.file_size).sum();
         metrics.rewrites.with_label_values(&[reason]).inc();
-        metrics.blocks_read.inc_by(inputs as u64);
-        metrics.blocks_written.inc_by(written.blocks.len() as u64);
         metrics.bytes_read.inc_by(written.bytes_read);
         metrics.bytes_written.inc_by(bytes_written);
         metrics.rows_written.inc_by(written.stats.rows_written);
         metrics.rows_copied.inc_by(written.stats.rows_copied);
-        metrics.rows_deduplicated.inc_by(written.stats.duplicates);
 
         self.status.update(tenant, |status| {
             status.rewritten_bytes_read += written.bytes_read;

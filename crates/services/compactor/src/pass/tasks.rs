@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use skald_model::time::{duration, nanos};
-use skald_model::{Result, TenantId, TimeRange};
+use skald_model::{Result, TenantId};
 use skald_storage::block::BlockOptions;
 use skald_storage::day_index::DayIndexName;
 use skald_storage::rewrite::RewriteOptions;
@@ -293,7 +293,6 @@ impl Compactor {
             fields: self.config.field_options(),
             target_bytes: job.target_bytes,
             memory_bytes: self.config.rewrite_memory_bytes(),
-            range: TimeRange::ALL,
             slice: duration(job.slice_nanos),
             level: job.level,
             is_lasting: job.is_lasting,

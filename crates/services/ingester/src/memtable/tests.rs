@@ -86,9 +86,9 @@ fn sorts_late_entries_with_stable_ties() {
 fn deduplicates_only_identical_entries() {
     let mut s = Memtable::default();
     let first = push(&mut s, 1, &[("a", &[(5, "x", ""), (5, "x", "m"), (5, "x", "")])]);
-    assert_eq!((first.entries, first.duplicates), (2, 1));
+    assert_eq!(first.entries, 2);
     let second = push(&mut s, 2, &[("a", &[(5, "x", "m")]), ("b", &[(5, "x", "m")])]);
-    assert_eq!((second.entries, second.duplicates, second.new_streams), (1, 1, 1));
+    assert_eq!((second.entries, second.new_streams), (1, 1));
 }
 
 #[test]

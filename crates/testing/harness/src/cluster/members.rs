@@ -53,8 +53,6 @@ pub struct ClusterSpec<'a> {
     pub settings: &'a str,
     /// The object store for the tables. If `None`, they are stored under `directory`.
     pub store: Option<&'a Seaweed>,
-    /// Object store faults to inject into the ingesters, in `SKALD_FAULTS` syntax.
-    pub faults: Option<&'a str>,
     /// Whether each member gets its own network namespace.
     pub network: bool,
     /// Whether each ingester gets its own [`SmallDisk`].
@@ -80,7 +78,6 @@ impl<'a> ClusterSpec<'a> {
             replication_factor,
             settings,
             store: None,
-            faults: None,
             network: false,
             small_disks: false,
         }
@@ -153,12 +150,8 @@ impl Members {
             let mut setup = Setup::new(spec.binary, &spec.directory.join(name), &config)?;
             setup.host = addresses.host;
             setup.launcher = network.as_ref().map(|n| n.launcher(index)).unwrap_or_default();
-            let is_ingester = *target == "ingester";
-            if is_ingester && let Some(faults) = spec.faults {
-                setup.environment.push(("SKALD_FAULTS".to_owned(), faults.to_owned()));
-            }
 
-            let has_small_disk = spec.small_disks && is_ingester;
+            let has_small_disk = spec.small_disks && *target == "ingester";
             let disk = if has_small_disk { Some(SmallDisk::mount(&setup.data_dir())?) } else { None };
             members.push(Member { name: name.clone(), index, setup, process: None, paused: false, disk });
         }
@@ -231,8 +224,7 @@ impl Members {
         self.permanent_members().try_for_each(Member::wait_ready)
     }
 
-    /// Flushes through the first endpoint. Retries for up to 90 s, because object store faults or a recently
-    /// started member can fail an attempt.
+    /// Flushes through the first endpoint. Retries for up to 90 s, because a recently started member can fail an attempt.
     pub fn flush(&self) -> Result<()> {
         let start = Instant::now();
         loop {

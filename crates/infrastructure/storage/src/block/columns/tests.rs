@@ -12,7 +12,8 @@ use skald_model::{Labels, StreamId};
 use super::*;
 use crate::block::page::Compressor;
 use crate::block::tests::fixtures::*;
-use crate::block::{BlockMeta, BlockOptions, BlockWriter, convert_foreign};
+use crate::block::tests::parquet_reader::read_and_rewrite;
+use crate::block::{BlockMeta, BlockOptions, BlockWriter};
 
 /// A line and its structured metadata.
 type TestRow = (String, Labels);
@@ -269,7 +270,7 @@ fn size_is_bounded_for_many_names() {
 
 /// Asserts that both Skald and the `parquet` crate read the structured metadata of `rows`.
 fn assert_metadata_round_trips(rows: &[TestRow], file: &Bytes) {
-    let converted = convert_foreign(file.clone(), u64::MAX, &BlockOptions::default()).unwrap();
+    let converted = read_and_rewrite(file.clone(), &BlockOptions::default()).unwrap();
     for file in [file, &converted.output.into()] {
         assert!(read_entries(file).iter().map(|entry| &entry.metadata).eq(rows.iter().map(|row| &row.1)));
     }

@@ -65,26 +65,16 @@ impl TenantTable {
             }
         }
 
-        let timer = self.metrics.commit_seconds.start_timer();
         let mut last_error = "timed out waiting for other commits of this process".to_owned();
         let attempts = self.commit_with_retries(commit, &mut last_error);
         let result = tokio::time::timeout(self.config.commit_timeout, attempts).await;
         let result = result.unwrap_or_else(|_| Err(self.unconfirmed(last_error)));
 
         match &result {
-            Ok(receipt) => {
-                timer.observe_duration();
-                // Record the version outside the log, so that readers can detect a lost commit.
-                if !receipt.already_committed {
-                    self.record_commit_in_head(&receipt.table).await;
-                }
-            }
-            Err(error) => {
-                timer.stop_and_discard();
-                if matches!(error, Error::Unconfirmed { .. }) {
-                    self.metrics.commits_unconfirmed.inc();
-                }
-            }
+            // Record the version outside the log, so that readers can detect a lost commit.
+            Ok(receipt) if !receipt.already_committed => self.record_commit_in_head(&receipt.table).await,
+            Err(Error::Unconfirmed { .. }) => self.metrics.commits_unconfirmed.inc(),
+            _ => {}
         }
         result
     }
@@ -117,7 +107,6 @@ impl TenantTable {
 
             let is_first_race = lost_race && !is_retry;
             is_retry = true;
-            self.metrics.commit_retries.inc();
             tracing::debug!(tenant = %self.tenant, reason = %last_error, "retrying commit");
             // Skip the backoff after the first lost race: the cached snapshot was probably just outdated.
             if !is_first_race && !retries.backoff().await {

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
+use skald_testkit::fault::{Fault, Request};
 
 use super::*;
-use crate::store::fault::{Fault, Request};
 
 /// Counts the `add` actions per path by parsing the commit files directly.
 async fn count_adds(store: &InMemory) -> BTreeMap<String, usize> {

@@ -35,12 +35,12 @@ async fn checkpoint_preserves_snapshot_and_reduces_requests() {
     assert_eq!(report, MaintenanceReport { checkpoint: Some(23), log_files_removed: 0 });
     assert_eq!(catalog.maintain(&tenant()).await.unwrap(), MaintenanceReport::default());
 
-    let requests = fixture.metrics.requests_total();
+    let requests = fixture.requests();
     let after = fixture.catalog().snapshot(&tenant()).await.unwrap();
     assert_eq!(after, before);
     // A new catalog reads `_last_checkpoint`, a listing of the log, the checkpoint, and the head file, in
     // which Skald records the latest committed version. Loading the one day takes another request.
-    assert_eq!(fixture.metrics.requests_total() - requests, 5);
+    assert_eq!(fixture.requests() - requests, 5);
 
     catalog.commit_flush(&tenant(), &flush("i", 99)).await.unwrap();
     let latest = fixture.catalog().snapshot(&tenant()).await.unwrap();

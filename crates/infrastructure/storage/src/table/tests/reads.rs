@@ -16,15 +16,15 @@ async fn unchanged_snapshot_costs_one_request() {
     let catalog = fixture.catalog();
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
     for _ in 0..3 {
-        let before = fixture.metrics.requests_total();
+        let before = fixture.requests();
         let gets = fixture.metrics.requests(Operation::Get);
         catalog.snapshot(&tenant()).await.unwrap();
-        assert_eq!(fixture.metrics.requests_total() - before, 1);
+        assert_eq!(fixture.requests() - before, 1);
         assert_eq!(fixture.metrics.requests(Operation::Get) - gets, 1);
     }
-    let before = fixture.metrics.requests_total();
+    let before = fixture.requests();
     assert_eq!(catalog.cached(&tenant()).unwrap().version, 0);
-    assert_eq!(fixture.metrics.requests_total(), before);
+    assert_eq!(fixture.requests(), before);
 }
 
 #[tokio::test]
@@ -32,9 +32,9 @@ async fn missing_table_refresh_costs_one_request() {
     let fixture = fixture(FaultConfig::default());
     let catalog = fixture.catalog();
     catalog.snapshot(&tenant()).await.unwrap();
-    let before = fixture.metrics.requests_total();
+    let before = fixture.requests();
     assert_eq!(catalog.snapshot(&tenant()).await.unwrap().version, NO_VERSION);
-    assert_eq!(fixture.metrics.requests_total() - before, 1);
+    assert_eq!(fixture.requests() - before, 1);
 }
 
 #[tokio::test]
@@ -46,11 +46,11 @@ async fn catch_up_fetches_each_commit_once() {
     for version in 0..30 {
         writer.commit_flush(&tenant(), &flush("i", version)).await.unwrap();
     }
-    let before = fixture.metrics.requests_total();
+    let before = fixture.requests();
     assert_eq!(reader.snapshot(&tenant()).await.unwrap().version, 29);
     // The reader fetches commits in batches of 1, 2, 4, 8 and 16, which makes 31 requests. The last request
     // finds the end of the log.
-    assert!(fixture.metrics.requests_total() - before <= 31);
+    assert!(fixture.requests() - before <= 31);
 }
 
 #[tokio::test(start_paused = true)]
@@ -59,11 +59,11 @@ async fn coalesces_concurrent_refreshes() {
     let fixture = fixture(FaultConfig { slow: 1.0, ..Default::default() });
     let catalog = fixture.catalog();
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
-    let before = fixture.metrics.requests_total();
+    let before = fixture.requests();
     let tenant = tenant();
     let all = futures::future::join_all((0..50).map(|_| catalog.snapshot(&tenant))).await;
     assert!(all.into_iter().all(|s| s.unwrap().version == 0));
-    assert!(fixture.metrics.requests_total() - before <= 2);
+    assert!(fixture.requests() - before <= 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -233,11 +233,11 @@ async fn standalone_queries_share_concurrent_load() {
     let count_requests = async |queries: usize| {
         let standalone = fixture.catalog().into_standalone(CODEC);
         let tenant = tenant();
-        let before = fixture.metrics.requests_total();
+        let before = fixture.requests();
         let queries = futures::future::join_all((0..queries).map(|_| standalone.view_for_query(&tenant)));
         let (first, others) = tokio::join!(standalone.snapshot(&tenant), queries);
         assert!(first.is_ok() && others.into_iter().all(|s| s.unwrap().version == 0));
-        fixture.metrics.requests_total() - before
+        fixture.requests() - before
     };
     // Three queries that arrive while the table is being loaded cause no additional requests.
     assert_eq!(count_requests(3).await, count_requests(0).await);
@@ -249,9 +249,9 @@ async fn standalone_queries_use_cached_snapshot() {
     let standalone = fixture.catalog().into_standalone(CODEC);
     let tool = fixture.catalog();
     standalone.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
-    let before = fixture.metrics.requests_total();
+    let before = fixture.requests();
     assert_eq!(standalone.view_for_query(&tenant()).await.unwrap().version, 0);
-    assert_eq!(fixture.metrics.requests_total(), before);
+    assert_eq!(fixture.requests(), before);
     tool.commit_flush(&tenant(), &flush("tool", 1)).await.unwrap();
     // A standalone process, the only expected writer, looks for external commits after 30 seconds.
     tokio::time::advance(Duration::from_secs(31)).await;
@@ -275,9 +275,9 @@ async fn standalone_queries_see_last_commit_of_replaced_process() {
     new.set_shared(false);
     assert_eq!(new.view_for_query(&tenant()).await.unwrap().version, 1);
 
-    let before = fixture.metrics.requests_total();
+    let before = fixture.requests();
     tokio::time::advance(Duration::from_secs(1)).await;
     new.set_shared(false);
     new.view_for_query(&tenant()).await.unwrap();
-    assert_eq!(fixture.metrics.requests_total(), before);
+    assert_eq!(fixture.requests(), before);
 }

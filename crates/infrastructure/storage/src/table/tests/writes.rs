@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use object_store::ObjectStoreExt;
+use skald_testkit::fault::{Fault, Request};
 
 use super::*;
-use crate::store::fault::{Fault, Request};
 use crate::store::instrumented::Operation;
 
 #[tokio::test]
@@ -59,10 +59,10 @@ async fn uncontended_commit_writes_only_commit_and_head_files() {
     let fixture = fixture(FaultConfig::default());
     let catalog = fixture.catalog();
     catalog.commit_flush(&tenant(), &flush("i", 1)).await.unwrap();
-    let before = fixture.metrics.requests_total();
+    let before = fixture.requests();
     catalog.commit_flush(&tenant(), &flush("i", 2)).await.unwrap();
     // The first request checks that the previous commit still exists.
-    assert_eq!(fixture.metrics.requests_total() - before, 3);
+    assert_eq!(fixture.requests() - before, 3);
 }
 
 /// Runs three concurrent writers with 40 flushes each, and asserts that no commit is lost or duplicated.
@@ -122,7 +122,7 @@ async fn rejects_invalid_block_before_writing() {
     commit.blocks[0].date += 1;
     let result = fixture.catalog().commit_flush(&tenant(), &commit).await;
     assert!(matches!(result, Err(Error::InvalidBlock { .. })));
-    assert_eq!(fixture.metrics.requests_total(), 0);
+    assert_eq!(fixture.requests(), 0);
 }
 
 async fn table_with_two_blocks(store: &Arc<dyn ObjectStore>) -> (Catalog, Arc<Snapshot>) {

@@ -6,17 +6,23 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 use skald_cluster::{Role, Topology, View};
-use skald_runtime::MetricFactory;
 
-pub(super) struct ViewMetrics {
-    members: IntGaugeVec,
-    missing_ingesters: IntGauge,
-    standing_down: IntGaugeVec,
-    pub(super) traffic: IntCounterVec,
+skald_runtime::metrics! {
+    pub(super) struct ViewMetrics {
+        /// Number of active members, by role.
+        members: IntGaugeVec = "skald_cluster_members", labels: ["role"];
+        /// Number of unreachable ingesters that may hold unflushed entries.
+        missing_ingesters: IntGauge = "skald_cluster_missing_ingesters";
+        /// Whether this member leaves a role to others, because it cannot do the work and they can.
+        standing_down: IntGaugeVec = "skald_cluster_standing_down", labels: ["role"];
+        /// Bytes of this member's calls to other members and of their responses, by whether they cross zones.
+        pub(super) traffic: IntCounterVec = "skald_cluster_traffic_bytes_total", labels: ["locality"];
+    }
 }
 
 impl ViewMetrics {
-    pub(super) fn new(registry: &Registry, topology: &Arc<Topology>) -> prometheus::Result<Self> {
+    /// Registers these metrics, and the health of the ingesters in `topology`.
+    pub(super) fn register(registry: &Registry, topology: &Arc<Topology>) -> prometheus::Result<Self> {
         let options = Opts::new(
             "skald_cluster_ingester_healthy",
             "Whether this member reaches an ingester, and its last call succeeded in time.",
@@ -27,29 +33,7 @@ impl ViewMetrics {
             options,
             template,
         }))?;
-
-        let factory = MetricFactory(registry);
-        Ok(Self {
-            members: factory.gauge_vec(
-                "skald_cluster_members",
-                "Number of active members, by role.",
-                &["role"],
-            )?,
-            missing_ingesters: factory.gauge(
-                "skald_cluster_missing_ingesters",
-                "Number of unreachable ingesters that may hold unflushed entries.",
-            )?,
-            standing_down: factory.gauge_vec(
-                "skald_cluster_standing_down",
-                "Whether this member leaves a role to others, because it cannot do the work and they can.",
-                &["role"],
-            )?,
-            traffic: factory.counter_vec(
-                "skald_cluster_traffic_bytes_total",
-                "Bytes of this member's calls to other members and of their responses, by whether they cross zones.",
-                &["locality"],
-            )?,
-        })
+        Self::new(registry)
     }
 
     pub(super) fn set_standing_down(&self, role: Role, is_standing_down: bool) {

@@ -1,7 +1,4 @@
-//! Conversion of foreign Parquet files into blocks.
-//!
-//! A foreign file was written by another engine, for example by Delta's `OPTIMIZE`. It has the table's
-//! columns, but arbitrary encodings and row order, and none of Skald's sections.
+//! Reads a block with the `parquet` crate alone, as other engines do, to check Skald's own encoders.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +7,13 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::record::{Field, Map, Row};
 use skald_model::{Labels, StreamId, Timestamp};
 
-use super::columns::{SLOT_NAMES_COLUMN, slot_column_name};
-use super::error::{Error, Result, corrupt};
-use super::writer::{BlockOptions, BlockWriter, FinishedBlock};
+use crate::block::{
+    BlockOptions, BlockWriter, Error, FinishedBlock, Result, SLOT_NAMES_COLUMN, corrupt, slot_column_name,
+};
 
-/// Reads all rows of `file`, sorts them and writes them to an in-memory block.
-///
-/// This buffers all rows and uses Parquet's slow record reader (under 100 MB/s), hence the size limit.
-///
-/// # Errors
-/// Returns [`Error::TooLarge`] if the uncompressed size exceeds `max_bytes`, and [`Error::Foreign`] if a row
-/// is missing a required column.
-pub fn convert_foreign(
-    file: Bytes,
-    max_bytes: u64,
-    options: &BlockOptions,
-) -> Result<FinishedBlock<Vec<u8>>> {
+/// Reads all rows of `file`, sorts them and writes them to a new block.
+pub(crate) fn read_and_rewrite(file: Bytes, options: &BlockOptions) -> Result<FinishedBlock<Vec<u8>>> {
     let reader = SerializedFileReader::new(file)?;
-    let size: i64 = reader.metadata().row_groups().iter().map(|g| g.total_byte_size()).sum();
-    if size as u64 > max_bytes {
-        return Err(Error::TooLarge { what: "foreign file size", value: size as u64, limit: max_bytes });
-    }
-
     let streams = read_streams(&reader)?;
 
     let mut writer = BlockWriter::new(options)?;
@@ -46,13 +28,13 @@ pub fn convert_foreign(
     writer.finish()
 }
 
-struct ForeignRow {
+struct ParquetRow {
     stream: StreamId,
     labels_json: String,
-    entry: ForeignEntry,
+    entry: ParquetEntry,
 }
 
-struct ForeignEntry {
+struct ParquetEntry {
     timestamp: Timestamp,
     line: String,
     metadata: Labels,
@@ -61,12 +43,12 @@ struct ForeignEntry {
 /// Groups all entries by stream, in the sort order of a block.
 fn read_streams(
     reader: &SerializedFileReader<Bytes>,
-) -> Result<BTreeMap<(Labels, StreamId), Vec<ForeignEntry>>> {
+) -> Result<BTreeMap<(Labels, StreamId), Vec<ParquetEntry>>> {
     let mut streams: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut labels_cache: BTreeMap<String, Labels> = BTreeMap::new();
 
     for row in reader.get_row_iter(None)? {
-        let ForeignRow { stream, labels_json, entry } = read_row(row?)?;
+        let ParquetRow { stream, labels_json, entry } = read_row(row?)?;
         let labels = match labels_cache.get(&labels_json) {
             Some(labels) => labels.clone(),
             None => {
@@ -81,7 +63,7 @@ fn read_streams(
 }
 
 /// Converts a Parquet record.
-fn read_row(row: Row) -> Result<ForeignRow> {
+fn read_row(row: Row) -> Result<ParquetRow> {
     let mut timestamp = None;
     let mut nanos = 0;
     let mut id = None;
@@ -93,8 +75,6 @@ fn read_row(row: Row) -> Result<ForeignRow> {
     for (name, field) in row.into_columns() {
         match (name.as_str(), field) {
             ("timestamp", Field::TimestampMicros(us)) => timestamp = us.checked_mul(1000),
-            ("timestamp", Field::TimestampMillis(ms)) => timestamp = ms.checked_mul(1_000_000),
-            ("timestamp", Field::Long(ns)) => timestamp = Some(ns),
             ("nanos", Field::Int(value)) => nanos = i64::from(value),
             ("stream_id", Field::Long(value)) => id = Some(StreamId(value as u64)),
             ("labels", Field::Str(text)) => labels = Some(text),
@@ -116,8 +96,8 @@ fn read_row(row: Row) -> Result<ForeignRow> {
     }
 
     let timestamp = required(timestamp)?.saturating_add(nanos);
-    let entry = ForeignEntry { timestamp, line: required(line)?, metadata };
-    Ok(ForeignRow { stream: required(id)?, labels_json: required(labels)?, entry })
+    let entry = ParquetEntry { timestamp, line: required(line)?, metadata };
+    Ok(ParquetRow { stream: required(id)?, labels_json: required(labels)?, entry })
 }
 
 fn required<T>(column: Option<T>) -> Result<T> {

@@ -1,4 +1,4 @@
-//! Fault injection for unit tests and for crash tests of the real binary.
+//! An object store that injects faults.
 //!
 //! Each request may get one of these faults, chosen by a seeded RNG:
 //! * **error**: the request never reaches the store, and the caller gets an error.
@@ -13,7 +13,6 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -30,11 +29,7 @@ use object_store::{
 };
 use parking_lot::Mutex;
 
-/// The environment variable that [`FaultConfig::from_env`] reads.
-pub const FAULTS_ENV_VAR: &str = "SKALD_FAULTS";
-
-/// The probability of each kind of fault, from 0 to 1. String form:
-/// `seed:42,error:0.05,lost:0.05,slow:0.05,torn:0.02`.
+/// The probability of each kind of fault, from 0 to 1.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FaultConfig {
     /// RNG seed. The same seed and request sequence produce the same faults.
@@ -51,16 +46,6 @@ pub struct FaultConfig {
     pub max_delay: Duration,
 }
 
-/// An error in the string form of a [`FaultConfig`].
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct ParseFaultsError(String);
-
-/// [`FAULTS_ENV_VAR`] has a malformed value.
-#[derive(Debug, thiserror::Error)]
-#[error("{FAULTS_ENV_VAR}: {0}")]
-pub struct FaultsEnvError(ParseFaultsError);
-
 impl Default for FaultConfig {
     fn default() -> Self {
         Self { seed: 0, error: 0.0, lost: 0.0, slow: 0.0, torn: 0.0, max_delay: Duration::from_millis(200) }
@@ -68,18 +53,6 @@ impl Default for FaultConfig {
 }
 
 impl FaultConfig {
-    /// Parses [`FAULTS_ENV_VAR`]. Returns `None` if it is unset or empty.
-    ///
-    /// # Errors
-    /// Fails if the value is malformed.
-    #[expect(clippy::disallowed_methods, reason = "crash tests set it for a real process")]
-    pub fn from_env() -> Result<Option<Self>, FaultsEnvError> {
-        match std::env::var(FAULTS_ENV_VAR) {
-            Ok(spec) if !spec.is_empty() => spec.parse().map(Some).map_err(FaultsEnvError),
-            _ => Ok(None),
-        }
-    }
-
     /// Maps a uniform random number in `0..1` to a fault, or to none.
     fn fault_for_sample(&self, sample: f64) -> Option<Fault> {
         if sample < self.error {
@@ -91,62 +64,6 @@ impl FaultConfig {
         } else {
             None
         }
-    }
-}
-
-impl FromStr for FaultConfig {
-    type Err = ParseFaultsError;
-
-    fn from_str(spec: &str) -> Result<Self, Self::Err> {
-        let mut config = Self::default();
-        for part in spec.split(',').filter(|part| !part.trim().is_empty()) {
-            let (key, value) = part
-                .split_once(':')
-                .ok_or_else(|| ParseFaultsError(format!("expected name:value, got {part:?}")))?;
-            let setting = Setting { key: key.trim(), value: value.trim() };
-
-            match setting.key {
-                "seed" => config.seed = setting.integer()?,
-                "error" => config.error = setting.probability()?,
-                "lost" => config.lost = setting.probability()?,
-                "slow" => config.slow = setting.probability()?,
-                "torn" => config.torn = setting.probability()?,
-                "slow_ms_max" => config.max_delay = Duration::from_millis(setting.integer()?),
-                other => return Err(ParseFaultsError(format!("unknown fault {other:?}"))),
-            }
-        }
-        Ok(config)
-    }
-}
-
-/// One `key:value` of the string form.
-struct Setting<'a> {
-    key: &'a str,
-    value: &'a str,
-}
-
-impl Setting<'_> {
-    fn integer(&self) -> Result<u64, ParseFaultsError> {
-        self.value.parse().map_err(|_| self.invalid())
-    }
-
-    fn probability(&self) -> Result<f64, ParseFaultsError> {
-        match self.value.parse() {
-            Ok(probability @ 0.0..=1.0) => Ok(probability),
-            _ => Err(self.invalid()),
-        }
-    }
-
-    fn invalid(&self) -> ParseFaultsError {
-        ParseFaultsError(format!("invalid value {:?} for {}", self.value, self.key))
-    }
-}
-
-impl From<FaultConfig> for String {
-    fn from(config: FaultConfig) -> String {
-        let FaultConfig { seed, error, lost, slow, torn, max_delay } = config;
-        let max_ms = max_delay.as_millis();
-        format!("seed:{seed},error:{error},lost:{lost},slow:{slow},torn:{torn},slow_ms_max:{max_ms}")
     }
 }
 
