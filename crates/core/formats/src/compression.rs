@@ -4,7 +4,6 @@ mod bounded;
 mod decoder;
 mod format;
 pub mod snappy;
-mod zip;
 
 pub use self::bounded::Decompressor;
 pub use self::decoder::Decoder;

@@ -2,7 +2,6 @@
 //!
 //! Syslog has no acknowledgments, so whatever a receiver rejects is lost. The framing therefore never fails.
 
-mod cisco;
 mod framing;
 mod message;
 

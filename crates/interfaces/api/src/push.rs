@@ -5,10 +5,9 @@
 //! pool.
 
 mod decompress;
-pub(crate) mod documents;
-pub(crate) mod elasticsearch;
 pub(crate) mod loki;
 pub mod otlp;
 pub(crate) mod rejections;
 mod report;
 pub(crate) mod state;
+pub(crate) mod text;

@@ -31,12 +31,9 @@ use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
 
 use crate::body::budget::{BodyBudget, BodyBudgetConfig, BodyKind, FORMS, PUSHES};
-use crate::handlers::cluster::{ClusterState, Lifecycle, LifecycleState, Members};
-use crate::handlers::compactor::CompactionState;
+use crate::handlers::cluster::{Lifecycle, Members};
 use crate::handlers::deletes::DeleteApi;
-use crate::handlers::mcp::McpState;
 use crate::handlers::query::QueryState;
-use crate::handlers::rules::RuleState;
 use crate::handlers::status::{Flush, FlushState, Node, StatusState};
 use crate::handlers::tail::TailState;
 use crate::handlers::ui::UiState;
@@ -190,8 +187,6 @@ impl Builder {
 
         if deps.config.ui_enabled && deps.frontend.is_some() {
             self.add_routes(routes::ui_routes(), &UiState::new(&deps.config.path_prefix)?);
-        } else {
-            self.add_routes(routes::root_routes(), &());
         }
 
         if let Some(sign_in) = SignIn::new(self.auth.as_deref(), &self.shared.config) {
@@ -228,7 +223,7 @@ impl Builder {
         let Some(frontend) = &deps.frontend else { return };
         let queries =
             QueryState { frontend: frontend.clone(), parquet_encoders: deps.parquet_encoders.clone() };
-        let mcp = self.mcp_state(&queries, auditor.clone());
+        let mcp = self.mcp_router(&queries, auditor.clone());
         let tail = TailState { frontend: frontend.clone(), tasks: deps.tasks.clone() };
 
         self.add_routes(routes::query_frontend_routes(), &queries);
@@ -244,17 +239,17 @@ impl Builder {
             self.add_routes(routes::flush_routes(), &FlushState { flush, tasks: deps.tasks });
         }
         if let Some(lifecycle) = deps.lifecycle {
-            self.add_routes(routes::ingester_routes(), &LifecycleState { lifecycle });
+            self.add_routes(routes::ingester_routes(), &lifecycle);
         } else if deps.frontend.is_some() {
             self.add_ingester_hints();
         }
         if let Some(compaction) = deps.compaction {
-            self.add_routes(routes::compactor_routes(), &CompactionState { compaction });
+            self.add_routes(routes::compactor_routes(), &compaction);
         }
         if let Some(rules) = deps.rules {
-            self.add_routes(routes::ruler_routes(), &RuleState { rules });
+            self.add_routes(routes::ruler_routes(), &rules);
         }
-        self.add_routes(routes::cluster_routes(), &ClusterState { members: deps.members });
+        self.add_routes(routes::cluster_routes(), &deps.members);
     }
 
     fn add_routes<S: Clone>(&mut self, routes: Vec<RouteEntry<S>>, state: &S) {
@@ -279,11 +274,11 @@ impl Builder {
     }
 
     /// Gives the MCP tools a router of their own, with the same middleware but only the routes that read.
-    fn mcp_state(&self, queries: &QueryState, auditor: Arc<Auditor>) -> McpState {
+    fn mcp_router(&self, queries: &QueryState, auditor: Arc<Auditor>) -> Router {
         let mut builder = self.without_routes();
         builder.add_routes(only_reads(routes::query_frontend_routes()), queries);
         builder.add_routes(only_reads(routes::health_routes()), &self.inspector);
-        McpState { read_api: builder.finish(auditor).router }
+        builder.finish(auditor).router
     }
 
     fn without_routes(&self) -> Self {
@@ -342,16 +337,16 @@ fn body_budget(deps: &ApiDeps, kind: BodyKind, capacity: usize) -> prometheus::R
 /// Returns the 404 error. If the request looks like a misdirected push, the error lists the push endpoints and a
 /// warning is logged, because some shippers ignore a 404.
 fn not_found(method: &http::Method, path: &str, throttle: &LogThrottle) -> ApiError {
-    const REMEDY: &str =
-        "distributors accept logs at /loki/api/v1/push, /v1/logs (OTLP), /_bulk and /INDEX/_doc";
+    const REMEDY: &str = "distributors accept logs at /loki/api/v1/push, /v1/logs (OTLP) and /insert/lines (plain or JSON \
+                          lines), but not through Elasticsearch's APIs";
 
     let mut error = ApiError::not_found();
     let is_loki_path = path.starts_with("/loki/api/") || path.starts_with("/api/prom/");
-    if method == http::Method::POST && !is_loki_path {
+    if matches!(*method, http::Method::POST | http::Method::PUT) && !is_loki_path {
         error.message = format!("{}; {REMEDY}", error.message);
         // The path is not logged, because it may contain a credential.
         if let Some(requests) = throttle.record() {
-            tracing::warn!(requests, "refused a POST to an unknown path; {REMEDY}");
+            tracing::warn!(requests, "refused a push to an unknown path; {REMEDY}");
         }
     }
     error

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::response::IntoResponse;
 use axum::routing::MethodFilter;
 use futures::FutureExt as _;
@@ -13,22 +14,20 @@ use skald_auth::Access::{self, Admin, Authenticated, Delete, Metrics, Open, Oper
 use skald_auth::Route;
 use skald_auth::signin::{self, SignIn};
 use skald_auth::whoami::whoami;
-use skald_rpc::SavedSearches;
+use skald_rpc::{Compaction, SavedSearches};
 
-use crate::handlers::cluster::{self, ClusterState, LifecycleState};
-use crate::handlers::compactor::{self, CompactionState};
+use crate::handlers::cluster::{self, Lifecycle, Members};
 use crate::handlers::deletes::{self, DeleteApi};
-use crate::handlers::mcp::{self, McpState};
 use crate::handlers::query::QueryState;
-use crate::handlers::rules::{self, RuleState};
 use crate::handlers::status::{self, FlushState, StatusState};
 use crate::handlers::tail::{self, TailState};
 use crate::handlers::ui::{self, UiState};
-use crate::handlers::{active_queries, analysis, detected, drilldown, entries, query, searches, volume};
+use crate::handlers::{
+    active_queries, analysis, compactor, detected, drilldown, entries, mcp, query, rules, searches, volume,
+};
 use crate::health::{self, Inspector};
 use crate::push;
 use crate::push::state::PushState;
-use crate::push::{documents, elasticsearch};
 use crate::request::context::{Handler, RequestContext};
 use crate::request::form::MCP_PATH;
 
@@ -55,7 +54,6 @@ pub fn tables() -> Vec<Vec<Route>> {
         without_handlers(&cluster_routes()),
         without_handlers(&ui_routes()),
         without_handlers(&sign_in_routes()),
-        without_handlers(&root_routes()),
     ]
 }
 
@@ -82,27 +80,7 @@ pub(crate) fn distributor_routes() -> Vec<RouteEntry<PushState>> {
         route(Write, POST, push::otlp::HTTP_PATH, push::otlp::export_http),
         route(Write, POST, push::otlp::DEFAULT_HTTP_PATH, push::otlp::export_http),
         route(Write, POST, push::otlp::GRPC_PATH, push::otlp::export_grpc),
-        route(Write, POST, "/insert/jsonline", documents::push_json_lines),
-        route(Write, POST, "/insert/lines", documents::push_text),
-        route(Write, POST.or(PUT), "/elasticsearch/_bulk", elasticsearch::push_bulk),
-        route(Write, POST.or(PUT), "/elasticsearch/{index}/_bulk", elasticsearch::push_bulk),
-        route(Write, POST.or(PUT), "/_bulk", elasticsearch::push_bulk),
-        route(Write, POST.or(PUT), "/{index}/_bulk", elasticsearch::push_bulk),
-        route(Write, POST, "/elasticsearch/{index}/_doc", elasticsearch::push_document),
-        route(Write, POST, "/elasticsearch/{index}/_doc/", elasticsearch::push_document),
-        route(Write, POST.or(PUT), "/elasticsearch/{index}/_doc/{id}", elasticsearch::push_document),
-        route(Write, POST.or(PUT), "/elasticsearch/{index}/_create/{id}", elasticsearch::push_document),
-        route(Write, POST, "/{index}/_doc", elasticsearch::push_document),
-        route(Write, POST, "/{index}/_doc/", elasticsearch::push_document),
-        route(Write, POST.or(PUT), "/{index}/_doc/{id}", elasticsearch::push_document),
-        route(Write, POST.or(PUT), "/{index}/_create/{id}", elasticsearch::push_document),
-        route(Write, POST, "/elasticsearch/{index}/{type}", elasticsearch::push_document),
-        // rsyslog's default type. Accepting any type here would store every request to a mistyped URL.
-        route(Write, POST, "/{index}/events", elasticsearch::push_document),
-        route(Write, GET, "/elasticsearch", elasticsearch::info),
-        route(Write, GET, "/elasticsearch/", elasticsearch::info),
-        route(Write, GET.or(POST).or(PUT), "/elasticsearch/_{*api}", elasticsearch::probe),
-        route(Write, GET.or(POST).or(PUT), "/_{*api}", elasticsearch::probe),
+        route(Write, POST, "/insert/lines", push::text::push_lines),
     ]
 }
 
@@ -168,7 +146,7 @@ pub(crate) fn tail_routes() -> Vec<RouteEntry<TailState>> {
     ]
 }
 
-pub(crate) fn mcp_routes() -> Vec<RouteEntry<McpState>> {
+pub(crate) fn mcp_routes() -> Vec<RouteEntry<Router>> {
     vec![route(Read, POST, MCP_PATH, mcp::serve)]
 }
 
@@ -188,18 +166,18 @@ pub(crate) fn flush_routes() -> Vec<RouteEntry<FlushState>> {
     ]
 }
 
-pub(crate) fn ingester_routes() -> Vec<RouteEntry<LifecycleState>> {
+pub(crate) fn ingester_routes() -> Vec<RouteEntry<Arc<dyn Lifecycle>>> {
     vec![
         route(Operate, GET.or(POST).or(DELETE), "/ingester/prepare_shutdown", cluster::prepare_shutdown),
         route(Operate, GET.or(POST), "/ingester/shutdown", cluster::shutdown).with_mutating_get(),
     ]
 }
 
-pub(crate) fn compactor_routes() -> Vec<RouteEntry<CompactionState>> {
+pub(crate) fn compactor_routes() -> Vec<RouteEntry<Arc<dyn Compaction>>> {
     vec![route(Operate, GET, "/compactor/status", compactor::status)]
 }
 
-pub(crate) fn ruler_routes() -> Vec<RouteEntry<RuleState>> {
+pub(crate) fn ruler_routes() -> Vec<RouteEntry<Arc<dyn skald_rpc::Rules>>> {
     vec![
         route(Read, GET, "/loki/api/v1/rules", rules::list),
         route(Read, GET, "/loki/api/v1/rules/{namespace}", rules::list),
@@ -221,7 +199,7 @@ pub(crate) fn ruler_routes() -> Vec<RouteEntry<RuleState>> {
     ]
 }
 
-pub(crate) fn cluster_routes() -> Vec<RouteEntry<ClusterState>> {
+pub(crate) fn cluster_routes() -> Vec<RouteEntry<Arc<dyn Members>>> {
     vec![
         route(Operate, GET.or(POST), "/ring", cluster::ring),
         route(Operate, GET, "/compactor/ring", compactor::ring),
@@ -244,11 +222,6 @@ pub(crate) fn sign_in_routes() -> Vec<RouteEntry<SignIn>> {
         route(Open, GET, "/auth/callback", |state, request| signin::callback(state, request.parts)),
         route(Open, POST, "/auth/logout", |state, request| signin::logout(state, request.parts)),
     ]
-}
-
-/// Replaces [`ui_routes`] on a process without the web UI.
-pub(crate) fn root_routes() -> Vec<RouteEntry<()>> {
-    vec![route(Authenticated, GET.or(POST), "/", elasticsearch::root)]
 }
 
 /// A route and its handler, which takes the state `S`.
@@ -333,7 +306,6 @@ mod tests {
         for (path, name) in [
             ("/loki/api/v1/label/{name}/values", "loki_api_v1_label_name_values"),
             ("/loki/api/v1/drilldown-limits", "loki_api_v1_drilldown_limits"),
-            ("/elasticsearch/_bulk", "elasticsearch_bulk"),
             ("/", "root"),
         ] {
             let route = Route { access: Open, methods: GET, path, has_mutating_get: false };

@@ -29,7 +29,7 @@ const LINES: [(&[u8], &str); 5] = [
 
 const CONTENT_ENCODINGS: [&str; 6] = ["identity", "gzip", "deflate", "zlib", "zstd", "lz4"];
 /// The formats that are recognized without a header.
-const FILE_FORMATS: [&str; 6] = ["identity", "gzip", "zstd", "lz4", "bzip2", "zip"];
+const FILE_FORMATS: [&str; 5] = ["identity", "gzip", "zstd", "lz4", "bzip2"];
 
 /// Compresses `input`, in two members if the format allows that.
 fn compress(format: &str, input: &[u8]) -> Vec<u8> {
@@ -49,13 +49,6 @@ fn compress_member(format: &str, input: &[u8]) -> Vec<u8> {
             let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
             encoder.write_all(input).unwrap();
             return encoder.finish().unwrap();
-        }
-        "zip" => {
-            let mut crc = flate2::Crc::new();
-            crc.update(input);
-            let header =
-                [&b"PK\x03\x04\x14\0\0\0\x08\0\0\0\0\0"[..], &crc.sum().to_le_bytes(), &[0; 12]].concat();
-            return [&header[..], &compress("deflate", input), b"PK\x01\x02"].concat();
         }
         _ => Box::new(input),
     };
@@ -260,24 +253,15 @@ fn syslog_yields_the_same_entries_with_level_and_local_time() {
 }
 
 #[test]
-fn documents_and_otlp_yield_the_same_entries() {
+fn zip_archive_is_refused_by_name() {
     let (_dir, server) = Server::start_temp(&[]);
-    let documents = fill(&json!({"m": "@"}));
-    let paths = ["/one/_doc", "/one/events", "/one/_doc/7", "/one/_create/8", "/elasticsearch/one/log"];
-    for (path, document) in paths.into_iter().zip(&documents) {
-        post(server.address(), path, "gzip", &compress("gzip", document));
-    }
-    let items = documents.map(|document| [&b"{\"index\":{}}\n"[..], &document].concat());
-    post(server.address(), "/bulk/_bulk", "identity", &items.join(&b'\n'));
-    for query in [r#"{index="one"}"#, r#"{index="bulk"}"#] {
-        assert_eq!(
-            lines(&server, query),
-            LINES.map(|(_, stored)| format!(r#"{{"m":"{stored}"}}"#)),
-            "{query}"
-        );
-    }
-    assert_eq!(server.post("/one/_doc", "application/json", "[]").0, 400);
+    let (status, text) = server.post("/insert/lines", "application/zip", "PK\x03\x04 and more");
+    assert!(status == 400 && text.contains("ZIP files are not supported"), "{status} {text}");
+}
 
+#[test]
+fn otlp_yields_the_same_entries() {
+    let (_dir, server) = Server::start_temp(&[]);
     let records = fill(&json!({"timeUnixNano": now() - SECOND, "body": {"stringValue": "@"}})).join(&b',');
     let export = [&br#"{"resourceLogs":[{"scopeLogs":[{"logRecords":["#[..], &records, b"]}]}]}"].concat();
     post(server.address(), "/v1/logs", "identity", &export);

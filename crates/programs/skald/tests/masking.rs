@@ -32,14 +32,12 @@ fn masks_lines_and_metadata_of_every_protocol_before_the_wal() {
     let record =
         json!({"timeUnixNano": time, "body": {"stringValue": line("otlp")}, "attributes": [attribute]});
     let otlp = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": [record]}]}]});
-    let bulk = format!("{}\n{}\n", json!({"create": {"_index": "a"}}), json!({"message": line("bulk")}));
     let pushes = [
         ("/loki/api/v1/push", JSON, loki.to_string()),
         // A client repeats a push whose response it has missed.
         ("/loki/api/v1/push", JSON, loki.to_string()),
         ("/otlp/v1/logs", JSON, otlp.to_string()),
-        ("/insert/jsonline", JSON, json!({"message": line("jsonline")}).to_string()),
-        ("/elasticsearch/_bulk", "application/x-ndjson", bulk),
+        ("/insert/lines", "text/plain", line("text")),
     ];
     for (path, media_type, body) in pushes {
         let (status, text) = server.post(path, media_type, &body);
@@ -50,15 +48,15 @@ fn masks_lines_and_metadata_of_every_protocol_before_the_wal() {
     assert_eq!(server.post("/loki/api/v1/push", JSON, &too_old.to_string()).0, 400);
 
     let entries = all_entries(&server);
-    assert_contains(&entries, &["loki uses <masked>", "otlp uses <masked>", "bulk uses <masked>"]);
-    assert_eq!(entries.lines().count(), 4, "{entries}");
+    assert_contains(&entries, &["loki uses <masked>", "otlp uses <masked>", "text uses <masked>"]);
+    assert_eq!(entries.lines().count(), 3, "{entries}");
 
     let metrics = server.get("/metrics").1;
     assert_contains(&metrics, &["skald_ingestion_rule_entries_total{"]);
     for text in [entries, metrics, server.get("/api/v1/rejections").1, server.log()] {
         assert!(!text.contains(&token[3..]), "{text}");
     }
-    assert!(!files_containing(dir.path(), "bulk uses").is_empty());
+    assert!(!files_containing(dir.path(), "text uses").is_empty());
     assert_eq!(files_containing(dir.path(), &token[3..]), [""; 0]);
 }
 

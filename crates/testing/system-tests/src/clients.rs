@@ -56,7 +56,7 @@ struct ClientCase {
     metadata: &'static [(&'static str, &'static str)],
 }
 
-const CLIENTS: [ClientCase; 8] = [
+const CLIENTS: [ClientCase; 7] = [
     ClientCase {
         name: "python-logging-loki (JSON)",
         language: Language::Python,
@@ -64,15 +64,6 @@ const CLIENTS: [ClientCase; 8] = [
         arguments: &[],
         selector: r#"{app="python-logging-loki"}"#,
         labels: &[("severity", "warning"), ("logger", "clients"), ("team", "a b")],
-        metadata: &[],
-    },
-    ClientCase {
-        name: "Elasticsearch client for Python (bulk, gzip)",
-        language: Language::Python,
-        script: "elasticsearch_bulk.py",
-        arguments: &[],
-        selector: r#"{index="elasticsearch-python"}"#,
-        labels: &[],
         metadata: &[],
     },
     ClientCase {

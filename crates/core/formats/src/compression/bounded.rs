@@ -53,7 +53,7 @@ impl Decompressor {
                 expected_bytes = body.last_chunk::<4>().map_or(0, |b| u32::from_le_bytes(*b) as usize);
                 DEFLATE_DECODER_BYTES
             }
-            Compression::Deflate | Compression::Zlib | Compression::Zip => DEFLATE_DECODER_BYTES,
+            Compression::Deflate | Compression::Zlib => DEFLATE_DECODER_BYTES,
             Compression::Zstd => {
                 let frame = ZstdFrameHeader::parse(&body);
                 expected_bytes = frame.content_size.unwrap_or(expected_bytes);

@@ -7,7 +7,6 @@ use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use lz4_flex::frame::FrameDecoder;
 
 use super::format::Compression;
-use super::zip::ZipDecoder;
 
 /// The smallest window of libzstd, and its default maximum, in bytes.
 const MIN_ZSTD_WINDOW: usize = 1 << 10;
@@ -23,7 +22,6 @@ enum Inner<R: BufRead> {
     Zstd(zstd::Decoder<'static, R>),
     Lz4(Lz4Frames<R>),
     Bzip2(MultiBzDecoder<R>),
-    Zip(ZipDecoder<R>),
 }
 
 impl<R: BufRead> Decoder<R> {
@@ -60,7 +58,6 @@ impl<R: BufRead> Decoder<R> {
                 Inner::Lz4(Lz4Frames { max_bytes: window_bytes, frame: Some(FrameDecoder::new(input)) })
             }
             Compression::Bzip2 => Inner::Bzip2(MultiBzDecoder::new(input)),
-            Compression::Zip => Inner::Zip(ZipDecoder::new(input)),
         };
         Ok(Self(inner))
     }
@@ -79,7 +76,6 @@ impl<R: BufRead> Read for Decoder<R> {
             Inner::Zstd(decoder) => decoder.read(buffer),
             Inner::Lz4(decoder) => decoder.read(buffer),
             Inner::Bzip2(decoder) => decoder.read(buffer),
-            Inner::Zip(decoder) => decoder.read(buffer),
         }
     }
 }

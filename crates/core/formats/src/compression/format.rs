@@ -20,8 +20,6 @@ pub enum Compression {
     Lz4,
     /// bzip2.
     Bzip2,
-    /// A ZIP archive. Its content is the concatenation of its text files.
-    Zip,
 }
 
 /// The input is an archive or is compressed, in a format that Skald cannot read.
@@ -43,7 +41,7 @@ const SIGNATURES: [(&[u8], Result<Compression, UnsupportedFormat>); 10] = [
     (b"\x50\x2a\x4d\x18", Ok(Compression::Zstd)),
     (b"\x04\x22\x4d\x18", Ok(Compression::Lz4)),
     (b"BZh", Ok(Compression::Bzip2)),
-    (b"PK\x03\x04", Ok(Compression::Zip)),
+    (b"PK\x03\x04", Err(UnsupportedFormat("ZIP"))),
     (b"\xfd7zXZ\0", Err(UnsupportedFormat("xz"))),
     (b"\x1f\x9d", Err(UnsupportedFormat("compress (.Z)"))),
     (b"7z\xbc\xaf\x27\x1c", Err(UnsupportedFormat("7z"))),

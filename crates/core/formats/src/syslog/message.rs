@@ -6,17 +6,14 @@
 //! ```
 //!
 //! Both start with the priority. RFC 5424 writes `-` for an absent field. In RFC 3164, any field may be missing,
-//! so the fields are recognized by their shape. Whatever is not recognized stays in the text. The module `cisco` has
-//! the headers of network devices.
+//! so the fields are recognized by their shape. Whatever is not recognized stays in the text.
 
 use std::time::Duration;
 
-use chrono::{TimeZone, Utc};
+use chrono::TimeZone;
 use skald_model::Timestamp;
 use skald_model::time::{DAY, TimestampExt};
 use skald_records::line_time::{self, LineTime};
-
-use super::cisco::DeviceMessage;
 
 /// Promtail's names of the severities, by number.
 pub const SEVERITIES: [&str; 8] =
@@ -149,7 +146,6 @@ impl<'a> Message<'a> {
         let header = Header { priority: Priority::parse(message.as_bytes())?, ..Header::default() };
         let (_, rest) = message.split_once('>')?;
         let mut parsed = parse_rfc5424(header.clone(), rest)
-            .or_else(|| parse_device_message(header.clone(), rest, zone, now))
             .unwrap_or_else(|| parse_rfc3164(header.clone(), rest, zone, now));
         parsed.text = parsed.text.trim_start_matches('\u{feff}');
 
@@ -253,25 +249,6 @@ fn unescape_value<'t>(text: &'t str, value: &mut String) -> Option<&'t str> {
     }
 }
 
-fn parse_device_message<'a>(
-    mut header: Header,
-    input: &'a str,
-    zone: &impl TimeZone,
-    now: Timestamp,
-) -> Option<Message<'a>> {
-    let message = DeviceMessage::parse(input)?;
-    header.timestamp = match message.zone {
-        "" => resolve_time(message.time, zone, now),
-        "UTC" | "GMT" => resolve_time(message.time, &Utc, now),
-        // Other abbreviations are ambiguous.
-        _ => None,
-    };
-    header.hostname = message.hostname.to_owned();
-    header.app_name = message.code.split('-').next().unwrap_or_default().to_owned();
-    header.msg_id = message.code.to_owned();
-    Some(Message { header, text: message.text })
-}
-
 fn parse_rfc3164<'a>(
     mut header: Header,
     input: &'a str,
@@ -310,7 +287,7 @@ fn parse_time<'a>(
 }
 
 /// Removes the first word of `text` if it is a year.
-pub(super) fn without_year(text: &str) -> &str {
+fn without_year(text: &str) -> &str {
     match text.as_bytes() {
         [b'1' | b'2', b'9' | b'0', b'0'..=b'9', b'0'..=b'9', b' ', ..] => &text["2024 ".len()..],
         _ => text,
@@ -373,7 +350,7 @@ impl<'a> Tag<'a> {
 
 /// Returns the length of the prefix of `text` that looks like a time: either `Oct 11 22:14:15`, or the RFC 3339
 /// form `2024-10-11T22:14:15Z` that relays put in its place.
-pub(super) fn time_len(text: &str) -> Option<usize> {
+fn time_len(text: &str) -> Option<usize> {
     let starts_with_month = matches!(text.as_bytes(), [b'A'..=b'Z', _, _, b' ', ..]);
     let starts_with_iso_date = matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'T', ..]);
     if !starts_with_month && !starts_with_iso_date {
@@ -414,17 +391,10 @@ mod tests {
             ("<11>ValueError: bad", "||ValueError||ValueError: bad"),
             ("<11>1 1970-01-02T00:00:00Z - - - - - text", "||||text"),
             ("<13>1 job has no header", "||||1 job has no header"),
-            (
-                "<189>100: *Jan  1 07:59:00.123: %SYS-5-CONFIG_I: x",
-                "2024-12-31T22:59:00Z||SYS||%SYS-5-CONFIG_I: x",
-            ),
-            ("<189>7: r1: 000123: Dec 31 22:00:00 UTC: %A-5-B: x", "2024-12-31T22:00:00Z|r1|A||%A-5-B: x"),
-            ("<189>7: 1w2d: %LINK-SP-3-UPDOWN: x", "||LINK||%LINK-SP-3-UPDOWN: x"),
-            ("<189>sw: 2025 Jan  1 07:59:00 CET: %A-5-B: x", "|sw|A||%A-5-B: x"),
-            (
-                "<164>Jan 01 2025 07:59:00 asa-1 : %ASA-4-106023: x",
-                "2024-12-31T22:59:00Z|asa-1|ASA||%ASA-4-106023: x",
-            ),
+            // What is left of a header that follows neither RFC stays in the text.
+            ("<189>100: *Jan  1 07:59:00.123: %A-5-B: x", "||||100: *Jan  1 07:59:00.123: %A-5-B: x"),
+            ("<189>sw: 2025 Jan  1 07:59:00 CET: %A-5-B: x", "||sw||sw: 2025 Jan  1 07:59:00 CET: %A-5-B: x"),
+            ("<164>Jan 01 2025 07:59:00 asa-1 : %A-4-B: x", "2024-12-31T22:59:00Z|asa-1|||: %A-4-B: x"),
             (
                 "<164>Jan  1 2025 07:59:00 core %%01SHELL/5/CMD: x",
                 "2024-12-31T22:59:00Z|core|%%01SHELL/5/CMD||x",
@@ -433,19 +403,13 @@ mod tests {
             ("<134>1 1735685940 MX84 events dhcp release", "2024-12-31T22:59:00Z|MX84|events||dhcp release"),
             ("<134>1 - MX84 flows src=a dst=b protocol=udp", "|MX84|flows||src=a dst=b protocol=udp"),
             ("<13>1 - web app 7 - text", "|web|app|7|text"),
-            (
-                "<189>55: RP/0/CPU0:Dec 31 22:00:00.1 UTC: ifmgr[12]: %A-3-B : x",
-                "2024-12-31T22:00:00Z||A||%A-3-B : x",
-            ),
             ("<30>Jan  1 07:59:00 db 123456[8]: x", "2024-12-31T22:59:00Z|db|123456|8|x"),
-            ("<189>sw: 1970 Jan  1 00:00:09 CET: %A-5-B: x", "|sw|A||%A-5-B: x"),
             ("<13>1  job has no header", "||||1  job has no header"),
             ("<189>55: an unknown header", "||||55: an unknown header"),
             (
                 "<189>Jan  1 07:59:00 2025 h3c %%10SHELL/5/CMD: x",
                 "2024-12-31T22:59:00Z|h3c|%%10SHELL/5/CMD||x",
             ),
-            ("<189>2025 Jan  1 07:59:00 nx1 %$ VDC-1 %$ %A-5-B: x", "2024-12-31T22:59:00Z|nx1|A||%A-5-B: x"),
             ("<34>Jan  1 07:59:00 db su: \u{feff}text", "2024-12-31T22:59:00Z|db|su||text"),
             (r#"<13>{"a": 1}"#, r#"||||{"a": 1}"#),
         ] {

@@ -4,7 +4,6 @@
 mod audit;
 mod conformance;
 mod deletes;
-mod documents;
 mod entries;
 mod losses;
 mod otlp;

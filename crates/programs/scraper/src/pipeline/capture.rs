@@ -11,11 +11,11 @@ use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde_json::Value as Yaml;
-use skald_formats::documents::replace_lone_surrogates;
+use skald_formats::surrogates::replace_lone_surrogates;
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner, Span, Value, ValueRef};
-use super::stage::{Context, Flow, Inputs, Stage, parse_config};
+use super::stage::{Context, Flow, Stage, parse_config};
 use super::template::StageTemplate;
 
 #[derive(Default, Deserialize)]
@@ -101,11 +101,8 @@ impl Stage for RegexStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        if let Some(source) = self.source {
-            visit(source);
-        }
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(Vec::from_iter(self.source))
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
@@ -188,11 +185,8 @@ impl Stage for ReplaceStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        if let Some(source) = self.source {
-            visit(source);
-        }
-        self.template.visit_inputs(visit)
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(self.template.inputs()?.into_iter().chain(self.source).collect())
     }
 }
 
@@ -253,11 +247,8 @@ impl Stage for LogfmtStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        if let Some(source) = self.source {
-            visit(source);
-        }
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(Vec::from_iter(self.source))
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {

@@ -11,10 +11,10 @@ use rustc_hash::FxHashSet;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Value as Json, Value as Yaml};
-use skald_formats::documents::replace_lone_surrogates;
+use skald_formats::surrogates::replace_lone_surrogates;
 
-use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
-use super::stage::{Context, Flow, Inputs, Stage, parse_config};
+use super::entry::{Entry, NameId, NameInterner, OwnedValue, Value, ValueRef};
+use super::stage::{Context, Flow, Stage, parse_config};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -30,7 +30,7 @@ pub(super) struct JsonStage {
     drop_malformed: bool,
     paths: PathTrie,
     expressions: Vec<(NameId, jmespath::Expression<'static>)>,
-    extracted: Vec<(NameId, ExtractedValue)>,
+    extracted: Vec<(NameId, OwnedValue)>,
 }
 
 /// The simple paths to extract, as a trie of object keys.
@@ -39,14 +39,6 @@ struct PathTrie {
     /// The extracted map keys that receive the value at this node.
     names: Vec<NameId>,
     children: Vec<(Box<str>, PathTrie)>,
-}
-
-/// An owned result, held until parsing ends and the entry can be modified.
-enum ExtractedValue {
-    Null,
-    Bool(bool),
-    Number(f64),
-    Text(String),
 }
 
 impl JsonStage {
@@ -99,7 +91,7 @@ impl JsonStage {
         let tree = jmespath::Rcvar::new(tree);
         for (name, expression) in &self.expressions {
             let result = expression.search(&tree).ok().and_then(|value| serde_json::to_value(&*value).ok());
-            self.extracted.push((*name, ExtractedValue::from_json(result.unwrap_or(Json::Null))));
+            self.extracted.push((*name, to_owned_value(result.unwrap_or(Json::Null))));
         }
         true
     }
@@ -122,22 +114,14 @@ impl Stage for JsonStage {
         }
 
         for (name, value) in self.extracted.drain(..) {
-            let value = match value {
-                ExtractedValue::Null => Value::Null,
-                ExtractedValue::Bool(flag) => Value::Bool(flag),
-                ExtractedValue::Number(number) => Value::Number(number),
-                ExtractedValue::Text(text) => Value::Text(entry.alloc(text.as_bytes())),
-            };
+            let value = value.copy_to(entry);
             entry.set_value(name, Some(value));
         }
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        if let Some(source) = self.source {
-            visit(source);
-        }
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(Vec::from_iter(self.source))
     }
 
     fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
@@ -198,15 +182,15 @@ impl PathTrie {
     }
 
     /// Extracts null for this node and all its descendants.
-    fn extract_nulls(&self, extracted: &mut Vec<(NameId, ExtractedValue)>) {
-        extracted.extend(self.names.iter().map(|name| (*name, ExtractedValue::Null)));
+    fn extract_nulls(&self, extracted: &mut Vec<(NameId, OwnedValue)>) {
+        extracted.extend(self.names.iter().map(|name| (*name, OwnedValue::Scalar(Value::Null))));
         for (_, child) in &self.children {
             child.extract_nulls(extracted);
         }
     }
 
-    fn extract_from(&self, value: &Json, extracted: &mut Vec<(NameId, ExtractedValue)>) {
-        extracted.extend(self.names.iter().map(|name| (*name, ExtractedValue::from_json(value.clone()))));
+    fn extract_from(&self, value: &Json, extracted: &mut Vec<(NameId, OwnedValue)>) {
+        extracted.extend(self.names.iter().map(|name| (*name, to_owned_value(value.clone()))));
         for (key, paths) in &self.children {
             paths.extract_from(value.get(&**key).unwrap_or(&Json::Null), extracted);
         }
@@ -216,7 +200,7 @@ impl PathTrie {
 /// Deserializes an object or null, and extracts the values that the trie selects.
 struct ObjectVisitor<'p> {
     paths: &'p PathTrie,
-    extracted: &'p mut Vec<(NameId, ExtractedValue)>,
+    extracted: &'p mut Vec<(NameId, OwnedValue)>,
 }
 
 impl<'de> DeserializeSeed<'de> for ObjectVisitor<'_> {
@@ -281,11 +265,11 @@ impl<'p> Visitor<'_> for KeyVisitor<'p> {
 /// Deserializes the value at a trie node.
 struct ValueVisitor<'p> {
     paths: &'p PathTrie,
-    extracted: &'p mut Vec<(NameId, ExtractedValue)>,
+    extracted: &'p mut Vec<(NameId, OwnedValue)>,
 }
 
 impl ValueVisitor<'_> {
-    fn extract_scalar(self, make_value: impl Fn() -> ExtractedValue) {
+    fn extract_scalar(self, make_value: impl Fn() -> OwnedValue) {
         self.extracted.extend(self.paths.names.iter().map(|name| (*name, make_value())));
         for (_, child) in &self.paths.children {
             child.extract_nulls(self.extracted);
@@ -314,27 +298,27 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     }
 
     fn visit_bool<E>(self, flag: bool) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Bool(flag));
+        self.extract_scalar(|| OwnedValue::Scalar(Value::Bool(flag)));
         Ok(())
     }
 
     fn visit_i64<E>(self, number: i64) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Number(number as f64));
+        self.extract_scalar(|| OwnedValue::Scalar(Value::Number(number as f64)));
         Ok(())
     }
 
     fn visit_u64<E>(self, number: u64) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Number(number as f64));
+        self.extract_scalar(|| OwnedValue::Scalar(Value::Number(number as f64)));
         Ok(())
     }
 
     fn visit_f64<E>(self, number: f64) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Number(number));
+        self.extract_scalar(|| OwnedValue::Scalar(Value::Number(number)));
         Ok(())
     }
 
     fn visit_str<E>(self, text: &str) -> Result<(), E> {
-        self.extract_scalar(|| ExtractedValue::Text(text.to_owned()));
+        self.extract_scalar(|| OwnedValue::Text(text.into()));
         Ok(())
     }
 
@@ -355,15 +339,13 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     }
 }
 
-impl ExtractedValue {
-    fn from_json(value: Json) -> Self {
-        match value {
-            Json::Null => Self::Null,
-            Json::Bool(flag) => Self::Bool(flag),
-            Json::Number(number) => Self::Number(number.as_f64().unwrap_or_default()),
-            Json::String(text) => Self::Text(text),
-            Json::Array(_) | Json::Object(_) => Self::Text(to_go_json(&value)),
-        }
+fn to_owned_value(value: Json) -> OwnedValue {
+    match value {
+        Json::Null => OwnedValue::Scalar(Value::Null),
+        Json::Bool(flag) => OwnedValue::Scalar(Value::Bool(flag)),
+        Json::Number(number) => OwnedValue::Scalar(Value::Number(number.as_f64().unwrap_or_default())),
+        Json::String(text) => OwnedValue::Text(text.into_bytes()),
+        Json::Array(_) | Json::Object(_) => OwnedValue::Text(to_go_json(&value).into_bytes()),
     }
 }
 

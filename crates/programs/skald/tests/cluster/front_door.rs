@@ -42,7 +42,7 @@ const RULE_GROUP: &str =
 #[derive(Debug, PartialEq)]
 struct Answer {
     status: u16,
-    headers: [Option<String>; 4],
+    headers: [Option<String>; 3],
     /// Without hexadecimal digits, which hold times, statistics and random IDs.
     body: String,
 }
@@ -102,7 +102,7 @@ fn ask(server: &Server, account: Option<&str>, method: &str, route: &Route, time
     if response.status == 200 && VARYING_PATHS.contains(&route.path) {
         body.clear();
     }
-    let headers = ["content-type", "www-authenticate", "location", "x-elastic-product"].map(header);
+    let headers = ["content-type", "www-authenticate", "location"].map(header);
     Answer { status: response.status, headers, body }
 }
 
@@ -189,7 +189,7 @@ fn broken_upload_is_the_fault_of_the_client() {
     let cluster = Cluster::new();
     let frontend = cluster.start("front", "query-frontend", cluster.seed_port);
     let _backend = cluster.start("back", "distributor", 0);
-    frontend.wait_for_status("/elasticsearch", 200);
+    poll_until(|| frontend.post("/insert/lines", "text/plain", "").0 != 503, || frontend.log());
 
     let mut client = TcpStream::connect(frontend.address()).unwrap();
     let head = "POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: chunked";

@@ -57,7 +57,7 @@ fn many_labels(target: &Target) -> Result<()> {
 fn gzip_bomb(target: &Target) -> Result<()> {
     let body = [gzip(&vec![b' '; 250 << 20])?, gzip(b" ")?].concat();
     run_concurrently(3 * CONCURRENCY, |i| {
-        let path = ["/loki/api/v1/push", "/otlp/v1/logs", "/insert/jsonline"][i % 3];
+        let path = ["/loki/api/v1/push", "/otlp/v1/logs", "/insert/lines"][i % 3];
         expect_rejection(&send(target, path, JSON, "gzip", &body)?, "max_inflight_bytes")
     })
 }

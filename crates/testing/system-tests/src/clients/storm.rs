@@ -18,20 +18,19 @@ pub(super) const NAME: &str = "error storm (pino-loki, winston-loki, rsyslog)";
 const LINES: usize = 1000;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-const QUERIES: [&str; 6] = [
+const QUERIES: [&str; 5] = [
     r#"{storm="pino"}"#,
     r#"{storm="winston-json"}"#,
     r#"{storm="winston-protobuf"}"#,
     r#"{storm="rfc3164"} | detected_level="error""#,
     r#"{storm="rfc5424"} | detected_level="error""#,
-    r#"{index="system"}"#,
 ];
 
 pub(super) fn run(node: &Runtime, binary: &Path, setup: &Setup) -> Result<()> {
     let directory = crate::temp_dir("skald-storm-")?;
     let ports = [free_port()?, free_port()?];
     let collector = start_collector(binary, directory.path(), &setup.base_url(), ports)?;
-    let mut rsyslog = start_rsyslog(directory.path(), &setup.base_url(), ports)?;
+    let mut rsyslog = start_rsyslog(directory.path(), ports)?;
 
     let script = node.scripts.join("error-storm.js");
     workspace::output(
@@ -74,8 +73,8 @@ fn start_collector(binary: &Path, directory: &Path, base_url: &str, ports: [u16;
     Ok(collector)
 }
 
-/// Forwards a file in rsyslog's default format, as RFC 5424 with octet counts, and as single Elasticsearch documents.
-fn start_rsyslog(directory: &Path, base_url: &str, [plain_port, counted_port]: [u16; 2]) -> Result<Process> {
+/// Forwards a file in rsyslog's default format, and as RFC 5424 with octet counts.
+fn start_rsyslog(directory: &Path, [plain_port, counted_port]: [u16; 2]) -> Result<Process> {
     let mut lines = vec!["connection refused\n".to_owned(); LINES];
     lines[100] = "x".repeat(20_000) + "\n";
     fs::write(directory.join("input"), lines.concat())?;
@@ -84,13 +83,11 @@ fn start_rsyslog(directory: &Path, base_url: &str, [plain_port, counted_port]: [
     let config = format!(
         r#"global(workDirectory="{root}" maxMessageSize="64k")
 module(load="imfile")
-module(load="omelasticsearch")
 input(type="imfile" file="{root}/input" tag="app:" severity="error")
 if $programname == "app" then {{
     action(type="omfwd" protocol="tcp" target="127.0.0.1" port="{plain_port}")
     action(type="omfwd" protocol="tcp" target="127.0.0.1" port="{counted_port}" tcp_framing="octet-counted"
            template="RSYSLOG_SyslogProtocol23Format")
-    action(type="omelasticsearch" server="{base_url}")
 }}
 "#
     );
@@ -98,6 +95,5 @@ if $programname == "app" then {{
 
     let mut command = Command::new("/usr/sbin/rsyslogd");
     command.args(["-n", "-iNONE", "-f"]).arg(directory.join("rsyslog.conf")).env("no_proxy", "*");
-    Process::spawn(&mut command, &directory.join("rsyslog.log"))
-        .context("install rsyslog and rsyslog-elasticsearch")
+    Process::spawn(&mut command, &directory.join("rsyslog.log")).context("install rsyslog")
 }

@@ -1,36 +1,8 @@
-//! Converts UTF-16, and replaces invalid Unicode with U+FFFD. Line numbers stay the same, and a valid body is not copied.
+//! Repairs JSON that has escapes of unpaired UTF-16 surrogates, which many parsers reject.
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
-
-use crate::budget::{DecodeBudget, DecodeError};
 use crate::json::{HIGH_SURROGATES, LOW_SURROGATES};
-use crate::{utf8, utf16};
-
-/// Converts UTF-16, or replaces each byte of invalid UTF-8.
-pub(super) fn repair_text(body: Bytes, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
-    if simdutf8::basic::from_utf8(&body).is_ok() {
-        return Ok(body);
-    }
-
-    if let Cow::Owned(converted) = utf16::convert(&body, budget)? {
-        return Ok(converted.into());
-    }
-
-    budget.reserve_body(utf8::repaired_len(&body))?;
-    Ok(utf8::repair(&body).into_owned().into())
-}
-
-/// Like [`repair_text`], and also replaces escapes of unpaired surrogates, which many JSON parsers reject.
-pub(super) fn repair_json(body: Bytes, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
-    let body = repair_text(body, budget)?;
-    if lone_surrogates(&body).next().is_none() {
-        return Ok(body);
-    }
-    budget.try_reserve(body.len())?;
-    Ok(replace_lone_surrogates(&body).into_owned().into())
-}
 
 /// Returns `json` with `\ufffd` in place of each escape of an unpaired surrogate. Python writes them for undecodable bytes.
 pub fn replace_lone_surrogates(json: &[u8]) -> Cow<'_, [u8]> {
@@ -76,4 +48,16 @@ fn is_low_surrogate_at(json: &[u8], offset: usize) -> bool {
 fn escaped_code_unit(json: &[u8], offset: usize) -> Option<u32> {
     let digits = json.get(offset..offset + ESCAPE_BYTES)?.strip_prefix(br"\u")?;
     u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaces_only_unpaired_surrogates() {
+        let json = br#"["\ud83d \uDC00\ud83d\ud83d\ude80","\\ud83d","C:\users"]"#;
+        let expected = br#"["\ufffd \ufffd\ufffd\ud83d\ude80","\\ud83d","C:\users"]"#;
+        assert_eq!(&*replace_lone_surrogates(json), expected);
+    }
 }
