@@ -190,27 +190,6 @@ pub mod duration {
     }
 }
 
-/// `#[serde(with = "skald_config::units::nanos")]` for a duration stored as `i64` nanoseconds.
-pub mod nanos {
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    /// Serializes the duration as a string.
-    ///
-    /// # Errors
-    /// Fails if the serializer does.
-    pub fn serialize<S: Serializer>(value: &i64, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&super::format_nanos(*value))
-    }
-
-    /// Deserializes a duration from a string.
-    ///
-    /// # Errors
-    /// Fails if the string is not a valid duration.
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
-        super::parse_nanos(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
-    }
-}
-
 /// `#[serde(with = "skald_config::units::bytes")]` for a size stored as `u64`, `usize` or `u32` bytes.
 pub mod bytes {
     use serde::{Deserialize, Deserializer, Serializer};

@@ -124,6 +124,19 @@ impl Call<'_> {
         self.meter.buffer()
     }
 
+    /// Returns the text that `write` puts into a new [buffer](Self::buffer).
+    ///
+    /// # Errors
+    /// Fails if the text exceeds the budget.
+    pub fn write<'a>(
+        &self,
+        write: impl FnOnce(&mut BoundedBuffer<'_>) -> Result<(), BudgetExceeded>,
+    ) -> FunctionResult<'a> {
+        let mut out = self.buffer();
+        write(&mut out)?;
+        Ok(out.into())
+    }
+
     /// Fails if the execution is cancelled. Functions whose step cost does not bound their time must poll it.
     pub fn check_cancelled(&self) -> Result<(), TemplateError> {
         if self.host.is_cancelled() {

@@ -18,7 +18,7 @@ pub(crate) enum Number {
 impl Number {
     /// Parses a Go numeric literal. A literal with a decimal point or an exponent is a float.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        if let Some(int) = parse_int_any_base(text) {
+        if let Some(int) = units::parse_go_int(text) {
             return Some(Number::Int(int));
         }
         let float = units::parse_go_float(&text.replace('_', "")).ok()?;
@@ -31,24 +31,6 @@ impl Number {
     }
 }
 
-/// Parses an integer with an optional base prefix (`0x`, `0b`, `0o`, `0`), like Go's `ParseInt` with base 0.
-pub(crate) fn parse_int_any_base(text: &str) -> Option<i64> {
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text).to_ascii_lowercase();
-    let (base, body) = match unsigned.as_bytes() {
-        [b'0', b'x', ..] => (16, &unsigned[2..]),
-        [b'0', b'b', ..] => (2, &unsigned[2..]),
-        [b'0', b'o', ..] => (8, &unsigned[2..]),
-        [b'0', _, ..] => (8, &unsigned[1..]),
-        _ => (10, &unsigned[..]),
-    };
-    if body.is_empty() || body.starts_with(['+', '-']) {
-        return None;
-    }
-
-    let value = i128::from_str_radix(&body.replace('_', ""), base).ok()?;
-    i64::try_from(if text.starts_with('-') { -value } else { value }).ok()
-}
-
 /// Converts a value like Sprig's `int`. Non-numeric values become 0.
 pub(crate) fn to_int(value: &Value<'_>) -> i64 {
     match value {
@@ -57,7 +39,7 @@ pub(crate) fn to_int(value: &Value<'_>) -> i64 {
         Value::Bool(b) => i64::from(*b),
         Value::Text(t) => {
             let text = trim_zero_decimal(t.as_str());
-            parse_int_any_base(text).unwrap_or(0)
+            units::parse_go_int(text).unwrap_or(0)
         }
         Value::Nil | Value::Time(_) | Value::Named(_) | Value::List(_) | Value::Map(_) | Value::Record(_) => {
             0

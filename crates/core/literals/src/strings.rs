@@ -40,15 +40,22 @@ pub fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
     for c in text.chars() {
-        escape(&mut out, c).expect("writing to a `String` cannot fail");
+        let written = match raw_byte(c) {
+            Some(byte) => write!(out, "\\x{byte:02x}"),
+            None => write_escaped(&mut out, c),
+        };
+        written.expect("writing to a `String` cannot fail");
     }
     out.push('"');
     out
 }
 
-/// Writes `c` escaped for a quoted string. `skald_model` has the same logic for label values. Neither crate
-/// depends on the other, so a test in `skald_logql` checks that they agree.
-fn escape(out: &mut String, c: char) -> fmt::Result {
+/// Writes `c` as Go's `strconv.Quote` does between the quotes.
+///
+/// # Errors
+/// Fails only if the writer fails.
+#[inline]
+pub fn write_escaped(out: &mut impl fmt::Write, c: char) -> fmt::Result {
     match c {
         '"' => out.write_str("\\\""),
         '\\' => out.write_str("\\\\"),
@@ -69,10 +76,7 @@ fn escape(out: &mut String, c: char) -> fmt::Result {
         | '\u{3000}'
         | '\u{feff}'
         | '\u{fff9}'..='\u{fffb}' => write!(out, "\\u{:04x}", c as u32),
-        c => match raw_byte(c) {
-            Some(byte) => write!(out, "\\x{byte:02x}"),
-            None => out.write_char(c),
-        },
+        c => out.write_char(c),
     }
 }
 

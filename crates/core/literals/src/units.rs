@@ -315,6 +315,24 @@ pub fn format_bytes(bytes: u64) -> String {
     if value < 10.0 { format!("{value:.1}{unit}") } else { format!("{value:.0}{unit}") }
 }
 
+/// Parses an integer with an optional base prefix (`0x`, `0b`, `0o`, `0`), like Go's `ParseInt` with base 0.
+pub fn parse_go_int(text: &str) -> Option<i64> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text).to_ascii_lowercase();
+    let (base, body) = match unsigned.as_bytes() {
+        [b'0', b'x', ..] => (16, &unsigned[2..]),
+        [b'0', b'b', ..] => (2, &unsigned[2..]),
+        [b'0', b'o', ..] => (8, &unsigned[2..]),
+        [b'0', _, ..] => (8, &unsigned[1..]),
+        _ => (10, &unsigned[..]),
+    };
+    if body.is_empty() || body.starts_with(['+', '-']) {
+        return None;
+    }
+
+    let value = i128::from_str_radix(&body.replace('_', ""), base).ok()?;
+    i64::try_from(if text.starts_with('-') { -value } else { value }).ok()
+}
+
 /// Parses a float like Go's `strconv.ParseFloat`.
 ///
 /// # Errors

@@ -8,86 +8,58 @@ use self::SampleSource::{Entries, EntriesOrUnwrapped, LabelHashes, LineLengths, 
 
 /// All range aggregation functions.
 pub const RANGE_FUNCTIONS: &[RangeFunction] = &[
-    range("rate", "RATE", EntriesOrUnwrapped, AccumulatorKind::Sum, Finalizer::PerSecond)
+    range("rate", EntriesOrUnwrapped, AccumulatorKind::Sum, Finalizer::PerSecond)
         .with_combiner(Combiner::Sum),
-    range("rate_counter", "RATE_COUNTER", Unwrapped, AccumulatorKind::Samples, Finalizer::CounterRate),
-    range("count_over_time", "COUNT_OVER_TIME", Entries, AccumulatorKind::Sum, Finalizer::Identity)
+    range("rate_counter", Unwrapped, AccumulatorKind::Samples, Finalizer::CounterRate),
+    range("count_over_time", Entries, AccumulatorKind::Sum, Finalizer::Identity).with_combiner(Combiner::Sum),
+    range("bytes_rate", LineLengths, AccumulatorKind::Sum, Finalizer::PerSecond).with_combiner(Combiner::Sum),
+    range("bytes_over_time", LineLengths, AccumulatorKind::Sum, Finalizer::Identity)
         .with_combiner(Combiner::Sum),
-    range("bytes_rate", "BYTES_RATE", LineLengths, AccumulatorKind::Sum, Finalizer::PerSecond)
-        .with_combiner(Combiner::Sum),
-    range("bytes_over_time", "BYTES_OVER_TIME", LineLengths, AccumulatorKind::Sum, Finalizer::Identity)
-        .with_combiner(Combiner::Sum),
-    range("sum_over_time", "SUM_OVER_TIME", Unwrapped, AccumulatorKind::Sum, Finalizer::Identity)
-        .with_combiner(Combiner::Sum),
-    range("avg_over_time", "AVG_OVER_TIME", Unwrapped, AccumulatorKind::Moments, Finalizer::Mean)
-        .with_grouping(),
-    range("min_over_time", "MIN_OVER_TIME", Unwrapped, AccumulatorKind::Min, Finalizer::Identity)
+    range("sum_over_time", Unwrapped, AccumulatorKind::Sum, Finalizer::Identity).with_combiner(Combiner::Sum),
+    range("avg_over_time", Unwrapped, AccumulatorKind::Moments, Finalizer::Mean).with_grouping(),
+    range("min_over_time", Unwrapped, AccumulatorKind::Min, Finalizer::Identity)
         .with_grouping()
         .with_combiner(Combiner::Min),
-    range("max_over_time", "MAX_OVER_TIME", Unwrapped, AccumulatorKind::Max, Finalizer::Identity)
+    range("max_over_time", Unwrapped, AccumulatorKind::Max, Finalizer::Identity)
         .with_grouping()
         .with_combiner(Combiner::Max),
-    range("stdvar_over_time", "STDVAR_OVER_TIME", Unwrapped, AccumulatorKind::Moments, Finalizer::Variance)
+    range("stdvar_over_time", Unwrapped, AccumulatorKind::Moments, Finalizer::Variance).with_grouping(),
+    range("stddev_over_time", Unwrapped, AccumulatorKind::Moments, Finalizer::Stddev).with_grouping(),
+    range("quantile_over_time", Unwrapped, AccumulatorKind::Values, Finalizer::Quantile)
+        .with_grouping()
+        .with_parameter(),
+    range("first_over_time", Unwrapped, AccumulatorKind::First, Finalizer::Identity).with_grouping(),
+    range("last_over_time", Unwrapped, AccumulatorKind::Last, Finalizer::Identity).with_grouping(),
+    range("absent_over_time", EntriesOrUnwrapped, AccumulatorKind::Sum, Finalizer::Identity).absent(),
+    range("approx_count_distinct", LabelHashes, AccumulatorKind::Distinct, Finalizer::DistinctCount)
         .with_grouping(),
-    range("stddev_over_time", "STDDEV_OVER_TIME", Unwrapped, AccumulatorKind::Moments, Finalizer::Stddev)
-        .with_grouping(),
-    range(
-        "quantile_over_time",
-        "QUANTILE_OVER_TIME",
-        Unwrapped,
-        AccumulatorKind::Values,
-        Finalizer::Quantile,
-    )
-    .with_grouping()
-    .with_parameter(),
-    range("first_over_time", "FIRST_OVER_TIME", Unwrapped, AccumulatorKind::First, Finalizer::Identity)
-        .with_grouping(),
-    range("last_over_time", "LAST_OVER_TIME", Unwrapped, AccumulatorKind::Last, Finalizer::Identity)
-        .with_grouping(),
-    range(
-        "absent_over_time",
-        "ABSENT_OVER_TIME",
-        EntriesOrUnwrapped,
-        AccumulatorKind::Sum,
-        Finalizer::Identity,
-    )
-    .absent(),
-    range(
-        "approx_count_distinct",
-        "APPROX_COUNT_DISTINCT",
-        LabelHashes,
-        AccumulatorKind::Distinct,
-        Finalizer::DistinctCount,
-    )
-    .with_grouping(),
 ];
 
 /// The aggregation of [`crate::MetricQuery::summary`]. It has no syntax, and its result is not a number.
 pub(crate) static SUMMARY: RangeFunction =
-    range("summary", "", Entries, AccumulatorKind::Summary, Finalizer::Identity);
+    range("summary", Entries, AccumulatorKind::Summary, Finalizer::Identity);
 
 /// All vector aggregation functions.
 pub const VECTOR_FUNCTIONS: &[VectorFunction] = &[
-    vector("sum", "SUM", VectorKind::Reduce(Statistic::Sum)).with_combiner(Combiner::Sum),
-    vector("avg", "AVG", VectorKind::Reduce(Statistic::Mean)),
-    vector("max", "MAX", VectorKind::Reduce(Statistic::Max)).with_combiner(Combiner::Max),
-    vector("min", "MIN", VectorKind::Reduce(Statistic::Min)).with_combiner(Combiner::Min),
-    vector("count", "COUNT", VectorKind::Reduce(Statistic::Count)),
-    vector("stddev", "STDDEV", VectorKind::Reduce(Statistic::Stddev)),
-    vector("stdvar", "STDVAR", VectorKind::Reduce(Statistic::Variance)),
-    vector("bottomk", "BOTTOMK", VectorKind::TopK { order: Order::Ascending, approximate: false }),
-    vector("topk", "TOPK", VectorKind::TopK { order: Order::Descending, approximate: false }),
-    vector("approx_topk", "APPROX_TOPK", VectorKind::TopK { order: Order::Descending, approximate: true }),
-    vector("sort", "SORT", VectorKind::Sort { order: Order::Ascending }),
-    vector("sort_desc", "SORT_DESC", VectorKind::Sort { order: Order::Descending }),
+    vector("sum", VectorKind::Reduce(Statistic::Sum)).with_combiner(Combiner::Sum),
+    vector("avg", VectorKind::Reduce(Statistic::Mean)),
+    vector("max", VectorKind::Reduce(Statistic::Max)).with_combiner(Combiner::Max),
+    vector("min", VectorKind::Reduce(Statistic::Min)).with_combiner(Combiner::Min),
+    vector("count", VectorKind::Reduce(Statistic::Count)),
+    vector("stddev", VectorKind::Reduce(Statistic::Stddev)),
+    vector("stdvar", VectorKind::Reduce(Statistic::Variance)),
+    vector("bottomk", VectorKind::TopK { order: Order::Ascending, approximate: false }),
+    vector("topk", VectorKind::TopK { order: Order::Descending, approximate: false }),
+    vector("approx_topk", VectorKind::TopK { order: Order::Descending, approximate: true }),
+    vector("sort", VectorKind::Sort { order: Order::Ascending }),
+    vector("sort_desc", VectorKind::Sort { order: Order::Descending }),
 ];
 
 /// A range aggregation function, such as `rate`.
+#[derive(Debug, PartialEq)]
 pub struct RangeFunction {
-    /// The function name in LogQL.
+    /// The function name in LogQL. In upper case, it is the token that syntax errors show.
     pub name: &'static str,
-    /// The token name shown in syntax errors.
-    pub(crate) token: &'static str,
     /// Where its sample values come from.
     pub sample_source: SampleSource,
     /// Whether the first argument is a scalar parameter.
@@ -150,7 +122,7 @@ impl AccumulatorKind {
 }
 
 /// How the result of a range aggregation follows from the merged accumulator of a window.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Finalizer {
     Identity,
     PerSecond,
@@ -174,18 +146,17 @@ pub(crate) enum Combiner {
 }
 
 /// A vector aggregation function, such as `sum`.
+#[derive(Debug, PartialEq)]
 pub struct VectorFunction {
-    /// The function name in LogQL.
+    /// The function name in LogQL. In upper case, it is the token that syntax errors show.
     pub name: &'static str,
-    /// The token name shown in syntax errors.
-    pub(crate) token: &'static str,
     pub(crate) kind: VectorKind,
     /// Set if the aggregation is decomposable.
     pub(crate) combiner: Option<Combiner>,
 }
 
 /// How a vector aggregation derives its output series.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VectorKind {
     /// Reduces each group to one series.
     Reduce(Statistic),
@@ -196,7 +167,7 @@ pub(crate) enum VectorKind {
 }
 
 /// The statistic of a group's values that a vector aggregation returns.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Statistic {
     Sum,
     Mean,
@@ -216,14 +187,12 @@ pub(crate) enum Order {
 
 const fn range(
     name: &'static str,
-    token: &'static str,
     sample_source: SampleSource,
     accumulator: AccumulatorKind,
     finalizer: Finalizer,
 ) -> RangeFunction {
     RangeFunction {
         name,
-        token,
         sample_source,
         has_parameter: false,
         allows_grouping: false,
@@ -237,7 +206,7 @@ const fn range(
 impl RangeFunction {
     /// Looks up a function by its token name.
     pub(crate) fn from_token(token: &str) -> Option<&'static Self> {
-        RANGE_FUNCTIONS.iter().find(|f| f.token == token)
+        RANGE_FUNCTIONS.iter().find(|f| f.name.eq_ignore_ascii_case(token))
     }
 
     const fn with_parameter(self) -> Self {
@@ -257,14 +226,14 @@ impl RangeFunction {
     }
 }
 
-const fn vector(name: &'static str, token: &'static str, kind: VectorKind) -> VectorFunction {
-    VectorFunction { name, token, kind, combiner: None }
+const fn vector(name: &'static str, kind: VectorKind) -> VectorFunction {
+    VectorFunction { name, kind, combiner: None }
 }
 
 impl VectorFunction {
     /// Looks up a function by its token name.
     pub(crate) fn from_token(token: &str) -> Option<&'static Self> {
-        VECTOR_FUNCTIONS.iter().find(|f| f.token == token)
+        VECTOR_FUNCTIONS.iter().find(|f| f.name.eq_ignore_ascii_case(token))
     }
 
     /// Returns `true` if the first argument is a scalar parameter.
@@ -279,29 +248,5 @@ impl VectorFunction {
 
     const fn with_combiner(self, combiner: Combiner) -> Self {
         Self { combiner: Some(combiner), ..self }
-    }
-}
-
-impl std::fmt::Debug for RangeFunction {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
-    }
-}
-
-impl PartialEq for RangeFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl std::fmt::Debug for VectorFunction {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
-    }
-}
-
-impl PartialEq for VectorFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
     }
 }

@@ -114,9 +114,7 @@ const LOKI_FUNCTIONS: &[Function] = &[
     Function::new("alignLeft", 2, 2, &[Int, Text], |call, args| align(call, args, Alignment::Left)),
     Function::new("alignRight", 2, 2, &[Int, Text], |call, args| align(call, args, Alignment::Right)),
     Function::new("urlencode", 1, 1, &[Text], |call, args| {
-        let mut out = call.buffer();
-        escape::url_query(args.bytes(0), &mut out)?;
-        Ok(out.into())
+        call.write(|out| escape::url_query(args.bytes(0), out))
     }),
     Function::new("urldecode", 1, 1, &[Text], |_, args| {
         escape::url_unescape(args.bytes(0)).map(Value::bytes)

@@ -10,14 +10,13 @@
 //! - [`parse_pushed_labels`] also accepts names such as `service.name`, with or without quotes, and sanitizes them.
 //! - [`parse_printed_selector`] takes all text before the operator as the name.
 
-use std::fmt;
 use std::ops::ControlFlow;
 
 use skald_regex::{RegexBudget, RegexError};
 
 use crate::error::Error;
 use crate::label_policy::LabelPolicy;
-use crate::labels::{Labels, LabelsBuilder, write_go_quoted};
+use crate::labels::{Labels, LabelsBuilder, format_pairs, write_go_quoted};
 use crate::matcher::{MatchOp, Matcher, Selector};
 
 /// An error from parsing a label set.
@@ -27,7 +26,7 @@ pub enum LabelTextError {
     #[error("{0}")]
     Syntax(String),
     /// A label name occurs more than once.
-    #[error("stream '{}' has duplicate label name: '{name}'", Pairs(pairs))]
+    #[error("stream '{}' has duplicate label name: '{name}'", format_pairs(pairs))]
     Duplicate {
         /// All pairs, sorted by name.
         pairs: Vec<(String, String)>,
@@ -238,23 +237,6 @@ fn is_name_part(b: u8) -> bool {
     is_name_start(b) || b.is_ascii_digit()
 }
 
-/// Displays pairs in Loki's label set format.
-struct Pairs<'a>(&'a [(String, String)]);
-
-impl fmt::Display for Pairs<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("{")?;
-        for (i, (name, value)) in self.0.iter().enumerate() {
-            if i > 0 {
-                f.write_str(", ")?;
-            }
-            write!(f, "{name}=")?;
-            write_go_quoted(f, value)?;
-        }
-        f.write_str("}")
-    }
-}
-
 /// An error message with its byte offset in the input.
 struct SyntaxError {
     offset: usize,
@@ -339,7 +321,13 @@ impl<'a> Parser<'a> {
             self.skip_space();
         }
 
-        let pairs = if self.eat('{') { self.braces(read_name, max_names)? } else { Vec::new() };
+        let mut pairs = Vec::new();
+        if self.eat('{') {
+            self.items(read_name, &["="], "\"=\"", |item| {
+                pairs.push((item.name, item.value));
+                if pairs.len() > max_names { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+        }
         // Parsing stopped before the end of the input. The caller reports the exceeded limit.
         if pairs.len() > max_names {
             return Ok(pairs);
@@ -372,19 +360,6 @@ impl<'a> Parser<'a> {
             None => Ok(()),
             Some(c) => Err(SyntaxError::new(self.pos, self.trailing_input_message(c))),
         }
-    }
-
-    fn braces(
-        &mut self,
-        read_name: ReadName<'a>,
-        max_names: usize,
-    ) -> Result<Vec<(String, String)>, SyntaxError> {
-        let mut pairs = Vec::new();
-        self.items(read_name, &["="], "\"=\"", |item| {
-            pairs.push((item.name, item.value));
-            if pairs.len() > max_names { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-        Ok(pairs)
     }
 
     /// Parses `name operator "value"` items until the closing brace, or until `add` breaks. `expected` describes the

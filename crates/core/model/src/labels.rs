@@ -258,16 +258,7 @@ impl PartialOrd for Labels {
 impl fmt::Display for LabelsRef<'_> {
     /// Writes Loki's canonical form, `{a="b", c="d"}`, with Go-quoted values.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("{")?;
-        for (i, (name, value)) in self.iter().enumerate() {
-            if i > 0 {
-                f.write_str(", ")?;
-            }
-            f.write_str(name)?;
-            f.write_str("=")?;
-            write_go_quoted(f, value)?;
-        }
-        f.write_str("}")
+        write_pairs(f, self.iter())
     }
 }
 
@@ -289,6 +280,28 @@ impl fmt::Debug for LabelsRef<'_> {
     }
 }
 
+/// Formats pairs like a label set, but keeps their order, repeated names and empty values.
+pub fn format_pairs(pairs: &[(String, String)]) -> String {
+    let pairs = || pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    fmt::from_fn(|f| write_pairs(f, pairs())).to_string()
+}
+
+fn write_pairs<'a>(
+    f: &mut fmt::Formatter<'_>,
+    pairs: impl Iterator<Item = (&'a str, &'a str)>,
+) -> fmt::Result {
+    f.write_str("{")?;
+    for (i, (name, value)) in pairs.enumerate() {
+        if i > 0 {
+            f.write_str(", ")?;
+        }
+        f.write_str(name)?;
+        f.write_str("=")?;
+        write_go_quoted(f, value)?;
+    }
+    f.write_str("}")
+}
+
 /// Writes `s` in double quotes, escaped like Go's `strconv.Quote`.
 ///
 /// # Errors
@@ -296,38 +309,9 @@ impl fmt::Debug for LabelsRef<'_> {
 pub fn write_go_quoted(f: &mut impl fmt::Write, s: &str) -> fmt::Result {
     f.write_char('"')?;
     for c in s.chars() {
-        match c {
-            '"' => f.write_str("\\\"")?,
-            '\\' => f.write_str("\\\\")?,
-            '\n' => f.write_str("\\n")?,
-            '\r' => f.write_str("\\r")?,
-            '\t' => f.write_str("\\t")?,
-            '\u{7}' => f.write_str("\\a")?,
-            '\u{8}' => f.write_str("\\b")?,
-            '\u{b}' => f.write_str("\\v")?,
-            '\u{c}' => f.write_str("\\f")?,
-            c if c.is_ascii_control() => write!(f, "\\x{:02x}", u32::from(c))?,
-            c if is_unprintable(c) => write!(f, "\\u{:04x}", u32::from(c))?,
-            c => f.write_char(c)?,
-        }
+        skald_literals::strings::write_escaped(f, c)?;
     }
     f.write_char('"')
-}
-
-/// Go escapes all non-printable characters. These are the ones outside ASCII that occur in practice.
-#[inline]
-fn is_unprintable(c: char) -> bool {
-    matches!(
-        c,
-        '\u{80}'..='\u{a0}'
-            | '\u{ad}'
-            | '\u{2000}'..='\u{200f}'
-            | '\u{2028}'..='\u{202f}'
-            | '\u{205f}'..='\u{206f}'
-            | '\u{3000}'
-            | '\u{feff}'
-            | '\u{fff9}'..='\u{fffb}'
-    )
 }
 
 /// Collects pairs in any order and builds a sorted set.

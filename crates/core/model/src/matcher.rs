@@ -58,7 +58,7 @@ impl Matcher {
     /// # Errors
     /// Fails if `op` is a regex operator and `value` is not a valid regular expression.
     pub fn new(name: &str, op: MatchOp, value: &str) -> Result<Self, RegexError> {
-        Self::compile(name, op, || Regex::new(value, Mode::Anchored), value)
+        Self::with_budget(name, op, value, &mut RegexBudget::standalone())
     }
 
     /// Creates the matcher `name="value"`.
@@ -81,18 +81,9 @@ impl Matcher {
         value: &str,
         budget: &mut RegexBudget,
     ) -> Result<Self, RegexError> {
-        Self::compile(name, op, || budget.compile(value, Mode::Anchored), value)
-    }
-
-    fn compile(
-        name: &str,
-        op: MatchOp,
-        regex: impl FnOnce() -> Result<Regex, RegexError>,
-        value: &str,
-    ) -> Result<Self, RegexError> {
         let regex = match op {
             MatchOp::Equal | MatchOp::NotEqual => None,
-            MatchOp::Match | MatchOp::NotMatch => Some(regex()?),
+            MatchOp::Match | MatchOp::NotMatch => Some(budget.compile(value, Mode::Anchored)?),
         };
         Ok(Self { name: name.into(), op, value: value.into(), regex })
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use md5::{Digest as _, Md5};
+use serde::de::value::StrDeserializer;
 use serde::{Deserialize, Serialize};
 use skald_model::label_text::is_label_name;
 use skald_regex::{Mode, Regex};
@@ -50,7 +51,8 @@ impl Default for RelabelConfig {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 enum Action {
     Replace,
     Keep,
@@ -78,20 +80,6 @@ impl Action {
         )
     }
 }
-
-const ACTIONS: [(&str, Action); 11] = [
-    ("replace", Action::Replace),
-    ("keep", Action::Keep),
-    ("drop", Action::Drop),
-    ("keepequal", Action::KeepEqual),
-    ("dropequal", Action::DropEqual),
-    ("hashmod", Action::HashMod),
-    ("labelmap", Action::LabelMap),
-    ("labeldrop", Action::LabelDrop),
-    ("labelkeep", Action::LabelKeep),
-    ("lowercase", Action::Lowercase),
-    ("uppercase", Action::Uppercase),
-];
 
 /// A compiled list of relabeling rules, applied in order.
 #[derive(Clone, Debug, Default)]
@@ -126,11 +114,9 @@ impl Relabeling {
 
 impl Rule {
     fn compile(config: &RelabelConfig) -> Result<Self, RelabelError> {
-        let action_name = config.action.to_lowercase();
-        let (name, action) = ACTIONS
-            .into_iter()
-            .find(|(name, _)| *name == action_name)
-            .ok_or_else(|| RelabelError(format!("unknown relabel action {:?}", config.action)))?;
+        let name = config.action.to_lowercase();
+        let action = Action::deserialize(StrDeserializer::<serde::de::value::Error>::new(&name))
+            .map_err(|_| RelabelError(format!("unknown relabel action {:?}", config.action)))?;
         let regex =
             Regex::new(&config.regex, Mode::Anchored).map_err(|error| RelabelError(error.to_string()))?;
 

@@ -1,6 +1,7 @@
 //! Parses request parameters from the query string and form body, like Go's `net/http`.
 
 use percent_encoding::percent_decode_str;
+use skald_gotext::escape::url_unescape;
 use skald_model::Error;
 
 /// Maximum number of parameters per request.
@@ -69,36 +70,11 @@ impl Params {
 
 /// Decodes `+` and `%XX`, and replaces invalid UTF-8.
 fn unescape(text: &[u8]) -> Result<String, Error> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((&byte, after)) = rest.split_first() {
-        rest = after;
-        match byte {
-            b'+' => out.push(b' '),
-            b'%' => {
-                let (digits, after) = rest.split_at(rest.len().min(2));
-                out.push(decode_escape(digits)?);
-                rest = after;
-            }
-            _ => out.push(byte),
-        }
-    }
-
-    match String::from_utf8(out) {
+    let bytes = url_unescape(text).map_err(|error| Error::invalid(error.to_string()))?;
+    match String::from_utf8(bytes) {
         Ok(text) => Ok(text),
         Err(error) => Ok(String::from_utf8_lossy(error.as_bytes()).into_owned()),
     }
-}
-
-/// Decodes the two hexadecimal digits after a `%`.
-fn decode_escape(digits: &[u8]) -> Result<u8, Error> {
-    if let [high, low] = *digits
-        && let Some(high) = char::from(high).to_digit(16)
-        && let Some(low) = char::from(low).to_digit(16)
-    {
-        return Ok((high * 16 + low) as u8);
-    }
-    Err(Error::invalid(format!("invalid URL escape \"%{}\"", String::from_utf8_lossy(digits))))
 }
 
 /// Percent-decodes a path segment a second time, because Loki clients encode a slash as `%252F`.

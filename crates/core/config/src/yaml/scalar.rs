@@ -60,30 +60,11 @@ impl Scalar {
         }
 
         let number = text.replace('_', "");
-        match parse_int(&number) {
+        match skald_literals::units::parse_go_int(&number) {
             Some(integer) => Some(Self::Int(integer)),
             None => parse_float(&number).map(Self::Float),
         }
     }
-}
-
-fn parse_int(text: &str) -> Option<i64> {
-    let (sign, digits) = match text.strip_prefix('-') {
-        Some(rest) => ("-", rest),
-        None => ("", text.strip_prefix('+').unwrap_or(text)),
-    };
-    let (radix, digits) = match digits.as_bytes() {
-        [b'0', b'x' | b'X', ..] => (16, &digits[2..]),
-        [b'0', b'b' | b'B', ..] => (2, &digits[2..]),
-        [b'0', b'o' | b'O', ..] => (8, &digits[2..]),
-        [b'0', _, ..] => (8, &digits[1..]),
-        _ => (10, digits),
-    };
-
-    if !digits.starts_with(|c: char| c.is_ascii_hexdigit()) {
-        return None;
-    }
-    i64::from_str_radix(&format!("{sign}{digits}"), radix).ok()
 }
 
 fn parse_float(text: &str) -> Option<f64> {

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use skald_model::batch::Entries;
 use skald_model::label_text::{is_label_name, quoted};
+use skald_model::labels::format_pairs;
 use skald_model::{EntryRef, Error, Labels, Push, PushLabels, PushStream, Timestamp, rfc3339};
 use skald_records::line_time;
 
@@ -348,7 +349,7 @@ impl Decoder<'_> {
         if self.is_lenient() {
             pairs = pairs.into_iter().map(|(name, value)| (quoted(&name), value)).collect();
         }
-        Ok(PushLabels::Text(format_labels(&pairs).into()))
+        Ok(PushLabels::Text(format_pairs(&Vec::from_iter(pairs)).into()))
     }
 
     /// Decodes `["<ns>", "line", {…}]` and ignores further elements.
@@ -518,21 +519,6 @@ fn read_rfc3339(reader: &mut Reader<'_>, scratch: &mut Vec<u8>) -> Result<Timest
     reader.read_string(scratch, "a timestamp string")?;
     let timestamp = std::str::from_utf8(scratch).ok().and_then(rfc3339::parse_saturating);
     timestamp.ok_or_else(|| SyntaxError::new(offset, "a timestamp in RFC 3339"))
-}
-
-/// Formats labels as `{a="b"}`, as Loki does with a label object before parsing it.
-fn format_labels(pairs: &BTreeMap<String, String>) -> String {
-    let mut out = String::from("{");
-    for (i, (name, value)) in pairs.iter().enumerate() {
-        if i > 0 {
-            out.push_str(", ");
-        }
-        out.push_str(name);
-        out.push('=');
-        out.push_str(&quoted(value));
-    }
-    out.push('}');
-    out
 }
 
 #[cfg(test)]

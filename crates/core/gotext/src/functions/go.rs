@@ -22,24 +22,16 @@ pub const GO: &[Function] = &[
     Function::new("print", 0, VARIADIC, &[Any], |call, args| Ok(print(call, args)?.into())),
     Function::new("println", 0, VARIADIC, &[Any], println),
     Function::new("printf", 1, VARIADIC, &[Text, Any], |call, args| {
-        let mut out = call.buffer();
-        printf::sprintf(args.bytes(0), &args[1..], &mut out)?;
-        Ok(out.into())
+        call.write(|out| printf::sprintf(args.bytes(0), &args[1..], out))
     }),
     Function::new("html", 0, VARIADIC, &[Any], |call, args| {
-        let mut out = call.buffer();
-        escape::html(print(call, args)?.as_bytes(), &mut out)?;
-        Ok(out.into())
+        call.write(|out| escape::html(print(call, args)?.as_bytes(), out))
     }),
     Function::new("js", 0, VARIADIC, &[Any], |call, args| {
-        let mut out = call.buffer();
-        escape::js(&String::from_utf8_lossy(print(call, args)?.as_bytes()), &mut out)?;
-        Ok(out.into())
+        call.write(|out| escape::js(&String::from_utf8_lossy(print(call, args)?.as_bytes()), out))
     }),
     Function::new("urlquery", 0, VARIADIC, &[Any], |call, args| {
-        let mut out = call.buffer();
-        escape::url_query(print(call, args)?.as_bytes(), &mut out)?;
-        Ok(out.into())
+        call.write(|out| escape::url_query(print(call, args)?.as_bytes(), out))
     }),
     Function::new("eq", 1, VARIADIC, &[Any], equals_any),
     Function::new("ne", 2, 2, &[Any], |call, args| Ok(Value::Bool(!equal(call, &args[0], &args[1])?))),

@@ -23,9 +23,7 @@ pub const PROMETHEUS: &[Function] = &[
     Function::new("stripPort", 1, 1, &[Text], |_, args| Ok(Value::text(strip_port(args.text(0)).to_owned()))),
     Function::new("stripDomain", 1, 1, &[Text], |_, args| Ok(Value::text(strip_domain(args.text(0))))),
     Function::new("urlQueryEscape", 1, 1, &[Text], |call, args| {
-        let mut out = call.buffer();
-        escape::url_query(args.bytes(0), &mut out)?;
-        Ok(out.into())
+        call.write(|out| escape::url_query(args.bytes(0), out))
     }),
     Function::new("args", 0, VARIADIC, &[Any], |_, args| {
         Value::map(args.iter().enumerate().map(|(i, value)| (format!("arg{i}"), value.clone())))

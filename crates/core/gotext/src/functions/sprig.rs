@@ -46,9 +46,7 @@ pub const SPRIG: &[Function] = &[
     Function::new("indent", 2, 2, &[Int, Text], |call, args| indent(call, args, "")),
     Function::new("nindent", 2, 2, &[Int, Text], |call, args| indent(call, args, "\n")),
     Function::new("replace", 3, 3, &[Text], |call, args| {
-        let mut out = call.buffer();
-        replace(args.text(2), args.text(0), args.text(1), usize::MAX, &mut out)?;
-        Ok(out.into())
+        call.write(|out| replace(args.text(2), args.text(0), args.text(1), usize::MAX, out))
     }),
     Function::new("repeat", 2, 2, &[Int, Text], |call, args| {
         let mut out = call.buffer();

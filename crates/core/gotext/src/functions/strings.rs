@@ -18,9 +18,7 @@ pub const STRINGS: &[Function] = &[
     Function::new("Replace", 4, 4, &[Text, Text, Text, Int], |call, args| {
         // As in Go, a negative count replaces all occurrences.
         let limit = usize::try_from(args.int(3)).unwrap_or(usize::MAX);
-        let mut out = call.buffer();
-        replace(args.text(0), args.text(1), args.text(2), limit, &mut out)?;
-        Ok(out.into())
+        call.write(|out| replace(args.text(0), args.text(1), args.text(2), limit, out))
     }),
     Function::new("Trim", 2, 2, &[Text], |_, args| Ok(trim(args.text(0), args.text(1), Ends::Both))),
     Function::new("TrimLeft", 2, 2, &[Text], |_, args| Ok(trim(args.text(0), args.text(1), Ends::Left))),

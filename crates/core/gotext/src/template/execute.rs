@@ -240,7 +240,8 @@ impl<'a, 'm> Execution<'a, 'm> {
         };
         let Some(body) = self.template.definitions.get(name) else {
             let message = format!("template {} not defined", quote(name));
-            return Err(self.error(position, &TemplateCall(name), message));
+            let action = format!("{{{{template {}}}}}", quote(name));
+            return Err(self.error(position, &action, message));
         };
         self.meter.check_depth().map_err(|e| self.error(position, &name, e))?;
 
@@ -560,15 +561,6 @@ impl Execution<'_, '_> {
             }
             Err(exceeded) => exceeded.into(),
         }
-    }
-}
-
-/// Displays a `{{template}}` action in error messages.
-struct TemplateCall<'n>(&'n str);
-
-impl Display for TemplateCall<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{{{{template {}}}}}", quote(self.0))
     }
 }
 

@@ -11,8 +11,10 @@ mod binary;
 mod vector;
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::iter::Zip;
 use std::ops::Range;
+use std::slice::Iter;
+use std::sync::Arc;
 
 use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashMap;
@@ -22,8 +24,9 @@ use smallvec::{SmallVec, smallvec};
 use self::binary::Operation;
 use super::aggregate::{Accumulator, Buckets, PartialAggregate, PipelineFailure, SERIES_OVERHEAD_BYTES};
 use super::finalize::Window;
-use super::plan::{LabelReplaceNode, MetricQuery, Node, RangeLeaf};
+use super::plan::{MetricQuery, RangeLeaf};
 use super::window::{BucketRange, Steps, Windows};
+use crate::ast::{Binary, LabelReplace, MetricExpr};
 use crate::pipeline::pack;
 
 /// Limits on the result of a metric query.
@@ -92,7 +95,7 @@ impl MetricQuery {
 
     /// Returns the number of series that evaluation starts from. Each literal in the query counts as one.
     fn input_series(&self, partials: &[PartialAggregate]) -> usize {
-        partials.iter().map(PartialAggregate::series_count).sum::<usize>() + self.root.literal_count()
+        partials.iter().map(PartialAggregate::series_count).sum::<usize>() + literal_count(&self.root)
     }
 
     fn chunk_steps(&self, partials: &[PartialAggregate]) -> usize {
@@ -133,8 +136,8 @@ impl MetricQuery {
         for first in (0..steps.count()).step_by(chunk_steps) {
             reserve(result.bytes)?;
             let chunk = first..steps.count().min(first + chunk_steps);
-            let replaced_bytes = Cell::new(0);
-            let evaluator = Evaluator { query: self, partials, steps, chunk, cancellation, replaced_bytes };
+            let leaves = self.leaves.iter().zip(partials);
+            let mut evaluator = Evaluator { leaves, steps, chunk, cancellation, replaced_bytes: 0 };
             let rows = match evaluator.eval(&self.root)? {
                 NodeValue::Scalar(value) if steps.is_instant() => {
                     return Ok(QueryValue::Scalar(steps.at(0), value));
@@ -203,6 +206,14 @@ impl ResultBuilder {
     }
 }
 
+/// Counts the literals in `expr`. Each may be expanded to a series.
+fn literal_count(expr: &MetricExpr) -> usize {
+    match expr {
+        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => 1,
+        _ => expr.operands().into_iter().map(literal_count).sum(),
+    }
+}
+
 fn series_limit_error(max_series: usize) -> Error {
     Error::over_limit(
         "limits_config.max_query_series",
@@ -224,37 +235,38 @@ fn pipeline_error(PipelineFailure { kind, series }: &PipelineFailure) -> Error {
 }
 
 struct Evaluator<'a> {
-    query: &'a MetricQuery,
-    partials: &'a [PartialAggregate],
+    /// The leaves that are still to be evaluated, from left to right, each with its aggregate.
+    leaves: Zip<Iter<'a, Arc<RangeLeaf>>, Iter<'a, PartialAggregate>>,
     steps: Steps,
     /// The indexes of the steps to evaluate.
     chunk: Range<usize>,
     cancellation: &'a Cancellation,
     /// Total label bytes produced by `label_replace` so far.
-    replaced_bytes: Cell<usize>,
+    replaced_bytes: usize,
 }
 
 impl Evaluator<'_> {
-    fn eval(&self, node: &Node) -> Result<NodeValue, Error> {
+    fn eval(&mut self, expr: &MetricExpr) -> Result<NodeValue, Error> {
         self.cancellation.check()?;
-
-        Ok(match node {
-            Node::Leaf(i) => NodeValue::Series(match self.partials.get(*i) {
-                Some(partial) => self.eval_leaf(&self.query.leaves[*i], partial)?,
+        Ok(match expr {
+            MetricExpr::Range(_) => NodeValue::Series(match self.leaves.next() {
+                Some((leaf, partial)) => self.eval_leaf(leaf, partial)?,
                 None => vec![],
             }),
-            Node::Literal(value) => NodeValue::Scalar(*value),
-            Node::VectorLiteral(value) => NodeValue::Series(self.constant(*value)),
-            Node::Vector { function, parameter, grouping, inner } => {
-                NodeValue::Series(vector::aggregate(function, *parameter, grouping, self.eval_series(inner)?))
+            MetricExpr::Literal(value) => NodeValue::Scalar(*value),
+            MetricExpr::VectorLiteral(value) => NodeValue::Series(self.constant(*value)),
+            MetricExpr::Vector(vector) => {
+                NodeValue::Series(vector::aggregate(vector, self.eval_series(&vector.inner)?))
             }
-            Node::Binary { op, returns_bool, matching, left, right } => {
+            MetricExpr::Binary(binary) => {
+                let Binary { op, returns_bool, matching, left, right } = &**binary;
                 let operation =
                     Operation { op: *op, returns_bool: *returns_bool, matching, steps: self.chunk.len() };
                 operation.apply(self.eval(left)?, self.eval(right)?)?
             }
-            Node::LabelReplace(replace) => {
-                NodeValue::Series(self.label_replace(replace, self.eval_series(&replace.inner)?)?)
+            MetricExpr::LabelReplace(replace) => {
+                let rows = self.eval_series(&replace.inner)?;
+                NodeValue::Series(self.label_replace(replace, rows)?)
             }
         })
     }
@@ -263,8 +275,8 @@ impl Evaluator<'_> {
         vec![DenseSeries { labels: Labels::empty(), values: smallvec![Some(value); self.chunk.len()] }]
     }
 
-    fn eval_series(&self, node: &Node) -> Result<Vec<DenseSeries>, Error> {
-        Ok(match self.eval(node)? {
+    fn eval_series(&mut self, expr: &MetricExpr) -> Result<Vec<DenseSeries>, Error> {
+        Ok(match self.eval(expr)? {
             NodeValue::Series(rows) => rows,
             NodeValue::Scalar(value) => self.constant(value),
         })
@@ -333,8 +345,8 @@ impl Evaluator<'_> {
     }
 
     fn label_replace(
-        &self,
-        replace: &LabelReplaceNode,
+        &mut self,
+        replace: &LabelReplace,
         mut rows: Vec<DenseSeries>,
     ) -> Result<Vec<DenseSeries>, Error> {
         let engine = replace.regex.engine();
@@ -361,15 +373,15 @@ impl Evaluator<'_> {
 
     /// Returns the new label value, and counts it toward [`MAX_REPLACED_BYTES`].
     fn expand_replacement(
-        &self,
-        replace: &LabelReplaceNode,
+        &mut self,
+        replace: &LabelReplace,
         source: &str,
         captures: &Captures,
     ) -> Result<String, Error> {
         // Each `$` expands to at most the whole source value.
         let max_captured_bytes = replace.replacement.matches('$').count().saturating_mul(source.len());
         let max_len = replace.replacement.len().saturating_add(max_captured_bytes);
-        if self.replaced_bytes.get().saturating_add(max_len) > MAX_REPLACED_BYTES {
+        if self.replaced_bytes.saturating_add(max_len) > MAX_REPLACED_BYTES {
             return Err(Error::over_limit(
                 "label_replace output",
                 format!("label_replace output exceeds the limit of {MAX_REPLACED_BYTES} bytes per query"),
@@ -378,7 +390,7 @@ impl Evaluator<'_> {
 
         let mut expanded = vec![];
         replace.regex.expand(&replace.replacement, source.as_bytes(), captures, &mut expanded);
-        self.replaced_bytes.set(self.replaced_bytes.get() + expanded.len());
+        self.replaced_bytes += expanded.len();
         Ok(String::from_utf8_lossy(&expanded).into_owned())
     }
 }

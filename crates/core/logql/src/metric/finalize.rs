@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 use skald_model::Timestamp;
 
+use super::aggregate::Accumulator::{Distinct, First, Last, Max, Min, Samples, Sum, Values};
 use super::aggregate::{Accumulator, Moments, Point, max_ignoring_nan, min_ignoring_nan};
 use super::sketch::Distribution;
 use crate::functions::{Finalizer, Statistic};
@@ -24,71 +25,28 @@ pub(super) struct Window {
 impl Finalizer {
     /// Computes the result from the merged accumulator of a window.
     pub(super) fn apply(self, accumulator: &Accumulator, window: &Window) -> f64 {
-        match self {
-            Finalizer::Identity => identity(accumulator),
-            Finalizer::PerSecond => identity(accumulator) / window.seconds,
-            Finalizer::Mean => mean(accumulator),
-            Finalizer::Variance => variance(accumulator),
-            Finalizer::Stddev => variance(accumulator).sqrt(),
-            Finalizer::Quantile => quantile(accumulator, window),
-            Finalizer::DistinctCount => distinct_count(accumulator),
-            Finalizer::CounterRate => counter_rate(accumulator, window),
+        match (self, accumulator) {
+            (Self::Identity, Sum(value) | Min(value) | Max(value) | First(_, value) | Last(_, value)) => {
+                *value
+            }
+            (Self::PerSecond, Sum(sum)) => sum / window.seconds,
+            (Self::Mean, Accumulator::Moments(moments)) => moments.mean,
+            (Self::Variance, Accumulator::Moments(moments)) => moments.variance(),
+            (Self::Stddev, Accumulator::Moments(moments)) => moments.variance().sqrt(),
+            (Self::Quantile, Values(Distribution::Exact(values))) => {
+                exact_quantile(window.parameter, &mut values.clone())
+            }
+            (Self::Quantile, Values(Distribution::Sketched(sketch))) => sketch.quantile(window.parameter),
+            (Self::DistinctCount, Distinct(set)) => set.count(),
+            (Self::CounterRate, Samples(samples)) => {
+                let mut samples = samples.clone();
+                samples.sort_by_key(|sample| sample.timestamp);
+                extrapolated_rate(&samples, window)
+            }
+            // No function has any other combination.
+            _ => f64::NAN,
         }
     }
-}
-
-/// Returns the value of a single-valued accumulator unchanged.
-fn identity(accumulator: &Accumulator) -> f64 {
-    match accumulator {
-        Accumulator::Sum(v)
-        | Accumulator::Min(v)
-        | Accumulator::Max(v)
-        | Accumulator::First(_, v)
-        | Accumulator::Last(_, v) => *v,
-        Accumulator::Moments(..)
-        | Accumulator::Values(_)
-        | Accumulator::Samples(_)
-        | Accumulator::Distinct(_)
-        | Accumulator::Summary(_) => f64::NAN,
-    }
-}
-
-fn mean(accumulator: &Accumulator) -> f64 {
-    if let Accumulator::Moments(moments) = accumulator { moments.mean } else { f64::NAN }
-}
-
-fn variance(accumulator: &Accumulator) -> f64 {
-    if let Accumulator::Moments(moments) = accumulator { moments.variance() } else { f64::NAN }
-}
-
-/// Returns the quantile given by the aggregation's parameter.
-fn quantile(accumulator: &Accumulator, window: &Window) -> f64 {
-    match accumulator {
-        Accumulator::Values(Distribution::Exact(values)) => {
-            exact_quantile(window.parameter, &mut values.clone())
-        }
-        Accumulator::Values(Distribution::Sketched(sketch)) => sketch.quantile(window.parameter),
-        Accumulator::Sum(_)
-        | Accumulator::Min(_)
-        | Accumulator::Max(_)
-        | Accumulator::Moments(..)
-        | Accumulator::First(..)
-        | Accumulator::Last(..)
-        | Accumulator::Samples(_)
-        | Accumulator::Distinct(_)
-        | Accumulator::Summary(_) => f64::NAN,
-    }
-}
-
-fn distinct_count(accumulator: &Accumulator) -> f64 {
-    if let Accumulator::Distinct(set) = accumulator { set.count() } else { f64::NAN }
-}
-
-fn counter_rate(accumulator: &Accumulator, window: &Window) -> f64 {
-    let Accumulator::Samples(samples) = accumulator else { return f64::NAN };
-    let mut samples = samples.clone();
-    samples.sort_by_key(|sample| sample.timestamp);
-    extrapolated_rate(&samples, window)
 }
 
 /// Computes a quantile by linear interpolation between the two nearest ranks, as Prometheus does. NaN ranks

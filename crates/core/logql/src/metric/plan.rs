@@ -1,8 +1,4 @@
-//! Metric query planner: lowers the AST to an operator tree whose leaves are range aggregations.
-//!
-//! ```text
-//! sum(rate({app="a"}[1m])) / 2   becomes   Binary(Vector(Leaf(0)), Literal(2))
-//! ```
+//! Metric query planner: compiles the range aggregations, which are the *leaves* of the AST.
 //!
 //! Only the leaves read log entries. Each produces a mergeable *partial aggregate*, from which the rest of the tree
 //! is evaluated. A *summary* is a special leaf that describes the lines themselves: their time span, their common
@@ -32,28 +28,9 @@ use crate::plan::{LogQuery, SplitStages};
 /// A compiled metric query.
 #[derive(Clone, Debug)]
 pub struct MetricQuery {
-    pub(crate) root: Node,
+    pub(crate) root: MetricExpr,
+    /// The range aggregations of `root`, from left to right.
     pub(crate) leaves: Vec<Arc<RangeLeaf>>,
-}
-
-/// A node of the operator tree. `Leaf` holds an index into [`MetricQuery::leaves`].
-#[derive(Clone, Debug)]
-pub(crate) enum Node {
-    Leaf(usize),
-    Vector { function: &'static VectorFunction, parameter: usize, grouping: Grouping, inner: Box<Node> },
-    Binary { op: BinaryOp, returns_bool: bool, matching: VectorMatching, left: Box<Node>, right: Box<Node> },
-    Literal(f64),
-    VectorLiteral(f64),
-    LabelReplace(Box<LabelReplaceNode>),
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct LabelReplaceNode {
-    pub inner: Node,
-    pub destination: String,
-    pub replacement: String,
-    pub source: String,
-    pub regex: skald_regex::Regex,
 }
 
 /// A leaf of the plan: one range aggregation with its pushed-down filters.
@@ -90,19 +67,6 @@ pub struct RangeLeaf {
     pub(crate) line_summary: Option<SummarySpec>,
 }
 
-impl Node {
-    /// Counts the literals in this subtree. Each may be expanded to a series.
-    pub(crate) fn literal_count(&self) -> usize {
-        match self {
-            Node::Leaf(_) => 0,
-            Node::Literal(_) | Node::VectorLiteral(_) => 1,
-            Node::Vector { inner, .. } => inner.literal_count(),
-            Node::Binary { left, right, .. } => left.literal_count() + right.literal_count(),
-            Node::LabelReplace(replace) => replace.inner.literal_count(),
-        }
-    }
-}
-
 impl MetricQuery {
     /// Plans a metric query.
     ///
@@ -110,8 +74,8 @@ impl MetricQuery {
     /// Currently never fails. Invalid stages are [deferred](RangeLeaf::deferred_error).
     pub fn compile(expr: &MetricExpr) -> Result<Self, Error> {
         let mut leaves = vec![];
-        let root = plan_node(expr, None, &mut leaves);
-        Ok(Self { root, leaves: leaves.into_iter().map(Arc::new).collect() })
+        plan_leaves(expr, None, &mut leaves);
+        Ok(Self { root: expr.clone(), leaves })
     }
 
     /// Plans the summary of the entries of `log` in a window of `interval_nanos`.
@@ -135,7 +99,7 @@ impl MetricQuery {
             leaf.column_plan = Err(Unsupported("the summary reads lines"));
             leaf.line_summary = Some(spec.clone());
         }
-        Self { root: Node::Leaf(0), leaves: vec![Arc::new(leaf)] }
+        Self { root: MetricExpr::Range(range.into()), leaves: vec![Arc::new(leaf)] }
     }
 
     /// Returns the range aggregations, in the order in which [`Self::evaluate`] expects their partials.
@@ -247,37 +211,20 @@ struct Outer<'a> {
 }
 
 /// Puts all series into one group with no labels.
-const SINGLE_GROUP: Grouping = Grouping { without: false, labels: Vec::new() };
+pub(super) static SINGLE_GROUP: Grouping = Grouping { without: false, labels: Vec::new() };
 
-fn plan_node(expr: &MetricExpr, outer: Option<Outer<'_>>, leaves: &mut Vec<RangeLeaf>) -> Node {
+fn plan_leaves(expr: &MetricExpr, outer: Option<Outer<'_>>, leaves: &mut Vec<Arc<RangeLeaf>>) {
     match expr {
-        MetricExpr::Range(range) => {
-            leaves.push(plan_leaf(range, outer));
-            Node::Leaf(leaves.len() - 1)
-        }
+        MetricExpr::Range(range) => leaves.push(Arc::new(plan_leaf(range, outer))),
         MetricExpr::Vector(vector) => {
-            let grouping = vector.grouping.clone().unwrap_or(SINGLE_GROUP);
-            let outer = Outer { function: vector.function, grouping: &grouping };
-            let inner = plan_node(&vector.inner, Some(outer), leaves).into();
-            let parameter = vector.parameter.unwrap_or(0).max(0) as usize;
-            Node::Vector { function: vector.function, parameter, grouping, inner }
+            let grouping = vector.grouping.as_ref().unwrap_or(&SINGLE_GROUP);
+            plan_leaves(&vector.inner, Some(Outer { function: vector.function, grouping }), leaves);
         }
-        MetricExpr::Binary(binary) => Node::Binary {
-            op: binary.op,
-            returns_bool: binary.returns_bool,
-            matching: binary.matching.clone(),
-            left: plan_node(&binary.left, None, leaves).into(),
-            right: plan_node(&binary.right, None, leaves).into(),
-        },
-        MetricExpr::Literal(value) => Node::Literal(*value),
-        MetricExpr::VectorLiteral(value) => Node::VectorLiteral(*value),
-        MetricExpr::LabelReplace(replace) => Node::LabelReplace(Box::new(LabelReplaceNode {
-            inner: plan_node(&replace.inner, None, leaves),
-            destination: replace.destination.clone(),
-            replacement: replace.replacement.clone(),
-            source: replace.source.clone(),
-            regex: replace.regex.clone(),
-        })),
+        _ => {
+            for operand in expr.operands() {
+                plan_leaves(operand, None, leaves);
+            }
+        }
     }
 }
 
@@ -328,7 +275,7 @@ fn plan_leaf(range: &RangeAggregation, outer: Option<Outer<'_>>) -> RangeLeaf {
 /// Returns the grouping that a leaf applies while it accumulates.
 fn leaf_grouping(range: &RangeAggregation, outer: Option<Outer<'_>>) -> Option<Grouping> {
     if range.function.is_absent {
-        return Some(SINGLE_GROUP);
+        return Some(SINGLE_GROUP.clone());
     }
     if range.grouping.is_some() {
         return range.grouping.clone();

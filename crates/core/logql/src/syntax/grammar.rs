@@ -87,22 +87,22 @@ struct Aggregation {
     /// The nonterminal that derives `token`.
     nonterminal: &'static str,
     name: &'static str,
-    token: &'static str,
+    token: String,
 }
 
-fn aggregations() -> impl Iterator<Item = Aggregation> {
+static AGGREGATIONS: LazyLock<Vec<Aggregation>> = LazyLock::new(|| {
     let range = RANGE_FUNCTIONS.iter().map(|function| Aggregation {
         nonterminal: if function.sample_source == SampleSource::LabelHashes { "LabelOp" } else { "RangeOp" },
         name: function.name,
-        token: function.token,
+        token: function.name.to_ascii_uppercase(),
     });
     let vector = VECTOR_FUNCTIONS.iter().map(|function| Aggregation {
         nonterminal: "VectorOp",
         name: function.name,
-        token: function.token,
+        token: function.name.to_ascii_uppercase(),
     });
-    range.chain(vector)
-}
+    range.chain(vector).collect()
+});
 
 /// All terminals, in the order in which Loki's syntax errors list them. Lowercase names are keywords, unless
 /// they are in [`FUNCTION_TOKENS`]. `OPERAND` stands for Skald's `anywhere`, `field`, `line` and `label`. Aggregations that Loki does
@@ -328,11 +328,15 @@ impl Grammar {
 
     fn build(extensions: &[Rule]) -> Self {
         let mut rules = [&[START], PRODUCTIONS, extensions].concat();
-        rules.extend(aggregations().map(|aggregation| (aggregation.nonterminal, aggregation.token, Pass)));
+        rules.extend(
+            AGGREGATIONS
+                .iter()
+                .map(|aggregation| (aggregation.nonterminal, aggregation.token.as_str(), Pass)),
+        );
 
         // Terminals get the lowest IDs.
         let mut names: Vec<&'static str> = TOKENS.split_whitespace().collect();
-        extend_unique(&mut names, aggregations().map(|aggregation| aggregation.token));
+        extend_unique(&mut names, AGGREGATIONS.iter().map(|aggregation| aggregation.token.as_str()));
         let token_count = names.len();
         extend_unique(&mut names, rules.iter().map(|(lhs, ..)| *lhs));
         let index: SymbolIndex = names.iter().copied().zip(0..).collect();
@@ -421,8 +425,9 @@ fn expand_optional(rhs: &str, index: &SymbolIndex) -> Vec<Vec<Symbol>> {
 
 /// Returns the token of each word that is a keyword only in call position.
 fn function_tokens(index: &SymbolIndex) -> SymbolIndex {
-    aggregations()
-        .map(|aggregation| (aggregation.name, aggregation.token))
+    AGGREGATIONS
+        .iter()
+        .map(|aggregation| (aggregation.name, aggregation.token.as_str()))
         .chain(FUNCTION_TOKENS.iter().copied())
         .map(|(word, token)| (word, index[token]))
         .collect()

@@ -55,14 +55,3 @@ fn regex_functions_are_charged_to_budget() {
         render(r#"{{ regexReplaceAll ".*" (repeat 999999 "x") "$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0$0" }}"#);
     assert!(error.unwrap_err().contains("bytes"));
 }
-
-/// `skald_model` and `skald_gotext` implement Go quoting independently and must agree.
-#[test]
-fn string_quoting_matches_label_quoting() {
-    for c in '\0'..='\u{ffff}' {
-        let text = c.to_string();
-        let mut label = String::new();
-        skald_model::labels::write_go_quoted(&mut label, &text).unwrap();
-        assert_eq!(strings::quote(&text), label);
-    }
-}

@@ -42,10 +42,11 @@ pub trait Members: Send + Sync + 'static {
         Err(Error::unavailable(format!("{} is not a member of a cluster with this process", member.name)))
     }
 
-    /// Removes a dead ingester from the registry. Entries that only this ingester held are lost.
+    /// Removes a dead ingester from the registry. Entries that only this ingester held are lost. A dead member of
+    /// any role also stops being a finding.
     ///
     /// # Errors
-    /// `Kind::NotFound` if no ingester has that name, `Kind::InvalidArgument` if it is alive.
+    /// `Kind::NotFound` if no ingester and no dead member has that name, `Kind::InvalidArgument` if it is alive.
     async fn forget(&self, name: &str) -> Result<()>;
 }
 
@@ -72,19 +73,13 @@ pub struct ShutdownOptions {
     pub terminate: bool,
 }
 
-/// State of the ring and membership handlers.
-#[derive(Clone)]
-pub(crate) struct ClusterState {
-    pub(crate) members: Arc<dyn Members>,
-}
-
 /// `GET /ring`: lists the ingesters on the ring. `POST /ring` with the form `forget=NAME` removes a dead one.
-pub(crate) async fn ring(state: ClusterState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn ring(cluster: Arc<dyn Members>, request: RequestContext) -> HandlerResult {
     if request.parts.method == Method::POST {
-        return forget(&state, &request).await;
+        return forget(&*cluster, &request).await;
     }
 
-    let mut members = state.members.members();
+    let mut members = cluster.members();
     members.retain(|member| member.is_registered() || member.has_role("ingester"));
 
     let now = request.now;
@@ -96,19 +91,19 @@ pub(crate) async fn ring(state: ClusterState, request: RequestContext) -> Handle
 }
 
 /// Removes a dead ingester, and redirects back to the ring.
-async fn forget(state: &ClusterState, request: &RequestContext) -> HandlerResult {
+async fn forget(cluster: &dyn Members, request: &RequestContext) -> HandlerResult {
     let name = request.params.first("forget");
     if name.is_empty() {
         return Err(ApiError::bad_request("missing form field \"forget\": expected an ingester name"));
     }
 
-    state.members.forget(name).await?;
+    cluster.forget(name).await?;
     Ok((StatusCode::FOUND, [(header::LOCATION, request.parts.uri.path())]).into_response())
 }
 
 /// `GET /memberlist`: lists all cluster members.
-pub(crate) async fn memberlist(state: ClusterState, request: RequestContext) -> Response {
-    let statuses = state.members.members();
+pub(crate) async fn memberlist(cluster: Arc<dyn Members>, request: RequestContext) -> Response {
+    let statuses = cluster.members();
     let now = request.now;
     if !accepts_json(&request.parts.headers) {
         return Html(html::render_members(&statuses, now)).into_response();
@@ -117,32 +112,29 @@ pub(crate) async fn memberlist(state: ClusterState, request: RequestContext) -> 
     json_response(&json!({ "members": members, "now": rfc3339::format(now) }))
 }
 
-/// State of the ingester shutdown handlers.
-#[derive(Clone)]
-pub(crate) struct LifecycleState {
-    pub(crate) lifecycle: Arc<dyn Lifecycle>,
-}
-
 /// `/ingester/prepare_shutdown`: `POST` marks the next shutdown as permanent, `DELETE` clears the mark, and
 /// `GET` returns `set` or `unset`.
-pub(crate) async fn prepare_shutdown(state: LifecycleState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn prepare_shutdown(
+    lifecycle: Arc<dyn Lifecycle>,
+    request: RequestContext,
+) -> HandlerResult {
     let method = request.parts.method;
     if matches!(method, Method::GET | Method::HEAD) {
-        let status = if state.lifecycle.is_shutdown_prepared() { "set" } else { "unset" };
+        let status = if lifecycle.is_shutdown_prepared() { "set" } else { "unset" };
         return Ok(format!("{status}\n").into_response());
     }
-    state.lifecycle.prepare_shutdown(method == Method::POST).await?;
+    lifecycle.prepare_shutdown(method == Method::POST).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// `GET` and `POST /ingester/shutdown`: returns 204 once the ingester is out of service. Ring tokens are
 /// derived from the member name, so `delete_ring_tokens` has no effect.
-pub(crate) async fn shutdown(state: LifecycleState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn shutdown(lifecycle: Arc<dyn Lifecycle>, request: RequestContext) -> HandlerResult {
     let flush = bool_param(&request.params, "flush")?.unwrap_or(true);
     let terminate = bool_param(&request.params, "terminate")?.unwrap_or(true);
 
     skald_auth::audit::omit_outcome(&request.parts.extensions);
-    state.lifecycle.shutdown(ShutdownOptions { flush, terminate }).await?;
+    lifecycle.shutdown(ShutdownOptions { flush, terminate }).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -10,24 +10,18 @@ use skald_model::rfc3339;
 use skald_rpc::Compaction;
 use skald_rpc::compaction::TableStatus;
 
-use crate::handlers::cluster::{ClusterState, accepts_json, html, shard_json};
+use crate::handlers::cluster::{Members, accepts_json, html, shard_json};
 use crate::request::context::RequestContext;
 
-/// State of the compaction status handler.
-#[derive(Clone)]
-pub(crate) struct CompactionState {
-    pub(crate) compaction: Arc<dyn Compaction>,
-}
-
 /// `GET /compactor/status`: lists the tables owned by this process's compactor.
-pub(crate) async fn status(state: CompactionState, request: RequestContext) -> Response {
-    let tables: Vec<Value> = state.compaction.tables().iter().map(table_json).collect();
+pub(crate) async fn status(compaction: Arc<dyn Compaction>, request: RequestContext) -> Response {
+    let tables: Vec<Value> = compaction.tables().iter().map(table_json).collect();
     json_response(&json!({ "tables": tables, "now": rfc3339::format(request.now) }))
 }
 
 /// `GET /compactor/ring`: lists the compactors in the cluster.
-pub(crate) async fn ring(state: ClusterState, request: RequestContext) -> Response {
-    let mut rows = state.members.members();
+pub(crate) async fn ring(cluster: Arc<dyn Members>, request: RequestContext) -> Response {
+    let mut rows = cluster.members();
     rows.retain(|member| member.has_role("compactor"));
 
     let now = request.now;

@@ -38,19 +38,12 @@ const MESSAGE_HEADERS: [HeaderName; 6] = [
     header::TRANSFER_ENCODING,
 ];
 
-/// State of the MCP handler.
-#[derive(Clone)]
-pub(crate) struct McpState {
-    /// The routes that tools may call.
-    pub(crate) read_api: Router,
-}
-
 /// `POST /mcp`
-pub(crate) async fn serve(state: McpState, mut request: RequestContext) -> HandlerResult {
+pub(crate) async fn serve(read_api: Router, mut request: RequestContext) -> HandlerResult {
     let message = Bytes::from(std::mem::take(&mut request.document));
     request.responder().memory.charge(MESSAGE_EXPANSION * message.len())?;
 
-    let server = Server::new(Arc::new(InProcess::new(state.read_api, &request)));
+    let server = Server::new(Arc::new(InProcess::new(read_api, &request)));
     let response = server.serve_http(Request::from_parts(request.parts, message)).await;
     Ok(response.map(Body::new))
 }

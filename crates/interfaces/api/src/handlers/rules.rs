@@ -19,21 +19,15 @@ use crate::request::context::RequestContext;
 use crate::request::precondition::precondition;
 use crate::response::json;
 
-/// State of the ruler handlers.
-#[derive(Clone)]
-pub(crate) struct RuleState {
-    pub(crate) rules: Arc<dyn Rules>,
-}
-
 /// `GET /ruler/rule_groups`: the groups of all tenants, by tenant and namespace. Loads one tenant at a time.
-pub(crate) async fn list_all(state: RuleState, _: RequestContext) -> HandlerResult {
-    let mut tenants = state.rules.tenants().await?;
+pub(crate) async fn list_all(rules: Arc<dyn Rules>, _: RequestContext) -> HandlerResult {
+    let mut tenants = rules.tenants().await?;
     tenants.sort();
     if tenants.is_empty() {
         return Ok(yaml_response("{}\n".to_owned()));
     }
 
-    let sections = stream::iter(tenants).then(move |tenant| tenant_section(state.rules.clone(), tenant));
+    let sections = stream::iter(tenants).then(move |tenant| tenant_section(rules.clone(), tenant));
     Ok(with_content_type(Body::from_stream(sections), "application/yaml"))
 }
 
@@ -53,12 +47,12 @@ async fn tenant_section(rules: Arc<dyn Rules>, tenant: TenantId) -> Result<Strin
 }
 
 /// `GET /loki/api/v1/rules` and `GET /loki/api/v1/rules/{namespace}`
-pub(crate) async fn list(state: RuleState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn list(rules: Arc<dyn Rules>, request: RequestContext) -> HandlerResult {
     let namespace = segment(&request, "namespace");
     let tenant = request.tenant()?;
     let labels = parse_labels(request.params.first("labels"))?;
 
-    let groups = state.rules.groups(&tenant, &request.policy, &GroupFilter { namespace, labels }).await?;
+    let groups = rules.groups(&tenant, &request.policy, &GroupFilter { namespace, labels }).await?;
     Ok(yaml_response(groups))
 }
 
@@ -77,11 +71,11 @@ fn parse_labels(text: &str) -> Result<Vec<(String, String)>, ApiError> {
 }
 
 /// `GET /loki/api/v1/rules/{namespace}/{group}`
-pub(crate) async fn get(state: RuleState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn get(rules: Arc<dyn Rules>, request: RequestContext) -> HandlerResult {
     let namespace = segment(&request, "namespace").unwrap_or_default();
     let group = segment(&request, "group").unwrap_or_default();
     let GroupDocument { yaml, json, version } =
-        state.rules.group(&request.tenant()?, &request.policy, &namespace, &group).await?;
+        rules.group(&request.tenant()?, &request.policy, &namespace, &group).await?;
 
     let wants_json = request.params.first("format") == "json";
     let body = if wants_json { with_content_type(json, "application/json") } else { yaml_response(yaml) };
@@ -89,7 +83,7 @@ pub(crate) async fn get(state: RuleState, request: RequestContext) -> HandlerRes
 }
 
 /// `POST /loki/api/v1/rules/{namespace}`
-pub(crate) async fn set(state: RuleState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn set(rules: Arc<dyn Rules>, request: RequestContext) -> HandlerResult {
     let namespace = segment(&request, "namespace").unwrap_or_default();
     let tenant = request.tenant()?;
     let change = Change {
@@ -97,8 +91,7 @@ pub(crate) async fn set(state: RuleState, request: RequestContext) -> HandlerRes
         owner: owner(&request, &tenant, &namespace),
     };
 
-    let name =
-        state.rules.set_group(&tenant, &request.policy, &namespace, &request.document, &change).await?;
+    let name = rules.set_group(&tenant, &request.policy, &namespace, &request.document, &change).await?;
     skald_auth::audit::note(&request.parts.extensions, "rule_group", &name);
     Ok(accepted())
 }
@@ -112,16 +105,12 @@ fn owner(request: &RequestContext, tenant: &TenantId, namespace: &str) -> Option
 }
 
 /// `DELETE /loki/api/v1/rules/{namespace}` and `DELETE /loki/api/v1/rules/{namespace}/{group}`
-pub(crate) async fn delete(state: RuleState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn delete(rules: Arc<dyn Rules>, request: RequestContext) -> HandlerResult {
     let namespace = segment(&request, "namespace").unwrap_or_default();
     let group = segment(&request, "group");
     let expected = precondition(&request.parts.headers)?;
 
-    match state
-        .rules
-        .delete(&request.tenant()?, &request.policy, &namespace, group.as_deref(), &expected)
-        .await
-    {
+    match rules.delete(&request.tenant()?, &request.policy, &namespace, group.as_deref(), &expected).await {
         Ok(()) => Ok(accepted()),
         // As in Loki, storage errors are returned as JSON.
         Err(error) if error.kind == Kind::Internal => Ok(failure("server_error", &error)),
@@ -138,36 +127,33 @@ fn segment(request: &RequestContext, name: &str) -> Option<String> {
 }
 
 /// `GET /prometheus/api/v1/rules`
-pub(crate) async fn group_states(state: RuleState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn group_states(rules: Arc<dyn Rules>, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
     let filter = match parse_filter(&request.params) {
         Ok(filter) => filter,
         Err(error) => return Ok(failure("bad_data", &error)),
     };
 
-    let groups = state.rules.group_states(&tenant, &request.policy, &filter).await?;
+    let groups = rules.group_states(&tenant, &request.policy, &filter).await?;
     Ok(success(StatusCode::OK, &format!("{{\"groups\":{groups}}}")))
 }
 
 /// `GET /prometheus/api/v1/alerts`
-pub(crate) async fn alerts(state: RuleState, request: RequestContext) -> HandlerResult {
+pub(crate) async fn alerts(rules: Arc<dyn Rules>, request: RequestContext) -> HandlerResult {
     let tenant = request.tenant()?;
-    let alerts = state.rules.alerts(&tenant, &request.policy).await?;
+    let alerts = rules.alerts(&tenant, &request.policy).await?;
     Ok(success(StatusCode::OK, &format!("{{\"alerts\":{alerts}}}")))
 }
 
 /// `GET /api/v1/notifications`
-pub(crate) async fn notifications(state: RuleState, request: RequestContext) -> HandlerResult {
-    let body = state.rules.notifications(&request.tenant()?, &request.policy).await?;
+pub(crate) async fn notifications(rules: Arc<dyn Rules>, request: RequestContext) -> HandlerResult {
+    let body = rules.notifications(&request.tenant()?, &request.policy).await?;
     Ok(with_content_type(body, "application/json"))
 }
 
 /// `POST /api/v1/channels/{channel}/test`
-pub(crate) async fn test_channel(state: RuleState, request: RequestContext) -> HandlerResult {
-    state
-        .rules
-        .test_channel(&request.tenant()?, request.path_param("channel"), request.account_name())
-        .await?;
+pub(crate) async fn test_channel(rules: Arc<dyn Rules>, request: RequestContext) -> HandlerResult {
+    rules.test_channel(&request.tenant()?, request.path_param("channel"), request.account_name()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

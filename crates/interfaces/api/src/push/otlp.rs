@@ -18,7 +18,7 @@ use skald_formats::otlp::{self, Decoded, Format, PartialSuccess};
 use skald_http::error::HandlerResult;
 use skald_http::response::no_content;
 use skald_model::limits::PushDecoding;
-use skald_model::{Error, Kind, Push, TenantId};
+use skald_model::{Error, Kind, TenantId};
 
 use self::format::declared_format;
 use super::rejections::{MALFORMED, note};
@@ -130,7 +130,12 @@ impl Export {
         }
 
         state.arrival.fill_missing(&mut push.entries.refs, state.clock.now());
-        let Refusal { records, error } = distribute(state, request, &tenant, push, &mut reservation).await?;
+        let sent = push.entries.refs.len();
+        let (records, error) = match state.distribute(request, &tenant, push, &mut reservation).await {
+            Ok(rejections) => (rejections.iter().count(), rejections.to_error()),
+            Err(error) if is_blocked_silently(&error) => (sent, Some(error)),
+            Err(error) => return Err(error),
+        };
         let Some(error) = error else { return Ok(Some(partial)) };
 
         let is_tolerant = limits.behavior.decoding == PushDecoding::Tolerant;
@@ -142,29 +147,6 @@ impl Export {
         }
         partial.reject(records as u64, format_args!("{error}"));
         Ok(Some(partial))
-    }
-}
-
-/// The records that the distributor did not store, and why.
-struct Refusal {
-    records: usize,
-    error: Option<Error>,
-}
-
-async fn distribute(
-    state: &PushState,
-    request: &RequestContext,
-    tenant: &TenantId,
-    push: Push,
-    reservation: &mut BodyReservation,
-) -> Result<Refusal, Error> {
-    let records = push.entries.refs.len();
-    match state.distribute(request, tenant, push, reservation).await {
-        Ok(rejections) => Ok(Refusal { records: rejections.iter().count(), error: rejections.to_error() }),
-        Err(error) if is_blocked_silently(&error) => {
-            Ok(Refusal { records, error: Some(error) })
-        }
-        Err(error) => Err(error),
     }
 }
 

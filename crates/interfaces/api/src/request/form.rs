@@ -46,23 +46,14 @@ impl Input {
     ) -> Result<Self> {
         let has_body = matches!(parts.method, Method::POST | Method::PUT | Method::PATCH);
         match route.access {
-            Access::Rules if has_body => {
-                Self::read_document(parts, std::mem::take(body), RULE_GROUP_LIMIT, budget.empty_reservation())
-                    .await
-            }
+            Access::Rules if has_body => Self::read_document(parts, body, RULE_GROUP_LIMIT, budget).await,
             Access::Read if route.path == MCP_PATH => {
-                Self::read_document(
-                    parts,
-                    std::mem::take(body),
-                    MCP_MESSAGE_LIMIT,
-                    budget.empty_reservation(),
-                )
-                .await
+                Self::read_document(parts, body, MCP_MESSAGE_LIMIT, budget).await
             }
             Access::Read | Access::Delete | Access::Admin | Access::Operate
                 if has_body && is_form(parts)? =>
             {
-                Self::read_form(parts, std::mem::take(body), budget.empty_reservation()).await
+                Self::read_form(parts, body, budget).await
             }
             _ => {
                 Ok(Self { params: Params::from_uri(&parts.uri)?, document: String::new(), reservation: None })
@@ -70,8 +61,9 @@ impl Input {
         }
     }
 
-    async fn read_form(parts: &Parts, body: Body, mut reservation: BodyReservation) -> Result<Self> {
-        let form = reservation.read_body(&parts.headers, body, FORM_LIMIT).await?;
+    async fn read_form(parts: &Parts, body: &mut Body, budget: &Arc<BodyBudget>) -> Result<Self> {
+        let mut reservation = budget.empty_reservation();
+        let form = reservation.read_body(&parts.headers, std::mem::take(body), FORM_LIMIT).await?;
         // Reserve memory for both the raw form and the parsed pairs.
         reservation.grow_to(2 * form.len()).await?;
 
@@ -82,11 +74,12 @@ impl Input {
 
     async fn read_document(
         parts: &Parts,
-        body: Body,
+        body: &mut Body,
         limit: SizeLimit,
-        mut reservation: BodyReservation,
+        budget: &Arc<BodyBudget>,
     ) -> Result<Self> {
-        let text = reservation.read_body(&parts.headers, body, limit).await?;
+        let mut reservation = budget.empty_reservation();
+        let text = reservation.read_body(&parts.headers, std::mem::take(body), limit).await?;
         // Reserve memory for both the text and its parsed form.
         reservation.grow_to(3 * text.len()).await?;
 

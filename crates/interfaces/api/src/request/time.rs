@@ -85,10 +85,6 @@ pub(crate) fn parse_seconds_or_duration(text: &str) -> Result<i64, ParseError> {
 
 /// Parses a finite decimal float like `strconv.ParseFloat`.
 fn parse_finite_float(text: &str) -> Option<f64> {
-    let is_decimal = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
-    if !is_decimal {
-        return None;
-    }
     text.parse().ok().filter(|number: &f64| number.is_finite())
 }
 

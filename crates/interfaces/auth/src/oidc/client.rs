@@ -72,18 +72,13 @@ impl Discovery {
             bail!("the provider calls itself {claimed:?}, but auth.oidc.issuer is {:?}", config.issuer);
         }
 
-        let mut discovery = Self {
+        let optional =
+            |name, url: Option<String>| url.map(|url| parse_endpoint(config, name, &url)).transpose();
+        Ok(Self {
             jwks_uri: parse_endpoint(config, "jwks_uri", &document.jwks_uri)?,
-            authorization_endpoint: None,
-            token_endpoint: None,
-        };
-        if let Some(url) = &document.authorization_endpoint {
-            discovery.authorization_endpoint = Some(parse_endpoint(config, "authorization_endpoint", url)?);
-        }
-        if let Some(url) = &document.token_endpoint {
-            discovery.token_endpoint = Some(parse_endpoint(config, "token_endpoint", url)?);
-        }
-        Ok(discovery)
+            authorization_endpoint: optional("authorization_endpoint", document.authorization_endpoint)?,
+            token_endpoint: optional("token_endpoint", document.token_endpoint)?,
+        })
     }
 }
 

@@ -251,7 +251,7 @@ fn oracle(body: &[u8]) -> Option<String> {
         let labels = if labels.keys().all(|name| is_label_name(name)) {
             Labels::from_pairs(labels.iter().map(|(k, v)| (k.as_str(), v.as_str()))).to_string()
         } else {
-            format!("text {}", format_labels(&labels))
+            format!("text {}", format_pairs(&Vec::from_iter(labels)))
         };
         let values = s["values"].as_array()?;
         for v in values {

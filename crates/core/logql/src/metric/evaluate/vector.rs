@@ -9,9 +9,10 @@ use skald_model::{Labels, LabelsRef, StringInterner};
 use smallvec::SmallVec;
 
 use super::DenseSeries;
-use crate::ast::Grouping;
-use crate::functions::{Order, Statistic, VectorFunction, VectorKind};
+use crate::ast::{Grouping, VectorAggregation};
+use crate::functions::{Order, Statistic, VectorKind};
 use crate::metric::finalize::GroupStats;
+use crate::metric::plan::SINGLE_GROUP;
 
 /// The indexes of the series in a group.
 pub(super) type Members = SmallVec<[usize; 2]>;
@@ -22,14 +23,11 @@ pub(super) struct Group {
     pub members: Members,
 }
 
-/// Applies a vector aggregation. `parameter` is the `k` of `topk` and `bottomk`.
-pub(super) fn aggregate(
-    function: &VectorFunction,
-    parameter: usize,
-    grouping: &Grouping,
-    rows: Vec<DenseSeries>,
-) -> Vec<DenseSeries> {
-    match function.kind {
+/// Applies a vector aggregation.
+pub(super) fn aggregate(vector: &VectorAggregation, rows: Vec<DenseSeries>) -> Vec<DenseSeries> {
+    let parameter = vector.parameter.unwrap_or(0).max(0) as usize;
+    let grouping = vector.grouping.as_ref().unwrap_or(&SINGLE_GROUP);
+    match vector.function.kind {
         VectorKind::Reduce(statistic) => reduce_groups(statistic, grouping, rows),
         VectorKind::Sort { order } => sort_by_value(order, rows),
         VectorKind::TopK { order, approximate: _ } => top_k(order, parameter, grouping, rows),
