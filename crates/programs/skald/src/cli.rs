@@ -12,12 +12,10 @@ use skald_server_config::is_flag;
 
 use crate::commands::auth::AuthCommand;
 use crate::commands::backup::BackupArgs;
-use crate::commands::block::BlockCommand;
 use crate::commands::config::ConfigCommand;
 use crate::commands::config_args::ConfigArgs;
 use crate::commands::health::HealthArgs;
 use crate::commands::restore::RestoreArgs;
-use crate::commands::retention::RetentionCommand;
 use crate::commands::rules::RulesCommand;
 use crate::commands::serve::ServeArgs;
 use crate::commands::table::TableCommand;
@@ -56,15 +54,23 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         "query" | "search" | "logs" if has("-f") || has("--follow") => {
             Some("to follow new lines, use `skald tail`")
         }
-        "query" | "search" | "logs" | "grep" | "tail" | "errors" | "patterns"
-            if kind == ErrorKind::UnknownArgument =>
-        {
+        "query" | "search" | "logs" | "grep" | "tail" | "errors" if kind == ErrorKind::UnknownArgument => {
             Some(
                 "filters are words that ignore case, as in `app=api level=error timeout`; put `--` before a word such as -health",
             )
         }
         "runs" if has("--failed") => Some("use `skald runs --status failed`"),
         "run" | "exec" => Some("to run a command and store its output, use `skald push --exec COMMAND`"),
+        "patterns" => Some("use the Patterns tab of the web UI, or /api/v1/patterns"),
+        "compare" => Some("use the Compare tab of the web UI, or /api/v1/compare"),
+        "searches" => Some("use the menu Saved of the web UI, or /api/v1/searches"),
+        "stats" => Some("to count lines and bytes, use `skald cost`"),
+        "series" if has("--analyze-labels") => Some("to see the values of a label, use `skald labels NAME`"),
+        "rules" if has("backfill") || has("eval") => Some("run the rule's expression with `skald query`"),
+        "retention" => Some("to see what the streams of a rule hold, use `skald cost` with its selector"),
+        "block" => Some("use `skald table files` to list blocks, and `skald table check` to verify them"),
+        "table" if has("export") => Some("to copy a table, use `skald backup --tenant NAME`"),
+        "table" if has("fields") => Some("use /api/v1/field-columns, or `skald query --explain`"),
         _ => None,
     }
 }
@@ -108,13 +114,7 @@ pub(crate) enum Command {
     /// Validate or print the configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Inspect blocks.
-    #[command(subcommand)]
-    Block(BlockCommand),
-    /// Preview the effect of retention.
-    #[command(subcommand)]
-    Retention(RetentionCommand),
-    /// Check, repair, roll back and export tables.
+    /// Check, repair and roll back tables.
     ///
     /// Accesses the store directly, using the server's configuration.
     #[command(subcommand)]
@@ -132,7 +132,7 @@ pub(crate) enum Command {
     ///
     /// With --tenant, the servers may run, and the backup is added to what the tenant has. Nothing is overwritten.
     Restore(RestoreArgs),
-    /// Lint, test, sync and backfill alerting and recording rules.
+    /// Lint, test and sync alerting and recording rules.
     #[command(subcommand)]
     Rules(Box<RulesCommand>),
     /// Generate credentials for the auth file (auth.file).
@@ -189,8 +189,7 @@ fn normalize_args(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> V
     }
 
     out.extend(normalize_flags(arguments));
-    // In `--set -server.log-level=debug`, clap would parse the value as a separate flag.
-    join_set_flags(out)
+    out
 }
 
 /// Gives long flags two dashes, and turns Loki's configuration flags into `--set`.
@@ -220,22 +219,8 @@ fn normalize_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
                 .next_if(|next| !next.as_encoded_bytes().starts_with(b"-"))
                 .unwrap_or_else(|| "true".into()),
         };
-        out.push("--set".into());
-        out.push(OsString::from_iter([format!("-{name}=").into(), value]));
-    }
-    out
-}
-
-/// Rewrites `--set VALUE` as `--set=VALUE`.
-fn join_set_flags(arguments: Vec<OsString>) -> Vec<OsString> {
-    let mut out = Vec::with_capacity(arguments.len());
-    let mut rest = arguments.into_iter();
-    while let Some(argument) = rest.next() {
-        if argument == "--set" {
-            out.push(OsString::from_iter(["--set=".into(), rest.next().unwrap_or_default()]));
-        } else {
-            out.push(argument);
-        }
+        // It must be one argument, or clap would parse the value of `--set` as a separate flag.
+        out.push(OsString::from_iter([format!("--set=-{name}=").into(), value]));
     }
     out
 }
@@ -279,7 +264,7 @@ mod tests {
         assert_normalized("-health -health.url=http://x/ready", "health --health.url=http://x/ready");
         assert_normalized("health --addr http://x", "health --addr http://x");
         assert_normalized("config check f.yaml", "config check f.yaml");
-        assert_normalized("serve --set server.log_level=warn", "serve --set=server.log_level=warn");
+        assert_normalized("serve --set server.log_level=warn", "serve --set server.log_level=warn");
         assert_normalized("query -n 5 --since 1h -- -1", "query -n 5 --since 1h -- -1");
         assert_normalized("push -l app=x -", "push -l app=x -");
         assert_normalized("collect -config.file=f -dry-run --help", "collect -config.file=f -dry-run --help");
@@ -289,7 +274,22 @@ mod tests {
     fn plausible_commands_work_or_get_a_tip() {
         assert_normalized("logs app=train KeyError --last 1h", "logs app=train KeyError --last 1h");
         assert_normalized("serve --port 3200", "serve --port 3200");
-        for input in ["query -f error", "runs --failed", "run python3 train.py"] {
+        for input in [
+            "query -f error",
+            "runs --failed",
+            "run python3 train.py",
+            "patterns",
+            "compare",
+            "searches",
+            "stats",
+            "series --analyze-labels",
+            "rules backfill rules.yaml",
+            "rules eval rules.yaml",
+            "block inspect a.parquet",
+            "retention plan",
+            "table export",
+            "table fields",
+        ] {
             let arguments = normalize_args(format!("skald {input}").split(' '));
             assert!(
                 Cli::try_parse_from(&arguments).is_err()

@@ -2,14 +2,12 @@
 
 pub(crate) mod auth;
 pub(crate) mod backup;
-pub(crate) mod block;
 pub(crate) mod collect;
 pub(crate) mod config;
 pub(crate) mod config_args;
 pub(crate) mod demo;
 pub(crate) mod health;
 pub(crate) mod restore;
-pub(crate) mod retention;
 pub(crate) mod rules;
 pub(crate) mod serve;
 pub(crate) mod table;

@@ -76,8 +76,6 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Backup(args) => build_runtime()?.block_on(commands::backup::run(&args))?,
         Command::Restore(args) => build_runtime()?.block_on(commands::restore::run(&args))?,
         Command::Table(command) => build_runtime()?.block_on(commands::table::run(command))?,
-        Command::Retention(command) => build_runtime()?.block_on(commands::retention::run(command))?,
-        Command::Block(command) => commands::block::run(command)?,
 
         Command::Version => outln!("skald, {}", skald_build_info::DESCRIPTION),
         Command::Completions { shell } => print_completions(shell)?,

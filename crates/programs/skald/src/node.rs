@@ -40,6 +40,7 @@ use prometheus::Registry;
 use roles::Roles;
 use skald_api::router::Api;
 use skald_auth::{Auth, MetricsOpen};
+use skald_cluster::Topology;
 use skald_cluster::{PeerTokens, Role};
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
@@ -91,11 +92,8 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
     let terminate = Arc::new(Notify::new());
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process, None)).await?;
     let stop_reason = {
-        let startup = Box::pin(node.start_roles(
-            loaded.config,
-            Host::new(registry, node.tasks.clone()),
-            terminate.clone(),
-        ));
+        let host = Host::new(registry, node.tasks.clone());
+        let startup = Box::pin(node.start_roles(loaded.config, host, terminate.clone()));
         start_and_serve(startup, start_time, &mut signals, &terminate).await
     };
 
@@ -112,14 +110,14 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
 
 /// Runs `startup`, and then waits for a signal or a shutdown request. Returns which of them arrived, for the log.
 async fn start_and_serve(
-    startup: impl Future<Output = Result<()>>,
+    startup: impl Future<Output = Result<Arc<Topology>>>,
     start_time: Instant,
     signals: &mut Signals,
     terminate: &Notify,
 ) -> Result<&'static str> {
     // A signal may interrupt startup, which is cancellation safe.
     tokio::select! {
-        result = startup => result?,
+        result = startup => drop(result?),
         name = signals.next() => return Ok(name),
     }
     tracing::info!(after = ?start_time.elapsed(), "ready");
@@ -157,12 +155,15 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Starts a server without logging, calls `work` with its HTTP address, stops the server, and returns the
-/// result of `work`.
+/// Starts a server without logging, calls `work` with its HTTP address and its topology, stops the server, and
+/// returns the result of `work`.
 ///
 /// # Errors
 /// Fails if the server cannot start.
-pub(crate) async fn run_with<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(SocketAddr) -> T) -> Result<T> {
+pub(crate) async fn run_with<T>(
+    loaded: LoadedConfig,
+    work: impl AsyncFnOnce(SocketAddr, Arc<Topology>) -> T,
+) -> Result<T> {
     run_guarded(loaded, &|router, _| router, work).await
 }
 
@@ -173,22 +174,16 @@ pub(crate) async fn run_with<T>(loaded: LoadedConfig, work: impl AsyncFnOnce(Soc
 pub(crate) async fn run_guarded<T>(
     loaded: LoadedConfig,
     guard: Guard<'_>,
-    work: impl AsyncFnOnce(SocketAddr) -> T,
+    work: impl AsyncFnOnce(SocketAddr, Arc<Topology>) -> T,
 ) -> Result<T> {
     let registry = Registry::new();
     let process =
         Arc::new(ProcessStatus::new(&loaded.config, LogLevel::new(&loaded.config.server.log_level)?));
     let mut node = Box::pin(Node::listen(&loaded.config, &registry, process, Some(guard))).await?;
 
-    let address = node.address;
-    let result = match Box::pin(node.start_roles(
-        loaded.config,
-        Host::new(registry, node.tasks.clone()),
-        Arc::default(),
-    ))
-    .await
-    {
-        Ok(()) => Ok(work(address).await),
+    let host = Host::new(registry, node.tasks.clone());
+    let result = match Box::pin(node.start_roles(loaded.config, host, Arc::default())).await {
+        Ok(topology) => Ok(work(node.address, topology).await),
         Err(error) => Err(error),
     };
     node.stop().await;
@@ -329,7 +324,12 @@ impl Node {
     /// Starts the roles, which includes WAL replay, and then routes requests to them.
     ///
     /// The shutdown API notifies `terminate` to stop the process.
-    async fn start_roles(&mut self, config: Config, host: Host, terminate: Arc<Notify>) -> Result<()> {
+    async fn start_roles(
+        &mut self,
+        config: Config,
+        host: Host,
+        terminate: Arc<Notify>,
+    ) -> Result<Arc<Topology>> {
         // Load the settings first, so that a mistake in them is reported before the store is opened.
         let limits = self.load_limits(&config, &host.registry)?;
         let auth = self.load_auth(&config)?;
@@ -366,7 +366,7 @@ impl Node {
         self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler, audit: context.audit });
         self.process.set_phase(Phase::Running);
         self.gate.open(api.router);
-        Ok(())
+        Ok(context.topology)
     }
 
     /// Performs the steps that need the started roles, but must precede the first request.

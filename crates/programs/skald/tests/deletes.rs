@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::support::{Server, list_files, now, poll_until, run, url_encode};
+use crate::support::{Server, list_files, now, poll_until, url_encode};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600 * SECOND;
@@ -226,27 +226,11 @@ fn hides_expired_entries() {
     }
     assert_eq!(server.terminate().0.code(), Some(0));
 
-    let plan = |arguments: &[&str]| {
-        let output = run(arguments);
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let missing = dir.path().join("missing");
-    run(&["retention", "plan", "--data", missing.to_str().unwrap()]);
-    assert!(!missing.exists(), "a dry run must not write");
-    let data = data.to_str().unwrap();
-    let report = plan(&["retention", "plan", "--data", data, "--config.file", file]);
-    assert!(report.starts_with("tenant fake\n"), "{report}");
-    assert!(report.contains("retention_period 2h: ") && report.contains(" in 2 streams"), "{report}");
-    // With retention disabled (the default), all entries are visible, and the plan shows what would be
-    // removed.
+    // With retention disabled (the default), all entries are visible.
     let disabled_config = dir.path().join("off.yaml");
     std::fs::write(&disabled_config, limits).unwrap();
     let disabled_config = disabled_config.to_str().unwrap();
-    let report =
-        plan(&["retention", "plan", "--tenant", "fake", "--data", data, "--config.file", disabled_config]);
-    assert!(report.starts_with("retention is off (compactor.retention_enabled)"), "{report}");
-    let mut server = Server::start(Path::new(data), &["--config.file", disabled_config]);
+    let mut server = Server::start(&data, &["--config.file", disabled_config]);
     assert!(server.wait_for_log("retention_period has no effect").contains("compactor.retention_enabled"));
     assert_eq!(lines(&server), ["new", "old", "x", "y"]);
 }

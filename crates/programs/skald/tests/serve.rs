@@ -67,24 +67,6 @@ fn deduplicates_retried_push_in_log_and_metric_queries() {
 }
 
 #[test]
-fn inspects_block() {
-    let (dir, server) = Server::start_temp(&[]);
-    server.push(&[(now(), "one")]);
-    server.flush();
-    let blocks = list_files(&dir.path().join("tables"));
-    let (block, _) =
-        blocks.iter().find(|(name, _)| name.ends_with(".parquet") && !name.contains("_delta_log")).unwrap();
-    let output = run(&["block", "inspect", block]);
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert!(
-        output.status.success() && text.contains("1 row group, 1 stream\n") && text.contains("app=\"test\""),
-        "{text}"
-    );
-    let error = expect_failure(&["block", "inspect", "Cargo.toml"]);
-    assert!(error.contains("Cargo.toml is not a valid Skald block"), "{error}");
-}
-
-#[test]
 fn serves_status_endpoints() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("f.yaml");
@@ -220,8 +202,7 @@ fn ignores_environment_variable_that_is_not_utf8() {
     use std::os::unix::ffi::OsStrExt as _;
 
     let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir(dir.path().join("tables")).unwrap();
-    let mut command = skald(&["retention", "plan", "--data", dir.path().to_str().unwrap()]);
+    let mut command = skald(&["config", "show", "--data", dir.path().to_str().unwrap()]);
     let output = command.env("OTHER", std::ffi::OsStr::from_bytes(b"\xff")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }

@@ -169,8 +169,7 @@ impl RetentionAndDeletes {
             return Ok(false);
         }
 
-        let expired =
-            skald_removal::plan::has_expired_stream(&self.catalog, tenant, block, &rules.applied).await?;
+        let expired = skald_removal::has_expired_stream(&self.catalog, tenant, block, &rules.applied).await?;
         if !expired {
             self.next_expiry_check.insert(key, now.plus(EXPIRY_CHECK_INTERVAL));
         }

@@ -1,5 +1,5 @@
 //! Dry run: evaluates rule groups at caller-chosen timestamps without sending alerts or samples. Used for
-//! rule unit tests and to replay rules over past logs.
+//! rule unit tests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::alerts::AlertState;
 use crate::evaluator::Evaluator;
 use crate::group::{Group, GroupDefaults, GroupId};
 use crate::memory::Budget;
-use crate::query_client::{QueryClient, Sample};
+use crate::query_client::QueryClient;
 use crate::rules::{Pairs, RuleGroup};
 use crate::serde_helpers::labels_to_pairs;
 use crate::template::ExternalConfig;
@@ -35,36 +35,13 @@ pub struct DryRunOptions {
     pub external_url: String,
 }
 
-/// The outcome of one rule evaluation.
+/// An alert that is firing.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RuleOutcome {
-    /// The rule group's name.
-    pub group: String,
-    /// The rule's `alert` or `record` name.
-    pub rule: String,
-    /// The samples that the rule would write, including stale markers.
-    pub samples: Vec<Sample>,
-    /// The error message, if the evaluation failed.
-    pub error: Option<String>,
-}
-
-/// A pending or firing alert.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ActiveAlert {
-    /// The rule group's name.
-    pub group: String,
-    /// The alerting rule's name.
-    pub name: String,
-    /// The labels of the series and the rule, plus `alertname`.
+pub struct FiringAlert {
+    /// The labels of the series and the rule, without `alertname`.
     pub labels: Pairs,
     /// The expanded annotations.
     pub annotations: Pairs,
-    /// `true` if the alert is firing, `false` if it is pending.
-    pub is_firing: bool,
-    /// The first evaluation that returned the series.
-    pub active_at: Timestamp,
-    /// The most recent value of the series.
-    pub value: f64,
 }
 
 impl DryRun {
@@ -99,11 +76,6 @@ impl DryRun {
         Ok(Self { groups: compiled, evaluator })
     }
 
-    /// Returns the shortest evaluation interval, or zero if there are no groups.
-    pub fn interval(&self) -> Duration {
-        self.groups.iter().map(|group| group.interval).min().unwrap_or_default()
-    }
-
     /// Returns the first time after `time` at which a group is due, or `Timestamp::MAX` if there are no groups.
     pub fn next_evaluation(&self, start: Timestamp, time: Timestamp) -> Timestamp {
         let due_times = self.groups.iter().map(|group| {
@@ -113,49 +85,45 @@ impl DryRun {
         due_times.min().unwrap_or(Timestamp::MAX)
     }
 
-    /// Evaluates the groups that are due at `time`, given that every group's schedule starts at `start`.
-    pub async fn evaluate(&mut self, start: Timestamp, time: Timestamp) -> Vec<RuleOutcome> {
-        let mut outcomes = vec![];
+    /// Evaluates the groups that are due at `time`, given that every group's schedule starts at `start`. Returns a message
+    /// for each rule that has failed.
+    pub async fn evaluate(&mut self, start: Timestamp, time: Timestamp) -> Vec<String> {
+        let mut failures = vec![];
         for group in self.groups.iter().filter(|group| (time - start) % nanos(group.interval) == 0) {
             for (index, rule) in group.rules.iter().enumerate() {
-                let result = self.evaluate_rule(group, index, time).await;
-                outcomes.push(RuleOutcome {
-                    group: group.id.name.clone(),
-                    rule: rule.rule.name().to_owned(),
-                    error: result.as_ref().err().map(ToString::to_string),
-                    samples: result.unwrap_or_default(),
-                });
+                if let Err(error) = self.evaluate_rule(group, index, time).await {
+                    failures.push(format!("{}: {}: {error}", group.id.name, rule.rule.name()));
+                }
             }
         }
-        outcomes
+        failures
     }
 
-    async fn evaluate_rule(&self, group: &Group, index: usize, time: Timestamp) -> Result<Vec<Sample>> {
+    async fn evaluate_rule(&self, group: &Group, index: usize, time: Timestamp) -> Result<()> {
         let rule = &group.rules[index];
         if rule.subscription.is_some() && rule.is_log_query {
-            return Ok(Vec::new());
+            return Ok(());
         }
         let memory = group.memory.state.reservation();
         let output = self.evaluator.evaluate(rule, time.minus(group.query_offset), memory).await?;
 
-        group.state.lock().rules[index].update(rule, output, time, group.limit())
+        group.state.lock().rules[index].update(rule, output, time, group.limit())?;
+        Ok(())
     }
 
-    /// Returns the pending and firing alerts.
-    pub fn alerts(&self) -> Vec<ActiveAlert> {
+    /// Returns the firing alerts of the rules with this name.
+    pub fn firing_alerts(&self, name: &str) -> Vec<FiringAlert> {
         let mut alerts = vec![];
         for group in &self.groups {
             let group_state = group.state.lock();
-            for (rule, state) in group.rules.iter().zip(&group_state.rules) {
-                alerts.extend(state.alerts.active().map(|(labels, alert)| ActiveAlert {
-                    group: group.id.name.clone(),
-                    name: rule.rule.alert.clone(),
-                    labels: labels_to_pairs(labels),
-                    annotations: alert.annotations.clone(),
-                    is_firing: alert.state == AlertState::Firing,
-                    active_at: alert.active_at,
-                    value: alert.value,
-                }));
+            let named =
+                group.rules.iter().zip(&group_state.rules).filter(|(rule, _)| rule.rule.alert == name);
+            for (labels, alert) in named.flat_map(|(_, state)| state.alerts.active()) {
+                if alert.state == AlertState::Firing {
+                    let mut labels = labels_to_pairs(labels);
+                    labels.remove("alertname");
+                    alerts.push(FiringAlert { labels, annotations: alert.annotations.clone() });
+                }
             }
         }
         alerts
@@ -169,6 +137,7 @@ mod tests {
     use skald_model::{Labels, Result, TimeRange};
 
     use super::*;
+    use crate::query_client::Sample;
     use crate::rules::parse_file;
 
     /// Returns a sample from second 3 through second 6.
@@ -208,19 +177,17 @@ mod tests {
         let tenant = TenantId::new("t").unwrap();
         let mut dry_run =
             DryRun::new(&parse_file(rules).unwrap(), &tenant, Arc::new(MockQueryClient), options).unwrap();
-        let mut seen = vec![];
+        let mut firing_seconds = vec![];
         for second in 0..8 {
-            let outcomes = dry_run.evaluate(0, second * SECOND).await;
-            assert_eq!(outcomes[0].error, None);
-            seen.push(dry_run.alerts().first().map(|alert| alert.is_firing));
+            assert_eq!(dry_run.evaluate(0, second * SECOND).await, Vec::<String>::new());
+            if let [alert] = &dry_run.firing_alerts("A")[..] {
+                assert_eq!(alert.annotations["lines"], "0: {a=\"b\"} | app=\"x\"");
+                assert!(alert.annotations["more"].contains("1: {"));
+                firing_seconds.push(second);
+            }
         }
-        let none = None;
-        let pending = Some(false);
-        let firing = Some(true);
-        assert_eq!(seen, [none, none, none, pending, pending, firing, firing, none]);
-        dry_run.evaluate(0, 3 * SECOND).await;
-        assert_eq!(dry_run.alerts()[0].annotations["lines"], "0: {a=\"b\"} | app=\"x\"");
-        assert!(dry_run.alerts()[0].annotations["more"].contains("1: {"));
+        // The alert is pending in seconds 3 and 4.
+        assert_eq!(firing_seconds, [5, 6]);
     }
 
     #[test]

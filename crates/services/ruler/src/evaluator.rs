@@ -12,7 +12,7 @@ use crate::alerts::AlertCandidate;
 use crate::compiled::CompiledRule;
 use crate::memory::{Reservation, series_bytes};
 use crate::query_client::{QueryClient, Sample, not_a_vector};
-use crate::rules::{Pairs, Rule};
+use crate::rules::Rule;
 use crate::template::{ExternalConfig, QueryResult, TemplateLabels, TemplateQuery, TemplateSample};
 use expander::Expander;
 
@@ -104,7 +104,7 @@ impl Evaluator {
         }
 
         for sample in &mut samples {
-            sample.labels = recorded_labels(&rule.rule, &Pairs::new(), &sample.labels);
+            sample.labels = recorded_labels(&rule.rule, &sample.labels);
             meter.add(series_bytes(&sample.labels))?;
         }
         Ok(RuleOutput::Series(samples))
@@ -231,12 +231,11 @@ fn truncate_line(mut line: String) -> String {
     line
 }
 
-/// Returns the labels under which a recording rule writes `series`. Rule labels override `group_labels`,
-/// which override the labels of the series.
-pub fn recorded_labels(rule: &Rule, group_labels: &Pairs, series: &Labels) -> Labels {
+/// Returns the labels under which a recording rule writes `series`. The rule's labels override those of the series.
+fn recorded_labels(rule: &Rule, series: &Labels) -> Labels {
     let mut builder = LabelsBuilder::from_labels(series);
     builder.set("__name__", &rule.record);
-    for (name, value) in group_labels.iter().chain(&rule.labels) {
+    for (name, value) in &rule.labels {
         builder.set(name, value);
     }
     builder.build()

@@ -2,7 +2,7 @@
 //! samples through Prometheus remote write.
 //!
 //! [`Ruler`] loads rule groups ([`rules`]) from a rule store ([`store`]) and evaluates them through a
-//! [`QueryClient`]. [`DryRun`] evaluates rules without side effects, and [`lint_groups`] reports likely
+//! [`QueryClient`]. [`DryRun`] evaluates rules without side effects, and [`lint_rule`] reports likely
 //! errors in them.
 //!
 //! # Guarantees
@@ -78,13 +78,11 @@ pub use config::{
     AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, QueueConfig, RemoteWriteConfig,
     WalConfig, WriteClientConfig,
 };
-pub use dry_run::{ActiveAlert, DryRun, DryRunOptions, RuleOutcome};
-pub use evaluator::recorded_labels;
-pub use lint::{Lint, lint_groups, selectors};
+pub use dry_run::{DryRun, DryRunOptions, FiringAlert};
+pub use lint::{lint_rule, selectors};
 pub use overrides::{
     InvalidOverride, redacted_alertmanager_overrides, redacted_channel_overrides,
     redacted_remote_write_overrides,
 };
 pub use query_client::{FrontendQueryClient, QueryClient, Sample};
-pub use remote_write::{BackfillSeries, encode_remote_write};
 pub use ruler::{Dependencies, Ruler};

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use prost::Message as _;
-use skald_model::{Labels, TenantId, TenantLimits, Timestamp};
+use skald_model::{TenantId, TenantLimits, Timestamp};
 use skald_runtime::{CancellationToken, KeyedLogThrottle, LogThrottle, Tasks, sanitize_file_name};
 
 use crate::config::{RemoteWriteConfig, WalConfig, WriteClientConfig};
@@ -137,7 +137,7 @@ impl RemoteWriter {
         let mut record = vec![];
         for (index, sample) in samples.iter().enumerate() {
             // Concatenated protobuf messages decode as one message that has all their series.
-            let series = vec![TimeSeries::new(&sample.labels, &[(time_ms, sample.value)])];
+            let series = vec![TimeSeries::new(&sample.labels, time_ms, sample.value)];
             record.extend(WriteRequest { series }.encode_to_vec());
             if record.len() >= RECORD_BYTES || index + 1 == samples.len() {
                 writer.wal.append(&std::mem::take(&mut record))?;
@@ -293,23 +293,4 @@ fn open_wal(tenant: &TenantId, directory: &Path) -> Option<Arc<Wal>> {
             None
         }
     }
-}
-
-/// A series of historical samples, used to backfill a recording rule.
-#[derive(Clone, Debug, PartialEq)]
-pub struct BackfillSeries {
-    /// The labels, including `__name__`.
-    pub labels: Labels,
-    /// `(timestamp, value)` pairs, with timestamps in milliseconds since the Unix epoch.
-    pub samples: Vec<(i64, f64)>,
-}
-
-/// Encodes the body of a Prometheus remote write request: a Snappy-compressed `WriteRequest`.
-///
-/// # Errors
-/// Fails if the request exceeds Snappy's maximum input size.
-pub fn encode_remote_write(series: &[BackfillSeries]) -> Result<Vec<u8>, snap::Error> {
-    let series = series.iter().map(|series| TimeSeries::new(&series.labels, &series.samples)).collect();
-    let request = WriteRequest { series }.encode_to_vec();
-    snap::raw::Encoder::new().compress_vec(&request)
 }

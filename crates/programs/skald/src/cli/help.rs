@@ -15,15 +15,9 @@ const GROUPS: [Group; 7] = [
     },
     Group { heading: "Operate a server", commands: &["status", "config", "auth", "health"] },
     Group { heading: "Send logs", commands: &["collect", "import", "ingestion"] },
-    Group {
-        heading: "Explore logs",
-        commands: &["patterns", "compare", "cost", "searches", "labels", "series", "stats", "mcp"],
-    },
+    Group { heading: "Explore logs", commands: &["cost", "labels", "series", "mcp"] },
     Group { heading: "Alert", commands: &["rules"] },
-    Group {
-        heading: "Manage stored data",
-        commands: &["delete", "tenant", "backup", "restore", "table", "retention", "block"],
-    },
+    Group { heading: "Manage stored data", commands: &["delete", "tenant", "backup", "restore", "table"] },
     Group { heading: "Other", commands: &["version", "completions", "man"] },
 ];
 

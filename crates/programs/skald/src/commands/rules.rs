@@ -1,10 +1,7 @@
 //! `skald rules`: lints, tests and deploys alerting and recording rules.
 
-mod backfill;
 mod check;
-mod eval;
 mod files;
-mod queries;
 mod report;
 mod server;
 mod sync;
@@ -21,7 +18,6 @@ use report::{Report, ReportFormat};
 
 /// The evaluation interval for groups that do not set one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
-const NO_RESULT_TIP: &str = "tip: `skald rules check --with-server` finds selectors that match no stream, and --since sets the time range";
 
 /// Subcommands of `skald rules`.
 #[derive(Debug, Subcommand)]
@@ -34,11 +30,6 @@ pub(crate) enum RulesCommand {
     Diff(sync::Args),
     /// Update the rules on a server to match the files.
     Sync(sync::Args),
-    /// Evaluate alerting rules against a server's historical logs and show which alerts would have fired.
-    Eval(eval::Args),
-    /// Evaluate recording rules over a past time range and send the series to a Prometheus remote write
-    /// endpoint.
-    Backfill(backfill::Args),
 }
 
 /// The rule files to read.
@@ -66,8 +57,6 @@ pub(crate) fn run(command: RulesCommand) -> Result<ExitCode> {
             RulesCommand::Test(args) => Box::pin(unit::run(&args)).await,
             RulesCommand::Diff(args) => sync::run(&args, sync::Mode::Diff).await,
             RulesCommand::Sync(args) => sync::run(&args, sync::Mode::Apply).await,
-            RulesCommand::Eval(args) => eval::run(&args).await,
-            RulesCommand::Backfill(args) => backfill::run(&args).await,
         }
     });
 

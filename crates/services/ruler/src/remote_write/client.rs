@@ -35,22 +35,6 @@ const MIN_READ_BACKOFF: Duration = Duration::from_secs(1);
 /// Phrases in which Prometheus rejects old or duplicate samples.
 const OUT_OF_ORDER_PHRASES: [&str; 4] = ["out of order", "duplicate sample", "out of bounds", "too old"];
 
-/// Why an endpoint rejected a request for good.
-#[derive(PartialEq, Eq)]
-enum Rejection {
-    /// Some samples are old or duplicates. The others may be acceptable.
-    OutOfOrder,
-    Other,
-}
-
-impl Rejection {
-    fn classify(error: &Error) -> Self {
-        let Error::Status { message, .. } = error else { return Self::Other };
-        let is_out_of_order = OUT_OF_ORDER_PHRASES.iter().any(|phrase| message.contains(phrase));
-        if is_out_of_order { Self::OutOfOrder } else { Self::Other }
-    }
-}
-
 /// Sends one tenant's samples to one remote write endpoint.
 pub(crate) struct WriteClient {
     name: String,
@@ -231,7 +215,7 @@ impl WriteClient {
 
         let by_timestamp: Vec<_> =
             series.chunk_by(|a, b| a.first_timestamp() == b.first_timestamp()).collect();
-        if by_timestamp.len() == 1 || Rejection::classify(&error) != Rejection::OutOfOrder {
+        if by_timestamp.len() == 1 || !is_out_of_order(&error) {
             return self.record_rejected(series.len(), &error);
         }
 
@@ -316,6 +300,12 @@ impl WriteClient {
             None => true,
         }
     }
+}
+
+/// Returns `true` if an endpoint rejected a request because some samples are old or duplicates. The others may be acceptable.
+fn is_out_of_order(error: &Error) -> bool {
+    let Error::Status { message, .. } = error else { return false };
+    OUT_OF_ORDER_PHRASES.iter().any(|phrase| message.contains(phrase))
 }
 
 /// Reads the records after `from`, and sizes `memory` for decoding and sending them.
@@ -404,7 +394,7 @@ mod tests {
         let wal = Arc::new(Wal::open(directory.path()).unwrap());
         let append = |samples: &[(&str, i64)]| {
             let series = |(name, time): &(&str, i64)| {
-                TimeSeries::new(&Labels::from_pairs([("__name__", *name)]), &[(*time, 1.0)])
+                TimeSeries::new(&Labels::from_pairs([("__name__", *name)]), *time, 1.0)
             };
             let request = WriteRequest { series: samples.iter().map(series).collect() };
             wal.append(&request.encode_to_vec()).unwrap();

@@ -37,8 +37,8 @@ pub(crate) struct Sample {
 }
 
 impl TimeSeries {
-    /// Creates a series from `(timestamp in milliseconds, value)` pairs.
-    pub(crate) fn new(labels: &Labels, samples: &[(i64, f64)]) -> Self {
+    /// Creates a series with one sample, whose timestamp is in milliseconds.
+    pub(crate) fn new(labels: &Labels, timestamp: i64, value: f64) -> Self {
         let mut labels: Vec<_> = labels
             .iter()
             .map(|(name, value)| Label { name: ascii_name(name), value: value.to_owned() })
@@ -46,8 +46,7 @@ impl TimeSeries {
         // Escaping may change the order, which the protocol prescribes.
         labels.sort_by(|a, b| a.name.cmp(&b.name));
 
-        let samples = samples.iter().map(|&(timestamp, value)| Sample { value, timestamp }).collect();
-        Self { labels, samples }
+        Self { labels, samples: vec![Sample { value, timestamp }] }
     }
 
     pub(crate) fn first_timestamp(&self) -> Option<i64> {

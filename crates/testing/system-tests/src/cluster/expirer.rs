@@ -358,10 +358,7 @@ pub(super) fn check_archive(shared: &Shared, rows: &[Row]) {
     lines.dedup();
     println!("cluster-test: {row_count} rows in the archive for {} entries", lines.len());
 
-    let entries = shared.expiring.sent();
-    let expired = (0..).zip(&entries).filter(|(_, e)| e.acknowledged && e.age != Age::New);
-    let missing =
-        expired.filter(|(n, _)| lines.binary_search(&line(shared.seed, *n).as_str()).is_err()).count();
+    let missing = count_unarchived(shared, rows);
     if missing > 0 {
         shared.add_finding(format!("{missing} expired entries are missing from the archive"));
     }
@@ -374,6 +371,14 @@ pub(super) fn check_archive(shared: &Shared, rows: &[Row]) {
             first.labels, first.entry.line
         ));
     }
+}
+
+/// Returns the number of acknowledged entries that have expired, but are not among the `rows` of the archive.
+pub(super) fn count_unarchived(shared: &Shared, rows: &[Row]) -> usize {
+    let lines: BTreeSet<&str> = rows.iter().map(|row| row.entry.line.as_str()).collect();
+    let entries = shared.expiring.sent();
+    let expired = (0..).zip(&entries).filter(|(_, e)| e.acknowledged && e.age != Age::New);
+    expired.filter(|(n, _)| !lines.contains(line(shared.seed, *n).as_str())).count()
 }
 
 fn is_expired(row: &Row) -> bool {

@@ -5,39 +5,47 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use skald_harness::cluster::members::Members;
+use skald_harness::python;
 use skald_harness::server::Setup;
 
-use super::Shared;
 use super::archive::Archive;
+use super::{Shared, expirer, read_table_rows};
 
 /// Maximum time for the compactors to finish all work. A flushed block is merged only after the other
 /// replicas have had about 30 seconds to flush, and the replaced files are then kept for
 /// `retention_delete_delay`.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Waits until the table has no expired entries, and neither the table nor the archive has orphan files. Only
+/// Waits until the expired entries are archived, and neither the table nor the archive has orphan files. Only
 /// the compactors are running at this point.
 pub(super) fn await_convergence(members: &Members, archive: &Archive, shared: &Shared) -> Result<()> {
     let start = Instant::now();
     loop {
         let table_report = members.cli_setup().run_command(&["table", "check"])?;
         let archive_report = archive.setup.run_command(&["table", "check"])?;
-        let plan = members.cli_setup().run_command(&["retention", "plan"])?;
         if orphan_count(&table_report)? == 0
             && orphan_count(&archive_report)? == 0
-            && plan.contains("nothing to remove")
+            && is_archive_complete(archive, shared)?
         {
             println!("cluster-test: compactors converged after {:.0} s", start.elapsed().as_secs_f64());
             return Ok(());
         }
         if start.elapsed() > CONVERGENCE_TIMEOUT {
             shared.add_finding(format!(
-                "compactors did not converge within {CONVERGENCE_TIMEOUT:?}:\n{table_report}{archive_report}{plan}"
+                "compactors did not converge within {CONVERGENCE_TIMEOUT:?}:\n{table_report}{archive_report}"
             ));
             return Ok(());
         }
         sleep(Duration::from_millis(500));
     }
+}
+
+/// Without Python's `deltalake`, the test reads no rows from tables, so there is nothing to wait for.
+fn is_archive_complete(archive: &Archive, shared: &Shared) -> Result<bool> {
+    if python::import_error(&["deltalake"]).is_some() {
+        return Ok(true);
+    }
+    Ok(expirer::count_unarchived(shared, &read_table_rows(&archive.path)?) == 0)
 }
 
 /// Parses the number of orphan files from the output of `skald table check`.

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use skald_cli::{Connection, Session};
+use skald_model::time::DAY;
 use skald_ruler::rules::{Rule, RuleDocument};
-use skald_ruler::{lint_groups, selectors};
+use skald_ruler::{lint_rule, selectors};
 
 use super::files::SourceFile;
-use super::queries::HttpQueries;
 use super::report::{Case, Report};
 use super::{DEFAULT_INTERVAL, ReportArgs, RuleFiles, print_report};
 
@@ -30,8 +30,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> Result<ExitCode> {
-    let server =
-        if args.with_server { Some(HttpQueries::new(Session::new(&args.connection)?)) } else { None };
+    let server = args.with_server.then(|| Session::new(&args.connection)).transpose()?;
 
     let mut report = Report::default();
     for path in &args.files.files {
@@ -62,16 +61,12 @@ pub(super) async fn run(args: &Args) -> Result<ExitCode> {
 async fn check_document(
     file: &str,
     document: &RuleDocument,
-    server: Option<&HttpQueries>,
+    server: Option<&Session>,
     report: &mut Report,
 ) -> Result<()> {
-    let lints = lint_groups(&document.groups, DEFAULT_INTERVAL);
     for group in &document.groups {
-        for rule in &group.rules {
-            let rule_lints = lints.iter().filter(|lint| lint.group == group.name && lint.rule == rule.name());
-            let mut warnings: Vec<_> = rule_lints.map(|lint| lint.message.clone()).collect();
-            warnings.dedup();
-
+        for (index, rule) in group.rules.iter().enumerate() {
+            let mut warnings = lint_rule(group, index, DEFAULT_INTERVAL);
             if let Some(server) = server {
                 warnings.extend(check_selectors(rule, server).await?);
             }
@@ -84,12 +79,23 @@ async fn check_document(
 }
 
 /// Returns a warning for each selector of `rule` that matches nothing on the server.
-async fn check_selectors(rule: &Rule, server: &HttpQueries) -> Result<Vec<String>> {
+async fn check_selectors(rule: &Rule, server: &Session) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     for selector in selectors(rule) {
-        if !server.has_streams(&selector.to_string()).await? {
+        if !has_streams(server, &selector.to_string()).await? {
             warnings.push(format!("no stream in the last 24 hours matches {selector}"));
         }
     }
     Ok(warnings)
+}
+
+/// Returns `true` if `selector` matches a stream in the last 24 hours.
+async fn has_streams(server: &Session, selector: &str) -> Result<bool> {
+    let start = server.now - DAY;
+    let params =
+        [("match[]", selector.to_owned()), ("start", start.to_string()), ("end", server.now.to_string())];
+
+    let body = server.client.get("/loki/api/v1/series", &params).await?;
+    let response: serde_json::Value = serde_json::from_slice(&body)?;
+    Ok(response["data"].as_array().is_some_and(|streams| !streams.is_empty()))
 }

@@ -1,9 +1,10 @@
 //! A temporary in-process server for rule unit tests.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Result;
+use skald_cli::{Client, Connection, Session};
+use skald_ruler::FrontendQueryClient;
 use skald_server_config::{Config, Flag, Sources};
 
 use crate::node;
@@ -21,8 +22,15 @@ const SETTINGS: [(&str, &str); 9] = [
     ("server.ui_enabled", "false"),
 ];
 
-/// Runs `callback` with the address of a server in a temporary directory, which is deleted afterward.
-pub(super) async fn with_server<T>(callback: impl AsyncFnOnce(SocketAddr) -> Result<T>) -> Result<T> {
+/// The ways into a running server.
+pub(super) struct Server {
+    pub(super) client: Client,
+    /// Queries it as the ruler does.
+    pub(super) queries: Arc<FrontendQueryClient>,
+}
+
+/// Runs `callback` with a server in a temporary directory, which is deleted afterward.
+pub(super) async fn with_server<T>(callback: impl AsyncFnOnce(Server) -> Result<T>) -> Result<T> {
     let temp_dir = crate::commands::temp_dir("skald-rules-")?;
     let data = temp_dir.path().display().to_string();
     let settings = SETTINGS.into_iter().chain([("common.path_prefix", data.as_str())]);
@@ -32,5 +40,10 @@ pub(super) async fn with_server<T>(callback: impl AsyncFnOnce(SocketAddr) -> Res
     let mut loaded = Config::load(&sources)?;
     // The input of a rule on events is events.
     Arc::make_mut(&mut loaded.config.limits_config.limits).allows_events = true;
-    node::run_with(loaded, callback).await?
+
+    let on_ready = async |address, topology| {
+        let client = Session::new(&Connection::for_local_server(address))?.client;
+        callback(Server { client, queries: Arc::new(FrontendQueryClient::new(topology)) }).await
+    };
+    node::run_with(loaded, on_ready).await?
 }

@@ -2,26 +2,21 @@
 
 mod format;
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use http::{HeaderMap, HeaderValue};
-use skald_cli::{Connection, Session};
 use skald_model::label_text::parse_label_set;
 use skald_model::time::TimestampExt as _;
 use skald_model::{LabelPolicy, TenantId, Timestamp};
 use skald_ruler::rules::RuleGroup;
-use skald_ruler::{ActiveAlert, DryRun, DryRunOptions, QueryClient as _};
+use skald_ruler::{DryRun, DryRunOptions, FiringAlert, QueryClient};
 use skald_sender::{Batch, Entry};
 
 use super::files::read_groups;
-use super::queries::HttpQueries;
 use super::report::{Case, Report};
-use super::server::with_server;
+use super::server::{Server, with_server};
 use super::{ReportArgs, print_report};
 use format::{AlertTest, ExpectedAlert, InputLine, Period, QueryTest, Test, TestFile};
 
@@ -43,17 +38,17 @@ const TOLERANCE: f64 = 1e-9;
 
 pub(super) async fn run(args: &Args) -> Result<ExitCode> {
     // The future contains a whole server, so it is boxed to keep it off the stack.
-    let report = Box::pin(with_server(async |address| {
+    let report = Box::pin(with_server(async |server| {
         let mut report = Report::default();
         for path in &args.files {
-            run_file(path, address, &mut report).await.with_context(|| path.display().to_string())?;
+            run_file(path, &server, &mut report).await.with_context(|| path.display().to_string())?;
         }
         Ok(report)
     }));
     Ok(print_report(&report.await?, &args.report))
 }
 
-async fn run_file(path: &Path, address: SocketAddr, report: &mut Report) -> Result<()> {
+async fn run_file(path: &Path, server: &Server, report: &mut Report) -> Result<()> {
     let text = std::fs::read_to_string(path).context("failed to read the file")?;
     let file: TestFile = skald_config::yaml::from_str(&text).context("invalid test file")?;
 
@@ -64,7 +59,7 @@ async fn run_file(path: &Path, address: SocketAddr, report: &mut Report) -> Resu
     for (index, test) in file.tests.iter().enumerate() {
         // A separate tenant isolates each test's logs.
         let tenant = TenantId::new(&format!("test-{}", report.cases.len()))?;
-        let result = run_test(&file, test, &groups, &tenant, address).await;
+        let result = run_test(&file, test, &groups, &tenant, server).await;
         let errors = result.unwrap_or_else(|error| vec![format!("{error:#}")]);
 
         let name = if test.name.is_empty() { format!("test {}", index + 1) } else { test.name.clone() };
@@ -79,22 +74,20 @@ async fn run_test(
     test: &Test,
     groups: &[RuleGroup],
     tenant: &TenantId,
-    address: SocketAddr,
+    server: &Server,
 ) -> Result<Vec<String>> {
-    let session = Session::new(&Connection::for_local_server(address))?;
-    push_input(&session, test, test.interval.unwrap_or(file.evaluation_interval), tenant).await?;
+    push_input(server, test, test.interval.unwrap_or(file.evaluation_interval), tenant).await?;
 
-    let queries = Arc::new(HttpQueries::new(session).with_tenant_header());
     let settings = DryRunOptions {
         interval: file.evaluation_interval.0,
         external_labels: test.external_labels.clone(),
         external_url: test.external_url.clone(),
     };
-    let dry_run = DryRun::new(groups, tenant, queries.clone(), settings)?;
+    let dry_run = DryRun::new(groups, tenant, server.queries.clone(), settings)?;
 
     let mut errors = run_alert_tests(dry_run, &test.alert_rule_test).await;
     for check in &test.logql_expr_test {
-        if let Err(error) = check_query(check, tenant, &queries).await {
+        if let Err(error) = check_query(check, tenant, &*server.queries).await {
             errors.push(format!("{} at {}: {error}", check.expr, check.eval_time));
         }
     }
@@ -112,36 +105,30 @@ async fn run_alert_tests(mut dry_run: DryRun, checks: &[AlertTest]) -> Vec<Strin
     let mut time = START_TIME;
     for check in checks {
         while time <= START_TIME.plus(check.eval_time.0) {
-            for outcome in dry_run.evaluate(START_TIME, time).await {
-                if let Some(error) = outcome.error {
-                    errors.push(format!("{}: {}: {error}", outcome.group, outcome.rule));
-                }
-            }
+            errors.extend(dry_run.evaluate(START_TIME, time).await);
             time = dry_run.next_evaluation(START_TIME, time);
         }
-        errors.extend(check_alerts(check, &dry_run.alerts()));
+        errors.extend(check_alerts(check, dry_run.firing_alerts(&check.alertname)));
     }
     errors
 }
 
-async fn push_input(session: &Session, test: &Test, interval: Period, tenant: &TenantId) -> Result<()> {
+async fn push_input(server: &Server, test: &Test, interval: Period, tenant: &TenantId) -> Result<()> {
     let mut batch = Batch::default();
-    let mut is_empty = true;
     for series in &test.input_series {
         let labels = parse_label_set(&series.series)
             .map_err(|error| anyhow!("input_series {}: {error}", series.series))?;
         for InputLine { offset, line } in series.lines(interval.0) {
             batch.add(&labels, Entry { timestamp: START_TIME.plus(offset), line: &line, metadata: &[] });
-            is_empty = false;
         }
     }
-    if is_empty {
+    if batch.is_empty() {
         return Ok(());
     }
 
     let mut headers = HeaderMap::new();
     headers.insert("x-scope-orgid", HeaderValue::from_str(tenant.as_str())?);
-    let client = session.client.push_client();
+    let client = server.client.push_client();
     match client.push_once(&batch.encode()?, headers).await.failure() {
         Some(reason) => anyhow::bail!("failed to push input lines: {reason}"),
         None => Ok(()),
@@ -149,10 +136,7 @@ async fn push_input(session: &Session, test: &Test, interval: Period, tenant: &T
 }
 
 /// Compares the firing alerts with the expected ones. Returns a failure message if they differ.
-fn check_alerts(check: &AlertTest, alerts: &[ActiveAlert]) -> Option<String> {
-    let mut unmatched: Vec<_> =
-        alerts.iter().filter(|alert| alert.name == check.alertname && alert.is_firing).collect();
-
+fn check_alerts(check: &AlertTest, mut unmatched: Vec<FiringAlert>) -> Option<String> {
     let mut differences = vec![];
     for expected in &check.exp_alerts {
         if let Some(index) = unmatched.iter().position(|alert| is_expected(alert, expected)) {
@@ -164,7 +148,7 @@ fn check_alerts(check: &AlertTest, alerts: &[ActiveAlert]) -> Option<String> {
         }
     }
     for alert in unmatched {
-        differences.push(format!("found    {:?} with {:?}", labels_without_name(alert), alert.annotations));
+        differences.push(format!("found    {:?} with {:?}", alert.labels, alert.annotations));
     }
 
     if differences.is_empty() {
@@ -173,19 +157,13 @@ fn check_alerts(check: &AlertTest, alerts: &[ActiveAlert]) -> Option<String> {
     Some(format!("{} at {}:\n{}", check.alertname, check.eval_time, differences.join("\n")))
 }
 
-fn is_expected(alert: &ActiveAlert, expected: &ExpectedAlert) -> bool {
-    labels_without_name(alert) == expected.exp_labels
+fn is_expected(alert: &FiringAlert, expected: &ExpectedAlert) -> bool {
+    alert.labels == expected.exp_labels
         && expected.exp_annotations.as_ref().is_none_or(|annotations| *annotations == alert.annotations)
 }
 
-fn labels_without_name(alert: &ActiveAlert) -> BTreeMap<String, String> {
-    let mut labels = alert.labels.clone();
-    labels.remove("alertname");
-    labels
-}
-
 /// Runs a query, and fails unless its result is the expected samples.
-async fn check_query(check: &QueryTest, tenant: &TenantId, queries: &HttpQueries) -> Result<()> {
+async fn check_query(check: &QueryTest, tenant: &TenantId, queries: &dyn QueryClient) -> Result<()> {
     let time = START_TIME.plus(check.eval_time.0);
     let query_tags = "";
     let samples = queries
