@@ -15,13 +15,14 @@ pub(crate) fn check(name: &str, text: &str) -> Vec<String> {
     let mut findings = Vec::new();
     let mut is_parsed = false;
     let mut is_settings = false;
-    // Settings are parsed by serde or clap. The collector declares some in a macro that adds the derives.
+    // Settings are parsed by serde or clap. The collector declares some in macros that add the derives.
     let is_settings_file = name.contains("/config/") || name.ends_with("/settings.rs");
     for (index, line) in text.lines().map(str::trim).enumerate() {
         let declaration = line.trim_start_matches("pub(crate) ").trim_start_matches("pub(super) ");
         let declaration = declaration.trim_start_matches("pub ");
-        if line.starts_with("#[derive(") || line == "with_http! {" {
-            is_parsed = ["Deserialize", "Args", "with_http"].iter().any(|word| line.contains(word));
+        if line.starts_with("#[derive(") || line.ends_with("with_defaults! {") || line == "with_http! {" {
+            is_parsed =
+                ["Deserialize", "Args", "with_defaults", "with_http"].iter().any(|word| line.contains(word));
         } else if let Some(rest) = declaration.strip_prefix("struct ") {
             let has_settings_name = SETTINGS_WORDS.iter().any(|word| rest.contains(word));
             is_settings = std::mem::take(&mut is_parsed)

@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use kube::api::{ApiResource, ObjectMeta};
 use kube::core::DynamicResourceScope;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer};
 
 /// A Kubernetes object, reduced to the fields that the caller needs.
 pub trait Object: DeserializeOwned + Clone + Debug + Send + 'static {
@@ -16,37 +16,31 @@ pub trait Object: DeserializeOwned + Clone + Debug + Send + 'static {
 }
 
 /// The subset of `ObjectMeta` that Skald reads. Missing fields are empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Metadata {
     /// The namespace. Empty for cluster-scoped objects.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
     /// The name, unique per namespace and kind.
     pub name: String,
     /// Distinguishes the object from earlier ones with the same name.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// An opaque version that changes with every update.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub resource_version: String,
     /// When the object was created, in RFC 3339 format.
-    #[serde(skip_serializing)]
     pub creation_timestamp: Option<String>,
     /// When the grace period of a deleted object ends, in RFC 3339 format.
-    #[serde(skip_serializing)]
     pub deletion_timestamp: Option<String>,
     /// The length of that period.
-    #[serde(skip_serializing)]
     pub deletion_grace_period_seconds: Option<u64>,
     /// The labels.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "or_default")]
     pub labels: BTreeMap<String, String>,
     /// The annotations.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "or_default")]
     pub annotations: BTreeMap<String, String>,
     /// The objects that own this one.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "or_default")]
     pub owner_references: Vec<Owner>,
 }
 
@@ -58,7 +52,7 @@ impl Metadata {
 }
 
 /// The subset of `OwnerReference` that Skald reads.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Owner {
     /// The owner's kind, such as `ReplicaSet`.
@@ -66,7 +60,6 @@ pub struct Owner {
     /// The owner's name.
     pub name: String,
     /// The owner's UID.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// Whether the owner is the object's managing controller.
     #[serde(deserialize_with = "or_default")]

@@ -1,6 +1,7 @@
 //! The collector's configuration file. Its schema, defaults and error messages follow Promtail.
 
 mod client;
+mod defaults;
 mod discovery;
 mod foreign;
 mod http;
@@ -17,6 +18,7 @@ use skald_config::expand::{Reference, find_references};
 use skald_config::yaml::{self, Options, Schema};
 use skald_scraper::PositionsConfig;
 
+use defaults::with_defaults;
 use ignored::Ignored;
 
 pub(crate) use client::ClientConfig;
@@ -59,82 +61,50 @@ pub(crate) struct GlobalConfig {
     pub(crate) file_watch_config: FileWatchConfig,
 }
 
-/// Polling intervals for tailed files.
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct FileWatchConfig {
-    /// The interval for a file that is growing.
-    pub(crate) min_poll_frequency: Period,
-    /// The interval for a file that has been idle for a long time.
-    pub(crate) max_poll_frequency: Period,
-}
-
-impl Default for FileWatchConfig {
-    fn default() -> Self {
-        Self { min_poll_frequency: Period::millis(250), max_poll_frequency: Period::millis(250) }
+with_defaults! {
+    /// Polling intervals for tailed files.
+    pub(crate) struct FileWatchConfig {
+        /// The interval for a file that is growing.
+        min_poll_frequency: Period = Period::millis(250),
+        /// The interval for a file that has been idle for a long time.
+        max_poll_frequency: Period = Period::millis(250),
     }
 }
 
-/// The rescan interval for file targets, and whether to read from stdin.
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct TargetConfig {
-    pub(crate) sync_period: Period,
-    pub(crate) stdin: bool,
-}
-
-impl Default for TargetConfig {
-    fn default() -> Self {
-        Self { sync_period: Period::seconds(10), stdin: false }
+with_defaults! {
+    /// The rescan interval for file targets, and whether to read from stdin.
+    pub(crate) struct TargetConfig {
+        sync_period: Period = Period::seconds(10),
+        stdin: bool = false,
     }
 }
 
-/// Limits on line rate, line size and stream count.
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct LimitsConfig {
-    /// Lines per second, over all jobs.
-    pub(crate) readline_rate: f64,
-    pub(crate) readline_burst: u32,
-    pub(crate) readline_rate_enabled: bool,
-    /// Whether lines above the rate are dropped. Otherwise reading is throttled.
-    pub(crate) readline_rate_drop: bool,
-    /// The maximum number of streams per job; 0 means unlimited.
-    pub(crate) max_streams: u32,
-    /// Longer lines are dropped, or truncated if `max_line_size_truncate` is set; 0 means unlimited.
-    pub(crate) max_line_size: Size,
-    pub(crate) max_line_size_truncate: bool,
-}
-
-impl Default for LimitsConfig {
-    fn default() -> Self {
-        Self {
-            readline_rate: 10_000.0,
-            readline_burst: 10_000,
-            readline_rate_enabled: false,
-            readline_rate_drop: true,
-            max_streams: 0,
-            max_line_size: Size(0),
-            max_line_size_truncate: false,
-        }
+with_defaults! {
+    /// Limits on line rate, line size and stream count.
+    pub(crate) struct LimitsConfig {
+        /// Lines per second, over all jobs.
+        readline_rate: f64 = 10_000.0,
+        readline_burst: u32 = 10_000,
+        readline_rate_enabled: bool = false,
+        /// Whether lines above the rate are dropped. Otherwise reading is throttled.
+        readline_rate_drop: bool = true,
+        /// The maximum number of streams per job; 0 means unlimited.
+        max_streams: u32 = 0,
+        /// Longer lines are dropped, or truncated if `max_line_size_truncate` is set; 0 means unlimited.
+        max_line_size: Size = Size(0),
+        max_line_size_truncate: bool = false,
     }
 }
 
-/// Settings for the disk spool, which buffers lines that cannot be sent now and must not wait. Promtail has
-/// no such section.
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct SpoolConfig {
-    /// The spool directory. Defaults to `<positions file>.spool` if empty.
-    pub(crate) directory: String,
-    /// The maximum size of each client's spool, and of each job's spool of received lines. If 0, lines are
-    /// buffered in memory only.
-    pub(crate) max_size: Size,
-}
-
-impl Default for SpoolConfig {
-    fn default() -> Self {
-        Self { directory: String::new(), max_size: Size(256 << 20) }
+with_defaults! {
+    /// Settings for the disk spool, which buffers lines that cannot be sent now and must not wait. Promtail has
+    /// no such section.
+    pub(crate) struct SpoolConfig {
+        /// The spool directory. Defaults to `<positions file>.spool` if empty.
+        directory: String = String::new(),
+        /// The maximum size of each client's spool, and of each job's spool of received lines. If 0, lines are
+        /// buffered in memory only.
+        max_size: Size = Size(256 << 20),
     }
 }
 

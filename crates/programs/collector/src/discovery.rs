@@ -18,14 +18,13 @@ use futures::future::{BoxFuture, join_all};
 use prometheus::IntGauge;
 use skald_relabel::Relabeling;
 use skald_runtime::{CancellationToken, blocking};
-use skald_scraper::{TargetGroup, TargetRegistry};
+use skald_scraper::TargetRegistry;
 use tokio::sync::Notify;
 
 use crate::config::ScrapeConfig;
 use consul::ConsulDiscoverer;
-use dns::DnsDiscoverer;
 use files::FileDiscoverer;
-use groups::SharedGroups;
+use groups::{GroupSink, SharedGroups};
 use kubernetes::KubernetesDiscoverer;
 pub(crate) use kubernetes::pod_labels;
 pub(crate) use slurm::SlurmDiscoverer;
@@ -38,12 +37,8 @@ const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Discovers the targets of one job and publishes them to its [`TargetRegistry`].
 pub(crate) struct Discovery {
-    static_groups: Vec<Arc<TargetGroup>>,
-    files: FileDiscoverer,
-    kubernetes: Vec<KubernetesDiscoverer>,
-    consul: Vec<ConsulDiscoverer>,
-    dns: Vec<DnsDiscoverer>,
-    pub(crate) slurm: Option<SlurmDiscoverer>,
+    shared: Arc<SharedGroups>,
+    discoverers: Vec<BoxFuture<'static, ()>>,
     publisher: Publisher,
 }
 
@@ -64,49 +59,40 @@ impl Discovery {
         registry: Arc<TargetRegistry>,
         active_targets: IntGauge,
     ) -> Result<Self> {
-        let kubernetes =
-            scrape.kubernetes_sd_configs.iter().map(|config| KubernetesDiscoverer::new(config, host));
-        let consul = scrape.consul_sd_configs.iter().map(ConsulDiscoverer::new);
-        Ok(Self {
-            static_groups: scrape.static_configs.iter().cloned().map(Arc::new).collect(),
-            files: FileDiscoverer::new(scrape.file_sd_configs.clone()),
-            kubernetes: kubernetes.collect::<Result<_>>().context("kubernetes_sd_configs")?,
-            consul: consul.collect::<Result<_>>().context("consul_sd_configs")?,
-            dns: scrape.dns_sd_configs.iter().cloned().map(DnsDiscoverer::new).collect(),
-            slurm: None,
-            publisher: Publisher { relabeling, host: host.to_owned(), registry, active_targets },
-        })
+        let publisher = Publisher { relabeling, host: host.to_owned(), registry, active_targets };
+        let mut discovery = Self { shared: Arc::default(), discoverers: vec![], publisher };
+
+        // This also makes the first publication happen without waiting for a discoverer.
+        discovery.shared.new_sink().update(scrape.static_configs.iter().cloned().map(Arc::new).collect());
+        if !scrape.file_sd_configs.is_empty() {
+            discovery.add(|sink| FileDiscoverer::new(scrape.file_sd_configs.clone()).run(sink));
+        }
+        for config in &scrape.kubernetes_sd_configs {
+            let kubernetes = KubernetesDiscoverer::new(config, host).context("kubernetes_sd_configs")?;
+            discovery.add(|sink| kubernetes.run(sink));
+        }
+        for config in &scrape.consul_sd_configs {
+            let consul = ConsulDiscoverer::new(config).context("consul_sd_configs")?;
+            discovery.add(|sink| consul.run(sink));
+        }
+        for config in &scrape.dns_sd_configs {
+            discovery.add(|sink| dns::run(config.clone(), sink));
+        }
+        Ok(discovery)
+    }
+
+    /// Adds a discoverer, which reports its target groups to a sink of its own.
+    pub(crate) fn add<F: Future<Output = ()> + Send + 'static>(&mut self, run: impl FnOnce(GroupSink) -> F) {
+        self.discoverers.push(Box::pin(run(self.shared.new_sink())));
     }
 
     /// Runs discovery until `stop` is cancelled. Notifies `wake` after each update of the targets.
     pub(crate) async fn run(self, wake: Arc<Notify>, stop: CancellationToken) {
-        let shared = Arc::new(SharedGroups::default());
-        shared.groups.lock().push(self.static_groups);
-
-        let mut discoverers: Vec<BoxFuture<'_, ()>> = vec![];
-        if !self.files.is_empty() {
-            discoverers.push(Box::pin(self.files.run(shared.new_sink())));
-        }
-        for kubernetes in self.kubernetes {
-            discoverers.push(Box::pin(kubernetes.run(shared.new_sink())));
-        }
-        for consul in self.consul {
-            discoverers.push(Box::pin(consul.run(shared.new_sink())));
-        }
-        for dns in self.dns {
-            discoverers.push(Box::pin(dns.run(shared.new_sink())));
-        }
-        if let Some(slurm) = self.slurm {
-            discoverers.push(Box::pin(slurm.run(shared.new_sink())));
-        }
-
-        // Publish the static groups without waiting for a discoverer.
-        shared.changed.notify_one();
-        let publish = self.publisher.run(&shared, &wake);
+        let publish = self.publisher.run(&self.shared, &wake);
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            _ = futures::future::join(publish, join_all(discoverers)) => {}
+            _ = futures::future::join(publish, join_all(self.discoverers)) => {}
         }
     }
 }

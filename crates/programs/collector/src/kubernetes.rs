@@ -26,41 +26,22 @@ use crate::config::HttpConfig;
 /// Read timeout for an explicit `api_server`. Longer than the five minutes for which a watch can be idle.
 const READ_TIMEOUT: Duration = Duration::from_secs(660);
 
-/// The settings for connecting to an API server.
-pub(crate) struct ApiServerConfig<'c> {
-    pub(crate) api_server: &'c SecretUrl,
-    pub(crate) kubeconfig_file: &'c str,
-    pub(crate) http: HttpConfig,
-}
-
-impl ApiServerConfig<'_> {
-    /// Creates a client from `kubeconfig_file`, or else `api_server`, or else the in-cluster configuration.
-    pub(crate) fn client(&self) -> Result<Client> {
-        let kubeconfig = match (self.kubeconfig_file, self.api_server.expose()) {
-            ("", "") => None,
-            ("", _) => return self.explicit_client(),
-            (file, _) => Some(Path::new(file)),
-        };
-        Ok(skald_kubernetes::connect(kubeconfig)?)
+/// Creates a client from `kubeconfig_file`, or else `api_server`, or else the in-cluster configuration.
+pub(crate) fn connect(api_server: &SecretUrl, kubeconfig_file: &str, http: &HttpConfig) -> Result<Client> {
+    if !kubeconfig_file.is_empty() || api_server.expose().is_empty() {
+        let kubeconfig = (!kubeconfig_file.is_empty()).then_some(Path::new(kubeconfig_file));
+        return Ok(skald_kubernetes::connect(kubeconfig)?);
     }
 
-    /// Runs `kube` over our own HTTP client, because Promtail's settings (OAuth 2.0, password files) have no
-    /// equivalent in a kubeconfig.
-    fn explicit_client(&self) -> Result<Client> {
-        let server = parse_url("api_server", self.api_server)?;
-        let transport = Arc::new(Transport {
-            authorization: self.http.authorization(&server, READ_TIMEOUT)?,
-            http: self.http.client(HeaderMap::new(), READ_TIMEOUT)?.with_base_url(&server),
-            base_url: format!(
-                "{}{}",
-                server.origin().ascii_serialization(),
-                server.path().trim_end_matches('/')
-            ),
-        });
-
-        let service = tower::service_fn(move |request| transport.clone().send(request));
-        Ok(Client::new(service, "default"))
-    }
+    // Run `kube` over our own HTTP client, because Promtail's settings (OAuth 2.0, password files) have no
+    // equivalent in a kubeconfig.
+    let server = parse_url("api_server", api_server)?;
+    let transport = Arc::new(Transport {
+        authorization: http.authorization(&server, READ_TIMEOUT)?,
+        http: http.client(HeaderMap::new(), READ_TIMEOUT)?.with_base_url(&server),
+        base_url: format!("{}{}", server.origin().ascii_serialization(), server.path().trim_end_matches('/')),
+    });
+    Ok(Client::new(tower::service_fn(move |request| transport.clone().send(request)), "default"))
 }
 
 /// Sends the requests of a `kube` client to an explicit `api_server`.

@@ -105,7 +105,7 @@ async fn produce(
 
         let task = blocking(move || {
             if now < last_poll {
-                job.on_clock_rollback(now);
+                job.feed.on_clock_rollback(now);
             }
             let poll_result = if is_last { job.drain(now) } else { job.poll(now) };
             (job, poll_result)
@@ -142,11 +142,6 @@ async fn produce(
 }
 
 impl Job {
-    fn on_clock_rollback(&mut self, now: Timestamp) {
-        self.source.on_clock_rollback(now);
-        self.feed.on_clock_rollback(now);
-    }
-
     fn poll(&mut self, now: Timestamp) -> PollResult {
         let result = self.source.poll(&mut self.feed, now);
         self.feed.tick(now);

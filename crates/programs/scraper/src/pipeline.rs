@@ -36,8 +36,7 @@ use crate::metrics::JobMetrics;
 use buffer::BufferView;
 use entry::BufferedEntry;
 use inspect::InspectedStage;
-use labels::LabelFilter;
-use stage::{Flow, Inputs, Stage};
+use stage::{Flow, Stage};
 
 pub(crate) use buffer::{ClockTime, Release};
 pub use entry::TimeSource;
@@ -49,6 +48,9 @@ pub(crate) use stage::Context;
 
 /// The maximum nesting depth of `match` stages.
 const MAX_DEPTH: usize = 50;
+
+/// Receives the entries that have passed all stages.
+type Emit<'e> = dyn FnMut(&Entry<'_>, &mut Context<'_>) + 'e;
 
 /// A compiled pipeline.
 pub struct Pipeline {
@@ -82,22 +84,11 @@ impl Pipeline {
 
     /// Runs an entry through the stages. Calls `emit` for each resulting entry, including buffered entries
     /// that a stage flushes.
-    pub(crate) fn run(
-        &mut self,
-        entry: &mut Entry<'_>,
-        ctx: &mut Context<'_>,
-        emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
-    ) {
+    pub(crate) fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>, emit: &mut Emit<'_>) {
         self.run_from(0, entry, ctx, emit);
     }
 
-    fn run_from(
-        &mut self,
-        first: usize,
-        entry: &mut Entry<'_>,
-        ctx: &mut Context<'_>,
-        emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
-    ) {
+    fn run_from(&mut self, first: usize, entry: &mut Entry<'_>, ctx: &mut Context<'_>, emit: &mut Emit<'_>) {
         let mut index = first;
         while let Some(stage) = self.stages.get_mut(index) {
             let flow = stage.run(entry, ctx);
@@ -128,7 +119,7 @@ impl Pipeline {
         flushed: &[BufferedEntry],
         entry: &mut Entry<'_>,
         ctx: &mut Context<'_>,
-        emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
+        emit: &mut Emit<'_>,
     ) {
         for buffered in flushed {
             entry.restore(buffered);
@@ -142,7 +133,7 @@ impl Pipeline {
         release: Release,
         entry: &mut Entry<'_>,
         ctx: &mut Context<'_>,
-        emit: &mut dyn FnMut(&Entry<'_>, &mut Context<'_>),
+        emit: &mut Emit<'_>,
     ) -> bool {
         let largest = self.buffers().max_by_key(|(_, buffer)| buffer.bytes()).map(|(index, _)| index);
         for index in 0..self.stages.len() {
@@ -192,12 +183,7 @@ impl Pipeline {
 fn needed_keys(stages: &[Box<dyn Stage>]) -> Option<FxHashSet<NameId>> {
     let mut needed = FxHashSet::default();
     for stage in stages {
-        let inputs = stage.visit_inputs(&mut |name| {
-            needed.insert(name);
-        });
-        if inputs == Inputs::Arbitrary {
-            return None;
-        }
+        needed.extend(stage.inputs()?);
     }
     Some(needed)
 }
@@ -254,8 +240,8 @@ impl Compiler<'_> {
             "output" => Box::new(labels::OutputStage::new(value, names)?),
             "labels" => Box::new(labels::LabelsStage::new(value, names)?),
             "static_labels" => Box::new(labels::StaticLabelsStage::new(value, names)?),
-            "labeldrop" => Box::new(labels::LabelFilterStage::new(value, names, LabelFilter::Drop)?),
-            "labelallow" => Box::new(labels::LabelFilterStage::new(value, names, LabelFilter::Allow)?),
+            "labeldrop" => Box::new(labels::LabelDropStage(labels::parse_names(value, names, name)?)),
+            "labelallow" => Box::new(labels::LabelAllowStage(labels::parse_names(value, names, name)?)),
             "structured_metadata" | "non_indexed_labels" => {
                 Box::new(labels::StructuredMetadataStage::new(value, names)?)
             }

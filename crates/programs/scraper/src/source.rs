@@ -9,9 +9,6 @@ pub(crate) trait Source: Send + 'static {
     /// Pushes available lines into `feed`. Should return within a few milliseconds.
     fn poll(&mut self, feed: &mut Feed, now: Timestamp) -> PollResult;
 
-    /// Called when the wall clock has been set back, so that stored timestamps may be in the future.
-    fn on_clock_rollback(&mut self, _now: Timestamp) {}
-
     /// Called once when the job stops. Pushes the lines that would otherwise be lost, despite backpressure.
     fn drain(&mut self, _feed: &mut Feed, _now: Timestamp) {}
 

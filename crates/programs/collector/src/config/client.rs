@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
-use serde::{Deserialize, Serialize};
 use skald_http_client::settings::{parse_url, tls_versions};
 use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
 use super::Period;
+use super::defaults::with_defaults;
 use super::http::with_http;
 
 with_http! {
@@ -50,20 +50,14 @@ impl ClientConfig {
     }
 }
 
-/// Exponential backoff between retries of a push.
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct BackoffConfig {
-    pub(crate) min_period: Period,
-    /// The default is far below Promtail's 5 minutes, so that sending resumes promptly after an outage.
-    pub(crate) max_period: Period,
-    /// The maximum attempts per batch. The default, 0, retries forever while backpressure pauses reading.
-    pub(crate) max_retries: u32,
-}
-
-impl Default for BackoffConfig {
-    fn default() -> Self {
-        Self { min_period: Period::millis(500), max_period: Period::seconds(5), max_retries: 0 }
+with_defaults! {
+    /// Exponential backoff between retries of a push.
+    pub(crate) struct BackoffConfig {
+        min_period: Period = Period::millis(500),
+        /// The default is far below Promtail's 5 minutes, so that sending resumes promptly after an outage.
+        max_period: Period = Period::seconds(5),
+        /// The maximum attempts per batch. The default, 0, retries forever while backpressure pauses reading.
+        max_retries: u32 = 0,
     }
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use skald_secret::{Secret, SecretUrl};
 
 use super::Period;
+use super::defaults::with_defaults;
 use super::http::with_http;
 
 with_http! {
@@ -98,22 +99,16 @@ with_http! {
     }
 }
 
-/// DNS service discovery (`dns_sd_configs`).
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct DnsDiscovery {
-    pub(crate) names: Vec<String>,
-    /// The record type: `SRV`, `A` or `AAAA`.
-    #[serde(rename = "type")]
-    pub(crate) kind: String,
-    /// The target port for `A` and `AAAA` records.
-    pub(crate) port: u16,
-    pub(crate) refresh_interval: Period,
-}
-
-impl Default for DnsDiscovery {
-    fn default() -> Self {
-        Self { names: vec![], kind: "SRV".into(), port: 0, refresh_interval: Period::seconds(30) }
+with_defaults! {
+    /// DNS service discovery (`dns_sd_configs`).
+    pub(crate) struct DnsDiscovery {
+        names: Vec<String> = vec![],
+        /// The record type: `SRV`, `A` or `AAAA`.
+        #[serde(rename = "type")]
+        kind: String = "SRV".into(),
+        /// The target port for `A` and `AAAA` records.
+        port: u16 = 0,
+        refresh_interval: Period = Period::seconds(30),
     }
 }
 

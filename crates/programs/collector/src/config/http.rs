@@ -18,58 +18,37 @@ pub(crate) struct HttpConfig {
     pub(crate) proxy_url: SecretUrl,
 }
 
-/// Declares a config struct that has the [`HttpConfig`] fields inlined next to its own, as in Promtail's
-/// schema. Each of its own fields is written as `name: Type = default`.
+/// Like `with_defaults`, for a config struct that has the [`HttpConfig`] fields inlined next to its own, as in
+/// Promtail's schema.
 macro_rules! with_http {
     ($(#[$attr:meta])* pub(crate) struct $name:ident { $($(#[$meta:meta])* $field:ident: $ty:ty = $default:expr,)* }) => {
-        $(#[$attr])*
-        #[derive(Clone, Debug, PartialEq, serde::Deserialize, serde::Serialize)]
-        #[serde(default, deny_unknown_fields)]
-        pub(crate) struct $name {
-            $($(#[$meta])* pub(crate) $field: $ty,)*
-            #[serde(skip_serializing_if = "Option::is_none")]
-            basic_auth: Option<$crate::config::http::BasicAuth>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            authorization: Option<$crate::config::http::Authorization>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            oauth2: Option<$crate::config::http::OAuth2>,
-            #[serde(skip_serializing_if = "skald_secret::Secret::is_empty")]
-            bearer_token: skald_secret::Secret,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            bearer_token_file: Option<std::path::PathBuf>,
-            #[serde(skip_serializing_if = "crate::config::TlsConfig::is_default")]
-            tls_config: $crate::config::TlsConfig,
-            #[serde(skip_serializing_if = "skald_secret::SecretUrl::is_empty")]
-            proxy_url: skald_secret::SecretUrl,
-            #[serde(skip_serializing_if = "String::is_empty")]
-            no_proxy: String,
-            proxy_from_environment: bool,
-            #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-            proxy_connect_header: std::collections::BTreeMap<String, Vec<skald_secret::Secret>>,
-            follow_redirects: bool,
-            enable_http2: bool,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            http_headers: Option<$crate::config::ignored::Ignored>,
-        }
-
-        impl Default for $name {
-            fn default() -> Self {
-                Self {
-                    $($field: $default,)*
-                    basic_auth: None,
-                    authorization: None,
-                    oauth2: None,
-                    bearer_token: Default::default(),
-                    bearer_token_file: None,
-                    tls_config: Default::default(),
-                    proxy_url: Default::default(),
-                    no_proxy: String::new(),
-                    proxy_from_environment: false,
-                    proxy_connect_header: Default::default(),
-                    follow_redirects: true,
-                    enable_http2: true,
-                    http_headers: Default::default(),
-                }
+        $crate::config::defaults::with_defaults! {
+            $(#[$attr])*
+            pub(crate) struct $name {
+                $($(#[$meta])* $field: $ty = $default,)*
+                #[serde(skip_serializing_if = "Option::is_none")]
+                basic_auth: Option<$crate::config::http::BasicAuth> = None,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                authorization: Option<$crate::config::http::Authorization> = None,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                oauth2: Option<$crate::config::http::OAuth2> = None,
+                #[serde(skip_serializing_if = "skald_secret::Secret::is_empty")]
+                bearer_token: skald_secret::Secret = Default::default(),
+                #[serde(skip_serializing_if = "Option::is_none")]
+                bearer_token_file: Option<std::path::PathBuf> = None,
+                #[serde(skip_serializing_if = "crate::config::TlsConfig::is_default")]
+                tls_config: $crate::config::TlsConfig = Default::default(),
+                #[serde(skip_serializing_if = "skald_secret::SecretUrl::is_empty")]
+                proxy_url: skald_secret::SecretUrl = Default::default(),
+                #[serde(skip_serializing_if = "String::is_empty")]
+                no_proxy: String = String::new(),
+                proxy_from_environment: bool = false,
+                #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+                proxy_connect_header: std::collections::BTreeMap<String, Vec<skald_secret::Secret>> = Default::default(),
+                follow_redirects: bool = true,
+                enable_http2: bool = true,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                http_headers: Option<$crate::config::ignored::Ignored> = None,
             }
         }
 

@@ -1,53 +1,33 @@
 //! HTTP server configuration.
 
-use serde::{Deserialize, Serialize};
 use skald_runtime::tls::{MinVersion, ServerTlsConfig};
 
+use super::defaults::with_defaults;
 use super::{Ignored, Period};
 
 /// Declares `ServerConfig`. The arguments are the Promtail settings that are accepted but ignored.
 macro_rules! server_config {
     ($($unused:ident)*) => {
-        /// Settings of an HTTP server. Private fields are accepted for Promtail compatibility but ignored.
-        #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-        #[serde(default, deny_unknown_fields)]
-        pub(crate) struct ServerConfig {
-            pub(crate) disable: bool,
-            pub(crate) http_listen_address: String,
-            pub(crate) http_listen_port: u16,
-            pub(crate) http_path_prefix: String,
-            /// Enables the `/metrics` endpoint.
-            pub(crate) register_instrumentation: bool,
-            pub(crate) graceful_shutdown_timeout: Period,
-            pub(crate) log_level: String,
-            pub(crate) log_format: String,
-            /// Whether `/ready` requires at least one active target.
-            pub(crate) health_check_target: Option<bool>,
-            /// Enables the `/reload` endpoint.
-            pub(crate) enable_runtime_reload: bool,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            pub(crate) http_tls_config: Option<ServerTlsConfig>,
-            pub(crate) tls_min_version: MinVersion,
-            $(#[serde(skip_serializing_if = "Option::is_none")] $unused: Option<Ignored>,)*
-        }
-
-        impl Default for ServerConfig {
-            fn default() -> Self {
-                Self {
-                    disable: false,
-                    http_listen_address: String::new(),
-                    http_listen_port: 9080,
-                    http_path_prefix: String::new(),
-                    register_instrumentation: true,
-                    graceful_shutdown_timeout: Period::seconds(30),
-                    log_level: "info".into(),
-                    log_format: "logfmt".into(),
-                    health_check_target: None,
-                    enable_runtime_reload: false,
-                    http_tls_config: None,
-                    tls_min_version: MinVersion::default(),
-                    $($unused: None,)*
-                }
+        with_defaults! {
+            /// Settings of an HTTP server.
+            pub(crate) struct ServerConfig {
+                disable: bool = false,
+                http_listen_address: String = String::new(),
+                http_listen_port: u16 = 9080,
+                http_path_prefix: String = String::new(),
+                /// Enables the `/metrics` endpoint.
+                register_instrumentation: bool = true,
+                graceful_shutdown_timeout: Period = Period::seconds(30),
+                log_level: String = "info".into(),
+                log_format: String = "logfmt".into(),
+                /// Whether `/ready` requires at least one active target.
+                health_check_target: Option<bool> = None,
+                /// Enables the `/reload` endpoint.
+                enable_runtime_reload: bool = false,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                http_tls_config: Option<ServerTlsConfig> = None,
+                tls_min_version: MinVersion = MinVersion::default(),
+                $(#[serde(skip_serializing_if = "Option::is_none")] $unused: Option<Ignored> = None,)*
             }
         }
     };

@@ -12,43 +12,32 @@ use super::groups::GroupSink;
 use crate::config::DnsDiscovery;
 use crate::meta_labels::join_host_port;
 
-/// Resolves the configured names periodically.
-pub(super) struct DnsDiscoverer {
-    config: DnsDiscovery,
+/// Refreshes the targets until the future is dropped. A name that fails to resolve keeps its targets.
+pub(super) async fn run(config: DnsDiscovery, sink: GroupSink) {
+    let mut groups_per_name: Vec<Vec<Arc<TargetGroup>>> = vec![vec![]; config.names.len()];
+    loop {
+        for (name, groups) in config.names.iter().zip(&mut groups_per_name) {
+            match resolve(&config, name).await {
+                Ok(resolved) => *groups = resolved,
+                Err(error) => tracing::warn!(name, %error, "failed to resolve DNS name"),
+            }
+        }
+
+        sink.update(groups_per_name.iter().flatten().cloned().collect());
+        tokio::time::sleep(config.refresh_interval.0.max(MIN_REFRESH_INTERVAL)).await;
+    }
 }
 
-impl DnsDiscoverer {
-    pub(super) fn new(config: DnsDiscovery) -> Self {
-        Self { config }
+async fn resolve(config: &DnsDiscovery, name: &str) -> io::Result<Vec<Arc<TargetGroup>>> {
+    if config.kind == "SRV" {
+        let records = lookup_srv(name).await?;
+        return Ok(records.iter().map(|record| srv_group(name, record)).collect());
     }
 
-    /// Refreshes the targets until the future is dropped. A name that fails to resolve keeps its targets.
-    pub(super) async fn run(self, sink: GroupSink) {
-        let mut groups_per_name: Vec<Vec<Arc<TargetGroup>>> = vec![vec![]; self.config.names.len()];
-        loop {
-            for (name, groups) in self.config.names.iter().zip(&mut groups_per_name) {
-                match self.resolve(name).await {
-                    Ok(resolved) => *groups = resolved,
-                    Err(error) => tracing::warn!(name, %error, "failed to resolve DNS name"),
-                }
-            }
-
-            sink.update(groups_per_name.iter().flatten().cloned().collect());
-            tokio::time::sleep(self.config.refresh_interval.0.max(MIN_REFRESH_INTERVAL)).await;
-        }
-    }
-
-    async fn resolve(&self, name: &str) -> io::Result<Vec<Arc<TargetGroup>>> {
-        if self.config.kind == "SRV" {
-            let records = lookup_srv(name).await?;
-            return Ok(records.iter().map(|record| srv_group(name, record)).collect());
-        }
-
-        let is_ipv6 = self.config.kind == "AAAA";
-        let addresses = tokio::net::lookup_host((name, self.config.port)).await?;
-        let addresses = addresses.filter(|address| address.is_ipv6() == is_ipv6);
-        Ok(addresses.map(|address| target_group(name, address.to_string(), TargetLabels::new())).collect())
-    }
+    let is_ipv6 = config.kind == "AAAA";
+    let addresses = tokio::net::lookup_host((name, config.port)).await?;
+    let addresses = addresses.filter(|address| address.is_ipv6() == is_ipv6);
+    Ok(addresses.map(|address| target_group(name, address.to_string(), TargetLabels::new())).collect())
 }
 
 fn srv_group(name: &str, record: &SrvRecord) -> Arc<TargetGroup> {

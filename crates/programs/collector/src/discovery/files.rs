@@ -39,10 +39,6 @@ impl FileDiscoverer {
         Self { configs, cache: vec![], unmatched: vec![] }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.configs.is_empty()
-    }
-
     /// Polls the files until the future is dropped.
     pub(super) async fn run(mut self, sink: GroupSink) {
         let intervals = self.configs.iter().map(|config| config.refresh_interval.0);

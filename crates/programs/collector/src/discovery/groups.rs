@@ -23,7 +23,7 @@ impl SharedGroups {
 }
 
 /// A discoverer's handle for updating its list in [`SharedGroups`].
-pub(super) struct GroupSink {
+pub(crate) struct GroupSink {
     shared: Arc<SharedGroups>,
     index: usize,
 }

@@ -18,7 +18,7 @@ use skald_scraper::TargetGroup;
 
 use super::groups::GroupSink;
 use crate::config::{KubernetesDiscovery, KubernetesRole as Role};
-use crate::kubernetes::ApiServerConfig;
+use crate::kubernetes::connect;
 use crate::kubernetes::informer::Informer;
 use crate::kubernetes::objects::{EndpointSlice, Endpoints, Namespace, Node, Pod, Service};
 use crate::meta_labels::sanitize_label_name;
@@ -35,8 +35,7 @@ pub(super) struct KubernetesDiscoverer {
 
 impl KubernetesDiscoverer {
     pub(super) fn new(config: &KubernetesDiscovery, node: &str) -> Result<Self> {
-        let KubernetesDiscovery { api_server, kubeconfig_file, .. } = config;
-        let client = ApiServerConfig { api_server, kubeconfig_file, http: config.http() }.client()?;
+        let client = connect(&config.api_server, &config.kubeconfig_file, &config.http())?;
         Ok(Self { config: config.clone(), client, node: node.to_owned() })
     }
 

@@ -40,7 +40,7 @@ type Groups = HashMap<String, Arc<TargetGroup>>;
 
 impl SlurmDiscoverer {
     /// Refreshes the jobs until the future is dropped. While Slurm does not answer, they stay as they are.
-    pub(super) async fn run(self, sink: GroupSink) {
+    pub(crate) async fn run(self, sink: GroupSink) {
         let cursor_key = format!("cursor-{}-slurm-jobs", self.job_name);
         let saved = self.positions.cursor(&cursor_key);
         // The jobs that version 0.3 has saved are in another format. Those that `squeue` still lists are found again.

@@ -4,14 +4,13 @@
 use std::future::Future;
 
 use anyhow::{Context as _, Result};
-use skald_relabel::Relabeling;
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server};
-use skald_scraper::Outbox;
 
 use super::{ProcessContext, Service};
 use crate::config::{DockerDiscovery, Gelf, Journal, KubernetesEvents, PushApi, ScrapeConfig, Syslog};
 use crate::listeners::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
+use crate::sources::SourceContext;
 use crate::sources::docker::DockerSource;
 use crate::sources::gelf::GelfServer;
 use crate::sources::journal::JournalSource;
@@ -24,8 +23,7 @@ pub(super) struct Receivers<'s> {
     pub(super) service: &'s Service,
     pub(super) process: &'s ProcessContext,
     pub(super) job_name: &'s str,
-    pub(super) relabeling: Relabeling,
-    pub(super) outbox: Outbox,
+    pub(super) context: SourceContext,
 }
 
 impl Receivers<'_> {
@@ -64,8 +62,7 @@ impl Receivers<'_> {
         );
         let server = server.with_context(|| self.job())?.with_tls(tls?);
 
-        let push = PushServer::new(api, self.relabeling.clone(), self.outbox.clone());
-        let router = push.router();
+        let router = PushServer { config: api, context: self.context.clone() }.router();
         let metrics = self.process.server_metrics.clone();
         self.spawn("push server", move |stop| async move {
             server.serve(router, ConnectionLimits::default(), metrics, stop, SERVER_SHUTDOWN_TIMEOUT).await;
@@ -75,21 +72,13 @@ impl Receivers<'_> {
 
     async fn start_syslog(&self, config: Syslog) -> Result<()> {
         let socket = Socket::bind(&config).await.with_context(|| self.job())?;
-        let relabeling = self.relabeling.clone();
-        let outbox = self.outbox.clone();
-        let server = SyslogServer::new(config, relabeling, outbox, self.process.metrics.clone());
-
+        let server = SyslogServer::new(config, self.context.clone());
         self.spawn("syslog server", move |stop| server.serve(socket, stop));
         Ok(())
     }
 
     async fn start_gelf(&self, config: Gelf) -> Result<()> {
-        let server = GelfServer {
-            config,
-            relabeling: self.relabeling.clone(),
-            outbox: self.outbox.clone(),
-            metrics: self.process.metrics.clone(),
-        };
+        let server = GelfServer { config, context: self.context.clone() };
         let socket = server.bind().await.with_context(|| self.job())?;
 
         self.spawn("gelf server", move |stop| server.serve(socket, stop));
@@ -97,45 +86,22 @@ impl Receivers<'_> {
     }
 
     fn start_journal(&self, config: Journal) {
-        let journal = JournalSource::new(
-            self.job_name,
-            config,
-            self.relabeling.clone(),
-            self.service.positions.clone(),
-            self.process.metrics.clone(),
-        );
-
-        let outbox = self.outbox.clone();
+        let journal = JournalSource::new(self.job_name, config, self.context.clone());
+        let outbox = self.context.outbox.clone();
         self.spawn("journal", move |stop| journal.run(outbox, stop));
     }
 
     fn start_docker(&self, index: usize, config: DockerDiscovery) -> Result<()> {
-        let docker = DockerSource::new(
-            &format!("{}-{index}", self.job_name),
-            config,
-            self.relabeling.clone(),
-            self.outbox.clone(),
-            self.service.positions.clone(),
-            self.process.metrics.clone(),
-        )
-        .with_context(|| self.job())?;
-
+        let name = format!("{}-{index}", self.job_name);
+        let docker = DockerSource::new(&name, config, self.context.clone()).with_context(|| self.job())?;
         self.spawn("containers", move |stop| docker.run(stop));
         Ok(())
     }
 
     fn start_kubernetes_events(&self, config: KubernetesEvents) -> Result<()> {
-        let events = EventSource::new(
-            self.job_name,
-            config,
-            self.process.host_name.clone(),
-            self.relabeling.clone(),
-            self.outbox.clone(),
-            self.service.positions.clone(),
-        )
-        .context("kubernetes_events")
-        .with_context(|| self.job())?;
-
+        let node = self.process.host_name.clone();
+        let events = EventSource::new(self.job_name, config, node, self.context.clone());
+        let events = events.context("kubernetes_events").with_context(|| self.job())?;
         self.spawn("events", move |stop| events.run(stop));
         Ok(())
     }

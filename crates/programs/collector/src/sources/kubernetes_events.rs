@@ -29,9 +29,10 @@ use skald_relabel::{RelabelConfig, Relabeling, TargetLabels};
 use skald_runtime::{CancellationToken, Clock as _, SystemClock};
 use skald_scraper::{AckPosition, Checkpoint, IncomingLine, LineBatch, Outbox, Positions, TimeSource};
 
+use super::SourceContext;
 use crate::config::KubernetesEvents;
 use crate::discovery::pod_labels;
-use crate::kubernetes::ApiServerConfig;
+use crate::kubernetes::connect;
 use crate::kubernetes::leader_election::{LeaderElector, Watermarks};
 use crate::kubernetes::objects::{Event, Job, Pod};
 use jobs::Jobs;
@@ -78,16 +79,10 @@ impl EventSource {
         job: &str,
         config: KubernetesEvents,
         node: String,
-        rules: Relabeling,
-        outbox: Outbox,
-        positions: Arc<Positions>,
+        context: SourceContext,
     ) -> Result<Self> {
-        let server = ApiServerConfig {
-            api_server: &config.api_server,
-            kubeconfig_file: &config.kubeconfig_file,
-            http: config.http(),
-        };
-        let client = server.client()?;
+        let SourceContext { relabeling: rules, outbox, positions, .. } = context;
+        let client = connect(&config.api_server, &config.kubeconfig_file, &config.http())?;
 
         let relabeling = if rules.is_empty() { default_relabeling() } else { rules };
         let cursor_key = format!("cursor-{job}-container-ends");

@@ -15,10 +15,11 @@ use skald_formats::loki::{ApiVersion, Decoded, Decoder};
 use skald_formats::{lines, utf8, utf16};
 use skald_model::label_text::parse_pushed_labels;
 use skald_model::{Error, Kind, Labels, PushLabels, PushStream};
-use skald_relabel::{Relabeling, TargetLabels};
+use skald_relabel::TargetLabels;
 use skald_runtime::blocking;
-use skald_scraper::{IncomingLine, LineBatch, Outbox, TimeSource, stream_lines};
+use skald_scraper::{IncomingLine, LineBatch, TimeSource, stream_lines};
 
+use super::SourceContext;
 use crate::config::PushApi;
 
 /// Maximum size of a request body, before and after decompression.
@@ -34,16 +35,11 @@ const MAX_BATCH_LINES: usize = 4096;
 
 /// Receives pushes and forwards them to a job.
 pub(crate) struct PushServer {
-    config: PushApi,
-    relabeling: Relabeling,
-    outbox: Outbox,
+    pub(crate) config: PushApi,
+    pub(crate) context: SourceContext,
 }
 
 impl PushServer {
-    pub(crate) fn new(config: PushApi, relabeling: Relabeling, outbox: Outbox) -> Self {
-        Self { config, relabeling, outbox }
-    }
-
     /// Returns the routes of the server.
     pub(crate) fn router(self) -> Router {
         Router::new()
@@ -66,7 +62,7 @@ impl PushServer {
         let mut labels: TargetLabels =
             labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         labels.extend(self.config.labels.clone());
-        if !self.relabeling.apply(&mut labels) {
+        if !self.context.relabeling.apply(&mut labels) {
             return None;
         }
         Some(labels.into_iter().filter(|(name, _)| !name.starts_with("__")).collect())
@@ -92,7 +88,7 @@ impl PushServer {
             }
 
             let batch = LineBatch { labels: labels.to_vec(), lines, ack: None, time_source };
-            if !self.outbox.send(batch).await {
+            if !self.context.outbox.send(batch).await {
                 return Err(Error::new(Kind::Unavailable, "the collector is stopping"));
             }
         }
@@ -145,13 +141,13 @@ async fn handle_push(
     version: ApiVersion,
 ) -> Response {
     let result = server.receive_push(headers, body, version).await;
-    server.outbox.sync().await;
+    server.context.outbox.sync().await;
     to_response(result)
 }
 
 async fn handle_raw(State(server): State<Arc<PushServer>>, headers: HeaderMap, body: Bytes) -> Response {
     let result = server.receive_raw(headers, body).await;
-    server.outbox.sync().await;
+    server.context.outbox.sync().await;
     to_response(result)
 }
 

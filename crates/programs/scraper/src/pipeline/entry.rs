@@ -520,10 +520,7 @@ impl<'s> Entry<'s> {
             self.set_label(*name, value);
         }
         for (name, value) in &buffered.values {
-            let value = value.as_ref().map(|value| match value {
-                OwnedValue::Scalar(value) => *value,
-                OwnedValue::Text(text) => Value::Text(self.alloc(text)),
-            });
+            let value = value.as_ref().map(|value| value.copy_to(self));
             self.set_value(*name, value);
         }
         for (name, value) in &buffered.metadata {
@@ -556,13 +553,21 @@ impl BufferedEntry {
     }
 }
 
+/// A [`Value`] that owns its text.
 #[derive(Clone, Debug)]
-enum OwnedValue {
+pub(super) enum OwnedValue {
     Scalar(Value),
     Text(Vec<u8>),
 }
 
 impl OwnedValue {
+    pub(super) fn copy_to(&self, entry: &mut Entry<'_>) -> Value {
+        match self {
+            Self::Scalar(value) => *value,
+            Self::Text(text) => Value::Text(entry.alloc(text)),
+        }
+    }
+
     fn from_ref(value: ValueRef<'_>) -> Self {
         match value {
             ValueRef::Null => Self::Scalar(Value::Null),

@@ -11,7 +11,7 @@ use skald_model::{Timestamp, label_text};
 use skald_regex::{Mode, Regex};
 
 use super::entry::{Entry, NameId, NameInterner};
-use super::stage::{Context, Flow, Inputs, Stage, WeakString, parse_config};
+use super::stage::{Context, Flow, Stage, WeakString, parse_config};
 
 /// The `reason` label of the entries that a `limit` stage drops.
 const RATE_LIMIT_REASON: &str = "ratelimit_drop_stage";
@@ -142,9 +142,8 @@ impl Stage for DropStage {
         Flow::Stop
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        self.sources.iter().copied().for_each(visit);
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(self.sources.clone())
     }
 }
 

@@ -12,7 +12,7 @@ use skald_model::label_text::is_label_name;
 
 use super::entry::{Entry, NameId, NameInterner, format_number};
 use super::json::compile_expression;
-use super::stage::{Context, Flow, Inputs, Stage, parse_config};
+use super::stage::{Context, Flow, Stage, parse_config};
 
 /// A label name and the path to its value in a database record.
 type LabelPath = (&'static str, &'static [PathElement<'static>]);
@@ -142,9 +142,8 @@ impl Stage for GeoipStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        visit(self.source);
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(vec![self.source])
     }
 }
 

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 
-use rustc_hash::FxHashSet;
 use skald_gotext::{Time, layout};
 
 use super::buffer::{BufferView, Release};
 use super::entry::{BufferedEntry, Entry, NameId, NameInterner, ValueRef};
-use super::stage::{Context, Flow, Inputs, Stage};
+use super::stage::{Context, Flow, Stage};
 
 /// Wraps a stage and prints its changes to stderr.
 pub(super) struct InspectedStage {
@@ -26,14 +25,9 @@ impl Stage for InspectedStage {
         flow
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        self.stage.visit_inputs(visit);
+    fn inputs(&self) -> Option<Vec<NameId>> {
         // Disable output pruning, so that the diff also shows values that no stage reads.
-        Inputs::Arbitrary
-    }
-
-    fn prune_outputs(&mut self, needed: &FxHashSet<NameId>) {
-        self.stage.prune_outputs(needed);
+        None
     }
 
     fn buffer(&self) -> Option<&dyn BufferView> {

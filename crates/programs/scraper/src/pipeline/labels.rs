@@ -15,7 +15,7 @@ use super::entry::{
     Entry, EntryTime, NameId, NameInterner, Span, TimeSource, Value, ValueRef, format_number,
 };
 use super::json;
-use super::stage::{Context, Flow, Inputs, Stage, parse_config};
+use super::stage::{Context, Flow, Stage, parse_config};
 
 /// The internal label that carries the tenant ID until the entry is batched.
 pub(crate) const TENANT_LABEL: &str = "__tenant_id__";
@@ -44,13 +44,6 @@ fn non_empty(setting: Option<String>) -> Option<String> {
     setting.filter(|text| !text.is_empty())
 }
 
-fn visit_sources(sources: &[(NameId, NameId)], visit: &mut dyn FnMut(NameId)) -> Inputs {
-    for (_, source) in sources {
-        visit(*source);
-    }
-    Inputs::Listed
-}
-
 /// Returns an extracted value, unless it is not UTF-8 and therefore not a valid label value.
 fn text_value(entry: &mut Entry<'_>, name: NameId) -> Option<Span> {
     entry.value_span(name).filter(|value| str::from_utf8(entry.bytes(*value)).is_ok())
@@ -75,8 +68,8 @@ impl Stage for LabelsStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        visit_sources(&self.0, visit)
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(self.0.iter().map(|(_, source)| *source).collect())
     }
 }
 
@@ -105,8 +98,8 @@ impl Stage for StructuredMetadataStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        visit_sources(&self.0, visit)
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(self.0.iter().map(|(_, source)| *source).collect())
     }
 }
 
@@ -154,50 +147,38 @@ impl Stage for StaticLabelsStage {
     }
 }
 
-/// The `labeldrop` and `labelallow` stages: remove the listed labels or all unlisted ones, respectively.
-pub(super) struct LabelFilterStage {
-    names: FxHashSet<NameId>,
-    filter: LabelFilter,
+/// Parses the config of a stage that is a list of label names.
+pub(super) fn parse_names(value: Yaml, names: &NameInterner, stage_name: &str) -> Result<FxHashSet<NameId>> {
+    let listed: Vec<String> = parse_config(value)?;
+    if listed.is_empty() {
+        bail!("{stage_name} stage config cannot be empty");
+    }
+    Ok(listed.iter().map(|name| names.intern(name)).collect())
 }
 
-/// What a [`LabelFilterStage`] does with the listed labels.
-#[derive(Clone, Copy)]
-pub(super) enum LabelFilter {
-    Drop,
-    Allow,
-}
+/// The `labeldrop` stage: removes the listed labels.
+pub(super) struct LabelDropStage(pub(super) FxHashSet<NameId>);
 
-impl LabelFilterStage {
-    pub(super) fn new(value: Yaml, names: &NameInterner, filter: LabelFilter) -> Result<Self> {
-        let listed: Vec<String> = parse_config(value)?;
-        if listed.is_empty() {
-            let stage = match filter {
-                LabelFilter::Drop => "labeldrop",
-                LabelFilter::Allow => "labelallow",
-            };
-            bail!("{stage} stage config cannot be empty");
+impl Stage for LabelDropStage {
+    fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
+        for name in &self.0 {
+            if entry.label(*name).is_some() {
+                entry.set_label(*name, None);
+            }
         }
-        Ok(Self { names: listed.iter().map(|name| names.intern(name)).collect(), filter })
+        Flow::Next
     }
 }
 
-impl Stage for LabelFilterStage {
+/// The `labelallow` stage: removes all labels but the listed ones.
+pub(super) struct LabelAllowStage(pub(super) FxHashSet<NameId>);
+
+impl Stage for LabelAllowStage {
     fn run(&mut self, entry: &mut Entry<'_>, _: &mut Context<'_>) -> Flow {
-        match self.filter {
-            LabelFilter::Drop => {
-                for name in &self.names {
-                    if entry.label(*name).is_some() {
-                        entry.set_label(*name, None);
-                    }
-                }
-            }
-            LabelFilter::Allow => {
-                let unlisted: Vec<NameId> =
-                    entry.labels().map(|(name, _)| name).filter(|name| !self.names.contains(name)).collect();
-                for name in unlisted {
-                    entry.set_label(name, None);
-                }
-            }
+        let unlisted: Vec<_> =
+            entry.labels().map(|(name, _)| name).filter(|name| !self.0.contains(name)).collect();
+        for name in unlisted {
+            entry.set_label(name, None);
         }
         Flow::Next
     }
@@ -256,11 +237,8 @@ impl Stage for TenantStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        if let TenantSource::Source(source) = self.source {
-            visit(source);
-        }
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(if let TenantSource::Source(source) = self.source { vec![source] } else { vec![] })
     }
 }
 
@@ -291,9 +269,8 @@ impl Stage for OutputStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        visit(self.0);
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(vec![self.0])
     }
 }
 
@@ -344,11 +321,8 @@ impl Stage for PackStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        for (_, name) in &self.names {
-            visit(*name);
-        }
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(self.names.iter().map(|(_, name)| *name).collect())
     }
 }
 
@@ -436,8 +410,7 @@ impl Stage for EventLogMessageStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        visit(self.source);
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(vec![self.source])
     }
 }

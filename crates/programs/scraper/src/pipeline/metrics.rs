@@ -11,7 +11,7 @@ use skald_literals::units;
 use skald_model::time::duration;
 
 use super::entry::{Entry, NameId, NameInterner, ValueRef, format_number};
-use super::stage::{Context, Flow, Inputs, Stage, parse_config};
+use super::stage::{Context, Flow, Stage, parse_config};
 use crate::metrics::{CustomKind, CustomMetric, CustomMetrics, DEFAULT_BUCKETS, escape_label_value};
 
 const DEFAULT_MAX_IDLE: Duration = Duration::from_mins(5);
@@ -187,11 +187,8 @@ impl Stage for MetricsStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        for rule in &self.rules {
-            visit(rule.source);
-        }
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(self.rules.iter().map(|rule| rule.source).collect())
     }
 }
 

@@ -17,9 +17,9 @@ pub(crate) trait Stage: Send {
     /// Processes one entry in place.
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow;
 
-    /// Calls the visitor with each key that the stage reads from the extracted map.
-    fn visit_inputs(&self, _visit: &mut dyn FnMut(NameId)) -> Inputs {
-        Inputs::Listed
+    /// Returns the keys that the stage reads from the extracted map, or `None` if it may read any.
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(vec![])
     }
 
     /// Stops extracting keys that are not in the given set, because no stage reads them.
@@ -37,15 +37,6 @@ pub(crate) trait Stage: Send {
 
     /// Restores the hashes that the stage added to [`Context::started_streams`] before a restart.
     fn restore_started_streams(&mut self, _hashes: &[u64]) {}
-}
-
-/// The result of [`Stage::visit_inputs`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Inputs {
-    /// The stage reads only the visited keys.
-    Listed,
-    /// The stage may read any key.
-    Arbitrary,
 }
 
 /// Control flow after a stage has processed an entry.

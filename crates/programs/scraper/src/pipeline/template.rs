@@ -17,7 +17,7 @@ use skald_gotext::{
 use skald_logql::template::REGEX_FUNCTIONS;
 
 use super::entry::{Entry, NameId, NameInterner, Value, ValueRef, format_number};
-use super::stage::{Context, Flow, Inputs, Stage, parse_config};
+use super::stage::{Context, Flow, Stage, parse_config};
 
 /// Template functions that are specific to Promtail.
 ///
@@ -88,12 +88,8 @@ impl StageTemplate {
         self.template.execute(&GoValue::Record(&data), &SystemHost, &mut meter, out)
     }
 
-    pub(super) fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        let Some(fields) = &self.fields else { return Inputs::Arbitrary };
-        for (_, name) in fields {
-            visit(*name);
-        }
-        Inputs::Listed
+    pub(super) fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(self.fields.as_ref()?.iter().map(|(_, name)| *name).collect())
     }
 
     /// Returns the ID of a key. Tries `fields` first, because interning takes a lock.
@@ -213,8 +209,7 @@ impl Stage for TemplateStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        visit(self.source);
-        self.template.visit_inputs(visit)
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(self.template.inputs()?.into_iter().chain([self.source]).collect())
     }
 }

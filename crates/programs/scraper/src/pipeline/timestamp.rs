@@ -14,7 +14,7 @@ use skald_model::rfc3339;
 use skald_model::time::SECOND;
 
 use super::entry::{Entry, EntryTime, NameId, NameInterner, TimeSource, ValueRef, format_number};
-use super::stage::{Context, Flow, Inputs, Stage, parse_config};
+use super::stage::{Context, Flow, Stage, parse_config};
 
 /// Elements of a Go time layout.
 const YEAR_LAYOUT: &str = "2006";
@@ -310,9 +310,8 @@ impl Stage for TimestampStage {
         Flow::Next
     }
 
-    fn visit_inputs(&self, visit: &mut dyn FnMut(NameId)) -> Inputs {
-        visit(self.source);
-        Inputs::Listed
+    fn inputs(&self) -> Option<Vec<NameId>> {
+        Some(vec![self.source])
     }
 }
 

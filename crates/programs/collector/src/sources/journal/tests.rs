@@ -27,7 +27,12 @@ fn new_source(dir: &Path, config: Journal) -> JournalSource {
     let max_age = crate::config::Period::seconds(1 << 32);
     let config = Journal { path, max_age, ..config };
     let relabeling = Relabeling::compile(&[rule]).unwrap();
-    JournalSource::new("j", config, relabeling, positions, Metrics::new().unwrap())
+    let (outbox, _) = skald_scraper::channel(&Arc::default(), None);
+    JournalSource::new(
+        "j",
+        config,
+        SourceContext { relabeling, outbox, positions, metrics: Metrics::new().unwrap() },
+    )
 }
 
 fn write_fixture(fixture: &[u8], path: &Path) {

@@ -49,8 +49,8 @@ pub(in super::super) const COLLECTIONS: &[Function] = &[
         Ok(found.unwrap_or_else(|| default.clone()))
     }),
     Function::new("deepCopy", 1, 1, &[Any], |_, args| Ok(args[0].clone())),
-    Function::new("pick", 1, VARIADIC, &[Any], pick),
-    Function::new("omit", 1, VARIADIC, &[Any], omit),
+    Function::new("pick", 1, VARIADIC, &[Any], |call, args| select_keys(call, args, true)),
+    Function::new("omit", 1, VARIADIC, &[Any], |call, args| select_keys(call, args, false)),
     Function::new("kindOf", 1, 1, &[Any], |_, args| Ok(Value::text(reflect_kind(&args[0])))),
     Function::new("kindIs", 2, 2, &[Text, Any], |_, args| {
         Ok(Value::Bool(reflect_kind(&args[1]) == args.text(0)))
@@ -92,19 +92,11 @@ fn int_range<'a>(call: &mut Call<'_>, start: i64, stop: i64, step: i64) -> Funct
     Value::list((0..count as i64).map(|index| Value::Int(start + index * step)))
 }
 
-/// `pick MAP KEY...`
-fn pick<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
+/// `pick MAP KEY...` if `keep` is set, and otherwise `omit MAP KEY...`.
+fn select_keys<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>, keep: bool) -> FunctionResult<'a> {
     let keys = stringify_all(call, &args[1..])?;
     let mut fields = to_fields(&args[0]);
-    fields.retain(|key, _| keys.contains(key));
-    map(call, fields)
-}
-
-/// `omit MAP KEY...`
-fn omit<'a>(call: &mut Call<'_>, args: Arguments<'_, 'a>) -> FunctionResult<'a> {
-    let keys = stringify_all(call, &args[1..])?;
-    let mut fields = to_fields(&args[0]);
-    fields.retain(|key, _| !keys.contains(key));
+    fields.retain(|key, _| keys.contains(key) == keep);
     map(call, fields)
 }
 
