@@ -15,35 +15,16 @@ use skald_model::time::nanos;
 
 use crate::rules::{Rule, RuleGroup, parse_expression};
 
-/// A lint warning about one rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lint {
-    /// The rule group's name.
-    pub group: String,
-    /// The rule's `alert` or `record` name.
-    pub rule: String,
-    /// Describes the problem and, where possible, the fix.
-    pub message: String,
-}
-
-/// Lints groups that have passed [`crate::rules::validate_groups`]. `default_interval` applies to groups that
-/// do not set an interval.
-pub fn lint_groups(groups: &[RuleGroup], default_interval: Duration) -> Vec<Lint> {
-    let mut lints = vec![];
-    for group in groups {
-        let interval = group.interval.unwrap_or(default_interval);
-        for (index, rule) in group.rules.iter().enumerate() {
-            let mut messages = lint_rule(rule, interval);
-            if group.rules[..index].contains(rule) {
-                messages.push("duplicate rule in group".to_owned());
-            }
-
-            for message in messages {
-                lints.push(Lint { group: group.name.clone(), rule: rule.name().to_owned(), message });
-            }
-        }
+/// Lints the rule at `index` of a group that has passed [`crate::rules::validate_groups`]. `default_interval` applies if the
+/// group sets no interval. Each message describes a problem and, where possible, the fix.
+pub fn lint_rule(group: &RuleGroup, index: usize, default_interval: Duration) -> Vec<String> {
+    let rule = &group.rules[index];
+    let mut messages = lint_query(rule, group.interval.unwrap_or(default_interval));
+    if group.rules[..index].contains(rule) {
+        messages.push("duplicate rule in group".to_owned());
     }
-    lints
+    messages.dedup();
+    messages
 }
 
 /// Returns the stream selectors of a rule's query, so that the caller can check that they match any streams.
@@ -58,7 +39,7 @@ pub fn selectors(rule: &Rule) -> Vec<Selector> {
     selectors
 }
 
-fn lint_rule(rule: &Rule, interval: Duration) -> Vec<String> {
+fn lint_query(rule: &Rule, interval: Duration) -> Vec<String> {
     let metric = match parse_expression(&rule.expr) {
         Ok(_) if crate::subscription::Mode::for_rule(rule).is_some() => return Vec::new(),
         Ok(Expr::Metric(metric)) => metric,
@@ -253,10 +234,10 @@ mod tests {
         let annotations = [("summary".to_owned(), annotation.to_owned())].into();
         let rule = Rule { alert: "A".into(), expr: expr.into(), annotations, ..Rule::default() };
         let group = RuleGroup { name: "g".into(), rules: vec![rule], ..RuleGroup::default() };
-        let lints = lint_groups(&[group], Duration::from_secs(60));
+        let lints = lint_rule(&group, 0, Duration::from_secs(60));
         assert_eq!(lints.len(), expected.len(), "{lints:?}");
         for (lint, fragment) in lints.iter().zip(expected) {
-            assert!(lint.message.contains(fragment), "{lint:?}");
+            assert!(lint.contains(fragment), "{lint:?}");
         }
     }
 

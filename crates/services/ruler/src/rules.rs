@@ -1,16 +1,15 @@
 //! Rule group definitions as they appear in rule files and API requests, with parsing and validation.
 
-mod error;
 mod manifest;
 mod size;
 mod validate;
 mod yaml;
 
-pub use error::{DocumentError, ValidationErrors};
-pub use manifest::{RuleDocument, parse_documents, parse_object};
+pub(crate) use manifest::parse_spec;
+pub use manifest::{RuleDocument, parse_documents};
 pub(crate) use validate::parse_expression;
 pub use validate::validate_groups;
-pub use yaml::{group_to_yaml, groups_to_yaml, parse_file, parse_group};
+pub use yaml::{parse_file, parse_group, to_yaml};
 pub(crate) use yaml::{parse_memory_bytes, parse_unvalidated_group};
 
 use std::collections::BTreeMap;

@@ -23,9 +23,7 @@ use crate::query_client::QueryClient;
 use crate::response::{alert_responses, group_response, notifications_response, parse_selectors};
 use crate::routing::Receivers;
 use crate::ruler::{LoadedGroup, Ruler};
-use crate::rules::{
-    RuleGroup, group_to_yaml, groups_to_yaml, parse_memory_bytes, parse_unvalidated_group, validate_groups,
-};
+use crate::rules::{RuleGroup, parse_memory_bytes, parse_unvalidated_group, to_yaml, validate_groups};
 use crate::state::GroupState;
 use crate::store::{NamespaceRules, check_version, group_not_found, namespace_not_found};
 
@@ -116,7 +114,7 @@ impl Rules for Ruler {
             }
         }
         by_namespace.retain(|_, groups| !groups.is_empty());
-        request.run(move |_| Ok(groups_to_yaml(&by_namespace))).await
+        request.run(move |_| Ok(to_yaml(&by_namespace))).await
     }
 
     async fn group(
@@ -133,11 +131,7 @@ impl Rules for Ruler {
             return Err(group_not_found());
         }
         let render = move |_: &Request| {
-            Ok(GroupDocument {
-                yaml: group_to_yaml(&group),
-                json: to_json(&*group)?,
-                version: group.version(),
-            })
+            Ok(GroupDocument { yaml: to_yaml(&group), json: to_json(&*group)?, version: group.version() })
         };
         request.run(render).await
     }
@@ -173,7 +167,7 @@ impl Rules for Ruler {
         }
 
         self.check_limits(tenant, namespace, &group, &request.memory).await?;
-        self.rules.set(tenant, namespace, &group, &change.expected).await?;
+        self.rules.store.set(tenant, namespace, &group, &change.expected).await?;
         self.announce_edit(tenant);
         Ok(group.name)
     }
@@ -193,7 +187,7 @@ impl Rules for Ruler {
         } else if is_restricted(tenant, policy) {
             self.delete_visible_groups(tenant, policy, namespace).await?;
         } else {
-            self.rules.delete(tenant, namespace, None).await?;
+            self.rules.store.delete(tenant, namespace, None).await?;
         }
 
         self.announce_edit(tenant);
@@ -269,7 +263,7 @@ impl Ruler {
             }
             check_version(name, Some(&stored), expected)?;
         }
-        self.rules.delete(tenant, namespace, Some(name)).await
+        self.rules.store.delete(tenant, namespace, Some(name)).await
     }
 
     /// Deletes the groups of a namespace that are within `policy`.
@@ -287,7 +281,7 @@ impl Ruler {
         }
 
         for group in groups {
-            self.rules.delete(tenant, namespace, Some(&group.name)).await?;
+            self.rules.store.delete(tenant, namespace, Some(&group.name)).await?;
         }
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! Rule stores: an object store bucket, read-only local files, or Kubernetes objects.
 
+mod all;
 mod bucket;
 mod files;
 mod kubernetes;
-mod owned;
 mod personal;
 mod proto;
 
@@ -17,11 +17,10 @@ use skald_rpc::Precondition;
 
 use crate::rules::RuleGroup;
 
+pub(crate) use all::{AllRules, limit_to_owner};
 pub use bucket::BucketRuleStore;
 pub use files::LocalRuleStore;
 pub use kubernetes::KubernetesRuleWatcher;
-pub(crate) use kubernetes::MergedRuleStore;
-pub(crate) use owned::{OwnedRuleStore, limit_to_owner};
 pub use personal::PersonalRuleStore;
 pub use proto::decode as decode_group;
 

@@ -1,7 +1,7 @@
 //! `skald health`: a readiness probe for containers without a shell.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs as _};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use rustls::{ClientConnection, StreamOwned};
 use skald_cli::{TlsFlags, with_scheme};
 use skald_secret::SecretUrl;
 use skald_server_config::env_var;
+use url::{Position, Url};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The rest of a longer response is not read.
@@ -47,14 +48,21 @@ pub(super) fn request(
     tls: &TlsFlags,
     timeout: Duration,
 ) -> Result<()> {
-    let endpoint = Endpoint::parse(url)?;
-    let stream = endpoint.connect()?;
+    let Some(endpoint) = Url::parse(url.expose()).ok().filter(|url| matches!(url.scheme(), "http" | "https"))
+    else {
+        bail!("invalid URL {url}: expected http:// or https://");
+    };
+    let addresses =
+        endpoint.socket_addrs(|| None).with_context(|| format!("failed to resolve the host of {url}"))?;
+    let address = addresses.first().with_context(|| format!("no address found for {url}"))?;
+    let stream = TcpStream::connect_timeout(address, TIMEOUT)
+        .with_context(|| format!("failed to connect to {address}"))?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
 
-    let request = endpoint.encode_request(method, authorization);
-    let response = if endpoint.is_tls {
-        send_request(wrap_tls(stream, &endpoint.host_and_port(), tls)?, &request)
+    let request = encode_request(method, &endpoint, authorization);
+    let response = if endpoint.scheme() == "https" {
+        send_request(wrap_tls(stream, endpoint.host_str().unwrap_or_default(), tls)?, &request)
     } else {
         send_request(stream, &request)
     };
@@ -68,56 +76,16 @@ pub(super) fn request(
     }
 }
 
-/// The parts of an HTTP or HTTPS URL.
-struct Endpoint<'a> {
-    url: &'a SecretUrl,
-    is_tls: bool,
-    /// The host, and the port if the URL has one.
-    authority: &'a str,
-    /// Without its leading slash.
-    path: &'a str,
-}
-
-impl<'a> Endpoint<'a> {
-    fn parse(url: &'a SecretUrl) -> Result<Self> {
-        let Some((scheme @ ("http" | "https"), rest)) = url.expose().split_once("://") else {
-            bail!("invalid URL {url}: expected http:// or https://");
-        };
-        let (authority, path) = rest.split_once('/').unwrap_or((rest, "ready"));
-        Ok(Self { url, is_tls: scheme == "https", authority, path })
+fn encode_request(method: &str, url: &Url, authorization: Option<&HeaderValue>) -> Vec<u8> {
+    let authority = &url[Position::BeforeHost..Position::AfterPort];
+    let path = if url.path() == "/" { "/ready" } else { &url[Position::BeforePath..Position::AfterQuery] };
+    let mut request =
+        format!("{method} {path} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n").into_bytes();
+    if let Some(value) = authorization {
+        request.extend([b"Authorization: ".as_slice(), value.as_bytes(), b"\r\n"].concat());
     }
-
-    fn host_and_port(&self) -> String {
-        // The colons of an IPv6 address are within brackets.
-        if self.authority.contains(':') && !self.authority.ends_with(']') {
-            return self.authority.to_owned();
-        }
-        let default_port = if self.is_tls { 443 } else { 80 };
-        format!("{}:{default_port}", self.authority)
-    }
-
-    fn connect(&self) -> Result<TcpStream> {
-        let url = self.url;
-        let mut addresses = self
-            .host_and_port()
-            .to_socket_addrs()
-            .with_context(|| format!("failed to resolve the host of {url}"))?;
-        let address = addresses.next().with_context(|| format!("no address found for {url}"))?;
-
-        TcpStream::connect_timeout(&address, TIMEOUT)
-            .with_context(|| format!("failed to connect to {address}"))
-    }
-
-    fn encode_request(&self, method: &str, authorization: Option<&HeaderValue>) -> Vec<u8> {
-        let Self { authority, path, .. } = self;
-        let mut request =
-            format!("{method} /{path} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n").into_bytes();
-        if let Some(value) = authorization {
-            request.extend([b"Authorization: ".as_slice(), value.as_bytes(), b"\r\n"].concat());
-        }
-        request.extend(b"\r\n");
-        request
-    }
+    request.extend(b"\r\n");
+    request
 }
 
 fn send_request(mut stream: impl Read + Write, request: &[u8]) -> io::Result<String> {
@@ -127,9 +95,8 @@ fn send_request(mut stream: impl Read + Write, request: &[u8]) -> io::Result<Str
     Ok(response)
 }
 
-fn wrap_tls(stream: TcpStream, host_and_port: &str, flags: &TlsFlags) -> Result<impl Read + Write + use<>> {
+fn wrap_tls(stream: TcpStream, host: &str, flags: &TlsFlags) -> Result<impl Read + Write + use<>> {
     let config = flags.config(env_var)?;
-    let host = host_and_port.rsplit_once(':').map_or(host_and_port, |(host, _)| host);
     let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']').to_owned())
         .with_context(|| format!("invalid TLS server name {host}"))?;
     Ok(StreamOwned::new(ClientConnection::new(Arc::new(config), name)?, stream))
@@ -140,14 +107,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn adds_default_port_only_if_missing() {
+    fn requests_the_readiness_path_unless_there_is_another() {
         for (url, expected) in [
-            ("http://localhost/ready", "localhost:80"),
-            ("http://localhost:3100", "localhost:3100"),
-            ("https://[::1]/ready", "[::1]:443"),
-            ("http://[::1]:3100", "[::1]:3100"),
+            ("http://localhost:3100", "GET /ready HTTP/1.1\r\nHost: localhost:3100\r\n"),
+            ("https://[::1]/logs/ready", "GET /logs/ready HTTP/1.1\r\nHost: [::1]\r\n"),
         ] {
-            assert_eq!(Endpoint::parse(&url.into()).unwrap().host_and_port(), expected);
+            assert!(
+                encode_request("GET", &url.parse().unwrap(), None).starts_with(expected.as_bytes()),
+                "{url}"
+            );
         }
     }
 }

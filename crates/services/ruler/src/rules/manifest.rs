@@ -1,10 +1,11 @@
 //! Rules in Kubernetes manifests: the Prometheus Operator's `PrometheusRule`, and the Loki Operator's
 //! `AlertingRule` and `RecordingRule`.
 
+use anyhow::{Result, anyhow};
 use skald_config::yaml::{self, Node, Options};
 
+use super::RuleGroup;
 use super::yaml::{parse_groups, reject_unknown_fields};
-use super::{DocumentError, RuleGroup};
 
 /// The Kubernetes kinds that contain rules.
 const KINDS: [&str; 3] = ["PrometheusRule", "AlertingRule", "RecordingRule"];
@@ -14,8 +15,6 @@ const KINDS: [&str; 3] = ["PrometheusRule", "AlertingRule", "RecordingRule"];
 pub struct RuleDocument {
     /// The file's `namespace` key, or the object's name.
     pub namespace: Option<String>,
-    /// The object's `spec.tenantID`.
-    pub tenant: Option<String>,
     /// The validated rule groups.
     pub groups: Vec<RuleGroup>,
 }
@@ -24,7 +23,7 @@ pub struct RuleDocument {
 ///
 /// # Errors
 /// Fails on malformed YAML or invalid rules.
-pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>, DocumentError> {
+pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>> {
     let mut documents = vec![];
     for document in yaml::documents(text, Options::default()) {
         let value = document?;
@@ -39,30 +38,22 @@ pub fn parse_documents(text: &str) -> Result<Vec<RuleDocument>, DocumentError> {
     Ok(documents)
 }
 
-fn parse_file_document(value: &Node) -> Result<RuleDocument, DocumentError> {
+fn parse_file_document(value: &Node) -> Result<RuleDocument> {
     reject_unknown_fields(value)?;
     let groups = parse_groups(value)?;
     let namespace = value.get("namespace").and_then(Node::as_str).map(str::to_owned);
-    Ok(RuleDocument { namespace, tenant: None, groups })
+    Ok(RuleDocument { namespace, groups })
 }
 
-/// Parses and validates the rule groups of a Kubernetes object.
-///
-/// # Errors
-/// Returns the parse or validation error, prefixed with the object's name.
-pub fn parse_object(object: &Node) -> Result<RuleDocument, DocumentError> {
-    let name = string_field(object, "metadata", "name").unwrap_or_default();
-    let tenant = string_field(object, "spec", "tenantID");
-    let spec = object.get("spec").cloned().unwrap_or_default();
-
-    match parse_groups(&spec) {
-        Ok(groups) => Ok(RuleDocument { namespace: Some(name), tenant, groups }),
-        Err(error) => Err(DocumentError::InObject { name, cause: Box::new(error) }),
-    }
+fn parse_object(object: &Node) -> Result<RuleDocument> {
+    let name = object.get("metadata").and_then(|metadata| metadata.get("name")?.as_str()).unwrap_or_default();
+    let groups = parse_spec(name, &object.get("spec").cloned().unwrap_or_default())?;
+    Ok(RuleDocument { namespace: Some(name.to_owned()), groups })
 }
 
-fn string_field(object: &Node, section: &str, key: &str) -> Option<String> {
-    object.get(section)?.get(key)?.as_str().map(str::to_owned)
+/// Parses and validates the rule groups in the `spec` of a Kubernetes object. An error begins with the object's `name`.
+pub(crate) fn parse_spec(name: &str, spec: &Node) -> Result<Vec<RuleGroup>> {
+    parse_groups(spec).map_err(|cause| anyhow!("{name}: {cause}"))
 }
 
 #[cfg(test)]
@@ -81,7 +72,7 @@ mod tests {
         );
         let text = format!("{}---\n{}---\n", object("PrometheusRule"), object("ConfigMap"));
         let [document] = &parse_documents(&text).unwrap()[..] else { panic!() };
-        assert_eq!((document.namespace.as_deref(), document.tenant.as_deref()), (Some("n"), Some("t")));
+        assert_eq!(document.namespace.as_deref(), Some("n"));
         assert_eq!(document.groups, file.groups);
         let invalid = object("AlertingRule").replace("expr: '1'", "expr: 'x'");
         let error = parse_documents(&invalid).unwrap_err().to_string();

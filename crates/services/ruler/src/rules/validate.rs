@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{Result, anyhow, bail, ensure};
 use skald_logql::{Expr, ParseError, ParseOptions, parse_with};
 use skald_model::label_text::is_label_name;
 use skald_model::limits::Dialect;
 
-use super::error::{ValidationError, ValidationErrors};
 use super::{Rule, RuleGroup};
 use crate::routing::{MUTED_ANNOTATION, muted_until};
 use crate::subscription::{ANNOTATION, Subscription};
@@ -15,33 +15,30 @@ use crate::template::NamedTemplate;
 /// Validates the rule groups of a request or file.
 ///
 /// # Errors
-/// Returns all errors, with at most one per rule.
-pub fn validate_groups(groups: &[RuleGroup]) -> Result<(), ValidationErrors> {
+/// Returns all errors, with at most one per rule, and commas between them.
+pub fn validate_groups(groups: &[RuleGroup]) -> Result<()> {
     let mut names = BTreeSet::new();
     let mut errors = vec![];
     for (index, group) in groups.iter().enumerate() {
         if group.name.is_empty() {
-            errors.push(ValidationError(format!("group {index}: Groupname must not be empty")));
+            errors.push(anyhow!("group {index}: Groupname must not be empty"));
         }
         if !names.insert(&group.name) {
-            let message = format!("groupname: \"{}\" is repeated in the same file", group.name);
-            errors.push(ValidationError(message));
+            errors.push(anyhow!("groupname: \"{}\" is repeated in the same file", group.name));
         }
         errors.extend(validate_labels(group.labels.keys()).err());
         errors.extend(group.rules.iter().filter_map(|rule| validate_rule(rule, &group.name).err()));
     }
 
-    if errors.is_empty() { Ok(()) } else { Err(ValidationErrors(errors)) }
+    let messages: Vec<_> = errors.iter().map(ToString::to_string).collect();
+    ensure!(messages.is_empty(), messages.join(", "));
+    Ok(())
 }
 
-fn validate_rule(rule: &Rule, group: &str) -> Result<(), ValidationError> {
+fn validate_rule(rule: &Rule, group: &str) -> Result<()> {
     let is_recording = !rule.record.is_empty();
-    if is_recording && rule.is_alerting() {
-        return Err(ValidationError("only one of 'record' and 'alert' must be set".to_owned()));
-    }
-    if !is_recording && !rule.is_alerting() {
-        return Err(ValidationError("one of 'record' or 'alert' must be set".to_owned()));
-    }
+    ensure!(!(is_recording && rule.is_alerting()), "only one of 'record' and 'alert' must be set");
+    ensure!(is_recording || rule.is_alerting(), "one of 'record' or 'alert' must be set");
 
     validate_expression(rule, group)?;
     if is_recording {
@@ -50,33 +47,28 @@ fn validate_rule(rule: &Rule, group: &str) -> Result<(), ValidationError> {
 
     validate_labels(rule.labels.keys())?;
     if let Some(name) = rule.annotations.keys().find(|name| !is_label_name(name)) {
-        return Err(ValidationError(format!("invalid annotation name: {name}")));
+        bail!("invalid annotation name: {name}");
     }
     if rule.annotations.contains_key(MUTED_ANNOTATION) && muted_until(rule).is_none() {
-        let expected = "expected a time such as 2026-01-31T12:00:00Z";
-        return Err(ValidationError(format!("annotation \"{MUTED_ANNOTATION}\": {expected}")));
+        bail!("annotation \"{MUTED_ANNOTATION}\": expected a time such as 2026-01-31T12:00:00Z");
     }
-    if rule.annotations.contains_key(ANNOTATION)
-        && (Subscription::for_rule(rule).is_none() || rule.hold_duration.is_some())
-    {
+    if rule.annotations.contains_key(ANNOTATION) {
         let expected = "expected `all` or `new`, in a rule with a log query and without `for`";
-        return Err(ValidationError(format!("annotation \"{ANNOTATION}\": {expected}")));
-    }
-    if rule.annotations.contains_key(ANNOTATION) && rule.labels.values().any(|value| value.contains("{{")) {
-        return Err(ValidationError("the labels of a subscription cannot be templates".to_owned()));
+        let is_valid = Subscription::for_rule(rule).is_some() && rule.hold_duration.is_none();
+        ensure!(is_valid, "annotation \"{ANNOTATION}\": {expected}");
+        let has_templates = rule.labels.values().any(|value| value.contains("{{"));
+        ensure!(!has_templates, "the labels of a subscription cannot be templates");
     }
     validate_templates(rule)
 }
 
-fn validate_expression(rule: &Rule, group: &str) -> Result<(), ValidationError> {
-    if rule.expr.is_empty() {
-        return Err(ValidationError("field 'expr' must be set in rule".to_owned()));
-    }
+fn validate_expression(rule: &Rule, group: &str) -> Result<()> {
+    ensure!(!rule.expr.is_empty(), "field 'expr' must be set in rule");
 
     parse_expression(&rule.expr).map_err(|error| {
         let kind = if rule.is_alerting() { "alert" } else { "record" };
         let name = rule.name();
-        ValidationError(format!("could not parse expression for {kind} '{name}' in group '{group}': {error}"))
+        anyhow!("could not parse expression for {kind} '{name}' in group '{group}': {error}")
     })?;
     Ok(())
 }
@@ -94,31 +86,29 @@ pub(crate) fn parse_expression(text: &str) -> Result<Expr, ParseError> {
     })
 }
 
-fn validate_recording_rule(rule: &Rule) -> Result<(), ValidationError> {
+fn validate_recording_rule(rule: &Rule) -> Result<()> {
     let fields = [
         ("annotations", !rule.annotations.is_empty()),
         ("for", rule.hold_duration.is_some()),
         ("keep_firing_for", rule.keep_firing_for.is_some()),
     ];
     if let Some((field, _)) = fields.iter().find(|(_, is_set)| *is_set) {
-        return Err(ValidationError(format!("invalid field '{field}' in recording rule")));
+        bail!("invalid field '{field}' in recording rule");
     }
 
     // Metric names follow the label name syntax, but may also contain colons.
-    if !is_label_name(&rule.record.replace(':', "_")) {
-        return Err(ValidationError(format!("invalid recording rule name: {}", rule.record)));
-    }
+    ensure!(is_label_name(&rule.record.replace(':', "_")), "invalid recording rule name: {}", rule.record);
     Ok(())
 }
 
-fn validate_labels<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), ValidationError> {
+fn validate_labels<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<()> {
     match names.find(|name| !is_label_name(name) || *name == "__name__") {
-        Some(name) => Err(ValidationError(format!("invalid label name: {name}"))),
+        Some(name) => bail!("invalid label name: {name}"),
         None => Ok(()),
     }
 }
 
-fn validate_templates(rule: &Rule) -> Result<(), ValidationError> {
+fn validate_templates(rule: &Rule) -> Result<()> {
     if !rule.is_alerting() {
         return Ok(());
     }
@@ -127,7 +117,7 @@ fn validate_templates(rule: &Rule) -> Result<(), ValidationError> {
     let annotations = rule.annotations.iter().map(|pair| ("annotation", pair));
     for (kind, (name, text)) in labels.chain(annotations) {
         NamedTemplate::parse(&rule.alert, name, text)
-            .map_err(|cause| ValidationError(format!("{kind} \"{name}\": {cause}")))?;
+            .map_err(|cause| anyhow!("{kind} \"{name}\": {cause}"))?;
     }
     Ok(())
 }

@@ -1,12 +1,10 @@
 //! YAML format of rules: a single group in an API request, or a `groups` list in a rule file.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skald_config::yaml::{self, ErrorKind, Node, Options};
 use skald_model::Error;
 
-use super::{DocumentError, RuleGroup, validate_groups};
+use super::{RuleGroup, validate_groups};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -60,14 +58,14 @@ pub(crate) fn parse_memory_bytes(text: &str) -> usize {
 ///
 /// # Errors
 /// Fails on malformed YAML, unknown keys or invalid rules.
-pub fn parse_file(text: &str) -> Result<Vec<RuleGroup>, DocumentError> {
+pub fn parse_file(text: &str) -> anyhow::Result<Vec<RuleGroup>> {
     let file = yaml::parse_first(text, Options::default())?;
     reject_unknown_fields(&file)?;
     parse_groups(&file)
 }
 
 /// Deserializes and validates the groups of a rule file or of a Kubernetes object's `spec`.
-pub(super) fn parse_groups(node: &Node) -> Result<Vec<RuleGroup>, DocumentError> {
+pub(super) fn parse_groups(node: &Node) -> anyhow::Result<Vec<RuleGroup>> {
     let RuleFile { groups } = RuleFile::deserialize(node)?;
     validate_groups(&groups)?;
     Ok(groups)
@@ -95,18 +93,9 @@ fn check_fields(node: &Node, keys: &[&str], context: &str) -> Result<(), yaml::E
     Ok(())
 }
 
-/// Serializes one rule group as YAML.
-pub fn group_to_yaml(group: &RuleGroup) -> String {
-    to_yaml(group)
-}
-
-/// Serializes a map from namespace to rule groups as YAML.
-pub fn groups_to_yaml(groups: &BTreeMap<String, Vec<RuleGroup>>) -> String {
-    to_yaml(groups)
-}
-
-fn to_yaml(value: &impl Serialize) -> String {
-    yaml::to_string(value).expect("rule groups serialize to YAML")
+/// Serializes a rule group, or a map from namespaces to rule groups, as YAML.
+pub fn to_yaml(groups: &impl Serialize) -> String {
+    yaml::to_string(groups).expect("rule groups serialize to YAML")
 }
 
 /// Serde adapter for Prometheus durations such as `1h30m`. Zero deserializes to `None`.
@@ -153,7 +142,7 @@ mod tests {
             "name: g\ninterval: 90s\nlimit: 7\nother: x\n{RULE}  for: 1w2d\n  labels: {{a: 1, b: true, c: \"010\", d: }}\n"
         );
         let group = parse_group(&text).unwrap();
-        let serialized = group_to_yaml(&group);
+        let serialized = to_yaml(&group);
         assert!(serialized.starts_with("name: g\ninterval: 1m30s\nlimit: 7\nrules:\n"), "{serialized}");
         assert!(serialized.contains("for: 9d\n"), "{serialized}");
         let labels = group.rules[0].labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>();

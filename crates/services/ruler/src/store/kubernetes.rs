@@ -10,19 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use kube::Client;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 use skald_config::yaml::Node;
 use skald_kubernetes::{Change, Metadata, Object, Selection, Watch, with_timeout};
-use skald_model::{Result, TenantId};
-use skald_rpc::Precondition;
+use skald_model::TenantId;
 use skald_runtime::Clock;
 
-use super::{AsOf, NamespaceError, NamespaceRules, RuleStore};
-use crate::rules::{RuleGroup, parse_object};
+use super::{NamespaceError, NamespaceRules};
+use crate::rules::parse_spec;
 
 /// A custom resource kind that contains rules.
 struct ObjectKind {
@@ -109,7 +107,7 @@ struct CachedObject {
 }
 
 /// A Kubernetes object of one of the [`KINDS`].
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct RuleObject {
     metadata: Metadata,
@@ -129,9 +127,9 @@ impl RuleObject {
     }
 
     fn parse_rules(&self) -> NamespaceRules {
-        let json = serde_json::to_value(self).map_err(NamespaceError::new)?;
-        let document = parse_object(&Node::from_json(&json)).map_err(NamespaceError::new)?;
-        Ok(document.groups.into_iter().map(Arc::new).collect())
+        let groups =
+            parse_spec(&self.metadata.name, &Node::from_json(&self.spec)).map_err(NamespaceError::new)?;
+        Ok(groups.into_iter().map(Arc::new).collect())
     }
 }
 
@@ -243,7 +241,7 @@ impl KubernetesRuleWatcher {
     }
 
     /// Returns the object's tenant without parsing its rules, because an invalid object must stay with its tenant.
-    fn tenant(&self, object: &RuleObject) -> std::result::Result<TenantId, NamespaceError> {
+    fn tenant(&self, object: &RuleObject) -> Result<TenantId, NamespaceError> {
         let annotated = object.metadata.annotations.get(TENANT_ANNOTATION).map(String::as_str);
         let Some(declared) = object.spec["tenantID"].as_str().or(annotated) else {
             return Ok(self.default_tenant.clone());
@@ -256,51 +254,17 @@ impl KubernetesRuleWatcher {
         }
         Ok(tenant)
     }
-}
 
-/// Merges the rules from Kubernetes into another store's. Writes go to that store.
-pub(crate) struct MergedRuleStore {
-    pub(crate) store: Arc<dyn RuleStore>,
-    pub(crate) kubernetes: Arc<KubernetesRuleWatcher>,
-}
-
-#[async_trait]
-impl RuleStore for MergedRuleStore {
-    async fn tenants(&self) -> Result<Vec<TenantId>> {
-        let mut tenants = self.store.tenants().await?;
-        tenants.extend(self.kubernetes.objects.lock().values().map(|object| object.tenant.clone()));
-        Ok(tenants)
+    /// Returns the tenant of each object.
+    pub(super) fn tenants(&self) -> Vec<TenantId> {
+        self.objects.lock().values().map(|object| object.tenant.clone()).collect()
     }
 
-    async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
-        let mut namespaces = self.store.groups_as_of(tenant, as_of).await?;
-        let objects = self.kubernetes.objects.lock();
-        for (key, object) in objects.iter().filter(|(_, object)| object.tenant == *tenant) {
-            namespaces.insert(key.rule_namespace(), object.rules.clone());
-        }
-        Ok(namespaces)
-    }
-
-    async fn group(&self, tenant: &TenantId, namespace: &str, name: &str) -> Result<Arc<RuleGroup>> {
-        let groups = self.groups(tenant).await?.remove(namespace).and_then(std::result::Result::ok);
-        match groups.into_iter().flatten().find(|group| group.name == name) {
-            Some(group) => Ok(group),
-            None => self.store.group(tenant, namespace, name).await,
-        }
-    }
-
-    async fn set(
-        &self,
-        tenant: &TenantId,
-        namespace: &str,
-        group: &RuleGroup,
-        expected: &Precondition,
-    ) -> Result<()> {
-        self.store.set(tenant, namespace, group, expected).await
-    }
-
-    async fn delete(&self, tenant: &TenantId, namespace: &str, group: Option<&str>) -> Result<()> {
-        self.store.delete(tenant, namespace, group).await
+    /// Returns the rule namespace and the rules of each object of `tenant`.
+    pub(super) fn namespaces(&self, tenant: &TenantId) -> Vec<(String, NamespaceRules)> {
+        let objects = self.objects.lock();
+        let own = objects.iter().filter(|(_, object)| object.tenant == *tenant);
+        own.map(|(key, object)| (key.rule_namespace(), object.rules.clone())).collect()
     }
 }
 
@@ -311,7 +275,7 @@ mod tests {
     use skald_testkit::kubernetes::TestServer;
 
     use super::*;
-    use crate::store::LocalRuleStore;
+    use crate::store::{AllRules, LocalRuleStore};
 
     fn client(server: &TestServer) -> kube::Client {
         kube::Config::new(server.url().parse().unwrap()).try_into().unwrap()
@@ -352,7 +316,7 @@ mod tests {
             kubernetes.apply(kind, serde_json::from_value(invalid.clone()).unwrap()).await;
         }
         let store = Arc::new(LocalRuleStore::new("/none".into()));
-        let rules = MergedRuleStore { store, kubernetes: Arc::new(kubernetes) };
+        let rules = AllRules { store, kubernetes: Some(Arc::new(kubernetes)), accounts: None };
         assert_eq!(rules.groups(&TenantId::new("team").unwrap()).await.unwrap().len(), KINDS.len());
     }
 
@@ -368,7 +332,7 @@ mod tests {
             KubernetesRuleWatcher::new(client(&server), Arc::new(SystemClock), "", tenant.clone());
         let kubernetes = Arc::new(kubernetes);
         let store = Arc::new(LocalRuleStore::new("/none".into()));
-        let rules = MergedRuleStore { store, kubernetes: kubernetes.clone() };
+        let rules = AllRules { store, kubernetes: Some(kubernetes.clone()), accounts: None };
         // Drive the watch manually, so that each change is applied before it is asserted on.
         let selection = Selection::new(kind.api_version, kind.plural);
         let mut watch = Watch::<RuleObject>::new(kubernetes.client.clone(), &selection);

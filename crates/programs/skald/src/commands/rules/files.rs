@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use skald_ruler::rules::{DocumentError, RuleDocument, RuleGroup, parse_documents};
+use skald_ruler::rules::{RuleDocument, RuleGroup, parse_documents};
 
 /// A parsed rule file.
 pub(super) struct SourceFile {
     pub(super) path: PathBuf,
     /// The YAML documents in the file, or the parse error.
-    pub(super) documents: Result<Vec<RuleDocument>, DocumentError>,
+    pub(super) documents: Result<Vec<RuleDocument>>,
 }
 
 impl SourceFile {

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use skald_cli::{Client, Connection, Session};
 use skald_http_client::Error;
 use skald_rpc::rules::PERSONAL_NAMESPACE;
-use skald_ruler::rules::{Pairs, Rule, RuleGroup, group_to_yaml};
+use skald_ruler::rules::{Pairs, Rule, RuleGroup, to_yaml};
 
 use super::RuleFiles;
 use super::files::{NamespacedGroup, read_namespaced_groups};
@@ -202,8 +202,8 @@ impl Change<'_> {
             (_, None) => '-',
             _ => '~',
         };
-        let before = self.before.map(group_to_yaml).unwrap_or_default();
-        let after = self.after.map(group_to_yaml).unwrap_or_default();
+        let before = self.before.map(to_yaml).unwrap_or_default();
+        let after = self.after.map(to_yaml).unwrap_or_default();
         format!("{sign} {}/{}\n{}", self.id.namespace, self.id.name, diff_lines(&before, &after))
     }
 
@@ -213,7 +213,7 @@ impl Change<'_> {
 
         let result = match self.after {
             Some(group) => {
-                let body = group_to_yaml(group).into_bytes();
+                let body = to_yaml(group).into_bytes();
                 client.request(Method::POST, &path, &[], HeaderMap::new(), body).await
             }
             None => {
