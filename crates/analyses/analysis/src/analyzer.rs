@@ -3,6 +3,7 @@
 //! Most analyses work on *summaries* instead of entries. A summary counts lines by [shape](skald_patterns).
 //! *Mining* merges similar shapes into patterns.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skald_logql::PartialAggregate;
@@ -147,6 +148,15 @@ impl Analyzer {
     pub async fn count(&self, selection: &Selection) -> Result<u64> {
         let summaries = self.summarize(selection, SummarySpec::default()).await?;
         Ok(summaries.groups.iter().map(|(_, summary)| summary.extent.lines).sum())
+    }
+
+    /// Returns the number and the times of the lines of `selection` for each combination of the labels `names`.
+    ///
+    /// # Errors
+    /// Same as [`Self::summarize`].
+    pub async fn count_by(&self, selection: &Selection, names: BTreeSet<&str>) -> Result<Summaries> {
+        let group_by = names.into_iter().map(str::to_owned).collect();
+        self.summarize(selection, SummarySpec { group_by, ..SummarySpec::default() }).await
     }
 
     /// Returns the start of each minute in which `selection` has entries. A range of more than a week gets longer steps.

@@ -40,7 +40,7 @@ const SELECTION: usize = 0;
 const BASELINE: usize = 1;
 
 /// The response of `/api/v1/compare`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Report {
     /// Whether there was anything to compare.
     pub status: Status,
@@ -61,10 +61,11 @@ pub struct Report {
 }
 
 /// The outcome of a comparison. If a side is empty, no differences are reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
     /// Both sides have lines.
+    #[default]
     Compared,
     /// The selection has no lines.
     EmptySelection,
@@ -73,7 +74,7 @@ pub enum Status {
 }
 
 /// The definition and size of one side.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Totals {
     /// The log query.
     pub query: String,
@@ -359,16 +360,7 @@ impl Report {
             ));
         }
 
-        Self {
-            status,
-            selection,
-            baseline,
-            patterns: Vec::new(),
-            omitted_patterns: 0,
-            fields: Vec::new(),
-            omitted_fields: 0,
-            warnings,
-        }
+        Self { status, selection, baseline, warnings, ..Self::default() }
     }
 }
 

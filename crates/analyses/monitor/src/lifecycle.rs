@@ -150,18 +150,18 @@ pub(crate) fn new_events(
     news_time: Option<Timestamp>,
     novelty: Novelty,
 ) -> Vec<RunEvent> {
+    let new_event = |time, kind, corrects, run| RunEvent {
+        time,
+        kind,
+        locator: locator.clone(),
+        corrects,
+        is_history: novelty == Novelty::History,
+        is_late: novelty == Novelty::Doubtful,
+        run,
+    };
     let mut events = Vec::new();
     if stored.is_none() {
-        let run = at_start(state.run);
-        events.push(RunEvent {
-            time: locator.first,
-            kind: EventKind::Started,
-            corrects: None,
-            is_history: novelty == Novelty::History,
-            is_late: novelty == Novelty::Doubtful,
-            locator: locator.clone(),
-            run,
-        });
+        events.push(new_event(locator.first, EventKind::Started, None, at_start(state.run)));
     }
 
     // A platform may give the name of an earlier run to a new one, which corrects nothing.
@@ -183,15 +183,7 @@ pub(crate) fn new_events(
         let before = if is_new_run { None } else { incident.into_iter().chain(reported).min() };
         let corrects =
             if state.phase.is_incident() || run.status == Status::Cancelled { None } else { before };
-        let mut event = RunEvent {
-            time: time.max(after_previous),
-            kind,
-            locator: locator.clone(),
-            corrects,
-            is_history: novelty == Novelty::History,
-            is_late: novelty == Novelty::Doubtful,
-            run,
-        };
+        let mut event = new_event(time.max(after_previous), kind, corrects, run);
 
         // A monitor that was late must still tell of a hang that is over.
         let is_untold =

@@ -9,7 +9,7 @@ use skald_diagnosis::identity::{self, FILENAME, Identity, TRAINING, run_file};
 use skald_diagnosis::paths::{RunFile, join_task_files};
 use skald_logql::syntax::quote;
 use skald_model::time::TimestampExt as _;
-use skald_model::{Labels, Limits, Matcher, Result, Selector, SummarySpec, TimeRange, Timestamp};
+use skald_model::{Labels, Limits, Matcher, Result, Selector, TimeRange, Timestamp};
 use skald_records::origin::Part;
 use skald_rpc::frontend::{QueryData, QueryResponse, VolumeQuery};
 
@@ -186,11 +186,8 @@ impl Member<'_> {
 
 impl Matches {
     async fn read(analyzer: &Analyzer, selection: &Selection) -> Result<Self> {
-        let names: BTreeSet<_> = identity::label_names().map(str::to_owned).collect();
-        let spec = SummarySpec { group_by: names.into_iter().collect(), ..SummarySpec::default() };
-        Ok(Self(
-            analyzer.summarize(selection, spec).await?.groups.into_iter().map(|(labels, _)| labels).collect(),
-        ))
+        let summaries = analyzer.count_by(selection, identity::label_names().collect()).await?;
+        Ok(Self(summaries.groups.into_iter().map(|(labels, _)| labels).collect()))
     }
 
     /// Returns the runs to which the entries belong.

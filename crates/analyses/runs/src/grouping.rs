@@ -10,7 +10,7 @@ use skald_analysis::{Analyzer, Selection, Summaries};
 use skald_diagnosis::paths::{Content, RunFile, join_task_files, short_names};
 use skald_formats::state_report;
 use skald_logql::syntax::quote;
-use skald_model::{Labels, Result, SummarySpec};
+use skald_model::{Labels, Result};
 use skald_patterns::{Extent, Summary};
 use skald_records::origin::Part;
 use skald_rpc::tasks::StreamStats;
@@ -72,8 +72,9 @@ impl Scan {
 
         // Pushes arrive between these queries, so their order matters. A process that only `parsed` had would seem to
         // lack its labels, and each ID in its lines would become a run.
-        let parsed = analyzer.summarize(&selection.with_stages(&stages), spec(&keys_and_fields)).await?;
-        let stored = analyzer.summarize(selection, spec(&keys)).await?;
+        let parsed =
+            analyzer.count_by(&selection.with_stages(&stages), group_names(&keys_and_fields)).await?;
+        let stored = analyzer.count_by(selection, group_names(&keys)).await?;
 
         let selector = stream_selector(&selection.query)?.to_string();
         let request = analyzer.metadata_request(selection.range, vec![selector]);
@@ -112,14 +113,11 @@ fn mentions(keys: &[&str]) -> String {
     format!("|= {}", keys.iter().map(|key| quote(key)).collect::<Vec<_>>().join(" or "))
 }
 
-fn spec(keys: &[String]) -> SummarySpec {
-    let names: BTreeSet<_> = keys
-        .iter()
-        .map(String::as_str)
-        .chain(process_keys().map(|key| key as &str))
-        .chain([RANK, LEVEL, NAMESPACE, CLUSTER, state_report::LABEL])
-        .collect();
-    SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() }
+fn group_names(keys: &[String]) -> BTreeSet<&str> {
+    let mut names = BTreeSet::from_iter(process_keys());
+    names.extend([RANK, LEVEL, NAMESPACE, CLUSTER, state_report::LABEL]);
+    names.extend(keys.iter().map(String::as_str));
+    names
 }
 
 fn groups(summaries: &[(Labels, Summary)]) -> Vec<Group<'_>> {

@@ -203,14 +203,14 @@ impl Request<'_> {
         }
     }
 
+    async fn discover(self) -> Result<Discovery> {
+        discover(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection).await
+    }
+
     /// Returns the runs that have this name, the best match first.
     async fn find(self, id: &str) -> Result<Vec<Resolved>> {
         let (mut found, others): (Vec<_>, Vec<_>) =
-            discover(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection)
-                .await?
-                .runs
-                .into_iter()
-                .partition(|run| may_be_named(&run.locator.key, id));
+            self.discover().await?.runs.into_iter().partition(|run| may_be_named(&run.locator.key, id));
         if found.is_empty() {
             if let Some(run) = Box::pin(self.find_mention(id)).await? {
                 return Ok(vec![run]);
@@ -270,9 +270,7 @@ impl Request<'_> {
     async fn find_newest_line(self) -> Result<Option<Resolved>> {
         let newest = self.analyzer.entries(self.selection, Direction::Backward, 1).await?;
         let Some(entry) = newest.first() else { return Ok(None) };
-        let known = discover(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection)
-            .await?
-            .runs;
+        let known = self.discover().await?.runs;
         self.resolve_line(entry, |key| known.iter().any(|run| run.locator.key == *key)).await
     }
 
@@ -334,8 +332,7 @@ impl Request<'_> {
     }
 
     async fn newest(self, limit: usize) -> Result<Chosen> {
-        let Discovery { runs: found, mut keys, is_from_labels } =
-            discover(self.analyzer, &self.limits.for_query(&self.analyzer.tenant), self.selection).await?;
+        let Discovery { runs: found, mut keys, is_from_labels } = self.discover().await?;
         let (newest, older) = found.split_at(limit.min(found.len()));
         let mut runs = self.resolve_all(newest).await?;
         runs.sort_by_key(|run| Reverse(run.locator.last));

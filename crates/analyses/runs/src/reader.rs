@@ -180,7 +180,8 @@ impl Reader<'_> {
             None
         } else {
             let selection = context.with_stages(&collected.rank_parser);
-            Some(self.analyzer.summarize(&selection, collected.spec()).await?)
+            let names = collected.label_names().collect();
+            Some(self.analyzer.count_by(&selection, names).await?)
         };
 
         self.add_page(collected, tail, move |collected, tail| match summaries {

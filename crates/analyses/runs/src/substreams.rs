@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skald_analysis::{Analyzer, Selection};
 use skald_diagnosis::identity;
 use skald_logql::Expr;
-use skald_model::{Error, Labels, MatchOp, Result, Selector, SummarySpec};
+use skald_model::{Error, Labels, MatchOp, Result, Selector};
 use skald_patterns::Extent;
 use skald_records::origin::{INSTANCE, Part};
 
@@ -76,9 +76,7 @@ pub(crate) async fn split(
 async fn read(analyzer: &Analyzer, selection: &Selection, streams: Vec<Substream>) -> Result<Vec<Substream>> {
     let mut names = BTreeSet::<&str>::from_iter(identity::substream_names());
     names.extend(streams.iter().flat_map(|stream| stream.stream.iter()).map(|(name, _)| name));
-    let spec =
-        SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() };
-    let summaries = analyzer.summarize(selection, spec).await?;
+    let summaries = analyzer.count_by(selection, names).await?;
 
     let assign = move |_: &_| {
         let index = LabelIndex::new(streams.iter().map(|stream| (stream.stream.iter(), &stream.stream)));

@@ -9,7 +9,6 @@ use skald_model::varint::{put_length_prefixed, put_varint, take_length_prefixed,
 
 use crate::codec::{put_i64, take_i64};
 use crate::generalize::{Rules, generalize};
-use crate::pattern::{ANY, WORD};
 use crate::shape::{MAX_SHAPE_BYTES, truncate};
 use crate::{Extent, Shaper};
 
@@ -65,8 +64,6 @@ pub struct LineStats {
 pub struct CountedShape<'a> {
     /// The text that the lines share. Control characters stand for the rest.
     pub text: &'a str,
-    /// Whether `text` has wildcards and stands for several shapes. Otherwise it is what [`Shaper::shape`] returns.
-    pub is_generalized: bool,
     /// The number and time span of the lines.
     pub extent: Extent,
     /// The total length of the lines.
@@ -113,12 +110,7 @@ impl ShapeTable {
 
     /// Returns the counts of all shapes, in an arbitrary order.
     pub fn counts(&self) -> impl Iterator<Item = CountedShape<'_>> {
-        self.iter().map(|(text, stats)| CountedShape {
-            text,
-            is_generalized: memchr::memchr2(WORD, ANY, text.as_bytes()).is_some(),
-            extent: stats.extent,
-            bytes: stats.bytes,
-        })
+        self.iter().map(|(text, stats)| CountedShape { text, extent: stats.extent, bytes: stats.bytes })
     }
 
     /// Returns the estimated memory usage in bytes.

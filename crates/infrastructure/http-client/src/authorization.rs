@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use url::Url;
 
-use crate::{Credentials, Error, HttpClient, Request, RetryPolicy};
+use crate::{HttpClient, Request, RetryPolicy, authorization_header, basic_authorization};
 
 /// A secret that is given inline or read from a file on every use.
 #[derive(Clone)]
@@ -44,28 +44,18 @@ pub enum Authorization {
 
 /// Fetches and caches access tokens with the OAuth 2.0 client credentials grant (RFC 6749, section 4.4).
 pub struct OAuth2 {
-    settings: OAuth2Settings,
-    token: Mutex<Option<CachedToken>>,
-}
-
-/// Settings of the OAuth 2.0 client credentials grant.
-#[derive(Clone)]
-pub struct OAuth2Settings {
-    /// The client for token requests.
-    pub http: HttpClient,
+    pub(crate) http: HttpClient,
     /// The token endpoint.
-    pub url: Url,
-    /// The client ID.
-    pub client_id: String,
-    /// The client secret.
-    pub client_secret: SecretSource,
-    /// The scopes to request.
-    pub scopes: Vec<String>,
-    /// Additional form parameters of the token request.
-    pub parameters: Vec<(String, String)>,
+    pub(crate) url: Url,
+    pub(crate) client_id: String,
+    pub(crate) client_secret: SecretSource,
+    pub(crate) scopes: Vec<String>,
+    /// Further parameters of the token request.
+    pub(crate) parameters: Vec<(String, String)>,
+    pub(crate) token: Mutex<Option<CachedToken>>,
 }
 
-struct CachedToken {
+pub(crate) struct CachedToken {
     header: HeaderValue,
     expires_at: Instant,
 }
@@ -93,21 +83,7 @@ pub enum AuthorizationError {
     InvalidHeaderValue(#[from] http::header::InvalidHeaderValue),
     /// The token request failed.
     #[error("failed to fetch OAuth2 token: {0}")]
-    Token(TokenError),
-}
-
-/// A failed OAuth 2.0 token request.
-#[derive(Debug, thiserror::Error)]
-pub enum TokenError {
-    /// The authorization server is unreachable or refused the request.
-    #[error(transparent)]
-    Request(#[from] Error),
-    /// The response is not JSON.
-    #[error(transparent)]
-    Malformed(#[from] serde_json::Error),
-    /// The response contains no token.
-    #[error("response has no access_token")]
-    MissingToken,
+    Token(String),
 }
 
 /// A token is refreshed this long before it expires.
@@ -136,11 +112,9 @@ impl Authorization {
     pub async fn header(&self) -> Result<HeaderValue, AuthorizationError> {
         match self {
             Self::Basic { username, password } => {
-                let username = username.read().await?;
-                let password = password.read().await?;
-                Ok(Credentials::Basic { username, password }.header()?)
+                Ok(basic_authorization(&username.read().await?, &password.read().await?))
             }
-            Self::Token { scheme, token } => sensitive_header(&format!("{scheme} {}", token.read().await?)),
+            Self::Token { scheme, token } => Ok(authorization_header(scheme, &token.read().await?)?),
             Self::OAuth2(oauth2) => oauth2.header().await,
         }
     }
@@ -154,11 +128,6 @@ impl Authorization {
 }
 
 impl OAuth2 {
-    /// Creates a token source. The first token is fetched on first use.
-    pub fn new(settings: OAuth2Settings) -> Self {
-        Self { settings, token: Mutex::new(None) }
-    }
-
     async fn header(&self) -> Result<HeaderValue, AuthorizationError> {
         // The lock is held during the fetch, so that concurrent requests share one new token.
         let mut cached = self.token.lock().await;
@@ -168,12 +137,10 @@ impl OAuth2 {
             return Ok(token.header.clone());
         }
 
-        let token = cached.insert(self.settings.fetch_token().await?);
+        let token = cached.insert(self.fetch_token().await?);
         Ok(token.header.clone())
     }
-}
 
-impl OAuth2Settings {
     async fn fetch_token(&self) -> Result<CachedToken, AuthorizationError> {
         let secret = self.client_secret.read().await?;
         // Most servers expect the secret in the `Authorization` header, but some accept it only in the body.
@@ -191,20 +158,13 @@ impl OAuth2Settings {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
         if location == SecretLocation::Header {
-            let username = self.client_id.clone();
-            let password = secret.to_owned();
-            headers.insert(AUTHORIZATION, Credentials::Basic { username, password }.header()?);
+            headers.insert(AUTHORIZATION, basic_authorization(&self.client_id, secret));
         }
         let body = Bytes::from(self.encode_form(secret, location));
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
 
-        let response = self.fetch_json(&request).await.map_err(AuthorizationError::Token)?;
-        CachedToken::from_response(&response)
-    }
-
-    async fn fetch_json(&self, request: &Request) -> Result<Value, TokenError> {
-        let body = self.http.fetch(request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
-        Ok(serde_json::from_slice(&body)?)
+        let body = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await.map_err(token_error)?;
+        CachedToken::from_response(&serde_json::from_slice(&body).map_err(token_error)?)
     }
 
     /// Encodes the body of a token request.
@@ -224,14 +184,13 @@ impl OAuth2Settings {
 
 impl CachedToken {
     fn from_response(response: &Value) -> Result<Self, AuthorizationError> {
-        let Some(token) = response["access_token"].as_str() else {
-            return Err(AuthorizationError::Token(TokenError::MissingToken));
-        };
+        let token =
+            response["access_token"].as_str().ok_or_else(|| token_error("response has no access_token"))?;
         let scheme = match response["token_type"].as_str() {
             Some(scheme) if !scheme.eq_ignore_ascii_case("bearer") => scheme,
             _ => "Bearer",
         };
-        let header = sensitive_header(&format!("{scheme} {token}"))?;
+        let header = authorization_header(scheme, token)?;
 
         let lifetime = match response["expires_in"].as_u64() {
             // The cap keeps the addition below from overflowing.
@@ -243,10 +202,8 @@ impl CachedToken {
     }
 }
 
-fn sensitive_header(text: &str) -> Result<HeaderValue, AuthorizationError> {
-    let mut value = HeaderValue::from_str(text)?;
-    value.set_sensitive(true);
-    Ok(value)
+fn token_error(cause: impl std::fmt::Display) -> AuthorizationError {
+    AuthorizationError::Token(cause.to_string())
 }
 
 #[cfg(test)]
@@ -270,15 +227,16 @@ mod tests {
             let index = counter.fetch_add(1, Ordering::SeqCst);
             format!(r#"{{"access_token":"t{index}","token_type":"bearer","expires_in":3600}}"#)
         });
-        let settings = OAuth2Settings {
+        let source = OAuth2 {
             http: client(),
             url: serve(Router::new().route("/x", handler)).await,
             client_id: "me".into(),
             client_secret: SecretSource::Inline("secret".into()),
             scopes: vec!["a".into(), "b".into()],
             parameters: vec![],
+            token: Mutex::default(),
         };
-        let authorization = Authorization::OAuth2(Box::new(OAuth2::new(settings)));
+        let authorization = Authorization::OAuth2(Box::new(source));
         for expected in ["Bearer t0", "Bearer t0"] {
             assert_eq!(authorization.header().await.unwrap(), expected);
         }

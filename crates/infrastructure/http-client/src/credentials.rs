@@ -5,35 +5,20 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use http::header::InvalidHeaderValue;
 
-/// Static client credentials.
-pub enum Credentials {
-    /// HTTP Basic authentication (RFC 7617).
-    Basic {
-        /// The username.
-        username: String,
-        /// The password.
-        password: String,
-    },
-    /// A bearer token (RFC 6750).
-    Bearer(String),
+/// Returns the value of the `Authorization` header for basic authentication (RFC 7617).
+pub fn basic_authorization(username: &str, password: &str) -> HeaderValue {
+    let token = STANDARD.encode(format!("{username}:{password}"));
+    authorization_header("Basic", &token).expect("Base64 is valid in a header")
 }
 
-impl Credentials {
-    /// Returns the `Authorization` header value, marked as sensitive so that debug output redacts it.
-    ///
-    /// # Errors
-    /// Fails if the token contains characters that are invalid in an HTTP header.
-    pub fn header(&self) -> Result<HeaderValue, InvalidHeaderValue> {
-        let text = match self {
-            Self::Basic { username, password } => {
-                format!("Basic {}", STANDARD.encode(format!("{username}:{password}")))
-            }
-            Self::Bearer(token) => format!("Bearer {}", token.trim()),
-        };
-        let mut value = HeaderValue::from_str(&text)?;
-        value.set_sensitive(true);
-        Ok(value)
-    }
+/// Returns the value of the `Authorization` header for a `scheme` such as `Bearer`. It is marked as sensitive.
+///
+/// # Errors
+/// Fails if `scheme` or `token` has characters that are not allowed in a header.
+pub fn authorization_header(scheme: &str, token: &str) -> Result<HeaderValue, InvalidHeaderValue> {
+    let mut value = HeaderValue::from_str(&format!("{scheme} {token}"))?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 #[cfg(test)]
@@ -42,10 +27,10 @@ mod tests {
 
     #[test]
     fn builds_sensitive_header() {
-        let basic = Credentials::Basic { username: "me".into(), password: "secret".into() }.header().unwrap();
+        let basic = basic_authorization("me", "secret");
         assert_eq!(basic, "Basic bWU6c2VjcmV0");
         assert!(!format!("{basic:?}").contains("bWU6"));
-        assert_eq!(Credentials::Bearer("abc\n".into()).header().unwrap(), "Bearer abc");
-        assert!(Credentials::Bearer("a\nb".into()).header().is_err());
+        assert_eq!(authorization_header("Bearer", "abc").unwrap(), "Bearer abc");
+        assert!(authorization_header("Bearer", "a\nb").is_err());
     }
 }

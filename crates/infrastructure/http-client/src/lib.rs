@@ -31,14 +31,12 @@ pub mod settings;
 #[cfg(test)]
 mod test_client;
 
-pub use authorization::{
-    Authorization, AuthorizationError, OAuth2, OAuth2Settings, SecretSource, TokenError,
-};
+pub use authorization::{Authorization, AuthorizationError, OAuth2, SecretSource};
 pub use client::{
     CONNECT_TIMEOUT, Error, HttpClient, HttpResponse, HttpSettings, Request, STATUS_INGESTION_BLOCKED,
     USER_AGENT, parse_error_body, transport_error,
 };
-pub use credentials::Credentials;
+pub use credentials::{authorization_header, basic_authorization};
 pub use dns::{SrvRecord, lookup_srv};
 pub use proxy::bypass_proxy_for_loopback;
 pub use redaction::printable_host;

@@ -144,7 +144,6 @@ pub(crate) fn percent_decode(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Credentials;
 
     fn request(url: &str, headers: HeaderMap) -> Request {
         Request { method: http::Method::POST, url: url.parse().unwrap(), headers, body: bytes::Bytes::new() }
@@ -152,7 +151,7 @@ mod tests {
 
     #[test]
     fn removes_echoed_credentials() {
-        let basic = Credentials::Basic { username: "me".into(), password: "hush".into() }.header().unwrap();
+        let basic = crate::basic_authorization("me", "hush");
         let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, basic)]);
         let request = request("http://h/T0KEN/push?key=a%2Fbcd", headers);
         let message = "no /T0KEN/push?key=a%2Fbcd (a/bcd) for me:hush, bWU6aHVzaA==";

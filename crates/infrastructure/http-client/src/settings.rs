@@ -12,7 +12,7 @@ use skald_runtime::tls::{Identity, Pem, TlsError, Trust, client_config_for_versi
 use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
-use crate::authorization::{self, OAuth2Settings, SecretSource};
+use crate::authorization::{self, SecretSource};
 use crate::redaction::percent_decode;
 use crate::{HttpClient, HttpSettings};
 
@@ -89,14 +89,15 @@ impl OAuth2 {
     fn token_source(&self, timeout: Duration) -> Result<authorization::OAuth2, SettingsError> {
         let parameters =
             self.endpoint_params.iter().map(|(name, value)| (name.clone(), value.expose().to_owned()));
-        Ok(authorization::OAuth2::new(OAuth2Settings {
+        Ok(authorization::OAuth2 {
             http: HttpClient::from_settings(HeaderMap::new(), &self.tls_config, &self.proxy_url, timeout)?,
             url: parse_url("oauth2.token_url", &self.token_url)?,
             client_id: self.client_id.clone(),
             client_secret: secret_source(self.client_secret.expose(), self.client_secret_file.as_deref()),
             scopes: self.scopes.clone(),
             parameters: parameters.collect(),
-        }))
+            token: Default::default(),
+        })
     }
 }
 

@@ -27,24 +27,6 @@ pub struct PushClient {
     pub retry: RetryPolicy,
 }
 
-/// The outcome of a push.
-#[derive(Debug)]
-pub enum PushOutcome {
-    /// The server stored all entries.
-    Accepted,
-    /// The server rejected some or all entries. Retrying this batch is pointless, but other batches may
-    /// succeed.
-    Rejected {
-        /// The response status.
-        status: StatusCode,
-        /// The server's error message.
-        reason: String,
-    },
-    /// The server is unreachable, failing or denying access, and no retries remain. It may still have stored
-    /// the entries. Other batches would currently fail too.
-    Failed(Error),
-}
-
 impl PushClient {
     /// Sends a batch, retrying until the server accepts or rejects it or the retries are exhausted.
     /// `on_retry` receives each retried error and the backoff delay.
@@ -52,14 +34,8 @@ impl PushClient {
     /// # Cancel safety
     /// If the future is dropped, the entries may or may not have been stored. Resending is safe, because the
     /// server deduplicates identical entries.
-    pub async fn push(&self, batch: &EncodedBatch, on_retry: impl Fn(&Error, Duration)) -> PushOutcome {
-        match self.http.fetch(&self.request(batch, HeaderMap::new()), &self.retry, on_retry).await {
-            Ok(_) => PushOutcome::Accepted,
-            Err(Error::Status { status, message, .. }) if is_batch_rejection(status) => {
-                PushOutcome::Rejected { status, reason: message }
-            }
-            Err(error) => PushOutcome::Failed(error),
-        }
+    pub async fn push(&self, batch: &EncodedBatch, on_retry: impl Fn(&Error, Duration)) -> Result<(), Error> {
+        self.http.fetch(&self.request(batch, HeaderMap::new()), &self.retry, on_retry).await.map(drop)
     }
 
     /// Sends a batch without retrying, and asks for a push report. `headers` are per-request headers, such as
@@ -96,7 +72,7 @@ impl PushClient {
 }
 
 /// Returns `true` if `status` rejects the content of the batch rather than the client.
-fn is_batch_rejection(status: StatusCode) -> bool {
+pub fn is_batch_rejection(status: StatusCode) -> bool {
     matches!(status.as_u16(), STATUS_INGESTION_BLOCKED | 400 | 413 | 422)
 }
 
@@ -129,7 +105,7 @@ mod tests {
 
     /// Pushes one entry to a server that responds with `statuses` in order, then with 200. Returns the
     /// outcome and the number of attempts.
-    async fn push(statuses: &'static [u16]) -> (PushOutcome, usize) {
+    async fn push(statuses: &'static [u16]) -> (Result<(), Error>, usize) {
         let (router, calls) = scripted_router(statuses);
         let client = PushClient { http: client(), url: serve(router).await, retry: POLICY };
         let mut batch = Batch::default();
@@ -141,7 +117,7 @@ mod tests {
 
     #[tokio::test]
     async fn retries_until_accepted() {
-        assert!(matches!(push(&[503, 429]).await, (PushOutcome::Accepted, 3)));
+        assert!(matches!(push(&[503, 429]).await, (Ok(()), 3)));
     }
 
     #[tokio::test]
@@ -149,14 +125,16 @@ mod tests {
         for statuses in [&[400][..], &[413], &[422], &[260], &[500, 400]] {
             let (outcome, attempts) = push(statuses).await;
             let last = statuses.last().copied();
-            let PushOutcome::Rejected { status, reason } = outcome else {
+            let Err(Error::Status { status, message: reason, .. }) = outcome else {
                 panic!("{statuses:?}: {outcome:?}")
             };
+            assert!(is_batch_rejection(status));
             assert_eq!((Some(status.as_u16()), reason.as_str(), attempts), (last, "not now", statuses.len()));
         }
         for (statuses, expected) in [(&[401][..], 1), (&[404], 1), (&[503; 9], 4)] {
             let (outcome, attempts) = push(statuses).await;
-            let PushOutcome::Failed(error) = outcome else { panic!("{statuses:?}: {outcome:?}") };
+            let error = outcome.unwrap_err();
+            assert!(!error.status().is_some_and(is_batch_rejection));
             assert_eq!((error.status().map(|s| s.as_u16()), attempts), (statuses.first().copied(), expected));
         }
     }

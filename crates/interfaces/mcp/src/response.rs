@@ -166,6 +166,11 @@ impl Response {
         }
     }
 
+    /// Says how many of `total` `things` follow the first `shown`, and that the argument `offset` gets them.
+    pub(crate) fn next_page(&mut self, shown: usize, total: usize, things: &str) {
+        self.omitted(total.saturating_sub(shown), things, format!("Repeat with offset={shown}"));
+    }
+
     pub(crate) fn finish(mut self) -> String {
         if self.has_cut_rows {
             self.push(CUT_NOTICE);

@@ -23,14 +23,14 @@ use crate::response::{Budget, Response, Share};
 /// A default time range grows only while its streams have at most this many bytes, which take a few seconds to scan.
 const DEFAULT_SCAN_BYTES: u64 = 2 << 30;
 
-#[derive(Clone, Deserialize, JsonSchema)]
+#[derive(Deserialize, JsonSchema)]
 pub(crate) struct SelectionArgs {
     /// Words (timeout "disk full" app:api* level:error took>2s -health (a OR b) /regex/) or LogQL. Default: all logs
-    pub(crate) query: Option<String>,
+    query: Option<String>,
     /// UTC: 2026-03-01T14:30:00Z, 2026-03-01 or now-2h. Default: as far back as is cheap
-    pub(crate) start: Option<String>,
+    start: Option<String>,
     /// Exclusive. Default: now
-    pub(crate) end: Option<String>,
+    end: Option<String>,
     /// Response size. Default: 4000
     max_tokens: Option<usize>,
 }
@@ -163,17 +163,13 @@ impl Selection {
             lines::time(self.range.start),
             lines::time(self.range.end)
         ));
-        self.warn_of_pipeline_error(&mut response);
-        response
-    }
-
-    pub(crate) fn warn_of_pipeline_error(&self, response: &mut Response) {
         if let Some(error) = &self.pipeline_error {
             response.note(
                 r#"WARNING: a stage failed on some lines. They pass comparisons untested, and are counted. Correct the stage (a duration needs a unit), or end the query with | __error__="". One error:"#,
             );
             response.rows(std::slice::from_ref(error), Share::Quarter);
         }
+        response
     }
 
     pub(crate) async fn has_lines(&self, api: &Api<'_>) -> Result<bool> {
@@ -251,7 +247,7 @@ pub(crate) fn ui_view(query: &str, range: TimeRange) -> Form {
 }
 
 /// Parses `text`, the value of the argument `name`. It is a time, or a duration before `now` such as `2h` or `-2h`.
-pub(crate) fn optional_time(name: &str, text: Option<&str>, now: Timestamp) -> Result<Option<Timestamp>> {
+fn optional_time(name: &str, text: Option<&str>, now: Timestamp) -> Result<Option<Timestamp>> {
     /// Times are capped at the start of the year 2200, so that callers can add days without overflow.
     const LATEST: Timestamp = 84_006 * DAY;
     /// A number of up to eight digits could be a year, a date such as 20260301, a duration or a Unix time.

@@ -3,10 +3,8 @@
 //! A tool is the struct of its arguments. The doc comments of the struct and its fields are what a model reads in every
 //! conversation, so keep them short.
 
-mod compare;
 mod context;
 mod count;
-mod curve;
 mod diagnose;
 mod errors;
 mod overview;
@@ -38,10 +36,8 @@ pub(crate) static TOOLS: LazyLock<Vec<RegisteredTool>> = LazyLock::new(|| {
         RegisteredTool::new::<count::Count>("count"),
         RegisteredTool::new::<errors::Errors>("errors"),
         RegisteredTool::new::<patterns::Patterns>("patterns"),
-        RegisteredTool::new::<compare::Compare>("compare"),
         RegisteredTool::new::<runs::Runs>("runs"),
         RegisteredTool::new::<diagnose::DiagnoseRun>("diagnose_run"),
-        RegisteredTool::new::<curve::Curve>("curve"),
         RegisteredTool::new::<status::Status>("status"),
     ]
 });

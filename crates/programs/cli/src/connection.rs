@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use skald_config::units::parse_duration;
-use skald_http_client::Credentials;
+use skald_http_client::{authorization_header, basic_authorization};
 use skald_secret::{Secret, SecretUrl};
 use url::Url;
 
@@ -142,16 +142,17 @@ impl CredentialFlags {
         let token = self.resolve_token(&env)?;
         let username = flag_or_env(self.username.as_ref(), &env, "USERNAME");
 
-        let credentials = match (username, token) {
+        match (username, token) {
             (Some(_), Some(_)) => bail!("basic authentication and a bearer token are mutually exclusive"),
             (Some(username), None) => {
                 let password = flag_or_env(self.password.as_ref(), &env, "PASSWORD").unwrap_or_default();
-                Credentials::Basic { username, password: password.expose().to_owned() }
+                Ok(Some(basic_authorization(&username, password.expose())))
             }
-            (None, Some(token)) => Credentials::Bearer(token),
-            (None, None) => return Ok(None),
-        };
-        credentials.header().map(Some).with_context(|| invalid_header_message("credentials"))
+            (None, Some(token)) => authorization_header("Bearer", token.trim())
+                .map(Some)
+                .with_context(|| invalid_header_message("credentials")),
+            (None, None) => Ok(None),
+        }
     }
 
     /// Returns the bearer token. An inline token takes precedence over a file.

@@ -13,8 +13,8 @@ use skald_records::origin::Origin;
 use crate::flags::OutputFormat;
 use crate::http::{Client, RetryMode};
 use crate::output::{EntryRole, Printer, format_label_map};
-use crate::pagination::{Pager, fetch_next_page};
-use crate::response::{self, Entry, QueryResult};
+use crate::pagination::{Pager, fetch_next_entries};
+use crate::response::Entry;
 use crate::session::Session;
 
 /// How far before and after a match to search for context lines.
@@ -37,23 +37,17 @@ pub(crate) struct ContextFlags {
 }
 
 impl ContextFlags {
-    /// Returns `None` if both counts are zero.
-    fn line_counts(self) -> Option<LineCounts> {
-        let before = self.before_context.or(self.context).unwrap_or(0);
-        let after = self.after_context.or(self.context).unwrap_or(0);
-        (before > 0 || after > 0).then_some(LineCounts { before, after })
+    fn before(self) -> u64 {
+        self.before_context.or(self.context).unwrap_or(0)
+    }
+
+    fn after(self) -> u64 {
+        self.after_context.or(self.context).unwrap_or(0)
     }
 
     pub(crate) fn is_enabled(self) -> bool {
-        self.line_counts().is_some()
+        self.before() > 0 || self.after() > 0
     }
-}
-
-/// The number of context lines on each side of a match.
-#[derive(Clone, Copy, Default)]
-struct LineCounts {
-    before: u64,
-    after: u64,
 }
 
 /// Consecutive entries of one stream.
@@ -83,11 +77,10 @@ pub(crate) async fn write(
         "cannot fetch context lines: the query drops the stream labels"
     );
 
-    let counts = flags.line_counts().unwrap_or_default();
     matches.sort_by_key(|matched| matched.timestamp);
     let client = &session.client;
     let windows: Vec<Window> = stream::iter(matches)
-        .map(|matched| fetch_window(client, matched, counts))
+        .map(|matched| fetch_window(client, matched, flags))
         .buffered(FETCH_CONCURRENCY)
         .try_collect()
         .await?;
@@ -105,9 +98,9 @@ pub(crate) async fn write(
 }
 
 /// Returns `matched` with its preceding and following entries.
-async fn fetch_window(client: &Client, matched: Entry, counts: LineCounts) -> Result<Window> {
-    let preceding = fetch_preceding(client, &matched, counts.before).await?;
-    let following = fetch_following(client, &matched, counts.after).await?;
+async fn fetch_window(client: &Client, matched: Entry, flags: ContextFlags) -> Result<Window> {
+    let preceding = fetch_preceding(client, &matched, flags.before()).await?;
+    let following = fetch_following(client, &matched, flags.after()).await?;
 
     let mut window: Window = preceding.into_iter().rev().map(Row::context).collect();
     window.push(Row { entry: matched, role: EntryRole::Match });
@@ -150,12 +143,8 @@ async fn fetch_entries(
 ) -> Result<Vec<Entry>> {
     let stream = format_label_map(&matched.labels) + &writer_filters(matched);
     let mut pager = Pager::new(direction, range, limit, limit);
-    let Some(page) = fetch_next_page(client, &mut pager, &stream, &[], RetryMode::FailFast).await? else {
-        return Ok(Vec::new());
-    };
-    let QueryResult::Streams(streams) = response::parse(&page.body)?.data else { return Ok(Vec::new()) };
-
-    let mut entries = pager.accept(page.request, response::flatten_streams(streams));
+    let page = fetch_next_entries(client, &mut pager, &stream, RetryMode::FailFast).await?;
+    let mut entries = page.unwrap_or_default();
     // The selector also matches streams that have additional labels.
     entries.retain(|entry| entry.labels == matched.labels);
     Ok(entries)
@@ -233,9 +222,8 @@ mod tests {
     #[test]
     fn context_flag_is_default_for_both_sides() {
         let flags = |a, b, c| {
-            ContextFlags { after_context: a, before_context: b, context: c }
-                .line_counts()
-                .map(|counts| (counts.before, counts.after))
+            let flags = ContextFlags { after_context: a, before_context: b, context: c };
+            flags.is_enabled().then(|| (flags.before(), flags.after()))
         };
         assert_eq!(flags(None, None, None), None);
         assert_eq!(flags(Some(1), None, None), Some((0, 1)));

@@ -10,7 +10,7 @@ use skald_logql::units::format_bytes;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
-use crate::patterns::{ReportFlags, cell, continuation, format_share};
+use crate::report::{ReportFlags, cell, continuation, format_share};
 use crate::reporter::format_count;
 use crate::search;
 use crate::session::Session;

@@ -14,10 +14,10 @@ use crate::console::confirm;
 use crate::flags::{OutputFormat, TimeFlags};
 use crate::http::RetryMode;
 use crate::output::{DisplayFlags, Printer};
-use crate::pagination::{Pager, fetch_next_page};
-use crate::patterns::{ReportFormat, cell};
+use crate::pagination::{Pager, fetch_next_entries};
+use crate::report::{ReportFormat, cell};
 use crate::reporter::format_quantity;
-use crate::response::{self, QueryResult};
+use crate::response;
 use crate::search;
 use crate::session::Session;
 use crate::table::{Align, write_table};
@@ -43,9 +43,23 @@ pub enum Command {
         yes: bool,
     },
     /// List the delete requests and their progress.
-    List(ListArgs),
+    List {
+        /// Output format
+        #[arg(short, long, value_name = "FORMAT", default_value = "default")]
+        output: ReportFormat,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Cancel a request, which makes its entries visible again.
-    Cancel(CancelArgs),
+    Cancel {
+        /// The ID of the request
+        id: String,
+        /// Cancel even if some of its entries are gone for good
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
 }
 
 /// The entries of a request.
@@ -55,28 +69,6 @@ pub struct Selection {
     query: String,
     #[command(flatten)]
     times: TimeFlags,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-/// Arguments of `skald delete list`.
-#[derive(Clone, Debug, clap::Args)]
-pub struct ListArgs {
-    /// Output format
-    #[arg(short, long, value_name = "FORMAT", default_value = "default")]
-    output: ReportFormat,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-/// Arguments of `skald delete cancel`.
-#[derive(Clone, Debug, clap::Args)]
-pub struct CancelArgs {
-    /// The ID of the request
-    id: String,
-    /// Cancel even if some of its entries are gone for good
-    #[arg(long)]
-    force: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -97,8 +89,7 @@ impl Command {
     pub(crate) fn connection(&self) -> &Connection {
         match self {
             Self::Preview(selection) | Self::Create { selection, .. } => &selection.connection,
-            Self::List(args) => &args.connection,
-            Self::Cancel(args) => &args.connection,
+            Self::List { connection, .. } | Self::Cancel { connection, .. } => connection,
         }
     }
 }
@@ -128,8 +119,8 @@ pub(crate) async fn run(command: &Command, mut session: Session) -> Result<()> {
             ensure!(matches!(answer.as_str(), "y" | "yes"), "nothing was deleted");
             create(&mut session, selection).await?;
         }
-        Command::List(args) => list(&mut session, args).await?,
-        Command::Cancel(CancelArgs { id, force, .. }) => {
+        Command::List { output, .. } => list(&mut session, *output).await?,
+        Command::Cancel { id, force, .. } => {
             let parameters = [("request_id", id.clone()), ("force", force.to_string())];
             session.client.request(Method::DELETE, PATH, &parameters, HeaderMap::new(), Vec::new()).await?;
             session.reporter.info(&format!("cancelled delete request {id}"));
@@ -168,14 +159,10 @@ impl Selection {
 async fn preview(session: &mut Session, selection: &Selection) -> Result<()> {
     let range = selection.range(session)?;
     let mut pager = Pager::new(Direction::Backward, range, EXAMPLES, EXAMPLES);
-    if let Some(page) =
-        fetch_next_page(&session.client, &mut pager, &selection.query, &[], RetryMode::FailFast).await?
-        && let QueryResult::Streams(streams) = response::parse(&page.body)?.data
-    {
-        let entries = pager.accept(page.request, response::flatten_streams(streams));
-        let mut printer = Printer::new(OutputFormat::Default, DisplayFlags::default(), session.use_color);
-        printer.write(&mut session.out, &entries).context("failed to write")?;
-    }
+    let newest =
+        fetch_next_entries(&session.client, &mut pager, &selection.query, RetryMode::FailFast).await?;
+    let mut printer = Printer::new(OutputFormat::Default, DisplayFlags::default(), session.use_color);
+    printer.write(&mut session.out, &newest.unwrap_or_default()).context("failed to write")?;
 
     let count = count(session, &selection.query, range).await?;
     if count == 0 {
@@ -203,10 +190,7 @@ async fn count(session: &Session, query: &str, range: TimeRange) -> Result<u64> 
     // A range aggregation includes its end and excludes its start.
     let parameters = [("query", query), ("time", (range.end - 1).to_string())];
     let body = session.client.get("/loki/api/v1/query", &parameters).await?;
-    let QueryResult::Vector(series) = response::parse(&body)?.data else {
-        bail!("unexpected response: expected a vector");
-    };
-    Ok(series.iter().map(|series| series.value.count()).sum())
+    Ok(response::parse_vector(&body)?.iter().map(|series| series.value.count()).sum())
 }
 
 async fn create(session: &mut Session, selection: &Selection) -> Result<()> {
@@ -229,9 +213,9 @@ async fn create(session: &mut Session, selection: &Selection) -> Result<()> {
     Ok(())
 }
 
-async fn list(session: &mut Session, args: &ListArgs) -> Result<()> {
+async fn list(session: &mut Session, output: ReportFormat) -> Result<()> {
     let body = session.client.get(PATH, &[]).await?;
-    if args.output == ReportFormat::Json {
+    if output == ReportFormat::Json {
         return session.out.write_all(&body).context("failed to write");
     }
 

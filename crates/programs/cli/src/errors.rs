@@ -12,7 +12,7 @@ use skald_model::rfc3339::format_seconds;
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
 use crate::http::RetryMode;
-use crate::patterns::{ReportFlags, cell};
+use crate::report::{ReportFlags, cell};
 use crate::reporter::{format_count, format_quantity};
 use crate::search;
 use crate::session::Session;

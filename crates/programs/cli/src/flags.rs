@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use skald_config::units::{ParseError, parse_duration};
+use skald_config::units::parse_duration;
 use skald_model::Timestamp;
 use skald_model::time::{TimeRange, TimestampExt as _};
 
@@ -15,7 +15,7 @@ const DEFAULT_SINCE: Since = Since::Duration(Duration::from_secs(3600));
 /// Flags that select a time range.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Time range")]
-pub struct TimeFlags {
+pub(crate) struct TimeFlags {
     /// Lookback from --to (15m, 6h, 7d), or a start time (yesterday, 14:30) [default: 1h]
     #[arg(long, alias = "last", value_name = "DURATION|TIME")]
     pub(crate) since: Option<Since>,
@@ -32,7 +32,7 @@ impl TimeFlags {
     ///
     /// # Errors
     /// Returns an error if a time is invalid or the range is empty.
-    pub fn range(&self, now: Timestamp) -> anyhow::Result<TimeRange> {
+    pub(crate) fn range(&self, now: Timestamp) -> anyhow::Result<TimeRange> {
         let end = match &self.to {
             Some(text) => time::parse_flag("--to", text, now)?,
             None => now,
@@ -67,20 +67,15 @@ pub(crate) enum Since {
     Time(String),
 }
 
-/// A `--since` value that is neither a duration nor a time.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}, or a time such as yesterday, 2026-03-01 or 14:30")]
-pub(crate) struct InvalidSince(ParseError);
-
 impl FromStr for Since {
-    type Err = InvalidSince;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, InvalidSince> {
+    fn from_str(text: &str) -> anyhow::Result<Self> {
         match parse_duration(text) {
             Ok(duration) => Ok(Self::Duration(duration)),
             // This only validates the syntax, so the value of `now` is irrelevant.
             Err(_) if time::parse(text, 0).is_ok() => Ok(Self::Time(text.to_owned())),
-            Err(error) => Err(InvalidSince(error)),
+            Err(error) => anyhow::bail!("{error}, or a time such as yesterday, 2026-03-01 or 14:30"),
         }
     }
 }

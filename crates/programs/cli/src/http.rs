@@ -7,10 +7,11 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use rustls::ClientConfig;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use skald_http_client::{Error, HttpClient, HttpSettings, Request, RetryPolicy};
 use skald_mcp::Reply;
 use skald_runtime::Backoff;
-use skald_sender::{EncodedBatch, PUSH_PATH, PushClient, PushOutcome};
+use skald_sender::{EncodedBatch, PUSH_PATH, PushClient};
 use url::Url;
 
 use crate::connection::Settings;
@@ -67,7 +68,7 @@ impl Client {
     /// # Errors
     /// Returns an error if the server is unreachable, rejects the request, or still fails after all retries.
     pub async fn get(&self, path: &str, parameters: &[(&str, String)]) -> Result<Bytes, Error> {
-        self.get_with_headers(path, parameters, HeaderMap::new(), RetryMode::FailFast).await
+        self.get_with_retries(path, parameters, RetryMode::FailFast).await
     }
 
     /// Returns `true` if the requests name a tenant.
@@ -93,7 +94,7 @@ impl Client {
 
     /// Like [`Client::get`], but without retries.
     pub(crate) async fn get_once(&self, path: &str, parameters: &[(&str, String)]) -> Result<Bytes, Error> {
-        self.get_with_headers(path, parameters, HeaderMap::new(), RetryMode::Never).await
+        self.get_with_retries(path, parameters, RetryMode::Never).await
     }
 
     /// Like [`Client::get`], but also retries if the server is unreachable.
@@ -105,7 +106,7 @@ impl Client {
         path: &str,
         parameters: &[(&str, String)],
     ) -> Result<Bytes, Error> {
-        self.get_with_headers(path, parameters, HeaderMap::new(), RetryMode::WaitForServer).await
+        self.get_with_retries(path, parameters, RetryMode::WaitForServer).await
     }
 
     /// Waits before the caller repeats a request that has failed `failures` times.
@@ -126,19 +127,28 @@ impl Client {
     }
 
     /// Pushes a batch, retrying transient failures.
-    pub(crate) async fn push(&self, batch: &EncodedBatch) -> PushOutcome {
+    pub(crate) async fn push(&self, batch: &EncodedBatch) -> Result<(), Error> {
         self.push_client().push(batch, |error, delay| self.reporter.on_retry(error, delay)).await
     }
 
-    /// Sends a GET request with additional headers.
-    pub(crate) async fn get_with_headers(
+    /// Like [`Client::get`], but retries the failures that `mode` names.
+    pub(crate) async fn get_with_retries(
         &self,
         path: &str,
         parameters: &[(&str, String)],
-        headers: HeaderMap,
         mode: RetryMode,
     ) -> Result<Bytes, Error> {
-        self.send(Method::GET, path, parameters, headers, Bytes::new(), mode).await
+        self.send(Method::GET, path, parameters, HeaderMap::new(), Bytes::new(), mode).await
+    }
+
+    /// Like [`Client::get`], but parses the response.
+    pub(crate) async fn get_json<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        parameters: &[(&str, String)],
+    ) -> anyhow::Result<T> {
+        let body = self.get(path, parameters).await?;
+        serde_json::from_slice(&body).with_context(|| format!("unexpected response from {path}"))
     }
 
     /// Sends a request with additional headers and a body, and returns the response body.
@@ -241,11 +251,6 @@ impl Client {
     /// Returns the tenant that requests name, or that of a server without tenants.
     pub(crate) fn tenant(&self) -> &str {
         self.settings.headers.get("x-scope-orgid").and_then(|tenant| tenant.to_str().ok()).unwrap_or("fake")
-    }
-
-    /// Returns the headers sent with every request.
-    pub(crate) fn headers(&self) -> &HeaderMap {
-        &self.settings.headers
     }
 
     /// Returns the TLS configuration, for WebSocket connections.

@@ -233,7 +233,7 @@ impl Import {
         while let Some(slice) = self.slices.pop() {
             let report = self.copier.copy_slice(slice, &self.progress).await?;
             if report.is_complete() {
-                self.state.mark_done(slice, &report)?;
+                self.state.mark_done(slice)?;
             }
             self.progress.record_slice(slice, &report);
         }

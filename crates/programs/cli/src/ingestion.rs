@@ -5,7 +5,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 use skald_ingestion_rules::{Count, Evaluator, Outcome, Rule, RuleSet};
@@ -17,9 +17,9 @@ use crate::connection::Connection;
 use crate::flags::TimeFlags;
 use crate::http::RetryMode;
 use crate::output::{format_label_map, format_labels};
-use crate::pagination::{Pager, fetch_next_page};
+use crate::pagination::{Pager, fetch_next_entries};
 use crate::reporter::{format_count, format_quantity};
-use crate::response::{self, Entry, LabelMap, QueryResult};
+use crate::response::{Entry, LabelMap};
 use crate::session::Session;
 use crate::time::format_exact;
 
@@ -122,14 +122,10 @@ async fn preview(
     let mut evaluator = Evaluator::new(rules);
     let mut preview = Preview::default();
 
-    while let Some(page) =
-        fetch_next_page(&session.client, &mut pager, &rule.query, &[], RetryMode::FailFast).await?
+    while let Some(entries) =
+        fetch_next_entries(&session.client, &mut pager, &rule.query, RetryMode::FailFast).await?
     {
-        let QueryResult::Streams(streams) = response::parse(&page.body)?.data else {
-            bail!("unexpected response: expected log entries");
-        };
-
-        for entry in pager.accept(page.request, response::flatten_streams(streams)) {
+        for entry in entries {
             evaluator.start_stream(&to_labels(&entry.labels));
             let outcome = evaluator.evaluate(
                 entry.timestamp,

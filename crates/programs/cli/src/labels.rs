@@ -3,11 +3,11 @@
 use std::io::Write as _;
 
 use anyhow::{Context as _, Result, bail};
-use serde::Deserialize;
 use url::form_urlencoded::byte_serialize;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
+use crate::response::ListResponse;
 use crate::search;
 use crate::session::Session;
 
@@ -23,13 +23,6 @@ pub struct Args {
     times: TimeFlags,
     #[command(flatten)]
     pub(crate) connection: Connection,
-}
-
-#[derive(Deserialize)]
-struct LabelsResponse {
-    /// Servers omit this field if the list is empty.
-    #[serde(default)]
-    data: Vec<String>,
 }
 
 /// Writes one name or value per line.
@@ -51,9 +44,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
         parameters.push(("query", selector.clone()));
     }
 
-    let body = session.client.get(&path, &parameters).await?;
-    let response: LabelsResponse =
-        serde_json::from_slice(&body).context("unexpected response: expected a Loki labels response")?;
+    let response: ListResponse<String> = session.client.get_json(&path, &parameters).await?;
 
     if response.data.is_empty() {
         let searched = match &args.name {

@@ -1,5 +1,5 @@
-//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `stats`, `push`,
-//! `import` and `delete`, and for Skald's analyses `patterns` and `compare`.
+//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `push`, `import` and
+//! `delete`, and for Skald's analyses `errors`, `cost` and `runs`.
 //!
 //! All but the analyses work against Skald and Loki, because the client uses only the HTTP API. It never reads a
 //! data directory or calls Skald's internal services. Queries are paginated and pushes apply backpressure, so
@@ -28,7 +28,6 @@
     allow(clippy::disallowed_methods, reason = "tests may spawn tasks and read the system clock")
 )]
 
-mod compare;
 mod connection;
 mod console;
 mod context;
@@ -47,17 +46,15 @@ mod mcp;
 mod metric;
 mod output;
 mod pagination;
-mod patterns;
 mod push;
 mod query;
+mod report;
 mod reporter;
 mod response;
 mod runs;
 mod search;
-mod searches;
 mod series;
 mod session;
-mod stats;
 mod status;
 mod table;
 mod tail;
@@ -70,11 +67,9 @@ use clap::Subcommand;
 
 pub use connection::{Connection, CredentialFlags, with_scheme};
 pub use console::{confirm, write_stderr, write_stdout};
-pub use flags::TimeFlags;
 pub use http::Client;
 pub use push::Files;
 pub use session::Session;
-pub use time::format_exact as format_time;
 pub use tls::TlsFlags;
 
 use session::is_broken_pipe;
@@ -92,20 +87,12 @@ pub enum Command {
     Query(query::Args),
     /// Stream new log entries as they arrive.
     Tail(tail::Args),
-    /// List the searches that were saved in the web UI.
-    Searches(searches::Args),
     /// List label names, or the values of one label.
     Labels(labels::Args),
     /// List streams.
     Series(series::Args),
-    /// Count the streams, entries and bytes that match a selector.
-    Stats(stats::Args),
     /// Group errors and stack traces by kind.
     Errors(errors::Args),
-    /// Group the lines of a query into patterns.
-    Patterns(patterns::Args),
-    /// Show how the lines of a query differ from an earlier period or another query.
-    Compare(compare::Args),
     /// Show stored bytes by service and pattern, and the rules that would save them.
     Cost(cost::Args),
     /// Show how jobs ended and why, from log files or from the server.
@@ -216,13 +203,9 @@ impl Command {
         match self {
             Command::Query(args) => &args.connection,
             Command::Tail(args) => &args.connection,
-            Command::Searches(args) => &args.connection,
             Command::Labels(args) => &args.connection,
             Command::Series(args) => &args.connection,
-            Command::Stats(args) => &args.connection,
             Command::Errors(args) => &args.connection,
-            Command::Patterns(args) => &args.connection,
-            Command::Compare(args) => &args.connection,
             Command::Cost(args) => &args.connection,
             Command::Runs(args) => &args.connection,
             Command::Status(args) => &args.connection,
@@ -237,13 +220,9 @@ impl Command {
     async fn execute(&self, session: Session) -> anyhow::Result<Outcome> {
         match self {
             Command::Tail(args) => tail::run(args, session).await?,
-            Command::Searches(args) => searches::run(args, session).await?,
             Command::Labels(args) => labels::run(args, session).await?,
             Command::Series(args) => series::run(args, session).await?,
-            Command::Stats(args) => stats::run(args, session).await?,
             Command::Errors(args) => errors::run(args, session).await?,
-            Command::Patterns(args) => patterns::run(args, session).await?,
-            Command::Compare(args) => compare::run(args, session).await?,
             Command::Cost(args) => cost::run(args, session).await?,
             Command::Runs(args) => return runs::run(args, session).await,
             Command::Delete(command) => delete::run(command, session).await?,

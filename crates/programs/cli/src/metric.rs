@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::flags::OutputFormat;
 use crate::output::{format_label_map, write_csv};
-use crate::response::{LabelMap, QueryResult, Sample};
+use crate::response::{LabelMap, QueryResult, RangeSeries};
 use crate::table::{Align, write_table};
 use crate::time::{self, Zone};
 
@@ -17,46 +17,27 @@ struct JsonSample<'a> {
     value: &'a str,
 }
 
-/// One series of a matrix, vector or scalar result.
-struct Series<'a> {
-    labels: &'a LabelMap,
-    samples: &'a [Sample],
-}
-
 /// Writes the result of a metric query.
 pub(crate) fn write(
     out: &mut impl Write,
     format: OutputFormat,
     zone: Zone,
-    data: &QueryResult,
+    data: QueryResult,
 ) -> io::Result<()> {
-    let no_labels = LabelMap::new();
-    let series = match data {
-        QueryResult::Streams(_) => Vec::new(),
-        QueryResult::Matrix(matrix) => {
-            matrix.iter().map(|series| Series { labels: &series.metric, samples: &series.values }).collect()
-        }
-        QueryResult::Vector(vector) => vector
-            .iter()
-            .map(|series| Series { labels: &series.metric, samples: std::slice::from_ref(&series.value) })
-            .collect(),
-        QueryResult::Scalar(sample) => {
-            vec![Series { labels: &no_labels, samples: std::slice::from_ref(sample) }]
-        }
-    };
-
-    match (format, data) {
-        (OutputFormat::Jsonl, _) => write_jsonl(out, &series),
-        (OutputFormat::Raw, _) => write_raw(out, &series),
-        (OutputFormat::Csv, _) => write_csv_samples(out, &series),
-        (OutputFormat::Default, QueryResult::Matrix(_)) => write_matrix(out, zone, &series),
-        (OutputFormat::Default, _) => write_vector(out, &series),
+    let is_matrix = matches!(data, QueryResult::Matrix(_));
+    let series = data.into_series();
+    match format {
+        OutputFormat::Jsonl => write_jsonl(out, &series),
+        OutputFormat::Raw => write_raw(out, &series),
+        OutputFormat::Csv => write_csv_samples(out, &series),
+        OutputFormat::Default if is_matrix => write_matrix(out, zone, &series),
+        OutputFormat::Default => write_vector(out, &series),
     }
 }
 
-fn write_jsonl(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
-    for Series { labels, samples } in series {
-        for sample in *samples {
+fn write_jsonl(out: &mut impl Write, series: &[RangeSeries]) -> io::Result<()> {
+    for RangeSeries { metric: labels, values: samples } in series {
+        for sample in samples {
             let timestamp = time::format_exact(sample.timestamp());
             let line = JsonSample { timestamp, labels, value: &sample.value };
             serde_json::to_writer(&mut *out, &line).map_err(io::Error::from)?;
@@ -66,38 +47,36 @@ fn write_jsonl(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
     Ok(())
 }
 
-fn write_csv_samples(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
+fn write_csv_samples(out: &mut impl Write, series: &[RangeSeries]) -> io::Result<()> {
     write_csv(out, ["timestamp", "labels", "value"].into_iter())?;
-    for Series { labels, samples } in series {
+    for RangeSeries { metric: labels, values: samples } in series {
         let labels = format_label_map(labels);
-        for sample in *samples {
+        for sample in samples {
             write_csv(out, [&*time::format_exact(sample.timestamp()), &labels, &sample.value].into_iter())?;
         }
     }
     Ok(())
 }
 
-fn write_raw(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
-    for Series { samples, .. } in series {
-        for sample in *samples {
-            writeln!(out, "{}", sample.value)?;
-        }
+fn write_raw(out: &mut impl Write, series: &[RangeSeries]) -> io::Result<()> {
+    for sample in series.iter().flat_map(|series| &series.values) {
+        writeln!(out, "{}", sample.value)?;
     }
     Ok(())
 }
 
 /// Writes one row per series: its value and its labels.
-fn write_vector(out: &mut impl Write, series: &[Series<'_>]) -> io::Result<()> {
+fn write_vector(out: &mut impl Write, series: &[RangeSeries]) -> io::Result<()> {
     let mut rows = Vec::new();
-    for Series { labels, samples } in series {
+    for RangeSeries { metric: labels, values: samples } in series {
         rows.extend(samples.iter().map(|sample| [sample.value.clone(), format_label_map(labels)]));
     }
     write_table(out, ["VALUE", "LABELS"], &rows, [Align::Right, Align::Left])
 }
 
 /// Writes one table per series, with one row per sample.
-fn write_matrix(out: &mut impl Write, zone: Zone, series: &[Series<'_>]) -> io::Result<()> {
-    for (index, Series { labels, samples }) in series.iter().enumerate() {
+fn write_matrix(out: &mut impl Write, zone: Zone, series: &[RangeSeries]) -> io::Result<()> {
+    for (index, RangeSeries { metric: labels, values: samples }) in series.iter().enumerate() {
         if index > 0 {
             writeln!(out)?;
         }
@@ -114,12 +93,11 @@ fn write_matrix(out: &mut impl Write, zone: Zone, series: &[Series<'_>]) -> io::
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::QueryResponse;
 
     fn render(format: OutputFormat, data: &str) -> String {
-        let response: QueryResponse = serde_json::from_str(&format!("{{\"data\":{data}}}")).unwrap();
+        let result = crate::response::parse(format!("{{\"data\":{data}}}").as_bytes()).unwrap();
         let mut out = Vec::new();
-        write(&mut out, format, Zone::Utc, &response.data).unwrap();
+        write(&mut out, format, Zone::Utc, result).unwrap();
         String::from_utf8(out).unwrap()
     }
 

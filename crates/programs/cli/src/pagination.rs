@@ -20,7 +20,7 @@ use skald_model::time::{Direction, TimeRange};
 use self::window::WindowSizer;
 use crate::response::Entry;
 
-pub(crate) use self::fetch::{FetchedPage, fetch_next_page};
+pub(crate) use self::fetch::{FetchedPage, fetch_next_entries, fetch_next_page};
 
 /// After a response of fewer bytes, a page size that had to shrink grows again.
 const SMALL_RESPONSE_BYTES: usize = 1 << 20;

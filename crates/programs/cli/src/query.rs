@@ -15,13 +15,13 @@ use skald_model::time::TimeRange;
 use skald_runtime::CancellationToken;
 
 use self::progress::Progress;
-use self::range::{Page, RangeQuery};
+use self::range::RangeQuery;
 use crate::connection::Connection;
 use crate::context::{self, ContextFlags};
 use crate::flags::{OutputFormat, TimeFlags};
 use crate::http::{RetryMode, is_timeout};
 use crate::output::{DisplayFlags, Printer};
-use crate::pagination::TimestampOverflow;
+use crate::pagination::{FetchedPage, TimestampOverflow};
 use crate::reporter::format_quantity;
 use crate::response::{self, Entry, QueryResult, QueryStats};
 use crate::session::Session;
@@ -148,7 +148,7 @@ async fn run_instant(args: &Args, logql: &str, session: &mut Session, stats: &mu
         !matches!(samples, QueryResult::Streams(_)),
         "--instant needs a metric query; omit it to see the lines"
     );
-    print_samples(session, args, TimeRange::new(time, time), &samples).await
+    print_samples(session, args, TimeRange::new(time, time), samples).await
 }
 
 async fn run_range(
@@ -179,7 +179,7 @@ async fn run_range(
 
         let streams = match parse_response(stats, &page.body)? {
             QueryResult::Streams(streams) => streams,
-            samples => return print_samples(session, args, range, &samples).await.map(|()| Outcome::Success),
+            samples => return print_samples(session, args, range, samples).await.map(|()| Outcome::Success),
         };
         let entries = query.accept(&page, response::flatten_streams(streams));
         if with_context {
@@ -208,7 +208,7 @@ async fn fetch_with_progress(
     session: &Session,
     args: &Args,
     query: &mut RangeQuery<'_>,
-) -> ControlFlow<Ending, Page> {
+) -> ControlFlow<Ending, FetchedPage> {
     if let Some(progress) = query.progress() {
         session.reporter.draw_progress(Some(progress.fraction()), || progress.line(args.display.zone()));
     }
@@ -255,7 +255,7 @@ async fn print_samples(
     session: &mut Session,
     args: &Args,
     range: TimeRange,
-    samples: &QueryResult,
+    samples: QueryResult,
 ) -> Result<()> {
     if samples.is_empty() {
         search::report_empty(session, "results", &args.search.text(), range).await;
@@ -305,7 +305,7 @@ pub(crate) fn print_entries(session: &mut Session, printer: &mut Printer, entrie
 
 fn parse_response(stats: &mut QueryStats, body: &[u8]) -> Result<QueryResult> {
     stats.add(QueryStats::from_response(body));
-    Ok(response::parse(body)?.data)
+    response::parse(body)
 }
 
 fn print_stats(session: &Session, stats: &QueryStats) {

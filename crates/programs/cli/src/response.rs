@@ -1,12 +1,11 @@
 //! Response types of the Loki query API (`/loki/api/v1/query` and `/loki/api/v1/query_range`).
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
-use serde::de::{Deserializer, Error as _, IgnoredAny, SeqAccess, Visitor};
+use serde::de::{Deserializer, Error as _};
 use skald_model::Timestamp;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -17,8 +16,8 @@ pub(crate) type LabelMap = BTreeMap<String, String>;
 
 /// The body of a successful query response.
 #[derive(Debug, Deserialize)]
-pub(crate) struct QueryResponse {
-    pub(crate) data: QueryResult,
+struct QueryResponse<T> {
+    data: T,
 }
 
 /// A query result, tagged by its `resultType`.
@@ -43,6 +42,19 @@ impl QueryResult {
             Self::Matrix(series) => series.is_empty(),
             Self::Vector(series) => series.is_empty(),
             Self::Scalar(_) => false,
+        }
+    }
+
+    /// Returns the samples by series. A scalar has no labels.
+    pub(crate) fn into_series(self) -> Vec<RangeSeries> {
+        let single = |metric, sample| RangeSeries { metric, values: vec![sample] };
+        match self {
+            Self::Streams(_) => Vec::new(),
+            Self::Matrix(matrix) => matrix,
+            Self::Vector(vector) => {
+                vector.into_iter().map(|series| single(series.metric, series.value)).collect()
+            }
+            Self::Scalar(sample) => vec![single(LabelMap::new(), sample)],
         }
     }
 }
@@ -88,11 +100,12 @@ impl Sample {
     }
 }
 
-/// The body of a series response.
+/// The body of a response that lists streams, label names or label values.
 #[derive(Deserialize)]
-pub(crate) struct SeriesResponse {
-    #[serde(default)]
-    pub(crate) data: Vec<LabelMap>,
+pub(crate) struct ListResponse<T> {
+    /// Servers omit this field if the list is empty.
+    #[serde(default = "Vec::new")]
+    pub(crate) data: Vec<T>,
 }
 
 /// A log entry together with its stream labels.
@@ -144,8 +157,24 @@ fn hash_str(hasher: &mut Xxh3, text: &str) {
 }
 
 /// Parses the body of a query response.
-pub(crate) fn parse(body: &[u8]) -> anyhow::Result<QueryResponse> {
-    serde_json::from_slice(body).context("unexpected response: expected a Loki query response")
+pub(crate) fn parse(body: &[u8]) -> Result<QueryResult> {
+    let QueryResponse { data } =
+        serde_json::from_slice(body).context("unexpected response: expected a Loki query response")?;
+    Ok(data)
+}
+
+/// Parses the response to a log query.
+pub(crate) fn parse_entries(body: &[u8]) -> Result<Vec<Entry>> {
+    let QueryResult::Streams(streams) = parse(body)? else {
+        bail!("unexpected response: expected log entries")
+    };
+    Ok(flatten_streams(streams))
+}
+
+/// Parses the response to an instant metric query.
+pub(crate) fn parse_vector(body: &[u8]) -> Result<Vec<InstantSeries>> {
+    let QueryResult::Vector(series) = parse(body)? else { bail!("unexpected response: expected a vector") };
+    Ok(series)
 }
 
 /// Concatenates the entries of all streams without sorting them.
@@ -164,10 +193,13 @@ pub(crate) fn flatten_streams(streams: Vec<Stream>) -> Vec<Entry> {
 }
 
 /// The wire format of an entry: `["<nanoseconds>", "<line>"]`. `categorize-labels` adds a third element.
-#[derive(Debug)]
+#[derive(Debug, Deserialize)]
+#[serde(expecting = "an array of a nanosecond timestamp string and a log line")]
 struct RawEntry {
+    #[serde(deserialize_with = "parse_nanoseconds")]
     timestamp: Timestamp,
     line: String,
+    #[serde(default)]
     categories: CategorizedLabels,
 }
 
@@ -179,32 +211,9 @@ struct CategorizedLabels {
     parsed: LabelMap,
 }
 
-impl<'de> Deserialize<'de> for RawEntry {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(EntryVisitor)
-    }
-}
-
-struct EntryVisitor;
-
-impl<'de> Visitor<'de> for EntryVisitor {
-    type Value = RawEntry;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an array of a nanosecond timestamp string and a log line")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<RawEntry, A::Error> {
-        let time: String = seq.next_element()?.ok_or_else(|| A::Error::invalid_length(0, &self))?;
-        let line = seq.next_element()?.ok_or_else(|| A::Error::invalid_length(1, &self))?;
-        let categories = seq.next_element()?.unwrap_or_default();
-        while seq.next_element::<IgnoredAny>()?.is_some() {}
-
-        let timestamp = time
-            .parse()
-            .map_err(|_| A::Error::custom(format!("invalid timestamp {time:?}: expected nanoseconds")))?;
-        Ok(RawEntry { timestamp, line, categories })
-    }
+fn parse_nanoseconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    text.parse().map_err(|_| D::Error::custom(format!("invalid timestamp {text:?}: expected nanoseconds")))
 }
 
 /// Loki's `stats.summary` object and Skald's `stats.explain`, summed over all pages of a query.
@@ -230,10 +239,6 @@ impl QueryStats {
     /// Extracts the statistics from a response body. Returns zeros if it has none.
     pub(crate) fn from_response(body: &[u8]) -> Self {
         #[derive(Deserialize)]
-        struct Body {
-            data: BodyData,
-        }
-        #[derive(Deserialize)]
         struct BodyData {
             stats: BodyStats,
         }
@@ -243,7 +248,9 @@ impl QueryStats {
             explain: Option<Plan>,
         }
 
-        let Ok(Body { data }) = serde_json::from_slice(body) else { return Self::default() };
+        let Ok(QueryResponse::<BodyData> { data }) = serde_json::from_slice(body) else {
+            return Self::default();
+        };
         Self { plan: data.stats.explain, ..data.stats.summary }
     }
 
@@ -283,7 +290,7 @@ pub(crate) mod tests {
         let json = r#"{"status":"success","data":{"resultType":"streams","encodingFlags":["categorize-labels"],
             "result":[{"stream":{"app":"x"},"values":[["5","a",{"structuredMetadata":{"t":"1"},"parsed":{"p":"2"}}],
             ["6","b",{}],["7","c"]]}],"stats":{"summary":{"totalBytesProcessed":12,"execTime":0.5}}}}"#;
-        let QueryResult::Streams(streams) = parse(json.as_bytes()).unwrap().data else { panic!() };
+        let QueryResult::Streams(streams) = parse(json.as_bytes()).unwrap() else { panic!() };
         let entries = flatten_streams(streams);
         let lines: Vec<_> = entries.iter().map(|e| (e.timestamp, e.line.as_str())).collect();
         assert_eq!(lines, [(5, "a"), (6, "b"), (7, "c")]);
@@ -295,13 +302,13 @@ pub(crate) mod tests {
     #[test]
     fn parses_metric_results() {
         let json = r#"{"data":{"resultType":"matrix","result":[{"metric":{"a":"b"},"values":[[1.5,"2"],[3,"NaN"]]}]}}"#;
-        let QueryResult::Matrix(series) = parse(json.as_bytes()).unwrap().data else { panic!() };
+        let QueryResult::Matrix(series) = parse(json.as_bytes()).unwrap() else { panic!() };
         assert_eq!(
             (series[0].values[0].timestamp(), series[0].values[1].value.as_str()),
             (1_500_000_000, "NaN")
         );
         let json = r#"{"data":{"resultType":"scalar","result":[1,"2"]}}"#;
-        let data = parse(json.as_bytes()).unwrap().data;
+        let data = parse(json.as_bytes()).unwrap();
         assert!(matches!(data, QueryResult::Scalar(Sample { value, .. }) if value == "2"));
     }
 

@@ -25,7 +25,7 @@ use crate::connection::Connection;
 use crate::files::walk::STDIN;
 use crate::flags::TimeFlags;
 use crate::http::RetryMode;
-use crate::patterns::ReportFormat;
+use crate::report::ReportFormat;
 use crate::search;
 use crate::session::Session;
 use crate::time::Zone;
@@ -269,7 +269,7 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
 
     if let Some(group_by) = group_by {
         let parameters = parameters(range, "group_by", group_by.to_string());
-        let summary: RunSummary = get(session, "/api/v1/runs/summary", &parameters).await?;
+        let summary: RunSummary = session.client.get_json("/api/v1/runs/summary", &parameters).await?;
         if summary.totals.runs == 0 {
             report_no_runs(session, text, range).await;
         }
@@ -277,7 +277,7 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
     }
     let Some(run) = run else {
         let parameters = parameters(range, "limit", args.limit.to_string());
-        let list: RunList = get(session, "/api/v1/runs", &parameters).await?;
+        let list: RunList = session.client.get_json("/api/v1/runs", &parameters).await?;
         if list.runs.is_empty() {
             report_no_runs(session, text, range).await;
         }
@@ -285,12 +285,12 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
     };
 
     let path = "/api/v1/runs/diagnosis";
-    let mut report = get(session, path, &parameters(range, "run", run.to_owned())).await;
+    let mut report = session.client.get_json(path, &parameters(range, "run", run.to_owned())).await;
     let status =
         report.as_ref().err().and_then(|error| error.downcast_ref::<skald_http_client::Error>()?.status());
     if status.is_some_and(|status| status == 400) && !args.has_start() && range.start > long.start {
         session.reporter.info(&format!("not found yet; searching the last {LONG_DAYS} days"));
-        report = get(session, path, &parameters(long, "run", run.to_owned())).await;
+        report = session.client.get_json(path, &parameters(long, "run", run.to_owned())).await;
     }
     report.map(Response::Diagnosis)
 }
@@ -335,9 +335,4 @@ async fn widen(query: &str, session: &Session, mut range: TimeRange) -> TimeRang
 
 fn selection(query: &str, range: TimeRange) -> Vec<(&'static str, String)> {
     vec![("query", query.to_owned()), ("start", range.start.to_string()), ("end", range.end.to_string())]
-}
-
-async fn get<T: DeserializeOwned>(session: &Session, path: &str, parameters: &[(&str, String)]) -> Result<T> {
-    let body = session.client.get(path, parameters).await?;
-    serde_json::from_slice(&body).with_context(|| format!("unexpected response from {path}"))
 }

@@ -1,7 +1,7 @@
 //! Lets the server translate a query argument that is not LogQL, and explain an empty result.
 
 use anyhow::{Context as _, Result, bail};
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use skald_http_client::Error;
@@ -52,15 +52,14 @@ pub(crate) async fn translate(
 
     warn_if_path(session, text);
     parameters.push(("text", text.to_owned()));
-    let response =
-        session.client.get_with_headers("/api/v1/search", &parameters, HeaderMap::new(), mode).await;
-    let body = match response {
+    let body = match session.client.get_with_retries("/api/v1/search", &parameters, mode).await {
         // Loki has no such endpoint, and will report the syntax error.
         Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => return Ok(text.to_owned()),
         result => result?,
     };
 
-    let Translation { query, alternative } = parse_translation(&body)?;
+    let Translation { query, alternative } =
+        serde_json::from_slice(&body).context("unexpected response from /api/v1/search")?;
     if let Some(alternative) = alternative {
         session.reporter.info(&format!("did you mean: {alternative}"));
     }
@@ -75,12 +74,12 @@ pub(crate) async fn to_selector(session: &Session, text: &str) -> Result<String>
 
     warn_if_path(session, text);
     let parameters = [("text", text.to_owned()), ("for", "streams".to_owned())];
-    let query = parse_translation(&session.client.get("/api/v1/search", &parameters).await?)?.query;
+    let Translation { query, .. } = session.client.get_json("/api/v1/search", &parameters).await?;
     match skald_logql::parse(&query) {
         Ok(Expr::Log(log)) if log.stages.is_empty() => Ok(query),
         _ => bail!(
             "this command selects whole streams, so its search can only name labels, as in app:checkout; \
-             `skald patterns` counts the lines and bytes of any search"
+             the Patterns tab of the web UI counts the lines and bytes of any search"
         ),
     }
 }
@@ -94,10 +93,6 @@ fn warn_if_path(session: &Session, text: &str) {
             "this command reads no files, and searches the server for the text {text}; to read that path, run `skald view {text}`"
         ));
     }
-}
-
-fn parse_translation(body: &[u8]) -> Result<Translation> {
-    serde_json::from_slice(body).context("unexpected response from /api/v1/search")
 }
 
 /// Says that there are no `things` for `text` in `range`, and why. Every command reports an empty answer this way, because
@@ -142,7 +137,7 @@ async fn explain_empty_result(client: &Client, text: &str, range: TimeRange) -> 
         [] => Some(
             "The search matches some lines. A word is looked for only in their text; service:NAME selects a service.",
         ),
-        _ => is_dead_end.then_some("`skald patterns` and `skald labels` show what is there."),
+        _ => is_dead_end.then_some("`skald labels` and `skald cost` show what is there."),
     };
 
     let mut sentences = Vec::new();

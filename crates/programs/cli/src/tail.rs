@@ -19,14 +19,14 @@ use crate::connection::Connection;
 use crate::flags::{OutputFormat, Since};
 use crate::http::{Client, RetryMode};
 use crate::output::{DisplayFlags, Printer};
-use crate::pagination::{Pager, UNLIMITED, fetch_next_page};
+use crate::pagination::{Pager, UNLIMITED, fetch_next_entries, fetch_next_page};
 use crate::reporter::{Reporter, format_count};
 use crate::response::{self, Entry, QueryResult};
 use crate::search;
 use crate::session::Session;
 use frame::Frame;
 use recent::RecentEntries;
-use socket::{Disconnect, OpenError, Socket};
+use socket::{Disconnect, Socket};
 
 /// Entries per request when backfilling after a disconnect.
 const BACKFILL_PAGE_SIZE: u64 = 5000;
@@ -98,7 +98,7 @@ async fn has_entries(client: &Client, query: &str, range: TimeRange) -> Result<b
         return Ok(false);
     };
 
-    match response::parse(&page.body)?.data {
+    match response::parse(&page.body)? {
         QueryResult::Streams(streams) => Ok(!streams.is_empty()),
         _ => anyhow::bail!("cannot tail a metric query: expected a log query"),
     }
@@ -122,7 +122,7 @@ impl Tailer {
     /// Passes each new entry to `emit` exactly once, reconnecting with backoff. Returns only on error.
     async fn run(mut self, mut emit: impl FnMut(&[Entry]) -> io::Result<()>) -> Result<()> {
         loop {
-            let disconnect = self.run_connection(&mut emit).await?;
+            let disconnect = self.run_connection(&mut emit).await.or_else(anyhow::Error::downcast)?;
             self.failures += 1;
             let policy = self.client.retry_policy(RetryMode::WaitForServer);
             if self.failures > policy.max_retries {
@@ -139,15 +139,14 @@ impl Tailer {
         }
     }
 
-    /// Tails over one connection. Returns `Ok` for a retryable disconnect and `Err` for a permanent failure.
+    /// Tails over one connection. Returns how it ended, or fails with a [`Disconnect`] if it did not begin but a
+    /// retry may succeed. Any other error is permanent.
     async fn run_connection(
         &mut self,
         emit: &mut impl FnMut(&[Entry]) -> io::Result<()>,
     ) -> Result<Disconnect> {
         if let Some(from) = self.recent.resume_from() {
-            if let Some(disconnect) = self.backfill(from, emit).await? {
-                return Ok(disconnect);
-            }
+            self.backfill(from, emit).await?;
             self.start = self.recent.resume_from().unwrap_or(from);
         }
 
@@ -157,11 +156,8 @@ impl Tailer {
             ("limit", self.limit.to_string()),
             ("delay_for", self.delay_for.as_secs().to_string()),
         ];
-        match Socket::open(&self.client, "/loki/api/v1/tail", &parameters).await {
-            Ok(socket) => self.receive(socket, emit).await,
-            Err(OpenError::Transient(disconnect)) => Ok(disconnect),
-            Err(OpenError::Permanent(error)) => Err(error),
-        }
+        let socket = Socket::open(&self.client, "/loki/api/v1/tail", &parameters).await?;
+        self.receive(socket, emit).await
     }
 
     /// Emits the entries from `socket` until it disconnects.
@@ -186,7 +182,7 @@ impl Tailer {
                 self.reporter.warn(&warning);
             }
 
-            let mut entries = response::flatten_streams(frame.streams);
+            let mut entries = response::flatten_streams(frame.streams.unwrap_or_default());
             entries.sort_by_key(|entry| entry.timestamp);
             emit(&self.recent.deduplicate(entries)).context("failed to write")?;
         };
@@ -197,29 +193,23 @@ impl Tailer {
         Ok(disconnect)
     }
 
-    /// Fetches the entries that arrived while disconnected. Returns `Some` on a transient failure.
+    /// Fetches the entries that arrived while disconnected. A transient failure is a [`Disconnect`].
     async fn backfill(
         &mut self,
         from: Timestamp,
         emit: &mut impl FnMut(&[Entry]) -> io::Result<()>,
-    ) -> Result<Option<Disconnect>> {
+    ) -> Result<()> {
         let range = TimeRange::new(from, SystemClock.now().plus(MAX_CLOCK_SKEW));
         let mut pager = Pager::new(Direction::Forward, range, BACKFILL_PAGE_SIZE, UNLIMITED);
         self.recent.start_replay();
 
         let mut fetched = 0;
-        loop {
-            let next =
-                fetch_next_page(&self.client, &mut pager, &self.query, &[], RetryMode::WaitForServer).await;
-            let page = match next {
-                Ok(Some(page)) => page,
-                Ok(None) => break,
-                Err(error) if is_transient(&error) => return Ok(Some(Disconnect::new(format!("{error:#}")))),
-                Err(error) => return Err(error),
-            };
-
-            let QueryResult::Streams(streams) = response::parse(&page.body)?.data else { break };
-            let new = self.recent.deduplicate(pager.accept(page.request, response::flatten_streams(streams)));
+        while let Some(entries) =
+            fetch_next_entries(&self.client, &mut pager, &self.query, RetryMode::WaitForServer)
+                .await
+                .map_err(mark_transient)?
+        {
+            let new = self.recent.deduplicate(entries);
             fetched += new.len() as u64;
             emit(&new).context("failed to write")?;
         }
@@ -227,12 +217,15 @@ impl Tailer {
         if fetched > 0 {
             self.reporter.info(&format!("backfilled {} entries after disconnect", format_count(fetched)));
         }
-        Ok(None)
+        Ok(())
     }
 }
 
-fn is_transient(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<Error>().is_some_and(|cause| cause.status().is_none_or(is_retryable_status))
+/// Turns `error` into a [`Disconnect`] if a retry may succeed.
+fn mark_transient(error: anyhow::Error) -> anyhow::Error {
+    let is_transient =
+        error.downcast_ref::<Error>().is_some_and(|cause| cause.status().is_none_or(is_retryable_status));
+    if is_transient { Disconnect::new(format!("{error:#}")).into() } else { error }
 }
 
 #[cfg(test)]

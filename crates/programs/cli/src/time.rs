@@ -47,20 +47,19 @@ impl InputZone {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("expected local, UTC, a name such as Europe/Berlin, or an offset such as +05:30")]
-pub(crate) struct InvalidZone;
-
 impl FromStr for InputZone {
-    type Err = InvalidZone;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, InvalidZone> {
+    fn from_str(text: &str) -> anyhow::Result<Self> {
         match text {
             "local" => Ok(Self::Local),
             "utc" => Ok(Self::Named(chrono_tz::UTC)),
-            _ => match text.parse() {
-                Ok(zone) => Ok(Self::Named(zone)),
-                Err(_) => text.parse().map(Self::Fixed).map_err(|_| InvalidZone),
+            _ => match (text.parse(), text.parse()) {
+                (Ok(zone), _) => Ok(Self::Named(zone)),
+                (_, Ok(offset)) => Ok(Self::Fixed(offset)),
+                _ => anyhow::bail!(
+                    "expected local, UTC, a name such as Europe/Berlin, or an offset such as +05:30"
+                ),
             },
         }
     }
@@ -129,7 +128,7 @@ pub(crate) fn format_minutes(timestamp: Timestamp, zone: Zone) -> String {
 }
 
 /// Formats a Unix nanosecond timestamp losslessly, as RFC 3339 in UTC with nine fractional digits.
-pub fn format_exact(timestamp: Timestamp) -> String {
+pub(crate) fn format_exact(timestamp: Timestamp) -> String {
     DateTime::<Utc>::from_timestamp_nanos(timestamp).to_rfc3339_opts(SecondsFormat::Nanos, UTC_AS_Z)
 }
 

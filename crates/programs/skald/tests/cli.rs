@@ -82,8 +82,6 @@ to view them: skald query '{app="demo", env="test"}' --from "#;
     assert_eq!(client_stdout(&server, &["labels", "app"], ""), "demo\n");
     let series = client_stdout(&server, &["series", r#"{app="demo"}"#], "");
     assert!(series.contains(r#"app="demo", env="test""#), "{series}");
-    let analysis = client_stdout(&server, &["series", "--analyze-labels"], "");
-    assert!(analysis.starts_with("LABEL") && analysis.contains("env"), "{analysis}");
 }
 
 #[test]
@@ -199,13 +197,12 @@ fn empty_answers_say_what_was_searched_and_what_exists() {
 
     server.push(&[(now() - 60_000_000_000, "one"), (now() - 60_000_000_000, "two")]);
     let values = "The values of the label app are test.";
-    for command in ["query", "errors", "patterns", "compare", "cost", "series", "stats"] {
+    for command in ["query", "errors", "cost", "series"] {
         assert_contains(&said(&[command, "app:shop"]), &["searched: ", "shop", values]);
     }
     for (arguments, expected) in [
         (&["errors", "app:shop", "-o", "json"][..], values),
         (&["query", "--instant", r#"rate({app="test"}[1h]) / rate({app="shop"}[1h])"#], values),
-        (&["compare", "one", "--baseline", "app:shop"], values),
         (&["runs", "--query", "app:shop"], values),
         (&["delete", "preview", "app:shop", "--since", "1h"], "nothing matches"),
         (&["errors", "three"], "show what is there"),

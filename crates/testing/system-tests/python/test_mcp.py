@@ -122,7 +122,7 @@ def assistant(request, address):
 def test_lists_few_read_only_tools(assistant, mode):
     tools = assistant.session(lambda client: client.list_tools(), mode=mode).tools
     assert {tool.name for tool in tools} == {"status", *(tool for tool, _ in PROBES)}
-    assert len(tools) <= 11
+    assert len(tools) <= 9
     assert all(tool.description and tool.annotations.read_only_hint for tool in tools)
 
 
@@ -161,17 +161,11 @@ def test_context_surrounds_the_line_among_ties(assistant):
     assert "remove stages" in assistant.call("context", query='{app="ties"} | line_format "x"', fails=True)
 
 
-def test_compare_finds_the_new_error(assistant):
-    text = assistant.call("compare", query='{zone="open"}', start=at(900), end=at(1200))
-    assert re.search(r"\n\| new 60 vs 0 error .*database refused", text)
-
-
 def test_explains_runs(assistant):
     assert "2 runs: 2 failed." in assistant.call("runs")
     assert '"sweep-17" failed (out_of_memory)' in assistant.call("diagnose_run", run="17")
     assert "none of the 2" in assistant.call("diagnose_run", run="7", fails=True)
     assert "2 runs have this name" in assistant.call("diagnose_run", run="sweep", fails=True)
-    assert "lowest 0.05 at step 20" in assistant.call("curve", run="sweep-17")
 
 
 def test_log_text_is_quoted_and_cut(assistant):
@@ -204,11 +198,9 @@ PROBES = [
     ("count", {"by": ["app"]}),
     ("count", {"query": "sum by (zone) (count_over_time({}[1d]))"}),
     ("patterns", {"query": "level=error"}),
-    ("compare", {"query": "app=db", "baseline": "app=payroll"}),
     ("errors", {}),
     ("runs", {}),
     ("diagnose_run", {"run": "sweep-18"}),
-    ("curve", {"run": "sweep"}),
 ]
 
 

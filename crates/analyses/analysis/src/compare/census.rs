@@ -495,19 +495,23 @@ impl Extractor {
 }
 
 /// Runs the pipeline of one query, if it has any.
-struct Runner {
+pub(super) struct Runner {
     task: Option<PipelineTask>,
     plain: PlainLabels,
 }
 
 impl Runner {
-    fn new(log: &LogExpr, parsers: Vec<Stage>, cancellation: &Cancellation) -> Self {
+    pub(super) fn new(log: &LogExpr, parsers: Vec<Stage>, cancellation: &Cancellation) -> Self {
         let mut log = log.clone();
         log.stages.extend(parsers);
-        Self { task: pipeline_task(&log, cancellation), plain: PlainLabels::default() }
+        let mut task = LogQuery::compile(&log).pipeline.map(|pipeline| pipeline.task());
+        if let Some(task) = &mut task {
+            task.set_bounds(QueryBounds::default(), cancellation);
+        }
+        Self { task, plain: PlainLabels::default() }
     }
 
-    fn run(&mut self, entry: &SampledEntry, line: &Bytes) -> Option<ProcessedEntry> {
+    pub(super) fn run(&mut self, entry: &SampledEntry, line: &Bytes) -> Option<ProcessedEntry> {
         let metadata = entry.metadata.as_ref();
         match &mut self.task {
             Some(task) => task.process(entry.timestamp, line, &entry.stream, metadata).ok()?,
@@ -517,11 +521,4 @@ impl Runner {
             }),
         }
     }
-}
-
-/// Returns a task for the pipeline of `log`, with the default bounds.
-pub(super) fn pipeline_task(log: &LogExpr, cancellation: &Cancellation) -> Option<PipelineTask> {
-    let mut task = LogQuery::compile(log).pipeline?.task();
-    task.set_bounds(QueryBounds::default(), cancellation);
-    Some(task)
 }

@@ -10,12 +10,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use skald_logql::PipelineTask;
 use skald_logql::syntax::quote;
 use skald_model::{Cancellation, Result};
-use skald_patterns::SampledEntry;
 
-use super::census::pipeline_task;
+use super::census::Runner;
 use super::fields::ScoredRow;
 use super::statistics::{Estimate, enrichment, sample_weights, significance, weighted_enrichment};
 use super::{BASELINE, Change, Difference, FieldChange, SELECTION, Side};
@@ -116,15 +114,15 @@ fn count_numbers(
     contexts: &mut BTreeMap<String, Counts>,
     cancellation: &Cancellation,
 ) -> Result<()> {
-    let mut task = pipeline_task(&sides[side].log, cancellation);
+    let mut runner = Runner::new(&sides[side].log, Vec::new(), cancellation);
     for summary in sides[side].summaries() {
         let entries = summary.sample.entries();
         let weight = summary.extent.lines as f64 / entries.len().max(1) as f64;
 
         for entry in entries {
             cancellation.check()?;
-            let Some(line) = processed_line(task.as_mut(), entry) else { continue };
-            for (Number { context, value }, appearance) in numbers(&line) {
+            let Some(processed) = runner.run(entry, &Bytes::copy_from_slice(&entry.line)) else { continue };
+            for (Number { context, value }, appearance) in numbers(&processed.line) {
                 let may_add = side == BASELINE && contexts.len() < MAX_CONTEXTS;
                 if may_add || contexts.contains_key(&context) {
                     contexts.entry(context).or_default().add(value, appearance, side, weight);
@@ -133,14 +131,6 @@ fn count_numbers(
         }
     }
     Ok(())
-}
-
-/// Returns the line after the pipeline, or `None` if that drops it or fails.
-fn processed_line(task: Option<&mut PipelineTask>, entry: &SampledEntry) -> Option<Bytes> {
-    let line = Bytes::copy_from_slice(&entry.line);
-    let Some(task) = task else { return Some(line) };
-    let processed = task.process(entry.timestamp, &line, &entry.stream, entry.metadata.as_ref()).ok()?;
-    processed.map(|processed| processed.line)
 }
 
 impl Counts {

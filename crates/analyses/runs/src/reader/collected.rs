@@ -15,7 +15,7 @@ use skald_diagnosis::identity;
 use skald_diagnosis::{Activity, Evidence, Level, Line, Origin, Source, WorkerId, WorkerStats};
 use skald_logql::syntax::quote;
 use skald_model::digest::EntryHash;
-use skald_model::{EntryLabels, Labels, LogEntry, Result, StreamId, SummarySpec, Timestamp};
+use skald_model::{EntryLabels, Labels, LogEntry, Result, StreamId, Timestamp};
 use skald_patterns::Extent;
 use skald_records::envelope::{Contents, LEAD_PATTERN};
 use skald_records::origin::Part;
@@ -104,13 +104,7 @@ impl Collected {
         }
     }
 
-    /// Returns the summary that [`Self::count_summaries`] needs.
-    pub(super) fn spec(&self) -> SummarySpec {
-        let names: BTreeSet<_> = self.label_names().collect();
-        SummarySpec { group_by: names.into_iter().map(str::to_owned).collect(), ..SummarySpec::default() }
-    }
-
-    fn label_names(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn label_names(&self) -> impl Iterator<Item = &str> {
         let names = [RANK, LEVEL, TASK, FILENAME, SERVICE, "stream"].into_iter().chain(INSTANCE_KEYS);
         names.chain(identity::substream_names()).map(|name| name as &str).chain(self.only_named.as_deref())
     }

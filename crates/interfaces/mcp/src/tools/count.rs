@@ -227,7 +227,7 @@ impl Count {
             .map(|series| format!("{} {}", lines::number(series.sum), lines::selector(&series.labels)))
             .collect();
         let next = self.offset + response.rows(&rows, Share::All);
-        response.omitted(all.len().saturating_sub(next), "groups", format!("Repeat with offset={next}"));
+        response.next_page(next, all.len(), "groups");
     }
 
     /// Writes a table with one column for each group and one row for each time.
@@ -238,7 +238,7 @@ impl Count {
         let shown_columns = response.rows(&legend, Share::Half);
         columns.truncate(shown_columns);
         let next = self.offset + columns.len();
-        response.omitted(all.len().saturating_sub(next), "groups", format!("Repeat with offset={next}"));
+        response.next_page(next, all.len(), "groups");
 
         let times: BTreeSet<_> = columns.iter().flat_map(|series| series.points.keys()).collect();
         let mut rows = Vec::new();

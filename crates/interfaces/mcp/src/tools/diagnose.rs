@@ -93,12 +93,7 @@ impl Tool for DiagnoseRun {
 }
 
 /// Diagnoses the run whose ID is `name`, or else the only run whose ID, service or file names contain `name`.
-pub(super) async fn find(
-    api: &Api<'_>,
-    selection: &Selection,
-    name: &str,
-    by: Option<&str>,
-) -> Result<RunReport> {
+async fn find(api: &Api<'_>, selection: &Selection, name: &str, by: Option<&str>) -> Result<RunReport> {
     match fetch(api, selection, name, by).await {
         // The server rejects an unknown ID as a bad request. Search the list of runs instead.
         Err(error) if error.is_bad_request() => {}
@@ -151,7 +146,7 @@ fn closest(wanted: &str, candidates: &[String]) -> String {
     best.join(", ")
 }
 
-pub(super) fn time_range(run: &Run) -> TimeRange {
+fn time_range(run: &Run) -> TimeRange {
     TimeRange::inclusive(run.first.0, run.last.0)
 }
 

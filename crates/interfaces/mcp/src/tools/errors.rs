@@ -73,11 +73,7 @@ impl Tool for Errors {
         if let Some(first) = report.kinds.get(offset) {
             response.rows(&[format!("Example of the first: {}", lines::indent(&first.example))], Share::All);
         }
-        response.omitted(
-            report.total_kinds.saturating_sub(next),
-            "kinds",
-            format!("Repeat with offset={next}"),
-        );
+        response.next_page(next, report.total_kinds, "kinds");
         Ok(response)
     }
 }

@@ -64,9 +64,8 @@ pub(super) struct Pattern {
 }
 
 #[derive(Deserialize)]
-pub(super) struct Example {
-    pub(super) timestamp: Rfc3339,
-    pub(super) line: String,
+struct Example {
+    line: String,
 }
 
 impl Tool for Patterns {
@@ -101,11 +100,7 @@ impl Tool for Patterns {
         let page = report.patterns.iter().skip(offset).take(limit);
         let rows: Vec<_> = page.map(Pattern::template_row).collect();
         let next = offset + response.rows(&rows, Share::All);
-        response.omitted(
-            report.total_patterns.saturating_sub(next),
-            "patterns",
-            format!("Repeat with offset={next}"),
-        );
+        response.next_page(next, report.total_patterns, "patterns");
         Ok(response)
     }
 }
@@ -130,11 +125,7 @@ impl Pattern {
 
     fn row(&self, text: &str) -> String {
         let span = lines::span(self.first.0, self.last.0);
-        format!("{}x{} {span}: {}", self.lines, level_suffix(&self.level), lines::indent(text))
+        let level = if self.level == "unknown" { String::new() } else { format!(" {}", self.level) };
+        format!("{}x{level} {span}: {}", self.lines, lines::indent(text))
     }
-}
-
-/// Returns `level` after a space, if it is known.
-pub(super) fn level_suffix(level: &str) -> String {
-    if level == "unknown" { String::new() } else { format!(" {level}") }
 }

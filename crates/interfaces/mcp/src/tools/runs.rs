@@ -107,11 +107,7 @@ impl Runs {
         let rows: Vec<_> =
             summary.groups.iter().skip(self.offset).take(RUNS_PER_PAGE).map(group_row).collect();
         let next = self.offset + response.rows(&rows, Share::All);
-        response.omitted(
-            summary.groups.len().saturating_sub(next),
-            "groups",
-            format!("Repeat with offset={next}"),
-        );
+        response.next_page(next, summary.groups.len(), "groups");
         Ok(response)
     }
 

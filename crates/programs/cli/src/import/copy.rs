@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use skald_http_client::Error;
 use skald_model::time::{Direction, TimeRange, TimestampExt as _};
 use skald_model::{Labels, Selector, Timestamp};
-use skald_sender::{Batch, PushOutcome};
+use skald_sender::{Batch, is_batch_rejection};
 
 use super::progress::Progress;
 use super::reader::Reader;
@@ -164,7 +165,7 @@ impl Copier {
         let mut label_cache: HashMap<Arc<LabelMap>, Labels> = HashMap::new();
         let mut batch = Batch::default();
         for entry in entries {
-            report.record_read(&entry);
+            report.volumes.entry(entry.labels.clone()).or_default().add(&entry, 1);
             if !absent.contains(&identity::fingerprint(&entry)) {
                 report.present += 1;
                 continue;
@@ -223,9 +224,11 @@ impl Copier {
         let lines = batch.entries();
         let bytes = batch.bytes() as u64;
         match self.target.client.push(&batch.encode()?).await {
-            PushOutcome::Accepted => progress.record_push(lines, bytes),
-            PushOutcome::Rejected { reason, .. } => report.rejection = Some(reason),
-            PushOutcome::Failed(error) => return Err(error.into()),
+            Ok(()) => progress.record_push(lines, bytes),
+            Err(Error::Status { status, message, .. }) if is_batch_rejection(status) => {
+                report.rejection = Some(message);
+            }
+            Err(error) => return Err(error.into()),
         }
         Ok(())
     }

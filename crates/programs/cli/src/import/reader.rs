@@ -17,7 +17,7 @@ use super::page_size::{MAX_ENTRIES, PageSize, TargetBytes};
 use super::{bisect, identity};
 use crate::http::{Client, RetryMode};
 use crate::pagination::{FetchedPage, PageRequest, Pager, UNLIMITED, fetch_next_page};
-use crate::response::{self, Entry, LabelMap, QueryResult, SeriesResponse};
+use crate::response::{Entry, LabelMap, ListResponse, parse_entries};
 
 /// No further filters are added to a query beyond this size, because proxies limit the length of URLs.
 const MAX_FILTER_BYTES: usize = 2000;
@@ -159,7 +159,7 @@ impl Reader {
         // If the server has reported its entry limit, share it with the other workers.
         self.max_entries.fetch_min(pager.server_limit(), Ordering::Relaxed);
 
-        let Some(FetchedPage { request, body }) = result? else { return Ok(None) };
+        let Some(FetchedPage { request, body, .. }) = result? else { return Ok(None) };
         let entries = parse_entries(&body)?;
         let cross_check_bytes = self.cross_check(query, request, pager.direction(), &entries).await?;
 
@@ -209,16 +209,9 @@ fn newest_timestamp(entries: &[Entry]) -> Option<Timestamp> {
 }
 
 fn parse_streams(body: &[u8]) -> Result<impl Iterator<Item = Arc<LabelMap>>> {
-    let series: SeriesResponse =
+    let series: ListResponse<LabelMap> =
         serde_json::from_slice(body).context("unexpected response: expected a Loki series response")?;
     Ok(series.data.into_iter().map(Arc::new).map(identity::unsharded))
-}
-
-fn parse_entries(body: &[u8]) -> Result<Vec<Entry>> {
-    let QueryResult::Streams(streams) = response::parse(body)?.data else {
-        anyhow::bail!("unexpected result type: expected streams")
-    };
-    Ok(response::flatten_streams(streams))
 }
 
 /// Loki reports a response over its gRPC message size with status 500, or lets the request time out.

@@ -11,8 +11,6 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// The result of copying one slice.
 #[derive(Debug, Default)]
 pub(super) struct CopyReport {
-    pub(super) lines: u64,
-    pub(super) bytes: u64,
     /// Lines that the target already had.
     pub(super) present: u64,
     /// Lines that verification did not find in the target, whether or not it accepted them.
@@ -25,12 +23,6 @@ pub(super) struct CopyReport {
 }
 
 impl CopyReport {
-    pub(super) fn record_read(&mut self, entry: &Entry) {
-        self.lines += 1;
-        self.bytes += entry.line.len() as u64;
-        self.volumes.entry(entry.labels.clone()).or_default().add(entry, 1);
-    }
-
     pub(super) fn is_complete(&self) -> bool {
         self.missing == 0 && self.rejection.is_none() && self.truncated.is_empty()
     }

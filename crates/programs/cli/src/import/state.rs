@@ -16,8 +16,6 @@ use skald_model::Timestamp;
 use skald_model::time::TimeRange;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::report::CopyReport;
-
 /// Distinguishes a torn header from an unrelated file, which must not be overwritten.
 const HEADER_START: &str = r#"{"job":"#;
 
@@ -42,8 +40,6 @@ struct Header {
 struct SliceRecord {
     start: Timestamp,
     end: Timestamp,
-    lines: u64,
-    bytes: u64,
 }
 
 impl StateFile {
@@ -106,9 +102,8 @@ impl StateFile {
     }
 
     /// Records that `slice` was copied and verified.
-    pub(super) fn mark_done(&self, slice: TimeRange, report: &CopyReport) -> Result<()> {
-        let record =
-            SliceRecord { start: slice.start, end: slice.end, lines: report.lines, bytes: report.bytes };
+    pub(super) fn mark_done(&self, slice: TimeRange) -> Result<()> {
+        let record = SliceRecord { start: slice.start, end: slice.end };
         let line = format!("{}\n", serde_json::to_string(&record)?);
 
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
@@ -177,7 +172,7 @@ mod tests {
         let header = std::fs::read(&path).unwrap();
         for torn in (0..header.len()).map(|length| &header[..length]).chain([&[0; 30][..]]) {
             std::fs::write(&path, torn).unwrap();
-            open(&path, "é", range).await.unwrap().mark_done(range, &CopyReport::default()).unwrap();
+            open(&path, "é", range).await.unwrap().mark_done(range).unwrap();
             assert!(open(&path, "é", range).await.unwrap().is_done(range), "{torn:?}");
         }
         std::fs::write(&path, "notes").unwrap();
@@ -191,14 +186,14 @@ mod tests {
         let first = TimeRange::new(0, 5);
         let second = TimeRange::new(5, 9);
         let state = open(&path, "a", TimeRange::new(0, 9)).await.unwrap();
-        state.mark_done(first, &CopyReport::default()).unwrap();
+        state.mark_done(first).unwrap();
         // Simulate a crash in the middle of a write.
         std::fs::OpenOptions::new().append(true).open(&path).unwrap().write_all(b"{\"start\":5,").unwrap();
 
         let resumed = open(&path, "a", TimeRange::new(0, 100)).await.unwrap();
         assert_eq!(resumed.range, TimeRange::new(0, 9), "the stored range should take precedence");
         assert!(resumed.is_done(first) && !resumed.is_done(second));
-        resumed.mark_done(second, &CopyReport::default()).unwrap();
+        resumed.mark_done(second).unwrap();
         assert_eq!(open(&path, "a", first).await.unwrap().done_count(), 2);
         let error = open(&path, "b", first).await.unwrap_err().to_string();
         assert!(error.contains("another import"), "{error}");

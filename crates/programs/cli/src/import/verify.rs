@@ -10,7 +10,7 @@ use skald_model::{MatchOp, Matcher, Selector};
 use super::identity::{SERVICE_NAME, client_stream};
 use super::selectors::{Group, matcher, split_by_weight};
 use crate::http::Client;
-use crate::response::{LabelMap, QueryResponse, QueryResult};
+use crate::response::{LabelMap, parse_vector};
 
 /// Stays below Loki's default `max_query_series` of 500.
 const MAX_STREAMS_PER_QUERY: u64 = 400;
@@ -34,11 +34,7 @@ impl CountQuery {
         let parameters = [("query", query), ("time", (slice.end - 1).to_string())];
         let body = target.get_waiting_for_server("/loki/api/v1/query", &parameters).await?;
 
-        let response: QueryResponse = serde_json::from_slice(&body)
-            .context("unexpected response from target: expected a Loki query response")?;
-        let QueryResult::Vector(series) = response.data else {
-            anyhow::bail!("unexpected result type from target: expected a vector")
-        };
+        let series = parse_vector(&body).context("failed to count the entries in the target")?;
         Ok(series.into_iter().map(|point| (point.metric, point.value.count())).collect())
     }
 }

@@ -1,15 +1,34 @@
 //! Requests the pages that a [`Pager`] plans.
 
+use std::time::Duration;
+
 use anyhow::Result;
+use bytes::Bytes;
+use http::Method;
 use skald_http_client::Error;
+use tokio::time::Instant;
 
 use super::{PageRefusal, PageRequest, Pager};
 use crate::http::{Client, RetryMode, categorize_labels_header};
+use crate::response::{Entry, parse_entries};
 
 /// A request of a [`Pager`] and the raw response to it.
 pub(crate) struct FetchedPage {
     pub(crate) request: PageRequest,
-    pub(crate) body: bytes::Bytes,
+    pub(crate) body: Bytes,
+    /// How long the server took, including any retries.
+    pub(crate) elapsed: Duration,
+}
+
+/// Returns the entries of the next page of a log query and advances the pager, or returns `None` after the last page.
+pub(crate) async fn fetch_next_entries(
+    client: &Client,
+    pager: &mut Pager,
+    query: &str,
+    mode: RetryMode,
+) -> Result<Option<Vec<Entry>>> {
+    let Some(page) = fetch_next_page(client, pager, query, &[], mode).await? else { return Ok(None) };
+    Ok(Some(pager.accept(page.request, parse_entries(&page.body)?)))
 }
 
 /// Requests the pager's next page and returns the raw body, or `None` after the last page. If the request
@@ -21,15 +40,17 @@ pub(crate) async fn fetch_next_page(
     extra_parameters: &[(&str, String)],
     mode: RetryMode,
 ) -> Result<Option<FetchedPage>> {
+    let path = "/loki/api/v1/query_range";
+    let started = Instant::now();
     while let Some(page) = pager.next_request()? {
         let mut parameters = page.to_parameters(query, pager.direction());
         parameters.extend_from_slice(extra_parameters);
         let headers = categorize_labels_header();
 
-        match client.get_with_headers("/loki/api/v1/query_range", &parameters, headers, mode).await {
+        match client.send(Method::GET, path, &parameters, headers, Bytes::new(), mode).await {
             Ok(body) => {
                 pager.record_response_size(body.len());
-                return Ok(Some(FetchedPage { request: page, body }));
+                return Ok(Some(FetchedPage { request: page, body, elapsed: started.elapsed() }));
             }
             Err(error) => shrink_refused_page(pager, page, query, error)?,
         }

@@ -1,19 +1,16 @@
 //! Runs a range query page by page. A log query is also split into time windows, so that it shows progress and
 //! can be continued after an interruption.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use http::StatusCode;
 use skald_http_client::Error;
 use skald_logql::Expr;
 use skald_model::time::{Direction, TimeRange, TimestampExt as _};
-use tokio::time::Instant;
 
 use super::Args;
 use super::progress::Progress;
 use crate::http::{Client, RetryMode, is_timeout};
-use crate::pagination::{FetchedPage, PageRequest, Pager, fetch_next_page};
+use crate::pagination::{FetchedPage, Pager, fetch_next_page};
 use crate::response::Entry;
 
 /// How often a refused window is retried at a shorter length.
@@ -31,14 +28,6 @@ pub(super) struct RangeQuery<'a> {
     held_back: Vec<Entry>,
     /// The number of entries that were released.
     matches: u64,
-}
-
-/// A successful response.
-#[derive(Debug)]
-pub(super) struct Page {
-    request: PageRequest,
-    pub(super) body: bytes::Bytes,
-    elapsed: Duration,
 }
 
 impl<'a> RangeQuery<'a> {
@@ -68,20 +57,15 @@ impl<'a> RangeQuery<'a> {
     /// Returns the next page, or `None` after the last. Retries a timeout or a limit error with a shorter window.
     ///
     /// If the future is dropped or fails, the position stays the same.
-    pub(super) async fn fetch(&mut self, client: &Client) -> Result<Option<Page>> {
+    pub(super) async fn fetch(&mut self, client: &Client) -> Result<Option<FetchedPage>> {
         let parameters = self.args.optional_parameters();
         let mode = if self.pager.has_windows() { RetryMode::ExceptTimeouts } else { RetryMode::FailFast };
 
         let mut timeouts = 0;
         let mut refusals = 0;
         loop {
-            let started = Instant::now();
-            let result = fetch_next_page(client, &mut self.pager, self.logql, &parameters, mode).await;
-            let error = match result {
-                Ok(None) => return Ok(None),
-                Ok(Some(FetchedPage { request, body })) => {
-                    return Ok(Some(Page { request, body, elapsed: started.elapsed() }));
-                }
+            let error = match fetch_next_page(client, &mut self.pager, self.logql, &parameters, mode).await {
+                Ok(page) => return Ok(page),
                 Err(error) => error.downcast::<Error>()?,
             };
 
@@ -103,7 +87,7 @@ impl<'a> RangeQuery<'a> {
     }
 
     /// Advances past `page`, which contains `entries`. Returns the entries to print, in query order.
-    pub(super) fn accept(&mut self, page: &Page, entries: Vec<Entry>) -> Vec<Entry> {
+    pub(super) fn accept(&mut self, page: &FetchedPage, entries: Vec<Entry>) -> Vec<Entry> {
         self.pager.adapt_window(page.request, entries.len(), page.elapsed);
         self.held_back.extend(self.pager.accept(page.request, entries));
 
@@ -155,7 +139,7 @@ mod tests {
     use super::*;
     use crate::connection::Connection;
     use crate::reporter::Reporter;
-    use crate::response::{self, QueryResult};
+    use crate::response;
 
     const NOW: Timestamp = 20_000 * DAY;
     const HOUR: i64 = 60 * MINUTE;
@@ -227,10 +211,7 @@ mod tests {
             let mut lines = Vec::new();
             for _ in 0..max_pages {
                 let Ok(Some(page)) = query.fetch(&self.client).await else { break };
-                let QueryResult::Streams(streams) = response::parse(&page.body).unwrap().data else {
-                    panic!()
-                };
-                let entries = query.accept(&page, response::flatten_streams(streams));
+                let entries = query.accept(&page, response::parse_entries(&page.body).unwrap());
                 lines.extend(entries.into_iter().map(|entry| entry.line));
             }
             SearchResult { lines, progress: query.progress() }

@@ -9,11 +9,9 @@ use crate::response::Stream;
 /// One tail response.
 #[derive(Debug, Deserialize)]
 pub(super) struct Frame {
-    #[serde(default, deserialize_with = "null_as_empty")]
-    pub(super) streams: Vec<Stream>,
+    pub(super) streams: Option<Vec<Stream>>,
     /// Entries that the server dropped because the client was too slow.
-    #[serde(default, deserialize_with = "null_as_empty")]
-    dropped_entries: Vec<Value>,
+    dropped_entries: Option<Vec<Value>>,
     #[serde(default)]
     pub(super) warnings: Vec<String>,
 }
@@ -21,18 +19,10 @@ pub(super) struct Frame {
 impl Frame {
     /// Returns a warning if the server dropped any entries.
     pub(super) fn dropped_warning(&self) -> Option<String> {
-        if self.dropped_entries.is_empty() {
-            return None;
-        }
-        let dropped = format_count(self.dropped_entries.len() as u64);
+        let entries = self.dropped_entries.as_ref().filter(|entries| !entries.is_empty())?;
+        let dropped = format_count(entries.len() as u64);
         Some(format!("server dropped {dropped} entries because the client was too slow"))
     }
-}
-
-fn null_as_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
-    deserializer: D,
-) -> Result<Vec<T>, D::Error> {
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -46,7 +36,7 @@ mod tests {
             r#"{"streams":[{"stream":{"a":"b"},"values":[["1","x"]]}],
                 "dropped_entries":[{"timestamp":"1","labels":{"a":"b"}},{"timestamp":"2","labels":"{}"}]}"#,
         );
-        assert_eq!(crate::response::flatten_streams(both.streams).len(), 1);
+        assert_eq!(crate::response::flatten_streams(both.streams.unwrap()).len(), 1);
         let lossy = frame(r#"{"streams":null,"dropped_entries":[{"timestamp":"1"}]}"#);
         assert!(lossy.dropped_warning().unwrap().contains("dropped 1 entries"));
         assert_eq!(frame("{}").dropped_warning(), None);

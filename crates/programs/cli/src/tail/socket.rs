@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
 use http::{HeaderValue, header};
@@ -42,30 +42,15 @@ impl Disconnect {
     }
 }
 
-/// Why a connection could not be opened.
-pub(super) enum OpenError {
-    Transient(Disconnect),
-    /// A retry would fail too, for example because the server rejected the request.
-    Permanent(anyhow::Error),
-}
-
-impl OpenError {
-    fn transient(reason: String) -> Self {
-        Self::Transient(Disconnect::new(reason))
+/// Returns the error for a response that refuses the upgrade. It is a [`Disconnect`] if a retry may succeed.
+fn refusal(path: &str, response: &Response) -> anyhow::Error {
+    let status = response.status();
+    let text = parse_error_body(response.body().as_deref().unwrap_or_default());
+    let reason = format!("{path}: server returned {status}: {text}");
+    if !is_retryable_status(status) {
+        return anyhow::Error::msg(reason);
     }
-
-    /// Classifies a response that refuses the upgrade.
-    fn from_response(path: &str, response: &Response) -> Self {
-        let status = response.status();
-        let text = parse_error_body(response.body().as_deref().unwrap_or_default());
-        let reason = format!("{path}: server returned {status}: {text}");
-
-        if !is_retryable_status(status) {
-            return Self::Permanent(anyhow::Error::msg(reason));
-        }
-        let retry_after = retry_after(response.headers());
-        Self::Transient(Disconnect { retry_after, ..Disconnect::new(reason) })
-    }
+    Disconnect { retry_after: retry_after(response.headers()), ..Disconnect::new(reason) }.into()
 }
 
 trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -77,35 +62,31 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Connects and performs the WebSocket handshake.
-    pub(super) async fn open(
-        client: &Client,
-        path: &str,
-        parameters: &[(&str, String)],
-    ) -> Result<Self, OpenError> {
+    /// Connects and performs the WebSocket handshake. The error is a [`Disconnect`] if a retry may succeed.
+    pub(super) async fn open(client: &Client, path: &str, parameters: &[(&str, String)]) -> Result<Self> {
         let mut url = client.url(path);
         url.query_pairs_mut().extend_pairs(parameters);
         let origin = format!("{}://{}", url.scheme(), skald_http_client::printable_host(&url));
 
         let Ok(connected) = timeout(CONNECT_TIMEOUT, connect(client, &url)).await else {
             let reason = format!("failed to connect to {origin} within {CONNECT_TIMEOUT:?}");
-            return Err(OpenError::transient(reason));
+            bail!(Disconnect::new(reason));
         };
         let transport = connected
-            .map_err(|error| OpenError::transient(format!("failed to connect to {origin}: {error:#}")))?;
+            .map_err(|error| Disconnect::new(format!("failed to connect to {origin}: {error:#}")))?;
 
-        let request = upgrade_request(client, &url).map_err(OpenError::Permanent)?;
+        let request = upgrade_request(client, &url)?;
         let handshake = tokio_tungstenite::client_async(request, transport);
         let Ok(upgraded) = timeout(CONNECT_TIMEOUT, handshake).await else {
             let reason = format!("WebSocket handshake with {origin} timed out after {CONNECT_TIMEOUT:?}");
-            return Err(OpenError::transient(reason));
+            bail!(Disconnect::new(reason));
         };
 
         match upgraded {
             Ok((stream, _)) => Ok(Self { stream }),
-            Err(tungstenite::Error::Http(response)) => Err(OpenError::from_response(path, &response)),
+            Err(tungstenite::Error::Http(response)) => Err(refusal(path, &response)),
             Err(error) => {
-                Err(OpenError::transient(format!("WebSocket handshake with {origin} failed: {error}")))
+                bail!(Disconnect::new(format!("WebSocket handshake with {origin} failed: {error}")))
             }
         }
     }
@@ -146,7 +127,7 @@ fn upgrade_request(client: &Client, url: &Url) -> Result<Request> {
     let mut request = address.into_client_request().context("invalid WebSocket URL")?;
 
     let headers = request.headers_mut();
-    headers.extend(client.headers().clone());
+    headers.extend(client.settings().headers.clone());
     // Backfill queries send this header too. Their entries must look the same to be recognized as duplicates.
     headers.extend(categorize_labels_header());
     headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));

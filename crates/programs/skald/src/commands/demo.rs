@@ -10,7 +10,7 @@ use http::{HeaderMap, Method};
 use skald_http_client::{HttpClient, HttpSettings, Request, RetryPolicy};
 use skald_model::time::SECOND;
 use skald_runtime::{Backoff, Clock as _, SystemClock};
-use skald_sender::{Batch, Entry, PUSH_PATH, PushClient, PushOutcome};
+use skald_sender::{Batch, Entry, PUSH_PATH, PushClient};
 use skald_server_config::{Config, LoadedConfig};
 
 use super::config_args::ConfigArgs;
@@ -119,11 +119,7 @@ async fn push_sample_logs(client: &PushClient) -> Result<()> {
             batch.add(&event.labels, entry);
         }
 
-        match client.push(&batch.encode()?, |_, _| {}).await {
-            PushOutcome::Accepted => {}
-            PushOutcome::Rejected { status, reason } => bail!("push rejected with status {status}: {reason}"),
-            PushOutcome::Failed(error) => return Err(error.into()),
-        }
+        client.push(&batch.encode()?, |_, _| {}).await?;
         next = end;
     }
 }

@@ -21,7 +21,7 @@ const STORED_LINE_BYTES: usize = 5_000;
 /// If each client kept the widened lines without a reservation, they would exceed [`MAX_GROWTH_BYTES`].
 const WIDEN: &str = r#"| line_format `{{ __line__ }} {{ repeat 50000 "x" }}`"#;
 /// What a response must have, to show that the route or the tool has read the lines.
-const EVIDENCE: [(&str, &str); 19] = [
+const EVIDENCE: [(&str, &str); 18] = [
     ("/loki/api/v1/query_range", "xxxx"),
     ("/loki/api/v1/tail", "xxxx"),
     ("/loki/api/v1/detected_fields", "loss"),
@@ -40,7 +40,6 @@ const EVIDENCE: [(&str, &str); 19] = [
     ("context", "loss"),
     ("errors", "RuntimeError"),
     ("diagnose_run", "RuntimeError"),
-    ("curve", "loss"),
 ];
 
 impl Tester {

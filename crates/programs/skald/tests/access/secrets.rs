@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skald_harness::process::Process;
 use skald_harness::server::Client;
-use skald_http_client::Credentials;
 
 use crate::support::{Server, WAIT_TIMEOUT, assert_contains, list_files, poll_until, run, skald};
 
@@ -89,8 +88,7 @@ fn wire_form(canary: &str) -> String {
     if !canary.starts_with("CANARYbasic") {
         return canary.to_owned();
     }
-    let header =
-        Credentials::Basic { username: "me".into(), password: format!("a,{canary}") }.header().unwrap();
+    let header = skald_http_client::basic_authorization("me", &format!("a,{canary}"));
     header.to_str().unwrap().trim_start_matches("Basic ").to_owned()
 }
 

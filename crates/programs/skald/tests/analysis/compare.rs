@@ -1,10 +1,10 @@
-//! `/api/v1/compare`, `skald compare` and `skald patterns`.
+//! `/api/v1/compare` and `/api/v1/patterns`.
 
 use serde_json::{Value, json};
 use skald_model::time::SECOND;
 
 use super::url;
-use crate::support::{self, Server, assert_contains, now};
+use crate::support::{Server, assert_contains, now};
 
 const MINUTE: i64 = 60 * SECOND;
 const QUERY: &str = r#"{app="shop"}"#;
@@ -134,26 +134,31 @@ fn errors_name_the_bad_parameter() {
 }
 
 #[test]
-fn commands_print_tables_and_json() {
+fn lists_the_patterns_of_an_incident_and_their_origin() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = push_incident(&server);
-    let address = format!("http://{}", server.address());
-    let from = start.to_string();
-    let to = (start + MINUTE).to_string();
-    let run = |arguments: &[&str]| {
-        let output =
-            support::run(&[arguments, &[QUERY, "--addr", &address, "--from", &from, "--to", &to]].concat());
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-    };
-    assert_contains(&run(&["patterns"]), &["11.1%", "ERROR no route", "450 lines"]);
-    let fragments =
-        ["ERROR no route", r#"from pod="it's \"new\"""#, "wait > ", r#"skald query '{pod="it'\''s"#];
-    assert_contains(&run(&["compare", "--queries"]), &fragments);
-    assert_contains(&run(&["compare", "--baseline", QUERY]), &["No differences"]);
-    assert_contains(&run(&["compare", "--baseline-offset", "1d"]), &["the baseline is empty"]);
-    let printed: Value = serde_json::from_str(&run(&["compare", "-o", "json"])).unwrap();
-    assert_eq!(printed, compare(&server, start, &[]));
+    let [from, to] = [start, start + MINUTE].map(|time| time.to_string());
+    let listed =
+        server.get_json(&url("/api/v1/patterns", &[("query", QUERY), ("start", &from), ("end", &to)]));
+    assert_eq!(listed["lines"], 450);
+    assert_contains(&listed["patterns"].to_string(), &["ERROR no route"]);
+
+    let report = compare(&server, start, &[]);
+    assert_contains(&report["patterns"].to_string(), &["ERROR no route", r#""value":"it's \"new\"""#]);
+    let fields = report["fields"].as_array().unwrap();
+    assert!(fields.iter().any(|field| field["name"] == "wait" && field["operator"] == ">"), "{fields:?}");
+}
+
+#[test]
+fn lists_no_differences_from_the_same_lines_or_from_none() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = push_incident(&server);
+    for (baseline, status) in
+        [(("baseline", QUERY), "compared"), (("baseline_offset", "24h"), "empty_baseline")]
+    {
+        let report = compare(&server, start, &[baseline]);
+        assert_eq!(json!([report["status"], report["patterns"], report["fields"]]), json!([status, [], []]));
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! tenant.
 
 use super::*;
-use crate::support::{assert_contains, run};
+use crate::support::assert_contains;
 
 #[test]
 fn online_backup_restores_entries_deletes_rules_and_searches() {
@@ -41,8 +41,7 @@ fn online_backup_restores_entries_deletes_rules_and_searches() {
     let server = Server::start(&restored, &[]);
     assert_eq!(server.all_lines().unwrap(), ["first", "unflushed"]);
     server.wait_for_body("/loki/api/v1/rules", "Restored");
-    let listed = run(&["searches", "--addr", &format!("http://{}", server.address())]).stdout;
-    assert_contains(&String::from_utf8_lossy(&listed), &["Errors", "oops"]);
+    assert_contains(&server.get_json("/api/v1/searches").to_string(), &["Errors", "oops"]);
     assert_fails(&data, &["backup", "--to", path_str(&restored.join("tables"))], "is not a backup");
 }
 

@@ -41,7 +41,7 @@ fn process_without_wal_of_its_predecessor_reports_missing_entries() {
     server.wait_for_body("/loki/api/v1/labels", LOSS_WARNING);
 
     server.push_aged("app", 0, &["kept"]).flush();
-    for command in ["stats", "query", "series"] {
+    for command in ["query", "series"] {
         let output = crate::support::run(&[
             command,
             r#"{app="app"}"#,

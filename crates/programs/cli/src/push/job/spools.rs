@@ -46,7 +46,7 @@ impl<'a> Spools<'a> {
     pub(super) fn new(args: &'a Args, client: Option<&'a Client>) -> Self {
         let mut secrets = Vec::new();
         if let Some(client) = client {
-            let headers = client.headers().values().filter(|value| value.is_sensitive());
+            let headers = client.settings().headers.values().filter(|value| value.is_sensitive());
             secrets.extend(headers.map(|value| value.as_bytes()));
             let address = &client.settings().address;
             secrets.extend(address.password().map(|_| address.as_str().as_bytes()));

@@ -1,36 +1,15 @@
-//! `skald patterns`: groups the lines of a query into patterns. Also has the parts that `skald compare` shares.
+//! The flags and the table cells that the commands which print a report share.
 
-use std::io::{self, Write};
+use std::io::Write as _;
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use skald_logql::units::format_bytes;
 
-use crate::connection::Connection;
-use crate::flags::TimeFlags;
-use crate::http::RetryMode;
-use crate::reporter::{format_count, format_quantity};
-use crate::search;
 use crate::session::Session;
-use crate::table::{Align, write_table};
 
 /// Longer patterns and lines are cut in tables.
 const MAX_CELL_CHARS: usize = 200;
-
-/// Arguments of `skald patterns`.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Args {
-    #[command(flatten)]
-    search: search::Words,
-    #[command(flatten)]
-    output: ReportFlags,
-    #[command(flatten)]
-    times: TimeFlags,
-    #[command(flatten)]
-    pub(crate) connection: Connection,
-}
 
 /// Flags that select how an analysis is printed.
 #[derive(Clone, Debug, clap::Args)]
@@ -47,71 +26,14 @@ pub(crate) struct ReportFlags {
     pub(crate) queries: bool,
 }
 
+/// The value of `--output` for a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ReportFormat {
+pub enum ReportFormat {
     /// Tables.
     Default,
     /// The response of the HTTP API.
     #[value(alias = "jsonl")]
     Json,
-}
-
-#[derive(Deserialize)]
-struct Report {
-    lines: u64,
-    bytes: u64,
-    total_patterns: u64,
-    patterns: Vec<Pattern>,
-}
-
-#[derive(Deserialize)]
-struct Pattern {
-    pattern: String,
-    query: String,
-    level: String,
-    lines: u64,
-    bytes: u64,
-}
-
-/// Prints the most frequent patterns.
-pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
-    let text = args.search.text();
-    let mut parameters = args.times.to_parameters(session.now)?.to_vec();
-    parameters.push(("query", search::to_logql(&session, &text, RetryMode::FailFast).await?));
-
-    let report: Report = args.output.fetch(&mut session, "/api/v1/patterns", parameters).await?;
-    if report.lines == 0 {
-        search::report_empty(&session, "lines", &text, args.times.range(session.now)?).await;
-    } else if args.output.is_text() {
-        session.reporter.info(&summarize(&report));
-        write_report(&mut session.out, &report, &args.output).context("failed to write")?;
-    }
-    session.out.flush().context("failed to write")
-}
-
-fn summarize(report: &Report) -> String {
-    let lines = format_quantity(report.lines, "line", "lines");
-    let patterns = format_quantity(report.total_patterns, "pattern", "patterns");
-    let mut summary = format!("{lines} ({}) in {patterns}", format_bytes(report.bytes));
-
-    if (report.patterns.len() as u64) < report.total_patterns {
-        summary += &format!("; showing the {} most frequent (--limit)", report.patterns.len());
-    }
-    summary
-}
-
-fn write_report(out: &mut impl Write, report: &Report, flags: &ReportFlags) -> io::Result<()> {
-    let mut rows = Vec::new();
-    for Pattern { pattern, query, level, lines, bytes } in &report.patterns {
-        let share = format_share(*lines, report.lines);
-        rows.push([format_count(*lines), share, format_bytes(*bytes), cell(level), cell(pattern)]);
-        if flags.queries {
-            rows.push(continuation(query.clone()));
-        }
-    }
-
-    let align = [Align::Right, Align::Right, Align::Right, Align::Left, Align::Left];
-    write_table(out, ["LINES", "SHARE", "BYTES", "LEVEL", "PATTERN"], &rows, align)
 }
 
 impl ReportFlags {
