@@ -84,6 +84,8 @@ pub struct Report {
     pub now: Timestamp,
     /// Its conditions, if they were asked for.
     pub conditions: Vec<Condition>,
+    /// The dead members that an operator has told it to forget.
+    pub dismissed: Vec<String>,
     /// Its recent rejections, if they were asked for.
     pub rejections: Vec<Rejection>,
 }

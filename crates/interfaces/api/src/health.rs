@@ -21,8 +21,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use skald_cluster::Role;
-use skald_http::error::HandlerResult;
+use http::StatusCode;
+use skald_cluster::{Role, State};
+use skald_http::error::{ApiError, HandlerResult};
 use skald_http::response::json_response;
 use skald_ingestion_rules::credentials;
 use skald_model::health::RejectionList;
@@ -44,6 +45,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a diagnosis is reused for requests, and for scrapes.
 const REQUEST_MAX_AGE: Duration = Duration::from_secs(1);
 const SCRAPE_MAX_AGE: Duration = Duration::from_secs(10);
+/// A member that is still starting after this long is stuck.
+const MAX_STARTUP: Duration = Duration::from_mins(10);
 /// A fault that is found again within this time is assumed to have lasted.
 const MAX_SIGHTING_GAP: Duration = Duration::from_mins(5);
 /// Together, these keep a report below gRPC's limit of 4 MB.
@@ -73,6 +76,13 @@ pub(crate) struct LocalReporter {
 /// `GET /api/v1/status/all`: the findings of all tenants, or of those that a proxy names.
 pub(crate) async fn status_for_operator(inspector: Arc<Inspector>, request: RequestContext) -> HandlerResult {
     if proxy_scope(&request)?.is_some() {
+        // Label policies are applied only on the routes that read.
+        if request.parts.headers.contains_key("x-prom-label-policy") {
+            return Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                "a caller with a label policy must use /api/v1/status",
+            ));
+        }
         return status(inspector, request).await;
     }
 
@@ -104,7 +114,7 @@ pub(crate) async fn list_rejections(inspector: Arc<Inspector>, request: RequestC
         match observation.answer {
             Answer::Report { report, .. } => all.extend(report.rejections),
             Answer::Timeout | Answer::Failed(_) => unknown_distributors += 1,
-            Answer::NotAsked => {}
+            Answer::NotAsked | Answer::Stuck => {}
         }
     }
 
@@ -142,7 +152,10 @@ impl Inspector {
             if members.is_empty() {
                 series.push(format!("fault={fault:?},member=\"\""));
             }
-            series.extend(members.iter().map(|member| format!("fault={fault:?},member={member:?}")));
+            for member in members {
+                let member = member.replace(|c: char| c == '"' || c == '\\' || c.is_control(), "_");
+                series.push(format!("fault={fault:?},member=\"{member}\""));
+            }
         }
         series.sort_unstable();
         series.dedup();
@@ -201,9 +214,14 @@ impl Inspector {
     }
 
     async fn ask(&self, member: &MemberStatus, inquiry: &Inquiry) -> Answer {
+        let is_joining = member.state == State::Joining.name();
+        if is_joining && !member.is_local && self.clock.now().since(member.started_at) > MAX_STARTUP {
+            return Answer::Stuck;
+        }
+
         let report = if member.is_local {
             self.local.report(inquiry)
-        } else if member.grpc.is_empty() || member.has_stopped() {
+        } else if member.grpc.is_empty() || member.has_stopped {
             return Answer::NotAsked;
         } else {
             self.members.report(member, inquiry)

@@ -356,7 +356,7 @@ impl TenantState {
 
     /// Returns since when flushes fail, and why, unless there is nothing left to flush.
     pub(crate) fn flush_failure(&self) -> Option<(Timestamp, String)> {
-        self.flush_failure.clone().filter(|_| !self.sealed.is_empty())
+        if self.sealed.is_empty() { None } else { self.flush_failure.clone() }
     }
 
     /// Starts a refresh of the table state. Returns `None` if there are no sealed memtables.

@@ -31,6 +31,8 @@ pub(super) enum Answer {
     },
     Timeout,
     Failed(String),
+    /// The member has been starting for longer than any WAL takes to replay.
+    Stuck,
     /// The member has stopped, or does not yet serve calls.
     NotAsked,
 }
@@ -82,7 +84,7 @@ pub(super) fn without_replaced(members: Vec<MemberStatus>) -> Vec<MemberStatus> 
     let mut kept = Vec::<MemberStatus>::new();
     for member in by_start {
         let is_replaceable = |old: &MemberStatus| {
-            !old.is_local && !old.is_registered() && !old.has_stopped() && old.roles == member.roles
+            !old.is_local && !old.is_registered() && !old.has_stopped && old.roles == member.roles
         };
         // Gossip may not have noticed the death yet.
         let at_address = kept.iter().position(|old| is_replaceable(old) && old.http == member.http);
@@ -101,6 +103,7 @@ pub(super) fn without_replaced(members: Vec<MemberStatus>) -> Vec<MemberStatus> 
 
 /// Returns the root causes. A member that should have answered and has not is always one of them.
 pub(super) fn diagnose(observations: &[Observation]) -> Diagnosis {
+    let observations = &without_dismissed(observations);
     let mut diagnosis = Diagnosis::default();
     let mut conditions = skewed_clocks(observations);
     for observation @ Observation { member, answer } in observations {
@@ -117,7 +120,10 @@ pub(super) fn diagnose(observations: &[Observation]) -> Diagnosis {
         }
     }
 
-    for role in Role::ALL {
+    // A standalone process has no gRPC address, and runs exactly the roles that it was asked to.
+    let is_clustered = observations.iter().any(|own| !own.member.grpc.is_empty());
+    let needed_roles: &[Role] = if is_clustered { &Role::ALL } else { &[] };
+    for &role in needed_roles {
         let holders: Vec<_> = observations.iter().filter(|own| own.member.has_role(role.name())).collect();
         // A cluster works without a ruler, so a ruler is missed only if there was one.
         if holders.iter().any(|holder| holder.is_present()) || (role == Role::Ruler && holders.is_empty()) {
@@ -134,9 +140,28 @@ pub(super) fn diagnose(observations: &[Observation]) -> Diagnosis {
 
     let hanging = observations.iter().filter(|own| matches!(own.answer, Answer::Timeout)).count();
     diagnosis.may_be_cut_off = hanging > diagnosis.responsive;
-    diagnosis.is_impaired = conditions.iter().any(|own| own.condition.fault == Fault::StandingDown);
+    // A member needs some seconds to find that it lacks a quorum, and need not have any role that calls ingesters.
+    let ingesters = || observations.iter().filter(|own| own.member.has_role(Role::Ingester.name()));
+    let absent = ingesters().filter(|own| own.absence().is_some()).count();
+    diagnosis.is_impaired = absent > ingesters().filter(|own| own.is_present()).count()
+        || conditions.iter().any(|own| own.condition.fault == Fault::StandingDown);
     diagnosis.problems = merge(without_symptoms(conditions));
     diagnosis
+}
+
+/// Removes the silent members that an operator has forgotten, through whichever member.
+fn without_dismissed(observations: &[Observation]) -> Vec<Observation> {
+    let mut dismissed = BTreeSet::new();
+    for observation in observations {
+        if let Answer::Report { report, .. } = &observation.answer {
+            dismissed.extend(&report.dismissed);
+        }
+    }
+    observations
+        .iter()
+        .filter(|own| own.member.is_alive || !dismissed.contains(&own.member.name))
+        .cloned()
+        .collect()
 }
 
 /// Returns the members whose clocks are far from the median. Of two members that disagree, either may be wrong.
@@ -165,11 +190,16 @@ fn skewed_clocks(observations: &[Observation]) -> Vec<Located<'_>> {
 }
 
 fn without_symptoms(mut conditions: Vec<Located<'_>>) -> Vec<Located<'_>> {
-    let present: BTreeSet<_> = conditions.iter().map(|own| (own.condition.fault, own.member)).collect();
-    conditions.retain(|symptom| {
-        !present
-            .iter()
-            .any(|&(cause, member)| explains(cause, symptom.condition.fault, member == symptom.member))
+    let present: BTreeSet<_> = conditions
+        .iter()
+        .map(|own| (own.condition.fault, own.member, own.condition.tenant.clone()))
+        .collect();
+    conditions.retain(|Located { member, condition: symptom }| {
+        // A tenant does not see the faults of another one, so those must not hide its own.
+        !present.iter().any(|(cause, culprit, tenant)| {
+            explains(*cause, symptom.fault, culprit == member)
+                && (tenant.is_none() || *tenant == symptom.tenant)
+        })
     });
     conditions
 }
@@ -225,11 +255,14 @@ impl Observation {
         let (fault, detail) = match &self.answer {
             Answer::Report { .. } => return None,
             _ if self.is_in_transition() => return None,
-            Answer::NotAsked if member.has_stopped() && !member.is_registered() => return None,
-            Answer::NotAsked if member.has_stopped() => {
+            Answer::NotAsked if member.has_stopped && !member.is_registered() => return None,
+            Answer::NotAsked if member.has_stopped => {
                 (Fault::MemberDown, "it was stopped, and may hold entries that it has not flushed".to_owned())
             }
             Answer::NotAsked => (Fault::MemberDown, "it has ended while it was starting".to_owned()),
+            Answer::Stuck => {
+                (Fault::MemberDown, "it does not finish starting, and its /ready says why".to_owned())
+            }
             Answer::Failed(error) => (Fault::MemberDown, error.clone()),
             Answer::Timeout => (Fault::MemberHanging, format!("no answer within {REPORT_TIMEOUT:?}")),
         };
@@ -237,7 +270,9 @@ impl Observation {
     }
 
     fn is_in_transition(&self) -> bool {
-        self.member.is_alive && self.member.state != State::Active.name()
+        self.member.is_alive
+            && self.member.state != State::Active.name()
+            && !matches!(self.answer, Answer::Stuck)
     }
 
     fn is_present(&self) -> bool {

@@ -26,6 +26,7 @@ fn member(name: &str, role: Role) -> MemberStatus {
         roles: vec![role.name().to_owned()],
         state: State::Active.name().to_owned(),
         is_alive: true,
+        grpc: format!("{name}:9095"),
         http: format!("{name}:80"),
         last_heartbeat: 10 * SECOND,
         ..MemberStatus::default()
@@ -52,6 +53,7 @@ fn faults(observations: &[Observation]) -> Vec<Fault> {
 fn stop(observation: &mut Observation) {
     observation.member.state = State::Left.name().to_owned();
     observation.member.is_alive = false;
+    observation.member.has_stopped = true;
     observation.answer = Answer::NotAsked;
 }
 
@@ -127,6 +129,28 @@ fn blames_the_clock_that_differs_from_most_even_if_it_is_the_local_one() {
     let problems = diagnose(&observations).problems;
     assert_eq!(problems[0].members, ["distributor-host"]);
     assert_eq!(problems[0].detail, "distributor-host is 10m ahead of the rest of the cluster");
+}
+
+#[test]
+fn member_that_never_finishes_starting_is_down() {
+    let mut observations = cluster();
+    observations[1].member.state = State::Joining.name().to_owned();
+    observations[1].answer = Answer::Stuck;
+    assert_eq!(faults(&observations), [Fault::MemberDown]);
+}
+
+#[test]
+fn standalone_process_misses_no_role() {
+    let member = MemberStatus { grpc: String::new(), ..member("local", Role::Querier) };
+    assert_eq!(faults(&[Observation { member, answer: answer(Vec::new(), 0) }]), []);
+}
+
+#[test]
+fn fault_of_one_tenant_hides_none_of_another() {
+    let mut observations = cluster();
+    observations[0].answer = answer(vec![Condition::for_tenant(Fault::PushesFailing, "b", "", 0)], 0);
+    observations[1].answer = answer(vec![Condition::for_tenant(Fault::FlushFailing, "a", "", 0)], 0);
+    assert_eq!(faults(&observations), [Fault::FlushFailing, Fault::PushesFailing]);
 }
 
 #[test]

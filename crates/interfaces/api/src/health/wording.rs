@@ -9,6 +9,7 @@ use super::diagnose::{Diagnosis, Problem};
 
 const MAX_FINDINGS: usize = 50;
 const MAX_NAMED_MEMBERS: usize = 3;
+const WITHOUT_STORE: &str = "Queries of stored logs fail, and notifications wait. Pushes succeed until the ingesters' memory is full.";
 
 /// The sentences of a finding.
 struct Wording {
@@ -50,7 +51,14 @@ pub(super) fn for_tenants(diagnosis: &Diagnosis, tenants: &[String]) -> Health {
         }
         findings.push(finding);
     }
-    summarize(findings, "Skald is healthy.".to_owned())
+
+    // A caller with a label policy has no tenant whose findings it may see.
+    let healthy = if tenants.is_empty() {
+        "Skald has no fault that this account may see."
+    } else {
+        "Skald is healthy."
+    };
+    summarize(findings, healthy.to_owned())
 }
 
 fn summarize(mut findings: Vec<Finding>, healthy: String) -> Health {
@@ -78,11 +86,10 @@ fn finding(diagnosis: &Diagnosis, problem: &Problem) -> Finding {
 
 fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
     let members = list_members(diagnosis, &problem.members);
-    let is = if problem.members.len() == 1 { "is" } else { "are" };
+    let is_one = problem.members.len() == 1;
     let tenant = problem.tenant.as_deref().unwrap_or_default();
     let new =
         |headline: String, effect: &str, action| Wording { headline, effect: effect.to_owned(), action };
-    let without_store = "Queries of stored logs fail, and notifications wait. Pushes succeed until the ingesters' memory is full.";
 
     match problem.fault {
         Fault::DiskFull => new(
@@ -97,12 +104,12 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
         ),
         Fault::StoreRefusing => new(
             format!("The object store refuses the credentials of {members}"),
-            without_store,
+            WITHOUT_STORE,
             "Correct the access key, or what it is allowed to do. Do not delete the ingesters' volumes meanwhile.",
         ),
         Fault::StoreUnavailable => new(
             format!("The object store is down or slow for {members}"),
-            without_store,
+            WITHOUT_STORE,
             "Check the store, and the network to it. Do not delete the ingesters' volumes meanwhile.",
         ),
         Fault::MemberHanging => new(
@@ -111,17 +118,13 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
             "Check the process, its machine and the network to it, and restart the process.",
         ),
         Fault::MemberDown => new(
-            format!(
-                "The {} {members} {is} down",
-                if problem.members.len() == 1 { "member" } else { "members" }
-            ),
-            &effect_of_absence(diagnosis),
-            if problem.members.iter().any(|name| diagnosis.roles[name].iter().any(|role| role == "ingester"))
-            {
-                "Read its log, and start it again with its volume. If the volume is gone, forget the ingester at /ring."
+            if is_one {
+                format!("The member {members} is down")
             } else {
-                "Read its log, and start it again, or start another member with the same roles."
+                format!("The members {members} are down")
             },
+            &effect_of_absence(diagnosis),
+            "Read its log, and start it again with its data. If it is gone for good, POST `forget=NAME` to `/ring`.",
         ),
         Fault::DuplicateProcess => new(
             format!("A second process uses the store in the place of {members}"),
@@ -138,7 +141,7 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
             new(
                 format!("No {} is running", roles.join(" and no ")),
                 &effect_of_absence(diagnosis),
-                "Start a member with that role in --target. If one is running, check its memberlist.join_members.",
+                "Start a member with that role in `--target`. If one is running, check its `memberlist.join_members`.",
             )
         }
         Fault::FlushFailing => new(

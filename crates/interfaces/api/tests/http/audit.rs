@@ -141,6 +141,7 @@ async fn records_every_route_except_pushes_and_probes() {
         let status = fixture.send(request("root", "a", method.as_str(), &path)).await;
         if matches!(access, Access::Open | Access::Metrics | Access::Authenticated | Access::Write)
             || path.ends_with("/buildinfo")
+            || path.starts_with("/api/v1/status")
         {
             assert_eq!(fixture.events().await.len(), usize::from(matches!(status, 401 | 403)), "{path}");
             continue;

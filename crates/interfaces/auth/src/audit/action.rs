@@ -6,8 +6,7 @@ use crate::Access;
 use crate::route::Route;
 
 /// Words in the paths of `Read` routes that do not query entries.
-const INSPECTED: [&str; 9] = [
-    "status",
+const INSPECTED: [&str; 8] = [
     "rules",
     "alerts",
     "notifications",
@@ -72,6 +71,8 @@ impl Action {
 
             // Clients probe this to detect the server.
             Access::Read if path.ends_with("/buildinfo") => return None,
+            // The health must be available while audit events cannot be stored.
+            Access::Read | Access::Operate if path.starts_with("/api/v1/status") => return None,
             // Each request of a tool is recorded as well, with its query.
             Access::Read if path == "/mcp" => Self::Inspect,
             Access::Read if path.ends_with("/entries") => Self::Export,

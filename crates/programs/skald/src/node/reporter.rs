@@ -14,6 +14,8 @@ use skald_runtime::Clock;
 use skald_server_config::Config;
 use skald_storage::layout::Content;
 use skald_storage::store::{MeteredStore, disk_space, is_nearly_full};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::cluster::Cluster;
 use super::context::NodeContext;
@@ -29,7 +31,7 @@ pub(super) struct ProcessReporter {
     store: MeteredStore,
     store_location: String,
     /// The directories that the roles of this process write to.
-    directories: Vec<PathBuf>,
+    directories: Arc<Mutex<Vec<PathBuf>>>,
     cluster: Option<Arc<Cluster>>,
     roles: Vec<Arc<dyn RunningRole>>,
     alarms: Alarms,
@@ -52,7 +54,7 @@ impl ProcessReporter {
             clock: context.clock.clone(),
             store: context.store.clone(),
             store_location: config.common.storage.location(),
-            directories,
+            directories: Arc::new(Mutex::new(directories)),
             cluster: context.cluster.clone(),
             roles: roles.running.clone(),
             alarms: context.alarms.clone(),
@@ -60,21 +62,35 @@ impl ProcessReporter {
     }
 
     async fn conditions(&self, inquiry: &Inquiry) -> Vec<Condition> {
-        let mut conditions = Vec::new();
-        if *inquiry == Inquiry::Conditions || self.store.metrics.unanswered_for() >= STORE_TIMEOUT {
-            conditions.extend(self.probe_store().await);
-        }
-        conditions.extend(self.directories.iter().find_map(|directory| check_disk(directory)));
+        let (store, disk) = tokio::join!(self.probe_store(inquiry), self.check_disks());
+        let mut conditions: Vec<_> = store.into_iter().chain(disk).collect();
         conditions.extend(self.alarms.conditions());
         conditions.extend(self.cluster.iter().flat_map(|cluster| cluster.conditions()));
         conditions.extend(self.roles.iter().flat_map(|role| role.conditions()));
         conditions
     }
 
+    /// A hanging file system blocks its caller. The lock lets that happen to only one thread.
+    async fn check_disks(&self) -> Option<Condition> {
+        let check = async {
+            let directories = self.directories.clone().lock_owned().await;
+            skald_runtime::blocking(move || directories.iter().find_map(|directory| check_disk(directory)))
+                .await
+        };
+        match timeout(STORE_TIMEOUT, check).await {
+            Ok(result) => result.ok().flatten(),
+            Err(_) => Some(Condition::new(Fault::MemberHanging, "its disk does not answer")),
+        }
+    }
+
     /// Reads one small object, which need not exist.
-    async fn probe_store(&self) -> Option<Condition> {
+    async fn probe_store(&self, inquiry: &Inquiry) -> Option<Condition> {
+        if *inquiry == Inquiry::Faults && self.store.metrics.unanswered_for() < STORE_TIMEOUT {
+            return None;
+        }
+
         let path = Content::ClusterId.path().into();
-        let result = tokio::time::timeout(STORE_TIMEOUT, self.store.store.get(&path)).await;
+        let result = timeout(STORE_TIMEOUT, self.store.store.get(&path)).await;
         if matches!(result, Ok(Ok(_) | Err(object_store::Error::NotFound { .. }))) {
             return None;
         }
@@ -90,7 +106,11 @@ impl ProcessReporter {
 }
 
 fn check_disk(directory: &Path) -> Option<Condition> {
-    let space = disk_space(directory).ok().filter(|_| is_nearly_full(directory))?;
+    if !is_nearly_full(directory) {
+        return None;
+    }
+
+    let space = disk_space(directory).ok()?;
     let [free, total] = [space.free_bytes, space.total_bytes].map(|bytes| bytes / 1_000_000);
     Some(Condition::new(Fault::DiskFull, format!("{} has {free} of {total} MB free", directory.display())))
 }
@@ -102,6 +122,13 @@ impl Reporter for ProcessReporter {
             Inquiry::Faults | Inquiry::Conditions => self.conditions(inquiry).await,
             Inquiry::Rejections(_) => Vec::new(),
         };
-        Ok(Report { name: self.name.clone(), now: self.clock.now(), conditions, rejections: Vec::new() })
+        let dismissed = self.cluster.iter().flat_map(|cluster| cluster.dismissed()).collect();
+        Ok(Report {
+            name: self.name.clone(),
+            now: self.clock.now(),
+            conditions,
+            dismissed,
+            rejections: Vec::new(),
+        })
     }
 }

@@ -34,8 +34,14 @@ fn names_a_killed_member_and_a_missing_role_until_they_are_repaired() {
     let series = "skald_health_finding{fault=\"member_down\",member=\"reader\"} 1";
     assert_contains(&gateway.get("/metrics").1, &[series, "skald_health_findings 1"]);
 
-    let _successor = cluster.start_with_factor("successor", "querier", 1);
+    let successor = cluster.start_with_factor("successor", "querier", 1);
     assert_eq!(wait_for_sentence(&compactor, "Skald is healthy"), Some(0));
+
+    // A member that is forgotten through one member is forgotten for all.
+    successor.kill();
+    let forget = || gateway.post("/ring", "application/x-www-form-urlencoded", "forget=successor").0;
+    poll_until(|| forget() == 200, || gateway.log());
+    assert_eq!(wait_for_sentence(&compactor, "No querier is running."), Some(1));
 }
 
 #[test]

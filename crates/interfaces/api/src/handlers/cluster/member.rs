@@ -1,6 +1,5 @@
 //! What the status pages show of a member.
 
-use skald_cluster::State;
 use skald_model::Timestamp;
 
 /// The status of a cluster member, as reported by `/ring` and `/memberlist`.
@@ -14,6 +13,8 @@ pub struct MemberStatus {
     pub state: String,
     /// Whether gossip considers the member alive.
     pub is_alive: bool,
+    /// Whether the member has ended after it announced its shutdown.
+    pub has_stopped: bool,
     /// Whether the member is this process.
     pub is_local: bool,
     /// When its process started, by its own clock, or 0 if that is unknown.
@@ -38,11 +39,6 @@ pub struct MemberStatus {
 impl MemberStatus {
     pub(crate) fn is_registered(&self) -> bool {
         self.registered_at != 0
-    }
-
-    /// Returns `true` if the member has announced its shutdown.
-    pub(crate) fn has_stopped(&self) -> bool {
-        self.state == State::Stopped.name() || self.state == State::Left.name()
     }
 
     pub(crate) fn has_role(&self, role: &str) -> bool {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use skald_api::cluster::{MemberStatus, Members};
-use skald_cluster::{AbsentIngester, KnownMember, Role, View};
+use skald_cluster::{AbsentIngester, KnownMember, Role, State, View};
 use skald_model::time::SECOND;
 use skald_model::{Error, Kind, Result};
 use skald_rpc::grpc::ReporterClient;
@@ -30,6 +30,20 @@ const FORGET_FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 const UNHEALTHY: &str = "Unhealthy";
 
 impl Cluster {
+    /// Returns the members that an operator has forgotten through this one, for as long as they are remembered as dead.
+    pub(in crate::node) fn dismissed(&self) -> Vec<String> {
+        let mut dismissed = self.dismissed.lock();
+        dismissed.retain(|name| self.is_known_as_dead(name));
+        dismissed.iter().cloned().collect()
+    }
+
+    fn is_known_as_dead(&self, name: &str) -> bool {
+        let members = [self.membership.known_members(), self.membership.forgotten_members()].concat();
+        members
+            .iter()
+            .any(|member| member.info.name == name && !member.alive && member.info.state.is_running())
+    }
+
     /// Deregisters a dead ingester once the other replicas have flushed every entry that it may have held.
     ///
     /// If the reachable ingesters are a read quorum, every entry that the dead ingester acknowledged is also on one of
@@ -182,6 +196,9 @@ impl Members for Cluster {
 
     async fn forget(&self, name: &str) -> Result<()> {
         if self.registry_watcher.subscribe().borrow().get(name).is_none() {
+            if self.is_known_as_dead(name) && self.dismissed.lock().insert(name.to_owned()) {
+                return Ok(());
+            }
             return Err(Error::new(Kind::NotFound, format!("ingester {name:?} is not registered")));
         }
         if is_running(&self.membership.members().borrow(), name) {
@@ -197,6 +214,7 @@ impl Members for Cluster {
             self.registry_watcher.deregister_as_lost(name, self.clock.now()).await
         };
         result.map_err(|e| Error::unavailable(format!("failed to deregister ingester {name:?}: {e}")))?;
+        self.dismissed.lock().insert(name.to_owned());
         tracing::warn!(name, "deregistered ingester on request");
         Ok(())
     }
@@ -215,6 +233,7 @@ fn member_status(member: &KnownMember) -> MemberStatus {
         zone: info.zone.clone(),
         grpc: info.grpc_addr.clone(),
         http: info.http_addr.clone(),
+        has_stopped: !info.state.is_running() || (info.state == State::Leaving && !member.alive),
         started_at: info.generation.cast_signed(),
         last_heartbeat: member.last_heartbeat,
         ..MemberStatus::default()
