@@ -10,7 +10,8 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Map, Value};
 use skald_harness::workspace;
-use syn::{Attribute, Expr, ExprLit, Item, Lit, Meta, Type};
+use syn::parse::{Parse, ParseStream};
+use syn::{Attribute, Expr, ExprLit, Item, Lit, Meta, Token, Type};
 
 /// The paragraph that marks a setting as undocumented, without its period.
 const TESTS_ONLY: &str = "Only for tests";
@@ -34,6 +35,34 @@ struct Field {
     paragraphs: Vec<String>,
 }
 
+/// A struct, as it is written in the source.
+struct Declaration {
+    attributes: Vec<Attribute>,
+    name: syn::Ident,
+    fields: Vec<syn::Field>,
+}
+
+/// Parses the body of [`skald_config::with_defaults`].
+impl Parse for Declaration {
+    fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
+        let attributes = input.call(Attribute::parse_outer)?;
+        input.parse::<syn::Visibility>()?;
+        input.parse::<Token![struct]>()?;
+        let name = input.parse()?;
+
+        let body;
+        syn::braced!(body in input);
+        let mut fields = Vec::new();
+        while !body.is_empty() {
+            fields.push(body.call(syn::Field::parse_named)?);
+            body.parse::<Token![=]>()?;
+            body.parse::<Expr>()?;
+            body.parse::<Token![,]>()?;
+        }
+        Ok(Self { attributes, name, fields })
+    }
+}
+
 impl Structs {
     pub(super) fn add_directory(&mut self, directory: &Path) -> Result<()> {
         let mut paths =
@@ -55,13 +84,22 @@ impl Structs {
             return Ok(());
         }
         for item in syn::parse_file(source)?.items {
-            if let Item::Struct(item) = item
-                && arguments(&item.attrs, "derive").iter().any(|name| name.ends_with("Deserialize"))
-            {
-                self.0
-                    .entry(item.ident.to_string())
-                    .or_default()
-                    .push(item.fields.iter().filter_map(Field::parse).collect());
+            let declaration = match item {
+                Item::Struct(item) => Declaration {
+                    attributes: item.attrs,
+                    name: item.ident,
+                    fields: item.fields.into_iter().collect(),
+                },
+                Item::Macro(item)
+                    if item.mac.path.segments.iter().any(|segment| segment.ident == "with_defaults") =>
+                {
+                    item.mac.parse_body()?
+                }
+                _ => continue,
+            };
+            if arguments(&declaration.attributes, "derive").iter().any(|name| name.ends_with("Deserialize")) {
+                let fields = declaration.fields.iter().filter_map(Field::parse).collect();
+                self.0.entry(declaration.name.to_string()).or_default().push(fields);
             }
         }
         Ok(())

@@ -15,123 +15,90 @@ use skald_storage::store::{
     self, AzureConfig, FilesystemConfig, GcsConfig, HedgingConfig, S3Config, StoreConfig,
 };
 
-/// The `server` section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Server {
-    /// HTTP listen address. The default accepts only local connections; `0.0.0.0` listens on all interfaces.
-    pub http_listen_address: String,
-    /// HTTP listen port.
-    pub http_listen_port: u16,
-    /// Prefix of all HTTP paths, for a proxy that does not strip it.
-    pub http_path_prefix: String,
-    /// Host names under which browsers may reach this server, besides IP addresses and private names. `*` allows
-    /// all. See [DNS rebinding](security-model.md#dns-rebinding).
-    pub http_allowed_hosts: Vec<String>,
-    /// Origins allowed to send cross-origin requests (CORS), as `https://host:port`. `*` allows all.
-    pub http_allowed_origins: Vec<String>,
-    /// Serve the [web UI](ui.md) at `/` if this process serves queries.
-    pub ui_enabled: bool,
-    /// [Links](ui.md#link-to-other-tools) that the web UI offers for a label or field, by its name. In the URL, `{value}` stands for
-    /// the value. Every user can read them.
-    pub ui_field_links: BTreeMap<String, String>,
-    /// Maximum concurrent connections, capped at half of the open file limit. At the limit, a new connection evicts an
-    /// idle one; see [Slow clients](limits.md#slow-clients). With 0, only the cap applies.
-    pub http_listen_conn_limit: usize,
-    /// Timeout for the first request on a connection. Also how far a client may fall behind while sending a body or
-    /// reading a response.
-    #[serde(with = "skald_config::units::duration")]
-    pub http_server_read_timeout: Duration,
-    /// How long a connection may be idle between requests.
-    #[serde(with = "skald_config::units::duration")]
-    pub http_server_idle_timeout: Duration,
-    /// Memory budget for the form bodies of requests other than pushes, such as `POST` queries. When it is exhausted,
-    /// requests wait and then fail with 429.
-    #[serde(with = "skald_config::units::bytes")]
-    pub max_inflight_form_bytes: usize,
-    /// Memory budget for the headers of in-flight requests, each of which counts as at least 4 KB. When it is
-    /// exhausted, slow clients are disconnected and requests fail with 503.
-    #[serde(with = "skald_config::units::bytes")]
-    pub max_inflight_header_bytes: usize,
-    /// Memory budget for all responses that clients have not read yet. When it is exhausted, the slowest client is
-    /// disconnected.
-    #[serde(with = "skald_config::units::bytes")]
-    pub max_response_bytes: usize,
-    /// A second port on `http_listen_address` that serves only [OTLP over gRPC](pushing.md#send-from-opentelemetry), if
-    /// this process is a distributor or a query frontend. It shares the HTTP server's TLS settings and limits. `auto` uses
-    /// 4317 if it is free and `http_listen_port` is 3100. With a number, startup fails if the port is in use. `off`
-    /// disables it, and is the default in a Loki configuration.
-    pub otlp_grpc_listen_port: OtlpPort,
-    /// gRPC listen address. The gRPC server runs if the process is in a cluster or `target` is not `all`.
-    pub grpc_listen_address: String,
-    /// gRPC listen port.
-    pub grpc_listen_port: u16,
-    /// Maximum concurrent gRPC connections, capped at a quarter of the open file limit.
-    pub grpc_listen_conn_limit: usize,
-    /// Maximum size of a received gRPC message.
-    #[serde(with = "skald_config::units::bytes")]
-    pub grpc_server_max_recv_msg_size: usize,
-    /// Maximum size of a sent gRPC message.
-    #[serde(with = "skald_config::units::bytes")]
-    pub grpc_server_max_send_msg_size: usize,
-    /// Maximum concurrent calls per connection. 0 disables the limit.
-    pub grpc_server_max_concurrent_streams: u32,
-    /// TLS for the HTTP server. Without a certificate, it serves plain HTTP.
-    pub http_tls_config: ServerTlsConfig,
-    /// TLS for the gRPC server.
-    pub grpc_tls_config: ServerTlsConfig,
-    /// Minimum TLS version: `VersionTLS12` or `VersionTLS13`. Loki's values for older versions are treated as
-    /// `VersionTLS12`.
-    pub tls_min_version: MinVersion,
-    /// Comma-separated cipher suites for TLS 1.2, by their Go names. Does not affect TLS 1.3.
-    ///
-    /// Default: all.
-    pub tls_cipher_suites: String,
-    /// How often certificate files, including those of `ingester_client`, are checked for changes.
-    #[serde(with = "skald_config::units::duration")]
-    pub tls_reload_period: Duration,
-    /// Deadline for shutdown, after which the process exits unconditionally. In-flight requests are aborted after five
-    /// sixths of it. Leaving a cluster and [flushing on shutdown](#ingester) have separate timeouts.
-    #[serde(with = "skald_config::units::duration")]
-    pub graceful_shutdown_timeout: Duration,
-    /// `debug`, `info`, `warn` or `error`. `POST /log_level` changes it at runtime.
-    pub log_level: String,
-    /// `logfmt` or `json`.
-    pub log_format: Format,
-}
-
-impl Default for Server {
-    fn default() -> Self {
-        Self {
-            http_listen_address: "127.0.0.1".into(),
-            http_listen_port: 3100,
-            http_path_prefix: String::new(),
-            http_allowed_hosts: Vec::new(),
-            http_allowed_origins: Vec::new(),
-            ui_enabled: true,
-            ui_field_links: BTreeMap::new(),
-            http_listen_conn_limit: 10_000,
-            http_server_read_timeout: Duration::from_secs(30),
-            http_server_idle_timeout: Duration::from_secs(120),
-            max_inflight_form_bytes: skald_api::Config::default().max_inflight_form_bytes,
-            max_inflight_header_bytes: 32 << 20,
-            max_response_bytes: 64 << 20,
-            otlp_grpc_listen_port: OtlpPort::Auto,
-            grpc_listen_address: "127.0.0.1".into(),
-            grpc_listen_port: skald_runtime::grpc::DEFAULT_PORT,
-            grpc_listen_conn_limit: 10_000,
-            grpc_server_max_recv_msg_size: 100 << 20,
-            grpc_server_max_send_msg_size: 100 << 20,
-            grpc_server_max_concurrent_streams: 1_000,
-            http_tls_config: ServerTlsConfig::default(),
-            grpc_tls_config: ServerTlsConfig::default(),
-            tls_min_version: MinVersion::default(),
-            tls_cipher_suites: String::new(),
-            tls_reload_period: Duration::from_secs(10),
-            graceful_shutdown_timeout: Duration::from_secs(30),
-            log_level: "info".into(),
-            log_format: Format::Logfmt,
-        }
+skald_config::with_defaults! {
+    /// The `server` section.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct Server {
+        /// HTTP listen address. The default accepts only local connections; `0.0.0.0` listens on all interfaces.
+        pub http_listen_address: String = "127.0.0.1".into(),
+        /// HTTP listen port.
+        pub http_listen_port: u16 = 3100,
+        /// Prefix of all HTTP paths, for a proxy that does not strip it.
+        pub http_path_prefix: String = String::new(),
+        /// Host names under which browsers may reach this server, besides IP addresses and private names. `*` allows
+        /// all. See [DNS rebinding](security-model.md#dns-rebinding).
+        pub http_allowed_hosts: Vec<String> = Vec::new(),
+        /// Origins allowed to send cross-origin requests (CORS), as `https://host:port`. `*` allows all.
+        pub http_allowed_origins: Vec<String> = Vec::new(),
+        /// Serve the [web UI](ui.md) at `/` if this process serves queries.
+        pub ui_enabled: bool = true,
+        /// [Links](ui.md#link-to-other-tools) that the web UI offers for a label or field, by its name. In the URL, `{value}` stands for
+        /// the value. Every user can read them.
+        pub ui_field_links: BTreeMap<String, String> = BTreeMap::new(),
+        /// Maximum concurrent connections, capped at half of the open file limit. At the limit, a new connection evicts an
+        /// idle one; see [Slow clients](limits.md#slow-clients). With 0, only the cap applies.
+        pub http_listen_conn_limit: usize = 10_000,
+        /// Timeout for the first request on a connection. Also how far a client may fall behind while sending a body or
+        /// reading a response.
+        #[serde(with = "skald_config::units::duration")]
+        pub http_server_read_timeout: Duration = Duration::from_secs(30),
+        /// How long a connection may be idle between requests.
+        #[serde(with = "skald_config::units::duration")]
+        pub http_server_idle_timeout: Duration = Duration::from_secs(120),
+        /// Memory budget for the form bodies of requests other than pushes, such as `POST` queries. When it is exhausted,
+        /// requests wait and then fail with 429.
+        #[serde(with = "skald_config::units::bytes")]
+        pub max_inflight_form_bytes: usize = skald_api::Config::default().max_inflight_form_bytes,
+        /// Memory budget for the headers of in-flight requests, each of which counts as at least 4 KB. When it is
+        /// exhausted, slow clients are disconnected and requests fail with 503.
+        #[serde(with = "skald_config::units::bytes")]
+        pub max_inflight_header_bytes: usize = 32 << 20,
+        /// Memory budget for all responses that clients have not read yet. When it is exhausted, the slowest client is
+        /// disconnected.
+        #[serde(with = "skald_config::units::bytes")]
+        pub max_response_bytes: usize = 64 << 20,
+        /// A second port on `http_listen_address` that serves only [OTLP over gRPC](pushing.md#send-from-opentelemetry), if
+        /// this process is a distributor or a query frontend. It shares the HTTP server's TLS settings and limits. `auto` uses
+        /// 4317 if it is free and `http_listen_port` is 3100. With a number, startup fails if the port is in use. `off`
+        /// disables it, and is the default in a Loki configuration.
+        pub otlp_grpc_listen_port: OtlpPort = OtlpPort::Auto,
+        /// gRPC listen address. The gRPC server runs if the process is in a cluster or `target` is not `all`.
+        pub grpc_listen_address: String = "127.0.0.1".into(),
+        /// gRPC listen port.
+        pub grpc_listen_port: u16 = skald_runtime::grpc::DEFAULT_PORT,
+        /// Maximum concurrent gRPC connections, capped at a quarter of the open file limit.
+        pub grpc_listen_conn_limit: usize = 10_000,
+        /// Maximum size of a received gRPC message.
+        #[serde(with = "skald_config::units::bytes")]
+        pub grpc_server_max_recv_msg_size: usize = 100 << 20,
+        /// Maximum size of a sent gRPC message.
+        #[serde(with = "skald_config::units::bytes")]
+        pub grpc_server_max_send_msg_size: usize = 100 << 20,
+        /// Maximum concurrent calls per connection. 0 disables the limit.
+        pub grpc_server_max_concurrent_streams: u32 = 1_000,
+        /// TLS for the HTTP server. Without a certificate, it serves plain HTTP.
+        pub http_tls_config: ServerTlsConfig = ServerTlsConfig::default(),
+        /// TLS for the gRPC server.
+        pub grpc_tls_config: ServerTlsConfig = ServerTlsConfig::default(),
+        /// Minimum TLS version: `VersionTLS12` or `VersionTLS13`. Loki's values for older versions are treated as
+        /// `VersionTLS12`.
+        pub tls_min_version: MinVersion = MinVersion::default(),
+        /// Comma-separated cipher suites for TLS 1.2, by their Go names. Does not affect TLS 1.3.
+        ///
+        /// Default: all.
+        pub tls_cipher_suites: String = String::new(),
+        /// How often certificate files, including those of `ingester_client`, are checked for changes.
+        #[serde(with = "skald_config::units::duration")]
+        pub tls_reload_period: Duration = Duration::from_secs(10),
+        /// Deadline for shutdown, after which the process exits unconditionally. In-flight requests are aborted after five
+        /// sixths of it. Leaving a cluster and [flushing on shutdown](#ingester) have separate timeouts.
+        #[serde(with = "skald_config::units::duration")]
+        pub graceful_shutdown_timeout: Duration = Duration::from_secs(30),
+        /// `debug`, `info`, `warn` or `error`. `POST /log_level` changes it at runtime.
+        pub log_level: String = "info".into(),
+        /// `logfmt` or `json`.
+        pub log_format: Format = Format::Logfmt,
     }
 }
 

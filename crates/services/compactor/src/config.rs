@@ -9,73 +9,75 @@ use skald_model::time::DAY;
 use skald_storage::block::{DEFAULT_COLUMN_BUDGET_PERCENT, FieldOptions};
 use skald_storage::day_index::DEFAULT_ID_FILTER_PERCENT;
 
-/// The `compactor` configuration section. Settings that also exist in Loki have Loki's names.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Config {
-    /// How often each table is checked, which costs one small request. A shorter interval merges small blocks sooner.
-    #[serde(with = "skald_config::units::duration")]
-    pub compaction_interval: Duration,
-    /// Maximum concurrent large merges, for one table or several. Small jobs can [run beside
-    /// them](internals/compaction.md#scheduling). Each uses one core and an equal share of `memory_budget`. 0 means one
-    /// per core, but at most one per 128MB of the budget.
-    pub max_compaction_parallelism: usize,
-    /// Memory budget for all rewrites in the process; at least 32 MB per concurrent table. A larger budget merges more
-    /// blocks per pass, with fewer and larger requests.
-    #[serde(with = "skald_config::units::bytes")]
-    pub memory_budget: u64,
-    /// Target size of compacted blocks. A query loads the footer of each block that it reads, about a tenth of the
-    /// block. Smaller blocks are cheaper to open; larger blocks mean fewer blocks to consider.
-    #[serde(with = "skald_config::units::bytes")]
-    pub target_block_bytes: u64,
-    /// Length of a compaction time window (slice). Each compacted block holds entries of one slice. Shorter slices let
-    /// short queries prune more, but produce more blocks. Must divide 24 hours evenly. A day whose slices exceed 10 GB
-    /// uncompressed gets shorter ones.
-    #[serde(with = "skald_config::units::duration")]
-    pub slice_duration: Duration,
-    /// Minimum target size of the blocks of a completed day. Adjacent slices are merged until their blocks reach it, so
-    /// a low-volume day becomes one block. A larger value means fewer blocks, but a query over part of such a day reads
-    /// more. 0 never merges slices.
-    ///
-    /// Only for tests.
-    #[serde(with = "skald_config::units::bytes")]
-    pub min_block_bytes: u64,
-    /// Storage budget for the columns of JSON and logfmt fields, as a percentage of the compressed data. Columns of
-    /// preferred fields can use 1.5 times as much in addition. A larger budget lets more field queries avoid reading
-    /// lines. 0 disables field columns.
-    pub field_columns_percent: u8,
-    /// Fields that get a column first, named as the `json` and `logfmt` stages extract them. They are followed by the
-    /// cheapest, so add a field whose column a query plan reports as missing; see [field columns](internals/block.md#fields).
-    pub preferred_field_columns: Vec<String>,
-    /// Fields that never get a column.
-    pub excluded_field_columns: Vec<String>,
-    /// Storage budget for the ID filters of [day indexes](sizing.md#ids), as a percentage of the blocks. Raise it if
-    /// most lines have several IDs or a hash.
-    pub id_filter_percent: f64,
-    /// Number of flushed blocks that triggers a merge.
-    ///
-    /// Only for tests.
-    pub min_blocks: usize,
-    /// Delay before the final compaction of a slice, measured from its end and from the arrival of its last entries. A
-    /// longer delay includes more late entries without another rewrite.
-    ///
-    /// Only for tests.
-    #[serde(with = "skald_config::units::duration")]
-    pub close_after: Duration,
-    /// How long a small number of late entries can remain unmerged with the final blocks of their slice.
-    ///
-    /// Only for tests.
-    #[serde(with = "skald_config::units::duration")]
-    pub late_after: Duration,
-    /// Delay before files that were removed from a table are deleted. It bounds how far back `skald table rollback` can
-    /// go and how long a query can run. A longer delay uses more storage, because compacted entries are stored twice in
-    /// the meantime.
-    #[serde(with = "skald_config::units::duration")]
-    pub retention_delete_delay: Duration,
-    /// How often a table's files are listed to find unreferenced ones, or an eighth as often while none is due. Capped at a quarter of `retention_delete_delay`,
-    /// which is 30 minutes by default.
-    #[serde(with = "skald_config::units::duration")]
-    pub vacuum_interval: Duration,
+skald_config::with_defaults! {
+    /// The `compactor` configuration section. Settings that also exist in Loki have Loki's names.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct Config {
+        /// How often each table is checked, which costs one small request. A shorter interval merges small blocks sooner.
+        #[serde(with = "skald_config::units::duration")]
+        pub compaction_interval: Duration = Duration::from_mins(5),
+        /// Maximum concurrent large merges, for one table or several. Small jobs can [run beside
+        /// them](internals/compaction.md#scheduling). Each uses one core and an equal share of `memory_budget`. 0 means one
+        /// per core, but at most one per 128MB of the budget.
+        pub max_compaction_parallelism: usize = 0,
+        /// Memory budget for all rewrites in the process; at least 32 MB per concurrent table. A larger budget merges more
+        /// blocks per pass, with fewer and larger requests.
+        #[serde(with = "skald_config::units::bytes")]
+        pub memory_budget: u64 = 256 << 20,
+        /// Target size of compacted blocks. A query loads the footer of each block that it reads, about a tenth of the
+        /// block. Smaller blocks are cheaper to open; larger blocks mean fewer blocks to consider.
+        #[serde(with = "skald_config::units::bytes")]
+        pub target_block_bytes: u64 = 128 << 20,
+        /// Length of a compaction time window (slice). Each compacted block holds entries of one slice. Shorter slices let
+        /// short queries prune more, but produce more blocks. Must divide 24 hours evenly. A day whose slices exceed 10 GB
+        /// uncompressed gets shorter ones.
+        #[serde(with = "skald_config::units::duration")]
+        pub slice_duration: Duration = Duration::from_mins(120),
+        /// Minimum target size of the blocks of a completed day. Adjacent slices are merged until their blocks reach it, so
+        /// a low-volume day becomes one block. A larger value means fewer blocks, but a query over part of such a day reads
+        /// more. 0 never merges slices.
+        ///
+        /// Only for tests.
+        #[serde(with = "skald_config::units::bytes")]
+        pub min_block_bytes: u64 = 8 << 20,
+        /// Storage budget for the columns of JSON and logfmt fields, as a percentage of the compressed data. Columns of
+        /// preferred fields can use 1.5 times as much in addition. A larger budget lets more field queries avoid reading
+        /// lines. 0 disables field columns.
+        pub field_columns_percent: u8 = DEFAULT_COLUMN_BUDGET_PERCENT,
+        /// Fields that get a column first, named as the `json` and `logfmt` stages extract them. They are followed by the
+        /// cheapest, so add a field whose column a query plan reports as missing; see [field columns](internals/block.md#fields).
+        pub preferred_field_columns: Vec<String> = DEFAULT_PREFERRED_FIELDS.map(str::to_owned).to_vec(),
+        /// Fields that never get a column.
+        pub excluded_field_columns: Vec<String> = Vec::new(),
+        /// Storage budget for the ID filters of [day indexes](sizing.md#ids), as a percentage of the blocks. Raise it if
+        /// most lines have several IDs or a hash.
+        pub id_filter_percent: f64 = DEFAULT_ID_FILTER_PERCENT,
+        /// Number of flushed blocks that triggers a merge.
+        ///
+        /// Only for tests.
+        pub min_blocks: usize = 8,
+        /// Delay before the final compaction of a slice, measured from its end and from the arrival of its last entries. A
+        /// longer delay includes more late entries without another rewrite.
+        ///
+        /// Only for tests.
+        #[serde(with = "skald_config::units::duration")]
+        pub close_after: Duration = Duration::from_mins(60),
+        /// How long a small number of late entries can remain unmerged with the final blocks of their slice.
+        ///
+        /// Only for tests.
+        #[serde(with = "skald_config::units::duration")]
+        pub late_after: Duration = Duration::from_hours(24),
+        /// Delay before files that were removed from a table are deleted. It bounds how far back `skald table rollback` can
+        /// go and how long a query can run. A longer delay uses more storage, because compacted entries are stored twice in
+        /// the meantime.
+        #[serde(with = "skald_config::units::duration")]
+        pub retention_delete_delay: Duration = Duration::from_mins(120),
+        /// How often a table's files are listed to find unreferenced ones, or an eighth as often while none is due. Capped at a quarter of `retention_delete_delay`,
+        /// which is 30 minutes by default.
+        #[serde(with = "skald_config::units::duration")]
+        pub vacuum_interval: Duration = Duration::from_mins(60),
+    }
 }
 
 const MIN_TARGET_BLOCK_BYTES: u64 = 1 << 20;
@@ -99,29 +101,6 @@ const DEFAULT_PREFERRED_FIELDS: [&str; 12] = [
     "latency_ms",
     "error",
 ];
-
-impl Default for Config {
-    fn default() -> Self {
-        const MINUTE: Duration = Duration::from_secs(60);
-        Self {
-            compaction_interval: 5 * MINUTE,
-            max_compaction_parallelism: 0,
-            memory_budget: 256 << 20,
-            target_block_bytes: 128 << 20,
-            slice_duration: 120 * MINUTE,
-            min_block_bytes: 8 << 20,
-            field_columns_percent: DEFAULT_COLUMN_BUDGET_PERCENT,
-            preferred_field_columns: DEFAULT_PREFERRED_FIELDS.map(str::to_owned).to_vec(),
-            excluded_field_columns: Vec::new(),
-            id_filter_percent: DEFAULT_ID_FILTER_PERCENT,
-            min_blocks: 8,
-            close_after: 60 * MINUTE,
-            late_after: 24 * 60 * MINUTE,
-            retention_delete_delay: 120 * MINUTE,
-            vacuum_interval: 60 * MINUTE,
-        }
-    }
-}
 
 impl Config {
     /// Returns the options for selecting field columns, without query statistics; `None` if field columns are

@@ -85,35 +85,26 @@ const MAX_STAMPS: usize = 4;
 /// How many times longer a byte of labels takes to validate than a byte of entries.
 const LABEL_COST_FACTOR: usize = 8;
 
-/// Distributor configuration.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Config {
-    /// Capacity of the cache of parsed label sets, in bytes. A larger cache avoids repeated parsing when
-    /// there are many active streams.
-    pub stream_cache_bytes: usize,
-    /// How long to wait for a replica before sending a hedged request to the next ingester on the ring. A
-    /// shorter delay lowers push latency when a replica hangs. A longer delay avoids extra copies when disks
-    /// are slow.
-    #[serde(with = "skald_config::units::duration")]
-    pub hedge_after: Duration,
-    /// Whether to fall back to write-through when no write quorum is available: one ingester flushes the push
-    /// to the table before it is acknowledged. This is slower and creates many small blocks. If disabled,
-    /// such pushes are rejected with 503.
-    pub write_through: bool,
-    /// Memory budget, in bytes, for acknowledged pushes that are still in flight to their remaining replicas.
-    /// When it is exhausted, the distributor applies backpressure: it responds only after all replicas do.
-    pub max_background_bytes: usize,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            stream_cache_bytes: 16 << 20,
-            hedge_after: Duration::from_secs(1),
-            write_through: true,
-            max_background_bytes: 64 << 20,
-        }
+skald_config::with_defaults! {
+    /// Distributor configuration.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Config {
+        /// Capacity of the cache of parsed label sets, in bytes. A larger cache avoids repeated parsing when
+        /// there are many active streams.
+        pub stream_cache_bytes: usize = 16 << 20,
+        /// How long to wait for a replica before sending a hedged request to the next ingester on the ring. A
+        /// shorter delay lowers push latency when a replica hangs. A longer delay avoids extra copies when disks
+        /// are slow.
+        #[serde(with = "skald_config::units::duration")]
+        pub hedge_after: Duration = Duration::from_secs(1),
+        /// Whether to fall back to write-through when no write quorum is available: one ingester flushes the push
+        /// to the table before it is acknowledged. This is slower and creates many small blocks. If disabled,
+        /// such pushes are rejected with 503.
+        pub write_through: bool = true,
+        /// Memory budget, in bytes, for acknowledged pushes that are still in flight to their remaining replicas.
+        /// When it is exhausted, the distributor applies backpressure: it responds only after all replicas do.
+        pub max_background_bytes: usize = 64 << 20,
     }
 }
 

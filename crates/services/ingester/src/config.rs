@@ -34,117 +34,90 @@ const REPLICATED_MEMTABLES_PER_BUDGET: u64 = 4;
 /// Loki's default of `max_chunk_age`.
 const LOKI_MAX_CHUNK_AGE: Duration = Duration::from_secs(2 * 3600);
 
-/// The `ingester` configuration section. Settings with a Loki equivalent use Loki's name.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Config {
-    /// Name of this ingester in commits and file names.
-    ///
-    /// Default: random, stored next to the WAL.
-    pub instance_id: String,
-    /// How the ingester joins and leaves a cluster.
-    pub lifecycler: LifecyclerConfig,
-    /// Write-ahead log settings.
-    pub wal: WalConfig,
-    /// Length of an epoch: how long entries are buffered before they are flushed to the table. A longer interval
-    /// produces fewer, larger blocks, at the cost of more memory and a larger WAL.
-    #[serde(with = "skald_config::units::duration")]
-    pub flush_interval: Duration,
-    /// How long to wait for late pushes after an epoch ends.
-    ///
-    /// Only for tests.
-    #[serde(with = "skald_config::units::duration")]
-    pub flush_grace: Duration,
-    /// A tenant with less buffered data is not flushed until a later epoch, for at most `max_flush_delay`.
-    ///
-    /// Only for tests.
-    #[serde(with = "skald_config::units::bytes")]
-    pub min_flush_bytes: u64,
-    /// Maximum delay of a flush for a tenant with less than 1 MB buffered. A longer delay retains more of the WAL on disk.
-    #[serde(with = "skald_config::units::duration")]
-    pub max_flush_delay: Duration,
-    /// Buffered size at which a tenant is flushed before the epoch ends. At most a third of `memory_budget`.
-    #[serde(with = "skald_config::units::bytes")]
-    pub segment_target_bytes: u64,
-    /// Memory budget for unflushed entries and for blocks being written. Each of `concurrent_flushes` takes a quarter
-    /// of `segment_target_bytes` plus 6 MB, limited to a quarter of the budget. When it is exhausted, pushes wait and
-    /// then fail with 429.
-    #[serde(with = "skald_config::units::bytes")]
-    pub memory_budget: u64,
-    /// How long a push waits for this budget.
-    #[serde(with = "skald_config::units::duration")]
-    pub memory_wait: Duration,
-    /// Maximum concurrent large flushes; eight small flushes count as one. A large flush uses one core and the memory
-    /// for the blocks that it writes.
-    pub concurrent_flushes: usize,
-    /// Maximum backoff between retries of a failed flush.
-    ///
-    /// Only for tests.
-    #[serde(with = "skald_config::units::duration")]
-    pub flush_op_backoff_max: Duration,
-    /// Write [field columns](internals/block.md#fields) when flushing, not only during compaction. Without them,
-    /// flushes use less CPU, but queries on JSON and logfmt fields of recent data parse every line.
-    pub field_columns: bool,
-    /// A flush that cannot be committed within this time is abandoned and written again under a new name. At most a
-    /// quarter of `compactor.retention_delete_delay`.
-    #[serde(with = "skald_config::units::duration")]
-    pub flush_abandon_after: Duration,
-    /// How long a stream's second replica waits for the first to flush before taking over. The third waits twice as
-    /// long. A shorter time recovers from failures sooner, but writes more duplicates when ingesters are slow. No
-    /// effect with replication factor 1.
-    ///
-    /// Only for tests.
-    #[serde(with = "skald_config::units::duration")]
-    pub takeover_after: Duration,
-    /// Minimum interval between `distributor.write_through` flushes. Each writes a block and a commit for one tenant,
-    /// in round-robin order. A shorter interval lowers push latency, but causes more object store requests and more
-    /// small blocks.
-    #[serde(with = "skald_config::units::duration")]
-    pub write_through_interval: Duration,
-    /// How long a write-through push waits for its commit before it fails with 503. Keep it below
-    /// `ingester_client.remote_timeout` and your clients' timeout.
-    #[serde(with = "skald_config::units::duration")]
-    pub write_through_wait: Duration,
-    /// Twice the out-of-order window: an entry may be older than the newest entry of its stream by half of this value.
-    /// 0 disables the window, except with `loki_strict`, where it means `2h`.
-    #[serde(with = "skald_config::units::duration")]
-    pub max_chunk_age: Duration,
-    /// Time without a push after which a stream is no longer active.
-    #[serde(with = "skald_config::units::duration")]
-    pub chunk_idle_period: Duration,
-    /// Maximum rejected entries per stream that are listed in an error response.
-    pub max_returned_stream_errors: usize,
-    /// Buffer size per live tail. If the client is too slow, entries that do not fit are dropped and reported to it.
-    #[serde(with = "skald_config::units::bytes")]
-    pub tail_buffer_bytes: u64,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        const MINUTE: Duration = Duration::from_secs(60);
-        Self {
-            instance_id: String::new(),
-            lifecycler: LifecyclerConfig::default(),
-            wal: WalConfig::default(),
-            flush_interval: 5 * MINUTE,
-            flush_grace: Duration::from_secs(10),
-            min_flush_bytes: 1 << 20,
-            max_flush_delay: 30 * MINUTE,
-            segment_target_bytes: 48 << 20,
-            memory_budget: 160 << 20,
-            memory_wait: Duration::from_secs(5),
-            concurrent_flushes: 2,
-            flush_op_backoff_max: Duration::from_secs(30),
-            field_columns: true,
-            flush_abandon_after: 30 * MINUTE,
-            takeover_after: Duration::from_secs(30),
-            write_through_interval: Duration::from_millis(500),
-            write_through_wait: Duration::from_secs(8),
-            max_chunk_age: Duration::ZERO,
-            chunk_idle_period: 30 * MINUTE,
-            max_returned_stream_errors: 10,
-            tail_buffer_bytes: 4 << 20,
-        }
+skald_config::with_defaults! {
+    /// The `ingester` configuration section. Settings with a Loki equivalent use Loki's name.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct Config {
+        /// Name of this ingester in commits and file names.
+        ///
+        /// Default: random, stored next to the WAL.
+        pub instance_id: String = String::new(),
+        /// How the ingester joins and leaves a cluster.
+        pub lifecycler: LifecyclerConfig = LifecyclerConfig::default(),
+        /// Write-ahead log settings.
+        pub wal: WalConfig = WalConfig::default(),
+        /// Length of an epoch: how long entries are buffered before they are flushed to the table. A longer interval
+        /// produces fewer, larger blocks, at the cost of more memory and a larger WAL.
+        #[serde(with = "skald_config::units::duration")]
+        pub flush_interval: Duration = Duration::from_mins(5),
+        /// How long to wait for late pushes after an epoch ends.
+        ///
+        /// Only for tests.
+        #[serde(with = "skald_config::units::duration")]
+        pub flush_grace: Duration = Duration::from_secs(10),
+        /// A tenant with less buffered data is not flushed until a later epoch, for at most `max_flush_delay`.
+        ///
+        /// Only for tests.
+        #[serde(with = "skald_config::units::bytes")]
+        pub min_flush_bytes: u64 = 1 << 20,
+        /// Maximum delay of a flush for a tenant with less than 1 MB buffered. A longer delay retains more of the WAL on disk.
+        #[serde(with = "skald_config::units::duration")]
+        pub max_flush_delay: Duration = Duration::from_mins(30),
+        /// Buffered size at which a tenant is flushed before the epoch ends. At most a third of `memory_budget`.
+        #[serde(with = "skald_config::units::bytes")]
+        pub segment_target_bytes: u64 = 48 << 20,
+        /// Memory budget for unflushed entries and for blocks being written. Each of `concurrent_flushes` takes a quarter
+        /// of `segment_target_bytes` plus 6 MB, limited to a quarter of the budget. When it is exhausted, pushes wait and
+        /// then fail with 429.
+        #[serde(with = "skald_config::units::bytes")]
+        pub memory_budget: u64 = 160 << 20,
+        /// How long a push waits for this budget.
+        #[serde(with = "skald_config::units::duration")]
+        pub memory_wait: Duration = Duration::from_secs(5),
+        /// Maximum concurrent large flushes; eight small flushes count as one. A large flush uses one core and the memory
+        /// for the blocks that it writes.
+        pub concurrent_flushes: usize = 2,
+        /// Maximum backoff between retries of a failed flush.
+        ///
+        /// Only for tests.
+        #[serde(with = "skald_config::units::duration")]
+        pub flush_op_backoff_max: Duration = Duration::from_secs(30),
+        /// Write [field columns](internals/block.md#fields) when flushing, not only during compaction. Without them,
+        /// flushes use less CPU, but queries on JSON and logfmt fields of recent data parse every line.
+        pub field_columns: bool = true,
+        /// A flush that cannot be committed within this time is abandoned and written again under a new name. At most a
+        /// quarter of `compactor.retention_delete_delay`.
+        #[serde(with = "skald_config::units::duration")]
+        pub flush_abandon_after: Duration = Duration::from_mins(30),
+        /// How long a stream's second replica waits for the first to flush before taking over. The third waits twice as
+        /// long. A shorter time recovers from failures sooner, but writes more duplicates when ingesters are slow. No
+        /// effect with replication factor 1.
+        ///
+        /// Only for tests.
+        #[serde(with = "skald_config::units::duration")]
+        pub takeover_after: Duration = Duration::from_secs(30),
+        /// Minimum interval between `distributor.write_through` flushes. Each writes a block and a commit for one tenant,
+        /// in round-robin order. A shorter interval lowers push latency, but causes more object store requests and more
+        /// small blocks.
+        #[serde(with = "skald_config::units::duration")]
+        pub write_through_interval: Duration = Duration::from_millis(500),
+        /// How long a write-through push waits for its commit before it fails with 503. Keep it below
+        /// `ingester_client.remote_timeout` and your clients' timeout.
+        #[serde(with = "skald_config::units::duration")]
+        pub write_through_wait: Duration = Duration::from_secs(8),
+        /// Twice the out-of-order window: an entry may be older than the newest entry of its stream by half of this value.
+        /// 0 disables the window, except with `loki_strict`, where it means `2h`.
+        #[serde(with = "skald_config::units::duration")]
+        pub max_chunk_age: Duration = Duration::ZERO,
+        /// Time without a push after which a stream is no longer active.
+        #[serde(with = "skald_config::units::duration")]
+        pub chunk_idle_period: Duration = Duration::from_mins(30),
+        /// Maximum rejected entries per stream that are listed in an error response.
+        pub max_returned_stream_errors: usize = 10,
+        /// Buffer size per live tail. If the client is too slow, entries that do not fit are dropped and reported to it.
+        #[serde(with = "skald_config::units::bytes")]
+        pub tail_buffer_bytes: u64 = 4 << 20,
     }
 }
 

@@ -65,53 +65,39 @@ pub enum CorruptAction {
     Skip,
 }
 
-/// WAL configuration (`ingester.wal`).
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct WalConfig {
-    /// Enable the write-ahead log. Without it, a crash loses all unflushed entries.
-    pub enabled: bool,
-    /// WAL directory. Ingesters cannot share one.
-    ///
-    /// Default: `wal` under `path_prefix`.
-    pub dir: PathBuf,
-    /// Sync the WAL to disk before acknowledging a push. If `false`, acknowledged entries survive a process crash but
-    /// not a power failure.
-    pub fsync: bool,
-    /// Size of a WAL segment file. Smaller files can be deleted sooner.
-    ///
-    /// Only for tests.
-    #[serde(with = "skald_config::units::bytes")]
-    pub segment_bytes: u64,
-    /// Memory budget for pushes queued for the WAL writer.
-    #[serde(with = "skald_config::units::bytes")]
-    pub queue_bytes: u64,
-    /// WAL size above which the tenants that pin the oldest segment files are flushed early. When the WAL exceeds it by
-    /// `ingester.memory_budget`, pushes of tenants that cannot flush fail with 429.
-    #[serde(with = "skald_config::units::bytes")]
-    pub size_target_bytes: u64,
-    /// Action on corruption that a crash cannot explain: `refuse` fails startup, `skip` discards the corrupt records.
-    pub corrupt_action: CorruptAction,
-    /// Flush all entries before exiting. If `false`, they are lost unless the next start finds the WAL.
-    pub flush_on_shutdown: bool,
-    /// Memory usage at which the ingester flushes during WAL replay. At most three quarters of `memory_budget`.
-    #[serde(with = "skald_config::units::bytes")]
-    pub replay_memory_ceiling: u64,
-}
-
-impl Default for WalConfig {
-    fn default() -> Self {
-        Self {
-            enabled: true,
-            dir: "data/wal".into(),
-            fsync: true,
-            segment_bytes: 64 << 20,
-            queue_bytes: 16 << 20,
-            size_target_bytes: 1 << 30,
-            corrupt_action: CorruptAction::Refuse,
-            flush_on_shutdown: true,
-            replay_memory_ceiling: 4 << 30,
-        }
+skald_config::with_defaults! {
+    /// WAL configuration (`ingester.wal`).
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct WalConfig {
+        /// Enable the write-ahead log. Without it, a crash loses all unflushed entries.
+        pub enabled: bool = true,
+        /// WAL directory. Ingesters cannot share one.
+        ///
+        /// Default: `wal` under `path_prefix`.
+        pub dir: PathBuf = "data/wal".into(),
+        /// Sync the WAL to disk before acknowledging a push. If `false`, acknowledged entries survive a process crash but
+        /// not a power failure.
+        pub fsync: bool = true,
+        /// Size of a WAL segment file. Smaller files can be deleted sooner.
+        ///
+        /// Only for tests.
+        #[serde(with = "skald_config::units::bytes")]
+        pub segment_bytes: u64 = 64 << 20,
+        /// Memory budget for pushes queued for the WAL writer.
+        #[serde(with = "skald_config::units::bytes")]
+        pub queue_bytes: u64 = 16 << 20,
+        /// WAL size above which the tenants that pin the oldest segment files are flushed early. When the WAL exceeds it by
+        /// `ingester.memory_budget`, pushes of tenants that cannot flush fail with 429.
+        #[serde(with = "skald_config::units::bytes")]
+        pub size_target_bytes: u64 = 1 << 30,
+        /// Action on corruption that a crash cannot explain: `refuse` fails startup, `skip` discards the corrupt records.
+        pub corrupt_action: CorruptAction = CorruptAction::Refuse,
+        /// Flush all entries before exiting. If `false`, they are lost unless the next start finds the WAL.
+        pub flush_on_shutdown: bool = true,
+        /// Memory usage at which the ingester flushes during WAL replay. At most three quarters of `memory_budget`.
+        #[serde(with = "skald_config::units::bytes")]
+        pub replay_memory_ceiling: u64 = 4 << 30,
     }
 }
 

@@ -73,30 +73,21 @@ use crate::removals::entry_source;
 use crate::results::ResultsCache;
 use crate::streams::StreamCollector;
 
-/// Querier configuration.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Config {
-    /// Maximum number of concurrent scans; 0 means one per core. Raise it if the object store is slow, or
-    /// lower it to leave cores for other roles.
-    pub max_concurrent: usize,
-    /// Capacity in bytes of the cache of block footers and indexes. A query whose
-    /// blocks do not fit reads them again on every run.
-    pub block_cache_bytes: u64,
-    /// Memory budget in bytes for compressed block data that scans have fetched. Further scans wait.
-    pub max_fetch_bytes: u64,
-    /// Capacity in bytes of the results cache; 0 disables it.
-    pub results_cache_bytes: u64,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            max_concurrent: 0,
-            block_cache_bytes: 128 << 20,
-            max_fetch_bytes: 128 << 20,
-            results_cache_bytes: 32 << 20,
-        }
+skald_config::with_defaults! {
+    /// Querier configuration.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Config {
+        /// Maximum number of concurrent scans; 0 means one per core. Raise it if the object store is slow, or
+        /// lower it to leave cores for other roles.
+        pub max_concurrent: usize = 0,
+        /// Capacity in bytes of the cache of block footers and indexes. A query whose
+        /// blocks do not fit reads them again on every run.
+        pub block_cache_bytes: u64 = 128 << 20,
+        /// Memory budget in bytes for compressed block data that scans have fetched. Further scans wait.
+        pub max_fetch_bytes: u64 = 128 << 20,
+        /// Capacity in bytes of the results cache; 0 disables it.
+        pub results_cache_bytes: u64 = 32 << 20,
     }
 }
 

@@ -12,105 +12,76 @@ use skald_secret::{Secret, SecretUrl};
 
 use crate::channels::{ChannelConfig, DEFAULT_CHANNEL, validate_channels};
 
-/// The `ruler` section.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Config {
-    /// Enable the rule and alert endpoints.
-    pub enable_api: bool,
-    /// Prefix of rule group names in metrics, as in Loki. Skald stores no files there.
-    pub rule_path: PathBuf,
-    /// Evaluation interval of rule groups that do not set one.
-    #[serde(with = "skald_config::units::duration")]
-    pub evaluation_interval: Duration,
-    /// How often rule storage is polled for changes. Changes made through the API reach all rulers within seconds.
-    #[serde(with = "skald_config::units::duration")]
-    pub poll_interval: Duration,
-    /// Maximum concurrent rule queries. A higher value evaluates many groups faster, but leaves less capacity for other
-    /// queries. A tenant with no running query may exceed it by one, up to twice the limit in total. Skald only.
-    pub max_concurrent: usize,
-    /// Memory for the rule groups, alerts, recorded series and outgoing queues of all tenants; see [rule
-    /// limits](limits.md#rules). Skald only.
-    #[serde(with = "skald_config::units::bytes")]
-    pub memory_budget: u64,
-    /// How often the monitor looks for changes in the state of runs. `0s` turns it off.
-    #[serde(with = "skald_config::units::duration")]
-    pub run_monitor_interval: Duration,
-    /// Maximum age of missed evaluations that are backfilled, for example after a restart.
-    #[serde(with = "skald_config::units::duration")]
-    pub for_outage_tolerance: Duration,
-    /// A new alerting rule whose `for` is at least this long is evaluated retroactively, so time during which its
-    /// condition already held counts toward `for`.
-    #[serde(with = "skald_config::units::duration")]
-    pub for_grace_period: Duration,
-    /// Minimum interval before an alert is sent again.
-    #[serde(with = "skald_config::units::duration")]
-    pub resend_delay: Duration,
-    /// Comma-separated tenants whose rules are evaluated.
-    ///
-    /// Default: all.
-    pub enabled_tenants: String,
-    /// Tenants whose rules are not evaluated.
-    pub disabled_tenants: String,
-    /// URL of Grafana or Skald, used for links in alerts and in templates, without its user information, query and
-    /// fragment. A URL with `@` after the host is ignored; write `%40`.
-    pub external_url: SecretUrl,
-    /// UID of the Grafana data source that these links open.
-    pub datasource_uid: String,
-    /// Labels added to outgoing alerts, as `name: value`.
-    pub external_labels: BTreeMap<String, String>,
-    /// Number of the most recent matching lines attached to an alert as the annotation `lines`. Skald only.
-    pub alert_lines: usize,
-    /// URL of a webhook, which becomes the [channel](alerting.md#channels) `default`. The flag
-    /// `--notify-url` sets it. Skald only.
-    pub notify_url: Secret,
-    /// Tell the channel `default` of each run that fails, diverges, stalls or is lost, without any rule. Skald only.
-    pub notify_runs: bool,
-    /// Further [channels](alerting.md#channels), as `name: {url: …}`. Skald only.
-    pub channels: BTreeMap<String, ChannelConfig>,
-    /// URL of Skald's web UI, for the links in the messages to channels. Skald only.
-    ///
-    /// Default: `external_url` unless `datasource_uid` is set, or else the ruler's own address.
-    pub ui_url: SecretUrl,
-    /// Notifier settings.
-    #[serde(flatten)]
-    pub alertmanager: AlertmanagerConfig,
-    /// Discovery of rules in Kubernetes custom resources.
-    pub kubernetes: KubernetesConfig,
-    /// The WAL that buffers samples for remote write.
-    pub wal: WalConfig,
-    /// Remote write settings.
-    pub remote_write: RemoteWriteConfig,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            enable_api: true,
-            rule_path: "/rules".into(),
-            evaluation_interval: Duration::from_secs(60),
-            poll_interval: Duration::from_secs(60),
-            max_concurrent: 8,
-            memory_budget: 256 << 20,
-            run_monitor_interval: Duration::from_secs(10),
-            for_outage_tolerance: Duration::from_secs(3600),
-            for_grace_period: Duration::from_secs(600),
-            resend_delay: Duration::from_secs(60),
-            enabled_tenants: String::new(),
-            disabled_tenants: String::new(),
-            external_url: SecretUrl::default(),
-            datasource_uid: String::new(),
-            external_labels: BTreeMap::new(),
-            alert_lines: 0,
-            notify_url: Secret::default(),
-            notify_runs: true,
-            channels: BTreeMap::new(),
-            ui_url: SecretUrl::default(),
-            alertmanager: AlertmanagerConfig::default(),
-            kubernetes: KubernetesConfig::default(),
-            wal: WalConfig::default(),
-            remote_write: RemoteWriteConfig::default(),
-        }
+skald_config::with_defaults! {
+    /// The `ruler` section.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct Config {
+        /// Enable the rule and alert endpoints.
+        pub enable_api: bool = true,
+        /// Prefix of rule group names in metrics, as in Loki. Skald stores no files there.
+        pub rule_path: PathBuf = "/rules".into(),
+        /// Evaluation interval of rule groups that do not set one.
+        #[serde(with = "skald_config::units::duration")]
+        pub evaluation_interval: Duration = Duration::from_secs(60),
+        /// How often rule storage is polled for changes. Changes made through the API reach all rulers within seconds.
+        #[serde(with = "skald_config::units::duration")]
+        pub poll_interval: Duration = Duration::from_secs(60),
+        /// Maximum concurrent rule queries. A higher value evaluates many groups faster, but leaves less capacity for other
+        /// queries. A tenant with no running query may exceed it by one, up to twice the limit in total. Skald only.
+        pub max_concurrent: usize = 8,
+        /// Memory for the rule groups, alerts, recorded series and outgoing queues of all tenants; see [rule
+        /// limits](limits.md#rules). Skald only.
+        #[serde(with = "skald_config::units::bytes")]
+        pub memory_budget: u64 = 256 << 20,
+        /// How often the monitor looks for changes in the state of runs. `0s` turns it off.
+        #[serde(with = "skald_config::units::duration")]
+        pub run_monitor_interval: Duration = Duration::from_secs(10),
+        /// Maximum age of missed evaluations that are backfilled, for example after a restart.
+        #[serde(with = "skald_config::units::duration")]
+        pub for_outage_tolerance: Duration = Duration::from_secs(3600),
+        /// A new alerting rule whose `for` is at least this long is evaluated retroactively, so time during which its
+        /// condition already held counts toward `for`.
+        #[serde(with = "skald_config::units::duration")]
+        pub for_grace_period: Duration = Duration::from_secs(600),
+        /// Minimum interval before an alert is sent again.
+        #[serde(with = "skald_config::units::duration")]
+        pub resend_delay: Duration = Duration::from_secs(60),
+        /// Comma-separated tenants whose rules are evaluated.
+        ///
+        /// Default: all.
+        pub enabled_tenants: String = String::new(),
+        /// Tenants whose rules are not evaluated.
+        pub disabled_tenants: String = String::new(),
+        /// URL of Grafana or Skald, used for links in alerts and in templates, without its user information, query and
+        /// fragment. A URL with `@` after the host is ignored; write `%40`.
+        pub external_url: SecretUrl = SecretUrl::default(),
+        /// UID of the Grafana data source that these links open.
+        pub datasource_uid: String = String::new(),
+        /// Labels added to outgoing alerts, as `name: value`.
+        pub external_labels: BTreeMap<String, String> = BTreeMap::new(),
+        /// Number of the most recent matching lines attached to an alert as the annotation `lines`. Skald only.
+        pub alert_lines: usize = 0,
+        /// URL of a webhook, which becomes the [channel](alerting.md#channels) `default`. The flag
+        /// `--notify-url` sets it. Skald only.
+        pub notify_url: Secret = Secret::default(),
+        /// Tell the channel `default` of each run that fails, diverges, stalls or is lost, without any rule. Skald only.
+        pub notify_runs: bool = true,
+        /// Further [channels](alerting.md#channels), as `name: {url: …}`. Skald only.
+        pub channels: BTreeMap<String, ChannelConfig> = BTreeMap::new(),
+        /// URL of Skald's web UI, for the links in the messages to channels. Skald only.
+        ///
+        /// Default: `external_url` unless `datasource_uid` is set, or else the ruler's own address.
+        pub ui_url: SecretUrl = SecretUrl::default(),
+        /// Notifier settings.
+        #[serde(flatten)]
+        pub alertmanager: AlertmanagerConfig = AlertmanagerConfig::default(),
+        /// Discovery of rules in Kubernetes custom resources.
+        pub kubernetes: KubernetesConfig = KubernetesConfig::default(),
+        /// The WAL that buffers samples for remote write.
+        pub wal: WalConfig = WalConfig::default(),
+        /// Remote write settings.
+        pub remote_write: RemoteWriteConfig = RemoteWriteConfig::default(),
     }
 }
 
@@ -177,40 +148,28 @@ fn validate_relabeling(key: &str, rules: &[RelabelConfig]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Notifier settings. The keys appear directly under `ruler` and in a tenant's `ruler_alertmanager_config`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AlertmanagerConfig {
-    /// Comma-separated Alertmanager URLs. Every alert is sent to all of them.
-    pub alertmanager_url: SecretUrl,
-    /// Resolve the URL's host name or SRV record (`http://_web._tcp.alertmanager`) and send alerts to every resulting
-    /// host.
-    pub enable_alertmanager_discovery: bool,
-    /// Interval between these DNS lookups.
-    #[serde(with = "skald_config::units::duration")]
-    pub alertmanager_refresh_interval: Duration,
-    /// Relabeling rules that modify or drop outgoing alerts.
-    pub alert_relabel_configs: Vec<RelabelConfig>,
-    /// Maximum queued alerts per Alertmanager.
-    pub notification_queue_capacity: usize,
-    /// Timeout for a request to Alertmanager.
-    #[serde(with = "skald_config::units::duration")]
-    pub notification_timeout: Duration,
-    /// TLS and authentication settings.
-    pub alertmanager_client: AlertmanagerClient,
-}
-
-impl Default for AlertmanagerConfig {
-    fn default() -> Self {
-        Self {
-            alertmanager_url: SecretUrl::default(),
-            enable_alertmanager_discovery: false,
-            alertmanager_refresh_interval: Duration::from_secs(60),
-            alert_relabel_configs: Vec::new(),
-            notification_queue_capacity: 10_000,
-            notification_timeout: Duration::from_secs(10),
-            alertmanager_client: AlertmanagerClient::default(),
-        }
+skald_config::with_defaults! {
+    /// Notifier settings. The keys appear directly under `ruler` and in a tenant's `ruler_alertmanager_config`.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct AlertmanagerConfig {
+        /// Comma-separated Alertmanager URLs. Every alert is sent to all of them.
+        pub alertmanager_url: SecretUrl = SecretUrl::default(),
+        /// Resolve the URL's host name or SRV record (`http://_web._tcp.alertmanager`) and send alerts to every resulting
+        /// host.
+        pub enable_alertmanager_discovery: bool = false,
+        /// Interval between these DNS lookups.
+        #[serde(with = "skald_config::units::duration")]
+        pub alertmanager_refresh_interval: Duration = Duration::from_secs(60),
+        /// Relabeling rules that modify or drop outgoing alerts.
+        pub alert_relabel_configs: Vec<RelabelConfig> = Vec::new(),
+        /// Maximum queued alerts per Alertmanager.
+        pub notification_queue_capacity: usize = 10_000,
+        /// Timeout for a request to Alertmanager.
+        #[serde(with = "skald_config::units::duration")]
+        pub notification_timeout: Duration = Duration::from_secs(10),
+        /// TLS and authentication settings.
+        pub alertmanager_client: AlertmanagerClient = AlertmanagerClient::default(),
     }
 }
 
@@ -302,101 +261,70 @@ impl Default for RemoteWriteConfig {
     }
 }
 
-/// Settings of one remote write client. The keys match Prometheus' `remote_write`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct WriteClientConfig {
-    /// URL of the remote write endpoint.
-    pub url: SecretUrl,
-    /// Name used in metrics. Defaults to the client's key in `clients`.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub name: String,
-    /// Request timeout.
-    #[serde(with = "skald_config::units::duration")]
-    pub remote_timeout: Duration,
-    /// Extra headers sent with every request.
-    pub headers: BTreeMap<String, Secret>,
-    /// Relabeling rules applied to outgoing series.
-    pub write_relabel_configs: Vec<RelabelConfig>,
-    /// Basic auth credentials.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub basic_auth: Option<BasicAuth>,
-    /// A custom `Authorization` header.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub authorization: Option<Authorization>,
-    /// OAuth 2.0 client credentials.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub oauth2: Option<OAuth2>,
-    /// TLS settings.
-    #[serde(skip_serializing_if = "TlsConfig::is_default")]
-    pub tls_config: TlsConfig,
-    /// Proxy URL.
-    #[serde(skip_serializing_if = "SecretUrl::is_empty")]
-    pub proxy_url: SecretUrl,
-    /// Ignored: redirects are always followed.
-    pub follow_redirects: bool,
-    /// Ignored: HTTP/2 is used whenever the endpoint supports it.
-    pub enable_http2: bool,
-    /// Batching and retry settings.
-    pub queue_config: QueueConfig,
-}
-
-impl Default for WriteClientConfig {
-    fn default() -> Self {
-        Self {
-            url: SecretUrl::default(),
-            name: String::new(),
-            remote_timeout: Duration::from_secs(30),
-            headers: BTreeMap::new(),
-            write_relabel_configs: Vec::new(),
-            basic_auth: None,
-            authorization: None,
-            oauth2: None,
-            tls_config: TlsConfig::default(),
-            proxy_url: SecretUrl::default(),
-            follow_redirects: true,
-            enable_http2: true,
-            queue_config: QueueConfig::default(),
-        }
+skald_config::with_defaults! {
+    /// Settings of one remote write client. The keys match Prometheus' `remote_write`.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct WriteClientConfig {
+        /// URL of the remote write endpoint.
+        pub url: SecretUrl = SecretUrl::default(),
+        /// Name used in metrics. Defaults to the client's key in `clients`.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub name: String = String::new(),
+        /// Request timeout.
+        #[serde(with = "skald_config::units::duration")]
+        pub remote_timeout: Duration = Duration::from_secs(30),
+        /// Extra headers sent with every request.
+        pub headers: BTreeMap<String, Secret> = BTreeMap::new(),
+        /// Relabeling rules applied to outgoing series.
+        pub write_relabel_configs: Vec<RelabelConfig> = Vec::new(),
+        /// Basic auth credentials.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub basic_auth: Option<BasicAuth> = None,
+        /// A custom `Authorization` header.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub authorization: Option<Authorization> = None,
+        /// OAuth 2.0 client credentials.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub oauth2: Option<OAuth2> = None,
+        /// TLS settings.
+        #[serde(skip_serializing_if = "TlsConfig::is_default")]
+        pub tls_config: TlsConfig = TlsConfig::default(),
+        /// Proxy URL.
+        #[serde(skip_serializing_if = "SecretUrl::is_empty")]
+        pub proxy_url: SecretUrl = SecretUrl::default(),
+        /// Ignored: redirects are always followed.
+        pub follow_redirects: bool = true,
+        /// Ignored: HTTP/2 is used whenever the endpoint supports it.
+        pub enable_http2: bool = true,
+        /// Batching and retry settings.
+        pub queue_config: QueueConfig = QueueConfig::default(),
     }
 }
 
-/// The `queue_config` of a remote write client.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct QueueConfig {
-    /// Maximum number of samples per request.
-    pub max_samples_per_send: usize,
-    /// Maximum time that samples wait to be batched.
-    #[serde(with = "skald_config::units::duration")]
-    pub batch_send_deadline: Duration,
-    /// Initial retry backoff.
-    #[serde(with = "skald_config::units::duration")]
-    pub min_backoff: Duration,
-    /// Maximum retry backoff.
-    #[serde(with = "skald_config::units::duration")]
-    pub max_backoff: Duration,
-    /// Retries requests rejected with HTTP 429. Otherwise their samples are dropped, as in Loki.
-    pub retry_on_http_429: bool,
-    /// Ignored: samples are buffered in the WAL.
-    pub capacity: usize,
-    /// Ignored: requests are sent one at a time to preserve sample order.
-    pub min_shards: usize,
-    /// Ignored: requests are sent one at a time to preserve sample order.
-    pub max_shards: usize,
-}
-
-impl Default for QueueConfig {
-    fn default() -> Self {
-        Self {
-            max_samples_per_send: 2000,
-            batch_send_deadline: Duration::from_secs(5),
-            min_backoff: Duration::from_millis(30),
-            max_backoff: Duration::from_secs(5),
-            retry_on_http_429: false,
-            capacity: 10_000,
-            min_shards: 1,
-            max_shards: 50,
-        }
+skald_config::with_defaults! {
+    /// The `queue_config` of a remote write client.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct QueueConfig {
+        /// Maximum number of samples per request.
+        pub max_samples_per_send: usize = 2000,
+        /// Maximum time that samples wait to be batched.
+        #[serde(with = "skald_config::units::duration")]
+        pub batch_send_deadline: Duration = Duration::from_secs(5),
+        /// Initial retry backoff.
+        #[serde(with = "skald_config::units::duration")]
+        pub min_backoff: Duration = Duration::from_millis(30),
+        /// Maximum retry backoff.
+        #[serde(with = "skald_config::units::duration")]
+        pub max_backoff: Duration = Duration::from_secs(5),
+        /// Retries requests rejected with HTTP 429. Otherwise their samples are dropped, as in Loki.
+        pub retry_on_http_429: bool = false,
+        /// Ignored: samples are buffered in the WAL.
+        pub capacity: usize = 10_000,
+        /// Ignored: requests are sent one at a time to preserve sample order.
+        pub min_shards: usize = 1,
+        /// Ignored: requests are sent one at a time to preserve sample order.
+        pub max_shards: usize = 50,
     }
 }
