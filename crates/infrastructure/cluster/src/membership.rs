@@ -17,7 +17,7 @@ use chitchat::{
 use parking_lot::Mutex;
 use prometheus::Registry;
 use skald_rpc::probe::{Description, Probe};
-use skald_runtime::{CancellationToken, Clock, Tasks};
+use skald_runtime::{Clock, Tasks};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -166,15 +166,10 @@ impl Membership {
             refused_at: transport.refused_at.clone(),
         });
 
-        let watch_self = membership.clone();
-        let period = config.gossip_interval;
-        tasks.spawn("memberlist-watch", move |token| {
-            watch_self.watch_loop(period, clock, members_tx, metrics, token)
-        });
-
-        let join_self = membership.clone();
-        let rejoin_interval = config.rejoin_interval;
-        tasks.spawn("memberlist-join", move |token| join_self.join_loop(seeds, rejoin_interval, token));
+        let watcher = membership.clone().watch_loop(config.gossip_interval, clock, members_tx, metrics);
+        tasks.spawn_cancellable("memberlist-watch", watcher);
+        let joiner = membership.clone().join_loop(seeds, config.rejoin_interval);
+        tasks.spawn_cancellable("memberlist-join", joiner);
 
         Ok(membership)
     }
@@ -364,17 +359,13 @@ impl Membership {
         clock: Arc<dyn Clock>,
         members_tx: watch::Sender<Arc<Vec<MemberInfo>>>,
         metrics: Metrics,
-        token: CancellationToken,
     ) {
         let mut interval = tokio::time::interval(period);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let mut reported_conflicts = HashSet::new();
 
         loop {
-            tokio::select! {
-                () = token.cancelled() => return,
-                _ = interval.tick() => {}
-            }
+            interval.tick().await;
 
             let mut observed = self.handle.with_chitchat(snapshot_nodes).await;
             self.member_count.store(observed.len(), Ordering::Relaxed);
@@ -423,12 +414,7 @@ impl Membership {
     }
 
     /// Contacts the seeds at startup and then periodically, so that a partitioned cluster merges again.
-    async fn join_loop(
-        self: Arc<Self>,
-        seeds: Vec<String>,
-        rejoin_interval: Duration,
-        token: CancellationToken,
-    ) {
+    async fn join_loop(self: Arc<Self>, seeds: Vec<String>, rejoin_interval: Duration) {
         let self_addr = self.handle.chitchat_id().gossip_advertise_addr;
         let started = Instant::now();
         let mut warned = false;
@@ -461,10 +447,7 @@ impl Membership {
 
             let delay =
                 if peer_count == 0 { JOIN_RETRY_INTERVAL.min(rejoin_interval) } else { rejoin_interval };
-            tokio::select! {
-                () = token.cancelled() => return,
-                () = tokio::time::sleep(delay) => {}
-            }
+            tokio::time::sleep(delay).await;
         }
     }
 }

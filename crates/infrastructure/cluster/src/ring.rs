@@ -76,14 +76,9 @@ impl Ring {
         fractions
     }
 
-    /// Returns the first `factor` distinct members clockwise from the stream's position. Members in distinct
+    /// Chooses the first `factor` distinct members clockwise from the stream's position. Members in distinct
     /// zones are preferred; a zone is reused only if there are too few zones.
-    pub fn replicas(&self, stream: StreamId, factor: usize) -> Vec<&RingMember> {
-        self.replica_indices(stream, factor, None).into_iter().map(|index| &self.members[index]).collect()
-    }
-
-    /// Like [`Ring::replicas`], but returns indices into [`Ring::members`] and considers only members of
-    /// `shuffle_shard`, if given.
+    /// Returns indices into [`Ring::members`], and considers only members of `shuffle_shard`, if given.
     pub fn replica_indices(
         &self,
         stream: StreamId,
@@ -172,12 +167,8 @@ impl Ring {
 pub struct ShuffleShard(Vec<bool>);
 
 impl ShuffleShard {
-    /// Returns the members' indices into [`Ring::members`].
-    pub fn indices(&self) -> impl Iterator<Item = usize> {
-        (0..self.0.len()).filter(|&member| self.contains(member))
-    }
-
-    fn contains(&self, member: usize) -> bool {
+    /// Returns `true` if the shard has this index into [`Ring::members`].
+    pub fn contains(&self, member: usize) -> bool {
         self.0[member]
     }
 }
@@ -196,6 +187,18 @@ fn ring_position(hash: u64) -> u32 {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    impl Ring {
+        fn replicas(&self, stream: StreamId, factor: usize) -> Vec<&RingMember> {
+            self.replica_indices(stream, factor, None).into_iter().map(|index| &self.members[index]).collect()
+        }
+    }
+
+    impl ShuffleShard {
+        fn indices(&self) -> impl Iterator<Item = usize> {
+            (0..self.0.len()).filter(|&member| self.contains(member))
+        }
+    }
 
     fn ring(nodes: usize, zones: usize) -> Ring {
         Ring::new(

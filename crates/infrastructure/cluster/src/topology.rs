@@ -58,7 +58,7 @@ pub struct View {
     lost_periods: Vec<TimeRange>,
     queriers: Vec<Member<dyn Querier>>,
     frontends: Vec<Member<dyn QueryFrontend>>,
-    peer_distributors: Vec<DistributorClient>,
+    pub(crate) peer_distributors: Vec<DistributorClient>,
     pub(crate) recipients: Vec<Recipient>,
     /// Of `ingesters` and `absent`.
     quorums: Quorums,
@@ -210,12 +210,6 @@ impl View {
     /// Returns the sorted names of the active members of `role`.
     pub fn active(&self, role: Role) -> &[String] {
         self.active.get(&role).map_or(&[], Vec::as_slice)
-    }
-
-    /// Sets the [peer distributors](Self::peer_distributors).
-    #[must_use]
-    pub fn with_peer_distributors(self, peer_distributors: Vec<DistributorClient>) -> Self {
-        Self { peer_distributors, ..self }
     }
 
     /// Returns the active distributors of other processes, which share each tenant's ingestion rate limit.

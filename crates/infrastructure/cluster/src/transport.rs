@@ -50,6 +50,7 @@ const SENTINEL: [u8; 4] = [0x53, 0xb0, 0, admission::BAD_CLUSTER];
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Opens [`GossipSocket`]s for chitchat.
+#[derive(Clone)]
 pub(crate) struct GossipTransport {
     pub(crate) pace: Arc<Mutex<Pace>>,
     /// Signs and verifies packets.
@@ -84,13 +85,8 @@ impl Transport for GossipTransport {
             recv_state: RecvState::Idle,
             recv_buffer: vec![0; MAX_PACKET_BYTES],
             send_buffer: vec![0; MAX_PACKET_BYTES],
-            keys: self.keys.clone(),
-            cluster_id: self.cluster_id,
-            refused_at: self.refused_at.clone(),
+            transport: self.clone(),
             admission: Admission::new(),
-            pace: self.pace.clone(),
-            member_count: self.member_count.clone(),
-            rejected_packets: self.rejected_packets.clone(),
             log_throttle: LogThrottle::default(),
             other_cluster_throttle: LogThrottle::default(),
         }))
@@ -107,13 +103,8 @@ struct GossipSocket {
     recv_state: RecvState,
     recv_buffer: Vec<u8>,
     send_buffer: Vec<u8>,
-    keys: Arc<Keys>,
-    cluster_id: Option<ClusterId>,
-    refused_at: Arc<Mutex<Option<Instant>>>,
+    transport: GossipTransport,
     admission: Admission,
-    pace: Arc<Mutex<Pace>>,
-    member_count: Arc<AtomicUsize>,
-    rejected_packets: IntCounterVec,
     /// Rate-limits the warning about rejected packets.
     log_throttle: LogThrottle,
     other_cluster_throttle: LogThrottle,
@@ -147,7 +138,7 @@ impl Socket for GossipSocket {
             let now = Instant::now();
             // The hub sends none, but must know its peers.
             self.admission.record_syn(to, now);
-            let Some(routed) = self.pace.lock().route(to, now) else {
+            let Some(routed) = self.transport.pace.lock().route(to, now) else {
                 return Ok(SendOutcome { num_bytes_sent: 0 });
             };
             to = routed;
@@ -160,10 +151,10 @@ impl Socket for GossipSocket {
             self.relay.recv(&mut self.send_buffer).await.context("failed to receive from gossip codec")?;
 
         self.send_buffer.truncate(len);
-        if is_syn && let Some(id) = self.cluster_id {
+        if is_syn && let Some(id) = self.transport.cluster_id {
             trailer::append(&mut self.send_buffer, id);
         }
-        self.keys.sign(&mut self.send_buffer);
+        self.transport.keys.sign(&mut self.send_buffer);
         let sent = self.network.send_to(&self.send_buffer, to).await;
         self.send_buffer.resize(MAX_PACKET_BYTES, 0);
 
@@ -224,14 +215,14 @@ impl GossipSocket {
 
     /// Verifies a received packet and applies admission control. Returns its length without the signature.
     fn check_packet(&mut self, from: SocketAddr, len: usize) -> Result<usize, RejectReason> {
-        let member_count = self.member_count.load(Ordering::Relaxed);
-        let payload_len = self.keys.verify(&self.recv_buffer[..len])?;
+        let member_count = self.transport.member_count.load(Ordering::Relaxed);
+        let payload_len = self.transport.keys.verify(&self.recv_buffer[..len])?;
         let payload = &self.recv_buffer[..payload_len];
-        if let (Some(own), Some(other)) = (self.cluster_id, trailer::read(payload))
+        if let (Some(own), Some(other)) = (self.transport.cluster_id, trailer::read(payload))
             && own != other
         {
             if trailer::is_refusal(payload) {
-                *self.refused_at.lock() = Some(Instant::now());
+                *self.transport.refused_at.lock() = Some(Instant::now());
             } else {
                 self.send_refusal(from, own);
             }
@@ -239,20 +230,20 @@ impl GossipSocket {
         }
 
         self.admission.check(payload, from, member_count, Instant::now())?;
-        self.pace.lock().record_packet(from);
+        self.transport.pace.lock().record_packet(from);
         Ok(payload_len)
     }
 
     /// Lets the other side log the reason too. It is smaller than a SYN, so it cannot amplify an attack.
     fn send_refusal(&self, to: SocketAddr, own: ClusterId) {
         let mut packet = trailer::refusal(own);
-        self.keys.sign(&mut packet);
+        self.transport.keys.sign(&mut packet);
         // The next SYN gets another one.
         let _ = self.network.try_send_to(&packet, to);
     }
 
     fn reject(&mut self, from: SocketAddr, reason: RejectReason) {
-        self.rejected_packets.with_label_values(&[reason.name()]).inc();
+        self.transport.rejected_packets.with_label_values(&[reason.name()]).inc();
         if let RejectReason::OtherCluster(other) = reason {
             if self.other_cluster_throttle.record().is_some() {
                 tracing::warn!(

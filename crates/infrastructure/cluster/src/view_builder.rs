@@ -210,8 +210,8 @@ impl ViewBuilder {
 
         let mut view = View::new(ingesters, queriers, self.replication_factor)
             .with_absent(absent)
-            .with_peer_distributors(self.peer_distributors(plan, local))
             .with_frontends(frontends);
+        view.peer_distributors = self.peer_distributors(plan, local);
         view.recipients = self.recipients(plan, local);
         for (role, names) in &plan.active {
             view = view.with_active(*role, names.clone());

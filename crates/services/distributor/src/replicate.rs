@@ -19,15 +19,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use parking_lot::Mutex;
 use skald_cluster::View;
 use skald_model::{Batch, Error, Kind, PushStamp, Result, TenantId};
 use skald_rpc::Rejections;
 use skald_rpc::batch::CompressedBatch;
 use skald_rpc::ingester::{IngesterPush, WriteQuorum};
-use skald_runtime::Tasks;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::pool::{MAX_INLINE_BYTES, WorkPool};
+use skald_runtime::{LogThrottle, Tasks};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -38,8 +37,6 @@ use crate::metrics::ReplicationMetrics;
 
 /// Delay before retrying a failed replica.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Minimum interval between warnings about a missing write quorum.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long shutdown waits for acknowledged pushes to reach their remaining replicas.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -53,7 +50,7 @@ pub(crate) struct Replicator {
     /// Compresses large batches.
     pool: Arc<WorkPool>,
     metrics: ReplicationMetrics,
-    quorum_warning: Arc<QuorumWarning>,
+    quorum_warning: Arc<LogThrottle>,
 }
 
 impl Replicator {
@@ -145,7 +142,7 @@ struct ReplicationTask {
     background_budget: MemoryBudget,
     pool: Arc<WorkPool>,
     metrics: ReplicationMetrics,
-    quorum_warning: Arc<QuorumWarning>,
+    quorum_warning: Arc<LogThrottle>,
     /// The whole batch, once an ingester needs it.
     compressed: Option<CompressedBatch>,
     /// Memory used by the batch and by its compressed forms.
@@ -276,7 +273,12 @@ impl ReplicationTask {
         for Delivery { id, ingester, stream_mask, is_retry, write_through } in deliveries {
             if write_through {
                 self.metrics.write_through_pushes.inc();
-                self.quorum_warning.log();
+                if self.quorum_warning.record().is_some() {
+                    tracing::warn!(
+                        "too few ingesters for a write quorum, falling back to write-through with higher push latency \
+                         (distributor.write_through)"
+                    );
+                }
             }
 
             let batch = match self.sub_batch(stream_mask).await {
@@ -320,23 +322,6 @@ impl ReplicationTask {
             self.compressed = Some(compressed.clone());
         }
         Ok(compressed)
-    }
-}
-
-/// Rate-limited warning about a missing write quorum.
-#[derive(Default)]
-struct QuorumWarning(Mutex<Option<Instant>>);
-
-impl QuorumWarning {
-    fn log(&self) {
-        let mut last_logged = self.0.lock();
-        if last_logged.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *last_logged = Some(Instant::now());
-            tracing::warn!(
-                "too few ingesters for a write quorum, falling back to write-through with higher push latency \
-                 (distributor.write_through)"
-            );
-        }
     }
 }
 

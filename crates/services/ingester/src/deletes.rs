@@ -30,12 +30,6 @@ pub struct FlushDeletes {
     pub cancel_period: Duration,
 }
 
-impl std::fmt::Debug for FlushDeletes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FlushDeletes").field("cancel_period", &self.cancel_period).finish_non_exhaustive()
-    }
-}
-
 impl FlushDeletes {
     /// Returns the delete rules for a flush that starts now, or `None` if the tenant never had a request.
     ///

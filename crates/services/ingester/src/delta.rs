@@ -9,12 +9,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use skald_cluster::{Role, Topology};
-use skald_model::limits::DeletionMode;
 use skald_model::{Error, Kind, Result, TenantId};
-use skald_removal::{CompiledDelete, DeleteRequest, FlushRules};
-use skald_storage::block::{
-    self, BlockOptions, BlockSummary, BlockWriter, FieldOptions, PushList, PushListLocation,
-};
+use skald_removal::{DeleteRequest, FlushRules};
+use skald_storage::block::{self, BlockOptions, BlockWriter, FieldOptions, FinishedBlock, PushList};
 use skald_storage::table::{
     self, AppendCommit, BlockOrigin, Catalog, CommitReceipt, FlushCommit, INGESTER_APP_PREFIX, IngestCommit,
     NewBlock, TableHeader, TableView, block_path,
@@ -223,17 +220,6 @@ impl Table for DeltaTable {
         Ok(self.watermark_at(&*self.catalog.view(tenant).await?))
     }
 
-    async fn delete_requests(&self, tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
-        let Some(deletes) = &self.deletes else { return Ok(Arc::default()) };
-        if deletes.limits.for_tenant(tenant).deletion_mode == DeletionMode::Disabled {
-            return Ok(Arc::default());
-        }
-
-        let snapshot = self.catalog.view_for_query(tenant).await?;
-        let compiled = deletes.lists.for_snapshot(tenant, &snapshot).await?.unwrap_or_default();
-        Ok(compiled.deletes.clone())
-    }
-
     async fn is_reachable(&self) -> bool {
         self.catalog.is_reachable().await
     }
@@ -310,7 +296,7 @@ fn encode_blocks(
 
     let mut blocks = Vec::with_capacity(plans.len());
     for BlockPlan { path, date, memtable, streams, pushes } in plans {
-        let EncodedBlock { bytes, summary, pushes } =
+        let FinishedBlock { output, summary, pushes } =
             encode_block(&memtable, &streams, pushes, options, fields)?;
 
         let received = memtable.received_range().unwrap_or_default();
@@ -329,7 +315,7 @@ fn encode_blocks(
         let stream_ids = ids.clone().min().zip(ids.max());
 
         let meta = NewBlock { path, date, summary, origin, stream_ids };
-        blocks.push(BuiltBlock { meta, bytes });
+        blocks.push(BuiltBlock { meta, bytes: output.into() });
     }
     Ok(blocks)
 }
@@ -379,21 +365,13 @@ fn block_name(part: &FlushPart, rules: Option<&FlushRules>, writer: &str) -> Str
     name
 }
 
-/// The result of [`encode_block`].
-struct EncodedBlock {
-    bytes: Bytes,
-    /// The statistics for the Delta log.
-    summary: BlockSummary,
-    pushes: Option<PushListLocation>,
-}
-
 fn encode_block(
     memtable: &Memtable,
     streams: &[DayRows],
     pushes: Option<PushList>,
     options: &BlockOptions,
     fields: Option<&FieldOptions>,
-) -> block::Result<EncodedBlock> {
+) -> block::Result<FinishedBlock<Vec<u8>>> {
     let line_bytes: u64 = streams.iter().map(|day| memtable.streams()[day.stream].bytes).sum();
     let output =
         Vec::with_capacity((line_bytes / EXPECTED_COMPRESSION_RATIO) as usize + BLOCK_OVERHEAD_BYTES);
@@ -414,6 +392,5 @@ fn encode_block(
         }
     }
 
-    let finished = writer.finish()?;
-    Ok(EncodedBlock { bytes: finished.output.into(), summary: finished.summary, pushes: finished.pushes })
+    writer.finish()
 }

@@ -337,15 +337,11 @@ impl StreamRows {
 
     fn read_view(&self) -> Self {
         Self {
-            id: self.id,
             labels: self.labels.clone(),
             rows: self.rows.clone(),
-            bytes: self.bytes,
-            metadata_bytes: self.metadata_bytes,
-            digest: self.digest,
-            next_collision: self.next_collision,
             hidden_totals: self.hidden_totals.clone(),
             newest_hashes: rows::NewestHashes::default(),
+            ..*self
         }
     }
 
@@ -472,13 +468,8 @@ impl Memtable {
             batches: self.batches.clone(),
             streams: self.streams.iter().map(StreamRows::read_view).collect(),
             by_id: FxHashMap::default(),
-            lsn_range: self.lsn_range,
-            received_range: self.received_range,
-            memory_bytes: self.memory_bytes,
-            unreserved_bytes: self.unreserved_bytes,
-            entries: self.entries,
-            has_digests: self.has_digests,
             duplicate_pushes: Vec::new(),
+            ..*self
         }
     }
 

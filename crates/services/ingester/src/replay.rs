@@ -15,8 +15,8 @@ use rustc_hash::FxHashMap;
 use skald_model::batch::{self, DecodeError};
 use skald_model::{Batch, Error, Kind, Result, TenantId};
 use skald_rpc::batch::CompressedBatch;
+use skald_runtime::blocking;
 use skald_runtime::memory::Reservation;
-use skald_runtime::{CancellationToken, blocking};
 
 use crate::core::Core;
 use crate::flush::backoff;
@@ -96,20 +96,11 @@ pub(crate) async fn replay(core: &Arc<Core>, replay: Replay) -> Result<()> {
 }
 
 /// Periodically retries the replay of deferred tenants until none remain.
-pub(crate) async fn retry_deferred(core: Arc<Core>, token: CancellationToken) {
+pub(crate) async fn retry_deferred(core: Arc<Core>) {
     while !core.unusable_tables.unreplayed_tenants().is_empty() {
-        tokio::select! {
-            biased;
-            () = token.cancelled() => return,
-            () = tokio::time::sleep(DEFERRED_RETRY_INTERVAL) => {}
-        }
+        tokio::time::sleep(DEFERRED_RETRY_INTERVAL).await;
         for tenant in core.unusable_tables.unreplayed_tenants() {
-            let result = tokio::select! {
-                biased;
-                () = token.cancelled() => return,
-                result = retry_tenant(&core, &tenant) => result,
-            };
-            if let Err(error) = result {
+            if let Err(error) = retry_tenant(&core, &tenant).await {
                 tracing::error!(%tenant, %error, "failed to replay deferred WAL records, will retry");
             }
         }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use async_trait::async_trait;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use prometheus::Registry;
 use skald_cluster::Topology;
@@ -418,7 +419,7 @@ fn spawn_flush_tasks(tasks: &Tasks, core: &Arc<Core>, flush_rx: UnboundedReceive
 /// Spawns the tasks that start after WAL replay.
 fn spawn_maintenance_tasks(tasks: &Tasks, core: &Arc<Core>) {
     if !core.unusable_tables.unreplayed_tenants().is_empty() {
-        tasks.spawn("ingester-deferred-replay", |token| replay::retry_deferred(core.clone(), token));
+        tasks.spawn_cancellable("ingester-deferred-replay", replay::retry_deferred(core.clone()));
     }
 
     let housekeeping_core = core.clone();
@@ -650,7 +651,10 @@ impl skald_rpc::Ingester for Ingester {
             tail::run(inbox, query, writer, metrics, executor, token).await;
             drop(query_reservation);
         });
-        Ok(Box::pin(tail::SubscribedReader::new(reader, subscription)))
+        // The stream owns the subscription, which ends when the client drops it.
+        Ok(Box::pin(reader.inspect(move |_| {
+            let _subscription = &subscription;
+        })))
     }
 
     async fn volumes(

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skald_model::{Result, TenantId};
-use skald_removal::CompiledDelete;
 use skald_storage::block::PushList;
 
 use crate::memtable::Memtable;
@@ -79,11 +78,6 @@ pub trait Table: Send + Sync + 'static {
     /// The commit may have succeeded despite an error. Call [`Table::read_push_lists`] to find out.
     /// `Kind::SnapshotTooOld` means that another replica has just committed some of the pushes.
     async fn commit(&self, tenant: &TenantId, part: &FlushPart) -> Result<i64>;
-
-    /// Returns the delete requests that the tenant's queries must apply.
-    async fn delete_requests(&self, _tenant: &TenantId) -> Result<Arc<[Arc<CompiledDelete>]>> {
-        Ok(Arc::default())
-    }
 
     /// Returns `true` if the object store responds.
     async fn is_reachable(&self) -> bool {

@@ -10,21 +10,17 @@
 #[cfg(test)]
 mod tests;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use skald_logql::LogQuery;
 use skald_model::{
-    Batch, BatchStream, EntryHash, EntryLabels, EntryRef, Error, LineFilter, LogEntry, QueryBounds, Result,
-    StreamId, TenantId, Timestamp,
+    Batch, BatchStream, EntryHash, EntryRef, Error, LineFilter, LogEntry, QueryBounds, Result, TenantId,
 };
-use skald_rpc::tail::{DroppedEntries, DroppedEntry, TailBatch, TailReader, TailWriter};
+use skald_rpc::tail::{DroppedEntries, DroppedEntry, TailWriter};
 use skald_runtime::CancellationToken;
 use skald_runtime::memory::{MemoryBudget, Reservation};
 use skald_runtime::pool::WorkPool;
@@ -80,12 +76,6 @@ pub(crate) struct Subscription {
     tenant: TenantId,
     id: u64,
     metrics: Metrics,
-}
-
-/// The output stream of a tail. Keeps the subscription alive.
-pub(crate) struct SubscribedReader {
-    reader: TailReader,
-    _subscription: Subscription,
 }
 
 impl TailRegistry {
@@ -185,20 +175,6 @@ impl Drop for Subscription {
             by_tenant.remove(&self.tenant);
         }
         self.tails.count.fetch_sub(1, Ordering::SeqCst);
-    }
-}
-
-impl SubscribedReader {
-    pub(crate) fn new(reader: TailReader, subscription: Subscription) -> Self {
-        Self { reader, _subscription: subscription }
-    }
-}
-
-impl Stream for SubscribedReader {
-    type Item = Result<TailBatch>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.reader.poll_next_unpin(cx)
     }
 }
 
@@ -307,16 +283,8 @@ struct Matches {
     /// Copies of their lines. Otherwise a single line waiting for a slow client would keep the whole push body
     /// in memory.
     lines: Vec<u8>,
-    entries: Vec<MatchedEntry>,
-}
-
-/// An entry that matched the query. `line` is a range in [`Matches::lines`].
-struct MatchedEntry {
-    timestamp: Timestamp,
-    line: std::ops::Range<usize>,
-    labels: Arc<EntryLabels>,
-    stream: StreamId,
-    identity: EntryHash,
+    /// Each entry, still without its line, and the range of that in `lines`.
+    entries: Vec<(LogEntry, std::ops::Range<usize>)>,
 }
 
 impl Matches {
@@ -324,15 +292,7 @@ impl Matches {
         let lines = Bytes::from(self.lines);
         self.entries
             .into_iter()
-            .map(|entry| LogEntry {
-                timestamp: entry.timestamp,
-                line: lines.slice(entry.line),
-                labels: entry.labels,
-                stream: entry.stream,
-                identity: entry.identity,
-                // Marks the entry as unflushed.
-                sequence: u32::MAX,
-            })
+            .map(|(entry, range)| LogEntry { line: lines.slice(range), ..entry })
             .collect()
     }
 }
@@ -408,13 +368,16 @@ impl TailEvaluator {
 
         let line_start = matches.lines.len();
         matches.lines.extend_from_slice(&processed.line);
-        matches.entries.push(MatchedEntry {
+        let matched = LogEntry {
             timestamp: entry.timestamp,
-            line: line_start..matches.lines.len(),
+            line: Bytes::new(),
             labels: processed.labels,
             stream: stream.id,
             identity: EntryHash::new(entry.timestamp, line, metadata),
-        });
+            // Marks the entry as unflushed.
+            sequence: u32::MAX,
+        };
+        matches.entries.push((matched, line_start..matches.lines.len()));
         Ok(())
     }
 

@@ -102,7 +102,7 @@ impl Frontend {
         let task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: None };
         let found =
             metadata::find_streams_at(self, &task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
-        limits.check_selection(total_bytes(&found.in_memory) + total_bytes(found.table_streams()))
+        limits.check_selection(total_bytes(&found.in_memory) + total_bytes(found.table.streams()))
     }
 }
 

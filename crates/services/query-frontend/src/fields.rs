@@ -50,7 +50,8 @@ async fn analyze_entries<T: Send + 'static>(
 ) -> Result<T> {
     // Reject metric queries before planning: with a step of 1 ns they could exceed the step limit.
     let limits = frontend.limits.for_query(&query.tenant);
-    if let Expr::Metric(_) = frontend.parse(&query.tenant, &query.policy, &query.query, &limits).await?.expr {
+    if let Expr::Metric(_) = frontend.parse(&query.tenant, &query.policy, &query.query, &limits).await?.value
+    {
         return Err(not_a_log_query());
     }
 

@@ -61,7 +61,6 @@ mod tail;
 mod volume;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use prometheus::Registry;
@@ -89,7 +88,7 @@ use tokio::time::Instant;
 
 pub use crate::config::Config;
 use crate::metrics::Metrics;
-use crate::parse::ParsedQuery;
+use crate::parse::Parsed;
 use crate::queriers::QuerierPool;
 use crate::replicas::{FanOutOptions, Replicas, Warnings};
 use crate::results_cache::ResultsCache;
@@ -126,8 +125,7 @@ pub struct Frontend {
     results_cache: Option<Arc<ResultsCache>>,
     resolver: Arc<Resolver>,
     metrics: Metrics,
-    tail: tail::Settings,
-    ingester_timeout: Duration,
+    config: Config,
     /// The availability zone of this process.
     zone: Option<Arc<str>>,
     queriers: QuerierPool,
@@ -188,11 +186,7 @@ impl Frontend {
             uses_day_indexes: true,
             results_cache,
             metrics,
-            tail: tail::Settings {
-                max_duration: config.tail_max_duration,
-                max_buffered_bytes: config.tail_buffer_bytes as usize,
-            },
-            ingester_timeout: config.ingester_timeout,
+            config: config.clone(),
             zone: None,
             // 0 means one worker per core.
             pool: Arc::new(WorkPool::new(0)),
@@ -388,7 +382,7 @@ impl Frontend {
     /// Prepares a fan-out to the ingesters in `view` for a query of `tenant`.
     fn replicas(&self, tenant: &TenantId, view: Arc<View>, warnings: &Warnings) -> Arc<Replicas> {
         let options = FanOutOptions {
-            timeout: self.ingester_timeout,
+            timeout: self.config.ingester_timeout,
             allows_partial: self.limits.for_tenant(tenant).query_partial_data,
             warnings: warnings.clone(),
             failures_total: self.metrics.ingester_request_failures.clone(),
@@ -419,7 +413,7 @@ impl skald_rpc::QueryFrontend for Frontend {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
         let started = Instant::now();
         let limits = self.query_limits(&query.tenant, &query.requester);
-        let ParsedQuery { mut expr, memory: _memory } =
+        let Parsed { value: mut expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
         if let Expr::Metric(metric) = &mut expr
             && skald_rpc::frontend::is_log_volume(query.requester.tags())
@@ -447,7 +441,7 @@ impl skald_rpc::QueryFrontend for Frontend {
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
         let started = Instant::now();
         let limits = self.query_limits(&query.tenant, &query.requester);
-        let ParsedQuery { expr, memory: _memory } =
+        let Parsed { value: expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
 
         let text = canonical(&expr);
@@ -492,7 +486,7 @@ impl skald_rpc::QueryFrontend for Frontend {
         let limits = self.query_limits(&query.tenant, &query.requester);
         // Analyses add stages that use Skald's extensions.
         let limits = Limits { behavior: Behavior::SKALD, ..Limits::clone(&limits) };
-        let ParsedQuery { expr, memory: _memory } =
+        let Parsed { value: expr, memory: _memory } =
             self.parse_and_admit(&query.tenant, &query.policy, &query.query, &limits).await?;
 
         let Expr::Log(log) = &expr else {
@@ -554,9 +548,9 @@ impl Frontend {
         policy: &LabelPolicy,
         query: &str,
         limits: &Limits,
-    ) -> Result<ParsedQuery> {
+    ) -> Result<Parsed<Expr>> {
         let parsed = self.parse(tenant, policy, query, limits).await?;
-        self.admit(tenant, query, &parsed.expr, limits)?;
+        self.admit(tenant, query, &parsed.value, limits)?;
         Ok(parsed)
     }
 

@@ -67,18 +67,11 @@ pub(crate) fn streams_memory_bytes(streams: &[StreamStats]) -> usize {
 
 /// The matching streams of one table snapshot, and those with ingester entries that are not in the snapshot.
 pub(crate) struct MatchedStreams {
-    table: Arc<TableStreams>,
+    pub(crate) table: Arc<TableStreams>,
     /// Ingester streams, deduplicated: each comes from the replica with the most entries.
     pub(crate) in_memory: Vec<StreamStats>,
     /// Covers the streams and a response built from them.
     _reservation: QueryReservation,
-}
-
-impl MatchedStreams {
-    /// Returns the table's streams, sorted by labels.
-    pub(crate) fn table_streams(&self) -> &[StreamStats] {
-        self.table.streams()
-    }
 }
 
 pub(crate) async fn detected_labels(
@@ -91,7 +84,7 @@ pub(crate) async fn detected_labels(
 
     frontend
         .compute(&tenant, move |_| {
-            let streams = matched.table_streams().iter().chain(&matched.in_memory);
+            let streams = matched.table.streams().iter().chain(&matched.in_memory);
             Ok(detect_labels(streams.map(|stream| &stream.labels), &limits))
         })
         .await
@@ -141,9 +134,9 @@ fn is_uuid(value: &str) -> bool {
 pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Result<Vec<StreamStats>> {
     let matched = find_streams(frontend, request).await?;
     if matched.in_memory.is_empty() {
-        return Ok(matched.table_streams().to_vec());
+        return Ok(matched.table.streams().to_vec());
     }
-    let mut all = matched.table_streams().to_vec();
+    let mut all = matched.table.streams().to_vec();
     all.extend(matched.in_memory);
     Ok(StreamStats::merge_all(all))
 }

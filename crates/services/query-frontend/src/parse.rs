@@ -20,12 +20,6 @@ pub(crate) const MAX_INLINE_TEXT_BYTES: usize = 8 << 10;
 /// The approximate memory of a syntax tree and its plan, for each byte of a long query with short stages.
 const BYTES_PER_TEXT_BYTE: usize = 32;
 
-/// A parsed query, with the memory reservation for its regular expressions.
-pub(crate) struct ParsedQuery {
-    pub(crate) expr: Expr,
-    pub(crate) memory: QueryReservation,
-}
-
 /// A value with compiled regular expressions, and the reservation for their memory.
 pub(crate) struct Parsed<T> {
     pub(crate) value: T,
@@ -55,7 +49,7 @@ impl Frontend {
         policy: &LabelPolicy,
         query: &str,
         limits: &Limits,
-    ) -> Result<ParsedQuery> {
+    ) -> Result<Parsed<Expr>> {
         let options = ParseOptions { dialect: limits.behavior.dialect };
         let text = query.to_owned();
         let parsing = self.parse_within_budget(tenant, query.len(), move |budget| {
@@ -66,7 +60,7 @@ impl Frontend {
         let Parsed { value: mut expr, memory } = parsing.await?;
         let reads_events = names_events(&expr);
         skald_logql::restrict(&mut expr, &effective_policy(policy, tenant, reads_events));
-        Ok(ParsedQuery { expr, memory })
+        Ok(Parsed { value: expr, memory })
     }
 
     /// Parses the selectors of a request. Their regular expressions share the budget of one query. The

@@ -36,17 +36,6 @@ pub(crate) struct TableKey {
     hash: u128,
 }
 
-/// The blocks that a result was computed from.
-#[derive(Hash)]
-enum BlockSet {
-    /// Exactly the blocks with this [`RemainingBlocks::fingerprint`].
-    Fingerprint(u64),
-    /// A subset of the blocks of this day. The cached [`DayStreams`] lists them.
-    Day(i32),
-    /// Some blocks of a day index.
-    DayIndex,
-}
-
 impl TableKey {
     /// Returns the key for a result over the `remaining` blocks. `volume_spec` is `None` for a stream result.
     pub(crate) fn new(
@@ -56,22 +45,22 @@ impl TableKey {
         volume_spec: Option<&VolumeSpec>,
         remaining: &RemainingBlocks<'_>,
     ) -> Self {
-        let blocks = BlockSet::Fingerprint(remaining.fingerprint());
-        Self::from_inputs(tenant, blocks, (range, selectors, volume_spec, &remaining.removals))
+        let inputs = (remaining.fingerprint(), range, selectors, volume_spec, &remaining.removals);
+        Self::from_inputs(tenant, "blocks", inputs)
     }
 
     /// Returns the key for the result of a day index. `hash` covers its blocks, the query and the removal rules.
     pub(crate) fn for_day_index(tenant: &TenantId, hash: u128) -> Self {
-        Self::from_inputs(tenant, BlockSet::DayIndex, hash)
+        Self::from_inputs(tenant, "day index", hash)
     }
 
     /// Returns the key for the matching streams in the blocks of `date` that `task.range` fully covers.
     pub(crate) fn for_day(task: &StreamsTask, date: i32) -> Self {
-        Self::from_inputs(&task.tenant, BlockSet::Day(date), (&task.selectors, &task.removals))
+        Self::from_inputs(&task.tenant, "day", (date, &task.selectors, &task.removals))
     }
 
-    fn from_inputs(tenant: &TenantId, blocks: BlockSet, query: impl Hash) -> Self {
-        Self { tenant: tenant.clone(), hash: hash_key((blocks, query)).digest128() }
+    fn from_inputs(tenant: &TenantId, kind: &str, inputs: impl Hash) -> Self {
+        Self { tenant: tenant.clone(), hash: hash_key((kind, inputs)).digest128() }
     }
 }
 

@@ -39,13 +39,6 @@ use self::dedup::SentEntries;
 use self::reorder::ReorderBuffer;
 use crate::Frontend;
 
-/// Live tail settings.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Settings {
-    pub(crate) max_duration: Duration,
-    pub(crate) max_buffered_bytes: usize,
-}
-
 /// Interval between attempts to subscribe to an unreachable ingester.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A catch-up query starts this long before the tail noticed the missing subscription.
@@ -60,14 +53,14 @@ const CATCH_UP_LIMIT: usize = 1000;
 /// Starts a tail: validates the query, subscribes to all ingesters, and queries the existing entries.
 pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailStream> {
     let limits = frontend.limits.for_tenant(&query.tenant);
-    let expr = frontend.parse(&query.tenant, &query.policy, &query.query, &limits).await?.expr;
+    let expr = frontend.parse(&query.tenant, &query.policy, &query.query, &limits).await?.value;
     if !matches!(expr, Expr::Log(_)) {
         return Err(Error::invalid("only log selector is supported"));
     }
 
-    let deadline = Instant::now() + frontend.tail.max_duration;
+    let deadline = Instant::now() + frontend.config.tail_max_duration;
     let task = TailTask { tenant: query.tenant.clone(), query: canonical(&expr).into() };
-    let reorder_buffer = ReorderBuffer::new(query.delay, frontend.tail.max_buffered_bytes);
+    let reorder_buffer = ReorderBuffer::new(query.delay, frontend.config.tail_buffer_bytes as usize);
     let view_changes = frontend.topology.subscribe();
     let guard = ActiveTailGuard::new(&frontend.metrics.active_tails);
     let started = frontend.clock.now();
@@ -75,8 +68,8 @@ pub(crate) async fn start(frontend: Frontend, query: TailQuery) -> Result<TailSt
 
     let mut subscriptions = Subscriptions::default();
     context.subscribe_all(&mut subscriptions).await?;
-    let Recent { mut entries, memory } =
-        context.query_recent(context.query.start, context.query.limit).await?;
+    let recent = context.range_query(context.query.start, context.query.limit);
+    let Recent { mut entries, memory } = fetch_entries(&context.frontend, recent).await?;
     let mut sent = SentEntries::default();
     entries.retain(|entry| sent.insert(entry));
     let first =
@@ -176,7 +169,7 @@ impl TailContext {
             let task = self.task.clone();
             (position, async move { member.service.tail(task).await })
         });
-        let options = QuorumOptions { timeout: self.frontend.ingester_timeout, allows_partial: true };
+        let options = QuorumOptions { timeout: self.frontend.config.ingester_timeout, allows_partial: true };
         let results = call_quorum(&view, requests, options).await;
 
         let mut last_error = None;
@@ -219,12 +212,7 @@ impl TailContext {
         }
     }
 
-    /// Returns the `limit` most recent entries since `start`, oldest first.
-    async fn query_recent(&self, start: Timestamp, limit: usize) -> Result<Recent> {
-        let query = self.range_query(start, limit);
-        fetch_entries(&self.frontend, query).await
-    }
-
+    /// Returns the query for the `limit` most recent entries since `start`.
     fn range_query(&self, start: Timestamp, limit: usize) -> RangeQuery {
         let limits = self.frontend.limits.for_tenant(&self.query.tenant);
         let now = self.frontend.clock.now();
@@ -291,13 +279,7 @@ impl Subscriptions {
 impl RunningTail {
     /// Yields batches up to and including the first error.
     fn into_stream(self) -> impl Stream<Item = Result<TailBatch>> {
-        stream::unfold(Some(self), |running| async {
-            let mut running = running?;
-            match running.next().await {
-                Ok(batch) => Some((Ok(batch), Some(running))),
-                Err(error) => Some((Err(error), None)),
-            }
-        })
+        stream::try_unfold(self, |mut running| async move { Ok(Some((running.next().await?, running))) })
     }
 
     /// Waits for the next batch. Cancellation safe: dropping the future loses no entries.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use skald_model::{Digest, EntryHash, Timestamp};
+use skald_model::{Digest, Timestamp};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Batches;
@@ -178,23 +178,19 @@ impl NewestHashes {
 }
 
 fn index_by_hash<'a>(rows: impl Iterator<Item = &'a Row>, batches: &Batches) -> FxHashMap<u128, Row> {
-    rows.map(|row| (hash(row, batches), *row)).collect()
+    rows.map(|row| (batches.identity(row).0, *row)).collect()
 }
 
 /// Returns the row in `hashes` that `row` duplicates. If there is none, adds `row` to `hashes`.
 #[inline]
 fn find_or_index(hashes: &mut FxHashMap<u128, Row>, row: &Row, batches: &Batches) -> Option<Row> {
-    match hashes.entry(hash(row, batches)) {
+    match hashes.entry(batches.identity(row).0) {
         Entry::Occupied(existing) => Some(*existing.get()),
         Entry::Vacant(vacant) => {
             vacant.insert(*row);
             None
         }
     }
-}
-
-fn hash(row: &Row, batches: &Batches) -> u128 {
-    EntryHash::new(row.timestamp, batches.line(row), batches.metadata(row)).0
 }
 
 /// Merges out-of-order rows, given in arrival order, into `rows`. On equal timestamps, old rows come first.

@@ -47,14 +47,12 @@ impl<'a> Merged<'a> {
     }
 
     async fn merge(&mut self, result: MetricResult) -> Result<()> {
-        if result.partials.len() < MAX_INLINE_MERGE_BYTES {
-            return merge_result(&mut self.partials, &result);
-        }
+        let is_short = result.partials.len() < MAX_INLINE_MERGE_BYTES;
 
         let Attempt { frontend, task, .. } = self.attempt;
         let mut partials = std::mem::take(&mut self.partials);
         self.partials = frontend
-            .compute(&task.tenant, move |_| {
+            .compute_inline_if(is_short, &task.tenant, move |_| {
                 merge_result(&mut partials, &result)?;
                 Ok(partials)
             })

@@ -166,10 +166,15 @@ fn placement() -> Vec<String> {
     for name in ["north", "east", "south", "west"] {
         let tenant = TenantId::new(name).unwrap();
         let stream = StreamId::new(&tenant, Labels::from_pairs([("app", "a"), ("pod", "ü")]).as_ref());
-        let replicas: Vec<_> = ring.replicas(stream, 3).into_iter().map(|member| &member.name).collect();
+        let replicas: Vec<_> = ring
+            .replica_indices(stream, 3, None)
+            .into_iter()
+            .map(|index| &ring.members()[index].name)
+            .collect();
         lines.push(format!("stream of {name}: {:016x} on {replicas:?}", stream.0));
 
-        let shard: Vec<_> = ring.shuffle_shard(&tenant, 3).unwrap().indices().collect();
+        let shard = ring.shuffle_shard(&tenant, 3).unwrap();
+        let shard: Vec<_> = (0..ring.members().len()).filter(|index| shard.contains(*index)).collect();
         lines.push(format!("shuffle shard of {name}: {shard:?}"));
         let ranks: Vec<_> = rendezvous::preference_order(name, names.into_iter()).collect();
         lines.push(format!("rendezvous order of {name}: {ranks:?}"));
