@@ -21,23 +21,14 @@ const TIME_TO_IDLE: Duration = Duration::from_secs(10);
 /// Compiles removal rules received from other processes and caches the result. Clones share the cache.
 #[derive(Clone, Debug)]
 pub struct RulesCache {
-    cache: Cache<Arc<RemovalSpec>, CachedRules>,
+    cache: Cache<Arc<RemovalSpec>, RemovalRules>,
     queries: CompiledQueryCache,
-}
-
-#[derive(Clone, Debug)]
-struct CachedRules {
-    rules: RemovalRules,
-    bytes: usize,
 }
 
 impl Default for RulesCache {
     fn default() -> Self {
         let policy = Policy::new(CAPACITY_BYTES).lru().time_to_idle(TIME_TO_IDLE);
-        Self {
-            cache: Cache::weighted(policy, |cached: &CachedRules| cached.bytes),
-            queries: CompiledQueryCache::default(),
-        }
+        Self { cache: Cache::weighted(policy, entry_bytes), queries: CompiledQueryCache::default() }
     }
 }
 
@@ -55,7 +46,7 @@ impl RulesCache {
     ) -> Result<RemovalRules> {
         let Some(spec) = spec else { return Ok(RemovalRules::default()) };
         if let Some(cached) = self.cache.get(spec) {
-            return Ok(cached.rules);
+            return Ok(cached);
         }
 
         let owned_spec = spec.clone();
@@ -63,10 +54,12 @@ impl RulesCache {
         let compiled =
             pool.run_for(tenant, move |_| RemovalRules::compile_with(&owned_spec, &queries)).await?;
 
-        let text_bytes: usize = spec.deletes.iter().map(|rule| rule.query.len()).sum();
-        let regex_bytes: usize = compiled.deletes.iter().map(|delete| delete.compiled.regex_bytes).sum();
-        let bytes = (text_bytes + regex_bytes).max(MIN_ENTRY_BYTES);
-        self.cache.insert(spec.clone(), CachedRules { rules: compiled.clone(), bytes });
+        self.cache.insert(spec.clone(), compiled.clone());
         Ok(compiled)
     }
+}
+
+fn entry_bytes(rules: &RemovalRules) -> usize {
+    let deletes = rules.deletes.iter().map(|delete| delete.rule.query.len() + delete.compiled.regex_bytes);
+    deletes.sum::<usize>().max(MIN_ENTRY_BYTES)
 }

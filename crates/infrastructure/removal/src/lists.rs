@@ -69,13 +69,6 @@ pub struct CompiledList {
     pub deletes: Arc<[Arc<CompiledDelete>]>,
 }
 
-impl CompiledList {
-    fn new(tenant: &TenantId, list: DeleteList, queries: &CompiledQueryCache) -> Self {
-        let deletes = queries.compile_list(tenant, list.requests.iter().map(DeleteRequest::rule));
-        Self { deletes, list }
-    }
-}
-
 impl DeleteLists {
     /// Creates a handle to the delete lists of the tables in `catalog`.
     pub fn new(catalog: Arc<Catalog>) -> Self {
@@ -182,7 +175,11 @@ impl DeleteLists {
     async fn compile(&self, tenant: &TenantId, list: DeleteList) -> Result<Arc<CompiledList>> {
         let tenant = tenant.clone();
         let queries = self.queries.clone();
-        skald_runtime::blocking(move || Arc::new(CompiledList::new(&tenant, list, &queries)))
+        let compile = move || {
+            let deletes = queries.compile_list(&tenant, list.requests.iter().map(DeleteRequest::rule));
+            Arc::new(CompiledList { list, deletes })
+        };
+        skald_runtime::blocking(compile)
             .await
             .map_err(|e| Error::internal(format!("failed to compile delete requests: {e}")))
     }

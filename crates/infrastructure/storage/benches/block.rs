@@ -351,7 +351,15 @@ fn run_rewrite(rewriter: &mut dyn Rewriter, file: &Bytes) -> usize {
 fn rewrite(c: &mut Criterion, corpus: &Corpus) {
     let block = BlockOptions { row_group_rows: 4096, ..BlockOptions::default() };
     let file = Bytes::from(corpus.block(&block));
-    let options = MergeOptions { block, ..MergeOptions::default() };
+    let options = MergeOptions {
+        block,
+        fields: None,
+        range: TimeRange::ALL,
+        target_bytes: 128 << 20,
+        fetch_bytes: 1 << 20,
+        output_bytes: 8 << 20,
+        max_writer_bytes: 96 << 20,
+    };
     let run_purge = |keep: StreamFilter| {
         let fetched = FetchedBytes::from_file(file.clone());
         let size = file.len() as u64;

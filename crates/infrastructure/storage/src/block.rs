@@ -67,7 +67,7 @@ pub use line_index::{
 };
 pub use meta::{BlockMeta, TAIL_SIZE_HINT};
 pub use predicate::PreparedPredicate;
-pub use pushes::{PushList, PushListLocation};
+pub use pushes::PushList;
 pub(crate) use rollup::LEVEL_NAMES;
 pub use rollup::{Rollup, RowClass};
 pub(crate) use scan::select_all;

@@ -173,13 +173,9 @@ where
         self.instruments.bytes.set(self.cache.weight() as i64);
     }
 
-    /// Invalidates `key`.
-    pub async fn remove(&self, key: &K) {
-        self.cache.invalidate(key).await;
-    }
-
     /// Runs pending evictions and returns the cache size in bytes.
-    pub async fn bytes(&self) -> u64 {
+    #[cfg(test)]
+    async fn bytes(&self) -> u64 {
         self.cache.evict().await;
         self.instruments.bytes.set(self.cache.weight() as i64);
         self.cache.weight()
@@ -253,8 +249,6 @@ mod tests {
         let loaded = cache.get_or_load(1, async { Ok(Bytes::new()) }).await;
         assert_eq!(loaded.unwrap(), Bytes::new());
         assert!(cache.get(&1).await.is_some());
-        cache.remove(&1).await;
-        assert_eq!(cache.get(&1).await, None);
     }
 
     #[tokio::test]

@@ -191,7 +191,7 @@ impl BlockLoader {
                     .await
                     .map_err(|e| Error::internal(format!("failed to decode an index of block {path}: {e}")))?
             };
-            decoded.map_err(|e| block_error(&path, &e))
+            decoded.map_err(|e| Error::corrupt_block(&path, e))
         };
 
         match self.cached(tenant, block, name, length, load, stats).await {
@@ -300,7 +300,7 @@ pub(crate) fn tail_bytes(block: &BlockRef) -> u64 {
 /// Reads the tail of a block, and verifies that it is the file that the Delta log describes.
 async fn read_tail(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> Result<Arc<Block>> {
     let parsed = catalog.read_block_meta(&tenant, &block.path, block.size, block.tail_offset).await?;
-    let meta = parsed.map_err(|e| block_error(&block.path, &e))?;
+    let meta = parsed.map_err(|e| Error::corrupt_block(&block.path, e))?;
 
     let totals = meta.streams().totals();
     if totals.min_ts < block.min_ts || totals.max_ts > block.max_ts {
@@ -317,7 +317,7 @@ async fn read_tail(catalog: Arc<Catalog>, tenant: TenantId, block: BlockRef) -> 
 impl Block {
     /// Converts a block format error to a query error that names this block.
     pub(crate) fn check<T>(&self, result: block::Result<T>) -> Result<T> {
-        result.map_err(|e| block_error(&self.name, &e))
+        result.map_err(|e| Error::corrupt_block(&self.name, e))
     }
 
     /// Describes a row group, of which a query has selected `rows`, for the planner.
@@ -361,12 +361,5 @@ impl Block {
         let columns = self.check(self.meta.field_columns())?;
         let fields = columns.into_iter().map(|(name, _)| (name.to_owned(), entries)).collect();
         Ok(FieldColumnStats { entries, fields })
-    }
-}
-
-fn block_error(name: &str, e: &block::Error) -> Error {
-    match e {
-        block::Error::Cancelled => Error::new(skald_model::Kind::Cancelled, e.to_string()),
-        e => Error::corrupt_block(name, e),
     }
 }

@@ -9,8 +9,9 @@
 //! The largest delta in a miniblock determines its bit width, so the smallest miniblock size that the
 //! specification allows is the most compact.
 
-use skald_model::varint::{get_varint, put_varint, unzigzag, zigzag};
+use skald_model::varint::{put_varint, unzigzag, zigzag};
 
+use super::codec::ByteReader;
 use super::error::{Result, corrupt};
 
 const BLOCK_SIZE: usize = 128;
@@ -98,10 +99,10 @@ pub(crate) fn pack(values: impl Iterator<Item = u64>, width: u32, out: &mut Vec<
 /// Decodes values from the start of `bytes` and appends them to `out`. Returns the number of bytes consumed.
 /// Fails if there are more than `limit` values.
 pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<usize> {
-    let mut cursor = Cursor { bytes, offset: 0 };
-    let block_size = cursor.size()?;
-    let miniblocks = cursor.size()?;
-    let count = cursor.size()?;
+    let mut cursor = ByteReader::new(bytes, "delta page");
+    let block_size = read_size(&mut cursor)?;
+    let miniblocks = read_size(&mut cursor)?;
+    let count = read_size(&mut cursor)?;
     let mut value = unzigzag(cursor.varint()?);
 
     if count > limit {
@@ -109,7 +110,7 @@ pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<u
     }
     check_layout(block_size, miniblocks)?;
     if count == 0 {
-        return Ok(cursor.offset);
+        return Ok(bytes.len() - cursor.rest.len());
     }
 
     let miniblock_size = block_size / miniblocks;
@@ -130,7 +131,7 @@ pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<u
             }
 
             // `packed` extends past the miniblock, which lets the unpacker take its fast path.
-            let packed = &cursor.bytes[cursor.offset..];
+            let packed = cursor.rest;
             cursor.take(miniblock_size / 8 * usize::from(width))?;
             let delta_count = remaining.min(miniblock_size);
             unpacker.unpack(packed, u32::from(width), delta_count, |deltas| {
@@ -142,7 +143,7 @@ pub(crate) fn decode(bytes: &[u8], limit: usize, out: &mut Vec<i64>) -> Result<u
             remaining -= delta_count;
         }
     }
-    Ok(cursor.offset)
+    Ok(bytes.len() - cursor.rest.len())
 }
 
 /// Checks that a block divides into miniblocks whose size is a multiple of 32, as the specification requires.
@@ -235,33 +236,10 @@ pub(crate) fn load_u64_le(bytes: &[u8], offset: usize) -> u64 {
     u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("the slice has eight bytes"))
 }
 
-struct Cursor<'a> {
-    bytes: &'a [u8],
-    offset: usize,
-}
-
-impl<'a> Cursor<'a> {
-    fn varint(&mut self) -> Result<u64> {
-        let (value, rest) = self
-            .bytes
-            .get(self.offset..)
-            .and_then(get_varint)
-            .ok_or_else(|| corrupt("delta page", "truncated or invalid varint"))?;
-        self.offset = self.bytes.len() - rest.len();
-        Ok(value)
-    }
-
-    fn size(&mut self) -> Result<usize> {
-        let size = self.varint()?;
-        let size = u32::try_from(size).map_err(|_| corrupt("delta page", format!("invalid size {size}")))?;
-        Ok(size as usize)
-    }
-
-    fn take(&mut self, len: usize) -> Result<&'a [u8]> {
-        let taken = self.bytes[self.offset..].get(..len).ok_or_else(|| corrupt("delta page", "truncated"))?;
-        self.offset += len;
-        Ok(taken)
-    }
+fn read_size(cursor: &mut ByteReader<'_>) -> Result<usize> {
+    let size = cursor.varint()?;
+    let size = u32::try_from(size).map_err(|_| corrupt("delta page", format!("invalid size {size}")))?;
+    Ok(size as usize)
 }
 
 #[cfg(test)]

@@ -36,9 +36,6 @@ pub enum Error {
         /// End offset, exclusive.
         end: u64,
     },
-    /// The scan was cancelled.
-    #[error("scan was cancelled")]
-    Cancelled,
     /// The writer's input is not sorted by labels, stream ID and timestamp.
     #[error("rows are out of order: {0}")]
     OutOfOrder(String),

@@ -20,12 +20,6 @@ struct Buffer {
     bytes: Bytes,
 }
 
-impl Buffer {
-    fn covers(&self, range: &Range<u64>) -> bool {
-        self.offset <= range.start && range.end <= self.offset + self.bytes.len() as u64
-    }
-}
-
 impl FetchedBytes {
     /// Creates an empty instance.
     pub fn new() -> Self {
@@ -63,21 +57,22 @@ impl FetchedBytes {
     /// # Errors
     /// Returns [`Error::NotFetched`] if no single buffer contains the range.
     pub fn get(&self, range: Range<u64>) -> Result<&[u8]> {
-        self.find(&range).ok_or(Error::NotFetched { start: range.start, end: range.end })
+        let (_, slice) = self.find(&range).ok_or(Error::NotFetched { start: range.start, end: range.end })?;
+        Ok(slice)
     }
 
     /// Like [`Self::get`], but returns a reference-counted slice that can outlive `self`.
     pub(crate) fn get_bytes(&self, range: &Range<u64>) -> Option<Bytes> {
-        let Buffer { offset, bytes } = self.buffers.iter().find(|buffer| buffer.covers(range))?;
-        Some(bytes.slice((range.start - offset) as usize..(range.end - offset) as usize))
+        self.find(range).map(|(buffer, slice)| buffer.slice_ref(slice))
     }
 
-    fn find(&self, range: &Range<u64>) -> Option<&[u8]> {
+    /// Returns a buffer that contains `range`, and that part of it.
+    fn find(&self, range: &Range<u64>) -> Option<(&Bytes, &[u8])> {
         let index = self.buffers.partition_point(|buffer| buffer.offset <= range.start);
         // Buffers may overlap, so an earlier one may extend further than the nearest one.
         self.buffers[..index].iter().rev().find_map(|Buffer { offset, bytes }| {
             let end = range.end.checked_sub(*offset)?;
-            bytes.get((range.start - offset) as usize..end as usize)
+            Some((bytes, bytes.get((range.start - offset) as usize..end as usize)?))
         })
     }
 }

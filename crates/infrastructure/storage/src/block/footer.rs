@@ -22,7 +22,7 @@ use super::format::{
     VERSION,
 };
 use super::sections::SectionDirectory;
-use super::thrift::{ElementType, ListWriter, Writer};
+use super::thrift::Writer;
 
 const PARQUET_VERSION: i32 = 2;
 const BOUNDARY_UNORDERED: i32 = 0;
@@ -217,13 +217,9 @@ fn write_value_offset_indexes(
 /// Writes a `ColumnIndex`.
 fn write_column_index(out: &mut Vec<u8>, pages: &[Bounds]) {
     Writer::write(out, |writer| {
-        writer.list(column_index::NULL_PAGES, ElementType::Bool, pages.iter(), |list, _| list.bool(false));
-        writer.list(column_index::MIN_VALUES, ElementType::Binary, pages.iter(), |list, page| {
-            list.binary(&page.min);
-        });
-        writer.list(column_index::MAX_VALUES, ElementType::Binary, pages.iter(), |list, page| {
-            list.binary(&page.max);
-        });
+        writer.false_list(column_index::NULL_PAGES, pages.len());
+        writer.binary_list(column_index::MIN_VALUES, pages.iter().map(|page| &page.min[..]));
+        writer.binary_list(column_index::MAX_VALUES, pages.iter().map(|page| &page.max[..]));
         // Values are only sorted within a stream.
         writer.i32(column_index::BOUNDARY_ORDER, BOUNDARY_UNORDERED);
     });
@@ -232,12 +228,10 @@ fn write_column_index(out: &mut Vec<u8>, pages: &[Bounds]) {
 /// Writes an `OffsetIndex`, which is a list of `PageLocation`s.
 fn write_offset_index(out: &mut Vec<u8>, pages: &[PageLocation]) {
     Writer::write(out, |writer| {
-        writer.list(offset_index::PAGE_LOCATIONS, ElementType::Struct, pages.iter(), |list, page| {
-            list.structure(|writer| {
-                writer.i64(page_location::OFFSET, page.offset as i64);
-                writer.i32(page_location::COMPRESSED_PAGE_SIZE, page.size as i32);
-                writer.i64(page_location::FIRST_ROW_INDEX, page.first_row as i64);
-            });
+        writer.struct_list(offset_index::PAGE_LOCATIONS, pages.iter(), |writer, page| {
+            writer.i64(page_location::OFFSET, page.offset as i64);
+            writer.i32(page_location::COMPRESSED_PAGE_SIZE, page.size as i32);
+            writer.i64(page_location::FIRST_ROW_INDEX, page.first_row as i64);
         });
     });
 }
@@ -261,36 +255,24 @@ fn write_file_metadata(
         writer.i32(file_metadata::VERSION, PARQUET_VERSION);
         write_schema(writer, values.columns);
         writer.i64(file_metadata::NUM_ROWS, groups.iter().map(|group| group.num_rows as i64).sum());
-        writer.list(
+        writer.struct_list(
             file_metadata::ROW_GROUPS,
-            ElementType::Struct,
             groups.iter().enumerate(),
-            |list, (ordinal, group)| {
-                list.structure(|writer| write_row_group(writer, ordinal, group, &mut locations, values));
+            |writer, (ordinal, group)| {
+                write_row_group(writer, ordinal, group, &mut locations, values);
             },
         );
-        writer.list(
-            file_metadata::KEY_VALUE_METADATA,
-            ElementType::Struct,
-            pairs.iter(),
-            |list, (key, value)| {
-                list.structure(|writer| {
-                    writer.binary(key_value::KEY, key.as_bytes());
-                    writer.binary(key_value::VALUE, value.as_bytes());
-                });
-            },
-        );
+        writer.struct_list(file_metadata::KEY_VALUE_METADATA, pairs.iter(), |writer, (key, value)| {
+            writer.binary(key_value::KEY, key.as_bytes());
+            writer.binary(key_value::VALUE, value.as_bytes());
+        });
         writer.binary(file_metadata::CREATED_BY, CREATED_BY.as_bytes());
 
         // Each column has the order that its type defines.
-        writer.list(
-            file_metadata::COLUMN_ORDERS,
-            ElementType::Struct,
-            0..Column::ALL.len() + values.columns.len(),
-            |list, _| {
-                list.structure(|writer| writer.structure(column_order::TYPE_ORDER, |_| {}));
-            },
-        );
+        let columns = 0..Column::ALL.len() + values.columns.len();
+        writer.struct_list(file_metadata::COLUMN_ORDERS, columns, |writer, _| {
+            writer.structure(column_order::TYPE_ORDER, |_| {});
+        });
     });
 }
 
@@ -341,28 +323,16 @@ fn write_row_group<'a>(
     let first = group.chunks.iter().map(first_offset).min().unwrap_or(0);
 
     let fixed_count = group.chunks.len();
-    writer.list(
-        row_group::COLUMNS,
-        ElementType::Struct,
-        0..fixed_count + values.columns.len(),
-        |list, index| {
-            if index < fixed_count {
-                list.structure(|writer| write_fixed_chunk(writer, &group.chunks[index], locations.next()));
-            } else {
-                let column = &values.columns[index - fixed_count];
-                let location = values.offset_indexes[ordinal][index - fixed_count];
-                list.structure(|writer| {
-                    write_value_chunk(
-                        writer,
-                        &column.name,
-                        &column.chunks[ordinal],
-                        group.num_rows,
-                        location,
-                    );
-                });
-            }
-        },
-    );
+    writer.struct_list(row_group::COLUMNS, 0..fixed_count + values.columns.len(), |writer, index| {
+        writer.i64(column_chunk::DEPRECATED_FILE_OFFSET, 0);
+        if index < fixed_count {
+            write_fixed_chunk(writer, &group.chunks[index], locations.next());
+        } else {
+            let column = &values.columns[index - fixed_count];
+            let location = values.offset_indexes[ordinal][index - fixed_count];
+            write_value_chunk(writer, &column.name, &column.chunks[ordinal], group.num_rows, location);
+        }
+    });
 
     writer.i64(row_group::TOTAL_BYTE_SIZE, uncompressed as i64);
     writer.i64(row_group::NUM_ROWS, group.num_rows as i64);
@@ -371,9 +341,8 @@ fn write_row_group<'a>(
     writer.i16(row_group::ORDINAL, ordinal as i16);
 }
 
-/// Writes a fixed column's `ColumnChunk`.
+/// Writes the rest of a fixed column's `ColumnChunk`.
 fn write_fixed_chunk(writer: &mut Writer<'_>, chunk: &ColumnChunkMeta, location: Option<&PageIndexLocation>) {
-    writer.i64(column_chunk::DEPRECATED_FILE_OFFSET, 0);
     writer.structure(column_chunk::META_DATA, |writer| write_column_metadata(writer, chunk));
 
     let Some(PageIndexLocation { column_index, offset_index }) = location else { return };
@@ -401,12 +370,8 @@ struct ColumnMetaData<'a> {
 impl ColumnMetaData<'_> {
     fn write(&self, writer: &mut Writer<'_>) {
         writer.i32(column_metadata::TYPE, self.physical_type as i32);
-        writer.list(column_metadata::ENCODINGS, ElementType::I32, self.encodings.iter(), |list, encoding| {
-            list.i32(*encoding as i32);
-        });
-        writer.list(column_metadata::PATH_IN_SCHEMA, ElementType::Binary, self.path.iter(), |list, part| {
-            list.binary(part.as_bytes());
-        });
+        writer.i32_list(column_metadata::ENCODINGS, self.encodings.iter().map(|encoding| *encoding as i32));
+        writer.binary_list(column_metadata::PATH_IN_SCHEMA, self.path.iter().map(|part| part.as_bytes()));
         writer.i32(column_metadata::CODEC, self.codec);
         writer.i64(column_metadata::NUM_VALUES, self.num_values as i64);
         writer.i64(column_metadata::TOTAL_UNCOMPRESSED_SIZE, self.uncompressed_size as i64);
@@ -418,7 +383,7 @@ impl ColumnMetaData<'_> {
     }
 }
 
-/// Writes a value column's `ColumnChunk` struct. `location` is the offset and length of its offset index.
+/// Writes the rest of a value column's `ColumnChunk`. `location` is the offset and length of its offset index.
 fn write_value_chunk(
     writer: &mut Writer<'_>,
     name: &str,
@@ -431,7 +396,6 @@ fn write_value_chunk(
         None => &[Encoding::Plain, Encoding::Rle],
     };
 
-    writer.i64(column_chunk::DEPRECATED_FILE_OFFSET, 0);
     writer.structure(column_chunk::META_DATA, |writer| {
         let metadata = ColumnMetaData {
             physical_type: PhysicalType::ByteArray,
@@ -491,8 +455,8 @@ fn write_column_metadata(writer: &mut Writer<'_>, chunk: &ColumnChunkMeta) {
 }
 
 /// An element of the flattened schema.
-struct SchemaElement {
-    name: &'static str,
+struct SchemaElement<'a> {
+    name: &'a str,
     /// `None` for a group.
     physical_type: Option<PhysicalType>,
     /// `None` for the root.
@@ -526,7 +490,7 @@ impl LogicalType {
     }
 }
 
-const fn leaf(name: &'static str, physical_type: PhysicalType) -> SchemaElement {
+const fn leaf(name: &str, physical_type: PhysicalType) -> SchemaElement<'_> {
     SchemaElement {
         name,
         physical_type: Some(physical_type),
@@ -536,11 +500,11 @@ const fn leaf(name: &'static str, physical_type: PhysicalType) -> SchemaElement 
     }
 }
 
-const fn string(name: &'static str) -> SchemaElement {
+const fn string(name: &str) -> SchemaElement<'_> {
     SchemaElement { logical_type: Some(LogicalType::String), ..leaf(name, PhysicalType::ByteArray) }
 }
 
-const fn group(name: &'static str, repetition: Option<Repetition>, num_children: i32) -> SchemaElement {
+const fn group(name: &str, repetition: Option<Repetition>, num_children: i32) -> SchemaElement<'_> {
     SchemaElement {
         name,
         physical_type: None,
@@ -550,11 +514,12 @@ const fn group(name: &'static str, repetition: Option<Repetition>, num_children:
     }
 }
 
-/// Template for a value column: an optional string.
-const VALUE: SchemaElement = SchemaElement { repetition: Some(Repetition::Optional), ..string("column") };
+const fn optional_string(name: &str) -> SchemaElement<'_> {
+    SchemaElement { repetition: Some(Repetition::Optional), ..string(name) }
+}
 
 /// The columns that every block has, flattened depth-first. Value columns follow them.
-const FIXED_SCHEMA: [SchemaElement; 9] = [
+const FIXED_SCHEMA: [SchemaElement<'static>; 9] = [
     SchemaElement {
         logical_type: Some(LogicalType::TimestampMicros),
         ..leaf("timestamp", PhysicalType::Int64)
@@ -578,32 +543,27 @@ const FIXED_TOP_LEVEL_COLUMNS: i32 = 6;
 /// Writes the `schema` field of the `FileMetaData`.
 fn write_schema(writer: &mut Writer<'_>, values: &[ValueColumn]) {
     let root = group("schema", None, FIXED_TOP_LEVEL_COLUMNS + values.len() as i32);
-    let mut elements = vec![(root.name, &root)];
-    elements.extend(FIXED_SCHEMA.iter().map(|element| (element.name, element)));
-    elements.extend(values.iter().map(|column| (column.name.as_str(), &VALUE)));
-
-    writer.list(file_metadata::SCHEMA, ElementType::Struct, elements.into_iter(), |list, (name, element)| {
-        write_schema_element(list, name, element);
-    });
+    let mut elements = vec![root];
+    elements.extend(FIXED_SCHEMA);
+    elements.extend(values.iter().map(|column| optional_string(&column.name)));
+    writer.struct_list(file_metadata::SCHEMA, elements.iter(), write_schema_element);
 }
 
-fn write_schema_element(list: &mut ListWriter<'_>, name: &str, element: &SchemaElement) {
-    list.structure(|writer| {
-        if let Some(physical_type) = element.physical_type {
-            writer.i32(schema_element::TYPE, physical_type as i32);
-        }
-        if let Some(repetition) = element.repetition {
-            writer.i32(schema_element::REPETITION_TYPE, repetition as i32);
-        }
-        writer.binary(schema_element::NAME, name.as_bytes());
-        if let Some(num_children) = element.num_children {
-            writer.i32(schema_element::NUM_CHILDREN, num_children);
-        }
-        if let Some(logical) = element.logical_type {
-            writer.i32(schema_element::CONVERTED_TYPE, logical.converted_type());
-            writer.structure(schema_element::LOGICAL_TYPE, |writer| write_logical_type(writer, logical));
-        }
-    });
+fn write_schema_element(writer: &mut Writer<'_>, element: &SchemaElement<'_>) {
+    if let Some(physical_type) = element.physical_type {
+        writer.i32(schema_element::TYPE, physical_type as i32);
+    }
+    if let Some(repetition) = element.repetition {
+        writer.i32(schema_element::REPETITION_TYPE, repetition as i32);
+    }
+    writer.binary(schema_element::NAME, element.name.as_bytes());
+    if let Some(num_children) = element.num_children {
+        writer.i32(schema_element::NUM_CHILDREN, num_children);
+    }
+    if let Some(logical) = element.logical_type {
+        writer.i32(schema_element::CONVERTED_TYPE, logical.converted_type());
+        writer.structure(schema_element::LOGICAL_TYPE, |writer| write_logical_type(writer, logical));
+    }
 }
 
 fn write_logical_type(writer: &mut Writer<'_>, logical: LogicalType) {

@@ -58,20 +58,6 @@ pub struct MergeOptions {
     pub max_writer_bytes: usize,
 }
 
-impl Default for MergeOptions {
-    fn default() -> Self {
-        Self {
-            block: BlockOptions::default(),
-            fields: None,
-            range: TimeRange::ALL,
-            target_bytes: 128 << 20,
-            fetch_bytes: 1 << 20,
-            output_bytes: 8 << 20,
-            max_writer_bytes: 96 << 20,
-        }
-    }
-}
-
 /// The action that the caller must take before it calls [`Rewriter::step`] again.
 #[derive(Debug)]
 pub enum MergeStep {
@@ -108,7 +94,7 @@ pub struct MergedBlock {
     /// The minimum and maximum stream ID, compared as signed integers like the `stream_id` column.
     pub stream_ids: (i64, i64),
     /// The location of the block's list of the push requests that it contains, if it has one.
-    pub pushes: Option<super::PushListLocation>,
+    pub pushes: Option<super::Section>,
 }
 
 /// Row and byte counters of a merge.

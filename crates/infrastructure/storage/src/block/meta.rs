@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parquet::DecodeResult;
@@ -18,7 +19,7 @@ use parquet::file::page_index::column_index::ColumnIndexMetaData;
 use parquet::file::page_index::offset_index::{OffsetIndexMetaData, PageLocation};
 use skald_model::{ColumnSource, TimeRange};
 
-use super::columns::{ColumnDirectory, ColumnEntry, FIELD_PREFIX, RowGroupColumns};
+use super::columns::{ColumnDirectory, FIELD_PREFIX, RowGroupColumns};
 use super::derived::DerivedColumns;
 use super::error::{Error, Result, corrupt};
 use super::fetched::FetchedBytes;
@@ -248,7 +249,7 @@ impl BlockMeta {
         check_version(version_text)?;
         let pages_crc = footer_value(&metadata, KEY_PAGES).and_then(|crc| crc.parse::<u32>().ok());
         let sections_text = footer_value(&metadata, KEY_SECTIONS).unwrap_or_default();
-        let sections = SectionDirectory::from(sections_text.to_owned());
+        let sections = SectionDirectory::from(Arc::from(sections_text));
 
         let streams_section = sections.get(STREAMS).ok_or_else(|| corrupt("footer", "no stream index"))?;
         let tail_offset = streams_section.offset;
@@ -350,28 +351,18 @@ impl BlockMeta {
         &self.columns
     }
 
-    /// Returns the compressed size in bytes of each value column, by source and name.
-    ///
-    /// # Errors
-    /// Fails if the column directory is corrupt.
-    pub fn column_sizes(&self) -> Result<BTreeMap<(ColumnSource, &str), u64>> {
-        let mut sizes = BTreeMap::new();
-        for group in 0..self.row_groups.len() {
-            for ColumnEntry { source, name, range, .. } in self.row_group_columns(group)?.stored() {
-                *sizes.entry((*source, name.as_str())).or_default() += range.end - range.start;
-            }
-        }
-        Ok(sizes)
-    }
-
     /// Returns each field that has a column, with the column's compressed size in bytes.
     ///
     /// # Errors
     /// Fails if the column directory is corrupt.
     pub fn field_columns(&self) -> Result<Vec<(&str, u64)>> {
-        let fields =
-            self.column_sizes()?.into_iter().filter(|((source, _), _)| *source == ColumnSource::Field);
-        Ok(fields.map(|((_, name), bytes)| (name, bytes)).collect())
+        let mut sizes = BTreeMap::new();
+        for group in 0..self.row_groups.len() {
+            for entry in self.row_group_columns(group)?.stored().filter(|e| e.source == ColumnSource::Field) {
+                *sizes.entry(entry.name.as_str()).or_default() += entry.range.end - entry.range.start;
+            }
+        }
+        Ok(sizes.into_iter().collect())
     }
 
     pub(crate) fn exposed_fields(&self) -> &[String] {

@@ -3,6 +3,7 @@
 use zstd_safe::zstd_sys::ZSTD_EndDirective::{ZSTD_e_end, ZSTD_e_flush};
 use zstd_safe::{CCtx, CParameter, DCtx, InBuffer, OutBuffer, ResetDirective, Strategy};
 
+use super::codec::ByteReader;
 use super::error::{Error, Result, corrupt};
 use super::format::Encoding;
 use super::thrift::{Reader, Writer};
@@ -104,7 +105,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
 
 /// Parses the page header at the start of `bytes`. Also returns the rest, which may be a partial body.
 pub(crate) fn read_header(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
-    let mut reader = Reader::new(bytes);
+    let mut reader = Reader(ByteReader::new(bytes, "page header"));
     let mut header = PageHeader { encoding: NO_ENCODING, ..PageHeader::default() };
 
     let mut last_id = 0;
@@ -125,7 +126,7 @@ pub(crate) fn read_header(bytes: &[u8]) -> Result<(PageHeader, &[u8])> {
             _ => reader.skip(field)?,
         }
     }
-    Ok((header, &bytes[reader.position()..]))
+    Ok((header, reader.0.rest))
 }
 
 /// Reads the fields that `DataPageHeader` and `DictionaryPageHeader` have in common.

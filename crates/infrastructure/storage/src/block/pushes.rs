@@ -5,7 +5,7 @@
 //! for that stream are all in the block.
 //!
 //! The list is stored between the row groups and the indexes, and the Delta log records its location
-//! ([`PushListLocation`]). It takes about one byte per stream and push. A [`PushId`] consists of an *origin*,
+//! (a [`Section`]). It takes about one byte per stream and push. A [`PushId`] consists of an *origin*,
 //! which identifies the process that assigned it, and a sequence number.
 //!
 //! ```text
@@ -17,10 +17,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-use skald_model::varint::{put_varint, take_varint};
+use skald_model::varint::put_varint;
 use skald_model::{PushId, StreamId};
 
+use super::codec::ByteReader;
 use super::error::{Result, corrupt};
 use super::page::Compressor;
 use super::sections::Section;
@@ -31,23 +31,6 @@ const ZSTD_LEVEL: i32 = 3;
 const MAX_UNCOMPRESSED_BYTES: usize = 256 << 20;
 /// Estimated memory per stream, apart from its push indices.
 const STREAM_OVERHEAD_BYTES: usize = 40;
-
-/// Location and checksum of a block's push list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PushListLocation {
-    /// File offset.
-    pub offset: u64,
-    /// Length in bytes.
-    pub length: u64,
-    /// CRC-32 of the encoded list.
-    pub crc: u32,
-}
-
-impl From<Section> for PushListLocation {
-    fn from(Section { offset, length, crc }: Section) -> Self {
-        Self { offset, length, crc }
-    }
-}
 
 /// The pushes that a block contains, by stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -181,12 +164,13 @@ impl PushList {
         }
         let raw = zstd::bulk::decompress(compressed, len).map_err(|e| corrupt_list(&e.to_string()))?;
 
-        let mut reader = Reader(&raw);
-        let pushes = reader.pushes()?;
+        // Decoded counts are untrusted and must not be used to preallocate.
+        let mut reader = ByteReader::new(&raw, "push list");
+        let pushes = read_pushes(&mut reader)?;
         let mut streams = Vec::new();
         for _ in 0..reader.varint()? {
-            let stream = StreamId(reader.fixed_u64()?);
-            streams.push((stream, reader.positions(pushes.len())?));
+            let stream = StreamId(reader.u64()?);
+            streams.push((stream, read_positions(&mut reader, pushes.len())?));
         }
         Ok(Self { pushes, streams })
     }
@@ -195,7 +179,7 @@ impl PushList {
     ///
     /// # Errors
     /// Fails on a mismatch, or if decoding fails.
-    pub fn read(bytes: &[u8], location: &PushListLocation) -> Result<Self> {
+    pub fn read(bytes: &[u8], location: &Section) -> Result<Self> {
         if bytes.len() as u64 != location.length || crc32fast::hash(bytes) != location.crc {
             return Err(corrupt_list("checksum mismatch"));
         }
@@ -212,56 +196,41 @@ fn corrupt_list(reason: &str) -> super::Error {
     corrupt("push list", reason)
 }
 
-/// A cursor over the decompressed list. Decoded counts are untrusted and must not be used to preallocate.
-struct Reader<'a>(&'a [u8]);
+/// Reads the origins, and the pushes that refer to them.
+fn read_pushes(reader: &mut ByteReader<'_>) -> Result<Vec<PushId>> {
+    let mut origins = Vec::new();
+    for _ in 0..reader.varint()? {
+        origins.push(reader.u64()?);
+    }
 
-impl Reader<'_> {
-    /// Reads the origins, and the pushes that refer to them.
-    fn pushes(&mut self) -> Result<Vec<PushId>> {
-        let mut origins = Vec::new();
-        for _ in 0..self.varint()? {
-            origins.push(self.fixed_u64()?);
+    let mut pushes: Vec<PushId> = Vec::new();
+    for _ in 0..reader.varint()? {
+        let origin_index = reader.varint()?;
+        let delta = reader.varint()?;
+        let origin = usize::try_from(origin_index).ok().and_then(|index| origins.get(index));
+        let origin = *origin.ok_or_else(|| corrupt_list("origin index out of range"))?;
+
+        let previous = match pushes.last() {
+            Some(last) if last.origin == origin => last.sequence,
+            _ => 0,
+        };
+        pushes.push(PushId { origin, sequence: previous.wrapping_add(delta) });
+    }
+    Ok(pushes)
+}
+
+/// Reads the push indices of one stream.
+fn read_positions(reader: &mut ByteReader<'_>, push_count: usize) -> Result<Vec<u32>> {
+    let mut positions = Vec::new();
+    let mut position = 0u64;
+    for _ in 0..reader.varint()? {
+        position = position.saturating_add(reader.varint()?);
+        if position >= push_count as u64 {
+            return Err(corrupt_list("push index out of range"));
         }
-
-        let mut pushes: Vec<PushId> = Vec::new();
-        for _ in 0..self.varint()? {
-            let origin_index = self.varint()?;
-            let delta = self.varint()?;
-            let origin = usize::try_from(origin_index).ok().and_then(|index| origins.get(index));
-            let origin = *origin.ok_or_else(|| corrupt_list("origin index out of range"))?;
-
-            let previous = match pushes.last() {
-                Some(last) if last.origin == origin => last.sequence,
-                _ => 0,
-            };
-            pushes.push(PushId { origin, sequence: previous.wrapping_add(delta) });
-        }
-        Ok(pushes)
+        positions.push(position as u32);
     }
-
-    /// Reads the push indices of one stream.
-    fn positions(&mut self, push_count: usize) -> Result<Vec<u32>> {
-        let mut positions = Vec::new();
-        let mut position = 0u64;
-        for _ in 0..self.varint()? {
-            position = position.saturating_add(self.varint()?);
-            if position >= push_count as u64 {
-                return Err(corrupt_list("push index out of range"));
-            }
-            positions.push(position as u32);
-        }
-        Ok(positions)
-    }
-
-    fn fixed_u64(&mut self) -> Result<u64> {
-        let (bytes, rest) = self.0.split_first_chunk::<8>().ok_or_else(|| corrupt_list("truncated"))?;
-        self.0 = rest;
-        Ok(u64::from_le_bytes(*bytes))
-    }
-
-    fn varint(&mut self) -> Result<u64> {
-        take_varint(&mut self.0).ok_or_else(|| corrupt_list("truncated or invalid varint"))
-    }
+    Ok(positions)
 }
 
 #[cfg(test)]

@@ -25,9 +25,8 @@ use skald_model::{Labels, Timestamp};
 
 pub(crate) use build::{LEVEL_NAMES, RollupBuilder};
 
-use super::codec::take_string;
-use super::error::{Error, Result, corrupt};
-use super::page::{Decompressor, take_compressed};
+use super::codec::{decompress_parts, take_string};
+use super::error::{Result, corrupt};
 
 /// The interval over which line bytes are summed. Sums per minute would take more than twice the space.
 const SUM_INTERVAL_MINUTES: i64 = 5;
@@ -74,10 +73,6 @@ struct ClassCounters {
     totals: Vec<u64>,
 }
 
-fn corrupt_rollup(detail: &str) -> Error {
-    corrupt("rollup", detail)
-}
-
 /// Returns the five-minute bucket that contains `minute`. Both are numbered by their end: bucket 1 has minutes 1 to 5.
 fn bucket_for_minute(minute: i64) -> i64 {
     (minute - 1).div_euclid(SUM_INTERVAL_MINUTES) + 1
@@ -87,18 +82,10 @@ impl Rollup {
     /// Decodes a checksum-verified section.
     ///
     /// # Errors
-    /// Returns [`Error::Corrupt`] if the section is malformed.
+    /// Returns [`Error::Corrupt`](super::Error::Corrupt) if the section is malformed.
     pub fn read(section: &[u8]) -> Result<Self> {
-        let mut rest = section;
-        let mut decompressor = Decompressor::default();
-        let mut buffers = [const { Vec::new() }; 3];
-        for data in &mut buffers {
-            let compressed = take_compressed(&mut rest).ok_or_else(|| corrupt_rollup("truncated"))?;
-            *data = compressed.decompress(&mut decompressor)?;
-        }
-
-        let [classes, rows, bytes] = buffers;
-        Self::decode(&classes, rows, bytes).ok_or_else(|| corrupt_rollup("malformed"))
+        let [classes, rows, bytes] = decompress_parts(section, "rollup")?;
+        Self::decode(&classes, rows, bytes).ok_or_else(|| corrupt("rollup", "malformed"))
     }
 
     fn decode(mut encoded_classes: &[u8], encoded_rows: Vec<u8>, encoded_bytes: Vec<u8>) -> Option<Self> {

@@ -92,7 +92,7 @@ impl<'a> SectionEntry<'a> {
 
 /// The sections of a block. It is kept in its encoded form, which the Delta log and query tasks pass on unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(from = "String", into = "String")]
+#[serde(transparent)]
 pub struct SectionDirectory(Arc<str>);
 
 impl SectionDirectory {
@@ -101,7 +101,7 @@ impl SectionDirectory {
         for (kind, Section { offset, length, crc }) in sections {
             entries.push(format!("{}:{}:{offset}:{length}:{crc}", kind.name, kind.version));
         }
-        entries.join(",").into()
+        Self(entries.join(",").into())
     }
 
     /// Returns the section of this kind and version, if the block has one.
@@ -132,12 +132,6 @@ impl SectionDirectory {
     }
 }
 
-impl From<String> for SectionDirectory {
-    fn from(text: String) -> Self {
-        Self(text.into())
-    }
-}
-
 impl From<Arc<str>> for SectionDirectory {
     fn from(text: Arc<str>) -> Self {
         Self(text)
@@ -147,12 +141,6 @@ impl From<Arc<str>> for SectionDirectory {
 impl From<SectionDirectory> for Arc<str> {
     fn from(directory: SectionDirectory) -> Self {
         directory.0
-    }
-}
-
-impl From<SectionDirectory> for String {
-    fn from(directory: SectionDirectory) -> Self {
-        directory.to_string()
     }
 }
 

@@ -31,7 +31,7 @@ use skald_model::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use build::{BuiltStream, FinishedStreamIndex, MetadataSizes, StreamIndexBuilder};
+pub(crate) use build::{BuiltStream, FinishedStreamIndex, StreamIndexBuilder};
 use decode::DirectoryEntry;
 use page::StreamPage;
 
@@ -209,17 +209,6 @@ impl StreamIndex {
 
         let total_rows = u128::from(self.totals.rows.max(1));
         (u128::from(self.totals.metadata_bytes) * u128::from(rows) / total_rows) as u64
-    }
-
-    /// Calls `visit` with the name and value of every label pair, once per index page that contains it.
-    ///
-    /// # Errors
-    /// Fails if an index page is corrupt.
-    pub fn for_each_pair(&self, mut visit: impl FnMut(&str, &str)) -> Result<()> {
-        for i in 0..self.directory.len() {
-            self.page(i)?.for_each_pair(&mut visit);
-        }
-        Ok(())
     }
 
     /// Returns the estimated memory usage with all pages decoded, in bytes.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use skald_model::{Digest, MatchOp, Selector, TimeRange, Timestamp};
 
 use super::label_summary::{LabelSummary, LabelSummaryBuilder};
-use super::{BlockMeta, Result, SectionDirectory};
+use super::{BlockMeta, BlockTotals, Result, SectionDirectory};
 
 /// The statistics of a block, as stored in the Delta log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,27 +48,25 @@ pub(crate) fn is_zero(n: &u64) -> bool {
 impl BlockSummary {
     /// Reconstructs the summary of a block, except for its checksum.
     pub(crate) fn from_footer(meta: &BlockMeta) -> Result<Self> {
-        let totals = meta.streams().totals();
         let mut values = LabelSummaryBuilder::default();
         for ordinal in 0..meta.streams().len() as u32 {
             values.add(meta.streams().get(ordinal)?.labels.as_ref());
         }
 
         Ok(Self {
-            rows: totals.rows,
-            raw_bytes: totals.raw_bytes,
-            metadata_bytes: totals.metadata_bytes,
-            streams: totals.streams,
-            min_ts: totals.min_ts,
-            max_ts: totals.max_ts,
             file_size: meta.file_size(),
             tail_offset: meta.tail_offset(),
             sections: meta.sections().clone(),
             label_values: values.finish(),
-            digest: totals.digest,
             fields: meta.exposed_fields().to_vec(),
-            crc32: None,
+            ..Self::from_totals(meta.streams().totals())
         })
+    }
+
+    /// Returns a summary that has only the totals of the stream index.
+    pub(super) fn from_totals(totals: &BlockTotals) -> Self {
+        let BlockTotals { streams, rows, raw_bytes, metadata_bytes, min_ts, max_ts, digest } = *totals;
+        Self { streams, rows, raw_bytes, metadata_bytes, min_ts, max_ts, digest, ..Self::default() }
     }
 
     /// Returns `true` if the block may contain rows in `range` from streams that match `selector`.

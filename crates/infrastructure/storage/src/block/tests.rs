@@ -500,8 +500,9 @@ fn line_index_prunes_by_metadata_id() {
 fn directory_ignores_unknown_and_malformed_sections() {
     // Each entry is `name:version:offset:length:crc`. Only the last is usable: the others have an unknown
     // name, an unknown version or too few parts.
-    let directory =
-        SectionDirectory::from("new:1:1:2:3,rollup:99:4:5:6,columns:1:7,,streams:1:8:9:10".to_owned());
+    let directory = SectionDirectory::from(std::sync::Arc::from(
+        "new:1:1:2:3,rollup:99:4:5:6,columns:1:7,,streams:1:8:9:10",
+    ));
     assert_eq!([format::ROLLUP, format::COLUMNS].map(|kind| directory.get(kind)), [None, None]);
     assert_eq!(directory.get(format::STREAMS), Some(Section { offset: 8, length: 9, crc: 10 }));
 }

@@ -1,7 +1,8 @@
 //! The subset of the Thrift compact protocol that Parquet's page headers, page index and footer need.
 
-use skald_model::varint::{get_varint, put_varint, unzigzag, zigzag};
+use skald_model::varint::{put_length_prefixed, put_varint, unzigzag, zigzag};
 
+use super::codec::ByteReader;
 use super::error::{Result, corrupt};
 
 // Type IDs of the compact protocol.
@@ -23,15 +24,6 @@ const STOP: u8 = 0;
 const TYPE_MASK: u8 = 0x0f;
 /// The high four bits of a list header hold a short length. This value means that a varint follows.
 const LONG_LIST: u8 = 15;
-
-/// The list element types that the writer supports.
-#[derive(Clone, Copy)]
-pub(crate) enum ElementType {
-    Bool,
-    I32,
-    Binary,
-    Struct,
-}
 
 /// Writes the fields of one struct. Nested structs are written by closures.
 pub(crate) struct Writer<'a> {
@@ -73,8 +65,7 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn binary(&mut self, id: i16, value: &[u8]) {
         self.header(id, BINARY);
-        put_varint(self.out, value.len() as u64);
-        self.out.extend_from_slice(value);
+        put_length_prefixed(self.out, value);
     }
 
     pub(crate) fn structure(&mut self, id: i16, fields: impl FnOnce(&mut Writer<'_>)) {
@@ -82,66 +73,52 @@ impl<'a> Writer<'a> {
         Writer::write(self.out, fields);
     }
 
-    /// Writes a list field, calling `write_item` for each element.
-    pub(crate) fn list<T>(
+    /// Writes a list of `len` times `false`.
+    pub(crate) fn false_list(&mut self, id: i16, len: usize) {
+        self.list_header(id, TRUE, len);
+        self.out.extend(std::iter::repeat_n(FALSE, len));
+    }
+
+    pub(crate) fn i32_list(&mut self, id: i16, values: impl ExactSizeIterator<Item = i32>) {
+        self.list_header(id, I32, values.len());
+        for value in values {
+            put_varint(self.out, zigzag(i64::from(value)));
+        }
+    }
+
+    pub(crate) fn binary_list<'v>(&mut self, id: i16, values: impl ExactSizeIterator<Item = &'v [u8]>) {
+        self.list_header(id, BINARY, values.len());
+        for value in values {
+            put_length_prefixed(self.out, value);
+        }
+    }
+
+    /// Writes a list of structs, calling `fields` for each of `items`.
+    pub(crate) fn struct_list<T>(
         &mut self,
         id: i16,
-        kind: ElementType,
         items: impl ExactSizeIterator<Item = T>,
-        mut write_item: impl FnMut(&mut ListWriter<'_>, T),
+        mut fields: impl FnMut(&mut Writer<'_>, T),
     ) {
-        self.header(id, LIST);
-        let kind = match kind {
-            ElementType::Bool => TRUE,
-            ElementType::I32 => I32,
-            ElementType::Binary => BINARY,
-            ElementType::Struct => STRUCT,
-        };
+        self.list_header(id, STRUCT, items.len());
+        for item in items {
+            Writer::write(self.out, |writer| fields(writer, item));
+        }
+    }
 
-        let len = items.len();
+    fn list_header(&mut self, id: i16, element_kind: u8, len: usize) {
+        self.header(id, LIST);
         if len < usize::from(LONG_LIST) {
-            self.out.push((len as u8) << 4 | kind);
+            self.out.push((len as u8) << 4 | element_kind);
         } else {
-            self.out.push(LONG_LIST << 4 | kind);
+            self.out.push(LONG_LIST << 4 | element_kind);
             put_varint(self.out, len as u64);
         }
-
-        let mut writer = ListWriter { out: self.out };
-        for item in items {
-            write_item(&mut writer, item);
-        }
-    }
-}
-
-/// Writes the elements of a list.
-pub(crate) struct ListWriter<'a> {
-    out: &'a mut Vec<u8>,
-}
-
-impl ListWriter<'_> {
-    pub(crate) fn bool(&mut self, value: bool) {
-        self.out.push(if value { TRUE } else { FALSE });
-    }
-
-    pub(crate) fn i32(&mut self, value: i32) {
-        put_varint(self.out, zigzag(i64::from(value)));
-    }
-
-    pub(crate) fn binary(&mut self, value: &[u8]) {
-        put_varint(self.out, value.len() as u64);
-        self.out.extend_from_slice(value);
-    }
-
-    pub(crate) fn structure(&mut self, fields: impl FnOnce(&mut Writer<'_>)) {
-        Writer::write(self.out, fields);
     }
 }
 
 /// Reads structs field by field.
-pub(crate) struct Reader<'a> {
-    bytes: &'a [u8],
-    offset: usize,
-}
+pub(super) struct Reader<'a>(pub(super) ByteReader<'a>);
 
 /// A decoded field header.
 #[derive(Clone, Copy)]
@@ -153,42 +130,17 @@ pub(crate) struct Field {
 /// Maximum nesting depth for [`Reader::skip`]. Parquet's page headers need three levels.
 const MAX_SKIP_DEPTH: u32 = 16;
 
-impl<'a> Reader<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, offset: 0 }
-    }
-
-    /// Returns the number of bytes consumed.
-    pub(crate) fn position(&self) -> usize {
-        self.offset
-    }
-
-    fn byte(&mut self) -> Result<u8> {
-        let byte = *self.bytes.get(self.offset).ok_or_else(|| corrupt("page header", "truncated"))?;
-        self.offset += 1;
-        Ok(byte)
-    }
-
-    fn varint(&mut self) -> Result<u64> {
-        let (value, rest) = self
-            .bytes
-            .get(self.offset..)
-            .and_then(get_varint)
-            .ok_or_else(|| corrupt("page header", "truncated or invalid varint"))?;
-        self.offset = self.bytes.len() - rest.len();
-        Ok(value)
-    }
-
+impl Reader<'_> {
     /// Reads the header of the field after `last_id`. Returns `None` at the end of the struct.
     pub(crate) fn field(&mut self, last_id: i16) -> Result<Option<Field>> {
-        let header = self.byte()?;
+        let [header] = self.0.array()?;
         if header == STOP {
             return Ok(None);
         }
 
         // The high four bits are the distance from the previous field ID, or 0 if the full ID follows.
         let id = match header >> 4 {
-            0 => unzigzag(self.varint()?) as i16,
+            0 => unzigzag(self.0.varint()?) as i16,
             delta => last_id.wrapping_add(i16::from(delta)),
         };
         Ok(Some(Field { id, kind: header & TYPE_MASK }))
@@ -196,20 +148,21 @@ impl<'a> Reader<'a> {
 
     /// Reads an `i32` field that must be non-negative.
     pub(crate) fn size(&mut self, field: Field) -> Result<usize> {
-        if field.kind != I32 {
-            return Err(corrupt("page header", format!("field {} is not an i32", field.id)));
-        }
-        let size = unzigzag(self.varint()?);
+        let size = self.integer(field)?;
         let size = u32::try_from(size).map_err(|_| corrupt("page header", format!("invalid size {size}")))?;
         Ok(size as usize)
     }
 
     /// Reads an `i32` field.
     pub(crate) fn i32(&mut self, field: Field) -> Result<i32> {
+        Ok(self.integer(field)? as i32)
+    }
+
+    fn integer(&mut self, field: Field) -> Result<i64> {
         if field.kind != I32 {
             return Err(corrupt("page header", format!("field {} is not an i32", field.id)));
         }
-        Ok(unzigzag(self.varint()?) as i32)
+        Ok(unzigzag(self.0.varint()?))
     }
 
     /// Skips a field's value.
@@ -222,12 +175,12 @@ impl<'a> Reader<'a> {
         match kind {
             // A boolean field has its value in its type ID. Only a boolean list element takes a byte.
             TRUE | FALSE => Ok(()),
-            I8 => self.byte().map(|_| ()),
-            I16 | I32 | I64 => self.varint().map(|_| ()),
-            DOUBLE => self.advance(8),
+            I8 => self.0.take(1).map(drop),
+            I16 | I32 | I64 => self.0.varint().map(|_| ()),
+            DOUBLE => self.0.take(8).map(drop),
             BINARY => {
-                let len = self.varint()?;
-                self.advance(len)
+                let len = self.0.varint()?;
+                self.0.take(len as usize).map(drop)
             }
             LIST | SET => self.skip_list(depth),
             STRUCT => self.skip_struct(depth),
@@ -236,15 +189,15 @@ impl<'a> Reader<'a> {
     }
 
     fn skip_list(&mut self, depth: u32) -> Result<()> {
-        let header = self.byte()?;
+        let [header] = self.0.array()?;
         let len = match header >> 4 {
-            LONG_LIST => self.varint()?,
+            LONG_LIST => self.0.varint()?,
             len => u64::from(len),
         };
 
         for _ in 0..len {
             match header & TYPE_MASK {
-                TRUE | FALSE => self.advance(1)?,
+                TRUE | FALSE => self.0.take(1).map(drop)?,
                 kind => self.skip_kind(kind, depth)?,
             }
         }
@@ -257,15 +210,6 @@ impl<'a> Reader<'a> {
             last_id = field.id;
             self.skip_kind(field.kind, depth)?;
         }
-        Ok(())
-    }
-
-    fn advance(&mut self, n: u64) -> Result<()> {
-        let remaining = (self.bytes.len() - self.offset) as u64;
-        if n > remaining {
-            return Err(corrupt("page header", "truncated"));
-        }
-        self.offset += n as usize;
         Ok(())
     }
 }

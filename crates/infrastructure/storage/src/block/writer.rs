@@ -37,10 +37,10 @@ use super::line_index::{
     EncodedIndex, IndexBuilder, LINE_INDEXES, MAX_INDEX_PARTS, MetadataText, PageMasks, PageText, multipart,
 };
 use super::page::Compressor;
-use super::pushes::{PushList, PushListLocation};
+use super::pushes::PushList;
 use super::rollup::RollupBuilder;
 use super::sections::{Section, SectionDirectory, SectionKind};
-use super::stream_index::{BuiltStream, FinishedStreamIndex, MetadataSizes, StreamIndexBuilder};
+use super::stream_index::{BuiltStream, FinishedStreamIndex, StreamIndexBuilder};
 use super::summary::BlockSummary;
 
 /// Estimated memory for one page's location and statistics.
@@ -105,7 +105,7 @@ pub struct FinishedBlock<W> {
     /// The summary for the Delta log.
     pub summary: BlockSummary,
     /// The location of the push list (see `BlockWriter::set_pushes`), if the block has one.
-    pub pushes: Option<PushListLocation>,
+    pub pushes: Option<Section>,
 }
 
 /// Writes one block. The input must be sorted by labels, then stream ID, then timestamp.
@@ -134,10 +134,9 @@ pub struct BlockWriter<W: Write> {
     row_groups: Vec<RowGroupMeta>,
     stream_index: StreamIndexBuilder,
     label_values: LabelSummaryBuilder,
-    stream: Option<CurrentStream>,
+    stream: Option<BuiltStream>,
     same_style: styles::SameStyle,
     metadata_bytes: u64,
-    metadata_sizes: MetadataSizes,
     /// Precomputes row counts and line bytes by time and low-cardinality labels.
     rollup: RollupBuilder,
     /// `None` for a block that will soon be merged.
@@ -186,14 +185,6 @@ impl<W: Write> Output<W> {
         }
         Ok(())
     }
-}
-
-/// The stream to which rows are being added.
-struct CurrentStream {
-    labels: Labels,
-    id: StreamId,
-    /// Totals of the rows added so far.
-    totals: RowTotals,
 }
 
 impl BlockWriter<Vec<u8>> {
@@ -245,7 +236,6 @@ impl<W: Write> BlockWriter<W> {
             stream: None,
             same_style: styles::SameStyle::default(),
             metadata_bytes: 0,
-            metadata_sizes: MetadataSizes::default(),
             rollup: RollupBuilder::default(),
             field_rollups: (options.compression == Compression::Strong || options.derive == Derive::Always)
                 .then(|| FieldRollupsBuilder::new(options.derive)),
@@ -285,7 +275,7 @@ impl<W: Write> BlockWriter<W> {
         if let Some(field_rollups) = &mut self.field_rollups {
             field_rollups.begin_stream(labels);
         }
-        self.stream = Some(CurrentStream { labels: labels.clone(), id, totals: RowTotals::default() });
+        self.stream = Some(BuiltStream { labels: labels.clone(), id, totals: RowTotals::default() });
         Ok(())
     }
 
@@ -452,9 +442,10 @@ impl<W: Write> BlockWriter<W> {
 
         // The tail is the rest of the file. A reader fetches it in one request when it opens the block.
         let tail_offset = output.position;
-        let FinishedStreamIndex { section, totals } = self.stream_index.finish(self.metadata_bytes)?;
+        let FinishedStreamIndex { section, metadata_sizes, totals } =
+            self.stream_index.finish(self.metadata_bytes)?;
         output.write_section(STREAMS, &section)?;
-        if let Some(sizes) = self.metadata_sizes.finish() {
+        if let Some(sizes) = metadata_sizes {
             output.write_section(METADATA_SIZES, &sizes)?;
         }
         output.write_section(COLUMNS, &columns.directory)?;
@@ -465,21 +456,15 @@ impl<W: Write> BlockWriter<W> {
         footer::write(&mut footer, output.position, &self.row_groups, &columns.exposed.columns, &sections);
         output.write_all(&footer)?;
 
-        let pushes = sections.get(PUSHES).map(PushListLocation::from);
+        let pushes = sections.get(PUSHES);
         let summary = BlockSummary {
-            rows: totals.rows,
-            raw_bytes: totals.raw_bytes,
-            metadata_bytes: totals.metadata_bytes,
-            streams: totals.streams,
-            min_ts: totals.min_ts,
-            max_ts: totals.max_ts,
             file_size: output.position,
             tail_offset,
             sections,
             label_values: self.label_values.finish(),
-            digest: totals.digest,
             fields: columns.exposed.fields,
             crc32: Some(output.crc.finalize()),
+            ..BlockSummary::from_totals(&totals)
         };
         Ok(FinishedBlock { output: output.inner, summary, pushes })
     }
@@ -493,18 +478,8 @@ impl<W: Write> BlockWriter<W> {
         }
 
         let Some(stream) = self.stream.take().filter(|stream| stream.totals.rows > 0) else { return Ok(()) };
-        let totals = stream.totals;
         self.label_values.add(stream.labels.as_ref());
-        self.metadata_sizes.add(totals.metadata_bytes);
-        self.stream_index.add(BuiltStream {
-            labels: stream.labels,
-            id: stream.id,
-            rows: totals.rows,
-            min_ts: totals.min_ts,
-            max_ts: totals.max_ts,
-            bytes: totals.bytes,
-            digest: totals.digest,
-        })
+        self.stream_index.add(stream)
     }
 
     fn line_index_bytes(&self) -> usize {
@@ -564,8 +539,11 @@ impl<W: Write> BlockWriter<W> {
 
         let start = self.output.position;
         let line_bytes = self.lines.buffered_bytes() as u64;
-        let chunks =
-            self.fixed.finish_row_group(&mut self.lines, self.output.position, &mut self.compressor)?;
+        let chunks = self.fixed.finish_row_group(
+            self.lines.take_chunk(),
+            self.output.position,
+            &mut self.compressor,
+        )?;
         self.output.write_all(&chunks.bytes)?;
         let group = RowGroupMeta { num_rows: self.rows_in_group as u64, chunks: chunks.metadata };
 

@@ -427,9 +427,7 @@ impl IndexWriter<'_> {
 
     async fn read_meta(&self, block: &BlockEntry) -> Result<BlockMeta> {
         let DayIndexes { catalog, tenant } = self.store;
-        let parsed = catalog
-            .read_block_meta_uncached(tenant, &block.path, block.size(), block.summary.tail_offset)
-            .await?;
+        let parsed = catalog.open_block(tenant, block).await?;
         let meta = parsed.map_err(|e| Error::unreadable(tenant, &block.path, e))?;
 
         if *meta.sections() != block.summary.sections

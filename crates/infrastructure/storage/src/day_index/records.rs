@@ -11,7 +11,7 @@ use std::ops::Range;
 use skald_model::StringInterner;
 use skald_model::varint::{put_length_prefixed, take_length_prefixed};
 
-use crate::block::codec::{compress_parts, take_decompressed};
+use crate::block::codec::{compress_parts, decompress_parts};
 use crate::block::{Error, Result, corrupt};
 
 pub(super) fn malformed() -> Error {
@@ -58,15 +58,14 @@ pub(super) struct Records<K> {
 }
 
 impl<K> Records<K> {
-    pub(super) fn decode(mut section: &[u8], decode_key: impl Fn(&[u8]) -> Option<K>) -> Result<Self> {
-        let dictionary = take_decompressed(&mut section)?;
+    pub(super) fn decode(section: &[u8], decode_key: impl Fn(&[u8]) -> Option<K>) -> Result<Self> {
+        let [dictionary, data] = decompress_parts(section, "section")?;
         let mut rest = &dictionary[..];
         let mut keys = Vec::new();
         while !rest.is_empty() {
             keys.push(take_length_prefixed(&mut rest).and_then(&decode_key).ok_or_else(malformed)?);
         }
 
-        let data = take_decompressed(&mut section)?;
         let mut rest = &data[..];
         let mut positions = Vec::new();
         while !rest.is_empty() {

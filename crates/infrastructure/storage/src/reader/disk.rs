@@ -8,7 +8,7 @@ use rustc_hash::FxHashSet;
 use skald_runtime::LogThrottle;
 use skald_runtime::memory::MemoryBudget;
 
-use super::files::{CacheFiles, FoundPage};
+use super::files::CacheFiles;
 use super::{FileId, PageKey};
 use crate::cache::{CacheInstruments, CacheMetrics};
 
@@ -22,14 +22,6 @@ pub(super) struct DiskCache {
     pending_writes: MemoryBudget,
     instruments: CacheInstruments,
     failures: LogThrottle,
-}
-
-/// The result of reading pages from the cache files.
-#[derive(Default)]
-struct DiskRead {
-    /// One element per lookup, `None` for a miss.
-    pages: Vec<Option<Bytes>>,
-    near_eviction: Vec<(PageKey, Bytes)>,
 }
 
 impl DiskCache {
@@ -64,33 +56,20 @@ impl DiskCache {
         }
 
         let cache = self.clone();
-        let Ok(read) = skald_runtime::blocking(move || cache.read_blocking(found)).await else {
+        let read = move || {
+            let pages = Vec::from_iter(found.iter().map(|page| cache.files.read(page.as_ref()?)));
+            (found, pages)
+        };
+        let Ok((found, pages)) = skald_runtime::blocking(read).await else {
             return vec![None; lookups.len()];
         };
-        self.instruments.hits.inc_by(read.pages.iter().flatten().count() as u64);
+        self.instruments.hits.inc_by(pages.iter().flatten().count() as u64);
 
         // Promote pages that are close to eviction by appending them to the newest file.
-        self.write(read.near_eviction);
-        read.pages
-    }
-
-    fn read_blocking(&self, found: Vec<Option<FoundPage>>) -> DiskRead {
-        let mut read = DiskRead::default();
-        for page in found {
-            let Some(page) = page else {
-                read.pages.push(None);
-                continue;
-            };
-
-            let bytes = self.files.read(&page);
-            if page.is_near_eviction
-                && let Some(bytes) = &bytes
-            {
-                read.near_eviction.push((page.key, bytes.clone()));
-            }
-            read.pages.push(bytes);
-        }
-        read
+        let hits = found.into_iter().zip(&pages).filter_map(|(page, bytes)| page.zip(bytes.clone()));
+        let near_eviction = hits.filter(|(page, _)| page.is_near_eviction);
+        self.write(near_eviction.map(|(page, bytes)| (page.key, bytes)).collect());
+        pages
     }
 
     /// Writes pages in the background, or drops them if too many bytes are queued.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
 use crate::checksum;
@@ -189,19 +190,8 @@ pub(super) fn decode(commit: &[u8]) -> impl Iterator<Item = serde_json::Result<A
     lines.filter_map(|line| line.map(RawAction::into_action).transpose())
 }
 
-/// Why a commit file cannot be decoded.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum DecodeError {
-    #[error(transparent)]
-    Json(#[from] serde_json::Error),
-    #[error("file is empty")]
-    Empty,
-    #[error("expected {expected} actions, got {found}")]
-    ActionCount { expected: usize, found: usize },
-}
-
 /// Like [`decode`], but also verifies that the commit is not truncated.
-pub(super) fn decode_complete(commit: &[u8]) -> Result<Vec<Action>, DecodeError> {
+pub(super) fn decode_complete(commit: &[u8]) -> serde_json::Result<Vec<Action>> {
     let mut actions = Vec::new();
     let mut lines = 0;
     let mut expected = None;
@@ -213,12 +203,12 @@ pub(super) fn decode_complete(commit: &[u8]) -> Result<Vec<Action>, DecodeError>
     }
 
     if lines == 0 {
-        return Err(DecodeError::Empty);
+        return Err(serde_json::Error::custom("file is empty"));
     }
     if let Some(expected) = expected
         && expected != lines
     {
-        return Err(DecodeError::ActionCount { expected, found: lines });
+        return Err(serde_json::Error::custom(format!("expected {expected} actions, got {lines}")));
     }
     Ok(actions)
 }

@@ -344,18 +344,7 @@ impl Catalog {
         Box::pin(async move { self.read_block_meta_with(&self.reader, tenant, path, size, from).await })
     }
 
-    /// Like [`Self::read_block_meta`], but bypasses caches.
-    pub(crate) async fn read_block_meta_uncached(
-        &self,
-        tenant: &TenantId,
-        path: &str,
-        size: u64,
-        from: u64,
-    ) -> Result<block::Result<BlockMeta>> {
-        self.read_block_meta_with(&self.reader.without_caches(), tenant, path, size, from).await
-    }
-
-    async fn read_block_meta_with(
+    pub(super) async fn read_block_meta_with(
         &self,
         reader: &BlockReader,
         tenant: &TenantId,

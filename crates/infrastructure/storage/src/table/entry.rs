@@ -7,7 +7,7 @@ use skald_model::time::epoch_day;
 use super::action::{Add, Properties, Remove};
 use super::error::LogError;
 use super::paths::{format_date, parse_date};
-use crate::block::{BlockSummary, PushListLocation, is_zero};
+use crate::block::{BlockSummary, Section, is_zero};
 
 /// The key of the `add` action tag that holds a [`BlockTag`].
 const BLOCK_TAG: &str = "skald.block";
@@ -37,7 +37,7 @@ pub struct BlockOrigin {
     pub writer: String,
     /// The location of the block's push list, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pushes: Option<PushListLocation>,
+    pub pushes: Option<Section>,
     /// The generation (version number) of the tenant's list of delete requests up to which all requests have
     /// been applied to the block.
     #[serde(rename = "deletes", default, skip_serializing_if = "is_zero")]
@@ -384,7 +384,7 @@ mod tests {
             max_received: 9,
             part: 2,
             writer: "i-\"1\"".into(),
-            pushes: Some(PushListLocation { offset: 1, length: 2, crc: 3 }),
+            pushes: Some(Section { offset: 1, length: 2, crc: 3 }),
             delete_generation: 7,
             sorted_run: u64::MAX,
         };

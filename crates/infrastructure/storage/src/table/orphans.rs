@@ -44,7 +44,8 @@ impl Catalog {
         }
 
         let tail_offset = file.size.saturating_sub(TAIL_SIZE_HINT);
-        let meta = self.read_block_meta_uncached(tenant, path, file.size, tail_offset).await?;
+        let reader = self.reader().without_caches();
+        let meta = self.read_block_meta_with(&reader, tenant, path, file.size, tail_offset).await?;
         if let Err(error @ block::Error::UnsupportedVersion { .. }) = &meta {
             return Err(Error::UnsupportedFormat {
                 table: tenant.to_string(),
@@ -175,7 +176,8 @@ impl Catalog {
 
     /// Reads the footer of a block and decodes all its streams.
     pub(super) async fn open_streams(&self, tenant: &TenantId, block: &BlockEntry) -> Result<OpenedBlock> {
-        let meta = self.open_for_scan(tenant, &block.path, block.size()).await?;
+        // This reads only the sections that a scan needs, so that corrupt line indexes do not prevent one.
+        let meta = self.read_footer(tenant, &block.path, block.size(), BlockMeta::parse_fetched).await?.meta;
         let streams = meta.streams().decode_all().map_err(|e| Error::unreadable(tenant, &block.path, e))?;
         Ok(OpenedBlock { meta, streams })
     }

@@ -135,12 +135,7 @@ impl TenantTable {
 
     /// Returns the cached state unless it is stale.
     pub(super) fn cached(&self) -> Option<Arc<TableState>> {
-        let cached = self.cached.lock();
-        let entry = cached.as_ref()?;
-        if self.is_stale(entry) {
-            return None;
-        }
-        Some(Arc::clone(&entry.state))
+        self.validated_within(Duration::MAX)
     }
 
     /// Returns the cached state if it was validated against the store within `max_age`.

@@ -63,7 +63,8 @@ impl Catalog {
         tenant: &TenantId,
         block: &BlockEntry,
     ) -> Result<block::Result<BlockMeta>> {
-        self.read_block_meta_uncached(tenant, &block.path, block.size(), block.summary.tail_offset).await
+        let reader = self.reader().without_caches();
+        self.read_block_meta_with(&reader, tenant, &block.path, block.size(), block.summary.tail_offset).await
     }
 
     /// Verifies a block, bypassing caches, and returns its footer.
@@ -172,12 +173,6 @@ impl Catalog {
             }
         }
         Ok(())
-    }
-
-    /// Reads only the footer sections that [`Catalog::scan_rows`] needs, so that corrupt line indexes do not
-    /// prevent a scan.
-    pub(super) async fn open_for_scan(&self, tenant: &TenantId, path: &str, size: u64) -> Result<BlockMeta> {
-        Ok(self.read_footer(tenant, path, size, BlockMeta::parse_fetched).await?.meta)
     }
 
     /// Visits every row, and verifies that the rows match the digest in the footer. With `readers`, also

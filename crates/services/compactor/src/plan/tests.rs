@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use skald_model::time::DAY;
-use skald_storage::block::{BlockSummary, PushListLocation};
+use skald_storage::block::{BlockSummary, Section};
 use skald_storage::table::BlockOrigin;
 
 use super::*;
@@ -82,7 +82,7 @@ impl SimulatedTable {
         let day = i64::from(DATE) * DAY;
         let first = entries.iter().map(|e| e.0).min().unwrap() * SECOND + day;
         let last = entries.iter().map(|e| e.0).max().unwrap() * SECOND + day;
-        let pushes = has_push_list.then_some(PushListLocation { offset: 0, length: 0, crc: 0 });
+        let pushes = has_push_list.then_some(Section { offset: 0, length: 0, crc: 0 });
         let min_received = START + now - 300;
         let max_received = START + now;
         let origin = BlockOrigin { min_received, max_received, pushes, ..BlockOrigin::default() };

@@ -262,7 +262,9 @@ fn size_is_bounded_for_many_names() {
             )
         };
         let (meta, _) = write_block(&Vec::from_iter((0..20_000).map(row)), usize::MAX, field_options());
-        meta.column_sizes().unwrap().values().sum::<u64>()
+        let columns =
+            (0..meta.row_groups.len()).flat_map(|group| meta.row_group_columns(group).unwrap().stored());
+        columns.map(|entry| entry.range.end - entry.range.start).sum::<u64>()
             + meta.column_directory().part_bytes(0).len() as u64
     };
     assert!(bytes(20_000) < 2 * bytes(100), "{} for 20,000 names, {} for 100", bytes(20_000), bytes(100));

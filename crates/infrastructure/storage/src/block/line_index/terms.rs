@@ -42,9 +42,9 @@ use skald_model::{Hazard, Step};
 use super::keys::{Literal, LiteralKind};
 use super::tokenizer::TermClass;
 use super::{IndexKind, PageIndex, PageMasks, PageSet};
+use crate::block::codec::decompress_parts;
 use crate::block::error::{Error, Result, corrupt};
 use crate::block::fetched::FetchedBytes;
-use crate::block::page::{Decompressor, take_compressed};
 use crate::block::sections::SectionKind;
 
 pub(super) static TERM_INDEX: IndexKind = IndexKind {
@@ -144,14 +144,7 @@ fn malformed() -> Error {
 
 impl TermIndex {
     fn open(section: &Bytes) -> Result<Self> {
-        let mut rest = &section[..];
-        let mut decompressor = Decompressor::default();
-        let mut parts = [const { Vec::new() }; 4];
-        for part in &mut parts {
-            *part = take_compressed(&mut rest).ok_or_else(malformed)?.decompress(&mut decompressor)?;
-        }
-
-        let [pages, dictionary, lengths, postings] = parts;
+        let [pages, dictionary, lengths, postings] = decompress_parts(section, "terms")?;
         Self::from_parts(&pages, dictionary, &lengths, postings).ok_or_else(malformed)
     }
 

@@ -7,12 +7,11 @@ use skald_model::{EntryHash, Labels, LabelsRef, StreamId, Timestamp};
 
 use super::cursor::{RowOutcome, RowSink};
 use super::{MergeOptions, MergeStep, MergedBlock, StreamIdBounds};
-use crate::block::columns::FieldOptions;
 use crate::block::error::Result;
 use crate::block::meta::BlockMeta;
 use crate::block::pushes::PushList;
 use crate::block::row_groups::RowGroupLayout;
-use crate::block::writer::{BlockOptions, BlockWriter, SourcePage};
+use crate::block::writer::{BlockWriter, SourcePage};
 
 /// Deduplication scans a list for up to this many rows with the same timestamp, and uses a hash set for more.
 const MAX_LINEAR_SCAN_ROWS: usize = 16;
@@ -23,11 +22,7 @@ const MEMORY_CHECK_INTERVAL_ROWS: u64 = 4096;
 
 /// Writes the rows of a merge into blocks.
 pub(super) struct Output {
-    block_options: BlockOptions,
-    fields: Option<FieldOptions>,
-    target_bytes: u64,
-    output_bytes: usize,
-    max_writer_bytes: usize,
+    options: MergeOptions,
     open_block: Option<OpenBlock>,
     stream: Option<CurrentStream>,
     deduplicator: Deduplicator,
@@ -60,17 +55,13 @@ struct OpenBlock {
 }
 
 impl OpenBlock {
-    fn get_or_create<'a>(
-        current: &'a mut Option<Self>,
-        options: &BlockOptions,
-        fields: Option<&FieldOptions>,
-    ) -> Result<&'a mut Self> {
+    fn get_or_create<'a>(current: &'a mut Option<Self>, options: &MergeOptions) -> Result<&'a mut Self> {
         match current {
             Some(block) => Ok(block),
             none => {
-                let mut writer = BlockWriter::new(options)?;
-                if let Some(options) = fields {
-                    writer.enable_field_columns(options.clone());
+                let mut writer = BlockWriter::new(&options.block)?;
+                if let Some(fields) = &options.fields {
+                    writer.enable_field_columns(fields.clone());
                 }
                 Ok(none.insert(Self {
                     writer,
@@ -132,11 +123,7 @@ impl Deduplicator {
 impl Output {
     pub(super) fn new(options: &MergeOptions) -> Self {
         Self {
-            block_options: options.block,
-            fields: options.fields.clone(),
-            target_bytes: options.target_bytes,
-            output_bytes: options.output_bytes,
-            max_writer_bytes: options.max_writer_bytes,
+            options: options.clone(),
             open_block: None,
             stream: None,
             deduplicator: Deduplicator::default(),
@@ -154,7 +141,7 @@ impl Output {
     pub(super) fn take_step(&mut self) -> Option<MergeStep> {
         if self.steps.is_empty()
             && let Some(block) = &mut self.open_block
-            && block.writer.output().len() >= self.output_bytes
+            && block.writer.output().len() >= self.options.output_bytes
         {
             return Some(MergeStep::Output(block.writer.take_output()));
         }
@@ -170,15 +157,9 @@ impl Output {
         self.deduplicator.clear();
     }
 
-    /// Returns the open block, creating it if necessary.
-    fn current_block(&mut self) -> Result<&mut OpenBlock> {
-        OpenBlock::get_or_create(&mut self.open_block, &self.block_options, self.fields.as_ref())
-    }
-
     /// Returns the open block, after starting the current stream in it if necessary.
     fn block_for_stream(&mut self) -> Result<&mut OpenBlock> {
-        let block =
-            OpenBlock::get_or_create(&mut self.open_block, &self.block_options, self.fields.as_ref())?;
+        let block = OpenBlock::get_or_create(&mut self.open_block, &self.options)?;
         if !block.in_stream
             && let Some(CurrentStream { labels, id, expected_rows }) = &mut self.stream
         {
@@ -198,7 +179,7 @@ impl Output {
         bytes: &[u8],
         source: &BlockMeta,
     ) -> Result<()> {
-        let block = self.current_block()?;
+        let block = OpenBlock::get_or_create(&mut self.open_block, &self.options)?;
         block.rows += group.meta.num_rows;
         block.writer.copy_row_group(group, bytes, source)
     }
@@ -209,10 +190,10 @@ impl Output {
         let bytes = block.writer.bytes_written();
         let is_at_limit = block.is_over_memory_limit || block.rows >= MAX_ROWS;
         if block.in_stream {
-            let split_bytes = self.target_bytes.saturating_add(self.target_bytes / 2);
+            let split_bytes = self.options.target_bytes.saturating_add(self.options.target_bytes / 2);
             is_new_timestamp && (is_at_limit || bytes >= split_bytes)
         } else {
-            is_at_limit || bytes >= self.target_bytes
+            is_at_limit || bytes >= self.options.target_bytes
         }
     }
 
@@ -260,7 +241,7 @@ impl RowSink for Output {
             self.finish()?;
         }
 
-        let max_writer_bytes = self.max_writer_bytes;
+        let max_writer_bytes = self.options.max_writer_bytes;
         let block = match &mut self.open_block {
             Some(block) if block.in_stream => block,
             _ => self.block_for_stream()?,
@@ -276,7 +257,10 @@ impl RowSink for Output {
     /// Returns `true` if the caller must drain the output before the next row.
     fn is_full(&self) -> bool {
         !self.steps.is_empty()
-            || self.open_block.as_ref().is_some_and(|block| block.writer.output().len() >= self.output_bytes)
+            || self
+                .open_block
+                .as_ref()
+                .is_some_and(|block| block.writer.output().len() >= self.options.output_bytes)
     }
 }
 

@@ -15,6 +15,20 @@ use crate::block::format::ROLLUP;
 use crate::block::tests::fixtures::*;
 use crate::block::{BlockSummary, BlockWriter, Compression, scan_all};
 
+impl Default for MergeOptions {
+    fn default() -> Self {
+        Self {
+            block: BlockOptions::default(),
+            fields: None,
+            range: TimeRange::ALL,
+            target_bytes: 128 << 20,
+            fetch_bytes: 1 << 20,
+            output_bytes: 8 << 20,
+            max_writer_bytes: 96 << 20,
+        }
+    }
+}
+
 /// Stream, timestamp, line and structured metadata.
 type Row = (u8, i64, String, Labels);
 

@@ -10,11 +10,12 @@
 use foldhash::HashMap;
 use skald_model::labels::pack_pair_bytes;
 use skald_model::varint::{put_varint, zigzag};
-use skald_model::{Digest, Labels, StreamId, Timestamp};
+use skald_model::{Labels, StreamId, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::block::error::Result;
 use crate::block::page::Compressor;
+use crate::block::writer::RowTotals;
 
 use super::{BlockTotals, STREAMS_PER_PAGE, bloom_bits};
 
@@ -24,20 +25,18 @@ const BLOOM_BITS_PER_PAIR: usize = 10;
 /// An upper bound on the size of the header.
 const MAX_HEADER_BYTES: usize = 96;
 
-/// A completed stream, as the block writer reports it.
+/// A stream, with the totals of the rows that the block writer has added to it.
 pub(crate) struct BuiltStream {
     pub(crate) labels: Labels,
     pub(crate) id: StreamId,
-    pub(crate) rows: u32,
-    pub(crate) min_ts: Timestamp,
-    pub(crate) max_ts: Timestamp,
-    pub(crate) bytes: u64,
-    pub(crate) digest: Digest,
+    pub(crate) totals: RowTotals,
 }
 
 /// The output of [`StreamIndexBuilder::finish`].
 pub(crate) struct FinishedStreamIndex {
     pub(crate) section: Vec<u8>,
+    /// The section with each stream's structured metadata bytes, unless no row has any.
+    pub(crate) metadata_sizes: Option<Vec<u8>>,
     pub(crate) totals: BlockTotals,
 }
 
@@ -51,6 +50,7 @@ pub(crate) struct StreamIndexBuilder {
     filters: Vec<u8>,
     pages: Vec<u8>,
     page_count: u32,
+    metadata_sizes: Vec<u8>,
 }
 
 impl StreamIndexBuilder {
@@ -58,16 +58,18 @@ impl StreamIndexBuilder {
     pub(crate) fn add(&mut self, stream: BuiltStream) -> Result<()> {
         let totals = &mut self.totals;
         if totals.streams == 0 {
-            totals.min_ts = stream.min_ts;
-            totals.max_ts = stream.max_ts;
+            totals.min_ts = stream.totals.min_ts;
+            totals.max_ts = stream.totals.max_ts;
         }
         totals.streams += 1;
-        totals.rows += u64::from(stream.rows);
-        totals.raw_bytes += stream.bytes;
-        totals.min_ts = totals.min_ts.min(stream.min_ts);
-        totals.max_ts = totals.max_ts.max(stream.max_ts);
-        totals.digest.merge(&stream.digest);
+        totals.rows += u64::from(stream.totals.rows);
+        totals.raw_bytes += stream.totals.bytes;
+        totals.min_ts = totals.min_ts.min(stream.totals.min_ts);
+        totals.max_ts = totals.max_ts.max(stream.totals.max_ts);
+        totals.digest.merge(&stream.totals.digest);
 
+        let metadata_bytes = u32::try_from(stream.totals.metadata_bytes).unwrap_or(u32::MAX);
+        self.metadata_sizes.extend_from_slice(&metadata_bytes.to_le_bytes());
         self.pending.push(stream);
         if self.pending.len() == STREAMS_PER_PAGE { self.flush_page() } else { Ok(()) }
     }
@@ -98,14 +100,15 @@ impl StreamIndexBuilder {
         out.extend_from_slice(&self.directory);
         out.extend_from_slice(&self.filters);
         out.extend_from_slice(&self.pages);
-        Ok(FinishedStreamIndex { section: out, totals: self.totals })
+        let metadata_sizes = self.metadata_sizes.iter().any(|byte| *byte != 0).then_some(self.metadata_sizes);
+        Ok(FinishedStreamIndex { section: out, metadata_sizes, totals: self.totals })
     }
 
     /// Encodes the pending streams as one page, with its bloom filter and directory entry.
     fn flush_page(&mut self) -> Result<()> {
         let streams = std::mem::take(&mut self.pending);
-        let Some(min_ts) = streams.iter().map(|stream| stream.min_ts).min() else { return Ok(()) };
-        let max_ts = streams.iter().map(|stream| stream.max_ts).max().unwrap_or(min_ts);
+        let Some(min_ts) = streams.iter().map(|stream| stream.totals.min_ts).min() else { return Ok(()) };
+        let max_ts = streams.iter().map(|stream| stream.totals.max_ts).max().unwrap_or(min_ts);
 
         let filter_start = self.filters.len();
         let page_start = self.pages.len();
@@ -120,7 +123,7 @@ impl StreamIndexBuilder {
         self.directory.extend_from_slice(&min_ts.to_le_bytes());
         self.directory.extend_from_slice(&max_ts.to_le_bytes());
 
-        self.pending_first_row += streams.iter().map(|stream| stream.rows).sum::<u32>();
+        self.pending_first_row += streams.iter().map(|stream| stream.totals.rows).sum::<u32>();
         self.page_count += 1;
         Ok(())
     }
@@ -155,18 +158,18 @@ impl StreamIndexBuilder {
     fn write_totals(&mut self, streams: &[BuiltStream], min_ts: Timestamp) {
         let out = &mut self.pages;
         for stream in streams {
-            put_varint(out, u64::from(stream.rows));
-            put_varint(out, stream.min_ts.wrapping_sub(min_ts) as u64);
-            put_varint(out, stream.max_ts.wrapping_sub(stream.min_ts) as u64);
-            put_varint(out, stream.bytes);
-            put_varint(out, zigzag(stream.digest.count as i64 - i64::from(stream.rows)));
+            put_varint(out, u64::from(stream.totals.rows));
+            put_varint(out, stream.totals.min_ts.wrapping_sub(min_ts) as u64);
+            put_varint(out, stream.totals.max_ts.wrapping_sub(stream.totals.min_ts) as u64);
+            put_varint(out, stream.totals.bytes);
+            put_varint(out, zigzag(stream.totals.digest.count as i64 - i64::from(stream.totals.rows)));
         }
 
         for stream in streams {
             out.extend_from_slice(&stream.id.0.to_le_bytes());
         }
         for stream in streams {
-            out.extend_from_slice(&stream.digest.sum.to_le_bytes());
+            out.extend_from_slice(&stream.totals.digest.sum.to_le_bytes());
         }
     }
 }
@@ -200,25 +203,5 @@ impl<'a> PairDictionary<'a> {
             }
         }
         Self { pairs, stream_pairs }
-    }
-}
-
-/// Builds the section with each stream's structured metadata bytes.
-#[derive(Default)]
-pub(crate) struct MetadataSizes {
-    sizes: Vec<u8>,
-    has_metadata: bool,
-}
-
-impl MetadataSizes {
-    /// Adds the size for the next stream in block order.
-    pub(crate) fn add(&mut self, bytes: u64) {
-        self.has_metadata |= bytes > 0;
-        self.sizes.extend_from_slice(&u32::try_from(bytes).unwrap_or(u32::MAX).to_le_bytes());
-    }
-
-    /// Returns the encoded section, or `None` if no row has metadata.
-    pub(crate) fn finish(self) -> Option<Vec<u8>> {
-        self.has_metadata.then_some(self.sizes)
     }
 }

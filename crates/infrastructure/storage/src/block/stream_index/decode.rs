@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use skald_model::{Digest, Timestamp};
 
+use crate::block::codec::ByteReader;
 use crate::block::error::{Result, corrupt};
 
 use super::{BlockTotals, STREAMS_PER_PAGE, StreamIndex};
@@ -26,7 +27,7 @@ const DIRECTORY_ENTRY_LEN: usize = 28;
 impl StreamIndex {
     /// Opens the section. The caller must have verified its checksum.
     pub(crate) fn open(section: Bytes) -> Result<Self> {
-        let mut reader = ByteReader { bytes: &section, offset: 0 };
+        let mut reader = ByteReader::new(&section, "stream index");
         let streams = reader.u32()?;
         let pages = reader.u32()? as usize;
         let totals = BlockTotals {
@@ -40,11 +41,11 @@ impl StreamIndex {
         };
 
         if pages != (streams as usize).div_ceil(STREAMS_PER_PAGE)
-            || pages * DIRECTORY_ENTRY_LEN > section.len() - reader.offset
+            || pages * DIRECTORY_ENTRY_LEN > reader.rest.len()
         {
             return Err(corrupt("stream index", format!("invalid page count {pages} for {streams} streams")));
         }
-        let directory = read_directory(&mut reader, pages)?;
+        let directory = read_directory(&mut reader, pages, section.len())?;
 
         let pages = std::iter::repeat_with(OnceLock::new).take(pages).collect();
         Ok(Self { section, totals, directory, pages, metadata_sizes: None })
@@ -52,7 +53,11 @@ impl StreamIndex {
 }
 
 /// Reads the directory, and checks that the filters and pages take up the rest of the section.
-fn read_directory(reader: &mut ByteReader<'_>, pages: usize) -> Result<Vec<DirectoryEntry>> {
+fn read_directory(
+    reader: &mut ByteReader<'_>,
+    pages: usize,
+    section_len: usize,
+) -> Result<Vec<DirectoryEntry>> {
     let mut directory = Vec::with_capacity(pages);
     for _ in 0..pages {
         directory.push(DirectoryEntry {
@@ -65,7 +70,7 @@ fn read_directory(reader: &mut ByteReader<'_>, pages: usize) -> Result<Vec<Direc
     }
 
     // Only the lengths are stored. All filters precede all pages.
-    let mut offset = reader.offset;
+    let mut offset = section_len - reader.rest.len();
     for entry in &mut directory {
         entry.filter = offset..offset + entry.filter.len();
         offset = entry.filter.end;
@@ -75,43 +80,8 @@ fn read_directory(reader: &mut ByteReader<'_>, pages: usize) -> Result<Vec<Direc
         offset = entry.page.end;
     }
 
-    if offset != reader.bytes.len() {
-        return Err(corrupt("stream index", format!("expected {offset} bytes, got {}", reader.bytes.len())));
+    if offset != section_len {
+        return Err(corrupt("stream index", format!("expected {offset} bytes, got {section_len}")));
     }
     Ok(directory)
-}
-
-/// Bounds-checked sequential reader of little-endian integers and varints.
-pub(super) struct ByteReader<'a> {
-    pub(super) bytes: &'a [u8],
-    pub(super) offset: usize,
-}
-
-impl<'a> ByteReader<'a> {
-    pub(super) fn take(&mut self, len: usize) -> Result<&'a [u8]> {
-        let bytes = self.offset.checked_add(len).and_then(|end| self.bytes.get(self.offset..end));
-        let bytes = bytes.ok_or_else(|| corrupt("stream index", "unexpected end of data"))?;
-        self.offset += len;
-        Ok(bytes)
-    }
-
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        Ok(self.take(N)?.try_into().expect("`take` returns exactly N bytes"))
-    }
-
-    pub(super) fn u32(&mut self) -> Result<u32> {
-        Ok(u32::from_le_bytes(self.array()?))
-    }
-
-    pub(super) fn u64(&mut self) -> Result<u64> {
-        Ok(u64::from_le_bytes(self.array()?))
-    }
-
-    pub(super) fn varint(&mut self) -> Result<u64> {
-        let rest = &self.bytes[self.offset..];
-        let (value, after) = skald_model::varint::get_varint(rest)
-            .ok_or_else(|| corrupt("stream index", "truncated varint"))?;
-        self.offset += rest.len() - after.len();
-        Ok(value)
-    }
 }

@@ -15,10 +15,10 @@ use skald_model::{
     DictionaryColumn, Digest, Labels, LabelsRef, Matcher, Selector, StreamId, TimeRange, Timestamp,
 };
 
+use crate::block::codec::ByteReader;
 use crate::block::error::{Error, Result, corrupt};
 use crate::block::page::Decompressor;
 
-use super::decode::ByteReader;
 use super::{STREAMS_PER_PAGE, StreamExtent, StreamInfo};
 
 /// The code of a null in a [`DictionaryColumn`].
@@ -89,7 +89,7 @@ impl StreamPage {
         first_row: u32,
         min_ts: Timestamp,
     ) -> Result<Self> {
-        let mut reader = ByteReader { bytes, offset: 0 };
+        let mut reader = ByteReader::new(bytes, "stream index");
         let pair_count = reader.u32()? as usize;
         let raw_len = reader.u32()? as usize;
         let stored_len = reader.u32()? as usize;
@@ -102,9 +102,9 @@ impl StreamPage {
     }
 
     fn decode_labels(mut raw: Vec<u8>, pair_count: usize, stream_count: usize) -> Result<Self> {
-        let mut reader = ByteReader { bytes: &raw, offset: 0 };
+        let mut reader = ByteReader::new(&raw, "stream index");
         let pair_ends = decode_pair_ends(&mut reader, pair_count)?;
-        let pairs_len = reader.offset;
+        let pairs_len = raw.len() - reader.rest.len();
 
         let mut pair_ids = Vec::with_capacity(stream_count * TYPICAL_LABEL_COUNT);
         let mut stream_ends = Vec::with_capacity(stream_count);
@@ -238,21 +238,10 @@ impl StreamPage {
         low
     }
 
-    fn pair(&self, pair_id: usize) -> Option<(&str, &str)> {
-        let packed = &self.pairs[element_range(&self.pair_ends, pair_id)];
-        LabelsRef::from_trusted(packed).iter().next()
-    }
-
-    /// Like [`Self::pair`], but does not validate UTF-8 again.
+    /// Returns the name and the value of a pair.
     fn pair_bytes(&self, pair_id: usize) -> (&[u8], &[u8]) {
         let packed = &self.pairs[element_range(&self.pair_ends, pair_id)];
         LabelsRef::from_trusted(packed).iter_bytes().next().unwrap_or_default()
-    }
-
-    pub(super) fn for_each_pair(&self, visit: &mut impl FnMut(&str, &str)) {
-        for (name, value) in (0..self.pair_ends.len()).filter_map(|pair_id| self.pair(pair_id)) {
-            visit(name, value);
-        }
     }
 
     pub(super) fn info(&self, ordinal: u32) -> StreamInfo {
@@ -337,7 +326,8 @@ impl StreamPage {
     pub(super) fn label_value(&self, ordinal: u32, name: &str) -> Option<&str> {
         let named = self.pair_ids_for_name(name);
         let pair_id = self.stream_pair_ids(ordinal).find(|pair_id| named.contains(pair_id))?;
-        self.pair(pair_id).map(|(_, value)| value)
+        let (_, value) = self.pair_bytes(pair_id);
+        std::str::from_utf8(value).ok()
     }
 
     pub(super) fn extent(&self, ordinal: u32) -> StreamExtent {
@@ -366,7 +356,8 @@ fn malformed_labels() -> Error {
 
 /// Validates the dictionary, and returns the end offset of each pair.
 fn decode_pair_ends(reader: &mut ByteReader<'_>, pair_count: usize) -> Result<Vec<u32>> {
-    if pair_count > reader.bytes.len() {
+    let total_len = reader.rest.len();
+    if pair_count > total_len {
         return Err(malformed_labels());
     }
 
@@ -377,7 +368,7 @@ fn decode_pair_ends(reader: &mut ByteReader<'_>, pair_count: usize) -> Result<Ve
             let len = usize::try_from(reader.varint()?).map_err(|_| malformed_labels())?;
             std::str::from_utf8(reader.take(len)?).map_err(|_| malformed_labels())?;
         }
-        pair_ends.push(reader.offset as u32);
+        pair_ends.push((total_len - reader.rest.len()) as u32);
     }
     Ok(pair_ends)
 }
@@ -420,7 +411,7 @@ fn decode_streams(
         stream.digest.sum = u128::from_le_bytes(reader.array()?);
     }
 
-    if reader.offset != reader.bytes.len() {
+    if !reader.rest.is_empty() {
         return Err(corrupt("stream index", "trailing bytes in page"));
     }
     Ok(streams)

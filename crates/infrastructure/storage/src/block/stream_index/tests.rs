@@ -5,6 +5,7 @@ use skald_model::{EntryHash, LabelsRef, Matcher};
 
 use super::build::BuiltStream;
 use super::*;
+use crate::block::writer::RowTotals;
 
 fn build(streams: &[(Labels, i64, i64)]) -> StreamIndex {
     let mut builder = StreamIndexBuilder::default();
@@ -12,17 +13,15 @@ fn build(streams: &[(Labels, i64, i64)]) -> StreamIndex {
         let mut digest = Digest::default();
         digest.add(EntryHash::new(*min_ts, b"x", LabelsRef::EMPTY));
         let id = StreamId(i as u64 * 7919);
-        builder
-            .add(BuiltStream {
-                labels: labels.clone(),
-                id,
-                rows: i as u32 % 5 + 1,
-                min_ts: *min_ts,
-                max_ts: *max_ts,
-                bytes: i as u64,
-                digest,
-            })
-            .unwrap();
+        let totals = RowTotals {
+            rows: i as u32 % 5 + 1,
+            min_ts: *min_ts,
+            max_ts: *max_ts,
+            bytes: i as u64,
+            metadata_bytes: 0,
+            digest,
+        };
+        builder.add(BuiltStream { labels: labels.clone(), id, totals }).unwrap();
     }
     let section = builder.finish(3).unwrap().section;
     StreamIndex::open(section.into()).unwrap()
@@ -90,11 +89,5 @@ fn prunes_pages_without_decoding() {
     let last = index.get(2999).unwrap();
     assert_eq!(u64::from(last.rows.end), index.totals().rows);
     assert_eq!(last.id, StreamId(2999 * 7919));
-    let mut names = std::collections::BTreeSet::new();
-    index
-        .for_each_pair(|n, _| {
-            names.insert(n.to_owned());
-        })
-        .unwrap();
-    assert_eq!(names.into_iter().collect::<Vec<_>>(), ["app", "pod"]);
+    assert_eq!(last.labels.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["app", "pod"]);
 }

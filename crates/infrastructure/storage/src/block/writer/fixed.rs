@@ -8,7 +8,6 @@
 
 use skald_model::{Labels, LabelsRef, StreamId, Timestamp};
 
-use super::line::LineColumn;
 use crate::block::delta;
 use crate::block::error::Result;
 use crate::block::footer::{Bounds, ChunkBounds, ColumnChunkMeta, PageLocation};
@@ -26,17 +25,24 @@ const LEVEL_BITS: u32 = 1;
 
 /// The encoded pages of a column chunk.
 #[derive(Default)]
-struct ChunkBuffer {
-    bytes: Vec<u8>,
+pub(super) struct ChunkBuffer {
+    pub(super) bytes: Vec<u8>,
     pages: Vec<PageLocation>,
     bounds: Vec<Bounds>,
-    num_values: u64,
+    pub(super) num_values: u64,
     uncompressed_size: u64,
 }
 
 impl ChunkBuffer {
     /// Appends a data page that starts at `first_row`.
-    fn add_page(&mut self, encoding: Encoding, values: usize, first_row: u64, raw_len: usize, body: &[u8]) {
+    pub(super) fn add_page(
+        &mut self,
+        encoding: Encoding,
+        values: usize,
+        first_row: u64,
+        raw_len: usize,
+        body: &[u8],
+    ) {
         let offset = self.bytes.len() as u64;
         let size = page::write(&mut self.bytes, PageType::Data, encoding, values, raw_len, body);
         self.pages.push(PageLocation { offset, size: size as u32, first_row });
@@ -279,20 +285,16 @@ impl FixedColumns {
     /// Finishes the row group and returns its column chunks, to be written at file offset `position`.
     pub(super) fn finish_row_group(
         &mut self,
-        lines: &mut LineColumn,
+        lines: ChunkBuffer,
         position: u64,
         compressor: &mut Compressor,
     ) -> Result<EncodedRowGroup> {
         self.flush_page(compressor)?;
 
         let mut group = EncodedRowGroup { bytes: vec![], metadata: vec![] };
-        let chunks = std::mem::take(&mut self.chunks);
+        let mut chunks = std::mem::take(&mut self.chunks);
+        chunks[Column::Line as usize] = lines;
         for (column, chunk) in Column::ALL.into_iter().zip(chunks) {
-            if column == Column::Line {
-                group.metadata.push(lines.finish_row_group(&mut group.bytes, position));
-                continue;
-            }
-
             let start = group.bytes.len();
             let dictionary_size = self.write_dictionary(column, &mut group.bytes, compressor)?;
             let base = position + group.bytes.len() as u64;

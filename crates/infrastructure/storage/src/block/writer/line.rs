@@ -3,12 +3,11 @@
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::Compression;
+use super::fixed::ChunkBuffer;
 use super::line_compressor::LineCompressor;
 use crate::block::delta;
 use crate::block::error::Result;
-use crate::block::footer::{ColumnChunkMeta, PageLocation};
-use crate::block::format::{Column, Encoding};
-use crate::block::page::{self, PageType};
+use crate::block::format::Encoding;
 
 /// Bounds pages of very short or empty lines, which would not reach the size limit.
 const MAX_PAGE_ROWS: usize = 12 << 10;
@@ -60,10 +59,7 @@ pub(super) struct LineColumn {
     lengths: Vec<u32>,
     packed_lengths: Vec<u8>,
     /// The compressed pages of the current row group.
-    chunk: Vec<u8>,
-    pages: Vec<PageLocation>,
-    rows: u64,
-    uncompressed_size: u64,
+    chunk: ChunkBuffer,
 }
 
 impl LineColumn {
@@ -83,10 +79,7 @@ impl LineColumn {
             data: Vec::with_capacity(max_page_bytes),
             lengths: vec![],
             packed_lengths: vec![],
-            chunk: vec![],
-            pages: vec![],
-            rows: 0,
-            uncompressed_size: 0,
+            chunk: ChunkBuffer::default(),
         })
     }
 
@@ -131,7 +124,7 @@ impl LineColumn {
 
     /// Returns the compressed bytes buffered for the current row group.
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.chunk.len()
+        self.chunk.bytes.len()
     }
 
     /// Compresses the current page into the column chunk.
@@ -140,7 +133,6 @@ impl LineColumn {
             return Ok(());
         }
 
-        let offset = self.chunk.len() as u64;
         self.packed_lengths.clear();
         delta::encode(self.lengths.iter().map(|l| i64::from(*l)), &mut self.packed_lengths);
         let uncompressed_size = self.packed_lengths.len() + self.data.len();
@@ -154,17 +146,8 @@ impl LineColumn {
         };
 
         let rows = self.lengths.len();
-        let size = page::write(
-            &mut self.chunk,
-            PageType::Data,
-            Encoding::DeltaLengthByteArray,
-            rows,
-            uncompressed_size,
-            compressed,
-        );
-        self.pages.push(PageLocation { offset, size: size as u32, first_row: self.rows });
-        self.rows += rows as u64;
-        self.uncompressed_size += (size - compressed.len() + uncompressed_size) as u64;
+        let first_row = self.chunk.num_values;
+        self.chunk.add_page(Encoding::DeltaLengthByteArray, rows, first_row, uncompressed_size, compressed);
 
         let ratio = uncompressed_size / compressed.len();
         self.page_bytes =
@@ -177,23 +160,8 @@ impl LineColumn {
         Ok(())
     }
 
-    /// Appends the column chunk to `out`, which starts at file offset `position`. The last page must be finished.
-    pub(super) fn finish_row_group(&mut self, out: &mut Vec<u8>, position: u64) -> ColumnChunkMeta {
-        let start = position + out.len() as u64;
-        let compressed_size = self.chunk.len() as u64;
-        for page in &mut self.pages {
-            page.offset += start;
-        }
-        out.append(&mut self.chunk);
-
-        ColumnChunkMeta {
-            column: Column::Line,
-            num_values: std::mem::take(&mut self.rows),
-            uncompressed_size: std::mem::take(&mut self.uncompressed_size),
-            compressed_size,
-            dictionary_offset: None,
-            pages: std::mem::take(&mut self.pages),
-            bounds: None,
-        }
+    /// Returns the pages of the row group, the last of which must be finished.
+    pub(super) fn take_chunk(&mut self) -> ChunkBuffer {
+        std::mem::take(&mut self.chunk)
     }
 }

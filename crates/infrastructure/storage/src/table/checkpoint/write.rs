@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
-use parquet::basic::{Compression, Repetition, Type as PhysicalType};
-use parquet::data_type::{BoolType, ByteArray, ByteArrayType, Int32Type, Int64Type};
+use parquet::basic::{Compression, Repetition};
+use parquet::column::writer::{ColumnWriter, ColumnWriterImpl};
+use parquet::data_type::DataType;
 use parquet::errors::{ParquetError, Result};
 use parquet::file::metadata::KeyValue;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
-use parquet::file::writer::{SerializedColumnWriter, SerializedFileWriter};
+use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::Type;
 use serde_json::Value;
@@ -103,8 +104,7 @@ impl ActionWriter {
             .build();
 
         let file = SerializedFileWriter::new(Vec::new(), Arc::clone(&schema), Arc::new(properties))?;
-        let columns = file.schema_descr().columns().iter().map(|c| Column::new(c.physical_type()));
-        let columns = columns.collect::<Result<_>>()?;
+        let columns = vec![Column::default(); file.schema_descr().num_columns()];
         Ok(Self { file, schema, columns, buffered_bytes: 0 })
     }
 
@@ -131,9 +131,8 @@ impl ActionWriter {
         let mut group = self.file.next_row_group()?;
         for column in &mut self.columns {
             let Some(mut writer) = group.next_column()? else { break };
-            column.write(&mut writer)?;
+            std::mem::take(column).write(writer.untyped())?;
             writer.close()?;
-            column.clear();
         }
         group.close()?;
         Ok(())
@@ -141,67 +140,37 @@ impl ActionWriter {
 }
 
 /// The buffered values of a leaf column, with their definition and repetition levels.
+#[derive(Clone, Default)]
 struct Column {
-    values: Values,
+    values: Vec<Value>,
     definition_levels: Vec<i16>,
     repetition_levels: Vec<i16>,
 }
 
-enum Values {
-    Bool(Vec<bool>),
-    Int32(Vec<i32>),
-    Int64(Vec<i64>),
-    ByteArray(Vec<ByteArray>),
-}
-
 impl Column {
-    fn new(physical_type: PhysicalType) -> Result<Self> {
-        let values = match physical_type {
-            PhysicalType::BOOLEAN => Values::Bool(Vec::new()),
-            PhysicalType::INT32 => Values::Int32(Vec::new()),
-            PhysicalType::INT64 => Values::Int64(Vec::new()),
-            PhysicalType::BYTE_ARRAY => Values::ByteArray(Vec::new()),
-            other => return Err(ParquetError::NYI(format!("columns of type {other}"))),
-        };
-        Ok(Self { values, definition_levels: Vec::new(), repetition_levels: Vec::new() })
-    }
-
-    fn push(&mut self, name: &str, value: Value) -> Result<()> {
-        match (&mut self.values, value) {
-            (Values::Bool(values), Value::Bool(value)) => values.push(value),
-            (Values::ByteArray(values), Value::String(value)) => values.push(value.into_bytes().into()),
-            (Values::Int32(values), Value::Number(n)) => values.extend(n.as_i64().map(|n| n as i32)),
-            (Values::Int64(values), Value::Number(n)) => values.extend(n.as_i64()),
-            (_, value) => {
-                return Err(ParquetError::General(format!("invalid value for field {name}: {value}")));
+    fn write(self, writer: &mut ColumnWriter<'_>) -> Result<()> {
+        match writer {
+            ColumnWriter::BoolColumnWriter(writer) => self.write_as(writer, Value::as_bool),
+            ColumnWriter::Int32ColumnWriter(writer) => self.write_as(writer, |n| Some(n.as_i64()? as i32)),
+            ColumnWriter::Int64ColumnWriter(writer) => self.write_as(writer, Value::as_i64),
+            ColumnWriter::ByteArrayColumnWriter(writer) => {
+                self.write_as(writer, |s| s.as_str().map(Into::into))
             }
+            _ => Err(ParquetError::NYI("a column of this type".to_owned())),
         }
-        Ok(())
     }
 
-    fn write(&self, writer: &mut SerializedColumnWriter<'_>) -> Result<()> {
-        let definition = Some(&self.definition_levels[..]);
-        let repetition = Some(&self.repetition_levels[..]);
-        match &self.values {
-            Values::Bool(values) => writer.typed::<BoolType>().write_batch(values, definition, repetition),
-            Values::Int32(values) => writer.typed::<Int32Type>().write_batch(values, definition, repetition),
-            Values::Int64(values) => writer.typed::<Int64Type>().write_batch(values, definition, repetition),
-            Values::ByteArray(values) => {
-                writer.typed::<ByteArrayType>().write_batch(values, definition, repetition)
-            }
-        }?;
+    fn write_as<T: DataType>(
+        self,
+        writer: &mut ColumnWriterImpl<'_, T>,
+        convert: fn(&Value) -> Option<T::T>,
+    ) -> Result<()> {
+        let invalid =
+            |value| ParquetError::General(format!("invalid value for {}: {value}", T::get_physical_type()));
+        let values = self.values.into_iter().map(|value| convert(&value).ok_or_else(|| invalid(value)));
+        let values = values.collect::<Result<Vec<_>>>()?;
+        writer.write_batch(&values, Some(&self.definition_levels), Some(&self.repetition_levels))?;
         Ok(())
-    }
-
-    fn clear(&mut self) {
-        match &mut self.values {
-            Values::Bool(values) => values.clear(),
-            Values::Int32(values) => values.clear(),
-            Values::Int64(values) => values.clear(),
-            Values::ByteArray(values) => values.clear(),
-        }
-        self.definition_levels.clear();
-        self.repetition_levels.clear();
     }
 }
 
@@ -270,7 +239,7 @@ impl Shredder<'_> {
                 self.string_bytes += string.len();
             }
             let column = &mut self.columns[index];
-            column.push(field.name(), value)?;
+            column.values.push(value);
             column.definition_levels.push(levels.definition);
             column.repetition_levels.push(levels.repetition);
             return Ok(index + 1);

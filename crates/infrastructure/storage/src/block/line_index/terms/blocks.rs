@@ -22,7 +22,7 @@ use super::{
     FIRST_HAZARD, METADATA, OVERFLOW_SETS, Pattern, SEPARATOR, TERM_INDEX, TermIndex, fold_dictionary,
     malformed, patterns,
 };
-use crate::block::codec::{compress_parts, take_decompressed};
+use crate::block::codec::{compress_parts, decompress_parts};
 use crate::block::error::Result;
 use crate::block::line_index::keys::Literal;
 use crate::block::line_index::tokenizer::TermClass;
@@ -198,9 +198,8 @@ struct Dictionary {
 }
 
 impl Dictionary {
-    fn decode(mut section: &[u8], blocks: usize) -> Result<Self> {
-        let terms = take_decompressed(&mut section)?;
-        let postings = take_decompressed(&mut section)?;
+    fn decode(section: &[u8], blocks: usize) -> Result<Self> {
+        let [terms, postings] = decompress_parts(section, "section")?;
         let bitmap_bytes = blocks.div_ceil(8);
 
         let is_delimited = terms.starts_with(&[SEPARATOR]) && terms.ends_with(&[SEPARATOR]);
