@@ -66,6 +66,7 @@ impl Operation {
     pub(super) fn is_audited(&self) -> bool {
         !["open", "metrics", "authenticated", "write"].contains(&self.access.as_str())
             && !self.path.ends_with("/buildinfo")
+            && !self.path.starts_with("/api/v1/status")
     }
 
     /// Returns the name of each parameter with a request in which it is too long.
