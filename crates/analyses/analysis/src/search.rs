@@ -184,15 +184,21 @@ impl Translator {
         Ok(translation)
     }
 
-    /// Returns `service:gateway level:error` for `gateway error`, if there is such a service.
+    /// Returns `service:gateway` for `gateway`, and `service:gateway level:error` for `gateway error`, if there is such a service.
     async fn name_service(&self, search: &Search) -> Option<String> {
-        let [first, second] = &search.conjuncts[..] else { return None };
-        let mut orders = [(first, second), (second, first)].into_iter();
-        let (service, level) = orders
-            .find_map(|(service, level)| Some((service, levels::spellings("level", &level.text)?[0])))?;
+        let as_level =
+            |word: &Conjunct| Some(format!("level:{}", levels::spellings("level", &word.text)?[0]));
+        let (service, level) = match &search.conjuncts[..] {
+            // Words with digits are mostly IDs, whose searches cover long ranges and must not wait for a lookup.
+            [word] if word.text.chars().all(|c| c.is_alphabetic() || c == '-') => (word, String::new()),
+            [first, second] => [(first, second), (second, first)]
+                .into_iter()
+                .find_map(|(service, level)| Some((service, as_level(level)?)))?,
+            _ => return None,
+        };
 
         self.find_label(SERVICE, &format!("(?i){}", escape_regex(&service.text))).await.ok()??;
-        Some(format!("{} service:{} level:{level}", search.base_text, service.text).trim().to_owned())
+        Some(format!("{} service:{} {level}", search.base_text, service.text).trim().to_owned())
     }
 
     /// Returns the stream label `name`, if it has values that match `pattern`.

@@ -92,6 +92,7 @@ impl fmt::Display for Rejection {
         if let Some(setting) = &self.setting {
             write!(f, " ({setting})")?;
         }
-        write!(f, ": {}", example.lines().next().unwrap_or_default())
+        // The rest of a long error is mostly the labels of the stream.
+        write!(f, ": {:.300}", example.lines().next().unwrap_or_default())
     }
 }

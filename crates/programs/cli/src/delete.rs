@@ -149,7 +149,7 @@ impl Selection {
             bail!("expected a log query, got a metric query");
         };
         ensure!(
-            self.times.since.is_some() || self.times.from.is_some(),
+            self.times.has_start(),
             "say from when to delete, for example with --since 7d or --from 2026-03-01"
         );
         self.times.range(session.now)

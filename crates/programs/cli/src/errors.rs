@@ -3,8 +3,9 @@
 use std::fs::{self, FileType};
 use std::io::{self, Write};
 use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 use skald_diagnosis::Rfc3339;
 use skald_model::rfc3339::format_seconds;
@@ -66,6 +67,12 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     }
 
     let text = args.search.text();
+    // "No errors" would be taken for an all-clear about the file.
+    ensure!(
+        !Path::new(&text).is_file(),
+        "this command searches the server, and reads no files; run `skald view {text}` or `skald runs {text}`"
+    );
+
     let mut parameters = args.times.to_parameters(session.now)?.to_vec();
     parameters.push(("query", search::to_logql(&session, &text, RetryMode::FailFast).await?));
 

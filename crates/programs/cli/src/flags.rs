@@ -51,6 +51,11 @@ impl TimeFlags {
         Ok(TimeRange::new(start, end))
     }
 
+    /// Returns `true` if a flag sets the start of the range.
+    pub(crate) fn has_start(&self) -> bool {
+        self.since.is_some() || self.from.is_some()
+    }
+
     /// Returns the `start` and `end` query parameters.
     pub(crate) fn to_parameters(&self, now: Timestamp) -> anyhow::Result<[(&'static str, String); 2]> {
         let range = self.range(now)?;

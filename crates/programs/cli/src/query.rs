@@ -199,6 +199,8 @@ async fn run_range(
             "stopped at --limit {}; there may be more lines, and --limit 0 prints all",
             args.limit
         ));
+    } else if searched == Outcome::Success && !args.times.has_start() {
+        session.reporter.info("searched one hour; for older lines, use --since");
     }
     Ok(if printed == Outcome::Interrupted { printed } else { searched })
 }

@@ -36,6 +36,7 @@ const DEFAULT_DAYS: [i64; 4] = [1, 7, 30, 20 * 365];
 const MAX_DEFAULT_BYTES: u64 = 4 << 30;
 /// The default lookback of a summary, and the least one before a run counts as not found.
 const LONG_DAYS: i64 = 30;
+const DEFAULT_LIMIT: usize = 1000;
 
 /// Arguments of `skald runs`.
 #[derive(Clone, Debug, clap::Args)]
@@ -69,10 +70,10 @@ pub struct Args {
     query: Option<String>,
     /// Add up failures and GPU hours by node, owner or category. Any other name is the label or field that identifies a run
     /// on the server [default: detected]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, alias = "group-by", value_name = "NAME")]
     by: Vec<String>,
-    /// Maximum number of runs to request from the server
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 1000)]
+    /// Maximum number of runs to list from the server
+    #[arg(short = 'n', long, value_name = "N", default_value_t = DEFAULT_LIMIT)]
     limit: usize,
     #[command(flatten)]
     times: TimeFlags,
@@ -91,21 +92,20 @@ enum Response {
 }
 
 fn parse_variant<T: DeserializeOwned>(text: &str) -> Result<T, serde::de::value::Error> {
-    T::deserialize(text.replace(['-', ' '], "_").into_deserializer())
+    T::deserialize(text.to_lowercase().replace(['-', ' '], "_").into_deserializer())
 }
 
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
-    let has_filter =
-        args.causes || args.run.is_some() || !args.status.is_empty() || !args.category.is_empty();
-    if args.group_by().is_some() && has_filter {
+    if args.group_by().is_some() && (args.causes || args.run.is_some() || args.has_filter()) {
         bail!(
             "--by node, owner or category counts all runs, and cannot be combined with --run, --status, --category or --causes"
         );
     }
 
     session.zone = if args.utc { Zone::Utc } else { Zone::Local };
-    let mut response = match &args.targets[..] {
+    let response = match &args.targets[..] {
         [] => request(args, &session, args.run.as_deref()).await?,
+        [word] if word == Path::new("list") && !is_path(word) => request(args, &session, None).await?,
         [name] if !is_path(name) => {
             let name = name.to_string_lossy();
             request(args, &session, Some(&name)).await.with_context(|| {
@@ -115,11 +115,8 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
         _ => read_files(args, &session).await?,
     };
 
-    let warnings = match &mut response {
-        Response::List(list) => {
-            apply_filters(args, &session, list);
-            &list.warnings
-        }
+    let warnings = match &response {
+        Response::List(list) => &list.warnings,
         Response::Diagnosis(report) => &report.warnings,
         Response::Summary(summary) => &summary.warnings,
     };
@@ -174,6 +171,10 @@ fn is_path(target: &Path) -> bool {
 }
 
 impl Args {
+    fn has_filter(&self) -> bool {
+        !self.status.is_empty() || !self.category.is_empty()
+    }
+
     fn selects(&self, run: &Run) -> bool {
         let matches_status = self.status.is_empty() || self.status.contains(&run.status);
         let matches_category = self.category.is_empty()
@@ -188,10 +189,6 @@ impl Args {
     /// Returns the label or field that identifies a run.
     fn key(&self) -> Option<&String> {
         self.by.iter().rfind(|name| parse_variant::<GroupBy>(name).is_err())
-    }
-
-    fn has_start(&self) -> bool {
-        self.times.since.is_some() || self.times.from.is_some()
     }
 }
 
@@ -210,7 +207,7 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
 
     let found = reports.len();
     let range = args.times.range(now)?;
-    if args.has_start() {
+    if args.times.has_start() {
         reports.retain(|report| report.run.last.0 >= range.start);
     }
     if args.times.to.is_some() {
@@ -236,15 +233,14 @@ async fn read_files(args: &Args, session: &Session) -> Result<Response> {
     }
 
     // A single run is shown as a diagnosis, unless a flag implies a list. JSON does, so that its shape is stable.
-    let wants_list = args.output == ReportFormat::Json
-        || args.causes
-        || !args.status.is_empty()
-        || !args.category.is_empty();
+    let wants_list = args.output == ReportFormat::Json || args.causes || args.has_filter();
     if reports.len() == 1 && (args.run.is_some() || !wants_list) {
         return Ok(Response::Diagnosis(Box::new(RunReport { warnings, ..reports.remove(0) })));
     }
     let runs: Vec<_> = reports.into_iter().map(|report| report.run).collect();
-    Ok(Response::List(RunList { keys: vec![local::KEY.to_owned()], total_runs: runs.len(), runs, warnings }))
+    let mut list = RunList { keys: vec![local::KEY.to_owned()], total_runs: runs.len(), runs, warnings };
+    apply_filters(args, session, &mut list);
+    Ok(Response::List(list))
 }
 
 async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Response> {
@@ -258,7 +254,7 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
 
     let group_by = if run.is_none() { args.group_by() } else { None };
     let long = TimeRange::new(range.end - LONG_DAYS * DAY, range.end);
-    if !args.has_start() {
+    if !args.times.has_start() {
         range = if group_by.is_some() { long } else { widen(&query, session, range).await };
     }
     let parameters = |range, name, value| {
@@ -276,11 +272,15 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
         return Ok(Response::Summary(summary));
     }
     let Some(run) = run else {
-        let parameters = parameters(range, "limit", args.limit.to_string());
-        let list: RunList = session.client.get_json("/api/v1/runs", &parameters).await?;
+        // The server does not filter, and the limit is meant for the runs that are left.
+        let limit = if args.has_filter() { args.limit.max(DEFAULT_LIMIT) } else { args.limit };
+        let parameters = parameters(range, "limit", limit.to_string());
+        let mut list: RunList = session.client.get_json("/api/v1/runs", &parameters).await?;
         if list.runs.is_empty() {
             report_no_runs(session, text, range).await;
         }
+        apply_filters(args, session, &mut list);
+        list.runs.truncate(args.limit);
         return Ok(Response::List(list));
     };
 
@@ -288,7 +288,7 @@ async fn request(args: &Args, session: &Session, run: Option<&str>) -> Result<Re
     let mut report = session.client.get_json(path, &parameters(range, "run", run.to_owned())).await;
     let status =
         report.as_ref().err().and_then(|error| error.downcast_ref::<skald_http_client::Error>()?.status());
-    if status.is_some_and(|status| status == 400) && !args.has_start() && range.start > long.start {
+    if status.is_some_and(|status| status == 400) && !args.times.has_start() && range.start > long.start {
         session.reporter.info(&format!("not found yet; searching the last {LONG_DAYS} days"));
         report = session.client.get_json(path, &parameters(long, "run", run.to_owned())).await;
     }

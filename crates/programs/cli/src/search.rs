@@ -1,5 +1,7 @@
 //! Lets the server translate a query argument that is not LogQL, and explain an empty result.
 
+use std::path::Path;
+
 use anyhow::{Context as _, Result, bail};
 use http::StatusCode;
 use serde::Deserialize;
@@ -86,13 +88,18 @@ pub(crate) async fn to_selector(session: &Session, text: &str) -> Result<String>
 
 /// `skald runs` and `skald view` read files, so people expect the same of other commands, and would take an empty result for an all-clear.
 fn warn_if_path(session: &Session, text: &str) {
-    let path = std::path::Path::new(text);
-    // A word such as `data` often names a directory by chance.
-    if path.is_file() || (path.is_dir() && text.contains('/')) {
+    if let Some(word) = [text].into_iter().chain(text.split(' ')).find(|word| is_meant_as_path(word)) {
         session.reporter.warn(&format!(
-            "this command reads no files, and searches the server for the text {text}; to read that path, run `skald view {text}`"
+            "this command reads no files, and searches the server for the text {word}; to read that path, run `skald view {word}`"
         ));
     }
+}
+
+fn is_meant_as_path(word: &str) -> bool {
+    let path = Path::new(word);
+    let is_log_name = word.ends_with(".log") && !word.contains([':', '=', ' ']);
+    // A word such as `data` often names a directory by chance.
+    is_log_name || path.is_file() || (path.is_dir() && word.contains('/'))
 }
 
 /// Says that there are no `things` for `text` in `range`, and why. Every command reports an empty answer this way, because
@@ -162,11 +169,11 @@ async fn explain_empty_result(client: &Client, text: &str, range: TimeRange) -> 
     if let Some(RejectionList { rejections, unknown_distributors }) =
         get(client, "/api/v1/rejections", &[]).await
     {
-        sentences.extend(
-            rejections
-                .iter()
-                .map(|rejection| format!("The server has rejected pushes in the last hour: {rejection}")),
-        );
+        if !rejections.is_empty() {
+            sentences.push(
+                "The server has rejected some pushes in the last hour. `skald status` lists them.".to_owned(),
+            );
+        }
         if unknown_distributors > 0 {
             sentences.push(
                 "A distributor does not answer, and may have lost pushes. See `skald status`.".to_owned(),

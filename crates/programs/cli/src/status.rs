@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use http::StatusCode;
-use skald_model::health::Health;
+use skald_model::health::{Health, RejectionList};
+use tokio::time::timeout;
 
 use crate::Outcome;
 use crate::connection::Connection;
-use crate::flags::OutputFormat;
 use crate::http::Client;
+use crate::report::ReportFormat;
 use crate::session::Session;
 
 /// The server gives its members three seconds.
@@ -25,14 +26,17 @@ The exit code is 0 if Skald is healthy, 1 if there are findings, and 2 if the se
 )]
 pub struct Args {
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = OutputFormat::Default)]
-    output: OutputFormat,
+    #[arg(short, long, value_enum, default_value_t = ReportFormat::Default)]
+    output: ReportFormat,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
 
 pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
-    let answer = tokio::time::timeout(TIMEOUT, fetch(&session.client)).await;
+    let (answer, rejections) = tokio::join!(
+        timeout(TIMEOUT, fetch(&session.client)),
+        timeout(TIMEOUT, session.client.get_once("/api/v1/rejections", &[]))
+    );
     let answer = answer.unwrap_or_else(|_| {
         Err(anyhow!("the server did not answer within {TIMEOUT:?}, so it may be frozen; ask another member with --addr"))
     });
@@ -47,13 +51,22 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
         }
     };
 
-    if args.output == OutputFormat::Jsonl {
+    if args.output == ReportFormat::Json {
         // An empty list would read as healthy.
         let findings = (outcome != Outcome::Unknown).then_some(&health.findings);
         writeln!(session.out, "{}", serde_json::json!({"summary": health.summary, "findings": findings}))?;
     } else {
+        let mut text = health.to_string();
+        // Only an account that may read a tenant gets this list. The findings have the rejections that still go on.
+        if let Ok(Ok(body)) = rejections {
+            let list: RejectionList =
+                serde_json::from_slice(&body).context("unexpected list of rejections")?;
+            for rejection in list.rejections {
+                text += &format!("\n\nRejected in the last hour: {rejection}");
+            }
+        }
         // Senders and receivers wrote parts of this text, which must not control the terminal.
-        writeln!(session.out, "{}", health.to_string().replace(|c: char| c.is_control() && c != '\n', " "))?;
+        writeln!(session.out, "{}", text.replace(|c: char| c.is_control() && c != '\n', " "))?;
     }
     session.out.flush().context("failed to write")?;
     Ok(outcome)

@@ -38,13 +38,36 @@ impl Cli {
         let matches = help::with_grouped_commands(Self::command())
             .try_get_matches_from(&arguments)
             .unwrap_or_else(|mut error| {
-                if let Some(tip) = tip(&arguments, error.kind()) {
-                    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+                let tips = tips(&arguments, error.kind());
+                if !tips.is_empty() {
+                    let tips = tips.into_iter().map(Into::into).collect();
+                    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
                 }
                 error.exit()
             });
         Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
+}
+
+/// Returns what to use instead of invalid `arguments`. A guessed command or flag always gets a list of those that exist.
+fn tips(arguments: &[OsString], kind: ErrorKind) -> Vec<String> {
+    let mut tips = Vec::from_iter(tip(arguments, kind).map(str::to_owned));
+    match arguments.get(1).and_then(|name| Cli::command().find_subcommand(name).cloned()) {
+        None if tips.is_empty() && kind == ErrorKind::InvalidSubcommand => {
+            tips.extend(TASKS.map(str::to_owned))
+        }
+        Some(command) if kind == ErrorKind::UnknownArgument && !command.has_subcommands() => {
+            let flags = command
+                .get_arguments()
+                .filter(|flag| !flag.is_hide_set() && flag.get_help_heading() != Some("Connection"));
+            let names: Vec<_> = flags.filter_map(|flag| Some(format!("--{}", flag.get_long()?))).collect();
+            if !names.is_empty() {
+                tips.push(format!("the flags of `skald {}` are {}", command.get_name(), names.join(", ")));
+            }
+        }
+        _ => {}
+    }
+    tips
 }
 
 /// Returns what to use instead of invalid `arguments` that similar programs accept.
@@ -54,15 +77,22 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         "query" | "search" | "logs" if has("-f") || has("--follow") => {
             Some("to follow new lines, use `skald tail`")
         }
+        _ if has("--json") && kind == ErrorKind::UnknownArgument => Some("for JSON, use `-o json`"),
+        "tail" if has("-f") || has("--follow") => {
+            Some("`skald tail` always follows new lines, so omit that flag")
+        }
+        _ if has("-n") && kind == ErrorKind::ValueValidation => {
+            Some("-n takes a number; to select a namespace, search for `namespace=NAME`")
+        }
         "query" | "search" | "logs" | "grep" | "tail" | "errors" if kind == ErrorKind::UnknownArgument => {
             Some(
-                "filters are words that ignore case, as in `app=api level=error timeout`; put `--` before a word such as -health",
+                "filters are words that ignore case, as in `app=api level=error timeout /re.ex/`; put `--` before a word such as -health",
             )
         }
         "runs" if has("--failed") => Some("use `skald runs --status failed`"),
         "run" | "exec" => Some("to run a command and store its output, use `skald push --exec COMMAND`"),
         "patterns" => Some("use the Patterns tab of the web UI, or /api/v1/patterns"),
-        "compare" => Some("use the Compare tab of the web UI, or /api/v1/compare"),
+        "compare" | "diff" => Some("use the Compare tab of the web UI, or tick two runs on its Runs page"),
         "searches" => Some("use the menu Saved of the web UI, or /api/v1/searches"),
         "stats" => Some("to count lines and bytes, use `skald cost`"),
         "series" if has("--analyze-labels") => Some("to see the values of a label, use `skald labels NAME`"),
@@ -74,6 +104,16 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         _ => None,
     }
 }
+
+/// The tips for a command that does not exist.
+const TASKS: [&str; 6] = [
+    "to find lines by a word or an ID, use `skald query WORDS`, and to group errors, `skald errors`",
+    "to learn why a job has failed, use `skald runs`, and then `skald runs ID`",
+    "to list the services, and see which are the noisiest, use `skald cost`",
+    "to send logs, use `skald push FILE`, and to read a file without a server, `skald view FILE`",
+    "to be alerted, start the server with `--notify-url URL`, and use *Notify me* in the web UI or `skald rules`",
+    "to check the server, use `skald status`",
+];
 
 /// The most common commands, shown at the end of `--help`.
 const QUICK_START: &str = "\
@@ -297,6 +337,16 @@ mod tests {
                 "{input}"
             );
         }
+    }
+
+    #[test]
+    fn guessed_command_or_flag_gets_those_that_exist() {
+        let tips_for = |input: &str| {
+            let arguments = normalize_args(format!("skald {input}").split(' '));
+            tips(&arguments, Cli::try_parse_from(&arguments).unwrap_err().kind()).join("\n")
+        };
+        assert!(tips_for("why 385078").contains("`skald runs ID`"));
+        assert!(tips_for("runs --state failed").contains("--status, --category"));
     }
 
     #[test]

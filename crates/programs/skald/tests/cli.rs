@@ -3,8 +3,9 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Output, Stdio};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use skald_harness::process::{Signal, send_signal};
+use skald_model::time::SECOND;
 
 use crate::support::{Server, assert_contains, now, poll_until, skald};
 
@@ -211,10 +212,31 @@ fn empty_answers_say_what_was_searched_and_what_exists() {
         (&["labels", "--from", "2020-01-01", "--to", "2020-01-02"], "All logs are newer"),
         (&["errors", "one"], "service:NAME selects a service"),
         (&["query", "--limit", "1"], "stopped at --limit 1"),
+        (&["query", "one"], "for older lines, use --since"),
+        (&["errors", "test"], "did you mean: service:test"),
+        (&["query", "pod/one"], "Try: one"),
+        (&["query", "one", "mistyped.log"], "run `skald view mistyped.log`"),
     ] {
         assert_contains(&said(arguments), &[expected]);
     }
     assert_eq!(said(&["errors", "app:shop", "--quiet"]), "");
+}
+
+#[test]
+fn limit_of_runs_counts_those_that_pass_the_filter() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let crash =
+        ["Traceback (most recent call last):", r#"  File "fit.py", line 1, in <module>"#, "KeyError: 'a'"];
+    for (minutes, name, lines) in [(30, "old", &crash[..]), (20, "new", &crash), (10, "good", &["step 9/9"])]
+    {
+        let labels = json!({"app": "fit", "job_name": name, "pod": name});
+        server.push_lines(&labels, now() - minutes * 60 * SECOND, SECOND, lines.iter().copied());
+    }
+
+    let list = client_stdout(&server, &["runs", "--status", "failed", "-n", "1", "-o", "json"], "");
+    let list: Value = serde_json::from_str(&list).unwrap();
+    let [run] = &list["runs"].as_array().unwrap()[..] else { panic!("{list}") };
+    assert_eq!(run["id"], "new");
 }
 
 #[test]

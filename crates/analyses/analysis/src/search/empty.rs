@@ -26,7 +26,7 @@ const MAX_LISTED: usize = 12;
 const LOOKAROUND: i64 = 30 * DAY;
 
 /// Habits from other tools that are text in a search, and their spellings here.
-const HABITS: [(&str, &str); 15] = [
+const HABITS: [(&str, &str); 18] = [
     (r" and ", " AND "),
     (r"(^| )(?:not |!)(\S)", "$1-$2"),
     (r"(^|[ =:])'([^']+)'", r#"$1"$2""#),
@@ -46,6 +46,12 @@ const HABITS: [(&str, &str); 15] = [
     (r#"^([\w.]+[=:])([^ "*()]+)$"#, "$1*$2*"),
     // A word is searched for in lines only.
     (r"^([A-Za-z]{3,})$", "service_name:*$1*"),
+    // The name of a field that is not in the lines, but beside them.
+    (r"^([A-Za-z]\w*)$", "$1:*"),
+    // A resource as `kubectl` names it.
+    (r"^[a-z]+/([\w.-]+)$", "$1"),
+    // A value under another name.
+    (r#"^[\w.]+[=:]([^ "*()]{3,})$"#, "$1"),
 ];
 
 static HABIT_REGEXES: LazyLock<[Regex; HABITS.len()]> =
@@ -349,7 +355,7 @@ impl Translator {
         Some(format!("{name}:{closest}"))
     }
 
-    /// Returns variants of a log query, in each of which one matcher has the most similar value of its label.
+    /// Returns variants of a log query, in each of which one matcher has the most similar value of its label, and its selector as a search.
     async fn correct_selector(&self, query: &str) -> Vec<String> {
         let Some(log) = parse_log_query(query) else { return Vec::new() };
 
@@ -363,6 +369,12 @@ impl Translator {
                 variant.selector.matchers[index] = Matcher::equal(&matcher.name, &closest);
                 variants.push(skald_logql::canonical(&Expr::Log(variant)));
             }
+        }
+
+        // In a search, the same names also match fields and the level.
+        let matchers = &log.selector.matchers;
+        if log.stages.is_empty() && matchers.iter().all(|matcher| matcher.op == MatchOp::Equal) {
+            variants.push(Vec::from_iter(matchers.iter().map(ToString::to_string)).join(" "));
         }
         variants
     }

@@ -38,6 +38,8 @@ const MAX_RECORDS: usize = 4096;
 const MAX_LISTED: usize = 200;
 /// An example quotes labels, which can be arbitrarily long.
 const MAX_EXAMPLE_BYTES: usize = 1024;
+/// A condition quotes this much of the example, which leaves room for the sender.
+const MAX_CAUSE_BYTES: usize = 300;
 const MAX_USER_AGENT_BYTES: usize = 80;
 
 /// The recent rejections of this process, by tenant and reason.
@@ -314,15 +316,16 @@ impl RejectionLog {
         for ((tenant, reason), record) in
             records.iter().filter(|(_, record)| record.is_within(FAULT_LASTS, now))
         {
-            let Record { note: Note { fault, setting, example, .. }, sender, streak_start, .. } = record;
+            let Record { note: Note { fault, setting, example, lines }, sender, streak_start, .. } = record;
             let known = DiscardReason::ALL.iter().find(|known| known.as_str() == *reason);
-            let detail = match (known, setting) {
-                (Some(known), _) => format!("{}, last from {sender}", known.description()),
-                (None, Some(setting)) => {
-                    format!("{} ({setting}), last from {sender}", reason.replace('_', " "))
-                }
-                (None, None) => format!("{reason}, last from {sender}: {example}"),
+            let cause = match (known, setting) {
+                (Some(known), _) => known.description().to_owned(),
+                (None, Some(setting)) => format!("{} ({setting})", reason.replace('_', " ")),
+                (None, None) => example[..example.floor_char_boundary(MAX_CAUSE_BYTES)].replace('\n', " "),
             };
+            let count =
+                lines.map(|lines| format!("lines so far, with retries: {lines}; ")).unwrap_or_default();
+            let detail = format!("{cause}; {count}last sender: {sender}");
             conditions.push(Condition::for_tenant(*fault, tenant.as_str(), detail, *streak_start));
         }
         conditions

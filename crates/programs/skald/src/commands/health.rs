@@ -91,8 +91,11 @@ fn encode_request(method: &str, url: &Url, authorization: Option<&HeaderValue>) 
 fn send_request(mut stream: impl Read + Write, request: &[u8]) -> io::Result<String> {
     stream.write_all(request)?;
     let mut response = String::new();
-    stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response)?;
-    Ok(response)
+    match stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response) {
+        // This is how a socket reports its timeout, as "Resource temporarily unavailable".
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::ErrorKind::TimedOut.into()),
+        result => result.map(|_| response),
+    }
 }
 
 fn wrap_tls(stream: TcpStream, host: &str, flags: &TlsFlags) -> Result<impl Read + Write + use<>> {

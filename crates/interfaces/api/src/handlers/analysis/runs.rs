@@ -71,7 +71,9 @@ pub(crate) async fn diagnosis(state: QueryState, request: RequestContext) -> Han
     let reason = match question.diagnose(id).await? {
         Some(report) => return request.responder().json(report).await,
         None if id.is_empty() => "it is empty, and the newest selected line belongs to no run".to_owned(),
-        None => format!("there is no run {id:?} in this time range; `skald runs` lists the runs"),
+        None => format!(
+            "there is no run {id:?} in this time range; `skald runs` lists the runs, and with `--query service:NAME` those of one service"
+        ),
     };
     // Clients show only the message of an error.
     Err(invalid("run", [vec![reason], request.losses()?.warnings()].concat().join("; ")))
