@@ -156,7 +156,7 @@ async function getJson(path: string, params: QueryParams, abort?: AbortSignal) {
 
 /** Returns true if the server answers, even that it is not ready. A 502 comes from a proxy. */
 export const isReachable = () =>
-  fetch(new URL('ready', BASE_URL)).then(
+  fetch(new URL('ready', BASE_URL), { signal: AbortSignal.timeout(DEADLINE_MS) }).then(
     ({ status }) => status !== 502,
     () => false,
   )

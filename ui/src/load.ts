@@ -2,7 +2,7 @@
 
 import { computed, signal, useSignal } from '@preact/signals'
 import { useEffect } from 'preact/hooks'
-import { receivedWarnings, tenant } from './api'
+import { isReachable, offline, receivedWarnings, tenant } from './api'
 import { refreshCount } from './state'
 
 /** Whoever shows `value` also shows `error`, with `Failure` or `Pending`. */
@@ -68,7 +68,11 @@ export function useLoad<T>(
 function withDeadline<T>(work: Promise<T>, deadlineMs?: number): Promise<T> {
   if (!deadlineMs) return work
   return new Promise((resolve, reject) => {
-    const timer = setTimeout(() => reject(new Error(`no answer within ${deadlineMs / 1000} s`)), deadlineMs)
+    const timer = setTimeout(async () => {
+      reject(new Error(`no answer within ${deadlineMs / 1000} s`))
+      // A frozen server keeps its connections open, so the parts that only wait for news, like a live tail, look quiet.
+      if (!(await isReachable())) offline.value = true
+    }, deadlineMs)
     work.then(resolve, reject).finally(() => clearTimeout(timer))
   })
 }

@@ -284,6 +284,18 @@ export default {
     await page.getByText('Cannot reach the server').waitFor({ state: 'detached', timeout: 15_000 })
   },
 
+  async 'says that a frozen server does not answer'({ page, server }) {
+    await page.goto(server.url)
+    await waitVisible(page.locator('.row'))
+    server.process.kill('SIGSTOP')
+    try {
+      await page.getByText('Cannot reach the server').waitFor({ timeout: 90_000 })
+    } finally {
+      server.process.kill('SIGCONT')
+    }
+    await page.getByText('Cannot reach the server').waitFor({ state: 'detached', timeout: 15_000 })
+  },
+
   async 'handles 10,000 label names'({ page }) {
     const server = await Server.start('labels')
     try {
