@@ -358,7 +358,7 @@ mod tests {
     #[test]
     fn rejects_archives_that_it_cannot_decode() {
         let encrypted = [&b"PK\x03\x04\0\0\x01"[..], &[0; 99]].concat();
-        assert!(open(&encrypted).err().unwrap().to_string().contains("extract it first"));
+        assert!(open(&encrypted).err().unwrap().to_string().contains("extract or convert it first"));
         assert_eq!(open(b"\xfd7zXZ\0...").err().unwrap().kind(), io::ErrorKind::Unsupported);
     }
 }
