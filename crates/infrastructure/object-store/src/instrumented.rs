@@ -19,7 +19,7 @@ use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, Registry};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::service_error::{clarify, describe_briefly};
+use super::service_error::{MISSING_BUCKET, SKEWED_CLOCK, clarify, describe_briefly, has_code};
 
 /// The values of the `operation` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +50,9 @@ const LATENCY_BUCKETS: [f64; 15] =
 /// A response that takes this long does not show that the store works. It is far above the latency of a small request.
 const LATE_RESPONSE: Duration = Duration::from_secs(1);
 
+/// A refused write shows that the store refuses writes for this long, or until one succeeds. Flushes are retried sooner.
+const REFUSAL_LASTS: Duration = Duration::from_secs(60);
+
 /// Request count, failure count and latency per operation. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct StoreMetrics {
@@ -58,15 +61,44 @@ pub struct StoreMetrics {
     /// The start of the first request after the last timely response.
     unanswered_since: Arc<Mutex<Option<Instant>>>,
     last_failure: Arc<Mutex<Option<Failure>>>,
+    /// The last write and its end, if it was refused.
+    refused_write: Arc<Mutex<Option<(Instant, Failure)>>>,
 }
 
 /// Why a request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Whether the store has refused the credentials, or what they ask for.
-    pub is_refusal: bool,
+    /// What is to blame.
+    pub kind: FailureKind,
     /// The cause, with a remedy if one is known.
     pub message: String,
+}
+
+/// The failures that have different remedies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    /// The store has refused the credentials, or what they ask for.
+    Refusal,
+    /// The store has refused a signature, because the clock of this machine is wrong.
+    SkewedClock,
+    /// The bucket does not exist. `object_store` reports that like a missing object.
+    MissingBucket,
+    /// The store cannot be reached, or has failed.
+    Other,
+}
+
+impl Failure {
+    /// Returns `None` if `error` is an answer of a working store, such as a missing object or a lost race.
+    fn from_error(error: &Error) -> Option<Self> {
+        let kind = match error {
+            _ if has_code(error, MISSING_BUCKET) => FailureKind::MissingBucket,
+            _ if has_code(error, SKEWED_CLOCK) => FailureKind::SkewedClock,
+            Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. } => return None,
+            Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => FailureKind::Refusal,
+            _ => FailureKind::Other,
+        };
+        Some(Self { kind, message: describe_briefly(error) })
+    }
 }
 
 skald_runtime::metrics! {
@@ -106,6 +138,7 @@ impl StoreMetrics {
             instruments: instruments.collect(),
             unanswered_since: Arc::default(),
             last_failure: Arc::default(),
+            refused_write: Arc::default(),
         })
     }
 
@@ -125,6 +158,12 @@ impl StoreMetrics {
         self.last_failure.lock().clone()
     }
 
+    /// Returns the failure of the last write, if the store has just refused it. Reads may work all the same.
+    pub fn refused_write(&self) -> Option<Failure> {
+        let (refused_at, failure) = self.refused_write.lock().clone()?;
+        (refused_at.elapsed() < REFUSAL_LASTS).then_some(failure)
+    }
+
     /// Records the start of a request, and returns its time.
     fn begin(&self) -> Instant {
         let now = Instant::now();
@@ -140,22 +179,19 @@ impl StoreMetrics {
         let Instruments { total, failures, seconds } = self.for_operation(operation);
         total.inc();
         seconds.observe(start.elapsed().as_secs_f64());
-        match result {
-            Ok(_)
-            | Err(Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
-                *self.last_failure.lock() = None;
-                // The latency of a deletion is unknown, so it says nothing about a slow store.
-                if operation != Operation::Delete && start.elapsed() < LATE_RESPONSE {
-                    *self.unanswered_since.lock() = None;
-                }
-            }
-            Err(error) => {
-                failures.inc();
-                let is_refusal =
-                    matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. });
-                *self.last_failure.lock() = Some(Failure { is_refusal, message: describe_briefly(error) });
-            }
+
+        let failure = result.as_ref().err().and_then(Failure::from_error);
+        if failure.is_some() {
+            failures.inc();
+        } else if operation != Operation::Delete && start.elapsed() < LATE_RESPONSE {
+            // The latency of a deletion is unknown, so it says nothing about a slow store.
+            *self.unanswered_since.lock() = None;
         }
+        if operation == Operation::Upload {
+            let refusal = failure.clone().filter(|failure| failure.kind == FailureKind::Refusal);
+            *self.refused_write.lock() = refusal.map(|failure| (Instant::now(), failure));
+        }
+        *self.last_failure.lock() = failure;
     }
 }
 
@@ -309,5 +345,32 @@ mod tests {
         metrics.record(Operation::Delete, Instant::now(), &Ok(()));
         assert_eq!(metrics.unanswered_for(), 2 * LATE_RESPONSE);
         assert_eq!(unanswered_after(LATE_RESPONSE / 2).await, Duration::ZERO);
+    }
+
+    #[test]
+    fn tells_a_missing_bucket_from_a_missing_object() {
+        let kind = |code: &str| {
+            let source = format!("404 Not Found: <Error><Code>{code}</Code></Error>").into();
+            Failure::from_error(&Error::NotFound { path: "p".into(), source }).map(|failure| failure.kind)
+        };
+        assert_eq!(kind("NoSuchBucket"), Some(FailureKind::MissingBucket));
+        assert_eq!(kind("NoSuchKey"), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_write_outlasts_reads_but_not_a_write_or_a_minute() {
+        let metrics = StoreMetrics::new(&Registry::new()).unwrap();
+        let refusal = Err(Error::PermissionDenied { path: "p".into(), source: "403".into() });
+        let is_refusing_after = |operation, result: &Result<()>| {
+            metrics.record(operation, Instant::now(), result);
+            metrics.refused_write().is_some()
+        };
+
+        assert!(is_refusing_after(Operation::Upload, &refusal));
+        assert!(is_refusing_after(Operation::Get, &Ok(())));
+        assert!(!is_refusing_after(Operation::Upload, &Ok(())));
+        assert!(is_refusing_after(Operation::Upload, &refusal));
+        tokio::time::advance(REFUSAL_LASTS).await;
+        assert_eq!(metrics.refused_write(), None);
     }
 }

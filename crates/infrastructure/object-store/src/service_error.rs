@@ -15,9 +15,12 @@ struct ConnectionError {
     source: Source,
 }
 
+pub(super) const MISSING_BUCKET: &[&str] = &["NoSuchBucket", "ContainerNotFound"];
+pub(super) const SKEWED_CLOCK: &[&str] = &["RequestTimeTooSkewed"];
+
 /// The remedy for the error codes that a mistake in the configuration causes.
 const REMEDIES: [(&[&str], &str); 7] = [
-    (&["NoSuchBucket", "ContainerNotFound"], "create the bucket, or correct its name"),
+    (MISSING_BUCKET, "create the bucket, or correct its name"),
     (&["InvalidAccessKeyId"], "check access_key_id and the endpoint"),
     (&["SignatureDoesNotMatch"], "check secret_access_key"),
     (&["ExpiredToken", "InvalidToken"], "renew the session token"),
@@ -26,7 +29,7 @@ const REMEDIES: [(&[&str], &str); 7] = [
         "allow the credentials to list, read, write and delete objects",
     ),
     (&["AuthorizationHeaderMalformed", "PermanentRedirect"], "set the region of the bucket"),
-    (&["RequestTimeTooSkewed"], "correct the clock of this machine"),
+    (SKEWED_CLOCK, "correct the clock of this machine"),
 ];
 
 /// Rewrites an error with an XML document to start with its code, message and remedy, and adds the cause to that of a
@@ -48,6 +51,11 @@ pub(super) fn clarify(mut error: Error) -> Error {
         }
         other => other,
     }
+}
+
+/// Returns `true` if the store has sent an error document with one of `codes`.
+pub(super) fn has_code(error: &Error, codes: &[&str]) -> bool {
+    element(&error.to_string(), "Code").is_some_and(|code| codes.contains(&code))
 }
 
 fn is_connection_error(error: &(dyn std::error::Error + 'static)) -> bool {

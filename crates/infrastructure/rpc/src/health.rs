@@ -38,8 +38,14 @@ pub enum Fault {
     StandingDown,
     /// Pushes fail for a reason that lies with Skald.
     PushesFailing,
+    /// A block of a table is missing or corrupt.
+    BlockDamaged,
+    /// A file that is reloaded while the process runs has become invalid.
+    FileInvalid,
     /// A channel or an Alertmanager does not accept messages.
     ReceiverFailing,
+    /// The last evaluation of a rule has failed.
+    RuleFailing,
     /// A tenant sends more than its limits allow.
     RateLimited,
     /// A tenant sends lines that will never be accepted.

@@ -1,5 +1,6 @@
 //! Hot reloading of values that are built from files.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,29 +95,30 @@ impl<S: FileSource> FileWatcher<S> {
     /// It compares contents rather than modification times, because Kubernetes swaps symlinks and other tools
     /// preserve timestamps when copying.
     pub fn watch(self: Arc<Self>, tasks: &Tasks, period: Duration) {
-        let mut last_error = String::new();
+        let errors = tasks.reload_errors().clone();
         let name = format!("reload {}", self.source.setting());
         let interval = (period / 2).max(MIN_POLL_INTERVAL);
         tasks.spawn_every(name, interval, move || {
-            self.poll_and_log(&mut last_error);
+            self.poll_and_report(&errors);
             std::future::ready(())
         });
     }
 
-    /// Polls the files and logs the outcome. An error is logged once, not on every poll.
-    fn poll_and_log(&self, last_error: &mut String) {
+    /// Polls the files, and keeps the entry of this setting in `errors` up to date. An error is logged once, not on every poll.
+    fn poll_and_report(&self, errors: &Mutex<BTreeMap<String, String>>) {
         let setting = self.source.setting();
         match self.poll() {
-            Ok(None) => last_error.clear(),
-            Ok(Some(value)) => {
-                last_error.clear();
-                tracing::info!(setting, now = self.source.summary(&value), "reloaded changed files");
+            Ok(reloaded) => {
+                errors.lock().remove(setting);
+                if let Some(value) = reloaded {
+                    tracing::info!(setting, now = self.source.summary(&value), "reloaded changed files");
+                }
             }
             Err(error) => {
                 let error = error.to_string();
-                if error != *last_error {
+                let last_error = errors.lock().insert(setting.to_owned(), error.clone());
+                if last_error.as_ref() != Some(&error) {
                     tracing::error!(error, setting, "failed to reload files, keeping the last valid version");
-                    *last_error = error;
                 }
             }
         }

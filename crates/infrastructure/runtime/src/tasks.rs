@@ -25,6 +25,7 @@ pub struct Tasks(Arc<Inner>);
 struct Inner {
     token: CancellationToken,
     running: Mutex<RunningTasks>,
+    reload_errors: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 #[derive(Default)]
@@ -55,6 +56,11 @@ impl Tasks {
     /// Creates an empty task set.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Returns the errors of the [`FileWatcher`](crate::FileWatcher) tasks whose files are invalid now, by setting.
+    pub fn reload_errors(&self) -> &Arc<Mutex<BTreeMap<String, String>>> {
+        &self.0.reload_errors
     }
 
     /// Spawns a task, which should finish promptly once its token is cancelled.

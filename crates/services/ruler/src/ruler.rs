@@ -29,6 +29,7 @@ use crate::metrics::Metrics;
 use crate::notifier::Notifier;
 use crate::query_client::QueryClient;
 use crate::remote_write::RemoteWriter;
+use crate::state::GroupState;
 use crate::state_store::{EXPIRY_INTERVAL, StateStore, StoredGroup};
 use crate::store::{AllRules, KubernetesRuleWatcher, RuleStore, limit_to_owner};
 use crate::template::ExternalConfig;
@@ -402,12 +403,16 @@ impl Ruler {
 
     /// Returns the groups with notifications that this ruler evaluates, of one tenant or of all.
     pub(crate) fn groups_with_notifications(&self, only: Option<&TenantId>) -> Vec<Arc<Group>> {
+        self.own_groups(only, |state| !state.outbox.is_empty())
+    }
+
+    /// Returns the running groups that this ruler owns, of one tenant or of all, whose state is `wanted`.
+    fn own_groups(&self, only: Option<&TenantId>, wanted: impl Fn(&GroupState) -> bool) -> Vec<Arc<Group>> {
         let tenants = self.tenants.lock();
         let selected = tenants.iter().filter(|(tenant, _)| only.is_none_or(|only| only == *tenant));
 
         let running = selected.flat_map(|(_, groups)| groups.values()).filter(|loaded| loaded.is_running());
-        let groups =
-            running.map(|loaded| &loaded.group).filter(|group| !group.state.lock().outbox.is_empty());
+        let groups = running.map(|loaded| &loaded.group).filter(|group| wanted(&group.state.lock()));
         groups.filter(|group| self.context.ownership.owns(&group.owner_key())).cloned().collect()
     }
 

@@ -73,6 +73,7 @@ pub struct Catalog {
     shared_until: parking_lot::Mutex<Option<Instant>>,
     /// See [`Self::note_announcement`].
     announced_at: parking_lot::Mutex<Option<Instant>>,
+    corrupt_block_found_at: parking_lot::Mutex<Option<Instant>>,
     /// Tenants for which this process has already attempted an automatic repair.
     pub(super) repaired: tokio::sync::Mutex<BTreeSet<TenantId>>,
     tables: Cache<TenantId, Arc<TenantTable>>,
@@ -109,6 +110,7 @@ impl Catalog {
             is_shared: AtomicBool::new(false),
             shared_until: Default::default(),
             announced_at: Default::default(),
+            corrupt_block_found_at: Default::default(),
             repaired: Default::default(),
             tables,
             day_cache: new_day_cache(config.snapshot_cache_bytes / 2),
@@ -481,6 +483,14 @@ impl Catalog {
     /// Counts a missing or corrupt object in `skald_storage_corruptions_total`.
     pub fn count_corruption(&self, kind: ObjectKind) {
         self.metrics.count_corruption(kind);
+        if kind == ObjectKind::Block {
+            *self.corrupt_block_found_at.lock() = Some(Instant::now());
+        }
+    }
+
+    /// Returns how long ago this process last met a missing or corrupt block, if it has.
+    pub fn since_corrupt_block(&self) -> Option<Duration> {
+        self.corrupt_block_found_at.lock().map(|found_at| found_at.elapsed())
     }
 
     /// Lists the top-level directories whose names are valid tenant IDs, sorted. In a shared store, some may

@@ -208,8 +208,8 @@ fn without_symptoms(mut conditions: Vec<Located<'_>>) -> Vec<Located<'_>> {
 /// faults, so that no two faults can hide each other.
 fn explains(cause: Fault, symptom: Fault, is_same_member: bool) -> bool {
     use Fault::{
-        CompactionFailing, DiskFull, FlushFailing, MemberDown, MemberHanging, PushesFailing, ReceiverFailing,
-        RoleMissing, StandingDown, StoreRefusing, StoreUnavailable, WalFailing,
+        BlockDamaged, CompactionFailing, DiskFull, FlushFailing, MemberDown, MemberHanging, PushesFailing,
+        ReceiverFailing, RoleMissing, RuleFailing, StandingDown, StoreRefusing, StoreUnavailable, WalFailing,
     };
 
     match (cause, symptom) {
@@ -219,7 +219,8 @@ fn explains(cause: Fault, symptom: Fault, is_same_member: bool) -> bool {
         | (StoreRefusing | StoreUnavailable, ReceiverFailing) => is_same_member,
         (StoreRefusing, StoreUnavailable)
         | (MemberHanging | MemberDown | RoleMissing | StoreRefusing | StoreUnavailable, StandingDown)
-        | (StandingDown, ReceiverFailing) => true,
+        | (StandingDown, ReceiverFailing)
+        | (StoreRefusing | StoreUnavailable | MemberHanging | MemberDown | RoleMissing | StandingDown | BlockDamaged, RuleFailing) => true,
         (_, PushesFailing) => cause < PushesFailing && cause != CompactionFailing,
         _ => false,
     }

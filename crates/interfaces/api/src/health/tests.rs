@@ -5,7 +5,7 @@ use skald_rpc::health::Condition;
 
 use super::*;
 
-const FAULTS: [Fault; 12] = [
+const FAULTS: [Fault; 15] = [
     Fault::DiskFull,
     Fault::WalFailing,
     Fault::StoreRefusing,
@@ -15,7 +15,10 @@ const FAULTS: [Fault; 12] = [
     Fault::CompactionFailing,
     Fault::StandingDown,
     Fault::PushesFailing,
+    Fault::BlockDamaged,
+    Fault::FileInvalid,
     Fault::ReceiverFailing,
+    Fault::RuleFailing,
     Fault::RateLimited,
     Fault::PushesRejected,
 ];

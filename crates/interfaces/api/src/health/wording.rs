@@ -45,20 +45,16 @@ pub(super) fn for_tenants(diagnosis: &Diagnosis, tenants: &[String]) -> Health {
         }
 
         let mut finding = Finding { members: Vec::new(), ..finding(diagnosis, problem) };
-        if !matches!(problem.fault, Fault::ReceiverFailing | Fault::RateLimited | Fault::PushesRejected) {
+        if !matches!(
+            problem.fault,
+            Fault::ReceiverFailing | Fault::RuleFailing | Fault::RateLimited | Fault::PushesRejected
+        ) {
             finding.what = "Skald has a fault that only its operators can mend.".to_owned();
             finding.action = "Tell the operators. `skald status` shows them the cause.".to_owned();
         }
         findings.push(finding);
     }
-
-    // A caller with a label policy has no tenant whose findings it may see.
-    let healthy = if tenants.is_empty() {
-        "Skald has no fault that this account may see."
-    } else {
-        "Skald is healthy."
-    };
-    summarize(findings, healthy.to_owned())
+    summarize(findings, "Skald is healthy, as far as this account may see.".to_owned())
 }
 
 fn summarize(mut findings: Vec<Finding>, healthy: String) -> Health {
@@ -124,7 +120,8 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
                 format!("The members {members} are down")
             },
             &effect_of_absence(diagnosis),
-            "Read its log, and start it again with its data. If it is gone for good, POST `forget=NAME` to `/ring`.",
+            "Read its log, and start it again with its data. If it is running, compare its gossip key, tokens and store with \
+             those of the others. Only if its disk is gone for good, POST `forget=NAME` to `/ring`.",
         ),
         Fault::DuplicateProcess => new(
             format!("A second process uses the store in the place of {members}"),
@@ -141,7 +138,7 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
             new(
                 format!("No {} is running", roles.join(" and no ")),
                 &effect_of_absence(diagnosis),
-                "Start a member with that role in `--target`. If one is running, check its `memberlist.join_members`.",
+                "Start a member with that role in `--target`. If one is running, check that its `memberlist` settings and its store are those of this member.",
             )
         }
         Fault::FlushFailing => new(
@@ -163,6 +160,21 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
             format!("Pushes of tenant {tenant} fail"),
             "Lines arrive late, and are lost if the sender gives up.",
             "Mend what the error names. If memory is short, add ingesters or distributors.",
+        ),
+        Fault::BlockDamaged => new(
+            format!("A stored block is missing or corrupt, as reads on {members} have found"),
+            "Queries of the period that the block covers fail.",
+            "Run `skald table check`, which names the block. Restore it from a backup, or drop it with `skald table repair`.",
+        ),
+        Fault::FileInvalid => new(
+            format!("A changed file cannot be loaded by {members}"),
+            "The last valid version stays in force, so new limits, accounts or certificates have no effect.",
+            "Correct the file. It is loaded again by itself.",
+        ),
+        Fault::RuleFailing => new(
+            format!("A rule of tenant {tenant} cannot be evaluated"),
+            "The rule raises no new alert, and records nothing.",
+            "Read its error on the Alerts page of the web UI, or in /prometheus/api/v1/rules.",
         ),
         Fault::ReceiverFailing => new(
             format!("A receiver does not accept the notifications of tenant {tenant}"),

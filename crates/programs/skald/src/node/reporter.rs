@@ -10,10 +10,12 @@ use skald_cluster::Role;
 use skald_model::Result;
 use skald_model::time::TimestampExt as _;
 use skald_rpc::health::{Condition, Fault, Inquiry, Report, Reporter};
-use skald_runtime::Clock;
+use skald_runtime::{Clock, Tasks};
 use skald_server_config::Config;
 use skald_storage::layout::Content;
+use skald_storage::store::instrumented::{Failure, FailureKind};
 use skald_storage::store::{MeteredStore, disk_space, is_nearly_full};
+use skald_storage::table::Catalog;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -24,6 +26,8 @@ use super::safeguards::Alarms;
 
 /// The store counts as unavailable if it takes this long to answer. The member that asks waits a second longer.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Only a read finds a damaged block, and nothing announces its repair. It counts for this long after the last such read.
+const DAMAGE_LASTS: Duration = Duration::from_mins(10);
 
 pub(super) struct ProcessReporter {
     name: String,
@@ -35,6 +39,8 @@ pub(super) struct ProcessReporter {
     cluster: Option<Arc<Cluster>>,
     roles: Vec<Arc<dyn RunningRole>>,
     alarms: Alarms,
+    catalog: Arc<Catalog>,
+    tasks: Tasks,
 }
 
 impl ProcessReporter {
@@ -58,15 +64,24 @@ impl ProcessReporter {
             cluster: context.cluster.clone(),
             roles: roles.running.clone(),
             alarms: context.alarms.clone(),
+            catalog: context.catalog.clone(),
+            tasks: context.tasks.clone(),
         }
     }
 
     async fn conditions(&self, inquiry: &Inquiry) -> Vec<Condition> {
-        let (store, disk) = tokio::join!(self.probe_store(inquiry), self.check_disks());
+        let (store, disk) = tokio::join!(self.check_store(inquiry), self.check_disks());
         let mut conditions: Vec<_> = store.into_iter().chain(disk).collect();
         conditions.extend(self.alarms.conditions());
         conditions.extend(self.cluster.iter().flat_map(|cluster| cluster.conditions()));
         conditions.extend(self.roles.iter().flat_map(|role| role.conditions()));
+
+        if self.catalog.since_corrupt_block().is_some_and(|age| age < DAMAGE_LASTS) {
+            conditions.push(Condition::new(Fault::BlockDamaged, ""));
+        }
+        for (setting, error) in self.tasks.reload_errors().lock().iter() {
+            conditions.push(Condition::new(Fault::FileInvalid, format!("{setting}: {error}")));
+        }
         conditions
     }
 
@@ -83,25 +98,44 @@ impl ProcessReporter {
         }
     }
 
+    async fn check_store(&self, inquiry: &Inquiry) -> Option<Condition> {
+        let describe = |Failure { kind, message }| {
+            let fault = match kind {
+                FailureKind::Refusal => Fault::StoreRefusing,
+                FailureKind::SkewedClock => Fault::ClockSkew,
+                FailureKind::MissingBucket | FailureKind::Other => Fault::StoreUnavailable,
+            };
+            Condition::new(fault, format!("{}: {message}", self.store_location))
+        };
+
+        let Some(failure) = self.probe_store(inquiry).await else {
+            return self.store.metrics.refused_write().map(describe);
+        };
+        let since = Some(self.clock.now().minus(self.store.metrics.unanswered_for()));
+        Some(Condition { since, ..describe(failure) })
+    }
+
     /// Reads one small object, which need not exist.
-    async fn probe_store(&self, inquiry: &Inquiry) -> Option<Condition> {
+    async fn probe_store(&self, inquiry: &Inquiry) -> Option<Failure> {
         if *inquiry == Inquiry::Faults && self.store.metrics.unanswered_for() < STORE_TIMEOUT {
             return None;
         }
 
         let path = Content::ClusterId.path().into();
         let result = timeout(STORE_TIMEOUT, self.store.store.get(&path)).await;
-        if matches!(result, Ok(Ok(_) | Err(object_store::Error::NotFound { .. }))) {
-            return None;
+        let failure = self.store.metrics.last_failure();
+        match result {
+            Ok(Ok(_)) => None,
+            Ok(Err(object_store::Error::NotFound { .. })) => {
+                failure.filter(|failure| failure.kind == FailureKind::MissingBucket)
+            }
+            _ => failure.or_else(|| {
+                Some(Failure {
+                    kind: FailureKind::Other,
+                    message: format!("no answer within {STORE_TIMEOUT:?}"),
+                })
+            }),
         }
-
-        let (fault, cause) = match self.store.metrics.last_failure() {
-            Some(failure) if failure.is_refusal => (Fault::StoreRefusing, failure.message),
-            Some(failure) => (Fault::StoreUnavailable, failure.message),
-            None => (Fault::StoreUnavailable, format!("no answer within {STORE_TIMEOUT:?}")),
-        };
-        let since = Some(self.clock.now().minus(self.store.metrics.unanswered_for()));
-        Some(Condition { since, ..Condition::new(fault, format!("{}: {cause}", self.store_location)) })
     }
 }
 

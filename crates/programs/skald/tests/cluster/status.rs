@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Cluster, get_json};
-use crate::support::{Server, assert_contains, poll_for, poll_until, run};
+use crate::support::{Server, assert_contains, now, poll_for, poll_until, run};
 
 /// Returns the exit code and the output of `skald status`.
 fn status(server: &Server, flags: &[&str]) -> (Option<i32>, String) {
@@ -71,8 +71,37 @@ fn rejections_of_all_distributors_are_shown_to_their_tenant_alone() {
     );
     assert_eq!(list("other"), json!({"rejections": [], "unknown_distributors": 0}));
 
-    assert_contains(&status(&members[1], &["--tenant=late"]).1, &["Lines of tenant late are rejected"]);
-    assert_eq!(status(&members[1], &["--tenant=other"]), (Some(0), "Skald is healthy.\n".to_owned()));
+    let expected = ["Lines of tenant late are rejected", "Rejected in the last hour: 4 lines in 2 pushes"];
+    assert_contains(&status(&members[1], &["--tenant=late"]).1, &expected);
+    assert_eq!(status(&members[1], &["--tenant=other"]).0, Some(0));
+}
+
+#[test]
+fn names_an_invalid_file_until_it_is_corrected() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("overrides.yaml");
+    std::fs::write(&path, "overrides: {}").unwrap();
+    let file = format!("--set=runtime_config.file={}", path.display());
+    let (_data, server) = Server::start_temp(&[&file, "--set=runtime_config.period=100ms"]);
+
+    std::fs::write(&path, "overrides: {{{").unwrap();
+    assert_eq!(wait_for_sentence(&server, "A changed file cannot be loaded"), Some(1));
+    std::fs::write(&path, "overrides: {}").unwrap();
+    assert_eq!(wait_for_sentence(&server, "Skald is healthy."), Some(0));
+}
+
+#[test]
+fn names_a_failing_rule() {
+    let (_data, server) = Server::start_temp(&[]);
+    server.push(&[(now() - 1_000_000_000, "size=large")]);
+    let expr = r#"sum_over_time({app="test"} | logfmt | unwrap size [1h]) > 0"#;
+    let group = json!({"name": "sizes", "interval": "1s", "rules": [{"alert": "Large", "expr": expr}]});
+    assert_eq!(server.post("/loki/api/v1/rules/test", "application/yaml", &group.to_string()).0, 202);
+
+    assert_eq!(
+        wait_for_sentence(&server, "A rule of tenant fake cannot be evaluated: group sizes."),
+        Some(1)
+    );
 }
 
 #[test]

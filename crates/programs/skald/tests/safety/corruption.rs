@@ -195,6 +195,7 @@ fn missing_block_fails_only_queries_that_read_it() {
     fs::remove_file(&live_blocks(dir.path())[0]).unwrap();
     assert!(server.all_lines().unwrap_err().contains("the file is missing"));
     assert!(server.metric("skald_storage_corruptions_total") > 0.0);
+    assert_eq!(server.get_json("/api/v1/status")["findings"][0]["fault"], "block_damaged");
     let rule = |app: &str| json!({"alert": app, "expr": format!("count_over_time({{app={app:?}}}[5d])")});
     server.set_rules(&json!([rule("lost"), rule("kept")]));
     server.wait_for_body("/prometheus/api/v1/alerts", "kept");

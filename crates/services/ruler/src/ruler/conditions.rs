@@ -1,4 +1,4 @@
-//! Finds the receivers that do not get their messages. It reads only memory, so it works without the object store.
+//! Finds the receivers that do not get their messages, and the rules that fail. It reads only memory, so it works without the object store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::outbox::{Notification, Status};
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_mins(15);
 
 impl Ruler {
-    /// Returns a condition for each channel and each Alertmanager whose last message has failed.
+    /// Returns a condition for each channel and each Alertmanager whose last message has failed, and for each group with a failing rule.
     pub fn conditions(&self) -> Vec<Condition> {
         let now = self.context.clock.now();
         let mut latest = BTreeMap::new();
@@ -38,6 +38,12 @@ impl Ruler {
 
         let mut conditions = self.context.notifier.conditions();
         conditions.extend(latest.into_values().filter_map(|(_, condition)| condition));
+
+        for group in self.own_groups(None, |state| state.rules.iter().any(|rule| !rule.error.is_empty())) {
+            // The error may quote the rule, which not every account of the tenant may read.
+            let condition = Condition::new(Fault::RuleFailing, format!("group {}", group.id.name));
+            conditions.push(Condition { tenant: Some(group.id.tenant.to_string()), ..condition });
+        }
         conditions
     }
 }
