@@ -183,7 +183,7 @@ fn rank(
     for volume in &volumes {
         cancellation.check()?;
         let value = volume.labels.get(&request.by).unwrap_or_default().to_owned();
-        let query = selectors::narrow(&request.selector, &request.by, &value)?.to_string();
+        let query = selectors::narrow(&request.selector, &request.by, &value).to_string();
         let group = Group { value, query, size: Size::sum([volume]) };
 
         let is_requested =

@@ -170,18 +170,6 @@ pub(crate) fn key(entry: &LogEntry) -> Key {
     (entry.timestamp, entry.stream, entry.identity)
 }
 
-/// A record has the text again as lines, and as its message, fields or frames.
-fn entry_bytes(entries: &[LogEntry]) -> usize {
-    entries
-        .iter()
-        .map(|entry| {
-            4 * (size_of::<LogEntry>()
-                + entry.line.len()
-                + entry.labels.structured_metadata.as_ref().packed().len())
-        })
-        .sum()
-}
-
 /// Returns the groups around `anchor`, one of which has it, and the window that holds their memory.
 async fn groups_around(analyzer: &Analyzer, anchor: &LogEntry) -> Result<(Vec<Group>, Window)> {
     let [first, second] = WINDOW_LINES;
@@ -310,13 +298,17 @@ impl Window {
 
 impl Group {
     fn bytes(&self) -> usize {
+        // A record has the text again as lines, and as its message, fields or frames.
+        let entries = self.entries.iter().map(|entry| {
+            size_of::<LogEntry>() + entry.line.len() + entry.labels.structured_metadata.packed().len()
+        });
         let labels = self.entries[0]
             .labels
             .stream
             .iter()
             .map(|(name, value)| PAIR_BYTES + 2 * (name.len() + value.len()));
         let fields = self.entries[0].line.iter().filter(|byte| b"=:".contains(byte)).count();
-        entry_bytes(&self.entries) + labels.sum::<usize>() + PAIR_BYTES * fields
+        4 * entries.sum::<usize>() + labels.sum::<usize>() + PAIR_BYTES * fields
     }
 
     fn has(&self, entry: &LogEntry) -> bool {

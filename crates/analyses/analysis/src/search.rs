@@ -133,20 +133,14 @@ impl Translator {
     ///
     /// # Errors
     /// Fails if the tenant's selectors must name a label, and its labels cannot be read.
-    pub async fn new(analyzer: Analyzer, limits: &Limits, range: TimeRange) -> Result<Self> {
+    pub async fn new(analyzer: Analyzer, limits: &Limits, range: TimeRange, names: Names) -> Result<Self> {
         let mut label_names = Vec::new();
         if limits.behavior.dialect == Dialect::Loki && limits.discover_service_name.is_empty() {
             label_names = analyzer.frontend.label_names(analyzer.metadata_request(range, Vec::new())).await?;
         }
 
         let selector = widest_selector(limits, &label_names);
-        Ok(Self { analyzer, range, selector, detects_levels: limits.detects_levels(), names: Names::Any })
-    }
-
-    /// Sets what the names in a search may mean.
-    #[must_use]
-    pub fn with_names(self, names: Names) -> Self {
-        Self { names, ..self }
+        Ok(Self { analyzer, range, selector, detects_levels: limits.detects_levels(), names })
     }
 
     /// Translates `text`. LogQL is only trimmed.
@@ -334,7 +328,7 @@ impl Search {
 
         let mut terms = Vec::new();
         if !self.base_text.is_empty() {
-            terms.push(Reading::for_logql(&self.base_text));
+            terms.push(Reading { text: self.base_text.clone(), ..Reading::default() });
         }
         let conjuncts = self.conjuncts.iter().enumerate();
         terms.extend(

@@ -2,7 +2,7 @@
 //!
 //! A task has the outcome of its last [attempt](attempts), and a run has the outcome of its worst task.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use skald_formats::state_report::State;
 use skald_model::Timestamp;
@@ -118,20 +118,14 @@ fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, 
     Diagnosis {
         status,
         reported,
-        category: None,
         repeated,
         findings,
         workers,
         tasks,
         task: task.to_owned(),
-        other_tasks: Vec::new(),
         restarts,
         last_progress,
-        nodes: BTreeSet::new(),
-        node: String::new(),
-        usage: Usage::default(),
-        kernel_fault: None,
-        hints: Vec::new(),
+        ..Diagnosis::default()
     }
 }
 

@@ -3,12 +3,10 @@
 //! Most values that differ between two runs are IDs or measurements, so the rules prefer missing a setting to reporting
 //! one of those.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use rustc_hash::FxHashSet;
 use skald_records::pattern::Pattern;
-use skald_records::rows::without_colors;
 
 /// Longer lines are skipped.
 const MAX_LINE_BYTES: usize = 16 << 10;
@@ -58,23 +56,6 @@ struct Word<'a> {
     text: &'a str,
     /// The text up to the next word.
     gap: &'a str,
-}
-
-/// Collects the settings that have a single value. Those with several map to `None`.
-#[derive(Debug, Default)]
-pub(crate) struct Constants(BTreeMap<String, Option<String>>);
-
-impl Constants {
-    pub(crate) fn add(&mut self, line: &str) {
-        for found in assignments(&without_colors(line)).into_iter().filter(|found| found.is_setting) {
-            let value = self.0.entry(found.name.to_owned()).or_insert_with(|| Some(found.value.to_owned()));
-            value.take_if(|value| value != found.value);
-        }
-    }
-
-    pub(crate) fn into_values(self) -> impl Iterator<Item = (String, String)> {
-        self.0.into_iter().filter_map(|(name, value)| Some((name, value?)))
-    }
 }
 
 /// Returns `true` for the names of the settings that people vary most, such as the batch size.

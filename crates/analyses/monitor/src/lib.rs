@@ -213,7 +213,7 @@ impl Monitor {
     }
 
     fn put_back(&mut self, tenant: Box<Tenant>) {
-        if let Some(slot) = self.tenants.get_mut(tenant.id()) {
+        if let Some(slot) = self.tenants.get_mut(&tenant.id) {
             slot.tenant = Some(tenant);
         }
     }

@@ -68,7 +68,7 @@ impl Phase {
 }
 
 impl<'a> State<'a> {
-    pub(crate) fn from_event(event: &'a RunEvent) -> Self {
+    fn from_event(event: &'a RunEvent) -> Self {
         let run = &event.run;
         Self {
             run,
@@ -89,7 +89,7 @@ impl<'a> State<'a> {
     }
 
     /// Returns the event that leads to this state from the `previous` one, or from the start of the run.
-    pub(crate) fn change_from(self, previous: Option<State<'_>>) -> Option<EventKind> {
+    fn change_from(self, previous: Option<State<'_>>) -> Option<EventKind> {
         let start = Phase { status: Status::Running, has_ended: false, needs_action: false };
         let known_nodes = previous.map_or(0, |previous| previous.run.usage.failed_nodes.len());
         let has_lost_node = self.run.usage.failed_nodes.len() > known_nodes;

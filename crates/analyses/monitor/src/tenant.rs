@@ -55,7 +55,7 @@ pub(crate) struct Inbox {
 }
 
 pub(crate) struct Tenant {
-    id: TenantId,
+    pub(crate) id: TenantId,
     context: Arc<Context>,
     checkpoints: Checkpoints,
     /// `None` until the checkpoint is loaded.
@@ -146,10 +146,6 @@ impl Tenant {
             id,
             context,
         }
-    }
-
-    pub(crate) fn id(&self) -> &TenantId {
-        &self.id
     }
 
     /// Takes the arrivals in `inbox`, and advances the cursor.

@@ -505,7 +505,7 @@ pub(crate) fn matching(selection: &Selection, pattern: &str) -> Selection {
     selection.with_stages(&format!("|~ {}", quote(pattern)))
 }
 
-fn restrict(query: &str, matchers: impl IntoIterator<Item = Matcher>) -> String {
+pub(crate) fn restrict(query: &str, matchers: impl IntoIterator<Item = Matcher>) -> String {
     matchers.into_iter().fold(query.to_owned(), |query, matcher| add_matcher(&query, &matcher.to_string()))
 }
 

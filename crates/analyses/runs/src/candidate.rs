@@ -10,7 +10,7 @@ use skald_analysis::Selection;
 use skald_analysis::patterns::LEVEL;
 pub(super) use skald_diagnosis::identity::{FILENAME, is_reports, run_file};
 use skald_diagnosis::identity::{REPORT_STREAMS, is_airflow};
-use skald_diagnosis::paths::{self, Content, RunFile};
+use skald_diagnosis::paths::{self, RunFile};
 use skald_diagnosis::{Level, MAX_PAUSE_LABEL, Rfc3339, Run, parse_pause};
 use skald_formats::state_report;
 use skald_logql::syntax::quote;
@@ -34,7 +34,7 @@ pub(super) const MATCH_ALL: &str = r#"{service_name=~".+"}"#;
 /// on every line.
 const MAX_ANNOUNCEMENTS: u64 = 2;
 /// How long after a run's last line an error can belong to it. PyTorch's collectives time out after 30 minutes.
-pub(super) const MAX_ERROR_DELAY: Duration = Duration::from_mins(35);
+const MAX_ERROR_DELAY: Duration = Duration::from_mins(35);
 /// The maximum number of alternatives in a generated matcher.
 pub(super) const MAX_MATCHER_VALUES: usize = 256;
 
@@ -205,8 +205,7 @@ impl Candidate {
 
     /// Returns one of the files, if they are all of the same job.
     pub(super) fn only_job(&self) -> Option<&RunFile> {
-        let mut files =
-            self.files.values().filter(|file| Content::from_path(&file.source.file) == Content::Log);
+        let mut files = self.files.values().filter(|file| file.is_log());
         let first = files.next()?;
         files.all(|file| file.run == first.run).then_some(first)
     }
@@ -235,7 +234,7 @@ impl Candidate {
     }
 
     /// Returns `true` if `value` is a path. The ID is then a suffix of that path.
-    pub(super) fn is_path(&self) -> bool {
+    fn is_path(&self) -> bool {
         self.key == FILENAME || qualifier(&self.key).is_some() || is_airflow(&self.key)
     }
 
@@ -302,7 +301,7 @@ impl Candidate {
     }
 
     /// Returns the matchers for the value of the key.
-    pub(super) fn condition(&self) -> String {
+    fn condition(&self) -> String {
         if !self.matchers.is_empty() && self.key != FILENAME {
             return self.matchers.join(", ");
         }
@@ -355,7 +354,7 @@ impl Candidate {
     }
 
     /// Returns `true` if a run of this many `processes` logs its ID only at its start.
-    pub(super) fn is_announced(&self, processes: usize) -> bool {
+    fn is_announced(&self, processes: usize) -> bool {
         self.extent.lines <= MAX_ANNOUNCEMENTS * processes.max(self.ranks.len()) as u64
     }
 

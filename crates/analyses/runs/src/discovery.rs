@@ -227,9 +227,7 @@ impl Locator {
         }
 
         let selector = if identity.by == FILENAME {
-            matchers.iter().fold(file_selector(&identity.name), |query, matcher| {
-                add_matcher(&query, &matcher.to_string())
-            })
+            airflow::restrict(&file_selector(&identity.name), matchers)
         } else {
             if matchers.is_empty() {
                 let service =

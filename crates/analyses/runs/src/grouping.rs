@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skald_analysis::patterns::LEVEL;
 use skald_analysis::{Analyzer, Selection, Summaries};
-use skald_diagnosis::paths::{Content, RunFile, join_task_files, short_names};
+use skald_diagnosis::paths::{RunFile, join_task_files, short_names};
 use skald_formats::state_report;
 use skald_logql::syntax::quote;
 use skald_model::{Labels, Result};
@@ -163,7 +163,7 @@ fn group_by_key(key: &str, stored: &[Group<'_>], parsed: &[Group<'_>]) -> Vec<Ca
 
     let fields = [Source::Json, Source::Text].map(|source| (source, source.label(key)));
     for Group { labels, file, extent, .. } in parsed {
-        if labels.get(key).is_some() || file.as_ref().is_some_and(|file| !is_log(file)) {
+        if labels.get(key).is_some() || file.as_ref().is_some_and(|file| !file.is_log()) {
             continue;
         }
 
@@ -182,7 +182,7 @@ fn group_by_key(key: &str, stored: &[Group<'_>], parsed: &[Group<'_>]) -> Vec<Ca
 /// See [`Candidate::value`].
 fn stored_id<'a>(key: &str, labels: &'a Labels, file: Option<&'a RunFile>) -> Option<Cow<'a, str>> {
     if key == FILENAME {
-        return Some(file.filter(|file| is_log(file))?.run.as_str().into());
+        return Some(file.filter(|file| file.is_log())?.run.as_str().into());
     }
 
     let name = labels.get(key)?;
@@ -190,10 +190,6 @@ fn stored_id<'a>(key: &str, labels: &'a Labels, file: Option<&'a RunFile>) -> Op
         Some(qualifier) => format!("{}/{name}", labels.get(qualifier).unwrap_or_default()).into(),
         None => name.into(),
     })
-}
-
-fn is_log(file: &RunFile) -> bool {
-    Content::from_path(&file.source.file) == Content::Log
 }
 
 /// The standard error of a process belongs to its run, even if only the standard output has the ID.

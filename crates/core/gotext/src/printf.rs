@@ -1,7 +1,7 @@
 //! Go's `fmt.Sprintf`, for the value types that templates support.
 
 use skald_literals::strings::quote;
-use skald_literals::units::format_float_short;
+use skald_literals::units::{format_exponent, format_float_short};
 
 use crate::budget::{BoundedBuffer, BudgetExceeded};
 use crate::value::Value;
@@ -296,15 +296,6 @@ fn write_float(
     text.push(body.as_bytes())?;
     text.fill(b'0', zeros)?;
     pad_number(spec, text.as_bytes(), out)
-}
-
-/// Converts Rust's exponent notation (`1e5`) to Go's, which has a sign and at least two digits (`1e+05`).
-fn format_exponent(text: &str, verb: char) -> String {
-    let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
-    let marker = if verb.is_ascii_uppercase() { 'E' } else { 'e' };
-    let sign = if exponent.starts_with('-') { '-' } else { '+' };
-    let digits = exponent.trim_start_matches('-');
-    format!("{mantissa}{marker}{sign}{digits:0>2}")
 }
 
 /// Formats `%g` with `precision` significant digits, without trailing zeros.

@@ -1,7 +1,7 @@
 //! Validates and compiles the rules of a tenant.
 
 use skald_logql::ast::Stage;
-use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
+use skald_logql::{Dialect, Expr, LogQuery, parse_with_budget};
 use skald_model::limits::{IngestionRule, RuleAction};
 use skald_regex::{Mode, RegexBudget};
 use xxhash_rust::xxh3::xxh3_64;
@@ -107,7 +107,7 @@ impl Rule {
     ) -> Result<Self, InvalidRule> {
         let invalid_query =
             |reason: &dyn std::fmt::Display| InvalidRule::new(name, format!("query: {reason}"));
-        let parsed = parse_with_budget(query, ParseOptions::default(), budget);
+        let parsed = parse_with_budget(query, Dialect::Extended, budget);
         let log = match parsed.map_err(|error| invalid_query(&error))? {
             Expr::Log(log) if log.range.is_none() => log,
             _ => return Err(invalid_query(&"expected a stream selector with optional filters")),

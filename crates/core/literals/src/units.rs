@@ -399,11 +399,17 @@ pub fn format_float_short(value: f64) -> String {
         return format_float(value);
     }
 
-    let text = format!("{value:e}");
-    let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+    format_exponent(&format!("{value:e}"), 'e')
+}
+
+/// Converts Rust's exponent notation (`1e5`) to Go's, which has a sign and at least two digits (`1e+05`).
+/// The marker has the case of the formatting `verb`.
+pub fn format_exponent(text: &str, verb: char) -> String {
+    let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
+    let marker = if verb.is_ascii_uppercase() { 'E' } else { 'e' };
     let sign = if exponent.starts_with('-') { '-' } else { '+' };
     let digits = exponent.trim_start_matches('-');
-    format!("{mantissa}e{sign}{digits:0>2}")
+    format!("{mantissa}{marker}{sign}{digits:0>2}")
 }
 
 #[cfg(test)]

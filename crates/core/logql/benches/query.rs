@@ -146,7 +146,7 @@ fn bench_range_aggregations(c: &mut Criterion) {
     for (name, make_line, query) in cases {
         let (lines, bytes) = generate_lines(*make_line);
         let Ok(Expr::Metric(metric)) = parse(query) else { continue };
-        let Ok(query) = MetricQuery::compile(&metric) else { continue };
+        let query = MetricQuery::compile(&metric);
         let leaf = Arc::clone(&query.leaves()[0]);
         group.throughput(Throughput::Bytes(bytes));
         group.bench_function(*name, |b| {

@@ -37,6 +37,16 @@ pub enum Expr {
     Metric(MetricExpr),
 }
 
+impl Expr {
+    /// Returns the selectors of the query, from left to right.
+    pub fn selectors(&self) -> Vec<&Selector> {
+        match self {
+            Expr::Log(log) => vec![&log.selector],
+            Expr::Metric(metric) => metric.ranges().map(|range| &range.log.selector).collect(),
+        }
+    }
+}
+
 /// A stream selector followed by a pipeline.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogExpr {
@@ -243,17 +253,24 @@ impl Comparison {
     }
 }
 
+/// The operand of a numeric label filter. Its type decides how label values are parsed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Quantity {
+    /// A number without a unit.
+    Number(f64),
+    /// A duration in nanoseconds.
+    Duration(i64),
+    /// A size in bytes.
+    Bytes(u64),
+}
+
 /// A predicate on labels.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LabelFilter {
     /// `level=~"err.*"`
     Matcher(Matcher),
-    /// `status >= 500`
-    Number(String, Comparison, f64),
-    /// `latency > 250ms`, in nanoseconds.
-    Duration(String, Comparison, i64),
-    /// `size > 5MB`, in bytes.
-    Bytes(String, Comparison, u64),
+    /// `status >= 500`, `latency > 250ms` or `size > 5MB`
+    Compare(String, Comparison, Quantity),
     /// `addr = ip("10.0.0.0/8")`
     Ip {
         /// Label name.
@@ -282,10 +299,7 @@ impl LabelFilter {
     pub(crate) fn label_names(&self) -> Vec<&str> {
         match self {
             LabelFilter::Matcher(matcher) => vec![&matcher.name],
-            LabelFilter::Number(name, ..)
-            | LabelFilter::Duration(name, ..)
-            | LabelFilter::Bytes(name, ..)
-            | LabelFilter::Ip { name, .. } => vec![name],
+            LabelFilter::Compare(name, ..) | LabelFilter::Ip { name, .. } => vec![name],
             LabelFilter::And(a, b) | LabelFilter::Or(a, b) => [a.label_names(), b.label_names()].concat(),
         }
     }
@@ -342,6 +356,34 @@ impl MetricExpr {
             MetricExpr::LabelReplace(replace) => vec![&replace.inner],
             MetricExpr::Binary(binary) => vec![&binary.left, &binary.right],
             MetricExpr::Range(_) | MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => vec![],
+        }
+    }
+
+    /// Returns this expression and all that it contains, each before its operands, and from left to right.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Self> {
+        let mut pending = vec![self];
+        std::iter::from_fn(move || {
+            let node = pending.pop()?;
+            pending.extend(node.operands().into_iter().rev());
+            Some(node)
+        })
+    }
+
+    /// Returns the range aggregations, from left to right.
+    pub fn ranges(&self) -> impl Iterator<Item = &RangeAggregation> {
+        self.nodes().filter_map(|node| if let Self::Range(range) = node { Some(&**range) } else { None })
+    }
+
+    /// Like [`Self::ranges`], but mutable.
+    pub(crate) fn ranges_mut(&mut self) -> Vec<&mut RangeAggregation> {
+        match self {
+            MetricExpr::Range(range) => vec![range],
+            MetricExpr::Vector(vector) => vector.inner.ranges_mut(),
+            MetricExpr::LabelReplace(replace) => replace.inner.ranges_mut(),
+            MetricExpr::Binary(binary) => {
+                binary.left.ranges_mut().into_iter().chain(binary.right.ranges_mut()).collect()
+            }
+            MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => vec![],
         }
     }
 }
@@ -416,14 +458,6 @@ operators! {
     }
 }
 
-/// The logical/set binary operators, which ignore sample values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SetOp {
-    Or,
-    And,
-    Unless,
-}
-
 impl BinaryOp {
     /// Applies the operator to two scalars. Comparisons return 1 or 0.
     pub(crate) fn apply(self, left: f64, right: f64) -> f64 {
@@ -447,18 +481,9 @@ impl BinaryOp {
         }
     }
 
-    /// Returns the set operator, or `None` for arithmetic and comparison operators.
-    pub(crate) fn as_set_op(self) -> Option<SetOp> {
-        match self {
-            BinaryOp::Or => Some(SetOp::Or),
-            BinaryOp::And => Some(SetOp::And),
-            BinaryOp::Unless => Some(SetOp::Unless),
-            BinaryOp::Add | BinaryOp::Sub | BinaryOp::Mul | BinaryOp::Div | BinaryOp::Mod | BinaryOp::Pow => {
-                None
-            }
-            BinaryOp::Equal | BinaryOp::NotEqual | BinaryOp::Greater => None,
-            BinaryOp::GreaterOrEqual | BinaryOp::Less | BinaryOp::LessOrEqual => None,
-        }
+    /// Returns `true` for the logical/set operators, which ignore sample values.
+    pub(crate) fn is_set_op(self) -> bool {
+        matches!(self, BinaryOp::Or | BinaryOp::And | BinaryOp::Unless)
     }
 
     /// Returns `true` for comparison operators.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
 use skald_model::limits::Dialect;
+use skald_model::result::DetectedField;
 use skald_model::{Cancellation, EntryLabels, LabelsRef, LogEntry};
 use skald_records::text_fields;
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,75 +23,29 @@ use crate::units;
 /// Maximum total size of the names of the fields, and of the values returned for one field.
 const MAX_VALUES_BYTES: usize = 4 << 20;
 
-/// A detected field.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Field {
-    /// The label name of the field.
-    pub name: String,
-    /// The type inferred from the last value.
-    pub kind: FieldKind,
-    /// The number of distinct values.
-    pub cardinality: u64,
-    /// The parsers that extract the field. Empty for structured metadata.
-    pub parsers: Vec<&'static str>,
-    /// The key path of the field in JSON lines. Empty for other fields.
-    pub json_path: Vec<String>,
-}
+/// Infers the type of `value`, and returns its name in Loki's API.
+fn infer_kind(value: &str) -> &'static str {
+    const BOOLEANS: [&str; 10] = ["t", "T", "TRUE", "true", "True", "f", "F", "FALSE", "false", "False"];
+    let digits = value.strip_prefix(['+', '-']).unwrap_or(value);
+    let is_int = digits.bytes().all(|b| b.is_ascii_digit()) && value.parse::<i64>().is_ok();
 
-/// The inferred type of a field value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FieldKind {
-    /// A value that parses as no other type.
-    String,
-    /// A signed 64-bit integer.
-    Int,
-    /// Any other number.
-    Float,
-    /// A boolean.
-    Boolean,
-    /// A Go duration such as `1m30s`.
-    Duration,
-    /// A byte size with a unit.
-    Bytes,
-}
-
-impl FieldKind {
-    /// Infers the type of `value`.
-    pub fn infer(value: &str) -> Self {
-        const BOOLEANS: [&str; 10] = ["t", "T", "TRUE", "true", "True", "f", "F", "FALSE", "false", "False"];
-        let digits = value.strip_prefix(['+', '-']).unwrap_or(value);
-        let is_int = digits.bytes().all(|b| b.is_ascii_digit()) && value.parse::<i64>().is_ok();
-
-        if is_int {
-            Self::Int
-        } else if units::parse_go_float(value).is_ok() {
-            Self::Float
-        } else if BOOLEANS.contains(&value) {
-            Self::Boolean
-        } else if units::parse_go_duration(value).is_ok() {
-            Self::Duration
-        } else if units::parse_bytes(value).is_ok() {
-            Self::Bytes
-        } else {
-            Self::String
-        }
-    }
-
-    /// Returns the type name used in Loki's API.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::Int => "int",
-            Self::Float => "float",
-            Self::Boolean => "boolean",
-            Self::Duration => "duration",
-            Self::Bytes => "bytes",
-        }
+    if is_int {
+        "int"
+    } else if units::parse_go_float(value).is_ok() {
+        "float"
+    } else if BOOLEANS.contains(&value) {
+        "boolean"
+    } else if units::parse_go_duration(value).is_ok() {
+        "duration"
+    } else if units::parse_bytes(value).is_ok() {
+        "bytes"
+    } else {
+        "string"
     }
 }
 
 /// Returns the first `limit` fields detected in `entries`, sorted by name. Stops at 4 MiB of names.
-pub fn detect(entries: &[LogEntry], limit: usize, dialect: Dialect) -> Vec<Field> {
+pub fn detect(entries: &[LogEntry], limit: usize, dialect: Dialect) -> Vec<DetectedField> {
     let mut detector = Detector { fields: BTreeMap::new(), limit, name_bytes: 0, missing_paths: Vec::new() };
     let mut extractor = FieldExtractor::new(dialect);
     let cancellation = Cancellation::current();
@@ -195,13 +150,13 @@ struct FieldStats {
 }
 
 impl FieldStats {
-    fn finish(self, name: String) -> Field {
+    fn finish(self, name: String) -> DetectedField {
         let Self { value_hashes, last_value, parsers, json_path } = self;
-        Field {
+        DetectedField {
             name,
-            kind: FieldKind::infer(&last_value),
+            kind: infer_kind(&last_value).to_owned(),
             cardinality: value_hashes.len() as u64,
-            parsers,
+            parsers: parsers.into_iter().map(String::from).collect(),
             json_path,
         }
     }
@@ -330,11 +285,11 @@ mod tests {
         stored.iter().filter_map(entry).collect()
     }
 
-    fn format_fields(fields: &[Field]) -> Vec<String> {
-        let format_field = |f: &Field| {
+    fn format_fields(fields: &[DetectedField]) -> Vec<String> {
+        let format_field = |f: &DetectedField| {
             let parsers = f.parsers.join("+");
             let path = f.json_path.join("/");
-            format!("{} {} {} [{parsers}] {path}", f.name, f.kind.name(), f.cardinality)
+            format!("{} {} {} [{parsers}] {path}", f.name, f.kind, f.cardinality)
         };
         fields.iter().map(format_field).collect()
     }
@@ -344,16 +299,16 @@ mod tests {
     #[test]
     fn infers_field_kinds() {
         for (value, kind) in [
-            ("-5", FieldKind::Int),
-            ("12345678901234567890", FieldKind::Float),
-            ("1e5", FieldKind::Float),
-            ("true", FieldKind::Boolean),
-            ("1m30s", FieldKind::Duration),
-            ("16GiB", FieldKind::Bytes),
-            ("1.2.3.4", FieldKind::String),
-            ("", FieldKind::String),
+            ("-5", "int"),
+            ("12345678901234567890", "float"),
+            ("1e5", "float"),
+            ("true", "boolean"),
+            ("1m30s", "duration"),
+            ("16GiB", "bytes"),
+            ("1.2.3.4", "string"),
+            ("", "string"),
         ] {
-            assert_eq!(FieldKind::infer(value), kind, "{value}");
+            assert_eq!(infer_kind(value), kind, "{value}");
         }
     }
 
@@ -401,7 +356,9 @@ mod tests {
                 "user string 1 [field] "
             ]
         );
-        assert!(detect(&entries, 9, Dialect::Loki).iter().all(|field| !field.parsers.contains(&FIELD)));
+        assert!(
+            detect(&entries, 9, Dialect::Loki).iter().all(|field| !field.parsers.contains(&FIELD.to_owned()))
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! [`PartialAggregate`]s.
 //!
 //! Results and error messages match Loki's, except for Loki's bugs, which [`emulate_loki_bugs`] reproduces.
-//! [`ParseOptions::dialect`] can disable Skald's language extensions.
+//! [`parse_with`] can disable Skald's language extensions.
 //!
 //! The crate performs no I/O, spawns no tasks, and is independent of HTTP and the block format. Only the
 //! template function `now` reads the clock.
@@ -42,13 +42,14 @@ pub mod tenants;
 pub use ast::{Expr, LogExpr, MetricExpr};
 pub use error::ParseError;
 pub use loki_bugs::emulate_loki_bugs;
-pub use metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, RangeObserver, Steps};
+pub use metric::{MetricQuery, PartialAggregate, RangeLeaf, RangeObserver, Steps};
 pub use pipeline::{
     ColumnFilter, Pipeline, PipelineTask, PlainLabels, ProcessedEntry, Unsupported, field_readers,
 };
 pub use plan::{LogQuery, PushdownFilters};
 pub use skald_literals::units;
+pub use skald_model::limits::Dialect;
 pub use syntax::{
-    ParseOptions, canonical, format_one_line, format_query, ignore_pipeline_errors, parse, parse_canonical,
-    parse_selector, parse_selector_with_budget, parse_with, parse_with_budget, restrict,
+    canonical, format_one_line, format_query, ignore_pipeline_errors, parse, parse_canonical, parse_selector,
+    parse_selector_with_budget, parse_with, parse_with_budget, restrict,
 };

@@ -5,7 +5,6 @@ use skald_model::time::{TimestampExt as _, nanos};
 use skald_model::{Error, Limits, Result, Selector, TimeRange, Timestamp};
 
 use crate::ast::{Expr, MetricExpr, RangeAggregation};
-use crate::syntax::{try_for_each_range, try_for_each_selector};
 use crate::units::{format_go_duration, format_prometheus_duration};
 
 /// Checks the selectors and range intervals of a query against `limits`.
@@ -15,12 +14,12 @@ use crate::units::{format_go_duration, format_prometheus_duration};
 /// `required_labels`, `minimum_labels_number` or `max_query_range`. With `loki_strict`, returns `Internal` for
 /// an approximate aggregation that is not in `shard_aggregations`, as Loki does.
 pub fn check(expr: &Expr, limits: &Limits) -> Result<()> {
-    try_for_each_selector(expr, &mut |selector| check_selector(selector, limits))?;
+    expr.selectors().into_iter().try_for_each(|selector| check_selector(selector, limits))?;
     let Expr::Metric(metric) = expr else { return Ok(()) };
     if limits.behavior.dialect == Dialect::Loki {
-        check_approximations(metric, &limits.shard_aggregations)?;
+        metric.nodes().try_for_each(|node| check_approximation(node, &limits.shard_aggregations))?;
     }
-    try_for_each_range(metric, &mut |range| check_interval(range, limits))
+    metric.ranges().try_for_each(|range| check_interval(range, limits))
 }
 
 fn check_interval(range: &RangeAggregation, limits: &Limits) -> Result<()> {
@@ -82,7 +81,7 @@ pub fn refusal(limits: &Limits, setting: &str, message: String) -> Error {
     }
 }
 
-fn check_approximations(expr: &MetricExpr, enabled: &[String]) -> Result<()> {
+fn check_approximation(expr: &MetricExpr, enabled: &[String]) -> Result<()> {
     let name = match expr {
         MetricExpr::Range(range) => range.function.name,
         MetricExpr::Vector(vector) => vector.function.name,
@@ -90,10 +89,6 @@ fn check_approximations(expr: &MetricExpr, enabled: &[String]) -> Result<()> {
     };
     if name.starts_with("approx_") && !enabled.iter().any(|enabled| enabled == name) {
         return Err(Error::internal(format!("{name} is not enabled. See -limits.shard_aggregations")));
-    }
-
-    for operand in expr.operands() {
-        check_approximations(operand, enabled)?;
     }
     Ok(())
 }

@@ -9,8 +9,8 @@ mod simplify;
 use skald_model::{MatchOp, Matcher};
 use skald_regex::{RegexBudget, RegexError};
 
-use self::simplify::SimplifiedRegex;
-use crate::ast::{Expr, LabelFilter, LabelFormatValue, LogExpr, MetricExpr, Stage};
+use self::simplify::simplify_regex;
+use crate::ast::{Expr, LabelFilter, LabelFormatValue, LogExpr, RangeAggregation, Stage};
 use crate::error::ParseError;
 use crate::pipeline::{DUPLICATE_SUFFIX, ERROR, ERROR_DETAILS, may_change_label};
 use crate::template;
@@ -22,27 +22,18 @@ use crate::template;
 pub fn emulate_loki_bugs(mut expr: Expr, regex_budget: &mut RegexBudget) -> Result<Expr, ParseError> {
     let result = match &mut expr {
         Expr::Log(log) => rewrite_log(log, regex_budget),
-        Expr::Metric(metric) => rewrite_metric(metric, regex_budget),
+        Expr::Metric(metric) => {
+            metric.ranges_mut().into_iter().try_for_each(|range| rewrite_range(range, regex_budget))
+        }
     };
     result.map_err(|error| ParseError::without_position(error.to_string()))?;
     Ok(expr)
 }
 
-fn rewrite_metric(expr: &mut MetricExpr, budget: &mut RegexBudget) -> Result<(), RegexError> {
-    match expr {
-        MetricExpr::Range(range) => {
-            rewrite_log(&mut range.log, budget)?;
-            let mut filters = range.unwrap.iter_mut().flat_map(|unwrap| &mut unwrap.filters);
-            filters.try_for_each(|filter| rewrite_matchers(filter, budget))
-        }
-        MetricExpr::Vector(vector) => rewrite_metric(&mut vector.inner, budget),
-        MetricExpr::Binary(binary) => {
-            rewrite_metric(&mut binary.left, budget)?;
-            rewrite_metric(&mut binary.right, budget)
-        }
-        MetricExpr::LabelReplace(replace) => rewrite_metric(&mut replace.inner, budget),
-        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
-    }
+fn rewrite_range(range: &mut RangeAggregation, budget: &mut RegexBudget) -> Result<(), RegexError> {
+    rewrite_log(&mut range.log, budget)?;
+    let mut filters = range.unwrap.iter_mut().flat_map(|unwrap| &mut unwrap.filters);
+    filters.try_for_each(|filter| rewrite_matchers(filter, budget))
 }
 
 fn rewrite_log(log: &mut LogExpr, budget: &mut RegexBudget) -> Result<(), RegexError> {
@@ -75,9 +66,8 @@ fn rewrite_matchers(filter: &mut LabelFilter, budget: &mut RegexBudget) -> Resul
         LabelFilter::Matcher(matcher)
             if &*matcher.name != ERROR && matches!(matcher.op, MatchOp::Match | MatchOp::NotMatch) =>
         {
-            if let Some(simplified) = SimplifiedRegex::parse(&matcher.value) {
-                *matcher =
-                    Matcher::with_budget(&matcher.name, matcher.op, &simplified.to_anchored(), budget)?;
+            if let Some(simplified) = simplify_regex(&matcher.value) {
+                *matcher = Matcher::with_budget(&matcher.name, matcher.op, &simplified, budget)?;
             }
         }
         _ => {}

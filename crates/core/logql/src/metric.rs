@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! partial, per leaf and task:  RangeLeaf::observer → observe(entry)… → finish → PartialAggregate
-//! final:                       PartialAggregate::merge → MetricQuery::evaluate → QueryValue
+//! final:                       PartialAggregate::merge → MetricQuery::evaluate → QueryData
 //! ```
 
 mod aggregate;
@@ -23,7 +23,6 @@ mod window;
 
 pub use aggregate::PartialAggregate;
 pub use encode::PartialDecodeError;
-pub use evaluate::{QueryLimits, QueryValue, Sample, Series};
 pub use grid::{GridPlanner, Piece, PieceSource, Resolution};
 pub use leaf_query::LeafQuery;
 pub use observe::RangeObserver;

@@ -298,10 +298,7 @@ impl PipelineTask {
 
     /// Takes the error that aborted the last [`PipelineTask::run`]. `Ok` means a filter dropped the entry.
     pub(crate) fn take_failure(&mut self) -> Result<(), Error> {
-        match self.failure.take() {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
+        self.failure.take().map_or(Ok(()), Err)
     }
 
     /// Processes an entry, leaves its labels in `state`, and returns whether the line changed.
@@ -446,11 +443,6 @@ pub(crate) fn check_regexp(expression: &str, budget: &mut RegexBudget) -> Result
         return Err(StageError("at least one named capture must be supplied".to_owned()));
     }
     Ok(regex)
-}
-
-/// Compiles and validates the expression of a `pattern` stage. Error messages match Loki's.
-pub(crate) fn check_pattern(expression: &str) -> Result<pattern::Pattern, StageError> {
-    pattern::Pattern::for_parser(expression)
 }
 
 #[cfg(test)]

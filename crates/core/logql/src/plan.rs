@@ -3,7 +3,6 @@
 mod required;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use skald_model::{LineFilter, LinePredicate, RequiredValue, Selector};
 
@@ -26,8 +25,6 @@ pub struct LogQuery {
     pub pipeline: Option<Arc<Pipeline>>,
     /// The label filters that can be evaluated on stored columns without lines, also only for pruning.
     pub column_filters: Arc<[ColumnFilter]>,
-    /// The trailing `[range]`, which restricts the query to that duration before its end time.
-    pub range: Option<Duration>,
     /// The error of an invalid stage. Loki builds stages lazily, so the query must fail only once a stream
     /// matches the selector. If this is set, `predicate` matches every line.
     pub deferred_error: Option<ParseError>,
@@ -70,7 +67,6 @@ impl LogQuery {
             required_values: filters.required_values,
             pipeline,
             column_filters,
-            range: expr.range,
             deferred_error,
         }
     }

@@ -27,15 +27,6 @@ const MAX_CANONICAL_BYTES: usize = 4 * MAX_INPUT_BYTES;
 /// The maximum depth of the AST. Redundant parentheses do not count.
 pub const MAX_DEPTH: u32 = 600;
 
-/// Parser options.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ParseOptions {
-    /// [`Dialect::Loki`] rejects Skald's extensions: selectors without a non-empty matcher, log queries with a trailing
-    /// range, and keywords as label names. It also rounds byte sizes to two or three significant digits, as Loki does when its frontend
-    /// forwards a query to its queriers.
-    pub dialect: Dialect,
-}
-
 /// Builds the parse tables eagerly. Otherwise the first query spends a few milliseconds building them.
 pub fn init_tables() {
     Grammar::extended();
@@ -46,12 +37,16 @@ pub fn init_tables() {
 /// # Errors
 /// Fails if the query is invalid or exceeds the limits on length, depth or regex memory.
 pub fn parse(query: &str) -> Result<Expr, ParseError> {
-    parse_with(query, ParseOptions::default())
+    parse_with(query, Dialect::Extended)
 }
 
-/// Like [`parse`], with explicit options.
-pub fn parse_with(query: &str, options: ParseOptions) -> Result<Expr, ParseError> {
-    parse_with_budget(query, options, &mut default_regex_budget())
+/// Like [`parse`], in the given dialect.
+///
+/// [`Dialect::Loki`] rejects Skald's extensions: selectors without a non-empty matcher, log queries with a trailing
+/// range, and keywords as label names. It also rounds byte sizes to two or three significant digits, as Loki does when its frontend
+/// forwards a query to its queriers.
+pub fn parse_with(query: &str, dialect: Dialect) -> Result<Expr, ParseError> {
+    parse_with_budget(query, dialect, &mut default_regex_budget())
 }
 
 fn default_regex_budget() -> RegexBudget {
@@ -61,23 +56,23 @@ fn default_regex_budget() -> RegexBudget {
 /// Like [`parse_with`], but charges compiled regexes to `regex_budget` and fails if it is exceeded.
 pub fn parse_with_budget(
     query: &str,
-    options: ParseOptions,
+    dialect: Dialect,
     regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
-    parse_within(query, MAX_INPUT_BYTES, options, regex_budget)
+    parse_within(query, MAX_INPUT_BYTES, dialect, regex_budget)
 }
 
 fn parse_within(
     query: &str,
     max_bytes: usize,
-    options: ParseOptions,
+    dialect: Dialect,
     regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
     if query.len() > max_bytes {
         return Err(ParseError::too_large(format!("input size too long ({} > {max_bytes})", query.len())));
     }
 
-    let expr = parse_syntax(query, options, regex_budget);
+    let expr = parse_syntax(query, dialect, regex_budget);
     // An exceeded budget takes precedence over any parse error, which it may have caused.
     if regex_budget.is_exceeded() {
         let message = format!("regular expressions exceed the memory limit of {} bytes", regex_budget.max());
@@ -86,10 +81,10 @@ fn parse_within(
 
     let expr = expr?;
     if let Expr::Metric(metric) = &expr {
-        check_sort_grouping(metric)?;
-        check_aggregation_operands(metric)?;
+        metric.nodes().try_for_each(check_sort_grouping)?;
+        metric.nodes().try_for_each(check_aggregation_operand)?;
     }
-    if options.dialect == Dialect::Loki {
+    if dialect == Dialect::Loki {
         check_selectors(&expr)?;
     }
     Ok(expr)
@@ -100,7 +95,7 @@ fn parse_within(
 /// # Errors
 /// Fails with Loki's message if one has none.
 pub fn check_selectors(expr: &Expr) -> Result<(), ParseError> {
-    try_for_each_selector(expr, &mut |selector| check_selector(selector))
+    expr.selectors().into_iter().try_for_each(check_selector)
 }
 
 /// Parses the output of [`canonical`], including its label policy. Accepts the full language.
@@ -109,7 +104,7 @@ pub fn check_selectors(expr: &Expr) -> Result<(), ParseError> {
 /// Fails like [`parse_with_budget`], or if the policy is malformed.
 pub fn parse_canonical(text: &str, regex_budget: &mut RegexBudget) -> skald_model::Result<Expr> {
     let (policy, query) = LabelPolicy::split_prefix(text, regex_budget)?;
-    let mut expr = parse_within(query, MAX_CANONICAL_BYTES, ParseOptions::default(), regex_budget)?;
+    let mut expr = parse_within(query, MAX_CANONICAL_BYTES, Dialect::Extended, regex_budget)?;
     restrict(&mut expr, &policy);
     Ok(expr)
 }
@@ -117,18 +112,22 @@ pub fn parse_canonical(text: &str, regex_budget: &mut RegexBudget) -> skald_mode
 /// Makes a metric query count the entries that have a pipeline error, instead of failing.
 pub fn ignore_pipeline_errors(expr: &mut MetricExpr) {
     let drop_errors = Stage::Drop(vec![NameOrMatcher::Name(ERROR.to_owned())]);
-    for_each_log_mut(expr, &mut |log| {
-        if log.stages.last().is_some_and(|stage| *stage != drop_errors) {
-            log.stages.push(drop_errors.clone());
+    for range in expr.ranges_mut() {
+        if range.log.stages.last().is_some_and(|stage| *stage != drop_errors) {
+            range.log.stages.push(drop_errors.clone());
         }
-    });
+    }
 }
 
 /// Sets the label policy of every selector of a query. The policy limits the streams that the caller may read.
 pub fn restrict(expr: &mut Expr, policy: &LabelPolicy) {
     match expr {
         Expr::Log(log) => log.selector.policy = policy.clone(),
-        Expr::Metric(metric) => for_each_log_mut(metric, &mut |log| log.selector.policy = policy.clone()),
+        Expr::Metric(metric) => {
+            for range in metric.ranges_mut() {
+                range.log.selector.policy = policy.clone();
+            }
+        }
     }
 }
 
@@ -137,22 +136,21 @@ pub fn restrict(expr: &mut Expr, policy: &LabelPolicy) {
 /// # Errors
 /// Fails if `text` is anything but a selector. The Loki dialect also rejects a selector whose matchers all match
 /// the empty string, except for `{}` if `allow_empty` is set.
-pub fn parse_selector(text: &str, options: ParseOptions, allow_empty: bool) -> Result<Selector, ParseError> {
-    parse_selector_with_budget(text, options, allow_empty, &mut default_regex_budget())
+pub fn parse_selector(text: &str, dialect: Dialect, allow_empty: bool) -> Result<Selector, ParseError> {
+    parse_selector_with_budget(text, dialect, allow_empty, &mut default_regex_budget())
 }
 
 /// Like [`parse_selector`], but lets the selectors of one request share `regex_budget`.
 pub fn parse_selector_with_budget(
     text: &str,
-    options: ParseOptions,
+    dialect: Dialect,
     allow_empty: bool,
     regex_budget: &mut RegexBudget,
 ) -> Result<Selector, ParseError> {
     // The Loki dialect would reject `{}` regardless of `allow_empty`, so its check is applied separately below.
-    let relaxed = ParseOptions { dialect: Dialect::Extended };
-    match parse_with_budget(text, relaxed, regex_budget)? {
+    match parse_with_budget(text, Dialect::Extended, regex_budget)? {
         Expr::Log(LogExpr { selector, stages, range: None }) if stages.is_empty() => {
-            if options.dialect == Dialect::Loki && !(allow_empty && selector.matchers.is_empty()) {
+            if dialect == Dialect::Loki && !(allow_empty && selector.matchers.is_empty()) {
                 check_selector(&selector)?;
             }
             Ok(selector)
@@ -169,23 +167,19 @@ enum Keywords {
 }
 
 /// Parses `query` with reserved keywords first, so that what Loki accepts keeps its meaning, and errors keep Loki's text.
-fn parse_syntax(
-    query: &str,
-    options: ParseOptions,
-    regex_budget: &mut RegexBudget,
-) -> Result<Expr, ParseError> {
-    if options.dialect == Dialect::Loki {
-        return run_parser(Grammar::strict(), query, Keywords::Reserved, options, regex_budget);
+fn parse_syntax(query: &str, dialect: Dialect, regex_budget: &mut RegexBudget) -> Result<Expr, ParseError> {
+    if dialect == Dialect::Loki {
+        return run_parser(Grammar::strict(), query, Keywords::Reserved, dialect, regex_budget);
     }
 
     let unspent = regex_budget.clone();
-    let parsed = run_parser(Grammar::extended(), query, Keywords::Reserved, options, regex_budget);
+    let parsed = run_parser(Grammar::extended(), query, Keywords::Reserved, dialect, regex_budget);
     if parsed.is_ok() || regex_budget.is_exceeded() {
         return parsed;
     }
 
     *regex_budget = unspent;
-    run_parser(Grammar::extended(), query, Keywords::Contextual, options, regex_budget).or(parsed)
+    run_parser(Grammar::extended(), query, Keywords::Contextual, dialect, regex_budget).or(parsed)
 }
 
 /// Runs the table-driven shift-reduce loop.
@@ -193,11 +187,11 @@ fn run_parser(
     grammar: &Grammar,
     query: &str,
     keywords: Keywords,
-    options: ParseOptions,
+    dialect: Dialect,
     regex_budget: &mut RegexBudget,
 ) -> Result<Expr, ParseError> {
     let mut lexer = lex::Lexer::new(grammar, query);
-    let mut builder = build::AstBuilder::new(grammar, options.dialect == Dialect::Loki, regex_budget);
+    let mut builder = build::AstBuilder::new(grammar, dialect == Dialect::Loki, regex_budget);
     // The parser's state stack starts with the initial state, 0, which is never popped.
     let mut states: Vec<u16> = vec![0];
     let mut lexeme = lexer.next_lexeme()?;
@@ -274,9 +268,7 @@ fn check_sort_grouping(expr: &MetricExpr) -> Result<(), ParseError> {
     {
         return Err(ParseError::without_position("sort and sort_desc doesn't allow grouping by"));
     }
-    for operand in expr.operands() {
-        check_sort_grouping(operand)?;
-    }
+
     Ok(())
 }
 
@@ -286,15 +278,9 @@ fn check_selector(selector: &Selector) -> Result<(), ParseError> {
 }
 
 /// Rejects aggregations of a scalar, such as `sum(5)`.
-fn check_aggregation_operands(expr: &MetricExpr) -> Result<(), ParseError> {
-    let accepts_scalars = matches!(expr, MetricExpr::Binary(_));
-    for operand in expr.operands() {
-        if !accepts_scalars && matches!(operand, MetricExpr::Literal(_)) {
-            return Err(empty_selector_error());
-        }
-        check_aggregation_operands(operand)?;
-    }
-    Ok(())
+fn check_aggregation_operand(expr: &MetricExpr) -> Result<(), ParseError> {
+    // Only a binary operation has two operands, and it accepts scalars.
+    if let [MetricExpr::Literal(_)] = expr.operands()[..] { Err(empty_selector_error()) } else { Ok(()) }
 }
 
 fn empty_selector_error() -> ParseError {
@@ -302,48 +288,6 @@ fn empty_selector_error() -> ParseError {
         "queries require at least one regexp or equality matcher that does not have an empty-compatible value. For \
          instance, app=~\".*\" does not meet this requirement, but app=~\".+\" will",
     )
-}
-
-/// Calls `f` on every selector of a query, stopping at the first error.
-pub fn try_for_each_selector<E>(
-    expr: &Expr,
-    f: &mut impl FnMut(&Selector) -> Result<(), E>,
-) -> Result<(), E> {
-    match expr {
-        Expr::Log(log) => f(&log.selector),
-        Expr::Metric(metric) => try_for_each_range(metric, &mut |range| f(&range.log.selector)),
-    }
-}
-
-/// Calls `f` on every range aggregation from left to right, stopping at the first error.
-pub fn try_for_each_range<'a, E>(
-    expr: &'a MetricExpr,
-    f: &mut impl FnMut(&'a crate::ast::RangeAggregation) -> Result<(), E>,
-) -> Result<(), E> {
-    match expr {
-        MetricExpr::Range(range) => f(range),
-        MetricExpr::Vector(vector) => try_for_each_range(&vector.inner, f),
-        MetricExpr::Binary(binary) => {
-            try_for_each_range(&binary.left, f)?;
-            try_for_each_range(&binary.right, f)
-        }
-        MetricExpr::LabelReplace(replace) => try_for_each_range(&replace.inner, f),
-        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => Ok(()),
-    }
-}
-
-/// Calls `f` on the log query of every range aggregation.
-pub(crate) fn for_each_log_mut(expr: &mut MetricExpr, f: &mut impl FnMut(&mut LogExpr)) {
-    match expr {
-        MetricExpr::Range(range) => f(&mut range.log),
-        MetricExpr::Vector(vector) => for_each_log_mut(&mut vector.inner, f),
-        MetricExpr::Binary(binary) => {
-            for_each_log_mut(&mut binary.left, f);
-            for_each_log_mut(&mut binary.right, f);
-        }
-        MetricExpr::LabelReplace(replace) => for_each_log_mut(&mut replace.inner, f),
-        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => {}
-    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 use skald_model::{MatchOp, Matcher, TenantId};
 
 use crate::ast::{LabelFormat, LabelFormatValue, LogExpr, MetricExpr, Stage};
-use crate::syntax::for_each_log_mut;
 
 /// The label that identifies the tenant of an entry or series.
 pub const TENANT_LABEL: &str = "__tenant_id__";
@@ -37,7 +36,9 @@ pub fn log_for_tenant(log: &LogExpr, tenant: &TenantId) -> LogExpr {
 #[must_use]
 pub fn metric_for_tenant(metric: &MetricExpr, tenant: &TenantId) -> MetricExpr {
     let mut out = metric.clone();
-    for_each_log_mut(&mut out, &mut |log| *log = log_for_tenant(log, tenant));
+    for range in out.ranges_mut() {
+        range.log = log_for_tenant(&range.log, tenant);
+    }
     out
 }
 

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skald_logql::metric::{QueryLimits, QueryValue};
 use skald_logql::units::format_float;
 use skald_logql::*;
 use skald_model::limits::Behavior;
+use skald_model::result::QueryData;
 use skald_model::{Direction, EntryLabels, Error, Kind, Labels, Limits, TenantId};
 use skald_regex::RegexBudget;
 
@@ -149,7 +149,7 @@ fn run_case(case: &Value, dataset: &Dataset, strict: bool) -> Response {
     let path = case["path"].as_str().unwrap();
     let params = parameters(case);
     let query = params.get("query").map_or("", String::as_str);
-    let expr = match parse_with(query, ParseOptions { dialect: Behavior::from(strict).dialect }) {
+    let expr = match parse_with(query, Behavior::from(strict).dialect) {
         Ok(expr) => expr,
         Err(e) if path.ends_with("format_query") => {
             return Response::Body(json!({"status": "invalid-query", "error": e.to_string()}));
@@ -244,7 +244,7 @@ fn run_log_query(
 ) -> Response {
     let forward = direction == Direction::Forward;
     let query = LogQuery::compile(log);
-    let start = query.range.map_or(range.start, |r| range.start.max(range.end - skald_model::time::nanos(r)));
+    let start = log.range.map_or(range.start, |r| range.start.max(range.end - skald_model::time::nanos(r)));
     // An empty range still includes its start timestamp.
     let end = range.end.max(start + 1);
     let mut task = query.pipeline.as_ref().map(|p| p.task());
@@ -318,10 +318,7 @@ fn run_log_query(
 }
 
 fn run_metric_query(expr: &MetricExpr, steps: Steps, dataset: &Dataset) -> Response {
-    let query = match MetricQuery::compile(expr) {
-        Ok(query) => query,
-        Err(e) => return error_response(&e),
-    };
+    let query = MetricQuery::compile(expr);
     let mut partials = vec![];
     for leaf in query.leaves() {
         let times = leaf.time_range(steps);
@@ -345,7 +342,7 @@ fn run_metric_query(expr: &MetricExpr, steps: Steps, dataset: &Dataset) -> Respo
         }
         partials.push(observer.map_or_else(|| leaf.empty_aggregate(), RangeObserver::finish));
     }
-    let value = match query.evaluate(&partials, steps, QueryLimits { max_series: 500 }) {
+    let value = match query.evaluate(&partials, steps, 500) {
         Ok(value) => value,
         Err(e) => return error_response(&e),
     };
@@ -357,18 +354,19 @@ fn run_metric_query(expr: &MetricExpr, steps: Steps, dataset: &Dataset) -> Respo
     };
     let point = |t: i64, v: f64| json!([seconds(t), format_float(v)]);
     let (kind, result) = match value {
-        QueryValue::Scalar(t, v) => ("scalar", json!([t / 1_000_000, format_float(v)])),
-        QueryValue::Vector(v) => (
+        QueryData::Streams(_) => unreachable!("a metric query returns samples"),
+        QueryData::Scalar(t, v) => ("scalar", json!([t / 1_000_000, format_float(v)])),
+        QueryData::Vector(v) => (
             "vector",
             v.iter()
-                .map(|s| json!({"metric": labels(&s.labels), "value": point(s.timestamp, s.value)}))
+                .map(|s| json!({"metric": labels(&s.labels), "value": point(s.samples[0].0, s.samples[0].1)}))
                 .collect(),
         ),
-        QueryValue::Matrix(m) => (
+        QueryData::Matrix(m) => (
             "matrix",
             m.iter()
                 .map(|s| {
-                    let points: Vec<Value> = s.points.iter().map(|(t, v)| point(*t, *v)).collect();
+                    let points: Vec<Value> = s.samples.iter().map(|(t, v)| point(*t, *v)).collect();
                     json!({"metric": labels(&s.labels), "values": points})
                 })
                 .collect(),

@@ -2,32 +2,23 @@
 
 use crate::error::Error;
 
-/// Per-query resource limits from the `querier` configuration section.
-///
-/// They bound costs that depend on the query string. Memory that grows with the result is reserved separately
-/// by the component that holds it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QueryBounds {
-    /// Maximum total memory of the query's regular expressions, in bytes (`querier.query_expression_bytes`).
-    pub expression_bytes: usize,
-    /// Maximum bytes that pipeline stages may produce per entry (`querier.query_entry_bytes`). Each entry
-    /// gets an extra allowance proportional to its line length.
-    pub entry_bytes: usize,
-    /// Maximum template evaluation steps per entry (`querier.query_entry_steps`).
-    pub entry_steps: u64,
-    /// Maximum memory of a table of line shapes, in bytes (a quarter of `querier.max_query_memory`). A larger
-    /// table is generalized.
-    pub shape_table_bytes: usize,
-}
-
-impl Default for QueryBounds {
-    fn default() -> Self {
-        Self {
-            expression_bytes: 16 << 20,
-            entry_bytes: 2 << 20,
-            entry_steps: 1_000_000,
-            shape_table_bytes: 32 << 20,
-        }
+skald_config::with_defaults! {
+    /// Per-query resource limits from the `querier` configuration section.
+    ///
+    /// They bound costs that depend on the query string. Memory that grows with the result is reserved separately
+    /// by the component that holds it.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct QueryBounds {
+        /// Maximum total memory of the query's regular expressions, in bytes (`querier.query_expression_bytes`).
+        pub expression_bytes: usize = 16 << 20,
+        /// Maximum bytes that pipeline stages may produce per entry (`querier.query_entry_bytes`). Each entry
+        /// gets an extra allowance proportional to its line length.
+        pub entry_bytes: usize = 2 << 20,
+        /// Maximum template evaluation steps per entry (`querier.query_entry_steps`).
+        pub entry_steps: u64 = 1_000_000,
+        /// Maximum memory of a table of line shapes, in bytes (a quarter of `querier.max_query_memory`). A larger
+        /// table is generalized.
+        pub shape_table_bytes: usize = 32 << 20,
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::tenant::TenantId;
-use crate::varint::{get_varint, put_varint};
+use crate::varint::{get_varint, put_length_prefixed};
 
 /// The label that tells apart the shards of a stream, which are one stream to a reader.
 pub const SHARD_LABEL: &str = "__stream_shard__";
@@ -211,10 +211,8 @@ pub fn pack_pair(out: &mut Vec<u8>, name: &str, value: &str) {
 /// Like [`pack_pair`], for a name and a value that are known to be UTF-8.
 #[inline]
 pub fn pack_pair_bytes(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
-    put_varint(out, name.len() as u64);
-    out.extend_from_slice(name);
-    put_varint(out, value.len() as u64);
-    out.extend_from_slice(value);
+    put_length_prefixed(out, name);
+    put_length_prefixed(out, value);
 }
 
 impl Ord for LabelsRef<'_> {

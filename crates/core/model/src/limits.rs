@@ -25,209 +25,212 @@ pub use self::removal::{DeletionMode, StreamRetention};
 /// The default of `max_line_size`, and the size at which Skald's own clients split lines.
 pub const MAX_LINE_BYTES: usize = 256 << 10;
 
-/// The limits of one tenant. Field names and semantics follow Loki's `limits_config`, and so do the defaults
-/// that [`Limits::loki`] does not list. Unless noted otherwise, sizes are in bytes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Limits {
-    /// Ingestion rate limit for lines and structured metadata, in MB (2^20 bytes) per second. Pushes above it fail with
-    /// 429. A negative value disables the limit.
-    pub ingestion_rate_mb: f64,
-    /// Burst size of the ingestion rate limit, in MB. If you set only the rate or the burst size, the other is
-    /// [derived](limits.md#rate-limits).
-    pub ingestion_burst_size_mb: f64,
-    /// With `global`, the distributors enforce the rate [together](limits.md#several-distributors). With `local`, each
-    /// allows the full rate.
-    pub ingestion_rate_strategy: RateStrategy,
-    /// Number of ingesters that receive the tenant's entries, spread evenly across zones (shuffle sharding). 0 uses all
-    /// ingesters. The shard is always large enough for the replication factor.
-    pub ingestion_tenant_shard_size: usize,
-    /// Maximum length of a label name, in bytes.
-    pub max_label_name_length: usize,
-    /// Maximum length of a label value, in bytes.
-    pub max_label_value_length: usize,
-    /// Maximum labels per stream, excluding a `service_name` added by Skald.
-    pub max_label_names_per_series: usize,
-    /// Reject entries older than `reject_old_samples_max_age`.
-    pub reject_old_samples: bool,
-    /// Maximum age of an entry when it is pushed.
-    #[serde(with = "as_nanos")]
-    pub reject_old_samples_max_age: Duration,
-    /// How far in the future a timestamp may be.
-    #[serde(with = "as_nanos")]
-    pub creation_grace_period: Duration,
-    /// Maximum size of a line. 0 disables the limit.
-    pub max_line_size: usize,
-    /// Truncate longer lines instead of rejecting them.
-    pub max_line_size_truncate: bool,
-    /// Suffix appended to truncated lines. It counts toward `max_line_size`.
-    pub max_line_size_truncate_identifier: String,
-    /// Add one nanosecond to an entry that has the same timestamp as the previous entry but a different line.
-    pub increment_duplicate_timestamp: bool,
-    /// Accept entries with structured metadata.
-    pub allow_structured_metadata: bool,
-    /// Maximum size of structured metadata per entry.
-    pub max_structured_metadata_size: usize,
-    /// Maximum structured metadata pairs per entry.
-    pub max_structured_metadata_entries_count: usize,
-    /// Maximum active streams per ingester. 0 disables the limit.
-    pub max_streams_per_user: usize,
-    /// Maximum active streams across the cluster. Each ingester enforces its share: the limit times the replication
-    /// factor, divided by the number of ingesters. 0 disables the limit.
-    pub max_global_streams_per_user: usize,
-    /// Rate limit per stream, per second. 0 disables the limit.
-    pub per_stream_rate_limit: usize,
-    /// Burst size per stream. If you set only the rate or the burst size, the other is
-    /// [derived](limits.md#rate-limits).
-    pub per_stream_rate_limit_burst: usize,
-    /// Labels from which `service_name` is derived for streams that lack it. The first label present is used. An empty
-    /// list disables this.
-    pub discover_service_name: Vec<String>,
-    /// Add the structured metadata `detected_level` to every entry; see [Level detection](limits.md#level-detection).
-    pub discover_log_levels: bool,
-    /// Names of the labels, structured metadata, and JSON or logfmt fields that hold the level, in addition to the
-    /// [built-in ones](limits.md#level-detection).
-    pub log_level_fields: Vec<String>,
-    /// Maximum nesting depth at which JSON lines are searched for these fields. 0 disables the limit.
-    pub log_level_from_json_max_depth: usize,
-    /// Sharding of streams whose rate is too high for one ingester.
-    pub shard_streams: ShardStreams,
-    /// Reject pushes until this time (RFC 3339).
-    ///
-    /// Default: not blocked.
-    ///
-    /// In Unix nanoseconds, or 0.
-    pub block_ingestion_until: i64,
-    /// HTTP status for blocked pushes. With 200, they are dropped silently.
-    pub block_ingestion_status_code: u16,
-    /// `policy: time`. Reject a policy's streams until the given time. `"*"` matches streams without a policy.
-    ///
-    /// In Unix nanoseconds.
-    pub block_ingestion_policy_until: BTreeMap<String, i64>,
-    /// `policy: [{selector, priority}]`. Assigns streams to policies.
-    pub policy_stream_mapping: BTreeMap<String, Vec<PolicySelector>>,
-    /// Labels required on every stream.
-    pub enforced_labels: Vec<String>,
-    /// `policy: [labels]`. Additional labels required on a policy's streams.
-    pub policy_enforced_labels: BTreeMap<String, Vec<String>>,
-    /// Which OpenTelemetry attributes become labels, become structured metadata, or are dropped.
-    pub otlp_config: OtlpConfig,
-    /// Accept [out-of-order entries](limits.md#late-entries).
-    pub unordered_writes: bool,
-    /// Mask [API keys, tokens and passwords](masking.md#built-in-masks) in lines and structured metadata before they are
-    /// stored. Skald only.
-    pub mask_credentials: bool,
-    /// [Rules that mask, drop or sample entries](masking.md) before they are stored, as
-    /// `[{name, query, action, regex, rate}]`. Skald only.
-    pub ingestion_rules: Vec<IngestionRule>,
+skald_config::with_defaults! {
+    /// The limits of one tenant. Field names and semantics follow Loki's `limits_config`, and so do the defaults
+    /// that [`Limits::loki`] does not list. Unless noted otherwise, sizes are in bytes.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct Limits {
+        /// Ingestion rate limit for lines and structured metadata, in MB (2^20 bytes) per second. Pushes above it fail with
+        /// 429. A negative value disables the limit.
+        pub ingestion_rate_mb: f64 = -1.0,
+        /// Burst size of the ingestion rate limit, in MB. If you set only the rate or the burst size, the other is
+        /// [derived](limits.md#rate-limits).
+        pub ingestion_burst_size_mb: f64 = 6.0,
+        /// With `global`, the distributors enforce the rate [together](limits.md#several-distributors). With `local`, each
+        /// allows the full rate.
+        pub ingestion_rate_strategy: RateStrategy = RateStrategy::Global,
+        /// Number of ingesters that receive the tenant's entries, spread evenly across zones (shuffle sharding). 0 uses all
+        /// ingesters. The shard is always large enough for the replication factor.
+        pub ingestion_tenant_shard_size: usize = 0,
+        /// Maximum length of a label name, in bytes.
+        pub max_label_name_length: usize = 1024,
+        /// Maximum length of a label value, in bytes.
+        pub max_label_value_length: usize = 16 << 10,
+        /// Maximum labels per stream, excluding a `service_name` added by Skald.
+        pub max_label_names_per_series: usize = 128,
+        /// Reject entries older than `reject_old_samples_max_age`.
+        pub reject_old_samples: bool = true,
+        /// Maximum age of an entry when it is pushed.
+        #[serde(with = "as_nanos")]
+        pub reject_old_samples_max_age: Duration = Duration::from_hours(7 * 24),
+        /// How far in the future a timestamp may be.
+        #[serde(with = "as_nanos")]
+        pub creation_grace_period: Duration = Duration::from_mins(10),
+        /// Maximum size of a line. 0 disables the limit.
+        pub max_line_size: usize = MAX_LINE_BYTES,
+        /// Truncate longer lines instead of rejecting them.
+        pub max_line_size_truncate: bool = false,
+        /// Suffix appended to truncated lines. It counts toward `max_line_size`.
+        pub max_line_size_truncate_identifier: String = String::new(),
+        /// Add one nanosecond to an entry that has the same timestamp as the previous entry but a different line.
+        pub increment_duplicate_timestamp: bool = false,
+        /// Accept entries with structured metadata.
+        pub allow_structured_metadata: bool = true,
+        /// Maximum size of structured metadata per entry.
+        pub max_structured_metadata_size: usize = 256 << 10,
+        /// Maximum structured metadata pairs per entry.
+        pub max_structured_metadata_entries_count: usize = 1024,
+        /// Maximum active streams per ingester. 0 disables the limit.
+        pub max_streams_per_user: usize = 0,
+        /// Maximum active streams across the cluster. Each ingester enforces its share: the limit times the replication
+        /// factor, divided by the number of ingesters. 0 disables the limit.
+        pub max_global_streams_per_user: usize = 0,
+        /// Rate limit per stream, per second. 0 disables the limit.
+        pub per_stream_rate_limit: usize = 0,
+        /// Burst size per stream. If you set only the rate or the burst size, the other is
+        /// [derived](limits.md#rate-limits).
+        pub per_stream_rate_limit_burst: usize = 15 << 20,
+        /// Labels from which `service_name` is derived for streams that lack it. The first label present is used. An empty
+        /// list disables this.
+        pub discover_service_name: Vec<String> = SERVICE_NAME_LABELS.map(String::from).to_vec(),
+        /// Add the structured metadata `detected_level` to every entry; see [Level detection](limits.md#level-detection).
+        pub discover_log_levels: bool = true,
+        /// Names of the labels, structured metadata, and JSON or logfmt fields that hold the level, in addition to the
+        /// [built-in ones](limits.md#level-detection).
+        pub log_level_fields: Vec<String> = LEVEL_FIELDS.map(String::from).to_vec(),
+        /// Maximum nesting depth at which JSON lines are searched for these fields. 0 disables the limit.
+        pub log_level_from_json_max_depth: usize = 2,
+        /// Sharding of streams whose rate is too high for one ingester.
+        pub shard_streams: ShardStreams = ShardStreams::default(),
+        /// Reject pushes until this time (RFC 3339).
+        ///
+        /// Default: not blocked.
+        ///
+        /// In Unix nanoseconds, or 0.
+        pub block_ingestion_until: i64 = 0,
+        /// HTTP status for blocked pushes. With 200, they are dropped silently.
+        pub block_ingestion_status_code: u16 = 260,
+        /// `policy: time`. Reject a policy's streams until the given time. `"*"` matches streams without a policy.
+        ///
+        /// In Unix nanoseconds.
+        pub block_ingestion_policy_until: BTreeMap<String, i64> = BTreeMap::new(),
+        /// `policy: [{selector, priority}]`. Assigns streams to policies.
+        pub policy_stream_mapping: BTreeMap<String, Vec<PolicySelector>> = BTreeMap::new(),
+        /// Labels required on every stream.
+        pub enforced_labels: Vec<String> = Vec::new(),
+        /// `policy: [labels]`. Additional labels required on a policy's streams.
+        pub policy_enforced_labels: BTreeMap<String, Vec<String>> = BTreeMap::new(),
+        /// Which OpenTelemetry attributes become labels, become structured metadata, or are dropped.
+        pub otlp_config: OtlpConfig = OtlpConfig::default(),
+        /// Accept [out-of-order entries](limits.md#late-entries).
+        pub unordered_writes: bool = true,
+        /// Mask [API keys, tokens and passwords](masking.md#built-in-masks) in lines and structured metadata before they are
+        /// stored. Skald only.
+        pub mask_credentials: bool = false,
+        /// [Rules that mask, drop or sample entries](masking.md) before they are stored, as
+        /// `[{name, query, action, regex, rate}]`. Skald only.
+        pub ingestion_rules: Vec<IngestionRule> = Vec::new(),
 
-    /// Maximum `limit` of a log query.
-    pub max_entries_limit_per_query: usize,
-    /// Maximum time range of a query, and of each range selector in it. 0 disables the limit.
-    #[serde(with = "as_nanos")]
-    pub max_query_length: Duration,
-    /// Maximum age of the entries that a query can read. 0 disables the limit.
-    #[serde(with = "as_nanos")]
-    pub max_query_lookback: Duration,
-    /// Maximum `[range]` of a range aggregation. 0 disables the limit.
-    #[serde(with = "as_nanos")]
-    pub max_query_range: Duration,
-    /// Maximum series returned by a metric query. 0 disables the limit, except that Grafana Logs Drilldown then
-    /// gets the first 500 and a warning.
-    pub max_query_series: usize,
-    /// Maximum concurrent tasks of a log query that no line index serves, and of a metric query on each querier.
-    pub max_query_parallelism: usize,
-    /// Maximum uncompressed bytes read by a query. 0 disables the limit.
-    pub max_query_bytes_read: u64,
-    /// Maximum uncompressed bytes read by a query, per querier in the cluster. 0 disables the limit.
-    pub max_querier_bytes_read: u64,
-    /// Maximum streams matched by a selector. 0 disables the limit.
-    pub cardinality_limit: usize,
-    /// Labels for which every selector must have a matcher.
-    pub required_labels: Vec<String>,
-    /// Selectors for the pods, files and processes that are runs even before they log a step.
-    pub run_selectors: Vec<String>,
-    /// The address of Airflow's web UI, to which the page and the message of a DAG run link.
-    pub airflow_url: SecretUrl,
-    /// The address of MLflow's web UI. In links, it replaces the address that MLflow's client has printed.
-    pub mlflow_url: SecretUrl,
-    /// Minimum matchers per selector.
-    pub minimum_labels_number: usize,
-    /// Queries to reject, as `[{pattern, regex, hash, types}]`.
-    pub blocked_queries: Vec<BlockedQuery>,
-    /// Query timeout.
-    #[serde(with = "as_nanos")]
-    pub query_timeout: Duration,
-    /// Return partial results with a warning, instead of an error, if too few ingesters respond or a block is corrupt.
-    /// Skald only.
-    pub query_partial_data: bool,
-    /// If positive, the [points of metric queries are aligned](limits.md#alignment-of-steps). It has no other effect.
-    #[serde(with = "as_nanos")]
-    pub split_queries_by_interval: Duration,
-    /// Maximum concurrent live tails.
-    pub max_concurrent_tail_requests: usize,
-    /// Maximum matchers per selector.
-    pub max_streams_matchers_per_query: usize,
-    /// Enable `index/volume` and `index/volume_range`.
-    pub volume_enabled: bool,
-    /// Maximum series returned by a volume request. 0 disables the limit.
-    pub volume_max_series: usize,
+        /// Maximum `limit` of a log query.
+        pub max_entries_limit_per_query: usize = 5000,
+        /// Maximum time range of a query, and of each range selector in it. 0 disables the limit.
+        #[serde(with = "as_nanos")]
+        pub max_query_length: Duration = Duration::ZERO,
+        /// Maximum age of the entries that a query can read. 0 disables the limit.
+        #[serde(with = "as_nanos")]
+        pub max_query_lookback: Duration = Duration::ZERO,
+        /// Maximum `[range]` of a range aggregation. 0 disables the limit.
+        #[serde(with = "as_nanos")]
+        pub max_query_range: Duration = Duration::ZERO,
+        /// Maximum series returned by a metric query. 0 disables the limit, except that Grafana Logs Drilldown then
+        /// gets the first 500 and a warning.
+        pub max_query_series: usize = 0,
+        /// Maximum concurrent tasks of a log query that no line index serves, and of a metric query on each querier.
+        pub max_query_parallelism: usize = 32,
+        /// Maximum uncompressed bytes read by a query. 0 disables the limit.
+        pub max_query_bytes_read: u64 = 0,
+        /// Maximum uncompressed bytes read by a query, per querier in the cluster. 0 disables the limit.
+        pub max_querier_bytes_read: u64 = 150 << 30,
+        /// Maximum streams matched by a selector. 0 disables the limit.
+        pub cardinality_limit: usize = 0,
+        /// Labels for which every selector must have a matcher.
+        pub required_labels: Vec<String> = Vec::new(),
+        /// Selectors for the pods, files and processes that are runs even before they log a step.
+        pub run_selectors: Vec<String> =
+            [r#"{app="training"}"#, r#"{job=~"(.+/)?training-.*"}"#].map(str::to_owned).into(),
+        /// The address of Airflow's web UI, to which the page and the message of a DAG run link.
+        pub airflow_url: SecretUrl = SecretUrl::default(),
+        /// The address of MLflow's web UI. In links, it replaces the address that MLflow's client has printed.
+        pub mlflow_url: SecretUrl = SecretUrl::default(),
+        /// Minimum matchers per selector.
+        pub minimum_labels_number: usize = 0,
+        /// Queries to reject, as `[{pattern, regex, hash, types}]`.
+        pub blocked_queries: Vec<BlockedQuery> = Vec::new(),
+        /// Query timeout.
+        #[serde(with = "as_nanos")]
+        pub query_timeout: Duration = Duration::from_mins(1),
+        /// Return partial results with a warning, instead of an error, if too few ingesters respond or a block is corrupt.
+        /// Skald only.
+        pub query_partial_data: bool = false,
+        /// If positive, the [points of metric queries are aligned](limits.md#alignment-of-steps). It has no other effect.
+        #[serde(with = "as_nanos")]
+        pub split_queries_by_interval: Duration = Duration::from_hours(1),
+        /// Maximum concurrent live tails.
+        pub max_concurrent_tail_requests: usize = 10,
+        /// Maximum matchers per selector.
+        pub max_streams_matchers_per_query: usize = 1000,
+        /// Enable `index/volume` and `index/volume_range`.
+        pub volume_enabled: bool = true,
+        /// Maximum series returned by a volume request. 0 disables the limit.
+        pub volume_max_series: usize = 1000,
 
-    /// [Retention](retention.md) period. 0 keeps entries forever. Requires `compactor.retention_enabled`.
-    ///
-    /// In nanoseconds.
-    pub retention_period: i64,
-    /// Per-stream retention rules, each with `selector`, `priority` (default 0) and `period` (at least 24h). The
-    /// highest priority wins, then the shortest period.
-    pub retention_stream: Vec<StreamRetention>,
-    /// Stored size per tenant above which the oldest blocks expire. 0 disables the limit. Skald only.
-    pub retention_bytes: u64,
-    /// `filter-and-delete`, `filter-only` (deleted entries are hidden from queries but remain stored) or `disabled`
-    /// (delete requests fail with 403).
-    pub deletion_mode: DeletionMode,
+        /// [Retention](retention.md) period. 0 keeps entries forever. Requires `compactor.retention_enabled`.
+        ///
+        /// In nanoseconds.
+        pub retention_period: i64 = 0,
+        /// Per-stream retention rules, each with `selector`, `priority` (default 0) and `period` (at least 24h). The
+        /// highest priority wins, then the shortest period.
+        pub retention_stream: Vec<StreamRetention> = Vec::new(),
+        /// Stored size per tenant above which the oldest blocks expire. 0 disables the limit. Skald only.
+        pub retention_bytes: u64 = 0,
+        /// `filter-and-delete`, `filter-only` (deleted entries are hidden from queries but remain stored) or `disabled`
+        /// (delete requests fail with 403).
+        pub deletion_mode: DeletionMode = DeletionMode::default(),
 
-    /// Maximum rules per rule group. 0 disables the limit.
-    pub ruler_max_rules_per_rule_group: usize,
-    /// Maximum rule groups. 0 disables the limit.
-    pub ruler_max_rule_groups_per_tenant: usize,
-    /// Offset that shifts rule queries into the past so that they include late entries. A group's `query_offset`
-    /// overrides it.
-    #[serde(with = "as_nanos")]
-    pub ruler_evaluation_delay_duration: Duration,
-    /// Per-tenant Alertmanager settings. Takes `alertmanager_url` and the notification keys that follow it in
-    /// [`ruler`](#ruler).
-    ///
-    /// As JSON, or empty.
-    pub ruler_alertmanager_config: Secret,
-    /// Per-tenant remote write endpoints, as `name: {url: …}` with the keys of
-    /// [`ruler.remote_write.clients`](#rulerremote_write).
-    ///
-    /// As JSON, or empty.
-    pub ruler_remote_write_config: Secret,
-    /// Per-tenant [channels](alerting.md#channels), as `name: {url: …}`. They replace those in [`ruler`](#ruler). Skald
-    /// only.
-    ///
-    /// As JSON, or empty.
-    pub ruler_channels: Secret,
-    /// Disable remote write for the tenant's rules.
-    pub ruler_remote_write_disabled: bool,
+        /// Maximum rules per rule group. 0 disables the limit.
+        pub ruler_max_rules_per_rule_group: usize = 0,
+        /// Maximum rule groups. 0 disables the limit.
+        pub ruler_max_rule_groups_per_tenant: usize = 0,
+        /// Offset that shifts rule queries into the past so that they include late entries. A group's `query_offset`
+        /// overrides it.
+        #[serde(with = "as_nanos")]
+        pub ruler_evaluation_delay_duration: Duration = Duration::ZERO,
+        /// Per-tenant Alertmanager settings. Takes `alertmanager_url` and the notification keys that follow it in
+        /// [`ruler`](#ruler).
+        ///
+        /// As JSON, or empty.
+        pub ruler_alertmanager_config: Secret = Secret::default(),
+        /// Per-tenant remote write endpoints, as `name: {url: …}` with the keys of
+        /// [`ruler.remote_write.clients`](#rulerremote_write).
+        ///
+        /// As JSON, or empty.
+        pub ruler_remote_write_config: Secret = Secret::default(),
+        /// Per-tenant [channels](alerting.md#channels), as `name: {url: …}`. They replace those in [`ruler`](#ruler). Skald
+        /// only.
+        ///
+        /// As JSON, or empty.
+        pub ruler_channels: Secret = Secret::default(),
+        /// Disable remote write for the tenant's rules.
+        pub ruler_remote_write_disabled: bool = false,
 
-    /// Whether streams may have the labels that are reserved for [events](crate::events). No configuration can set this.
-    #[serde(skip)]
-    pub allows_events: bool,
+        /// Whether streams may have the labels that are reserved for [events](crate::events). No configuration can set this.
+        #[serde(skip)]
+        pub allows_events: bool = false,
 
-    /// Limits that `/loki/api/v1/drilldown-limits` exposes.
-    pub tenant_limits_allow_publish: Vec<String>,
+        /// Limits that `/loki/api/v1/drilldown-limits` exposes.
+        pub tenant_limits_allow_publish: Vec<String> = PUBLISHED_LIMITS.map(String::from).to_vec(),
 
-    /// With `loki_strict`, the approximate aggregations to enable: `approx_topk`, `approx_count_distinct`. Otherwise
-    /// both are always enabled.
-    pub shard_aggregations: Vec<String>,
+        /// With `loki_strict`, the approximate aggregations to enable: `approx_topk`, `approx_count_distinct`. Otherwise
+        /// both are always enabled.
+        pub shard_aggregations: Vec<String> = Vec::new(),
 
-    /// Use [Loki's default limits](limits.md#defaults). Reject queries that Skald supports but Loki does not: selectors
-    /// that match all streams, and log queries that end in a range. Also reproduce [Loki's bugs in query
-    /// results](loki-differences.md#logql). Skald only.
-    #[serde(rename = "loki_strict")]
-    pub behavior: Behavior,
+        /// Use [Loki's default limits](limits.md#defaults). Reject queries that Skald supports but Loki does not: selectors
+        /// that match all streams, and log queries that end in a range. Also reproduce [Loki's bugs in query
+        /// results](loki-differences.md#logql). Skald only.
+        #[serde(rename = "loki_strict")]
+        pub behavior: Behavior = Behavior::SKALD,
+    }
 }
 
 const MIB: f64 = (1 << 20) as f64;
@@ -283,89 +286,6 @@ const PUBLISHED_LIMITS: [&str; 13] = [
     "volume_enabled",
     "volume_max_series",
 ];
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            ingestion_rate_mb: -1.0,
-            ingestion_burst_size_mb: 6.0,
-            ingestion_rate_strategy: RateStrategy::Global,
-            ingestion_tenant_shard_size: 0,
-            max_label_name_length: 1024,
-            max_label_value_length: 16 << 10,
-            max_label_names_per_series: 128,
-            reject_old_samples: true,
-            reject_old_samples_max_age: Duration::from_hours(7 * 24),
-            creation_grace_period: Duration::from_mins(10),
-            max_line_size: MAX_LINE_BYTES,
-            max_line_size_truncate: false,
-            max_line_size_truncate_identifier: String::new(),
-            increment_duplicate_timestamp: false,
-            allow_structured_metadata: true,
-            max_structured_metadata_size: 256 << 10,
-            max_structured_metadata_entries_count: 1024,
-            max_streams_per_user: 0,
-            max_global_streams_per_user: 0,
-            per_stream_rate_limit: 0,
-            per_stream_rate_limit_burst: 15 << 20,
-            discover_service_name: SERVICE_NAME_LABELS.map(String::from).to_vec(),
-            discover_log_levels: true,
-            log_level_fields: LEVEL_FIELDS.map(String::from).to_vec(),
-            log_level_from_json_max_depth: 2,
-            shard_streams: ShardStreams::default(),
-            block_ingestion_until: 0,
-            block_ingestion_status_code: 260,
-            block_ingestion_policy_until: BTreeMap::new(),
-            policy_stream_mapping: BTreeMap::new(),
-            enforced_labels: Vec::new(),
-            policy_enforced_labels: BTreeMap::new(),
-            otlp_config: OtlpConfig::default(),
-            unordered_writes: true,
-            mask_credentials: false,
-            ingestion_rules: Vec::new(),
-
-            max_entries_limit_per_query: 5000,
-            max_query_length: Duration::ZERO,
-            max_query_lookback: Duration::ZERO,
-            max_query_range: Duration::ZERO,
-            max_query_series: 0,
-            max_query_parallelism: 32,
-            max_query_bytes_read: 0,
-            max_querier_bytes_read: 150 << 30,
-            cardinality_limit: 0,
-            required_labels: Vec::new(),
-            airflow_url: SecretUrl::default(),
-            mlflow_url: SecretUrl::default(),
-            run_selectors: [r#"{app="training"}"#, r#"{job=~"(.+/)?training-.*"}"#].map(str::to_owned).into(),
-            minimum_labels_number: 0,
-            blocked_queries: Vec::new(),
-            query_timeout: Duration::from_mins(1),
-            query_partial_data: false,
-            split_queries_by_interval: Duration::from_hours(1),
-            max_concurrent_tail_requests: 10,
-            max_streams_matchers_per_query: 1000,
-            volume_enabled: true,
-            volume_max_series: 1000,
-
-            retention_period: 0,
-            retention_stream: Vec::new(),
-            retention_bytes: 0,
-            deletion_mode: DeletionMode::default(),
-
-            ruler_max_rules_per_rule_group: 0,
-            ruler_max_rule_groups_per_tenant: 0,
-            ruler_evaluation_delay_duration: Duration::ZERO,
-            ruler_alertmanager_config: Secret::default(),
-            ruler_remote_write_config: Secret::default(),
-            ruler_channels: Secret::default(),
-            allows_events: false,
-            ruler_remote_write_disabled: false,
-            tenant_limits_allow_publish: PUBLISHED_LIMITS.map(String::from).to_vec(),
-            shard_aggregations: Vec::new(),
-            behavior: Behavior::SKALD,
-        }
-    }
-}
 
 impl Limits {
     /// Returns `true` if the tenant's entries get the structured metadata `detected_level`.

@@ -46,21 +46,17 @@ pub struct CutoffRule {
     pub cutoff: Timestamp,
 }
 
-/// All of a tenant's removal rules that apply to a query. Every task of the query gets the same spec.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct RemovalSpec {
-    /// The generation of the tenant's delete requests.
-    pub generation: u64,
-    /// Delete requests.
-    pub deletes: Vec<DeleteRule>,
-    /// Per-stream retention cutoffs. The first rule that matches a stream applies.
-    pub cutoffs: Vec<CutoffRule>,
-    /// The retention cutoff for all other streams.
-    pub cutoff: Timestamp,
-}
-
-impl Default for RemovalSpec {
-    fn default() -> Self {
-        Self { generation: 0, deletes: Vec::new(), cutoffs: Vec::new(), cutoff: NEVER }
+skald_config::with_defaults! {
+    /// All of a tenant's removal rules that apply to a query. Every task of the query gets the same spec.
+    #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+    pub struct RemovalSpec {
+        /// The generation of the tenant's delete requests.
+        pub generation: u64 = 0,
+        /// Delete requests.
+        pub deletes: Vec<DeleteRule> = Vec::new(),
+        /// Per-stream retention cutoffs. The first rule that matches a stream applies.
+        pub cutoffs: Vec<CutoffRule> = Vec::new(),
+        /// The retention cutoff for all other streams.
+        pub cutoff: Timestamp = NEVER,
     }
 }

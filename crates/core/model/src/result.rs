@@ -26,7 +26,7 @@ pub struct EntryLabels {
 }
 
 /// One entry of a log query result.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: Timestamp,
@@ -57,6 +57,61 @@ impl LogEntry {
         };
         size_of::<Self>() + self.line.len() + labels
     }
+}
+
+/// A time series.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Series {
+    /// The labels that identify the series.
+    pub labels: Labels,
+    /// `(timestamp in nanoseconds, value)`, oldest first.
+    pub samples: Vec<(Timestamp, f64)>,
+}
+
+impl Series {
+    fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.labels.packed().len() + size_of_val(self.samples.as_slice())
+    }
+}
+
+/// The result data of a query.
+#[derive(Clone, Debug, PartialEq)]
+pub enum QueryData {
+    /// Entries of all streams, merged in the query's direction.
+    Streams(Vec<LogEntry>),
+    /// The series of a range query.
+    Matrix(Vec<Series>),
+    /// Series with one sample each, in the order that the query specifies.
+    Vector(Vec<Series>),
+    /// A timestamp in nanoseconds and a value.
+    Scalar(Timestamp, f64),
+}
+
+impl QueryData {
+    /// Returns the approximate memory usage, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Streams(entries) => entries.iter().map(LogEntry::memory_bytes).sum(),
+            Self::Matrix(all) | Self::Vector(all) => all.iter().map(Series::memory_bytes).sum(),
+            Self::Scalar(..) => 0,
+        }
+    }
+}
+
+/// A field found in entries: structured metadata, a label created by a pipeline stage, or a value that a
+/// parser extracts from lines.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DetectedField {
+    /// The field name, sanitized as a label name.
+    pub name: String,
+    /// The type of its values: `string`, `int`, `float`, `boolean`, `duration` or `bytes`.
+    pub kind: String,
+    /// Number of distinct values.
+    pub cardinality: u64,
+    /// The parsers that extract the field; empty for structured metadata.
+    pub parsers: Vec<String>,
+    /// Path of the field in JSON lines; empty if it does not come from JSON.
+    pub json_path: Vec<String>,
 }
 
 /// Stream labels up to this size are not worth tracking.

@@ -35,7 +35,7 @@ pub enum VolumeGroups {
 }
 
 /// Parameters of a volume aggregation.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VolumeSpec {
     /// Step length in nanoseconds. 0 means a single unbounded step.
     pub step: i64,

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use url::Url;
 
-use crate::{HttpClient, Request, RetryPolicy, authorization_header, basic_authorization};
+use crate::{HttpClient, Request, authorization_header, basic_authorization};
 
 /// A secret that is given inline or read from a file on every use.
 #[derive(Clone)]
@@ -163,7 +163,7 @@ impl OAuth2 {
         let body = Bytes::from(self.encode_form(secret, location));
         let request = Request { method: Method::POST, url: self.url.clone(), headers, body };
 
-        let body = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await.map_err(token_error)?;
+        let body = self.http.fetch_once(&request).await.map_err(token_error)?;
         CachedToken::from_response(&serde_json::from_slice(&body).map_err(token_error)?)
     }
 

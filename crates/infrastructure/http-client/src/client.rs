@@ -241,7 +241,11 @@ impl HttpClient {
         }
     }
 
-    async fn fetch_once(&self, request: &Request) -> Result<Bytes, Error> {
+    /// Like [`Self::fetch`], without retries.
+    ///
+    /// # Errors
+    /// Same as [`Self::fetch`].
+    pub async fn fetch_once(&self, request: &Request) -> Result<Bytes, Error> {
         self.open(request).await?.into_bytes().await
     }
 

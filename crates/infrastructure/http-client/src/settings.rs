@@ -262,7 +262,7 @@ impl HttpClient {
 }
 
 /// The mutually exclusive authentication settings of an HTTP client.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct CredentialSettings<'a> {
     /// The `basic_auth` section.
     pub basic_auth: Option<&'a BasicAuth>,

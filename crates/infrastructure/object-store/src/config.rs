@@ -9,31 +9,23 @@ use super::hedge::HedgingConfig;
 
 /// Object store configuration. At most one backend may be set; the default is the local directory
 /// `./data/chunks`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct StoreConfig {
     /// A local directory. Supports one process at a time and is as durable as its disk.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub filesystem: Option<FilesystemConfig>,
     /// Amazon S3, or an S3-compatible store that supports conditional put.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Config>,
     /// Google Cloud Storage.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub gcs: Option<GcsConfig>,
     /// Azure Blob Storage.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub azure: Option<AzureConfig>,
     /// Prefix of all object paths, for a shared bucket.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub prefix: String,
     /// A storage class that the probe checks. Only the writes that ask for it get it.
-    #[serde(skip)]
     pub storage_class: Option<&'static str>,
     /// Hedging of slow reads from a bucket.
     pub hedging: HedgingConfig,
     /// Skips the write probe when opening, for read-only commands. A local directory must already exist.
-    #[serde(skip)]
     pub read_only: bool,
 }
 
@@ -44,18 +36,12 @@ impl StoreConfig {
     }
 }
 
-/// Settings of the local filesystem backend.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct FilesystemConfig {
-    /// The root directory, created if missing.
-    #[serde(alias = "chunks_directory")]
-    pub directory: PathBuf,
-}
-
-impl Default for FilesystemConfig {
-    fn default() -> Self {
-        Self { directory: "data/chunks".into() }
+skald_config::with_defaults! {
+    /// Settings of the local filesystem backend.
+    #[derive(Clone, Debug, PartialEq)]
+    pub struct FilesystemConfig {
+        /// The root directory, created if missing.
+        pub directory: PathBuf = "data/chunks".into(),
     }
 }
 

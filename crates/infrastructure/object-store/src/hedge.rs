@@ -11,22 +11,18 @@ use tokio::time::{Instant, timeout};
 
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
-/// Request hedging settings, named as in Loki.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HedgingConfig {
-    /// Time without a response after which a hedged request is sent. The first response wins. 0 disables hedging.
-    #[serde(with = "skald_config::units::duration")]
-    pub at: Duration,
-    /// Maximum requests per read, including the original.
-    pub up_to: usize,
-    /// Maximum hedged requests per second.
-    pub max_per_second: usize,
-}
-
-impl Default for HedgingConfig {
-    fn default() -> Self {
-        Self { at: Duration::from_millis(500), up_to: 2, max_per_second: 5 }
+skald_config::with_defaults! {
+    /// Request hedging settings, named as in Loki.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct HedgingConfig {
+        /// Time without a response after which a hedged request is sent. The first response wins. 0 disables hedging.
+        #[serde(with = "skald_config::units::duration")]
+        pub at: Duration = Duration::from_millis(500),
+        /// Maximum requests per read, including the original.
+        pub up_to: usize = 2,
+        /// Maximum hedged requests per second.
+        pub max_per_second: usize = 5,
     }
 }
 

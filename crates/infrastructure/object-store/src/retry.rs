@@ -33,24 +33,16 @@ const MAX_BUFFERED_BODY_BYTES: u64 = 16 << 20;
 
 type Listing = BoxStream<'static, Result<ObjectMeta>>;
 
-/// Deadline and backoff for retries.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct RetryPolicy {
-    /// No attempt starts after this long. A higher value tolerates longer outages but reports failures later.
-    pub max_elapsed: Duration,
-    /// The initial delay. It doubles after each failure, with jitter.
-    pub min_backoff: Duration,
-    /// The maximum delay.
-    pub max_backoff: Duration,
-}
-
-impl Default for RetryPolicy {
-    fn default() -> Self {
-        Self {
-            max_elapsed: Duration::from_secs(15),
-            min_backoff: Duration::from_millis(20),
-            max_backoff: Duration::from_secs(1),
-        }
+skald_config::with_defaults! {
+    /// Deadline and backoff for retries.
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    pub struct RetryPolicy {
+        /// No attempt starts after this long. A higher value tolerates longer outages but reports failures later.
+        pub max_elapsed: Duration = Duration::from_secs(15),
+        /// The initial delay. It doubles after each failure, with jitter.
+        pub min_backoff: Duration = Duration::from_millis(20),
+        /// The maximum delay.
+        pub max_backoff: Duration = Duration::from_secs(1),
     }
 }
 

@@ -87,16 +87,14 @@ async fn rejects_conflicting_or_missing_settings() {
 
 #[test]
 fn parses_loki_settings_and_redacts_secrets() {
-    let json = r#"{"s3": {"endpoint": "127.0.0.1:8333", "bucketnames": "logs", "region": "r", "access_key_id": "k",
-        "secret_access_key": "hush", "s3forcepathstyle": true, "insecure": true}}"#;
-    let config: StoreConfig = serde_json::from_str(json).unwrap();
-    let s3 = config.s3.as_ref().unwrap();
+    let json = r#"{"endpoint": "127.0.0.1:8333", "bucketnames": "logs", "region": "r", "access_key_id": "k",
+        "secret_access_key": "hush", "s3forcepathstyle": true, "insecure": true}"#;
+    let s3: S3Config = serde_json::from_str(json).unwrap();
     assert_eq!(s3.secret_access_key.expose(), "hush");
     assert!(s3.s3forcepathstyle && s3.insecure);
+    assert!(!serde_json::to_string(&s3).unwrap().contains("hush"));
+    let config = StoreConfig { s3: Some(s3), ..StoreConfig::default() };
     assert!(!format!("{config:?}").contains("hush"));
-    assert!(!serde_json::to_string(&config).unwrap().contains("hush"));
-    let chunks: StoreConfig = serde_json::from_str(r#"{"filesystem": {"chunks_directory": "/x"}}"#).unwrap();
-    assert_eq!(chunks.filesystem.unwrap().directory, std::path::Path::new("/x"));
 }
 
 /// A store that ignores `PutMode::Create`, like S3-compatible stores without conditional put.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
-use skald_logql::{Expr, LogQuery, ParseOptions, parse_with_budget};
+use skald_logql::{Dialect, Expr, LogQuery, parse_with_budget};
 use skald_model::removal::DeleteRule;
 use skald_model::{Error, MatchOp, Matcher, QueryBounds, Result, Selector, TenantId};
 use skald_regex::RegexBudget;
@@ -137,9 +137,8 @@ fn invalid_query(reason: impl std::fmt::Display) -> Error {
 
 impl CompiledQuery {
     fn compile(query: &str) -> Result<Self> {
-        let options = ParseOptions::default();
         let mut regex_budget = RegexBudget::new(MAX_REQUEST_BYTES);
-        let parsed = parse_with_budget(query, options, &mut regex_budget);
+        let parsed = parse_with_budget(query, Dialect::Extended, &mut regex_budget);
         if regex_budget.is_exceeded() {
             return Err(Error::invalid(format!(
                 "the regular expressions of a delete request take more than {MAX_REQUEST_BYTES} bytes of memory; use fewer \
@@ -174,7 +173,6 @@ impl CompiledQuery {
             required_values: Vec::new(),
             column_filters: Default::default(),
             pipeline: None,
-            range: None,
             deferred_error: None,
         };
         Self { keys: Arc::new(LineIndexKeys::new(&query.predicate)), query, regex_bytes: 0 }

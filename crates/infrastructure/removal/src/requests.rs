@@ -58,24 +58,26 @@ pub struct DeleteRequest {
     pub processed: Option<Timestamp>,
 }
 
-/// All requests of a tenant at one generation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeleteList {
-    /// The format version.
-    format: u32,
-    /// The generation of this list; 0 before the first request.
-    pub generation: u64,
-    /// The requests in order of their generation.
-    pub requests: Vec<DeleteRequest>,
-    /// The Unix second at which the newest purged request was accepted; 0 if none has been purged.
-    #[serde(default)]
-    pub forgotten: i64,
-    /// The generation of the request that deleted the whole tenant, if any. That request is never purged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tenant_deleted: Option<u64>,
-    /// The generation of the newest ordinary request that a deletion of the tenant has replaced, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_replaced: Option<u64>,
+skald_config::with_defaults! {
+    /// All requests of a tenant at one generation.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub struct DeleteList {
+        /// The format version.
+        format: u32 = FORMAT_VERSION,
+        /// The generation of this list; 0 before the first request.
+        pub generation: u64 = 0,
+        /// The requests in order of their generation.
+        pub requests: Vec<DeleteRequest> = Vec::new(),
+        /// The Unix second at which the newest purged request was accepted; 0 if none has been purged.
+        #[serde(default)]
+        pub forgotten: i64 = 0,
+        /// The generation of the request that deleted the whole tenant, if any. That request is never purged.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub tenant_deleted: Option<u64> = None,
+        /// The generation of the newest ordinary request that a deletion of the tenant has replaced, if any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub last_replaced: Option<u64> = None,
+    }
 }
 
 /// The leading requests of a list that can no longer be cancelled.
@@ -96,19 +98,6 @@ pub enum ParseError {
     /// The list has this unknown format version.
     #[error("unsupported format {0}, this version reads format {FORMAT_VERSION}")]
     UnsupportedFormat(u32),
-}
-
-impl Default for DeleteList {
-    fn default() -> Self {
-        Self {
-            format: FORMAT_VERSION,
-            generation: 0,
-            requests: Vec::new(),
-            forgotten: 0,
-            tenant_deleted: None,
-            last_replaced: None,
-        }
-    }
 }
 
 impl DeleteRequest {

@@ -31,12 +31,6 @@ struct CachedRetention {
 /// The maximum number of tenants whose compiled retention rules are cached.
 const CACHE_CAPACITY: u64 = 1024;
 
-impl std::fmt::Debug for Resolver {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Resolver").field("retention_enabled", &self.retention_enabled).finish_non_exhaustive()
-    }
-}
-
 impl Resolver {
     /// Creates a resolver for the delete requests in `catalog` and the retention rules in `limits`.
     pub fn new(catalog: Arc<Catalog>, limits: Arc<dyn TenantLimits>, retention_enabled: bool) -> Self {

@@ -23,30 +23,20 @@ use crate::source::EntrySource;
 /// Bounds the index lookups that pending delete requests add to a query.
 const MAX_SEARCHED_DELETES: usize = 64;
 
-/// A tenant's retention rules and delete requests at one point in time. The default removes nothing. Cheap to
-/// clone.
-#[derive(Clone, Debug)]
-pub struct RemovalRules {
-    /// The generation that `deletes` is from.
-    pub(crate) generation: u64,
-    pub(crate) deletes: Arc<[Arc<CompiledDelete>]>,
-    /// Per-stream retention: entries before the cutoff have expired. The first matching selector wins.
-    pub(crate) cutoffs: Arc<[(Selector, Timestamp)]>,
-    /// The cutoff for streams that match no selector in `cutoffs`.
-    pub(crate) default_cutoff: Timestamp,
-    /// Blocks with `max_ts` at or before this time are dropped to satisfy `retention_bytes`.
-    pub(crate) size_cutoff: Timestamp,
-}
-
-impl Default for RemovalRules {
-    fn default() -> Self {
-        Self {
-            generation: 0,
-            deletes: Arc::default(),
-            cutoffs: Arc::default(),
-            default_cutoff: NEVER,
-            size_cutoff: NEVER,
-        }
+skald_config::with_defaults! {
+    /// A tenant's retention rules and delete requests at one point in time. The default removes nothing. Cheap to
+    /// clone.
+    #[derive(Clone, Debug)]
+    pub struct RemovalRules {
+        /// The generation that `deletes` is from.
+        pub(crate) generation: u64 = 0,
+        pub(crate) deletes: Arc<[Arc<CompiledDelete>]> = Arc::default(),
+        /// Per-stream retention: entries before the cutoff have expired. The first matching selector wins.
+        pub(crate) cutoffs: Arc<[(Selector, Timestamp)]> = Arc::default(),
+        /// The cutoff for streams that match no selector in `cutoffs`.
+        pub(crate) default_cutoff: Timestamp = NEVER,
+        /// Blocks with `max_ts` at or before this time are dropped to satisfy `retention_bytes`.
+        pub(crate) size_cutoff: Timestamp = NEVER,
     }
 }
 

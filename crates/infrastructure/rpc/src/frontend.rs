@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+pub use skald_model::result::{DetectedField, QueryData, Series};
 use skald_model::{
-    Direction, GroupVolume, LabelPolicy, Labels, LogEntry, QueryStats, Result, SummarySpec, TenantId,
-    TimeRange, Timestamp,
+    Direction, GroupVolume, LabelPolicy, QueryStats, Result, SummarySpec, TenantId, TimeRange, Timestamp,
 };
 
 use crate::memory::QueryReservation;
@@ -109,45 +109,6 @@ fn has_source(tags: &str, source: &str) -> bool {
         let (name, value) = tag.split_once('=').unwrap_or((tag, ""));
         name.trim().eq_ignore_ascii_case("source") && value.trim() == source
     })
-}
-
-/// A time series.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Series {
-    /// The labels that identify the series.
-    pub labels: Labels,
-    /// `(timestamp in nanoseconds, value)`, oldest first.
-    pub samples: Vec<(Timestamp, f64)>,
-}
-
-impl Series {
-    fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.labels.packed().len() + size_of_val(self.samples.as_slice())
-    }
-}
-
-/// The result data of a query.
-#[derive(Clone, Debug)]
-pub enum QueryData {
-    /// Entries of all streams, merged in the query's direction.
-    Streams(Vec<LogEntry>),
-    /// The series of a range query.
-    Matrix(Vec<Series>),
-    /// Series with one sample each, in the order that the query specifies.
-    Vector(Vec<Series>),
-    /// A timestamp in nanoseconds and a value.
-    Scalar(Timestamp, f64),
-}
-
-impl QueryData {
-    /// Returns the approximate memory usage, in bytes.
-    pub fn memory_bytes(&self) -> usize {
-        match self {
-            Self::Streams(entries) => entries.iter().map(LogEntry::memory_bytes).sum(),
-            Self::Matrix(all) | Self::Vector(all) => all.iter().map(Series::memory_bytes).sum(),
-            Self::Scalar(..) => 0,
-        }
-    }
 }
 
 /// The response to a query.
@@ -286,22 +247,6 @@ pub struct DetectedFieldsQuery {
     pub line_limit: usize,
     /// The maximum number of fields, or field values, to return.
     pub limit: usize,
-}
-
-/// A field found in entries: structured metadata, a label created by a pipeline stage, or a value that a
-/// parser extracts from lines.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DetectedField {
-    /// The field name, sanitized as a label name.
-    pub name: String,
-    /// The type of its values: `string`, `int`, `float`, `boolean`, `duration` or `bytes`.
-    pub kind: String,
-    /// Number of distinct values.
-    pub cardinality: u64,
-    /// The parsers that extract the field; empty for structured metadata.
-    pub parsers: Vec<String>,
-    /// Path of the field in JSON lines; empty if it does not come from JSON.
-    pub json_path: Vec<String>,
 }
 
 /// Serves queries over all acknowledged entries, flushed or not, and deduplicates replicas.

@@ -76,28 +76,20 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// Timeouts for calls to other processes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ClientConfig {
-    /// Connection timeout.
-    #[serde(with = "skald_config::units::duration")]
-    pub connect_timeout: Duration,
-    /// Timeout for a push to an ingester. A shorter timeout makes distributors abandon slow ingesters sooner.
-    #[serde(with = "skald_config::units::duration")]
-    pub remote_timeout: Duration,
-    /// Timeout for one query task. The tenant's `query_timeout` can end the query earlier.
-    #[serde(with = "skald_config::units::duration")]
-    pub query_timeout: Duration,
-}
-
-impl Default for ClientConfig {
-    fn default() -> Self {
-        Self {
-            connect_timeout: Duration::from_secs(5),
-            remote_timeout: Duration::from_secs(10),
-            query_timeout: Duration::from_secs(300),
-        }
+skald_config::with_defaults! {
+    /// Timeouts for calls to other processes.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct ClientConfig {
+        /// Connection timeout.
+        #[serde(with = "skald_config::units::duration")]
+        pub connect_timeout: Duration = Duration::from_secs(5),
+        /// Timeout for a push to an ingester. A shorter timeout makes distributors abandon slow ingesters sooner.
+        #[serde(with = "skald_config::units::duration")]
+        pub remote_timeout: Duration = Duration::from_secs(10),
+        /// Timeout for one query task. The tenant's `query_timeout` can end the query earlier.
+        #[serde(with = "skald_config::units::duration")]
+        pub query_timeout: Duration = Duration::from_secs(300),
     }
 }
 
@@ -210,6 +202,11 @@ impl Connection {
             )),
         }
     }
+}
+
+/// Converts the message of an incoming request with `from_proto`.
+fn decode<M, T>(request: Request<M>, from_proto: impl FnOnce(M) -> Result<T>) -> GrpcResult<T> {
+    from_proto(request.into_inner()).map_err(error::to_status)
 }
 
 /// Rejects a push that exceeds the message size limit. Tonic would abort the stream instead, which looks like

@@ -26,23 +26,18 @@ pub const SMALL_RESULT_BYTES: usize = 64 << 10;
 /// Each tenant must leave 1/N of the budget to other tenants.
 const TENANT_HEADROOM_DIVISOR: usize = 8;
 
-/// Query memory settings, from the `querier` section.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QueryMemoryConfig {
-    /// The total budget of all queries, in bytes (`querier.query_memory_budget`).
-    pub budget: u64,
-    /// The maximum size of one reservation, in bytes (`querier.max_query_memory`).
-    pub max_query_bytes: u64,
-    /// The maximum time that a query waits for memory (`querier.query_memory_wait`).
-    pub wait: Duration,
-    /// Resource limits for compiling and evaluating a query expression.
-    pub bounds: QueryBounds,
-}
-
-impl Default for QueryMemoryConfig {
-    fn default() -> Self {
-        let bounds = QueryBounds::default();
-        Self { budget: 256 << 20, max_query_bytes: 128 << 20, wait: Duration::from_secs(2), bounds }
+skald_config::with_defaults! {
+    /// Query memory settings, from the `querier` section.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct QueryMemoryConfig {
+        /// The total budget of all queries, in bytes (`querier.query_memory_budget`).
+        pub budget: u64 = 256 << 20,
+        /// The maximum size of one reservation, in bytes (`querier.max_query_memory`).
+        pub max_query_bytes: u64 = 128 << 20,
+        /// The maximum time that a query waits for memory (`querier.query_memory_wait`).
+        pub wait: Duration = Duration::from_secs(2),
+        /// Resource limits for compiling and evaluating a query expression.
+        pub bounds: QueryBounds = QueryBounds::default(),
     }
 }
 

@@ -14,7 +14,6 @@ mod exchange;
 mod socket;
 
 use std::convert::Infallible;
-use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -148,35 +147,23 @@ crate::metrics! {
 }
 
 /// A failure to bind the listen address. The message names the setting to change.
-#[derive(Debug)]
-pub struct BindError {
-    address: String,
-    setting: &'static str,
-    source: io::Error,
-}
+#[derive(Debug, thiserror::Error)]
+#[error("failed to listen on {0}")]
+pub struct BindError(String);
 
-impl fmt::Display for BindError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { address, setting, source } = self;
-        match source.kind() {
+impl BindError {
+    fn new(address: &str, setting: &str, source: &io::Error) -> Self {
+        Self(match source.kind() {
             io::ErrorKind::AddrInUse => {
-                write!(
-                    f,
-                    "failed to listen on {address}: port is in use by another process; choose another with {setting}"
-                )
+                format!("{address}: port is in use by another process; choose another with {setting}")
             }
             io::ErrorKind::PermissionDenied => {
-                write!(
-                    f,
-                    "failed to listen on {address}: permission denied; choose a port above 1023 with {setting}"
-                )
+                format!("{address}: permission denied; choose a port above 1023 with {setting}")
             }
-            _ => write!(f, "failed to listen on {address} ({setting}): {source}"),
-        }
+            _ => format!("{address} ({setting}): {source}"),
+        })
     }
 }
-
-impl std::error::Error for BindError {}
 
 /// A bound listener that is not yet serving.
 pub struct Server {
@@ -205,7 +192,7 @@ impl Server {
         port: u16,
         setting: &'static str,
     ) -> Result<Self, BindError> {
-        let error = |source| BindError { address: format!("{host}:{port}"), setting, source };
+        let error = |source| BindError::new(&format!("{host}:{port}"), setting, &source);
         let listener = listen(host, port).await.map_err(error)?;
         let address = listener.local_addr().map_err(error)?;
         Ok(Self { listener, address, protocol, tls: None, secondary: None })

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use prometheus::Registry;
-use serde::{Deserialize, Serialize};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{Layer as _, util::SubscriberInitExt as _};
 
@@ -24,18 +23,12 @@ pub use otlp::{TracingConfig, mark_failed};
 use crate::Metric;
 
 /// Logging configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
     /// The minimum level to log: `debug`, `info`, `warn` or `error`.
     pub level: String,
     /// The output format.
     pub format: Format,
-}
-
-impl Default for LogConfig {
-    fn default() -> Self {
-        Self { level: "info".into(), format: Format::Logfmt }
-    }
 }
 
 /// A failure to configure telemetry.

@@ -19,7 +19,7 @@ use prometheus::Registry;
 use skald_runtime::CancellationToken;
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
 use skald_runtime::telemetry::propagation::current_traceparent;
-use skald_runtime::telemetry::{LogConfig, Telemetry, TracingConfig};
+use skald_runtime::telemetry::{Format, LogConfig, Telemetry, TracingConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::{Request, Response, Status};
@@ -61,7 +61,8 @@ async fn exports_spans_with_remote_parent() {
     let routes = tonic::service::Routes::new(TraceServiceServer::new(collector.clone()));
     let endpoint = format!("http://{}", serve(skald_runtime::grpc::router(routes)).await);
     let config = TracingConfig { endpoint: endpoint.into(), ..TracingConfig::default() };
-    let telemetry = Telemetry::start(&LogConfig::default(), &config, &Registry::new()).unwrap();
+    let log = LogConfig { level: "info".into(), format: Format::Logfmt };
+    let telemetry = Telemetry::start(&log, &config, &Registry::new()).unwrap();
 
     let address = serve(Router::new().route("/", get(handler))).await;
     let mut stream = TcpStream::connect(address).await.unwrap();

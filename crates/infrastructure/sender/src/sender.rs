@@ -46,36 +46,24 @@ pub trait Destination: Send + Sync + 'static {
     fn observe(&self, event: Event<'_>);
 }
 
-/// The retry and buffering settings of one destination.
-#[derive(Clone, Debug)]
-pub struct SendSettings {
-    /// The delay between attempts.
-    pub backoff: Backoff,
-    /// A batch is dropped after this many failed attempts; 0 means never.
-    pub max_attempts: u32,
-    /// Whether entries are dropped after status 429.
-    pub drop_rate_limited: bool,
-    /// Maximum number of concurrent requests per producer and tenant. Only 1 preserves their order.
-    pub parallel_requests: usize,
-    /// The compressed size of batches in memory at which overflow stops.
-    pub max_memory_bytes: u64,
-    /// The spool directory. Batches that an earlier run left there are sent first.
-    pub spool_dir: Option<PathBuf>,
-    /// The size of the spool at which overflow stops. If 0, nothing is written.
-    pub max_spool_bytes: u64,
-}
-
-impl Default for SendSettings {
-    fn default() -> Self {
-        Self {
-            backoff: Backoff { min: Duration::from_millis(500), max: Duration::from_secs(5) },
-            max_attempts: 0,
-            drop_rate_limited: false,
-            parallel_requests: 1,
-            max_memory_bytes: 8 << 20,
-            spool_dir: None,
-            max_spool_bytes: 0,
-        }
+skald_config::with_defaults! {
+    /// The retry and buffering settings of one destination.
+    #[derive(Clone, Debug)]
+    pub struct SendSettings {
+        /// The delay between attempts.
+        pub backoff: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(5) },
+        /// A batch is dropped after this many failed attempts; 0 means never.
+        pub max_attempts: u32 = 0,
+        /// Whether entries are dropped after status 429.
+        pub drop_rate_limited: bool = false,
+        /// Maximum number of concurrent requests per producer and tenant. Only 1 preserves their order.
+        pub parallel_requests: usize = 1,
+        /// The compressed size of batches in memory at which overflow stops.
+        pub max_memory_bytes: u64 = 8 << 20,
+        /// The spool directory. Batches that an earlier run left there are sent first.
+        pub spool_dir: Option<PathBuf> = None,
+        /// The size of the spool at which overflow stops. If 0, nothing is written.
+        pub max_spool_bytes: u64 = 0,
     }
 }
 

@@ -2,14 +2,6 @@
 //!
 //! A new kind of object needs a row here. `skald tenant delete`, `skald backup` and `skald restore` follow the rows, and
 //! the tests of the binary fail if a server leaves an object that has none. `docs/internals/formats.md` has the encodings.
-//!
-//! ```
-//! use skald_storage::layout::Content;
-//!
-//! assert_eq!(Content::for_path("team-a/date=2026-03-01/1.parquet"), Some(Content::Blocks));
-//! assert_eq!(Content::for_path("_skald/searches/team-a/searches.json"), Some(Content::Searches));
-//! assert_eq!(Content::for_path("_skald/searches2/team-a"), None);
-//! ```
 
 use object_store::path::Path;
 use skald_model::TenantId;
@@ -143,18 +135,6 @@ contents! {
 }
 
 impl Content {
-    /// Returns the kind of the object at `path`, which is relative to the store's prefix.
-    pub fn for_path(path: &str) -> Option<Self> {
-        let in_table = path.split_once('/').filter(|(tenant, _)| *tenant != ROOT).map(|(_, rest)| rest);
-        Self::ALL.iter().copied().find(|content| {
-            let relative = if content.owner() == Owner::Table { in_table } else { Some(path) };
-            let rest = relative.and_then(|path| path.strip_prefix(content.path()));
-            rest.is_some_and(|rest| {
-                rest.is_empty() || rest.starts_with('/') || content.path().ends_with(['=', '-'])
-            })
-        })
-    }
-
     /// Returns the object or its directory, or with a final `=` or `-`, the start of its name. See [`Owner`].
     pub const fn path(self) -> &'static str {
         ROWS[self as usize].path

@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
-use skald_logql::ParseOptions;
+use skald_logql::Dialect;
 use skald_model::{Selector, TenantId};
 
 /// Stands for every tenant except the audit log's. A grant must name that tenant explicitly, and can only allow
@@ -223,7 +223,7 @@ fn parse_tenant(id: &str) -> anyhow::Result<TenantId> {
 
 fn parse_selector(text: &str) -> anyhow::Result<Selector> {
     let allow_empty = false;
-    match skald_logql::parse_selector(text, ParseOptions::default(), allow_empty) {
+    match skald_logql::parse_selector(text, Dialect::Extended, allow_empty) {
         Ok(selector) if selector.matchers.is_empty() => {
             Err(anyhow!("an empty selector; omit selectors to grant all streams"))
         }

@@ -54,24 +54,20 @@ const REFUSAL_TOKEN_BYTES: usize = 2 << 10;
 /// nginx's status for a request whose client disconnected.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// Configuration of the audit log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct AuditConfig {
-    /// Record reads, changes and refusals in the tenant `_audit` and in the process log.
-    pub enabled: bool,
-    /// Age at which events expire. `0s` means never. Requires `compactor.retention_enabled`.
-    #[serde(with = "skald_config::units::duration")]
-    pub retention_period: Duration,
-    /// Bytes of events per second that one account may cause in one process, with a burst of 128 times that. Further
-    /// requests get 429. 0 means no limit.
-    #[serde(with = "skald_config::units::bytes")]
-    pub account_rate_limit: u64,
-}
-
-impl Default for AuditConfig {
-    fn default() -> Self {
-        Self { enabled: false, retention_period: Duration::ZERO, account_rate_limit: 256 << 10 }
+skald_config::with_defaults! {
+    /// Configuration of the audit log.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct AuditConfig {
+        /// Record reads, changes and refusals in the tenant `_audit` and in the process log.
+        pub enabled: bool = false,
+        /// Age at which events expire. `0s` means never. Requires `compactor.retention_enabled`.
+        #[serde(with = "skald_config::units::duration")]
+        pub retention_period: Duration = Duration::ZERO,
+        /// Bytes of events per second that one account may cause in one process, with a burst of 128 times that. Further
+        /// requests get 429. 0 means no limit.
+        #[serde(with = "skald_config::units::bytes")]
+        pub account_rate_limit: u64 = 256 << 10,
     }
 }
 
@@ -234,7 +230,7 @@ fn write_to_process_log(draft: &Draft, action: Action, events: impl Iterator<Ite
     for event in &mut events {
         let summary = event.summary.take();
         let line = summary.as_deref().unwrap_or(&event.line);
-        tracing::info!(target: AUDIT_TARGET, action = action.name(), account, event = line, "audit");
+        tracing::info!(target: AUDIT_TARGET, action = action.to_string(), account, event = line, "audit");
     }
     events
 }
@@ -370,7 +366,7 @@ impl Auditor {
         draft.keep_one_tenant();
         let account = draft.account.as_deref().map(Account::name);
         for event in draft.events(action, Some(outcome), now) {
-            tracing::info!(action = action.name(), account, suppressed, event = event.line, "audit");
+            tracing::info!(action = action.to_string(), account, suppressed, event = event.line, "audit");
         }
     }
 }

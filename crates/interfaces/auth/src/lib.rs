@@ -59,39 +59,28 @@ pub use route::Route;
 pub use secrets::{MIN_TOKEN_BYTES, hash_password, hash_token};
 pub use skald_http::config::MetricsOpen;
 
-/// Configuration of the built-in authentication.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct AuthConfig {
-    /// File that defines users, tokens and groups. If neither this nor `auth.oidc.issuer` is set, requests need no
-    /// credentials.
-    pub file: PathBuf,
-    /// How often the file is checked for changes.
-    #[serde(with = "skald_config::units::duration")]
-    pub reload_period: Duration,
-    /// Serve `/metrics` without credentials: `true`, `false`, or `auto`, which [closes it](access.md#authentication)
-    /// while a grant has selectors or `lbac.enabled` is set.
-    pub metrics_open: MetricsOpen,
-    /// Allow every client that can push to [import](from-loki.md#import-existing-logs) old entries, bypassing age and
-    /// rate limits. Applies only when `auth_enabled` is `true` and `auth.file` is unset.
-    pub imports_open: bool,
-    /// Start with authentication enabled although processes without credentials can use gossip or gRPC; see [Securing a
-    /// cluster](security.md#secure-the-cluster).
-    pub cluster_open: bool,
-    /// The OpenID Connect provider whose tokens are accepted.
-    pub oidc: OidcConfig,
-}
-
-impl Default for AuthConfig {
-    fn default() -> Self {
-        Self {
-            file: PathBuf::new(),
-            reload_period: Duration::from_secs(10),
-            metrics_open: MetricsOpen::Auto,
-            imports_open: false,
-            cluster_open: false,
-            oidc: OidcConfig::default(),
-        }
+skald_config::with_defaults! {
+    /// Configuration of the built-in authentication.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct AuthConfig {
+        /// File that defines users, tokens and groups. If neither this nor `auth.oidc.issuer` is set, requests need no
+        /// credentials.
+        pub file: PathBuf = PathBuf::new(),
+        /// How often the file is checked for changes.
+        #[serde(with = "skald_config::units::duration")]
+        pub reload_period: Duration = Duration::from_secs(10),
+        /// Serve `/metrics` without credentials: `true`, `false`, or `auto`, which [closes it](access.md#authentication)
+        /// while a grant has selectors or `lbac.enabled` is set.
+        pub metrics_open: MetricsOpen = MetricsOpen::Auto,
+        /// Allow every client that can push to [import](from-loki.md#import-existing-logs) old entries, bypassing age and
+        /// rate limits. Applies only when `auth_enabled` is `true` and `auth.file` is unset.
+        pub imports_open: bool = false,
+        /// Start with authentication enabled although processes without credentials can use gossip or gRPC; see [Securing a
+        /// cluster](security.md#secure-the-cluster).
+        pub cluster_open: bool = false,
+        /// The OpenID Connect provider whose tokens are accepted.
+        pub oidc: OidcConfig = OidcConfig::default(),
     }
 }
 
@@ -155,12 +144,6 @@ impl Auth {
     /// Returns `true` if any grant in the users file is limited by selectors.
     pub fn has_selectors(&self) -> bool {
         self.users.current().has_selectors()
-    }
-
-    /// Returns the grants that the users file gives to the members of `groups`. Unknown groups give none.
-    pub fn group_grants<'a>(&self, groups: impl IntoIterator<Item = &'a str>) -> Vec<Grant> {
-        let users = self.users.current();
-        groups.into_iter().flat_map(|group| users.group(group)).cloned().collect()
     }
 
     /// Returns the user name in credentials that were not accepted, if there is such a user. Any other name may

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
 use sha2::{Digest as _, Sha256};
 use skald_cache::{Cache, Policy};
 use skald_model::Timestamp;
@@ -30,8 +30,9 @@ use keys::KeySet;
 use token::UnverifiedToken;
 
 pub(super) use accounts::ID_TOKEN_HEADER;
-pub use client::{Discovery, ProviderResponse, RequestError, send};
+pub use client::{Discovery, ProviderResponse, send};
 pub use config::OidcConfig;
+pub(crate) use token::strings;
 pub use token::{Claims, Identity, TokenError};
 
 /// Minimum interval between the refreshes that requests cause.
@@ -43,9 +44,10 @@ const MAX_CACHED_TOKEN_BYTES: u64 = 4 << 20;
 
 /// The configured OpenID Connect provider.
 pub struct Provider {
-    config: OidcConfig,
+    pub(crate) config: OidcConfig,
     client_secret: Secret,
-    http: reqwest::Client,
+    /// The client for requests to the provider.
+    pub(crate) http: reqwest::Client,
     clock: Arc<dyn Clock>,
     state: watch::Sender<State>,
     metrics: Metrics,
@@ -75,10 +77,15 @@ struct VerifiedToken {
     bytes: usize,
 }
 
-struct Metrics {
-    refresh_failures: IntCounter,
-    last_refresh: IntGauge,
-    rejected: IntCounterVec,
+skald_runtime::metrics! {
+    struct Metrics {
+        /// Number of failed attempts to fetch the OpenID Connect provider's keys.
+        refresh_failures: IntCounter = "skald_oidc_key_refresh_failures_total";
+        /// When the OpenID Connect provider's keys were last fetched, or 0.
+        last_refresh: IntGauge = "skald_oidc_key_refresh_last_success_timestamp_seconds";
+        /// Number of requests whose bearer token was not accepted.
+        rejected: IntCounterVec = "skald_oidc_rejected_tokens_total", labels: ["reason"];
+    }
 }
 
 impl Provider {
@@ -98,23 +105,14 @@ impl Provider {
             http: client::build(config)?,
             clock,
             state: watch::Sender::new(State { snapshot: None, is_refresh_pending: true, requested_at: None }),
-            metrics: Metrics::new()?,
+            // The registry of the process exists only later, for `register_metrics`.
+            metrics: Metrics::new(&Registry::new())?,
         })))
-    }
-
-    /// Returns the settings.
-    pub fn config(&self) -> &OidcConfig {
-        &self.config
     }
 
     /// Returns the client secret, from the setting or its file, unless the client is public.
     pub fn client_secret(&self) -> Option<&Secret> {
         if self.client_secret.is_empty() { None } else { Some(&self.client_secret) }
-    }
-
-    /// Returns the client for requests to the provider. Use [`send`] to bound the response.
-    pub fn http(&self) -> &reqwest::Client {
-        &self.http
     }
 
     /// Returns the provider's endpoints.
@@ -276,26 +274,4 @@ fn read_client_secret(config: &OidcConfig) -> anyhow::Result<Secret> {
         anyhow!("auth.oidc.client_secret_file: failed to read {}: {error}", file.display())
     })?;
     Ok(Secret::new(text.trim()))
-}
-
-impl Metrics {
-    fn new() -> prometheus::Result<Self> {
-        Ok(Self {
-            refresh_failures: IntCounter::new(
-                "skald_oidc_key_refresh_failures_total",
-                "Number of failed attempts to fetch the OpenID Connect provider's keys.",
-            )?,
-            last_refresh: IntGauge::new(
-                "skald_oidc_key_refresh_last_success_timestamp_seconds",
-                "When the OpenID Connect provider's keys were last fetched, or 0.",
-            )?,
-            rejected: IntCounterVec::new(
-                Opts::new(
-                    "skald_oidc_rejected_tokens_total",
-                    "Number of requests whose bearer token was not accepted.",
-                ),
-                &["reason"],
-            )?,
-        })
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use http::{Extensions, HeaderMap, StatusCode};
 use percent_encoding::percent_decode_str;
 use skald_http::error::ApiError;
-use skald_logql::{ParseOptions, parse_selector_with_budget};
+use skald_logql::{Dialect, parse_selector_with_budget};
 use skald_model::{Error, LabelPolicy, Selector, TenantId};
 use skald_regex::RegexBudget;
 
@@ -92,12 +92,8 @@ fn parse_header(
         for item in value.to_str().map_err(invalid)?.split(',') {
             let (tenant, encoded) =
                 item.trim().split_once(':').ok_or_else(|| invalid("expected tenant:selector"))?;
-            let selector = parse_selector_with_budget(
-                &decode(encoded)?,
-                ParseOptions::default(),
-                allow_empty,
-                &mut budget,
-            );
+            let selector =
+                parse_selector_with_budget(&decode(encoded)?, Dialect::Extended, allow_empty, &mut budget);
             let tenant = TenantId::new(tenant).map_err(invalid)?;
             selectors.entry(tenant).or_default().push(selector.map_err(invalid)?);
         }

@@ -83,6 +83,5 @@ pub fn hash_token(token: &str) -> anyhow::Result<String> {
         );
     }
 
-    let TokenHash(hash) = TokenHash::from_token(token);
-    Ok(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(format!("{:x}", Sha256::digest(token)))
 }

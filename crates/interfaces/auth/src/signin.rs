@@ -121,8 +121,8 @@ pub async fn logout(sign_in: SignIn, request: Parts) -> HandlerResult {
 impl SignIn {
     /// Returns `None` unless `auth.oidc.client_id` is set.
     pub fn new(auth: Option<&Auth>, config: &Arc<Config>) -> Option<Self> {
-        let provider = auth?.oidc()?;
-        if provider.config().client_id.is_empty() {
+        let provider = auth?.oidc.as_ref()?;
+        if provider.config.client_id.is_empty() {
             return None;
         }
         Some(Self { provider: provider.clone(), config: config.clone() })
@@ -178,7 +178,7 @@ impl SignIn {
     }
 
     fn site(&self, request: &Parts) -> Result<Site, ApiError> {
-        Site::new(request, &self.config, &self.provider.config().redirect_url)
+        Site::new(request, &self.config, &self.provider.config.redirect_url)
             .ok_or_else(|| ApiError::bad_request("invalid Host or X-Forwarded header"))
     }
 
@@ -199,7 +199,7 @@ impl SignIn {
 
         let endpoint = self.provider.discovery().await?.authorization_endpoint;
         let mut url = endpoint.ok_or_else(|| bad_gateway("the provider has no authorization endpoint"))?;
-        let config = self.provider.config();
+        let config = &self.provider.config;
         url.query_pairs_mut()
             .append_pair("response_type", "code")
             .append_pair("client_id", &config.client_id)
@@ -234,7 +234,7 @@ impl SignIn {
         let token = self.exchange(params.first("code"), attempt, site).await?;
         let identity = self.provider.verify(&token).await;
         let identity = identity.map_err(|e| bad_gateway(format!("the ID token was refused: {e}")))?;
-        if !attempt.accepts(&identity.claims, &self.provider.config().client_id) {
+        if !attempt.accepts(&identity.claims, &self.provider.config.client_id) {
             return Err(bad_gateway("the ID token has the nonce or audience of another sign-in"));
         }
 
@@ -283,10 +283,10 @@ impl SignIn {
             .append_pair("redirect_uri", site.callback_url().as_str())
             .append_pair("code_verifier", &attempt.code_verifier());
 
-        let mut request = self.provider.http().post(endpoint);
+        let mut request = self.provider.http.post(endpoint);
         request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
 
-        let client_id = &self.provider.config().client_id;
+        let client_id = &self.provider.config.client_id;
         if let Some(secret) = self.provider.client_secret() {
             // RFC 6749, section 2.3.1.
             request = request.basic_auth(form_encode(client_id), Some(form_encode(secret.expose())));

@@ -83,7 +83,7 @@ impl Form {
         self.with(name, rfc3339::format(time))
     }
 
-    pub(crate) fn encode(&self) -> String {
+    fn encode(&self) -> String {
         form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.0).finish()
     }
 }
@@ -144,10 +144,7 @@ impl<'a> Api<'a> {
             return Ok(Vec::new());
         }
 
-        let direction_name = match direction {
-            Direction::Forward => "forward",
-            Direction::Backward => "backward",
-        };
+        let direction_name = if direction == Direction::Forward { "forward" } else { "backward" };
         let form = Form::new(query, range).with("direction", direction_name);
 
         // Long lines make a page shorter than its limit.

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use skald_logql::syntax::quote;
+pub(crate) use skald_model::rfc3339::format as time;
 use skald_model::{Timestamp, rfc3339};
 
 use crate::api::{Entry, LabelMap};
@@ -105,15 +106,6 @@ pub(crate) fn selector(labels: &LabelMap) -> String {
         .map(|(name, value)| format!("{name}={}", quote(value)))
         .collect();
     format!("{{{}}}", matchers.join(", "))
-}
-
-/// Formats `timestamp` exactly, as RFC 3339 without trailing zeros.
-pub(crate) fn time(timestamp: Timestamp) -> String {
-    let text = rfc3339::format(timestamp);
-    if !text.contains('.') {
-        return text;
-    }
-    format!("{}Z", text.trim_end_matches(['Z', '0']).trim_end_matches('.'))
 }
 
 /// Formats the times of a first and a last line in whole seconds, without repeating the date.

@@ -113,7 +113,7 @@ fn simplify(schema: &mut Schema) {
 }
 
 /// Returns the numeric argument `name` if it is within `bounds`.
-fn bounded(name: &str, value: usize, bounds: RangeInclusive<usize>) -> Result<usize> {
+pub(crate) fn bounded(name: &str, value: usize, bounds: RangeInclusive<usize>) -> Result<usize> {
     if !bounds.contains(&value) {
         return Err(Error::argument(name, format!("expected {} to {}", bounds.start(), bounds.end())));
     }

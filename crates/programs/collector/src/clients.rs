@@ -129,7 +129,7 @@ impl Client {
         let mut url = config.validate()?.context("client needs target URL")?;
         let http = config.http();
         let host = printable_host(&url).to_owned();
-        let authorization = http.authorization(&url, config.timeout.0)?;
+        let authorization = http.credentials.authorization(&url, config.timeout.0)?;
         // The credentials are sent in a header, and those of the configuration take precedence.
         let _ = url.set_username("").and_then(|()| url.set_password(None));
 

@@ -54,11 +54,11 @@ pub(crate) struct Config {
     pub(crate) wal: Option<WalConfig>,
 }
 
-/// Settings that apply to all file targets.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct GlobalConfig {
-    pub(crate) file_watch_config: FileWatchConfig,
+with_defaults! {
+    /// Settings that apply to all file targets.
+    pub(crate) struct GlobalConfig {
+        file_watch_config: FileWatchConfig = FileWatchConfig::default(),
+    }
 }
 
 with_defaults! {
@@ -108,11 +108,11 @@ with_defaults! {
     }
 }
 
-/// Promtail's deprecated `options` section.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct OptionsConfig {
-    pub(crate) stream_lag_labels: String,
+with_defaults! {
+    /// Promtail's deprecated `options` section.
+    pub(crate) struct OptionsConfig {
+        stream_lag_labels: String = String::new(),
+    }
 }
 
 /// Promtail's write-ahead log settings, accepted for compatibility. The collector has no WAL: it rereads

@@ -15,7 +15,7 @@ use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use skald_relabel::TargetLabels;
 use skald_runtime::{Clock as _, SystemClock};
-use skald_scraper::{TailedFile, TargetRegistry};
+use skald_scraper::{RegistrySnapshot, TailedFile, TargetRegistry};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::ServerConfig;
@@ -168,30 +168,19 @@ fn accepts_json(headers: &HeaderMap) -> bool {
 }
 
 async fn targets(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> Response {
-    let registries = pages.active_config.lock().registries.clone();
-    let mut body = String::new();
-    let mut jobs = vec![];
-
-    for (job, registry) in registries {
-        let snapshot = registry.snapshot();
-        let table_header = "<table><tr><th>Labels</th><th>Path</th><th>Files</th></tr>";
-        let _ = write!(body, "<h2>{}</h2>{table_header}", escape_html(&job));
-
+    let table_header = "<th>Labels</th><th>Path</th><th>Files</th>";
+    jobs_page(&pages, &headers, "Targets", table_header, |snapshot, body| {
         let mut json_targets = vec![];
         for target in snapshot.targets.iter() {
             let files = snapshot.files_for_target(target.hash);
-            body +=
+            *body +=
                 &render_row(&[render_labels(&target.labels), escape_html(&target.path), render_files(files)]);
 
             let files: Vec<_> = files.iter().map(file_to_json).collect();
             json_targets.push(json!({"labels": target.labels, "path": target.path, "files": files}));
         }
-
-        body.push_str("</table>");
-        jobs.push(json!({"job": job, "targets": json_targets}));
-    }
-
-    html_or_json("Targets", &body, jobs, &headers)
+        json_targets
+    })
 }
 
 fn render_files(files: &[TailedFile]) -> String {
@@ -206,40 +195,46 @@ fn file_to_json(file: &TailedFile) -> Json {
 }
 
 async fn service_discovery(State(pages): State<Arc<StatusPages>>, headers: HeaderMap) -> Response {
-    let registries = pages.active_config.lock().registries.clone();
-    let mut body = String::new();
-    let mut jobs = vec![];
-
-    for (job, registry) in registries {
-        let snapshot = registry.snapshot();
-        let table_header = "<table><tr><th>Discovered labels</th><th>Target labels</th></tr>";
-        let _ = write!(body, "<h2>{}</h2>{table_header}", escape_html(&job));
-
+    let table_header = "<th>Discovered labels</th><th>Target labels</th>";
+    jobs_page(&pages, &headers, "Service discovery", table_header, |snapshot, body| {
         let mut json_targets = vec![];
         for (hash, discovered) in &snapshot.discovered {
             let target = snapshot.targets.iter().find(|target| target.hash == *hash);
             let labels = target.map(|target| target.labels.clone()).unwrap_or_default();
-            body += &render_row(&[render_labels(discovered), render_labels(&labels)]);
+            *body += &render_row(&[render_labels(discovered), render_labels(&labels)]);
             json_targets.push(json!({"discovered": discovered, "labels": labels}));
         }
         for dropped in &snapshot.dropped {
-            body += &render_row(&[render_labels(&dropped.discovered), escape_html(&dropped.reason)]);
+            *body += &render_row(&[render_labels(&dropped.discovered), escape_html(&dropped.reason)]);
             json_targets.push(json!({"discovered": dropped.discovered, "dropped": dropped.reason}));
         }
-
-        body.push_str("</table>");
-        jobs.push(json!({"job": job, "targets": json_targets}));
-    }
-
-    html_or_json("Service discovery", &body, jobs, &headers)
+        json_targets
+    })
 }
 
-fn html_or_json(title: &str, body: &str, jobs: Vec<Json>, headers: &HeaderMap) -> Response {
+/// Responds with a table for each job, or with JSON. `describe` appends the rows of a job, and returns its targets as JSON.
+fn jobs_page(
+    pages: &StatusPages,
+    headers: &HeaderMap,
+    title: &str,
+    table_header: &str,
+    describe: impl Fn(&RegistrySnapshot, &mut String) -> Vec<Json>,
+) -> Response {
+    let registries = pages.active_config.lock().registries.clone();
+    let mut body = String::new();
+    let mut jobs = vec![];
+    for (job, registry) in registries {
+        let _ = write!(body, "<h2>{}</h2><table><tr>{table_header}</tr>", escape_html(&job));
+        let targets = describe(&registry.snapshot(), &mut body);
+        body.push_str("</table>");
+        jobs.push(json!({"job": job, "targets": targets}));
+    }
+
     if accepts_json(headers) {
         let content_type = [(header::CONTENT_TYPE, "application/json")];
         (content_type, Json::Array(jobs).to_string()).into_response()
     } else {
-        render_page(title, body).into_response()
+        render_page(title, &body).into_response()
     }
 }
 

@@ -27,7 +27,11 @@ use crate::config::HttpConfig;
 const READ_TIMEOUT: Duration = Duration::from_secs(660);
 
 /// Creates a client from `kubeconfig_file`, or else `api_server`, or else the in-cluster configuration.
-pub(crate) fn connect(api_server: &SecretUrl, kubeconfig_file: &str, http: &HttpConfig) -> Result<Client> {
+pub(crate) fn connect(
+    api_server: &SecretUrl,
+    kubeconfig_file: &str,
+    http: &HttpConfig<'_>,
+) -> Result<Client> {
     if !kubeconfig_file.is_empty() || api_server.expose().is_empty() {
         let kubeconfig = (!kubeconfig_file.is_empty()).then_some(Path::new(kubeconfig_file));
         return Ok(skald_kubernetes::connect(kubeconfig)?);
@@ -37,7 +41,7 @@ pub(crate) fn connect(api_server: &SecretUrl, kubeconfig_file: &str, http: &Http
     // equivalent in a kubeconfig.
     let server = parse_url("api_server", api_server)?;
     let transport = Arc::new(Transport {
-        authorization: http.authorization(&server, READ_TIMEOUT)?,
+        authorization: http.credentials.authorization(&server, READ_TIMEOUT)?,
         http: http.client(HeaderMap::new(), READ_TIMEOUT)?.with_base_url(&server),
         base_url: format!("{}{}", server.origin().ascii_serialization(), server.path().trim_end_matches('/')),
     });

@@ -34,7 +34,6 @@ mod cli;
 mod clients;
 mod config;
 mod discovery;
-mod http_client;
 mod http_server;
 mod kubernetes;
 mod listeners;

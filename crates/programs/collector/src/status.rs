@@ -8,11 +8,11 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde::{Deserialize, Serialize};
-use skald_http_client::{Request, RetryPolicy};
+use skald_http_client::Request;
 use skald_secret::SecretUrl;
 use url::Url;
 
-use crate::config::HttpConfig;
+use crate::config::ClientConfig;
 
 /// A local collector on the default port.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:9080";
@@ -65,9 +65,9 @@ fn fetch_status(address: &str) -> Result<Status> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 
     runtime.block_on(async {
-        let client = HttpConfig::default().client(HeaderMap::new(), REQUEST_TIMEOUT)?;
+        let client = ClientConfig::default().http().client(HeaderMap::new(), REQUEST_TIMEOUT)?;
         let request = Request { method: Method::GET, url, headers: HeaderMap::new(), body: Bytes::new() };
-        let body = client.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await;
+        let body = client.fetch_once(&request).await;
         // The message of the error already includes its sources.
         let body = body.map_err(anyhow::Error::msg)?;
         serde_json::from_slice(&body).context("unexpected response, expected a collector status")

@@ -54,9 +54,6 @@ skald_runtime::metrics! {
     }
 }
 
-/// The default histogram buckets of Prometheus.
-pub(crate) const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-
 impl JobMetrics {
     /// Creates the metrics, and adds those with fixed label names to `registry`.
     ///

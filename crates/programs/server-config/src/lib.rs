@@ -53,96 +53,62 @@ pub const GRPC_TLS: &str = "server.grpc_tls_config";
 /// See [`HTTP_TLS`].
 pub const CLIENT_TLS: &str = "ingester_client.grpc_client_config";
 
-/// The root of the configuration.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Config {
-    /// Roles that this process runs.
-    pub target: String,
-    /// Require the tenant header `X-Scope-OrgID` on every request. Loki defaults to `true`; Skald's default lets it run
-    /// without a configuration file.
-    pub auth_enabled: bool,
-    /// Tenant of all requests when `auth_enabled` is `false`.
-    pub no_auth_tenant: String,
-    /// Users and their permissions.
-    pub auth: skald_auth::AuthConfig,
-    /// The audit log.
-    pub audit: skald_auth::audit::AuditConfig,
-    /// Label policies from a proxy.
-    pub lbac: LbacSection,
-    /// Listeners, TLS and logging.
-    pub server: Server,
-    /// Storage, paths and replication.
-    pub common: Common,
-    /// Gossip between the members of a cluster.
-    pub memberlist: skald_cluster::MemberlistConfig,
-    /// The default limits of all tenants.
-    pub limits_config: LimitsSection,
-    /// The file of limits for single tenants.
-    pub runtime_config: RuntimeConfig,
-    /// The distributor role.
-    pub distributor: DistributorSection,
-    /// The ingester role.
-    pub ingester: skald_ingester::Config,
-    /// The gRPC client for all peers.
-    pub ingester_client: IngesterClientSection,
-    /// Loki's API for patterns.
-    pub pattern_ingester: PatternSection,
-    /// The querier role.
-    pub querier: QuerierSection,
-    /// The results cache.
-    pub query_range: QueryRangeSection,
-    /// Requests to the object store.
-    pub storage_config: StorageSection,
-    /// The caches of blocks.
-    pub chunk_store_config: ChunkStoreSection,
-    /// The query frontend role.
-    pub frontend: FrontendSection,
-    /// The compactor role, with retention and deletes.
-    pub compactor: CompactorSection,
-    /// The ruler role.
-    pub ruler: skald_ruler::Config,
-    /// Where rules are stored.
-    pub ruler_storage: RulerStorage,
-    /// Commits to the Delta tables.
-    pub table: skald_storage::table::CatalogConfig,
-    /// The export of traces.
-    pub tracing: skald_runtime::telemetry::TracingConfig,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        let mut ingester = skald_ingester::Config::default();
-        // Empty means unset: `derive_defaults` derives the path from `common.path_prefix`.
-        ingester.wal.dir = PathBuf::new();
-
-        Self {
-            target: "all".into(),
-            auth_enabled: false,
-            no_auth_tenant: "fake".into(),
-            auth: skald_auth::AuthConfig::default(),
-            audit: skald_auth::audit::AuditConfig::default(),
-            lbac: LbacSection::default(),
-            server: Server::default(),
-            common: Common::default(),
-            memberlist: skald_cluster::MemberlistConfig::default(),
-            limits_config: LimitsSection::default(),
-            runtime_config: RuntimeConfig::default(),
-            distributor: DistributorSection::default(),
-            ingester,
-            ingester_client: IngesterClientSection::default(),
-            pattern_ingester: PatternSection::default(),
-            querier: QuerierSection::default(),
-            query_range: QueryRangeSection::default(),
-            storage_config: StorageSection::default(),
-            chunk_store_config: ChunkStoreSection::default(),
-            frontend: FrontendSection::default(),
-            compactor: CompactorSection::default(),
-            ruler: skald_ruler::Config::default(),
-            ruler_storage: RulerStorage::default(),
-            table: skald_storage::table::CatalogConfig::default(),
-            tracing: skald_runtime::telemetry::TracingConfig::default(),
-        }
+skald_config::with_defaults! {
+    /// The root of the configuration.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct Config {
+        /// Roles that this process runs.
+        pub target: String = "all".into(),
+        /// Require the tenant header `X-Scope-OrgID` on every request. Loki defaults to `true`; Skald's default lets it run
+        /// without a configuration file.
+        pub auth_enabled: bool = false,
+        /// Tenant of all requests when `auth_enabled` is `false`.
+        pub no_auth_tenant: String = "fake".into(),
+        /// Users and their permissions.
+        pub auth: skald_auth::AuthConfig = Default::default(),
+        /// The audit log.
+        pub audit: skald_auth::audit::AuditConfig = Default::default(),
+        /// Label policies from a proxy.
+        pub lbac: LbacSection = Default::default(),
+        /// Listeners, TLS and logging.
+        pub server: Server = Default::default(),
+        /// Storage, paths and replication.
+        pub common: Common = Default::default(),
+        /// Gossip between the members of a cluster.
+        pub memberlist: skald_cluster::MemberlistConfig = Default::default(),
+        /// The default limits of all tenants.
+        pub limits_config: LimitsSection = Default::default(),
+        /// The file of limits for single tenants.
+        pub runtime_config: RuntimeConfig = Default::default(),
+        /// The distributor role.
+        pub distributor: DistributorSection = Default::default(),
+        /// The ingester role.
+        pub ingester: skald_ingester::Config = default_ingester(),
+        /// The gRPC client for all peers.
+        pub ingester_client: IngesterClientSection = Default::default(),
+        /// Loki's API for patterns.
+        pub pattern_ingester: PatternSection = Default::default(),
+        /// The querier role.
+        pub querier: QuerierSection = Default::default(),
+        /// The results cache.
+        pub query_range: QueryRangeSection = Default::default(),
+        /// Requests to the object store.
+        pub storage_config: StorageSection = Default::default(),
+        /// The caches of blocks.
+        pub chunk_store_config: ChunkStoreSection = Default::default(),
+        /// The query frontend role.
+        pub frontend: FrontendSection = Default::default(),
+        /// The compactor role, with retention and deletes.
+        pub compactor: CompactorSection = Default::default(),
+        /// The ruler role.
+        pub ruler: skald_ruler::Config = Default::default(),
+        /// Where rules are stored.
+        pub ruler_storage: RulerStorage = Default::default(),
+        /// Commits to the Delta tables.
+        pub table: skald_storage::table::CatalogConfig = Default::default(),
+        /// The export of traces.
+        pub tracing: skald_runtime::telemetry::TracingConfig = Default::default(),
     }
 }
 
@@ -225,6 +191,13 @@ impl Config {
             }
         }
     }
+}
+
+fn default_ingester() -> skald_ingester::Config {
+    let mut ingester = skald_ingester::Config::default();
+    // Empty means unset: `derive_defaults` derives the path from `common.path_prefix`.
+    ingester.wal.dir = PathBuf::new();
+    ingester
 }
 
 /// Serializes the configuration to a JSON tree that contains every key. Secrets are redacted, so only the tree

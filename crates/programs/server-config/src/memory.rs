@@ -12,6 +12,7 @@ use skald_cluster::Role;
 use skald_config::units::{format_bytes, parse_bytes};
 
 use super::{Config, to_tree};
+use crate::precedence::get;
 use crate::target;
 
 const MIB: u64 = 1 << 20;
@@ -144,7 +145,7 @@ fn total_bytes(tree: &Value, keys: &[&str]) -> u64 {
 
 /// Returns the value of the budget `key`, which is either a size with a unit or a number of MiB.
 fn budget_bytes(tree: &Value, key: &str) -> u64 {
-    match key.split('.').fold(tree, |tree, name| &tree[name]) {
+    match get(tree, key) {
         Value::String(size) => parse_bytes(size).unwrap_or(0),
         mib => mib.as_u64().unwrap_or(0).saturating_mul(MIB),
     }

@@ -158,51 +158,38 @@ pub struct IngesterClientSection {
     pub grpc_client_config: ClientTlsConfig,
 }
 
-/// The `common` section.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Common {
-    /// Data directory. It holds the write-ahead log (WAL), and the tables unless `storage` is set.
-    pub path_prefix: PathBuf,
-    /// Number of ingesters that store each entry.
-    ///
-    /// Default: 3 in a [cluster](cluster.md), otherwise 1.
-    pub replication_factor: usize,
-    /// Address at which other processes reach this one; see `memberlist.advertise_addr`.
-    ///
-    /// Default: detected at startup.
-    pub instance_addr: String,
-    /// Where the tables are stored.
-    pub storage: Storage,
-    /// Start even if the store was emptied, or if `storage` has changed and the previous location holds data that is
-    /// missing from the new one; see [Moving to another store](recovery.md#move-to-another-store).
-    pub abandon_previous_storage: bool,
-    /// `memberlist.node_name` of the member that initializes an empty store. If that member previously stored its
-    /// tables in a local directory, it copies them to the store. The other members wait for it.
-    pub bootstrap_member: String,
-    /// Memory limit from which the default [budgets](limits.md#memory) are derived. With 0, Skald uses the cgroup
-    /// limit, which can only lower them.
-    #[serde(with = "skald_config::units::bytes")]
-    pub memory_limit: u64,
-    /// The location of Loki's own data, if the file is a Loki configuration and the tables were moved to a
-    /// separate location.
-    #[serde(skip)]
-    pub loki_storage: Option<Storage>,
-}
-
-impl Default for Common {
-    fn default() -> Self {
-        Self {
-            path_prefix: "data".into(),
-            // 0 means unset: the default depends on whether this process is part of a cluster.
-            replication_factor: 0,
-            instance_addr: String::new(),
-            storage: Storage::default(),
-            abandon_previous_storage: false,
-            bootstrap_member: String::new(),
-            memory_limit: 0,
-            loki_storage: None,
-        }
+skald_config::with_defaults! {
+    /// The `common` section.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct Common {
+        /// Data directory. It holds the write-ahead log (WAL), and the tables unless `storage` is set.
+        pub path_prefix: PathBuf = "data".into(),
+        /// Number of ingesters that store each entry.
+        ///
+        /// Default: 3 in a [cluster](cluster.md), otherwise 1.
+        // 0 means unset: the default depends on whether this process is part of a cluster.
+        pub replication_factor: usize = 0,
+        /// Address at which other processes reach this one; see `memberlist.advertise_addr`.
+        ///
+        /// Default: detected at startup.
+        pub instance_addr: String = String::new(),
+        /// Where the tables are stored.
+        pub storage: Storage = Storage::default(),
+        /// Start even if the store was emptied, or if `storage` has changed and the previous location holds data that is
+        /// missing from the new one; see [Moving to another store](recovery.md#move-to-another-store).
+        pub abandon_previous_storage: bool = false,
+        /// `memberlist.node_name` of the member that initializes an empty store. If that member previously stored its
+        /// tables in a local directory, it copies them to the store. The other members wait for it.
+        pub bootstrap_member: String = String::new(),
+        /// Memory limit from which the default [budgets](limits.md#memory) are derived. With 0, Skald uses the cgroup
+        /// limit, which can only lower them.
+        #[serde(with = "skald_config::units::bytes")]
+        pub memory_limit: u64 = 0,
+        /// The location of Loki's own data, if the file is a Loki configuration and the tables were moved to a
+        /// separate location.
+        #[serde(skip)]
+        pub loki_storage: Option<Storage> = None,
     }
 }
 
@@ -345,16 +332,7 @@ impl Storage {
     /// Returns the settings for opening the object store.
     pub fn store_config(&self) -> StoreConfig {
         let Self { filesystem: Filesystem { chunks_directory }, s3, gcs, azure, prefix, .. } = self.clone();
-        let mut config = StoreConfig {
-            filesystem: None,
-            s3: None,
-            gcs: None,
-            azure: None,
-            prefix,
-            storage_class: self.class(),
-            hedging: HedgingConfig::default(),
-            read_only: false,
-        };
+        let mut config = StoreConfig { prefix, storage_class: self.class(), ..StoreConfig::default() };
 
         match self.configured_buckets().first() {
             Some(&"s3") => config.s3 = Some(s3),
@@ -380,18 +358,20 @@ impl Storage {
     }
 }
 
-/// The `runtime_config` section: per-tenant overrides that are reloaded at runtime.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RuntimeConfig {
-    /// Comma-separated files of [per-tenant overrides](limits.md#per-tenant-limits), as `overrides: {tenant: {limit:
-    /// value}}`. Later files take precedence.
-    pub file: String,
-    /// A file with the site's own [known failures](analyses.md#known-failures) of runs. Skald only.
-    pub known_failures_file: String,
-    /// Reload interval. If a file is invalid, Skald logs an error and keeps the last valid one.
-    #[serde(with = "skald_config::units::duration")]
-    pub period: Duration,
+skald_config::with_defaults! {
+    /// The `runtime_config` section: per-tenant overrides that are reloaded at runtime.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct RuntimeConfig {
+        /// Comma-separated files of [per-tenant overrides](limits.md#per-tenant-limits), as `overrides: {tenant: {limit:
+        /// value}}`. Later files take precedence.
+        pub file: String = String::new(),
+        /// A file with the site's own [known failures](analyses.md#known-failures) of runs. Skald only.
+        pub known_failures_file: String = String::new(),
+        /// Reload interval. If a file is invalid, Skald logs an error and keeps the last valid one.
+        #[serde(with = "skald_config::units::duration")]
+        pub period: Duration = Duration::from_secs(10),
+    }
 }
 
 impl RuntimeConfig {
@@ -399,12 +379,6 @@ impl RuntimeConfig {
         // Loki 4.0 can mark a file as optional. Skald still requires it, because it may hold a tenant's retention.
         let paths = self.file.split(',').filter_map(|entry| entry.split(";optional-").next());
         paths.map(str::trim).filter(|path| !path.is_empty()).map(PathBuf::from).collect()
-    }
-}
-
-impl Default for RuntimeConfig {
-    fn default() -> Self {
-        Self { file: String::new(), known_failures_file: String::new(), period: Duration::from_secs(10) }
     }
 }
 
@@ -566,28 +540,26 @@ pub struct LbacSection {
     pub enabled: bool,
 }
 
-/// The `pattern_ingester` section. Patterns are mined at query time, so Skald has no such component.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PatternSection {
-    /// Show the patterns tab in Grafana Logs Drilldown. Loki defaults to `false`.
-    pub enabled: bool,
-}
-
-impl Default for PatternSection {
-    fn default() -> Self {
-        Self { enabled: true }
+skald_config::with_defaults! {
+    /// The `pattern_ingester` section. Patterns are mined at query time, so Skald has no such component.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct PatternSection {
+        /// Show the patterns tab in Grafana Logs Drilldown. Loki defaults to `false`.
+        pub enabled: bool = true,
     }
 }
 
-/// The `query_range` section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct QueryRangeSection {
-    /// Enable the results cache, including the [aggregates that it stores](slow-queries.md#repeated-queries) in the bucket. Loki defaults to `false`.
-    pub cache_results: bool,
-    /// The cache of query results.
-    pub results_cache: ResultsCacheSection,
+skald_config::with_defaults! {
+    /// The `query_range` section.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct QueryRangeSection {
+        /// Enable the results cache, including the [aggregates that it stores](slow-queries.md#repeated-queries) in the bucket. Loki defaults to `false`.
+        pub cache_results: bool = true,
+        /// The cache of query results.
+        pub results_cache: ResultsCacheSection = ResultsCacheSection::default(),
+    }
 }
 
 /// The `query_range.results_cache` section.
@@ -604,25 +576,15 @@ pub struct CacheSection {
     pub embedded_cache: EmbeddedCache,
 }
 
-/// The in-memory results cache.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct EmbeddedCache {
-    /// Setting this to `false` also disables the results cache.
-    pub enabled: bool,
-    /// Cache size in MB, in each querier and each query frontend.
-    pub max_size_mb: u64,
-}
-
-impl Default for QueryRangeSection {
-    fn default() -> Self {
-        Self { cache_results: true, results_cache: ResultsCacheSection::default() }
-    }
-}
-
-impl Default for EmbeddedCache {
-    fn default() -> Self {
-        Self { enabled: true, max_size_mb: skald_querier::Config::default().results_cache_bytes >> 20 }
+skald_config::with_defaults! {
+    /// The in-memory results cache.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct EmbeddedCache {
+        /// Setting this to `false` also disables the results cache.
+        pub enabled: bool = true,
+        /// Cache size in MB, in each querier and each query frontend.
+        pub max_size_mb: u64 = skald_querier::Config::default().results_cache_bytes >> 20,
     }
 }
 
@@ -634,19 +596,15 @@ impl QueryRangeSection {
     }
 }
 
-/// The `storage_config` section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StorageSection {
-    /// Hedged requests for slow object store reads.
-    pub hedging: HedgingConfig,
-    /// Maximum concurrent block range requests per querier.
-    pub max_parallel_get_chunk: usize,
-}
-
-impl Default for StorageSection {
-    fn default() -> Self {
-        Self { hedging: HedgingConfig::default(), max_parallel_get_chunk: 150 }
+skald_config::with_defaults! {
+    /// The `storage_config` section.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct StorageSection {
+        /// Hedged requests for slow object store reads.
+        pub hedging: HedgingConfig = HedgingConfig::default(),
+        /// Maximum concurrent block range requests per querier.
+        pub max_parallel_get_chunk: usize = 150,
     }
 }
 
@@ -667,44 +625,36 @@ pub struct ChunkCacheSection {
     pub disk_cache: DiskCache,
 }
 
-/// The `chunk_store_config.chunk_cache_config.embedded_cache` section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PageCache {
-    /// Enable the in-memory cache.
-    pub enabled: bool,
-    /// Size of the in-memory cache, in MB.
-    pub max_size_mb: u64,
-    /// Idle time after which cached data is evicted from memory.
-    #[serde(with = "skald_config::units::duration")]
-    pub ttl: Duration,
-}
-
-impl Default for PageCache {
-    fn default() -> Self {
-        Self { enabled: true, max_size_mb: 100, ttl: Duration::from_secs(3600) }
+skald_config::with_defaults! {
+    /// The `chunk_store_config.chunk_cache_config.embedded_cache` section.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct PageCache {
+        /// Enable the in-memory cache.
+        pub enabled: bool = true,
+        /// Size of the in-memory cache, in MB.
+        pub max_size_mb: u64 = 100,
+        /// Idle time after which cached data is evicted from memory.
+        #[serde(with = "skald_config::units::duration")]
+        pub ttl: Duration = Duration::from_secs(3600),
     }
 }
 
-/// The `chunk_store_config.chunk_cache_config.disk_cache` section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct DiskCache {
-    /// Enable the disk cache, which persists across restarts. Only one process can use a directory at a time; others
-    /// run without a disk cache.
-    pub enabled: bool,
-    /// Directory of the disk cache. It is safe to delete while Skald is stopped.
-    ///
-    /// Default: `cache` under `path_prefix`.
-    pub directory: PathBuf,
-    /// Maximum size of the disk cache. The cache stays smaller if free disk space would fall below 10% or 4 GB.
-    #[serde(with = "skald_config::units::bytes")]
-    pub max_size: u64,
-}
-
-impl Default for DiskCache {
-    fn default() -> Self {
-        Self { enabled: true, directory: PathBuf::new(), max_size: 2 << 30 }
+skald_config::with_defaults! {
+    /// The `chunk_store_config.chunk_cache_config.disk_cache` section.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct DiskCache {
+        /// Enable the disk cache, which persists across restarts. Only one process can use a directory at a time; others
+        /// run without a disk cache.
+        pub enabled: bool = true,
+        /// Directory of the disk cache. It is safe to delete while Skald is stopped.
+        ///
+        /// Default: `cache` under `path_prefix`.
+        pub directory: PathBuf = PathBuf::new(),
+        /// Maximum size of the disk cache. The cache stays smaller if free disk space would fall below 10% or 4 GB.
+        #[serde(with = "skald_config::units::bytes")]
+        pub max_size: u64 = 2 << 30,
     }
 }
 

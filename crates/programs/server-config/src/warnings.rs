@@ -9,7 +9,7 @@ use super::keys::is_off;
 use super::precedence::{Precedence, get};
 use super::{Config, storage_class, to_tree};
 
-const RETENTION_LIMITS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
+pub(crate) const RETENTION_LIMITS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
 
 /// Pairs of Skald's own keys, of which the second is only a fallback for the first.
 const FALLBACKS: [(&str, &str); 5] = [

@@ -54,7 +54,7 @@ fn tips(arguments: &[OsString], kind: ErrorKind) -> Vec<String> {
     let mut tips = Vec::from_iter(tip(arguments, kind).map(str::to_owned));
     match arguments.get(1).and_then(|name| Cli::command().find_subcommand(name).cloned()) {
         None if tips.is_empty() && kind == ErrorKind::InvalidSubcommand => {
-            tips.extend(TASKS.map(str::to_owned))
+            tips.extend(TASKS.map(str::to_owned));
         }
         Some(command) if kind == ErrorKind::UnknownArgument && !command.has_subcommands() => {
             let flags = command

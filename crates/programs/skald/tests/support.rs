@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use skald_harness::process::{Process, TIMEOUT};
 use skald_harness::server::{Client, Response};
-use skald_storage::layout::Content;
+use skald_storage::layout::{Content, Owner, ROOT};
 use tempfile::{NamedTempFile, TempDir};
 
 /// How long a test waits for a condition before it fails.
@@ -83,10 +83,29 @@ impl LayoutCheck {
         // `NAME#N` is an upload in progress.
         names
             .filter(|name| {
-                Content::for_path(name.split('#').next().unwrap()).is_none() && !self.planted.contains(name)
+                content_at(name.split('#').next().unwrap()).is_none() && !self.planted.contains(name)
             })
             .collect()
     }
+}
+
+/// Returns the kind of the object at `path`, which is relative to the store's prefix.
+fn content_at(path: &str) -> Option<Content> {
+    let in_table = path.split_once('/').filter(|(tenant, _)| *tenant != ROOT).map(|(_, rest)| rest);
+    Content::ALL.iter().copied().find(|content| {
+        let relative = if content.owner() == Owner::Table { in_table } else { Some(path) };
+        let rest = relative.and_then(|path| path.strip_prefix(content.path()));
+        rest.is_some_and(|rest| {
+            rest.is_empty() || rest.starts_with('/') || content.path().ends_with(['=', '-'])
+        })
+    })
+}
+
+#[test]
+fn layout_check_knows_objects_by_their_paths() {
+    assert_eq!(content_at("team-a/date=2026-03-01/1.parquet"), Some(Content::Blocks));
+    assert_eq!(content_at("_skald/searches/team-a/searches.json"), Some(Content::Searches));
+    assert_eq!(content_at("_skald/searches2/team-a"), None);
 }
 
 impl Drop for LayoutCheck {

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role};
-use skald_compactor::{Compactor, Config, Dependencies, KeepAllPolicy, RemovalPlan, RemovalPolicy};
+use skald_compactor::{Compactor, Config, Dependencies, RemovalPlan, RemovalPolicy};
 use skald_model::time::{DAY, SECOND, epoch_day};
 use skald_model::{Labels, LabelsRef, StreamId, TenantId, Timestamp, Verdict};
 use skald_rpc::Compaction as _;
@@ -159,6 +159,16 @@ fn report(
 
 fn mb(bytes: u64) -> f64 {
     bytes as f64 / (1 << 20) as f64
+}
+
+/// A policy that removes nothing.
+struct KeepAllPolicy;
+
+#[async_trait]
+impl RemovalPolicy for KeepAllPolicy {
+    async fn plan(&self, _: &TenantId, _: &TableView) -> skald_model::Result<RemovalPlan> {
+        Ok(RemovalPlan::default())
+    }
 }
 
 /// Removes one stream from every block.

@@ -65,7 +65,7 @@ pub use config::Config;
 use metrics::Metrics;
 use pass::{Duty, SettledDays};
 pub use policy::RetentionAndDeletes;
-pub use removal::{KeepAllPolicy, RemovalPlan, RemovalPolicy};
+pub use removal::{RemovalPlan, RemovalPolicy};
 pub use rollback::{RollbackOutcome, roll_back};
 use status::StatusRegistry;
 use turns::Turns;

@@ -58,6 +58,7 @@ impl Metrics {
     /// Records a round over all tables that ended at `now` (Unix seconds).
     pub(crate) fn record_round(&self, duration: Duration, is_success: bool, now: f64) {
         self.rounds.with_label_values(&[status_label(is_success)]).inc();
+        self.round_seconds.set(duration.as_secs_f64());
         if is_success {
             self.last_success.set(now);
         }

@@ -379,9 +379,7 @@ fn needs_split(block: &BlockEntry, day: &[Arc<BlockEntry>]) -> bool {
         return true;
     }
     let mut unmerged = day.iter().filter(|other| other.origin.level < FINAL_LEVEL);
-    unmerged.any(|other| {
-        other.summary.min_ts <= block.summary.max_ts && block.summary.min_ts <= other.summary.max_ts
-    })
+    unmerged.any(|other| other.overlaps(block))
 }
 
 /// Splits `sorted_runs` wherever a block begins after the previous one has ended, for a merge to read.

@@ -7,24 +7,26 @@ use skald_model::{Result, TenantId, Timestamp, Verdict};
 use skald_storage::rewrite::{KeepAll, Removal};
 use skald_storage::table::{BlockEntry, TableView};
 
-/// The entries to remove, by retention or by delete requests, during one pass over a tenant's table.
-#[derive(Clone)]
-pub struct RemovalPlan {
-    /// The filter that every rewrite applies, including merges.
-    pub removal: Arc<dyn Removal>,
-    /// The paths of blocks to drop entirely. This needs only a commit.
-    pub drop: Vec<String>,
-    /// The paths of blocks to rewrite even if no merge is due, because they may contain entries to remove.
-    pub rewrite: Vec<String>,
-    /// Partitions blocks for merging: only blocks with equal keys may be merged. This separates blocks that
-    /// were received before a pending delete request from those received after it.
-    pub merge_key: Arc<MergeKeyFn>,
-    /// Selects the entries to archive before a block is dropped or rewritten.
-    pub archive_selector: Arc<ArchiveSelector>,
-    /// The creation times of the delete requests that are not processed yet, in nanoseconds.
-    pub pending_requests: Vec<Timestamp>,
-    /// The number of delete requests that were marked as processed since the last pass.
-    pub completed_requests: usize,
+skald_config::with_defaults! {
+    /// The entries to remove, by retention or by delete requests, during one pass over a tenant's table. The default removes nothing.
+    #[derive(Clone)]
+    pub struct RemovalPlan {
+        /// The filter that every rewrite applies, including merges.
+        pub removal: Arc<dyn Removal> = Arc::new(KeepAll::default()),
+        /// The paths of blocks to drop entirely. This needs only a commit.
+        pub drop: Vec<String> = Vec::new(),
+        /// The paths of blocks to rewrite even if no merge is due, because they may contain entries to remove.
+        pub rewrite: Vec<String> = Vec::new(),
+        /// Partitions blocks for merging: only blocks with equal keys may be merged. This separates blocks that
+        /// were received before a pending delete request from those received after it.
+        pub merge_key: Arc<MergeKeyFn> = Arc::new(|_| Vec::new()),
+        /// Selects the entries to archive before a block is dropped or rewritten.
+        pub archive_selector: Arc<ArchiveSelector> = Arc::new(|_| Verdict::Drop),
+        /// The creation times of the delete requests that are not processed yet, in nanoseconds.
+        pub pending_requests: Vec<Timestamp> = Vec::new(),
+        /// The number of delete requests that were marked as processed since the last pass.
+        pub completed_requests: usize = 0,
+    }
 }
 
 /// Computes the merge key of a block.
@@ -33,29 +35,6 @@ pub type MergeKeyFn = dyn Fn(&BlockEntry) -> Vec<u64> + Send + Sync;
 /// Selects the rows of a block to archive: all (`Keep`), none (`Drop`), or those that the [`Removal`] keeps
 /// (`Check`).
 pub type ArchiveSelector = dyn Fn(&BlockEntry) -> Verdict<Arc<dyn Removal>> + Send + Sync;
-
-impl Default for RemovalPlan {
-    /// Returns a plan that removes nothing.
-    fn default() -> Self {
-        Self {
-            removal: Arc::new(KeepAll::default()),
-            drop: Vec::new(),
-            rewrite: Vec::new(),
-            merge_key: Arc::new(|_| Vec::new()),
-            archive_selector: Arc::new(|_| Verdict::Drop),
-            pending_requests: Vec::new(),
-            completed_requests: 0,
-        }
-    }
-}
-
-impl std::fmt::Debug for RemovalPlan {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut plan = f.debug_struct("RemovalPlan");
-        plan.field("generation", &self.removal.generation());
-        plan.field("drop", &self.drop).field("rewrite", &self.rewrite).finish_non_exhaustive()
-    }
-}
 
 /// Selects the entries to remove from tables.
 #[async_trait]
@@ -77,16 +56,5 @@ pub trait RemovalPolicy: Send + Sync + 'static {
     /// Returns the time at which to evaluate expiry when the wall clock reads `now`.
     fn trusted_time(&self, now: Timestamp) -> Timestamp {
         now
-    }
-}
-
-/// A policy that removes nothing.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct KeepAllPolicy;
-
-#[async_trait]
-impl RemovalPolicy for KeepAllPolicy {
-    async fn plan(&self, _: &TenantId, _: &TableView) -> Result<RemovalPlan> {
-        Ok(RemovalPlan::default())
     }
 }

@@ -172,7 +172,6 @@ impl Compactor {
     }
 
     fn record_round(&self, started: Instant, is_success: bool) {
-        self.metrics.round_seconds.set(started.elapsed().as_secs_f64());
         self.metrics.record_round(
             started.elapsed(),
             is_success,

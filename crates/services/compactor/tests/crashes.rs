@@ -22,8 +22,7 @@ use object_store::memory::InMemory;
 use prometheus::Registry;
 use skald_cluster::{Ownership, Role};
 use skald_compactor::{
-    Compactor, Config, Dependencies, KeepAllPolicy, RemovalPlan, RemovalPolicy, RetentionAndDeletes,
-    roll_back,
+    Compactor, Config, Dependencies, RemovalPlan, RemovalPolicy, RetentionAndDeletes, roll_back,
 };
 use skald_model::limits::StreamRetention;
 use skald_model::time::{DAY, SECOND, epoch_day};
@@ -49,6 +48,16 @@ const ROLLBACK_DELAY: Duration = Duration::from_secs(DELAY as u64);
 /// Returns the number of seeds per test.
 fn seed_count() -> u64 {
     std::env::var("SKALD_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(8)
+}
+
+/// A policy that removes nothing.
+struct KeepAllPolicy;
+
+#[async_trait::async_trait]
+impl RemovalPolicy for KeepAllPolicy {
+    async fn plan(&self, _: &TenantId, _: &TableView) -> skald_model::Result<RemovalPlan> {
+        Ok(RemovalPlan::default())
+    }
 }
 
 /// The system clock plus an offset in seconds. It must follow the system clock, because [`InMemory`] uses

@@ -59,7 +59,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::{join, join_all};
 use prometheus::Registry;
-use serde::{Deserialize, Serialize};
 use skald_cluster::{Topology, View};
 use skald_model::limits::RateStrategy;
 use skald_model::time::SECOND;
@@ -87,8 +86,7 @@ const LABEL_COST_FACTOR: usize = 8;
 
 skald_config::with_defaults! {
     /// Distributor configuration.
-    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    #[serde(default, deny_unknown_fields)]
+    #[derive(Clone, Debug, PartialEq)]
     pub struct Config {
         /// Capacity of the cache of parsed label sets, in bytes. A larger cache avoids repeated parsing when
         /// there are many active streams.
@@ -96,7 +94,6 @@ skald_config::with_defaults! {
         /// How long to wait for a replica before sending a hedged request to the next ingester on the ring. A
         /// shorter delay lowers push latency when a replica hangs. A longer delay avoids extra copies when disks
         /// are slow.
-        #[serde(with = "skald_config::units::duration")]
         pub hedge_after: Duration = Duration::from_secs(1),
         /// Whether to fall back to write-through when no write quorum is available: one ingester flushes the push
         /// to the table before it is acknowledged. This is slower and creates many small blocks. If disabled,

@@ -94,7 +94,7 @@ pub(crate) fn parse_metric(
 ) -> Result<Compiled<MetricQuery>> {
     let mut regex_budget = RegexBudget::new(bounds.expression_bytes);
     let compiled = match (parse_canonical(query, &mut regex_budget)?, summary) {
-        (Expr::Metric(metric), None) => MetricQuery::compile(&metric)?,
+        (Expr::Metric(metric), None) => MetricQuery::compile(&metric),
         (Expr::Log(log), Some(summary)) => MetricQuery::summary(&log, &summary.spec, summary.interval),
         _ => {
             return Err(Error::invalid(format!(

@@ -183,8 +183,9 @@ impl skald_rpc::Querier for Querier {
             let selectors = selectors.clone();
             let rules = rules.clone();
             let source = entry_source(reference);
-            collector = BlockTask::new(self, &tenant, u64::MAX)
-                .compute_on_pool(move |_| {
+            collector = self
+                .pool
+                .run_for(&tenant, move |_| {
                     block.add_streams(&selectors, range, &rules, &source, &mut collector)?;
                     Ok(collector)
                 })
@@ -230,8 +231,9 @@ impl skald_rpc::Querier for Querier {
         let mut columns = FieldColumnStats::default();
         let mut opened = self.blocks.open_all(&tenant, &blocks);
         while let Some(OpenedBlock { block, .. }) = opened.try_next().await? {
-            columns = BlockTask::new(self, &tenant, u64::MAX)
-                .compute_on_pool(move |_| {
+            columns = self
+                .pool
+                .run_for(&tenant, move |_| {
                     columns.merge(block.field_columns()?);
                     Ok(columns)
                 })

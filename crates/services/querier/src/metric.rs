@@ -127,7 +127,7 @@ struct PlanOptions {
 impl MetricPlan {
     fn new(expr: Expr, options: PlanOptions) -> Result<Self> {
         let query = match (expr, options.summary) {
-            (Expr::Metric(metric), None) => MetricQuery::compile(&metric)?,
+            (Expr::Metric(metric), None) => MetricQuery::compile(&metric),
             (Expr::Log(log), Some(summary)) => MetricQuery::summary(&log, &summary.spec, summary.interval),
             _ => {
                 return Err(Error::invalid(
@@ -182,8 +182,11 @@ impl Aggregation<'_> {
     async fn encode(&self, partial: Partial) -> Result<Vec<u8>> {
         let is_short =
             partial.as_ref().is_none_or(|partial| partial.value.memory_bytes() <= MAX_INLINE_BYTES);
-        BlockTask::new(self.querier, self.tenant, self.max_bytes)
-            .compute(is_short, move |_| Ok(partial.map_or_else(Vec::new, |partial| partial.value.encode())))
+        self.querier
+            .pool
+            .run_inline_if(is_short, self.tenant, move |_| {
+                Ok(partial.map_or_else(Vec::new, |partial| partial.value.encode()))
+            })
             .await
     }
 
@@ -215,8 +218,10 @@ impl Aggregation<'_> {
                 return Err(crate::bytes_limit_error());
             }
             if let Some(partial) = partial {
-                let merged =
-                    merged.get_or_insert_with(|| self.with_empty_reservation(self.leaf.empty_aggregate()));
+                let merged = merged.get_or_insert_with(|| Reserved {
+                    value: self.leaf.empty_aggregate(),
+                    reservation: self.querier.memory.new_tenant_reservation(self.tenant),
+                });
                 merge_block(&mut merged.value, input, partial);
                 merged.reservation.resize(merged.value.memory_bytes()).await?;
             }
@@ -224,10 +229,6 @@ impl Aggregation<'_> {
 
         task_stats.merge(&stats);
         Ok(merged)
-    }
-
-    fn with_empty_reservation(&self, value: PartialAggregate) -> Reserved<PartialAggregate> {
-        Reserved { value, reservation: self.querier.memory.new_tenant_reservation(self.tenant) }
     }
 
     /// Computes the partial aggregate of one block: from its rollup if possible, or else from its rows.
@@ -238,7 +239,7 @@ impl Aggregation<'_> {
         let range = self.leaf.time_range(steps);
         // A rollup cannot exclude duplicates. If there are any, they are remembered for the row scan below.
         let mut duplicates = None;
-        if let Some(rollup) = self.load_rollup(task, block, steps).await? {
+        if let Some(rollup) = self.load_rollup(task, block).await? {
             let found = task.find_duplicate_rows(block, earlier, selector, range, &self.rules).await?;
             if !found.is_empty() {
                 task.stats
@@ -273,16 +274,12 @@ impl Aggregation<'_> {
     }
 
     /// Returns the block's rollup, if it can serve the aggregation.
-    async fn load_rollup(
-        &self,
-        task: &mut BlockTask<'_>,
-        block: &BlockRef,
-        steps: Steps,
-    ) -> Result<Option<Arc<Rollup>>> {
-        let decision = match self.querier.optimizations.plan_rollup(&self.leaf, steps, block, &self.rules) {
-            Ok(section) => self.read_rollup(block, section, &mut task.stats).await?,
-            Err(reason) => Err(reason),
-        };
+    async fn load_rollup(&self, task: &mut BlockTask<'_>, block: &BlockRef) -> Result<Option<Arc<Rollup>>> {
+        let decision =
+            match self.querier.optimizations.plan_rollup(&self.leaf, self.steps, block, &self.rules) {
+                Ok(section) => self.read_rollup(block, section, &mut task.stats).await?,
+                Err(reason) => Err(reason),
+            };
 
         let decision = decision.and_then(|rollup| check_rollup_labels(&self.leaf, &rollup).map(|()| rollup));
 

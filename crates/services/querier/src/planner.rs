@@ -27,34 +27,22 @@ const MAX_INDEX_TO_PAGES_RATIO: u64 = 8;
 const MIN_PAGES_TO_TEMPLATES_RATIO: u64 = 2;
 const TINY_TEMPLATES_BYTES: u64 = 4096;
 
-/// The optimizations that a querier may use. None of them changes a result, which tests verify by disabling them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "independent switches")]
-pub struct Optimizations {
-    /// Aggregate rollups instead of rows.
-    pub rollup: bool,
-    /// Prune pages with line indexes.
-    pub line_indexes: bool,
-    /// Prune rows by evaluating label filters on columns.
-    pub column_filters: bool,
-    /// Aggregate columns instead of lines.
-    pub columns: bool,
-    /// Evaluate line filters and entry filters on template columns.
-    pub templates: bool,
-    /// Read time columns instead of timestamps.
-    pub time_columns: bool,
-}
-
-impl Default for Optimizations {
-    fn default() -> Self {
-        Self {
-            rollup: true,
-            line_indexes: true,
-            column_filters: true,
-            columns: true,
-            templates: true,
-            time_columns: true,
-        }
+skald_config::with_defaults! {
+    /// The optimizations that a querier may use. None of them changes a result, which tests verify by disabling them.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Optimizations {
+        /// Aggregate rollups instead of rows.
+        pub rollup: bool = true,
+        /// Prune pages with line indexes.
+        pub line_indexes: bool = true,
+        /// Prune rows by evaluating label filters on columns.
+        pub column_filters: bool = true,
+        /// Aggregate columns instead of lines.
+        pub columns: bool = true,
+        /// Evaluate line filters and entry filters on template columns.
+        pub templates: bool = true,
+        /// Read time columns instead of timestamps.
+        pub time_columns: bool = true,
     }
 }
 

@@ -10,17 +10,15 @@ use std::time::Duration;
 
 use skald_cluster::View;
 use skald_logql::ast::{Expr, Stage};
-use skald_logql::syntax::try_for_each_selector;
 use skald_logql::units::format_bytes;
 use skald_model::limits::{BlockedQuery, Enforcement};
-use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId};
+use skald_model::{Error, Limits, QueryStats, Result, Selector, TenantId, TimeRange};
 use skald_regex::{Mode, Regex};
-use skald_removal::{RemovalRules, matches_logs};
+use skald_removal::matches_logs;
 use skald_rpc::frontend::Requester;
-use skald_rpc::tasks::{LogTask, StreamStats, StreamsTask};
-use skald_storage::table::TableView;
+use skald_rpc::tasks::{StreamStats, StreamsTask};
 
-use crate::replicas::Replicas;
+use crate::sources::Sources;
 use crate::{Frontend, metadata};
 
 impl Frontend {
@@ -51,10 +49,7 @@ impl Frontend {
     /// Checks the limits that depend only on the query text: blocked queries, matchers and ranges.
     pub(crate) fn admit(&self, tenant: &TenantId, text: &str, expr: &Expr, limits: &Limits) -> Result<()> {
         // Required labels prevent scans of all logs. The bundled rules read all events.
-        let only_events = try_for_each_selector(expr, &mut |selector| {
-            if matches_logs(selector) { Err(()) } else { Ok(()) }
-        });
-        if only_events.is_err() {
+        if expr.selectors().into_iter().any(matches_logs) {
             skald_logql::limits::check(expr, limits)?;
         } else {
             skald_logql::limits::check(expr, &without_required_labels(limits))?;
@@ -70,40 +65,35 @@ impl Frontend {
         }
         Ok(())
     }
+}
 
-    /// Checks the size of the streams that a log query selects, if the [`ByteLimits`] apply to it.
-    ///
-    /// The first estimate is the total size of the candidate blocks. Only if that exceeds a limit are the
-    /// blocks' stream indexes read, for the size of the matching streams.
-    pub(crate) async fn check_log_bytes(
-        &self,
-        task: &LogTask,
-        selector: &Selector,
-        limits: ByteLimits,
-        replicas: &Arc<Replicas>,
-        snapshot: &TableView,
-        rules: &RemovalRules,
-    ) -> Result<()> {
-        let LogTask { ref tenant, range, .. } = *task;
-        if !limits.applies_to_selection() {
-            return Ok(());
-        }
-
-        let selectors = Arc::from([selector.clone()]);
-        let mut bytes = 0;
-        for dates in crate::batches::largest(snapshot, range) {
-            let batch = snapshot.load(dates).await?;
-            bytes += batch.select(range, &selectors).map(|block| block.summary.raw_bytes).sum::<u64>();
-        }
-        if limits.check_selection(bytes).is_ok() {
-            return Ok(());
-        }
-
-        let task = StreamsTask { tenant: tenant.clone(), range, selectors, removals: None };
-        let found =
-            metadata::find_streams_at(self, &task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
-        limits.check_selection(total_bytes(&found.in_memory) + total_bytes(found.table.streams()))
+/// Checks the size of the streams that a log query selects, if the [`ByteLimits`] apply to it.
+///
+/// The first estimate is the total size of the candidate blocks. Only if that exceeds a limit are the
+/// blocks' stream indexes read, for the size of the matching streams.
+pub(crate) async fn check_log_bytes(
+    sources: &Sources<'_>,
+    range: TimeRange,
+    selector: &Selector,
+    limits: ByteLimits,
+) -> Result<()> {
+    if !limits.applies_to_selection() {
+        return Ok(());
     }
+
+    let selectors = Arc::from([selector.clone()]);
+    let mut bytes = 0;
+    for dates in crate::batches::largest(&sources.snapshot, range) {
+        let batch = sources.snapshot.load(dates).await?;
+        bytes += batch.select(range, &selectors).map(|block| block.summary.raw_bytes).sum::<u64>();
+    }
+    if limits.check_selection(bytes).is_ok() {
+        return Ok(());
+    }
+
+    let task = StreamsTask { tenant: sources.tenant.clone(), range, selectors, removals: None };
+    let found = metadata::find_streams_at(sources, &task).await?;
+    limits.check_selection(total_bytes(&found.in_memory) + total_bytes(&found.table))
 }
 
 fn without_required_labels(limits: &Limits) -> Limits {

@@ -31,6 +31,7 @@ pub(crate) use prune::{Prune, Scan};
 pub(crate) use streams::{ListStreams, SumVolumes};
 
 use crate::Frontend;
+use crate::sources::Sources;
 use crate::table_cache::{TableKey, TableResult, hash_key};
 
 /// How long the list of a tenant's indexes is cached. A new index may go unused for this long.
@@ -46,7 +47,9 @@ pub(crate) trait Operator: Send + Sync + 'static {
     type Output: Send + Sync + 'static;
 
     /// Returns `false` if no index can resolve `block`.
-    fn applies_to(&self, block: &BlockEntry) -> bool;
+    fn applies_to(&self, _block: &BlockEntry) -> bool {
+        true
+    }
 
     /// Returns `false` if `index` cannot resolve `block`. Rejected blocks are left out of the [`Input`] before the
     /// cache lookup, so the decision may depend on state that [`Self::cache_key`] does not hash.
@@ -54,8 +57,10 @@ pub(crate) trait Operator: Send + Sync + 'static {
         true
     }
 
-    /// Returns the byte ranges to read, or none if the index is of no use.
-    fn ranges(&self, input: &Input) -> Vec<Range<u64>>;
+    /// Returns the byte ranges to read, or none if the index is of no use. By default, those of the streams.
+    fn ranges(&self, input: &Input) -> Vec<Range<u64>> {
+        if input.is_dense() { input.index.streams_range().into_iter().collect() } else { Vec::new() }
+    }
 
     /// Hashes all that the result depends on, except for the `input`. Returns `None` if it is not to be cached.
     fn cache_key(&self, input: &Input) -> Option<Xxh3>;
@@ -174,13 +179,13 @@ impl Input {
 /// Runs `operator` on the indexes that cover `blocks`, which must be sorted by path, and thus by day. The caller
 /// must have removed the blocks that the delete and retention `rules` hide entirely.
 pub(crate) fn apply<'a, 'b: 'a, O: Operator>(
-    frontend: &'a Frontend,
-    tenant: &'a TenantId,
+    sources: &Sources<'a>,
     operator: O,
     blocks: Vec<&'b Arc<BlockEntry>>,
     rules: &'a RemovalRules,
     stats: &'a mut QueryStats,
 ) -> BoxFuture<'a, Result<Outcome<'b, O::Output>>> {
+    let Sources { frontend, tenant, .. } = *sources;
     let indexes = DayIndexes::new(&frontend.catalog, tenant);
     Executor { frontend, tenant, indexes, operator: Arc::new(operator), rules }.run(blocks, stats).boxed()
 }
@@ -341,7 +346,8 @@ impl<O: Operator> Executor<'_, O> {
         let operator = self.operator.clone();
         let evaluation = self
             .frontend
-            .compute(self.tenant, move |cancellation| Ok(operator.evaluate(&input, &fetched, cancellation)))
+            .pool
+            .run_for(self.tenant, move |cancellation| Ok(operator.evaluate(&input, &fetched, cancellation)))
             .await?;
         let result = match evaluation {
             Ok(result) => Arc::new(result),

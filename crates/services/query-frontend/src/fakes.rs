@@ -112,7 +112,7 @@ fn stream_stats(entries: &BTreeSet<FakeEntry>, task: &StreamsTask, with_digests:
 
 fn evaluate_metric(entries: impl Fn() -> Vec<FakeEntry>, task: &MetricTask) -> MetricResult {
     let Expr::Metric(expr) = skald_logql::parse(&task.query).unwrap() else { panic!("{}", task.query) };
-    let query = MetricQuery::compile(&expr).unwrap();
+    let query = MetricQuery::compile(&expr);
     let steps = Steps::range(task.start, task.end, task.step);
     let partials = query.leaves().iter().map(|leaf| {
         let mut observer = leaf.observer(steps).unwrap();

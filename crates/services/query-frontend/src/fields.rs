@@ -2,7 +2,7 @@
 //! stream labels.
 
 use skald_logql::Expr;
-use skald_logql::fields::{self, Field};
+use skald_logql::fields;
 use skald_model::limits::Dialect;
 use skald_model::{Direction, Error, LogEntry, Result};
 use skald_rpc::QueryFrontend as _;
@@ -15,20 +15,7 @@ pub(crate) async fn detected_fields(
     query: DetectedFieldsQuery,
 ) -> Result<Vec<DetectedField>> {
     let limit = query.limit;
-    let detected =
-        analyze_entries(frontend, query, move |entries, dialect| fields::detect(&entries, limit, dialect))
-            .await?;
-    Ok(detected.into_iter().map(to_detected_field).collect())
-}
-
-fn to_detected_field(field: Field) -> DetectedField {
-    DetectedField {
-        name: field.name,
-        kind: field.kind.name().to_owned(),
-        cardinality: field.cardinality,
-        parsers: field.parsers.into_iter().map(String::from).collect(),
-        json_path: field.json_path,
-    }
+    analyze_entries(frontend, query, move |entries, dialect| fields::detect(&entries, limit, dialect)).await
 }
 
 pub(crate) async fn detected_field_values(
@@ -79,7 +66,8 @@ async fn analyze_entries<T: Send + 'static>(
     // The work holds the reservations until it finishes, even if this future is dropped.
     let reservations = (response.memory, working_memory);
     frontend
-        .compute(&tenant, move |_| {
+        .pool
+        .run_for(&tenant, move |_| {
             let _reservations = reservations;
             Ok(analyze(entries, limits.behavior.dialect))
         })

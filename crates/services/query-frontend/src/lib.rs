@@ -56,6 +56,7 @@ mod removals;
 mod replicas;
 mod results_cache;
 mod searches;
+mod sources;
 mod table_cache;
 mod tail;
 mod volume;
@@ -71,7 +72,7 @@ use skald_logql::syntax::canonical;
 use skald_model::limits::Behavior;
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Kind, LabelPolicy, Limits, QueryStats, Result, TenantId, TenantLimits, TimeRange};
-use skald_removal::{ClockGuard, RemovalRules, Resolver};
+use skald_removal::{ClockGuard, Resolver};
 use skald_rpc::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
     PARTIAL_RESULT_WARNING, QueryData, QueryResponse, RangeQuery, Requester, StoredVolumes, SummaryQuery,
@@ -80,19 +81,21 @@ use skald_rpc::frontend::{
 use skald_rpc::memory::QueryMemory;
 use skald_rpc::tail::{TailQuery, TailStream};
 use skald_rpc::tasks::{FieldColumnStats, StreamStats};
-use skald_runtime::pool::{Cancellation, WorkPool};
+use skald_runtime::pool::WorkPool;
 use skald_runtime::{Clock, Tasks};
 use skald_storage::registry::{self, MIN_FLOOR_AGE};
 use skald_storage::table::{Catalog, ObjectKind, TableView};
 use tokio::time::Instant;
 
 pub use crate::config::Config;
+use crate::metadata::LabelQuery;
 use crate::metrics::Metrics;
 use crate::parse::Parsed;
 use crate::queriers::QuerierPool;
 use crate::replicas::{FanOutOptions, Replicas, Warnings};
 use crate::results_cache::ResultsCache;
 pub use crate::searches::SearchStore;
+use crate::sources::Sources;
 use crate::table_cache::{TableCache, new_table_cache};
 
 /// A faster query of a rule is logged only at the debug level.
@@ -225,25 +228,6 @@ impl Frontend {
         Self { uses_day_indexes: false, table_cache: new_table_cache(0), results_cache: None, ..self }
     }
 
-    /// Runs CPU-heavy `work` on the pool.
-    async fn compute<T: Send + 'static>(
-        &self,
-        tenant: &TenantId,
-        work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        self.pool.run_for(tenant, work).await
-    }
-
-    /// Runs `work` inline if it is short, and otherwise on the pool.
-    async fn compute_inline_if<T: Send + 'static>(
-        &self,
-        is_short: bool,
-        tenant: &TenantId,
-        work: impl FnOnce(&Cancellation) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        self.pool.run_inline_if(is_short, tenant, work).await
-    }
-
     /// Returns a snapshot of the tenant's table.
     #[tracing::instrument(name = "Frontend::snapshot", level = "trace", skip_all)]
     async fn snapshot(&self, tenant: &TenantId, freshness: Freshness) -> Result<TableView> {
@@ -259,7 +243,7 @@ impl Frontend {
     }
 
     /// Runs `attempt` on the latest table snapshot, and retries while an ingester reports that the snapshot
-    /// is too old. `attempt` also receives the ingesters to query, and the delete and retention rules to
+    /// is too old. Its [`Sources`] also have the ingesters to query, and the delete and retention rules to
     /// apply.
     ///
     /// The order matters: take the view (the list of cluster members), then the snapshot, then query the
@@ -273,12 +257,12 @@ impl Frontend {
     ///
     /// If too many ingesters are unreachable, the query is retried with those that it had left out earlier, and then
     /// without those that hold nothing in `range`.
-    async fn with_snapshot<T, F>(
-        &self,
-        tenant: &TenantId,
+    async fn with_snapshot<'a, T, F>(
+        &'a self,
+        tenant: &'a TenantId,
         range: TimeRange,
         warnings: &Warnings,
-        attempt: impl FnMut(Arc<Replicas>, TableView, RemovalRules) -> F,
+        attempt: impl FnMut(Sources<'a>) -> F,
     ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -290,12 +274,12 @@ impl Frontend {
         }
     }
 
-    async fn retry_stale_snapshots<T, F>(
-        &self,
-        tenant: &TenantId,
+    async fn retry_stale_snapshots<'a, T, F>(
+        &'a self,
+        tenant: &'a TenantId,
         range: TimeRange,
         warnings: &Warnings,
-        mut attempt: impl FnMut(Arc<Replicas>, TableView, RemovalRules) -> F,
+        mut attempt: impl FnMut(Sources<'a>) -> F,
     ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -309,16 +293,15 @@ impl Frontend {
             if !unneeded.is_empty() {
                 view = Arc::new(view.without_ingesters(&unneeded));
             }
-            let replicas = self.replicas(tenant, view, warnings);
             let freshness = if stale_attempts == 0 { Freshness::Cached } else { Freshness::Latest };
-            let mut snapshot = self.snapshot(tenant, freshness).await?;
-            // Delete requests depend on the table version, so resolve the rules again on each attempt.
-            let rules = self.query_rules(tenant, &snapshot).await?;
+            // Delete requests depend on the table version, so the rules are resolved again on each attempt.
+            let mut sources = self.sources(tenant, view, freshness, warnings).await?;
             if !skipped_blocks.is_empty() {
-                snapshot = snapshot.without_blocks(skipped_blocks.clone());
+                sources.snapshot = sources.snapshot.without_blocks(skipped_blocks.clone());
             }
 
-            let error = match attempt(replicas.clone(), snapshot, rules).await {
+            let replicas = sources.replicas.clone();
+            let error = match attempt(sources).await {
                 Ok(result) => {
                     for warning in self.loss_warnings_in(replicas.view(), tenant, range) {
                         warnings.add(warning);
@@ -379,15 +362,24 @@ impl Frontend {
         view.loss_warnings(range, grace_periods.max().unwrap_or_default())
     }
 
-    /// Prepares a fan-out to the ingesters in `view` for a query of `tenant`.
-    fn replicas(&self, tenant: &TenantId, view: Arc<View>, warnings: &Warnings) -> Arc<Replicas> {
+    /// Prepares a query of `tenant` to the ingesters in `view`, and takes a snapshot of its table.
+    async fn sources<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        view: Arc<View>,
+        freshness: Freshness,
+        warnings: &Warnings,
+    ) -> Result<Sources<'a>> {
         let options = FanOutOptions {
             timeout: self.config.ingester_timeout,
             allows_partial: self.limits.for_tenant(tenant).query_partial_data,
             warnings: warnings.clone(),
             failures_total: self.metrics.ingester_request_failures.clone(),
         };
-        Arc::new(Replicas::new(view, options))
+        let replicas = Arc::new(Replicas::new(view, options));
+        let snapshot = self.snapshot(tenant, freshness).await?;
+        let rules = self.query_rules(tenant, &snapshot).await?;
+        Ok(Sources { frontend: self, tenant, replicas, snapshot, rules })
     }
 }
 
@@ -463,14 +455,14 @@ impl skald_rpc::QueryFrontend for Frontend {
         if request.tenant.is_multi_tenant() {
             return multi_tenant::label_names(self, &request).await;
         }
-        metadata::label_names(self, request).await
+        metadata::labels(self, request, LabelQuery::Names).await
     }
 
     async fn label_values(&self, request: MetadataRequest, name: &str) -> Result<Vec<String>> {
         if request.tenant.is_multi_tenant() {
             return multi_tenant::label_values(self, &request, name).await;
         }
-        metadata::label_values(self, request, name).await
+        metadata::labels(self, request, LabelQuery::Values(name)).await
     }
 
     async fn series(&self, request: MetadataRequest) -> Result<Vec<StreamStats>> {

@@ -23,7 +23,7 @@ use skald_rpc::tasks::LogTask;
 use skald_storage::table::BlockEntry;
 
 use self::search::{Plan, Search};
-use crate::admission::ByteLimits;
+use crate::admission::{ByteLimits, check_log_bytes};
 use crate::day_index::Scan;
 use crate::parse::MAX_INLINE_TEXT_BYTES;
 use crate::replicas::Warnings;
@@ -42,7 +42,7 @@ pub(crate) async fn run(
         plan_scan(expr)
     } else {
         let expr = expr.clone();
-        frontend.compute(&query.tenant, move |_| Ok(plan_scan(&expr))).await?
+        frontend.pool.run_for(&query.tenant, move |_| Ok(plan_scan(&expr))).await?
     };
     let plan = Plan {
         waves: WaveSchedule::new(&scan, limits.max_query_parallelism),
@@ -112,16 +112,28 @@ async fn run_plan(
         fetch_page(task).await?
     };
 
-    let LogPage { entries, mut stats, reservation } = page;
-    stats.entries_returned = entries.len() as u64;
-    let memory = Some(Arc::new(reservation));
-    let warnings = warnings.to_vec();
-    Ok(QueryResponse { memory, warnings, ..QueryResponse::new(QueryData::Streams(entries), stats) })
+    Ok(log_response(page.entries, page.stats, warnings.to_vec(), page.reservation))
 }
 
 /// Returns `true` if a stage can make entries of different streams identical. Loki returns only one of them.
 fn changes_labels(stage: &Stage) -> bool {
     matches!(stage, Stage::LabelFormat(_) | Stage::Drop(_) | Stage::Keep(_))
+}
+
+/// Builds the response of a log query. It keeps `reservation` until the entries are dropped.
+pub(crate) fn log_response(
+    entries: Vec<LogEntry>,
+    mut stats: QueryStats,
+    warnings: impl IntoIterator<Item = String>,
+    reservation: QueryReservation,
+) -> QueryResponse {
+    stats.entries_returned = entries.len() as u64;
+    QueryResponse {
+        data: QueryData::Streams(entries),
+        stats,
+        warnings: warnings.into_iter().collect(),
+        memory: Some(Arc::new(reservation)),
+    }
 }
 
 /// Runs `task` on the latest version of the table.
@@ -134,16 +146,15 @@ async fn read_page(
 ) -> Result<LogPage> {
     let task = &task;
     frontend
-        .with_snapshot(&task.tenant, task.range, warnings, |replicas, table, rules| async move {
+        .with_snapshot(&task.tenant, task.range, warnings, |mut sources| async move {
             let selector = &plan.scan.selector;
-            let rules = rules.within(task.range);
+            sources.rules = sources.rules.within(task.range);
             let byte_limits = ByteLimits::new(limits, [selector]);
-            frontend.check_log_bytes(task, selector, byte_limits, &replicas, &table, &rules).await?;
+            check_log_bytes(&sources, task.range, selector, byte_limits).await?;
 
-            let read_limit = byte_limits.read_limit(replicas.view());
-            let search =
-                Search { frontend, plan, replicas: &replicas, table: &table, rules: &rules, read_limit };
-            search.run(LogTask { removals: rules.to_spec(), ..task.clone() }).await
+            let read_limit = byte_limits.read_limit(sources.replicas.view());
+            let search = Search { sources: &sources, plan, read_limit };
+            search.run(LogTask { removals: sources.rules.to_spec(), ..task.clone() }).await
         })
         .await
 }

@@ -9,30 +9,24 @@ mod labels;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use futures::future::{try_join, try_join_all};
-use skald_cluster::View;
-use skald_logql::ParseOptions;
+use futures::future::try_join;
 use skald_model::limits::MetadataPrecision;
 use skald_model::time::{TimestampExt as _, epoch_day, nanos};
-use skald_model::{Error, Labels, Limits, Result, Selector, TenantId, TimeRange, VolumeGroups, VolumeSpec};
-use skald_removal::RemovalRules;
-use skald_rpc::Querier;
+use skald_model::{Error, Labels, Limits, Result, Selector, TimeRange, VolumeGroups, VolumeSpec};
 use skald_rpc::frontend::{DetectedLabel, MetadataRequest};
 use skald_rpc::memory::QueryReservation;
-use skald_rpc::querier::BlockRef;
 use skald_rpc::tasks::{FieldColumnStats, StreamStats, StreamsTask, VolumesTask};
-use skald_storage::table::{BlockEntry, TableView};
+use skald_storage::table::BlockEntry;
 
-use crate::balance::group_by_querier;
-use crate::log_query::block_ref;
 use crate::parse::{EmptySelector, Parsed};
 use crate::removals::RemainingBlocks;
-use crate::replicas::{Replicas, TimeBounds, Warnings};
+use crate::replicas::Warnings;
+use crate::sources::Sources;
 use crate::table_cache::{TableKey, TableResult};
 use crate::{Freshness, Frontend, batches, replicas, with_timeout};
 
 pub(crate) use days::DayStreams;
-pub(crate) use labels::{label_names, label_values};
+pub(crate) use labels::{LabelQuery, labels};
 
 /// Maximum number of blocks sampled to determine which fields have columns.
 const MAX_SAMPLED_BLOCKS: usize = 32;
@@ -40,24 +34,12 @@ const MAX_SAMPLED_BLOCKS: usize = 32;
 const STREAM_OVERHEAD_BYTES: usize = 96;
 
 /// The streams of a table, sorted by labels.
-pub(crate) struct TableStreams(Vec<StreamStats>);
+pub(crate) type TableStreams = Vec<StreamStats>;
 
-impl TableStreams {
-    /// Returns the approximate memory usage in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
-        streams_memory_bytes(&self.0)
-    }
-
-    /// Returns the streams, sorted by labels.
-    pub(crate) fn streams(&self) -> &[StreamStats] {
-        &self.0
-    }
-
-    /// Returns the first and last timestamp of `stream` in the table, or `None` if it is absent.
-    pub(crate) fn time_bounds(&self, stream: &StreamStats) -> Option<TimeBounds> {
-        let index = self.0.binary_search_by(|stored| stored.labels.cmp(&stream.labels)).ok()?;
-        Some(TimeBounds::from(&self.0[index]))
-    }
+/// Returns the time span of `stream` in `table`, or `None` if it is absent.
+pub(crate) fn time_span_in(table: &TableStreams, stream: &StreamStats) -> Option<TimeRange> {
+    let index = table.binary_search_by(|stored| stored.labels.cmp(&stream.labels)).ok()?;
+    Some(replicas::time_span(&table[index]))
 }
 
 /// Returns the approximate memory usage of `streams` in bytes.
@@ -83,8 +65,9 @@ pub(crate) async fn detected_labels(
     let matched = find_streams(frontend, request).await?;
 
     frontend
-        .compute(&tenant, move |_| {
-            let streams = matched.table.streams().iter().chain(&matched.in_memory);
+        .pool
+        .run_for(&tenant, move |_| {
+            let streams = matched.table.iter().chain(&matched.in_memory);
             Ok(detect_labels(streams.map(|stream| &stream.labels), &limits))
         })
         .await
@@ -134,9 +117,9 @@ fn is_uuid(value: &str) -> bool {
 pub(crate) async fn series(frontend: &Frontend, request: MetadataRequest) -> Result<Vec<StreamStats>> {
     let matched = find_streams(frontend, request).await?;
     if matched.in_memory.is_empty() {
-        return Ok(matched.table.streams().to_vec());
+        return Ok(matched.table.to_vec());
     }
-    let mut all = matched.table.streams().to_vec();
+    let mut all = matched.table.to_vec();
     all.extend(matched.in_memory);
     Ok(StreamStats::merge_all(all))
 }
@@ -150,16 +133,15 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
         return Ok(FieldColumnStats::default());
     }
 
-    let view = frontend.topology.view();
-    let snapshot = frontend.snapshot(&task.tenant, Freshness::Cached).await?;
-    let rules = frontend.query_rules(&task.tenant, &snapshot).await?;
+    let sources = frontend
+        .sources(&task.tenant, frontend.topology.view(), Freshness::Cached, &Warnings::default())
+        .await?;
     let limits = frontend.limits.for_tenant(&task.tenant);
 
-    let dates = snapshot.dates(task.range);
+    let dates = sources.snapshot.dates(task.range);
     let stride = dates.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1);
-    let days = snapshot.load(dates.into_iter().rev().step_by(stride)).await?;
-    let mut blocks =
-        RemainingBlocks::new(days.select(task.range, &task.selectors), &rules, task.range).blocks;
+    let days = sources.snapshot.load(dates.into_iter().rev().step_by(stride)).await?;
+    let mut blocks = sources.remaining_blocks(&days, &task).blocks;
     if !limits.max_query_lookback.is_zero() {
         // Any line of a block can name a column, so clamping the range would not hide the older lines' fields.
         let oldest = frontend.clock.now().minus(limits.max_query_lookback);
@@ -168,7 +150,7 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
 
     // Blocks are sorted by day, so a fixed stride samples the whole time range.
     let sample = blocks.iter().copied().step_by(blocks.len().div_ceil(MAX_SAMPLED_BLOCKS).max(1));
-    let requests = fan_out_to_queriers(frontend, &view, &task.tenant, sample, |querier, blocks| {
+    let requests = sources.fan_out_to_queriers(sample, |querier, blocks| {
         let tenant = task.tenant.clone();
         async move { querier.field_columns(tenant, blocks).await }
     });
@@ -183,12 +165,10 @@ pub(crate) async fn field_columns(frontend: &Frontend, request: MetadataRequest)
 async fn find_streams(frontend: &Frontend, request: MetadataRequest) -> Result<MatchedStreams> {
     let Parsed { value: task, memory: _memory } = streams_task(frontend, request).await?;
     let task = &task;
-    with_snapshot_and_timeout(frontend, task, |replicas, snapshot, rules| async move {
-        let mut matched =
-            find_streams_at(frontend, task, replicas.clone(), snapshot.clone(), rules.clone()).await?;
+    with_snapshot_and_timeout(frontend, task, |sources| async move {
+        let mut matched = find_streams_at(&sources, task).await?;
         if frontend.limits.for_tenant(&task.tenant).behavior.metadata == MetadataPrecision::Exact {
-            let active =
-                without_idle_streams(frontend, task, replicas.view(), &snapshot, &rules, matched.table);
+            let active = without_idle_streams(&sources, task, matched.table);
             // Boxing keeps this large future out of the callers' futures.
             matched.table = Box::pin(active).await?;
         }
@@ -200,34 +180,30 @@ async fn find_streams(frontend: &Frontend, request: MetadataRequest) -> Result<M
 /// Removes the *idle* streams, which have entries before and after the task's range but none within it. A stream's
 /// time bounds cannot show this, so a volume query counts its entries in the range.
 async fn without_idle_streams(
-    frontend: &Frontend,
+    sources: &Sources<'_>,
     task: &StreamsTask,
-    view: &View,
-    snapshot: &TableView,
-    rules: &RemovalRules,
     table: Arc<TableStreams>,
 ) -> Result<Arc<TableStreams>> {
     let range = task.range;
     // Only a block that encloses the range can report an idle stream, and no block spans two days.
     if epoch_day(range.start) != epoch_day(range.end)
-        || !table.0.iter().any(|stream| may_be_idle(stream, range))
+        || !table.iter().any(|stream| may_be_idle(stream, range))
     {
         return Ok(table);
     }
 
-    let day = snapshot.load([epoch_day(range.start)]).await?;
-    let remaining = RemainingBlocks::new(day.select(range, &task.selectors), rules, range);
+    let day = sources.snapshot.load([epoch_day(range.start)]).await?;
+    let remaining = sources.remaining_blocks(&day, task);
     // The volumes of a partly deleted or expired block are estimates, so they cannot prove that a stream is idle.
     if remaining.removals.is_some() || !remaining.blocks.iter().any(|block| encloses(block, range)) {
         return Ok(table);
     }
 
-    let active = active_groups(frontend, task, view, remaining, VolumeGroups::Streams).await?;
+    let active = active_groups(sources, task, remaining, VolumeGroups::Streams).await?;
     let streams = table
-        .0
         .iter()
         .filter(|stream| !may_be_idle(stream, range) || active.binary_search(&stream.labels).is_ok());
-    Ok(Arc::new(TableStreams(streams.cloned().collect())))
+    Ok(Arc::new(streams.cloned().collect()))
 }
 
 /// Returns `true` if a stream starts before `range` and ends after it, so it need not have an entry within it.
@@ -242,9 +218,8 @@ fn encloses(block: &BlockEntry, range: TimeRange) -> bool {
 
 /// Returns the sorted labels of the `groups` that have entries in `blocks` within the task's range.
 async fn active_groups(
-    frontend: &Frontend,
+    sources: &Sources<'_>,
     task: &StreamsTask,
-    view: &View,
     blocks: RemainingBlocks<'_>,
     groups: VolumeGroups,
 ) -> Result<Vec<Labels>> {
@@ -252,9 +227,9 @@ async fn active_groups(
         return Ok(Vec::new());
     }
 
-    let spec = VolumeSpec { step: 0, origin: 0, groups, round_to_kib: false, stored: false };
+    let spec = VolumeSpec { groups, ..VolumeSpec::default() };
     let task = VolumesTask { streams: task.clone(), spec };
-    let volumes = crate::volume::block_volumes(frontend, &task, view, blocks, &Warnings::default()).await?;
+    let volumes = crate::volume::block_volumes(sources, &task, blocks, &Warnings::default()).await?;
     let active = volumes.iter().filter(|group| group.steps.iter().any(|step| step.entries > 0));
     Ok(active.map(|group| group.labels.clone()).collect())
 }
@@ -270,9 +245,9 @@ async fn streams_task(frontend: &Frontend, request: MetadataRequest) -> Result<P
     }
 
     let MetadataRequest { tenant, policy, range, selectors } = request;
-    let options = ParseOptions { dialect: frontend.limits.for_tenant(&tenant).behavior.dialect };
+    let dialect = frontend.limits.for_tenant(&tenant).behavior.dialect;
     let parsed =
-        frontend.parse_selectors(&tenant, &policy, &selectors, options, EmptySelector::Allow).await?;
+        frontend.parse_selectors(&tenant, &policy, &selectors, dialect, EmptySelector::Allow).await?;
     Ok(parsed.map(|mut selectors| {
         if selectors.is_empty() {
             // A task without selectors would also match events.
@@ -283,10 +258,10 @@ async fn streams_task(frontend: &Frontend, request: MetadataRequest) -> Result<P
 }
 
 /// Runs `attempt` with [`Frontend::with_snapshot`], under the tenant's query timeout.
-async fn with_snapshot_and_timeout<T, F>(
-    frontend: &Frontend,
-    task: &StreamsTask,
-    attempt: impl FnMut(Arc<Replicas>, TableView, RemovalRules) -> F,
+async fn with_snapshot_and_timeout<'a, T, F>(
+    frontend: &'a Frontend,
+    task: &'a StreamsTask,
+    attempt: impl FnMut(Sources<'a>) -> F,
 ) -> Result<T>
 where
     F: Future<Output = Result<T>>,
@@ -298,56 +273,37 @@ where
         .await
 }
 
-/// Finds the matching streams in the ingesters and in `snapshot`. Applies the delete and retention `rules`
+/// Finds the matching streams in the ingesters and in the snapshot. Applies the rules of `sources`
 /// instead of `task.removals`.
-pub(crate) async fn find_streams_at(
-    frontend: &Frontend,
-    task: &StreamsTask,
-    replicas: Arc<Replicas>,
-    snapshot: TableView,
-    rules: RemovalRules,
-) -> Result<MatchedStreams> {
-    let table = table_streams(frontend, task, replicas.view(), &snapshot, &rules);
-    let (in_memory, table) = try_join(ingester_streams(task, &replicas, &snapshot, &rules), table).await?;
+pub(crate) async fn find_streams_at(sources: &Sources<'_>, task: &StreamsTask) -> Result<MatchedStreams> {
+    let (in_memory, table) = try_join(ingester_streams(sources, task), table_streams(sources, task)).await?;
 
-    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+    let mut reservation = sources.reservation();
     // Reserve twice the size of the streams, because the response is built from a copy of them.
-    reservation.resize(2 * (table.memory_bytes() + streams_memory_bytes(&in_memory))).await?;
+    reservation.resize(2 * (streams_memory_bytes(&table) + streams_memory_bytes(&in_memory))).await?;
     Ok(MatchedStreams { table, in_memory, _reservation: reservation })
 }
 
 /// Finds the matching streams in the ingesters. Each stream comes from the replica with the most entries.
-async fn ingester_streams(
-    task: &StreamsTask,
-    replicas: &Replicas,
-    snapshot: &TableView,
-    rules: &RemovalRules,
-) -> Result<Vec<StreamStats>> {
-    let task = StreamsTask { removals: rules.within(task.range).to_spec(), ..task.clone() };
-    let responses = replicas.list_streams(&task, snapshot.version).await?;
+async fn ingester_streams(sources: &Sources<'_>, task: &StreamsTask) -> Result<Vec<StreamStats>> {
+    let task = StreamsTask { removals: sources.rules.within(task.range).to_spec(), ..task.clone() };
+    let responses = sources.replicas.list_streams(&task, sources.snapshot.version).await?;
     Ok(replicas::dedup_streams(responses.into_iter().map(|(_, response)| response.streams).collect()))
 }
 
-/// Finds the matching streams in the table, pruning blocks that cannot contain them. Applies `rules` instead
-/// of `task.removals`.
-pub(crate) async fn table_streams(
-    frontend: &Frontend,
-    task: &StreamsTask,
-    view: &View,
-    snapshot: &TableView,
-    rules: &RemovalRules,
-) -> Result<Arc<TableStreams>> {
-    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
-    let mut all = Arc::new(TableStreams(Vec::new()));
-    for dates in batches::largest(snapshot, task.range) {
-        reservation.resize(all.memory_bytes()).await?;
-        let batch = snapshot.load(dates).await?;
-        let remaining = RemainingBlocks::new(batch.select(task.range, &task.selectors), rules, task.range);
-        let found = streams_in_blocks(frontend, task, view, remaining).await?;
-        all = if all.0.is_empty() {
+/// Finds the matching streams in the table, pruning blocks that cannot contain them. Applies the rules of `sources`
+/// instead of `task.removals`.
+pub(crate) async fn table_streams(sources: &Sources<'_>, task: &StreamsTask) -> Result<Arc<TableStreams>> {
+    let mut reservation = sources.reservation();
+    let mut all = Arc::new(Vec::new());
+    for dates in batches::largest(&sources.snapshot, task.range) {
+        reservation.resize(streams_memory_bytes(&all)).await?;
+        let batch = sources.snapshot.load(dates).await?;
+        let found = streams_in_blocks(sources, task, sources.remaining_blocks(&batch, task)).await?;
+        all = if all.is_empty() {
             found
         } else {
-            Arc::new(TableStreams(StreamStats::merge_all(all.0.iter().chain(&found.0).cloned())))
+            Arc::new(StreamStats::merge_all(all.iter().chain(&*found).cloned()))
         };
     }
     Ok(all)
@@ -356,41 +312,21 @@ pub(crate) async fn table_streams(
 /// Finds the matching streams in the `remaining` blocks, using the table cache. These are the candidate
 /// blocks that delete requests and retention do not hide entirely.
 async fn streams_in_blocks(
-    frontend: &Frontend,
+    sources: &Sources<'_>,
     task: &StreamsTask,
-    view: &View,
     remaining: RemainingBlocks<'_>,
 ) -> Result<Arc<TableStreams>> {
     let range = clamp_to_blocks(task.range, remaining.blocks.iter().copied());
     let key = TableKey::new(&task.tenant, range, &task.selectors, None, &remaining);
-    if let Some(TableResult::Streams(table)) = frontend.table_cache.get(&key) {
+    if let Some(TableResult::Streams(table)) = sources.frontend.table_cache.get(&key) {
         return Ok(table);
     }
 
     let RemainingBlocks { blocks, removals, rules } = remaining;
     let task = StreamsTask { range, removals, ..task.clone() };
-    let table = Arc::new(TableStreams(days::find_streams(frontend, &task, view, blocks, &rules).await?));
-    frontend.table_cache.insert(key, TableResult::Streams(table.clone()));
+    let table = Arc::new(days::find_streams(sources, &task, blocks, &rules).await?);
+    sources.frontend.table_cache.insert(key, TableResult::Streams(table.clone()));
     Ok(table)
-}
-
-/// Sends one task to each preferred querier of `blocks`, concurrently, and returns the responses.
-pub(crate) async fn fan_out_to_queriers<'a, T, F>(
-    frontend: &Frontend,
-    view: &View,
-    tenant: &TenantId,
-    blocks: impl IntoIterator<Item = &'a Arc<BlockEntry>>,
-    send: impl Fn(Arc<dyn Querier>, Vec<BlockRef>) -> F,
-) -> Result<Vec<T>>
-where
-    F: Future<Output = Result<T>>,
-{
-    let requests = group_by_querier(view, blocks).into_iter().map(|group| {
-        let refs: Vec<_> = group.blocks.iter().map(|b| block_ref(b)).collect();
-        let send = &send;
-        async move { frontend.queriers.run(group.route(tenant), |querier| send(querier, refs.clone())).await }
-    });
-    Ok(try_join_all(requests).await?.into_iter().map(|completed| completed.result).collect())
 }
 
 /// Extends `range` to day boundaries, unless it is reversed.
@@ -409,17 +345,8 @@ pub(crate) fn clamp_to_blocks<'a>(
     range: TimeRange,
     blocks: impl Iterator<Item = &'a Arc<BlockEntry>>,
 ) -> TimeRange {
-    let mut min = i64::MAX;
-    let mut max = i64::MIN;
-    for block in blocks {
-        min = min.min(block.summary.min_ts);
-        max = max.max(block.summary.max_ts);
-    }
-
-    if min > max {
-        return TimeRange::new(0, 0);
-    }
-    range.intersect(&TimeRange::inclusive(min, max))
+    let spans = blocks.map(|block| TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts));
+    spans.reduce(|a, b| a.hull(&b)).map_or(TimeRange::new(0, 0), |all| range.intersect(&all))
 }
 
 #[cfg(test)]

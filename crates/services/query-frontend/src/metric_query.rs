@@ -18,25 +18,22 @@ use futures::future::{try_join, try_join_all};
 use parking_lot::Mutex;
 use skald_logql::ast::{Expr, LogExpr, MetricExpr};
 use skald_logql::limits::apply_range_limits;
-use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, QueryValue, RangeLeaf, Steps};
+use skald_logql::metric::{MetricQuery, PartialAggregate, RangeLeaf, Steps};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{log_for_tenant, metric_for_tenant};
 use skald_model::limits::{Enforcement, StepAlignment};
 use skald_model::{Error, Limits, QueryStats, Result, Selector, StreamId, TenantId, TimeRange};
-use skald_removal::RemovalRules;
 use skald_rpc::frontend::{
-    InstantQuery, QueryData, QueryResponse, RangeQuery, Series, SummaryQuery, SummaryResponse,
-    allows_partial_results,
+    InstantQuery, QueryData, QueryResponse, RangeQuery, SummaryQuery, SummaryResponse, allows_partial_results,
 };
 use skald_rpc::ingester::{IngesterStreams, MemorySource};
-use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{MetricResult, MetricTask, StreamStats, StreamsTask, SummaryTask};
-use skald_storage::table::TableView;
 
-use self::merge::Merged;
+use self::merge::Aggregates;
 use crate::admission::{ByteLimits, check_cardinality, total_bytes};
 use crate::metadata::TableStreams;
-use crate::replicas::{Replicas, Warnings};
+use crate::replicas::{Warnings, time_span};
+use crate::sources::Sources;
 use crate::{Frontend, batches, metadata};
 
 /// Logs Drilldown draws a series for each value of a field, even of an ID. Without `max_query_series`, it gets as many
@@ -53,7 +50,7 @@ pub(crate) async fn run_range(
     limits: &Limits,
 ) -> Result<QueryResponse> {
     if apply_range_limits(TimeRange::new(query.start, query.end), limits, frontend.clock.now())?.is_none() {
-        return Ok(build_response(QueryValue::Matrix(Vec::new()), QueryStats::default()));
+        return Ok(QueryResponse::new(QueryData::Matrix(Vec::new()), QueryStats::default()));
     }
     check_representable(query)?;
 
@@ -116,7 +113,8 @@ pub(crate) async fn summarize(
     let summary = SummaryTask { spec: query.spec.clone(), interval };
     let source = Arc::new(QuerySource::Summary { log: log.clone(), summary: summary.clone() });
     let log = log.clone();
-    let whole = frontend.compute(&query.tenant, move |_| Ok(TenantQuery::for_summary(log, summary))).await?;
+    let whole =
+        frontend.pool.run_for(&query.tenant, move |_| Ok(TenantQuery::for_summary(log, summary))).await?;
 
     let warnings = Warnings::default();
     let Aggregates { partials, stats, mut reservation } = match range {
@@ -124,13 +122,14 @@ pub(crate) async fn summarize(
             let steps = Steps::instant(range.end - 1);
             aggregate(frontend, &query.tenant, whole, source, steps, limits, &warnings).await?
         }
-        None => Aggregates::empty(frontend, &query.tenant, &whole.query),
+        None => Aggregates::empty(&whole.query, frontend.memory.new_tenant_reservation(&query.tenant)),
     };
 
     // The aggregate and its encoding are in memory at the same time.
     reservation.resize(2 * reservation.bytes()).await?;
     let encoded = frontend
-        .compute(&query.tenant, move |_| {
+        .pool
+        .run_for(&query.tenant, move |_| {
             Ok(partials.first().map(PartialAggregate::encode).unwrap_or_default())
         })
         .await?;
@@ -156,7 +155,7 @@ async fn run(
     // Compiling parses the regular expressions again, which can take too long for an async worker.
     let expr = expr.clone();
     let (query, expr) =
-        frontend.compute(tenant, move |_| Ok((Arc::new(MetricQuery::compile(&expr)?), expr))).await?;
+        frontend.pool.run_for(tenant, move |_| Ok((Arc::new(MetricQuery::compile(&expr)), expr))).await?;
 
     // A range selector reads before the start of the query, so `max_query_length` applies to it as well.
     for leaf in query.leaves() {
@@ -167,7 +166,7 @@ async fn run(
     // The *leaves* of a query are its range aggregations. A query without any, such as `vector(1)`, reads no
     // entries.
     let aggregates = if query.leaves().is_empty() {
-        Aggregates::empty(frontend, tenant, &query)
+        Aggregates::empty(&query, frontend.memory.new_tenant_reservation(tenant))
     } else {
         let whole = TenantQuery { query: query.clone(), text: text.into(), summary: None };
         let source = Arc::new(QuerySource::Metric(expr));
@@ -194,16 +193,17 @@ async fn evaluate(
     // The evaluator enforces the series limit with Loki's message. Unless that message is wanted, turn its limit
     // off (0) and leave the check to `check_series`, whose message names the setting.
     let fails_like_loki = limits.behavior.enforcement == Enforcement::Loki && !allows_partial;
-    let query_limits = QueryLimits { max_series: if fails_like_loki { limits.max_query_series } else { 0 } };
+    let max_series = if fails_like_loki { limits.max_query_series } else { 0 };
 
     let Aggregates { partials, stats, mut reservation } = aggregates;
     reservation.resize(reservation.bytes() + query.estimate_evaluation_bytes(&partials, steps)).await?;
     let base_bytes = reservation.bytes();
     let (mut response, mut reservation) = frontend
-        .compute(tenant, move |cancellation| {
+        .pool
+        .run_for(tenant, move |cancellation| {
             let reserve = &mut |result_bytes| reservation.grow_to(base_bytes + result_bytes);
-            let value = query.evaluate_cancellable(&partials, steps, query_limits, cancellation, reserve)?;
-            Ok((build_response(value, stats), reservation))
+            let value = query.evaluate_cancellable(&partials, steps, max_series, cancellation, reserve)?;
+            Ok((QueryResponse::new(value, stats), reservation))
         })
         .await?;
 
@@ -218,24 +218,6 @@ async fn evaluate(
     Ok(response)
 }
 
-/// One merged partial aggregate per range aggregation.
-struct Aggregates {
-    partials: Vec<PartialAggregate>,
-    stats: QueryStats,
-    /// The memory reserved for `partials`.
-    reservation: QueryReservation,
-}
-
-impl Aggregates {
-    fn empty(frontend: &Frontend, tenant: &TenantId, query: &MetricQuery) -> Self {
-        Self {
-            partials: query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect(),
-            stats: QueryStats::default(),
-            reservation: frontend.memory.new_tenant_reservation(tenant),
-        }
-    }
-}
-
 /// The syntax tree from which a multi-tenant request compiles one [`TenantQuery`] per tenant.
 enum QuerySource {
     Metric(MetricExpr),
@@ -243,11 +225,11 @@ enum QuerySource {
 }
 
 impl QuerySource {
-    fn compile_for(&self, tenant: &TenantId) -> Result<TenantQuery> {
+    fn compile_for(&self, tenant: &TenantId) -> TenantQuery {
         match self {
             Self::Metric(expr) => TenantQuery::for_metric(metric_for_tenant(expr, tenant)),
             Self::Summary { log, summary } => {
-                Ok(TenantQuery::for_summary(log_for_tenant(log, tenant), summary.clone()))
+                TenantQuery::for_summary(log_for_tenant(log, tenant), summary.clone())
             }
         }
     }
@@ -261,9 +243,9 @@ struct TenantQuery {
 }
 
 impl TenantQuery {
-    fn for_metric(expr: MetricExpr) -> Result<Self> {
-        let query = Arc::new(MetricQuery::compile(&expr)?);
-        Ok(Self { query, text: canonical(&Expr::Metric(expr)).into(), summary: None })
+    fn for_metric(expr: MetricExpr) -> Self {
+        let query = Arc::new(MetricQuery::compile(&expr));
+        Self { query, text: canonical(&Expr::Metric(expr)).into(), summary: None }
     }
 
     fn for_summary(log: LogExpr, summary: SummaryTask) -> Self {
@@ -293,7 +275,7 @@ async fn aggregate(
     for tenant in tenant.tenants() {
         let source = source.clone();
         let id = tenant.clone();
-        let query = frontend.compute(&tenant, move |_| source.compile_for(&id)).await?;
+        let query = frontend.pool.run_for(&tenant, move |_| Ok(source.compile_for(&id))).await?;
         let Aggregates { partials, stats: tenant_stats, reservation: tenant_reservation } =
             aggregate_tenant(frontend, &tenant, query, steps, limits, warnings).await?;
 
@@ -302,7 +284,8 @@ async fn aggregate(
             merged = partials;
         } else {
             merged = frontend
-                .compute(&tenant, move |_| {
+                .pool
+                .run_for(&tenant, move |_| {
                     for (total, partial) in merged.iter_mut().zip(partials) {
                         total.merge(partial);
                     }
@@ -342,11 +325,11 @@ async fn aggregate_tenant(
     let range = read_range(query, steps);
     let byte_limits = ByteLimits::new(limits, query.leaves().iter().map(|leaf| &leaf.selector));
     frontend
-        .with_snapshot(tenant, range, warnings, |replicas, snapshot, rules| {
-            let rules = rules.within(range);
-            let max_bytes = byte_limits.read_limit(replicas.view()).bytes();
-            let task = MetricTask { removals: rules.to_spec(), max_bytes, ..task.clone() };
-            execute(Attempt { frontend, query, task, steps, limits, byte_limits, replicas, snapshot, rules })
+        .with_snapshot(tenant, range, warnings, |mut sources| {
+            sources.rules = sources.rules.within(range);
+            let max_bytes = byte_limits.read_limit(sources.replicas.view()).bytes();
+            let task = MetricTask { removals: sources.rules.to_spec(), max_bytes, ..task.clone() };
+            execute(Attempt { sources, query, task, steps, limits, byte_limits })
         })
         .await
 }
@@ -379,23 +362,6 @@ fn truncate_series(response: &mut QueryResponse, max: usize) {
     }
 }
 
-fn build_response(value: QueryValue, stats: QueryStats) -> QueryResponse {
-    let data = match value {
-        QueryValue::Scalar(time, value) => QueryData::Scalar(time, value),
-        QueryValue::Vector(samples) => {
-            let series = samples.into_iter().map(|sample| Series {
-                labels: sample.labels,
-                samples: vec![(sample.timestamp, sample.value)],
-            });
-            QueryData::Vector(series.collect())
-        }
-        QueryValue::Matrix(series) => QueryData::Matrix(
-            series.into_iter().map(|s| Series { labels: s.labels, samples: s.points }).collect(),
-        ),
-    };
-    QueryResponse::new(data, stats)
-}
-
 /// Computes one merged partial aggregate per range aggregation against one table snapshot.
 ///
 /// The listings are requested before any slow work. The longer the query waits, the more likely it is that an
@@ -405,17 +371,18 @@ async fn execute(attempt: Attempt<'_>) -> Result<Aggregates> {
     let mut stats = QueryStats::default();
     // The results of blocks precede those of ingesters, whose entries were received later. This order breaks
     // ties between equal timestamps in `first_over_time` and `last_over_time`.
-    let results = if attempt.replicas.is_single() {
+    let results = if attempt.sources.replicas.is_single() {
         aggregate_with_single_ingester(&attempt, &mut stats).await?
     } else {
         aggregate_with_replicas(&attempt, &mut stats).await?
     };
 
-    let mut merged = Merged::new(&attempt, stats);
-    merged.add(results).await?;
+    let mut merged = Aggregates::empty(attempt.query, attempt.sources.reservation());
+    merged.stats = stats;
+    merged.add(&attempt.sources, results).await?;
     // Fail if the tasks together have exceeded the read limit.
-    attempt.byte_limits.read_limit(attempt.replicas.view()).remaining(&merged.stats)?;
-    Ok(Aggregates { partials: merged.partials, stats: merged.stats, reservation: merged.reservation })
+    attempt.byte_limits.read_limit(attempt.sources.replicas.view()).remaining(&merged.stats)?;
+    Ok(merged)
 }
 
 /// Returns the results of the blocks, followed by those of the cluster's only ingester.
@@ -442,7 +409,7 @@ async fn aggregate_with_replicas(attempt: &Attempt<'_>, stats: &mut QueryStats) 
     // List the streams before the work on blocks starts. The closure uses this listing on its first call,
     // and lists the streams again if it is retried because an ingester became unreachable.
     let first_listing = Mutex::new(Some(attempt.list_streams().await?));
-    let ingester_work = attempt.replicas.retry_on_ingester_loss(|| async {
+    let ingester_work = attempt.sources.replicas.retry_on_ingester_loss(|| async {
         let unused_listing = first_listing.lock().take();
         let listed = match unused_listing {
             Some(listed) => listed,
@@ -473,15 +440,12 @@ fn all_streams(listings: &StreamsByIngester) -> impl Iterator<Item = &StreamStat
 
 /// One attempt to execute a query against one table snapshot.
 struct Attempt<'a> {
-    frontend: &'a Frontend,
+    sources: Sources<'a>,
     query: &'a MetricQuery,
     task: MetricTask,
     steps: Steps,
     limits: &'a Limits,
     byte_limits: ByteLimits,
-    replicas: Arc<Replicas>,
-    snapshot: TableView,
-    rules: RemovalRules,
 }
 
 /// Returns the smallest time range that covers all range aggregations of the query.
@@ -494,9 +458,9 @@ impl Attempt<'_> {
     /// Aggregates all entries of the single ingester, on the assumption that the table has none of them.
     async fn aggregate_speculatively(&self, listings: &StreamsByIngester) -> Result<Vec<MetricResult>> {
         let read_lsn = listings.first().map(|(_, listing)| listing.read_lsn);
-        let responses = self.replicas.query_all(|ingester| {
+        let responses = self.sources.replicas.query_all(|ingester| {
             let task = self.task.clone();
-            let source = MemorySource { read_lsn, ..MemorySource::at_version(self.snapshot.version) };
+            let source = MemorySource { read_lsn, ..MemorySource::at_version(self.sources.snapshot.version) };
             async move { ingester.query_metric(task, source).await }
         });
         Ok(responses.await?.into_iter().map(|(_, result)| result).collect())
@@ -524,7 +488,7 @@ impl Attempt<'_> {
             selectors: self.selectors().into(),
             removals: self.task.removals.clone(),
         };
-        self.replicas.list_streams(&task, self.snapshot.version).await
+        self.sources.replicas.list_streams(&task, self.sources.snapshot.version).await
     }
 
     /// Lists the streams of the ingesters, then those of the table.
@@ -544,8 +508,7 @@ impl Attempt<'_> {
         listings: &StreamsByIngester,
     ) -> Result<Vec<Arc<TableStreams>>> {
         if self.is_within_limits(listings).await? {
-            let spans =
-                all_streams(listings).map(|stream| TimeRange::inclusive(stream.min_ts, stream.max_ts));
+            let spans = all_streams(listings).map(time_span);
             let Some(unflushed) = spans.reduce(|a, b| a.hull(&b)) else { return Ok(Vec::new()) };
             return self.table_streams_in(|leaf| leaf.time_range(self.steps).intersect(&unflushed)).await;
         }
@@ -568,7 +531,6 @@ impl Attempt<'_> {
         &self,
         range: impl Fn(&RangeLeaf) -> TimeRange,
     ) -> Result<Vec<Arc<TableStreams>>> {
-        let Self { frontend, replicas, snapshot, rules, .. } = self;
         let lookups = self.query.leaves().iter().map(|leaf| {
             let task = StreamsTask {
                 tenant: self.task.tenant.clone(),
@@ -576,7 +538,7 @@ impl Attempt<'_> {
                 selectors: [leaf.selector.clone()].into(),
                 removals: None,
             };
-            async move { metadata::table_streams(frontend, &task, replicas.view(), snapshot, rules).await }
+            async move { metadata::table_streams(&self.sources, &task).await }
         });
         try_join_all(lookups).await
     }
@@ -595,8 +557,8 @@ impl Attempt<'_> {
         for leaf in self.query.leaves() {
             let range = leaf.time_range(self.steps);
             let mut streams = 0;
-            for dates in batches::largest(&self.snapshot, range) {
-                let batch = self.snapshot.load(dates).await?;
+            for dates in batches::largest(&self.sources.snapshot, range) {
+                let batch = self.sources.snapshot.load(dates).await?;
                 for block in batch.select(range, std::slice::from_ref(&leaf.selector)) {
                     streams += block.summary.streams as usize;
                     bytes += block.summary.raw_bytes;
@@ -632,9 +594,9 @@ impl Attempt<'_> {
                     bytes += stream.bytes;
                 }
             }
-            bytes += total_bytes(table.streams());
+            bytes += total_bytes(table);
 
-            check_cardinality(&leaf.selector, table.streams().len().max(ingester_streams), self.limits)?;
+            check_cardinality(&leaf.selector, table.len().max(ingester_streams), self.limits)?;
             self.byte_limits.check_selection(bytes)?;
         }
         Ok(())

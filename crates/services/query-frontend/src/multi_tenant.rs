@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use skald_logql::ParseOptions;
+use skald_logql::Dialect;
 use skald_logql::ast::{Expr, LogExpr};
 use skald_logql::syntax::canonical;
 use skald_logql::tenants::{TENANT_LABEL, log_for_tenant};
@@ -15,9 +15,11 @@ use skald_model::{
     QueryStats, Result, Selector, TenantId, page_length,
 };
 use skald_rpc::frontend::{DetectedLabel, IndexStats, MetadataRequest, QueryData, QueryResponse, RangeQuery};
-use skald_rpc::memory::{QueryReservation, RequestMemory};
+use skald_rpc::memory::RequestMemory;
 use skald_rpc::tasks::StreamStats;
 
+use crate::log_query::log_response;
+use crate::metadata::LabelQuery;
 use crate::parse::{EmptySelector, MAX_INLINE_TEXT_BYTES};
 use crate::{Frontend, log_query, metadata, volume};
 
@@ -117,7 +119,7 @@ async fn merge_logs(
         if let QueryData::Streams(entries) = response.data {
             let memory = RequestMemory::new(frontend.memory.new_tenant_reservation(&query.tenant));
             let promoted =
-                frontend.compute(&query.tenant, move |_| promote_tenant_label(entries, &memory)).await?;
+                frontend.pool.run_for(&query.tenant, move |_| promote_tenant_label(entries, &memory)).await?;
             merger.add(promoted);
         }
         drop(response.memory);
@@ -141,28 +143,14 @@ async fn tenant_logs(
 ) -> Result<QueryResponse> {
     let tenant_query = RangeQuery { tenant: tenant.clone(), ..query.clone() };
     let (canonical_query, expr) = frontend
-        .compute(&query.tenant, move |_| {
+        .pool
+        .run_for(&query.tenant, move |_| {
             let expr = log_for_tenant(&expr, &tenant);
             Ok((canonical(&Expr::Log(expr.clone())), expr))
         })
         .await?;
 
     log_query::run(frontend, &tenant_query, &expr, &canonical_query, limits).await
-}
-
-fn log_response(
-    entries: Vec<LogEntry>,
-    mut stats: QueryStats,
-    warnings: BTreeSet<String>,
-    reservation: QueryReservation,
-) -> QueryResponse {
-    stats.entries_returned = entries.len() as u64;
-    QueryResponse {
-        data: QueryData::Streams(entries),
-        stats,
-        warnings: warnings.into_iter().collect(),
-        memory: Some(Arc::new(reservation)),
-    }
 }
 
 /// Turns the tenant label into a stream label. `log_for_tenant` adds the label with a pipeline stage, so the
@@ -180,9 +168,7 @@ fn promote_tenant_label(mut entries: Vec<LogEntry>, memory: &RequestMemory) -> R
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 memory.charge(labels.stream.packed().len())?;
-                let mut stream = LabelsBuilder::from_labels(&labels.stream);
-                stream.set(TENANT_LABEL, tenant);
-                new.insert(stream.build())
+                new.insert(with_tenant_label(&labels.stream, tenant))
             }
         };
 
@@ -202,7 +188,7 @@ fn promote_tenant_label(mut entries: Vec<LogEntry>, memory: &RequestMemory) -> R
 /// Returns the label names across all tenants.
 pub(crate) async fn label_names(frontend: &Frontend, request: &MetadataRequest) -> Result<Vec<String>> {
     let requests = split_by_tenant(frontend, request).await?;
-    let queries = requests.into_iter().map(|request| metadata::label_names(frontend, request));
+    let queries = requests.into_iter().map(|request| metadata::labels(frontend, request, LabelQuery::Names));
     let results: Vec<_> = stream::iter(queries).buffered(TENANT_CONCURRENCY).try_collect().await?;
 
     let mut names: BTreeSet<String> = results.into_iter().flatten().collect();
@@ -223,7 +209,8 @@ pub(crate) async fn label_values(
         return Ok(requests.into_iter().map(|request| request.tenant.to_string()).collect());
     }
 
-    let queries = requests.into_iter().map(|request| metadata::label_values(frontend, request, name));
+    let queries =
+        requests.into_iter().map(|request| metadata::labels(frontend, request, LabelQuery::Values(name)));
     let mut results = stream::iter(queries).buffered(TENANT_CONCURRENCY);
 
     let memory = RequestMemory::new(frontend.memory.new_tenant_reservation(&request.tenant));
@@ -253,15 +240,16 @@ pub(crate) async fn series(frontend: &Frontend, request: &MetadataRequest) -> Re
     while let Some((tenant, streams)) = results.try_next().await? {
         reservation.grow_to(reservation.bytes() + metadata::streams_memory_bytes(&streams))?;
         for stream in streams {
-            labeled.push(StreamStats { labels: with_tenant_label(&stream.labels, &tenant), ..stream });
+            labeled
+                .push(StreamStats { labels: with_tenant_label(&stream.labels, tenant.as_str()), ..stream });
         }
     }
     Ok(StreamStats::merge_all(labeled))
 }
 
-pub(crate) fn with_tenant_label(labels: &Labels, tenant: &TenantId) -> Labels {
+pub(crate) fn with_tenant_label(labels: &Labels, tenant: &str) -> Labels {
     let mut labels = LabelsBuilder::from_labels(labels);
-    labels.set(TENANT_LABEL, tenant.as_str());
+    labels.set(TENANT_LABEL, tenant);
     labels.build()
 }
 
@@ -273,7 +261,8 @@ pub(crate) async fn detected_labels(
     let streams = series(frontend, request).await?;
     let limits = frontend.limits.for_query(&request.tenant);
     frontend
-        .compute(&request.tenant, move |_| {
+        .pool
+        .run_for(&request.tenant, move |_| {
             Ok(metadata::detect_labels(streams.iter().map(|stream| &stream.labels), &limits))
         })
         .await
@@ -309,7 +298,7 @@ async fn split_by_tenant(frontend: &Frontend, request: &MetadataRequest) -> Resu
             &request.tenant,
             &LabelPolicy::default(),
             &request.selectors,
-            ParseOptions::default(),
+            Dialect::Extended,
             EmptySelector::Allow,
         )
         .await?;

@@ -4,10 +4,8 @@
 //! All selectors in the frontend come from this module, which gives them the request's label policy.
 
 use skald_logql::ast::Expr;
-use skald_logql::syntax::{MAX_INPUT_BYTES, try_for_each_selector};
-use skald_logql::{
-    ParseError, ParseOptions, emulate_loki_bugs, parse_selector_with_budget, parse_with_budget,
-};
+use skald_logql::syntax::MAX_INPUT_BYTES;
+use skald_logql::{ParseError, emulate_loki_bugs, parse_selector_with_budget, parse_with_budget};
 use skald_model::limits::Dialect;
 use skald_model::{LabelPolicy, Limits, Result, Selector, TenantId, events};
 use skald_regex::RegexBudget;
@@ -41,7 +39,7 @@ pub(crate) enum EmptySelector {
 }
 
 impl Frontend {
-    /// Parses a query with the tenant's parser options. With `loki_strict`, also rewrites it to reproduce
+    /// Parses a query with the tenant's dialect. With `loki_strict`, also rewrites it to reproduce
     /// Loki's bugs.
     pub(crate) async fn parse(
         &self,
@@ -50,15 +48,15 @@ impl Frontend {
         query: &str,
         limits: &Limits,
     ) -> Result<Parsed<Expr>> {
-        let options = ParseOptions { dialect: limits.behavior.dialect };
+        let dialect = limits.behavior.dialect;
         let text = query.to_owned();
         let parsing = self.parse_within_budget(tenant, query.len(), move |budget| {
-            let expr = parse_with_budget(&text, options, budget)?;
-            if options.dialect == Dialect::Loki { emulate_loki_bugs(expr, budget) } else { Ok(expr) }
+            let expr = parse_with_budget(&text, dialect, budget)?;
+            if dialect == Dialect::Loki { emulate_loki_bugs(expr, budget) } else { Ok(expr) }
         });
 
         let Parsed { value: mut expr, memory } = parsing.await?;
-        let reads_events = names_events(&expr);
+        let reads_events = expr.selectors().into_iter().any(Selector::names_events);
         skald_logql::restrict(&mut expr, &effective_policy(policy, tenant, reads_events));
         Ok(Parsed { value: expr, memory })
     }
@@ -70,7 +68,7 @@ impl Frontend {
         tenant: &TenantId,
         policy: &LabelPolicy,
         selectors: &[String],
-        options: ParseOptions,
+        dialect: Dialect,
         empty: EmptySelector,
     ) -> Result<Parsed<Vec<Selector>>> {
         let allow_empty = empty == EmptySelector::Allow;
@@ -80,7 +78,7 @@ impl Frontend {
         let parsing = self.parse_within_budget(tenant, text_bytes, move |budget| {
             selectors
                 .iter()
-                .map(|selector| parse_selector_with_budget(selector, options, allow_empty, budget))
+                .map(|selector| parse_selector_with_budget(selector, dialect, allow_empty, budget))
                 .collect()
         });
         Ok(parsing.await?.map(|selectors: Vec<Selector>| {
@@ -109,7 +107,8 @@ impl Frontend {
         memory.resize(text_bytes.min(MAX_INPUT_BYTES) * BYTES_PER_TEXT_BYTE).await?;
         let bounds = self.memory.bounds();
         let (value, regex_bytes) = self
-            .compute(tenant, move |_| {
+            .pool
+            .run_for(tenant, move |_| {
                 let mut budget = RegexBudget::new(bounds.expression_bytes);
                 match parse(&mut budget) {
                     Err(_) if budget.is_exceeded() => Err(bounds.regex_memory_error()),
@@ -128,10 +127,4 @@ fn effective_policy(policy: &LabelPolicy, tenant: &TenantId, reads_events: bool)
     let policy = policy.for_tenant(tenant);
     let grants_events = policy.unions().flatten().any(Selector::names_events);
     if reads_events || grants_events { events::policy_for_events(&policy, tenant) } else { policy }
-}
-
-fn names_events(expr: &Expr) -> bool {
-    let search =
-        try_for_each_selector(expr, &mut |selector| if selector.names_events() { Err(()) } else { Ok(()) });
-    search.is_err()
 }

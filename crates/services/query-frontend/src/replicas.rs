@@ -32,7 +32,7 @@ use skald_rpc::ingester::IngesterStreams;
 use skald_rpc::tasks::StreamsTask;
 
 pub(crate) use self::dedup::{KeysBySource, KeysRequest, exclusions, group_requests};
-pub(crate) use self::plan::{Plan, Source, TimeBounds, dedup_streams, plan, streams_to_skip};
+pub(crate) use self::plan::{Plan, Source, dedup_streams, plan, streams_to_skip, time_span};
 
 /// How often an ingester that is running a long task is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);

@@ -13,7 +13,7 @@ use skald_model::{GroupVolume, Selector, TenantId, TimeRange, VolumeSpec};
 use skald_rpc::tasks::StreamsTask;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::metadata::{DayStreams, TableStreams};
+use crate::metadata::{DayStreams, TableStreams, streams_memory_bytes};
 use crate::removals::RemainingBlocks;
 
 /// The approximate size of a key and of the cache's own data for an entry.
@@ -88,7 +88,7 @@ impl TableResult {
     /// Estimates the size in bytes.
     fn memory_bytes(&self) -> usize {
         match self {
-            Self::Streams(table) => table.memory_bytes(),
+            Self::Streams(table) => streams_memory_bytes(table),
             Self::Day(day) => day.memory_bytes(),
             Self::Volumes(groups) => volumes_memory_bytes(groups),
             Self::DayIndex { bytes, .. } => *bytes,

@@ -7,29 +7,27 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use skald_cluster::View;
+use skald_logql::Steps;
 use skald_logql::limits::apply_range_limits;
 use skald_logql::tenants::TENANT_LABEL;
-use skald_logql::{ParseOptions, Steps};
 use skald_model::limits::{MetadataPrecision, StepAlignment};
 use skald_model::{
     Error, GroupVolume, LabelPolicy, Labels, Limits, MatchOp, Matcher, QueryStats, Result, Selector,
     StreamId, TenantId, TimeRange, Timestamp, VolumeCollector, VolumeGroups, VolumeSpec,
 };
-use skald_removal::RemovalRules;
 use skald_rpc::Ingester;
 use skald_rpc::frontend::{
     IndexStats, MetadataRequest, QueryData, QueryResponse, Series, StoredVolumes, VolumeQuery,
 };
 use skald_rpc::tasks::{StreamsTask, VolumesTask};
 use skald_runtime::pool::MAX_INLINE_BYTES;
-use skald_storage::table::TableView;
 
 use crate::day_index::{self, SumVolumes};
-use crate::metadata::{clamp_to_blocks, fan_out_to_queriers};
+use crate::metadata::clamp_to_blocks;
 use crate::parse::{EmptySelector, Parsed};
 use crate::removals::RemainingBlocks;
 use crate::replicas::{Replicas, Warnings};
+use crate::sources::Sources;
 use crate::table_cache::{TableKey, TableResult, volumes_memory_bytes};
 use crate::{Frontend, batches, multi_tenant, replicas, with_timeout};
 
@@ -56,8 +54,7 @@ pub(crate) async fn index_stats(frontend: &Frontend, request: MetadataRequest) -
         parse_selector(frontend, &request.tenant, &request.policy, text, &limits, EmptySelector::Reject)
             .await?;
 
-    let spec =
-        VolumeSpec { step: 0, origin: 0, groups: VolumeGroups::Streams, round_to_kib: false, stored: false };
+    let spec = VolumeSpec { groups: VolumeGroups::Streams, ..VolumeSpec::default() };
     let Some(range) = apply_range_limits(request.range, &limits, frontend.clock.now())? else {
         return Ok(IndexStats::default());
     };
@@ -140,7 +137,7 @@ pub(crate) async fn stored_volumes(
     };
 
     let groups = VolumeGroups::Labels(vec![label.to_owned()]);
-    let spec = VolumeSpec { step: 0, origin: 0, groups, round_to_kib: false, stored: true };
+    let spec = VolumeSpec { groups, stored: true, ..VolumeSpec::default() };
     let Volumes { groups, warnings, .. } =
         sum_tenant_volumes(frontend, &limits, &tenants, &selector, range, spec).await?;
     Ok(StoredVolumes { groups, warnings })
@@ -154,8 +151,8 @@ async fn parse_selector(
     limits: &Limits,
     empty: EmptySelector,
 ) -> Result<Parsed<Selector>> {
-    let options = ParseOptions { dialect: limits.behavior.dialect };
-    let parsed = frontend.parse_selectors(tenant, policy, &[text.to_owned()], options, empty).await?;
+    let dialect = limits.behavior.dialect;
+    let parsed = frontend.parse_selectors(tenant, policy, &[text.to_owned()], dialect, empty).await?;
     Ok(parsed.map(|mut selectors| selectors.pop().unwrap_or_default()))
 }
 
@@ -296,7 +293,7 @@ async fn labeled_volumes(
         VolumeGroups::Labels(names) if !has_tenant_label(names) => {}
         VolumeGroups::Labels(_) | VolumeGroups::Streams => {
             for group in &mut volumes.groups {
-                group.labels = multi_tenant::with_tenant_label(&group.labels, tenant);
+                group.labels = multi_tenant::with_tenant_label(&group.labels, tenant.as_str());
             }
         }
     }
@@ -322,41 +319,33 @@ async fn tenant_volumes(
     let task = VolumesTask { streams: StreamsTask { tenant, range, selectors, removals: None }, spec };
 
     let warnings = Warnings::default();
-    let query =
-        frontend.with_snapshot(&task.streams.tenant, range, &warnings, |replicas, snapshot, rules| {
-            volumes_at(frontend, &task, replicas, snapshot, rules, &warnings)
-        });
+    let query = frontend.with_snapshot(&task.streams.tenant, range, &warnings, |sources| {
+        volumes_at(sources, &task, &warnings)
+    });
     let volumes = with_timeout(limits, query).await?;
     Ok(Volumes { warnings: warnings.to_vec(), ..volumes })
 }
 
-/// Computes volumes against one table snapshot. Applies the delete and retention `rules` instead of those in
+/// Computes volumes against one table snapshot. Applies the rules of `sources` instead of those in
 /// `task`.
-async fn volumes_at(
-    frontend: &Frontend,
-    task: &VolumesTask,
-    replicas: Arc<Replicas>,
-    snapshot: TableView,
-    rules: RemovalRules,
-    warnings: &Warnings,
-) -> Result<Volumes> {
+async fn volumes_at(sources: Sources<'_>, task: &VolumesTask, warnings: &Warnings) -> Result<Volumes> {
+    let Sources { frontend, tenant, replicas, snapshot, rules } = &sources;
     let VolumesTask { streams, spec } = task;
 
-    let mut collector = frontend.memory.volume_collector(&streams.tenant, spec.clone(), streams.range);
+    let mut collector = frontend.memory.volume_collector(tenant, spec.clone(), streams.range);
     let ingester_task = narrow_task(task, streams.range, rules.within(streams.range).to_spec());
     let unflushed = replicas
-        .retry_on_ingester_loss(|| ingester_volumes(&replicas, &ingester_task, snapshot.version))
+        .retry_on_ingester_loss(|| ingester_volumes(replicas, &ingester_task, snapshot.version))
         .await?;
-    collector = merge(frontend, &streams.tenant, collector, unflushed).await?;
+    collector = merge(frontend, tenant, collector, unflushed).await?;
 
     let mut blocks = 0;
-    for dates in batches::largest(&snapshot, streams.range) {
+    for dates in batches::largest(snapshot, streams.range) {
         let batch = snapshot.load(dates).await?;
-        let remaining =
-            RemainingBlocks::new(batch.select(streams.range, &streams.selectors), &rules, streams.range);
+        let remaining = sources.remaining_blocks(&batch, streams);
         blocks += remaining.blocks.len() as u64;
-        let groups = block_volumes(frontend, task, replicas.view(), remaining, warnings).await?;
-        collector = merge(frontend, &streams.tenant, collector, groups.to_vec()).await?;
+        let groups = block_volumes(&sources, task, remaining, warnings).await?;
+        collector = merge(frontend, tenant, collector, groups.to_vec()).await?;
     }
     Ok(Volumes { groups: collector.finish(), blocks, warnings: Vec::new() })
 }
@@ -370,7 +359,8 @@ async fn merge(
 ) -> Result<VolumeCollector> {
     let is_short = volumes_memory_bytes(&groups) <= MAX_INLINE_BYTES;
     frontend
-        .compute_inline_if(is_short, tenant, move |_| {
+        .pool
+        .run_inline_if(is_short, tenant, move |_| {
             for group in groups {
                 collector.merge(group)?;
             }
@@ -389,15 +379,15 @@ fn narrow_task(
 
 /// Computes the volumes of the `remaining` blocks, from the table cache, day indexes and queriers.
 pub(crate) async fn block_volumes(
-    frontend: &Frontend,
+    sources: &Sources<'_>,
     task: &VolumesTask,
-    view: &View,
     remaining: RemainingBlocks<'_>,
     warnings: &Warnings,
 ) -> Result<Arc<Vec<GroupVolume>>> {
+    let Sources { frontend, tenant, .. } = sources;
     let VolumesTask { streams, spec } = task;
     let range = clamp_to_blocks(streams.range, remaining.blocks.iter().copied());
-    let key = TableKey::new(&streams.tenant, range, &streams.selectors, Some(spec), &remaining);
+    let key = TableKey::new(tenant, range, &streams.selectors, Some(spec), &remaining);
     let RemainingBlocks { blocks, removals, rules } = remaining;
 
     // Under a label policy, the warning could reveal a delete request for streams that the client cannot see.
@@ -411,20 +401,18 @@ pub(crate) async fn block_volumes(
 
     let task = narrow_task(task, range, removals);
     let operator = SumVolumes(task.clone());
-    let indexed =
-        day_index::apply(frontend, &streams.tenant, operator, blocks, &rules, &mut QueryStats::default())
-            .await?;
-    let responses =
-        fan_out_to_queriers(frontend, view, &streams.tenant, indexed.remaining, |querier, blocks| {
+    let indexed = day_index::apply(sources, operator, blocks, &rules, &mut QueryStats::default()).await?;
+    let responses = sources
+        .fan_out_to_queriers(indexed.remaining, |querier, blocks| {
             let task = task.clone();
             async move { querier.volumes(task, blocks).await }
         })
         .await?;
 
-    let mut collector = frontend.memory.volume_collector(&streams.tenant, spec.clone(), range);
+    let mut collector = frontend.memory.volume_collector(tenant, spec.clone(), range);
     let from_indexes = indexed.results.iter().flat_map(|result| &result.output).cloned();
     let groups = responses.into_iter().flatten().chain(from_indexes).collect();
-    collector = merge(frontend, &streams.tenant, collector, groups).await?;
+    collector = merge(frontend, tenant, collector, groups).await?;
     let volumes = Arc::new(collector.finish());
     frontend.table_cache.insert(key, TableResult::Volumes(volumes.clone()));
     Ok(volumes)
@@ -457,13 +445,10 @@ async fn ingester_volumes(
         Some(replicas.query_all(|ingester| send(ingester, HashSet::new())).await?)
     } else {
         let listings = replicas.list_streams(&task.streams, version).await?;
-        let entry_counts: Vec<Vec<_>> = listings
-            .iter()
-            .map(|(_, listing)| listing.streams.iter().map(|stream| (stream.id, stream.entries)).collect())
-            .collect();
+        let streams: Vec<_> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
 
         let mut requests = Vec::new();
-        for ((position, listing), skip) in listings.iter().zip(replicas::streams_to_skip(&entry_counts)) {
+        for ((position, listing), skip) in listings.iter().zip(replicas::streams_to_skip(&streams)) {
             if listing.streams.len() > skip.len() {
                 let ingester = replicas.view().ingesters()[*position].service.clone();
                 requests.push((*position, send(ingester, skip)));

@@ -283,7 +283,7 @@ impl Alert {
         }
     }
 
-    pub(crate) fn is_active(&self) -> bool {
+    fn is_active(&self) -> bool {
         self.state != AlertState::Resolved
     }
 

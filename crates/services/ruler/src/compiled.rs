@@ -1,17 +1,14 @@
 //! Compiled rules: the parsed query, the templates, and the log query that fetches an alert's sample lines.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use skald_gotext::TemplateError;
 use skald_literals::strings::quote;
-use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, canonical, format_one_line};
 use skald_model::time::{TimestampExt as _, duration};
 use skald_model::{Error, Labels, TimeRange, Timestamp};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::alerts::AlertOptions;
 use crate::rules::{Pairs, Rule, RuleGroup, parse_expression};
 use crate::subscription::Subscription;
 use crate::template::NamedTemplate;
@@ -89,12 +86,6 @@ impl CompiledRule {
         Ok(())
     }
 
-    /// Returns the state machine options for this rule. `limit` is the group's alert limit.
-    pub(crate) fn alert_options(&self, limit: usize) -> AlertOptions {
-        let keep_firing_for = self.rule.keep_firing_for.unwrap_or_default();
-        AlertOptions { hold_duration: self.hold_duration(), keep_firing_for, limit }
-    }
-
     /// Returns the rule's `for`.
     pub(crate) fn hold_duration(&self) -> Duration {
         self.rule.hold_duration.unwrap_or_default()
@@ -102,14 +93,12 @@ impl CompiledRule {
 }
 
 fn lookback(expr: &Expr) -> Duration {
-    let mut longest = Duration::ZERO;
-    if let Expr::Metric(metric) = expr {
-        let Ok(()) = try_for_each_range::<Infallible>(metric, &mut |range| {
-            longest = longest.max(range.interval + duration(range.offset_nanos.max(0)));
-            Ok(())
-        });
-    }
-    longest
+    let Expr::Metric(metric) = expr else { return Duration::ZERO };
+    metric
+        .ranges()
+        .map(|range| range.interval + duration(range.offset_nanos.max(0)))
+        .max()
+        .unwrap_or_default()
 }
 
 /// Parses the labels or annotations of `rule`. Those of a recording rule are not templates.
@@ -144,8 +133,7 @@ pub(crate) struct LineSource {
 impl LineSource {
     fn from_expr(expr: &Expr) -> Option<Self> {
         let Expr::Metric(metric) = expr else { return None };
-        // Returning `Err` stops the traversal at the first range aggregation.
-        let range = try_for_each_range(metric, &mut |range| Err(range)).err()?;
+        let range = metric.ranges().next()?;
         let query = canonical(&Expr::Log(range.log.clone()));
         Some(Self { query, interval: range.interval, offset_nanos: range.offset_nanos })
     }

@@ -221,43 +221,35 @@ pub struct KubernetesConfig {
     pub kubeconfig: PathBuf,
 }
 
-/// The `ruler.wal` section.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct WalConfig {
-    /// Directory that buffers samples for remote write.
-    ///
-    /// Default: `ruler-wal` under `common.path_prefix`.
-    pub dir: PathBuf,
-    /// Maximum age of buffered samples. Older samples are dropped.
-    #[serde(with = "skald_config::units::duration")]
-    pub max_age: Duration,
-    /// Maximum size of buffered samples per tenant. Skald only.
-    #[serde(with = "skald_config::units::bytes")]
-    pub max_size: u64,
-}
-
-impl Default for WalConfig {
-    fn default() -> Self {
-        Self { dir: PathBuf::new(), max_age: Duration::from_secs(4 * 3600), max_size: 256 << 20 }
+skald_config::with_defaults! {
+    /// The `ruler.wal` section.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct WalConfig {
+        /// Directory that buffers samples for remote write.
+        ///
+        /// Default: `ruler-wal` under `common.path_prefix`.
+        pub dir: PathBuf = PathBuf::new(),
+        /// Maximum age of buffered samples. Older samples are dropped.
+        #[serde(with = "skald_config::units::duration")]
+        pub max_age: Duration = Duration::from_secs(4 * 3600),
+        /// Maximum size of buffered samples per tenant. Skald only.
+        #[serde(with = "skald_config::units::bytes")]
+        pub max_size: u64 = 256 << 20,
     }
 }
 
-/// The `ruler.remote_write` section.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RemoteWriteConfig {
-    /// Send the series that rules produce to remote write endpoints.
-    pub enabled: bool,
-    /// Endpoints, as `name: {url: …}` with the keys of Prometheus's `remote_write`.
-    pub clients: BTreeMap<String, WriteClientConfig>,
-    /// Send the tenant in the `X-Scope-OrgID` header.
-    pub add_org_id_header: bool,
-}
-
-impl Default for RemoteWriteConfig {
-    fn default() -> Self {
-        Self { enabled: false, clients: BTreeMap::new(), add_org_id_header: true }
+skald_config::with_defaults! {
+    /// The `ruler.remote_write` section.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct RemoteWriteConfig {
+        /// Send the series that rules produce to remote write endpoints.
+        pub enabled: bool = false,
+        /// Endpoints, as `name: {url: …}` with the keys of Prometheus's `remote_write`.
+        pub clients: BTreeMap<String, WriteClientConfig> = BTreeMap::new(),
+        /// Send the tenant in the `X-Scope-OrgID` header.
+        pub add_org_id_header: bool = true,
     }
 }
 

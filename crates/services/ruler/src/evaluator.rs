@@ -187,7 +187,10 @@ impl Evaluator {
         match query {
             ResolvedQuery::Metric { text } => {
                 let samples = query_client.samples(tenant, policy, text, time, "source=ruler").await?;
-                Ok(QueryResult::Samples(samples.into_iter().map(template_sample).collect()))
+                let samples = samples
+                    .into_iter()
+                    .map(|Sample { labels, value }| TemplateSample { labels: TemplateLabels(labels), value });
+                Ok(QueryResult::Samples(samples.collect()))
             }
             ResolvedQuery::Lines { count: 0, .. } => Ok(QueryResult::Lines(Arc::default())),
             ResolvedQuery::Lines { text, range, count } => {
@@ -203,10 +206,6 @@ fn query_tags(rule: &Rule) -> String {
     let kind = if rule.is_alerting() { "alerting" } else { "recording" };
     let name = rule.name().replace(|c: char| !c.is_alphanumeric(), "_");
     format!("source=ruler,rule_name={name},rule_type={kind}")
-}
-
-fn template_sample(sample: Sample) -> TemplateSample {
-    TemplateSample { labels: TemplateLabels(sample.labels), value: sample.value }
 }
 
 fn result_bytes(result: &QueryResult) -> usize {

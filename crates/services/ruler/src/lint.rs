@@ -3,11 +3,9 @@
 mod never_fires;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use skald_logql::ast::{Binary, BinaryOp, LineOp, LineOperand, RangeAggregation, Stage, VectorAggregation};
-use skald_logql::syntax::{try_for_each_range, try_for_each_selector};
 use skald_logql::units::format_prometheus_duration;
 use skald_logql::{Expr, MetricExpr};
 use skald_model::Selector;
@@ -31,12 +29,7 @@ pub fn lint_rule(group: &RuleGroup, index: usize, default_interval: Duration) ->
 /// Empty if the query does not parse.
 pub fn selectors(rule: &Rule) -> Vec<Selector> {
     let Ok(expr) = parse_expression(&rule.expr) else { return vec![] };
-    let mut selectors = vec![];
-    let Ok(()) = try_for_each_selector(&expr, &mut |selector| {
-        selectors.push(selector.clone());
-        Ok::<_, Infallible>(())
-    });
-    selectors
+    expr.selectors().into_iter().cloned().collect()
 }
 
 fn lint_query(rule: &Rule, interval: Duration) -> Vec<String> {
@@ -54,11 +47,10 @@ fn lint_query(rule: &Rule, interval: Duration) -> Vec<String> {
     };
 
     let mut messages = vec![];
-    let Ok(()) = try_for_each_range(&metric, &mut |range| {
+    for range in metric.ranges() {
         messages.extend(lint_line_filters(range));
         messages.extend(lint_range_length(range, interval));
-        Ok::<_, Infallible>(())
-    });
+    }
     if rule.is_alerting() {
         messages.extend(never_fires::lint(&metric).or_else(|| lint_condition(&metric)));
         messages.extend(lint_template_labels(rule, &metric));
@@ -77,11 +69,15 @@ fn lint_line_filters(range: &RangeAggregation) -> Vec<String> {
             _ => continue,
         };
 
-        for text in filter.alternatives.iter().filter_map(as_literal).filter(|text| looks_like_regex(text)) {
-            messages.push(format!(
-                "`{} {text:?}` matches a literal string; use `{regex_op} {text:?}` for a regular expression",
-                filter.op.as_str()
-            ));
+        for operand in &filter.alternatives {
+            if let LineOperand::Text(text) = operand
+                && looks_like_regex(text)
+            {
+                let op = filter.op.as_str();
+                messages.push(format!(
+                    "`{op} {text:?}` matches a literal string; use `{regex_op} {text:?}` for a regular expression"
+                ));
+            }
         }
     }
     messages
@@ -96,13 +92,6 @@ fn lint_range_length(range: &RangeAggregation, interval: Duration) -> Option<Str
         format_prometheus_duration(nanos(range.interval)),
         format_prometheus_duration(nanos(interval))
     ))
-}
-
-fn as_literal(operand: &LineOperand) -> Option<&str> {
-    match operand {
-        LineOperand::Text(text) => Some(text),
-        _ => None,
-    }
 }
 
 /// Returns `true` if `text` contains syntax that is common in regular expressions but rare in log lines.
@@ -226,7 +215,6 @@ fn referenced_labels(text: &str) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[track_caller]

@@ -272,12 +272,7 @@ impl Notifier {
 }
 
 /// Returns a URL that opens `query` in Grafana Explore or in Skald's web UI.
-pub(crate) fn explore_link(
-    base: &str,
-    query: &str,
-    datasource_uid: &str,
-    range: Option<TimeRange>,
-) -> String {
+fn explore_link(base: &str, query: &str, datasource_uid: &str, range: Option<TimeRange>) -> String {
     let mut explore_query = serde_json::json!({ "expr": query, "queryType": "range" });
     if !datasource_uid.is_empty() {
         explore_query["datasource"] = serde_json::json!({ "type": "loki", "uid": datasource_uid });

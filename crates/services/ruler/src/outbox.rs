@@ -193,8 +193,7 @@ impl Outbox {
 
     /// Returns the room of `channel`. While memory is short, a backlog takes more only when it is empty.
     pub(crate) fn room(&mut self, channel: &str, account: &Account) -> Room {
-        let bytes = self.memory_bytes();
-        let fits = self.memory.get_or_insert_with(|| account.reservation()).resize(bytes).is_ok();
+        let fits = self.charge(account);
 
         let mut backlog = self.backlog(channel);
         if backlog.clone().count() < if fits { MAX_SUBSCRIBED } else { 1 } {
@@ -232,10 +231,10 @@ impl Outbox {
         self.notifications.retain(|notification| notification.id != id);
     }
 
-    /// Reserves the memory of an outbox that was loaded. It is kept even if that fails, because it is bounded.
-    pub(crate) fn charge(&mut self, account: &Account) {
+    /// Reserves the memory of the outbox, and returns whether it fits. It is kept even if it does not, because it is bounded.
+    pub(crate) fn charge(&mut self, account: &Account) -> bool {
         let bytes = self.memory_bytes();
-        let _ = self.memory.get_or_insert_with(|| account.reservation()).resize(bytes);
+        self.memory.get_or_insert_with(|| account.reservation()).resize(bytes).is_ok()
     }
 
     /// Applies the outcome of a message to those of its notifications that are here. Returns `true` if one has changed.

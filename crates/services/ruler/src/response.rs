@@ -1,7 +1,7 @@
 //! JSON responses of the Prometheus-compatible rules and alerts API.
 
 use serde::Serialize;
-use skald_logql::{ParseOptions, parse_selector_with_budget};
+use skald_logql::{Dialect, parse_selector_with_budget};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, Labels, Limits, Result, Selector, TimeRange, Timestamp};
 use skald_regex::RegexBudget;
@@ -160,7 +160,7 @@ pub(crate) fn parse_selectors(texts: &[String]) -> Result<Vec<Option<Selector>>>
     let mut budget = RegexBudget::for_inline();
     let mut selectors = Vec::new();
     for text in texts {
-        match parse_selector_with_budget(text, ParseOptions::default(), allow_empty, &mut budget) {
+        match parse_selector_with_budget(text, Dialect::Extended, allow_empty, &mut budget) {
             Err(e) if budget.is_exceeded() => return Err(Error::invalid(format!("invalid match[]: {e}"))),
             parsed => selectors.push(parsed.ok()),
         }

@@ -8,7 +8,7 @@ use crate::channels::{ChannelConfigs, DEFAULT_CHANNEL};
 use crate::rules::Rule;
 
 /// The label of a rule that names its channel.
-pub(crate) const CHANNEL_LABEL: &str = "skald_channel";
+const CHANNEL_LABEL: &str = "skald_channel";
 /// The annotation of a rule that mutes it until a time in RFC 3339.
 pub(crate) const MUTED_ANNOTATION: &str = "skald_muted_until";
 /// The annotation with the URL parameters of the web UI's page for an alert.

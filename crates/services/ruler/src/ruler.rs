@@ -368,7 +368,12 @@ impl Ruler {
                 continue;
             }
 
-            let groups: Vec<_> = snapshots.into_iter().map(StoredGroup::from).collect();
+            let to_stored = |GroupSnapshot { group, state }| StoredGroup {
+                namespace: group.id.namespace.clone(),
+                group: group.id.name.clone(),
+                state,
+            };
+            let groups: Vec<_> = snapshots.into_iter().map(to_stored).collect();
             if let Err(error) = self.context.state_store.save(&tenant, &groups).await {
                 tracing::warn!(%tenant, %error, "failed to persist alert state, will retry");
             }

@@ -5,23 +5,21 @@
 //!
 //! While the store is unavailable, reads fall back to the groups that this ruler has already loaded.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::TryFutureExt as _;
 use serde::Serialize;
-use skald_model::{Error, Kind, LabelPolicy, Limits, Result, TenantId};
+use skald_model::{Error, Kind, LabelPolicy, Result, TenantId};
 use skald_rpc::rules::{Change, GroupDocument, GroupFilter, RuleFilter};
 use skald_rpc::{Precondition, Rules};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::group::{Group, GroupName, GroupSnapshot};
 use crate::memory::{Reservation, TenantMemory};
-use crate::query_client::QueryClient;
 use crate::response::{alert_responses, group_response, notifications_response, parse_selectors};
-use crate::routing::Receivers;
 use crate::ruler::{LoadedGroup, Ruler};
 use crate::rules::{RuleGroup, parse_memory_bytes, parse_unvalidated_group, to_yaml, validate_groups};
 use crate::state::GroupState;
@@ -36,18 +34,12 @@ const UNKNOWN_STATE: &str =
     "the state of rules that another ruler evaluates cannot be read from the object store";
 
 /// What a request does if the state of the groups that other rulers evaluate cannot be read from the store.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum UnknownState {
     /// Show the rules of those groups with an error.
     Show,
     /// Fail, because the response has no way to say that alerts are missing.
     Fail,
-}
-
-/// The persisted state of the groups that other rulers evaluate.
-enum StoredStates {
-    Loaded(HashMap<GroupName, GroupState>),
-    Unavailable,
 }
 
 #[derive(Clone, Copy)]
@@ -207,7 +199,15 @@ impl Rules for Ruler {
         let receivers = self.context.receivers(tenant);
         let limits = self.limits.for_tenant(tenant);
         let query_client = self.query_client.clone();
-        request.run(move |_| render_groups(&groups, &filter, &receivers, &limits, &*query_client)).await
+        let render = move |_: &Request| {
+            let selectors = parse_selectors(&filter.selectors)?;
+            let listed = groups.iter().filter(|snapshot| !snapshot.group.id.is_built_in());
+            let responses = listed.filter_map(|GroupSnapshot { group, state }| {
+                group_response(group, state, &filter, &selectors, &receivers, &limits, &*query_client)
+            });
+            to_json(&responses.collect::<Vec<_>>())
+        };
+        request.run(render).await
     }
 
     async fn alerts(&self, tenant: &TenantId, policy: &LabelPolicy) -> Result<String> {
@@ -357,17 +357,18 @@ impl Ruler {
         let mut groups = self.tenant_groups(tenant);
         groups.retain(|_, loaded| policy.contains(tenant, &loaded.group.definition.policy));
 
-        let mut stored = if groups.values().all(LoadedGroup::is_running) {
-            StoredStates::Loaded(HashMap::new())
-        } else {
-            self.load_states(tenant, request, unknown).await?
-        };
+        // `None` if the store is unavailable, or was not needed.
+        let mut stored = None;
+        if !groups.values().all(LoadedGroup::is_running) {
+            let load = self.context.state_store.load(tenant, &request.reservation).map_ok(Some);
+            stored = read_with_fallback(load, || (unknown == UnknownState::Show).then_some(None)).await?;
+        }
 
         let mut snapshots = vec![];
         for (name, loaded) in groups {
             let state = if loaded.is_running() {
                 loaded.group.reported_state()
-            } else if let StoredStates::Loaded(states) = &mut stored {
+            } else if let Some(states) = &mut stored {
                 loaded.group.adapt(states.remove(&name).unwrap_or_default())
             } else {
                 unknown_state(&loaded.group)
@@ -377,21 +378,6 @@ impl Ruler {
 
         self.redact_alerts(tenant, &mut snapshots, STORE_TIMEOUT).await;
         Ok(snapshots)
-    }
-
-    /// Reads the persisted states. `unknown` decides whether an unavailable store is an error.
-    async fn load_states(
-        &self,
-        tenant: &TenantId,
-        request: &Request,
-        unknown: UnknownState,
-    ) -> Result<StoredStates> {
-        let load = self.context.state_store.load(tenant, &request.reservation).map_ok(StoredStates::Loaded);
-        let fallback = match unknown {
-            UnknownState::Show => Some(StoredStates::Unavailable),
-            UnknownState::Fail => None,
-        };
-        read_with_fallback(load, || fallback).await
     }
 
     /// Checks that the tenant stays within its limits and its share of memory if it stores `group`.
@@ -464,22 +450,6 @@ fn unknown_state(group: &Group) -> GroupState {
 
 fn is_restricted(tenant: &TenantId, policy: &LabelPolicy) -> bool {
     !policy.for_tenant(tenant).is_unrestricted()
-}
-
-fn render_groups(
-    snapshots: &[GroupSnapshot],
-    filter: &RuleFilter,
-    receivers: &Receivers,
-    limits: &Limits,
-    query_client: &dyn QueryClient,
-) -> Result<String> {
-    let selectors = parse_selectors(&filter.selectors)?;
-    let groups = snapshots.iter().filter(|snapshot| !snapshot.group.id.is_built_in()).filter_map(
-        |GroupSnapshot { group, state }| {
-            group_response(group, state, filter, &selectors, receivers, limits, query_client)
-        },
-    );
-    to_json(&groups.collect::<Vec<_>>())
 }
 
 fn render_alerts(snapshots: &[GroupSnapshot]) -> Result<String> {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use skald_model::time::SECOND;
 use skald_model::{Error, Labels, Timestamp};
 
-use crate::alerts::{Alert, Alerts};
+use crate::alerts::{Alert, AlertOptions, Alerts};
 use crate::compiled::CompiledRule;
 use crate::evaluator::RuleOutput;
 use crate::memory::{ALERT_COPIES, Account, Reservation, series_bytes, text_bytes};
@@ -159,7 +159,9 @@ impl RuleState {
     ) -> Result<Vec<Sample>, Error> {
         let samples = match output {
             RuleOutput::Alerts(alerts) => {
-                self.alerts.update(alerts, &rule.alert_options(limit), time)?;
+                let keep_firing_for = rule.rule.keep_firing_for.unwrap_or_default();
+                let options = AlertOptions { hold_duration: rule.hold_duration(), keep_firing_for, limit };
+                self.alerts.update(alerts, &options, time)?;
                 self.alert_series()
             }
             RuleOutput::Series(series) => {
@@ -176,7 +178,7 @@ impl RuleState {
     }
 
     /// Records the series of `samples`, and appends a stale marker for each series that has disappeared.
-    pub(crate) fn with_stale_markers(&mut self, mut samples: Vec<Sample>) -> Vec<Sample> {
+    fn with_stale_markers(&mut self, mut samples: Vec<Sample>) -> Vec<Sample> {
         let current: BTreeSet<_> = samples.iter().map(|sample| sample.labels.clone()).collect();
         let previous = self.series.take().unwrap_or_default();
         let stale = previous.difference(&current).cloned();

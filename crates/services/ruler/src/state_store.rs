@@ -22,7 +22,7 @@ use skald_storage::store::{delete_if_exists, put_object, read_if_exists};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::group::{GroupName, GroupSnapshot};
+use crate::group::GroupName;
 use crate::memory::{Budget, Reservation};
 use crate::state::{GroupState, RuleState};
 
@@ -58,12 +58,6 @@ pub(crate) struct StoredGroup {
     pub(crate) namespace: String,
     pub(crate) group: String,
     pub(crate) state: GroupState,
-}
-
-impl From<GroupSnapshot> for StoredGroup {
-    fn from(GroupSnapshot { group, state }: GroupSnapshot) -> Self {
-        Self { namespace: group.id.namespace.clone(), group: group.id.name.clone(), state }
-    }
 }
 
 /// Returns the maximum delay before a group that has alerts is saved. Its saves tell other rulers that it is being

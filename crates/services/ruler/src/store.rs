@@ -59,18 +59,10 @@ pub trait RuleStore: Send + Sync + 'static {
     /// Fails if the store is unavailable.
     async fn tenants(&self) -> Result<Vec<TenantId>>;
 
-    /// Returns all groups of a tenant by namespace.
+    /// Returns all groups of a tenant by namespace. With `as_of`, it may answer for an earlier time.
     ///
     /// # Errors
     /// Fails if the store is unavailable. An invalid namespace is reported in its own map entry instead.
-    async fn groups(&self, tenant: &TenantId) -> Result<BTreeMap<String, NamespaceRules>> {
-        self.groups_as_of(tenant, AsOf::Now).await
-    }
-
-    /// Like [`Self::groups`], but may answer for an earlier time.
-    ///
-    /// # Errors
-    /// Same as [`Self::groups`].
     async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>>;
 
     /// Returns one group.

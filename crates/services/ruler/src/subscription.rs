@@ -14,7 +14,6 @@ mod schedule;
 
 use std::time::Duration;
 
-use skald_logql::syntax::try_for_each_range;
 use skald_logql::{Expr, canonical};
 use skald_model::{Selector, events};
 
@@ -70,7 +69,7 @@ impl Subscription {
     fn new(mode: Mode, expr: &str) -> Option<Self> {
         let log = match parse_expression(expr).ok()? {
             Expr::Log(log) => log,
-            Expr::Metric(metric) => try_for_each_range(&metric, &mut |range| Err(range)).err()?.log.clone(),
+            Expr::Metric(metric) => metric.ranges().next()?.log.clone(),
         };
         Some(Self { mode, selector: log.selector.clone(), query: canonical(&Expr::Log(log)) })
     }

@@ -14,10 +14,9 @@ use bytes::Bytes;
 use object_store::ObjectStoreExt as _;
 use object_store::memory::InMemory;
 use prometheus::Registry;
-use skald_logql::{
-    Expr, LogQuery, MetricQuery, PartialAggregate, PlainLabels, QueryLimits, QueryValue, Steps,
-};
+use skald_logql::{Expr, LogQuery, MetricQuery, PartialAggregate, PlainLabels, Steps};
 use skald_model::removal::RemovalSpec;
+use skald_model::result::QueryData;
 use skald_model::time::SECOND;
 use skald_model::{Direction, EntryHash, Labels, LogEntry, Result, StreamId, TenantId, TimeRange, Timestamp};
 use skald_querier::{Config, Querier};
@@ -353,7 +352,7 @@ pub fn scan_logs(entries: &[&Entry], task: &LogTask) -> Vec<LogEntry> {
 /// Compiles a metric query, which must be valid.
 pub fn compile_metric(query: &str) -> MetricQuery {
     let Expr::Metric(expr) = parse(query) else { panic!("expected a metric query: {query}") };
-    MetricQuery::compile(&expr).unwrap()
+    MetricQuery::compile(&expr)
 }
 
 /// Evaluates a metric query on the lines of `entries`.
@@ -386,17 +385,14 @@ pub fn merge_results(query: &MetricQuery, results: &[MetricResult], steps: Steps
 
 fn evaluate(query: &MetricQuery, partials: &[PartialAggregate], steps: Steps) -> Result<Samples> {
     let mut samples = Samples::new();
-    match query.evaluate(partials, steps, QueryLimits { max_series: 0 })? {
-        QueryValue::Vector(vector) => {
-            samples.extend(vector.iter().map(|s| ((s.labels.to_string(), s.timestamp), s.value)));
-        }
-        QueryValue::Matrix(matrix) => {
+    match query.evaluate(partials, steps, 0)? {
+        QueryData::Vector(matrix) | QueryData::Matrix(matrix) => {
             for series in matrix {
                 let labels = series.labels.to_string();
-                samples.extend(series.points.iter().map(|(time, value)| ((labels.clone(), *time), *value)));
+                samples.extend(series.samples.iter().map(|(time, value)| ((labels.clone(), *time), *value)));
             }
         }
-        QueryValue::Scalar(..) => panic!("expected series, got a scalar"),
+        other => panic!("expected series, got {other:?}"),
     }
     Ok(samples)
 }

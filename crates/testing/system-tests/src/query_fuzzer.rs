@@ -11,10 +11,8 @@ use std::sync::Arc;
 
 use anyhow::bail;
 use bytes::Bytes;
-use skald_logql::metric::{MetricQuery, PartialAggregate, QueryLimits, RangeLeaf, Steps};
-use skald_logql::{
-    Expr, LogQuery, ParseOptions, PlainLabels, canonical, emulate_loki_bugs, format_query, parse_with,
-};
+use skald_logql::metric::{MetricQuery, PartialAggregate, RangeLeaf, Steps};
+use skald_logql::{Expr, LogQuery, PlainLabels, canonical, emulate_loki_bugs, format_query, parse_with};
 use skald_model::limits::Dialect;
 use skald_model::time::SECOND;
 use skald_model::{Cancellation, Error, Kind, Labels, QueryBounds, Result, Timestamp};
@@ -74,9 +72,9 @@ pub(crate) fn query(seed: u64) -> String {
 pub(crate) fn check(seed: u64) -> anyhow::Result<()> {
     let mut rng = Rng::new(seed);
     let text = queries::query(&mut rng);
-    let options = ParseOptions { dialect: if rng.one_in(2) { Dialect::Loki } else { Dialect::Extended } };
-    let Ok(expr) = parse_with(&text, options) else { return Ok(()) };
-    let expr = if options.dialect == Dialect::Loki {
+    let dialect = if rng.one_in(2) { Dialect::Loki } else { Dialect::Extended };
+    let Ok(expr) = parse_with(&text, dialect) else { return Ok(()) };
+    let expr = if dialect == Dialect::Loki {
         let Ok(expr) = emulate_loki_bugs(expr, &mut RegexBudget::standalone()) else { return Ok(()) };
         expr
     } else {
@@ -90,9 +88,7 @@ pub(crate) fn check(seed: u64) -> anyhow::Result<()> {
     let entries = entries::generate(&mut rng);
     let result = match &expr {
         Expr::Log(log) => run_log(&LogQuery::compile(log), &entries),
-        Expr::Metric(metric) => {
-            MetricQuery::compile(metric).and_then(|query| run_metric(&query, &entries, &mut rng))
-        }
+        Expr::Metric(metric) => run_metric(&MetricQuery::compile(metric), &entries, &mut rng),
     };
 
     // A valid query may fail with these two kinds of errors. `run_log` and `run_metric` report a violated
@@ -107,7 +103,7 @@ pub(crate) fn check(seed: u64) -> anyhow::Result<()> {
 
 fn check_round_trip(expr: &Expr) -> anyhow::Result<()> {
     let printed = canonical(expr);
-    match parse_with(&printed, ParseOptions::default()).map(|reparsed| canonical(&reparsed)) {
+    match parse_with(&printed, Dialect::Extended).map(|reparsed| canonical(&reparsed)) {
         Ok(reparsed) if reparsed == printed => Ok(()),
         Ok(reparsed) => bail!("{printed} reparses as {reparsed}"),
         Err(error) if error.is_too_large() => Ok(()),
@@ -176,7 +172,7 @@ fn run_metric(query: &MetricQuery, entries: &[Entry], rng: &mut Rng) -> Result<(
     if query.estimate_evaluation_bytes(&merged, steps) > MAX_EVALUATION_BYTES {
         return Ok(());
     }
-    query.evaluate(&merged, steps, QueryLimits { max_series: 500 })?;
+    query.evaluate(&merged, steps, 500)?;
     Ok(())
 }
 

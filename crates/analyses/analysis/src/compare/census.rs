@@ -338,10 +338,7 @@ fn conditions(log: &LogExpr) -> BTreeSet<Condition> {
                 continue;
             }
             LabelFilter::Matcher(matcher) => matcher.name.to_string(),
-            LabelFilter::Number(name, ..)
-            | LabelFilter::Duration(name, ..)
-            | LabelFilter::Bytes(name, ..)
-            | LabelFilter::Ip { name, .. } => name.clone(),
+            LabelFilter::Compare(name, ..) | LabelFilter::Ip { name, .. } => name.clone(),
         };
         conditions.insert(Condition { label, text: Stage::LabelFilter(filter).to_string() });
     }

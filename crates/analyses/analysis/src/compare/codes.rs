@@ -54,15 +54,6 @@ enum Appearance {
     Quantity,
 }
 
-/// A value that sets the selection apart in its context.
-#[derive(Debug)]
-struct Code {
-    context: String,
-    value: i64,
-    lines: [f64; 2],
-    score: f64,
-}
-
 /// The numbers of one context.
 #[derive(Default)]
 struct Counts {
@@ -77,11 +68,6 @@ struct Counts {
 
 /// Returns the codes that stand out as rows of a report.
 pub(super) fn rows(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<ScoredRow>> {
-    let codes = find(sides, cancellation)?;
-    Ok(codes.iter().map(|code| code.describe(sides)).collect())
-}
-
-fn find(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<Code>> {
     let mut contexts = BTreeMap::new();
     for side in [BASELINE, SELECTION] {
         count_numbers(sides, side, &mut contexts, cancellation)?;
@@ -91,7 +77,7 @@ fn find(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<Code>> {
     let is_baseline_complete = !sides[BASELINE].is_sampled();
     let significance = significance(contexts.values().map(|counts| counts.values.len()).sum());
 
-    let mut codes = Vec::new();
+    let mut rows = Vec::new();
     for (context, counts) in &contexts {
         let totals = counts.totals.map(|total| total.lines);
         let was_constant = is_baseline_complete && counts.has_one_baseline_value();
@@ -100,11 +86,14 @@ fn find(sides: &[Side; 2], cancellation: &Cancellation) -> Result<Vec<Code>> {
             let lines = hits.map(|hits| hits.lines);
             let surprise = weighted_enrichment(lines, totals, sample_weights(hits, counts.totals));
             if was_constant || surprise >= significance {
-                codes.push(Code { context: context.clone(), value, lines, score: enrichment(lines, totals) });
+                rows.push(ScoredRow {
+                    score: enrichment(lines, totals),
+                    row: describe(sides, context, value, lines),
+                });
             }
         }
     }
-    Ok(codes)
+    Ok(rows)
 }
 
 /// Counts the numbers in the samples of one side. Only the baseline adds contexts.
@@ -190,41 +179,39 @@ impl Counts {
     }
 }
 
-impl Code {
-    fn describe(&self, sides: &[Side; 2]) -> ScoredRow {
-        let change = if self.lines[BASELINE] == 0.0 { Change::New } else { Change::More };
-        let regex = quote(&self.regex());
-        let name = match self.context.as_str() {
-            "" => "leading number".to_owned(),
-            context => format!("number after `{context}`"),
-        };
+/// Describes a `value` that sets the selection apart in its `context`.
+fn describe(sides: &[Side; 2], context: &str, value: i64, lines: [f64; 2]) -> FieldChange {
+    let change = if lines[BASELINE] == 0.0 { Change::New } else { Change::More };
+    let regex = quote(&to_regex(context, value));
+    let name = match context {
+        "" => "leading number".to_owned(),
+        _ => format!("number after `{context}`"),
+    };
 
-        let row = FieldChange {
-            name,
-            operator: "=",
-            value: self.value.to_string(),
-            difference: Difference::new(sides, change, self.lines, |query| format!("{query} |~ {regex}")),
-            estimated: sides.iter().any(Side::is_sampled),
-        };
-        ScoredRow { score: self.score, row }
+    FieldChange {
+        name,
+        operator: "=",
+        value: value.to_string(),
+        difference: Difference::new(sides, change, lines, |query| format!("{query} |~ {regex}")),
+        estimated: sides.iter().any(Side::is_sampled),
     }
+}
 
-    /// Returns the regular expression for the lines in which [`numbers`] finds the code.
-    fn regex(&self) -> String {
-        let tokens: Vec<_> = self.context.split_ascii_whitespace().collect();
-        let start = if is_whole_context(&tokens) { r"(?:^|\s)" } else { r"^\s*" };
+/// Returns the regular expression for the lines in which [`numbers`] finds `value` in `context`.
+fn to_regex(context: &str, value: i64) -> String {
+    let tokens: Vec<_> = context.split_ascii_whitespace().collect();
+    let start = if is_whole_context(&tokens) { r"(?:^|\s)" } else { r"^\s*" };
 
-        let mut context = String::new();
-        for token in tokens {
-            if token == VARIABLE {
-                context += r"\S*[0-9/]\S*";
-            } else {
-                context += &regex::escape(token);
-            }
-            context += r"\s+";
+    let mut context = String::new();
+    for token in tokens {
+        if token == VARIABLE {
+            context += r"\S*[0-9/]\S*";
+        } else {
+            context += &regex::escape(token);
         }
-        format!(r#"{start}{context}[(\[]*{}[)\],.;:"]*(?:\s|$)"#, self.value)
+        context += r"\s+";
     }
+    format!(r#"{start}{context}[(\[]*{value}[)\],.;:"]*(?:\s|$)"#)
 }
 
 /// Returns the integers in a line of plain text.

@@ -32,7 +32,7 @@ struct Scan {
 
 /// Breaks `group` down by pattern.
 pub(super) async fn run(analyzer: &Analyzer, request: Request, group: Group) -> Result<Scanned> {
-    let selector = selectors::narrow(&request.selector, &request.by, &group.value)?;
+    let selector = selectors::narrow(&request.selector, &request.by, &group.value);
     let selection = Selection { query: group.query.clone(), range: request.range };
     let summaries = patterns::summarize_with_sample(analyzer, &selection).await?;
     let scan = analyzer.compute(move |_| Scan::new(request, group, selector, summaries)).await?;

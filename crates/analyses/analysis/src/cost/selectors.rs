@@ -1,13 +1,11 @@
 //! Builds the selectors of groups and rules.
 
-use skald_model::{Error, MatchOp, Matcher, Result, Selector};
+use skald_model::{Matcher, Selector};
 
 /// Returns the streams of `selector` whose label `name` has `value`, which `selector` must allow.
-pub(super) fn narrow(selector: &Selector, name: &str, value: &str) -> Result<Selector> {
-    let matcher =
-        Matcher::new(name, MatchOp::Equal, value).map_err(|error| Error::invalid(error.to_string()))?;
+pub(super) fn narrow(selector: &Selector, name: &str, value: &str) -> Selector {
     let others = selector.matchers.iter().filter(|matcher| *matcher.name != *name).cloned();
-    Ok(Selector::new(others.chain([matcher]).collect()))
+    Selector::new(others.chain([Matcher::equal(name, value)]).collect())
 }
 
 /// Removes the matchers on internal labels, such as `__tenant_id__`, which configurations do not see.

@@ -21,10 +21,6 @@ pub struct Reading {
 }
 
 impl Reading {
-    pub(super) fn for_logql(text: &str) -> Self {
-        Self { text: text.to_owned(), ..Self::default() }
-    }
-
     /// `is_label` tells whether the conjunct names a stream label.
     pub(super) fn new(conjunct: &Conjunct, is_label: bool) -> Self {
         let Conjunct { text, expression } = conjunct;

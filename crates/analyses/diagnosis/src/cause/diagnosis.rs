@@ -12,7 +12,7 @@ use crate::reading::known::{self, Category, KnownFailure, KnownFailures};
 use crate::reading::workers::{WorkerId, WorkerStats};
 
 /// How a run ended, and why.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Diagnosis {
     /// How it ended.
     pub status: Status,

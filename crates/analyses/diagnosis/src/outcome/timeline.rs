@@ -28,6 +28,7 @@ pub(crate) enum Liveness {
 }
 
 /// The events of an attempt, indexed by worker and by source.
+#[derive(Default)]
 pub(crate) struct Timeline<'a> {
     pub(crate) events: &'a [Event<'a>],
     /// The events of each worker in any source.
@@ -50,7 +51,7 @@ pub(crate) struct Trail<'a> {
     pub(crate) progress: Vec<&'a Event<'a>>,
     /// The latest progress line after which its loop advanced: for `step 7`, `step 8`, this is `step 7`. It takes two
     /// lines to prove work, because a single line may have been buffered, or may only mention a step.
-    pub(crate) advanced: Option<&'a Event<'a>>,
+    advanced: Option<&'a Event<'a>>,
     /// Like `advanced`, but only for training loops.
     pub(crate) trained: Option<&'a Event<'a>>,
     /// The latest completion of each strength.
@@ -60,14 +61,8 @@ pub(crate) struct Trail<'a> {
 
 impl<'a> Timeline<'a> {
     pub(crate) fn new(events: &'a [Event<'a>]) -> Self {
-        let mut timeline = Self {
-            events,
-            workers: BTreeMap::new(),
-            sources: BTreeMap::new(),
-            processes: BTreeMap::new(),
-            liveliest_sources: BTreeSet::new(),
-            last_progress: events.iter().rfind(|event| event.is_routine() && event.progress.is_some()),
-        };
+        let last_progress = events.iter().rfind(|event| event.is_routine() && event.progress.is_some());
+        let mut timeline = Self { events, last_progress, ..Self::default() };
 
         // The latest progress event of each loop.
         let mut loops = FxHashMap::<_, &Event<'_>>::default();

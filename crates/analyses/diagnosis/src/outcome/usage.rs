@@ -1,7 +1,6 @@
 //! What a run has cost in GPU hours, and how many of them its outcome has wasted.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skald_model::Timestamp;
@@ -89,21 +88,5 @@ impl Usage {
             if failed.is_empty() { failed } else { format!(" It was requeued after a failure of {failed}.") };
         let job = format!("Job {job_name}");
         (!owner.is_empty()).then(|| format!("{} of {owner}{hours}.{requeue}", job.trim_end()))
-    }
-
-    /// Adds the hours of a run with `status` that has gone on unchanged for `elapsed`.
-    pub fn extend(&mut self, status: Status, elapsed: Duration) {
-        if !self.is_allocated() {
-            return;
-        }
-
-        let hours = f64::from(self.gpus) * elapsed.as_secs_f64() / 3600.0;
-        self.gpu_hours = round(self.gpu_hours + hours);
-        if status == Status::Stalled {
-            self.hung_gpu_hours = round(self.hung_gpu_hours + hours);
-        }
-        if status == Status::Stalled || status.is_failure() {
-            self.lost_gpu_hours = round(self.lost_gpu_hours + hours);
-        }
     }
 }

@@ -320,7 +320,7 @@ impl Identity {
         let scope = namespace_keys().chain(["team", "owner", "user"]).chain(is_local.then_some("host"));
         let pairs: Vec<_> = scope.filter_map(|key| Some((key, labels.get(key)?))).collect();
 
-        (Content::from_path(&file.source.file) == Content::Log).then(|| Self {
+        file.is_log().then(|| Self {
             by: FILENAME,
             run: Vec::from_iter(pairs.iter().map(|(_, value)| *value).chain([file.run.as_str()])).join("/"),
             name: file.run.clone(),

@@ -112,6 +112,11 @@ impl RunFile {
         !self.is_scheduled && self.source.file.contains("/var/log/")
     }
 
+    /// Returns `true` if the file's [`Content`] is a log.
+    pub fn is_log(&self) -> bool {
+        Content::from_path(&self.source.file) == Content::Log
+    }
+
     /// `dag_id=D/run_id=R/task_id=T/[map_index=I/]attempt=N.log`, and before Airflow 2.3, `D/T/DATE/N.log`.
     fn airflow(parts: &[&str]) -> Option<Self> {
         let (name, directories) = parts.split_last()?;
@@ -149,11 +154,10 @@ impl RunFile {
         let attempt = attempt.strip_prefix("attempt_")?.parse().ok()?;
         Some(Self {
             run: run.join("/"),
-            job_id: None,
             is_scheduled: true,
             rank: Some(rank.parse().ok()?),
-            srun_task: None,
             source: Source { attempt, ..Source::default() },
+            ..Self::default()
         })
     }
 

@@ -8,6 +8,7 @@ use skald_model::time::{SECOND, TimestampExt, nanos};
 use skald_model::{EntryLabels, Labels};
 use skald_patterns::Extent;
 use skald_records::pattern::Pattern;
+use skald_records::rows::without_colors;
 use skald_records::{Joiner, Scope};
 
 use crate::metrics::Survey;
@@ -139,12 +140,17 @@ fn without_failures<'a>(lines: &[&'a Line]) -> Vec<&'a Line> {
 }
 
 fn constant_settings<'a>(lines: impl Iterator<Item = &'a Line>) -> BTreeMap<String, String> {
-    let mut found = settings::Constants::default();
+    // A setting that has several values maps to `None`.
+    let mut values = BTreeMap::new();
     for line in lines {
-        found.add(if line.is_structured { line.stored() } else { &line.text });
+        let text = without_colors(if line.is_structured { line.stored() } else { &line.text });
+        for found in settings::assignments(&text).into_iter().filter(|found| found.is_setting) {
+            let value = values.entry(found.name.to_owned()).or_insert_with(|| Some(found.value.to_owned()));
+            value.take_if(|value| value != found.value);
+        }
     }
 
-    let mut found: Vec<_> = found.into_values().collect();
+    let mut found: Vec<_> = values.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     found.sort_by_cached_key(|(name, _)| !settings::is_hyperparameter(name));
     found.into_iter().take(MAX_SETTINGS).collect()
 }

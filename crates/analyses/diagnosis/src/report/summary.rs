@@ -209,11 +209,6 @@ impl Totals {
 }
 
 impl Group {
-    /// Returns `true` for a suspect node.
-    pub fn is_suspect(&self) -> bool {
-        self.suspicion.as_ref().is_some_and(|suspicion| suspicion.is_suspect)
-    }
-
     fn chance(&self) -> f64 {
         self.suspicion.as_ref().map_or(1.0, |suspicion| suspicion.chance)
     }

@@ -10,18 +10,6 @@ use regex_syntax::ast::{self, Ast, GroupKind, RepetitionKind};
 /// The longest concatenation that Loki simplifies is `.*literal.*`.
 const MAX_CONCAT_NODES: usize = 3;
 
-/// A disjunction of string comparisons that replaces a regex.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct SimplifiedRegex(Vec<Condition>);
-
-#[derive(Clone, Debug, PartialEq)]
-enum Condition {
-    Always,
-    NotEmpty,
-    Equals(String),
-    Contains(String),
-}
-
 /// A regex syntax tree, restricted to the constructs that can be simplified.
 #[derive(Clone, Debug, PartialEq)]
 enum Node {
@@ -37,27 +25,15 @@ enum Node {
     Other,
 }
 
-impl SimplifiedRegex {
-    /// Returns Loki's simplification of `expression`, or `None` if Loki evaluates it as a regex.
-    pub(crate) fn parse(expression: &str) -> Option<Self> {
-        // Only literals, `.`, `*`, `+`, `|` and groups are simplified, which Go and Rust parse identically.
-        if expression.contains("(?") || expression.contains('\\') {
-            return None;
-        }
-        let ast = ast::parse::Parser::new().parse(expression).ok()?;
-        simplify(&to_node(&ast)).map(Self)
+/// Returns Loki's simplification of `expression`, a disjunction of string comparisons, or `None` if Loki evaluates it as a
+/// regex. The result is a regex for a label matcher, which is anchored and whose `.` matches newlines.
+pub(crate) fn simplify_regex(expression: &str) -> Option<String> {
+    // Only literals, `.`, `*`, `+`, `|` and groups are simplified, which Go and Rust parse identically.
+    if expression.contains("(?") || expression.contains('\\') {
+        return None;
     }
-
-    /// Returns an equivalent regex for a label matcher, which is anchored and whose `.` matches newlines.
-    pub(crate) fn to_anchored(&self) -> String {
-        let branches = self.0.iter().map(|condition| match condition {
-            Condition::Always => ".*".to_owned(),
-            Condition::NotEmpty => ".+".to_owned(),
-            Condition::Equals(text) => regex_syntax::escape(text),
-            Condition::Contains(text) => format!(".*{}.*", regex_syntax::escape(text)),
-        });
-        branches.collect::<Vec<_>>().join("|")
-    }
+    let ast = ast::parse::Parser::new().parse(expression).ok()?;
+    simplify(&to_node(&ast))
 }
 
 fn to_node(ast: &Ast) -> Node {
@@ -167,26 +143,24 @@ fn is_single_char(node: &Node) -> bool {
     matches!(node, Node::Literal(text) if text.chars().count() == 1)
 }
 
-fn simplify(node: &Node) -> Option<Vec<Condition>> {
-    Some(match node {
-        Node::Empty | Node::AnyStar => vec![Condition::Always],
-        Node::AnyPlus => vec![Condition::NotEmpty],
-        Node::Literal(text) => vec![Condition::Equals(text.clone())],
-        Node::Alternate(nodes) => {
-            let mut out = vec![];
-            for node in nodes {
-                out.extend(simplify(node)?);
-            }
-            out
-        }
-        Node::Concat(nodes) => simplify_concat(nodes, "")?,
-        Node::Other => return None,
-    })
+fn simplify(node: &Node) -> Option<String> {
+    match node {
+        Node::Empty | Node::AnyStar => Some(".*".to_owned()),
+        Node::AnyPlus => Some(".+".to_owned()),
+        Node::Literal(text) => Some(regex_syntax::escape(text)),
+        Node::Alternate(nodes) => Some(nodes.iter().map(simplify).collect::<Option<Vec<_>>>()?.join("|")),
+        Node::Concat(nodes) => simplify_concat(nodes, ""),
+        Node::Other => None,
+    }
+}
+
+fn contains(text: &str) -> String {
+    format!(".*{}.*", regex_syntax::escape(text))
 }
 
 /// Simplifies a literal that is surrounded by `.*` or followed by an alternation. `prefix` is the literal text that an
 /// enclosing concatenation puts before `nodes`. For example, `w(arn|rite)` becomes "contains `warn` or `write`".
-fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
+fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<String> {
     let nodes: Vec<&Node> = nodes.iter().filter(|node| **node != Node::Empty).collect();
     if nodes.len() > MAX_CONCAT_NODES {
         return None;
@@ -194,7 +168,7 @@ fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
 
     let mut literal = if prefix.is_empty() { None } else { Some(prefix.to_owned()) };
     let mut has_own_literal = false;
-    let mut conditions: Option<Vec<Condition>> = None;
+    let mut branches = vec![];
     for node in nodes {
         match node {
             Node::Literal(_) if has_own_literal => return None,
@@ -203,10 +177,8 @@ fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
                 literal.get_or_insert_default().push_str(text);
             }
             Node::Alternate(suffixes) => {
-                let literal = literal.as_deref()?;
-                let conditions = conditions.get_or_insert_default();
                 for suffix in suffixes {
-                    conditions.extend(simplify_suffix(literal, suffix)?);
+                    branches.push(simplify_suffix(literal.as_deref()?, suffix)?);
                 }
             }
             Node::AnyStar => {}
@@ -214,17 +186,14 @@ fn simplify_concat(nodes: &[Node], prefix: &str) -> Option<Vec<Condition>> {
         }
     }
 
-    match conditions {
-        Some(conditions) => Some(conditions),
-        None => Some(vec![Condition::Contains(literal?)]),
-    }
+    Some(if branches.is_empty() { contains(&literal?) } else { branches.join("|") })
 }
 
 /// Simplifies one branch of an alternation that follows `literal`.
-fn simplify_suffix(literal: &str, suffix: &Node) -> Option<Vec<Condition>> {
+fn simplify_suffix(literal: &str, suffix: &Node) -> Option<String> {
     match suffix {
-        Node::Empty | Node::AnyStar => Some(vec![Condition::Contains(literal.to_owned())]),
-        Node::Literal(text) => Some(vec![Condition::Contains(format!("{literal}{text}"))]),
+        Node::Empty | Node::AnyStar => Some(contains(literal)),
+        Node::Literal(text) => Some(contains(&format!("{literal}{text}"))),
         Node::Concat(nodes) => simplify_concat(nodes, literal),
         Node::AnyPlus | Node::Alternate(_) | Node::Other => None,
     }
@@ -238,9 +207,9 @@ mod tests {
 
     #[track_caller]
     fn check(expression: &str, value: &str, expected: Option<bool>) {
-        let matcher = |r: SimplifiedRegex| Matcher::new("a", MatchOp::Match, &r.to_anchored()).unwrap();
+        let matcher = |regex: String| Matcher::new("a", MatchOp::Match, &regex).unwrap();
         assert_eq!(
-            SimplifiedRegex::parse(expression).map(|r| matcher(r).matches(value)),
+            simplify_regex(expression).map(|r| matcher(r).matches(value)),
             expected,
             "{expression} on {value}"
         );

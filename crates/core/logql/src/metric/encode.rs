@@ -23,7 +23,7 @@
 
 use skald_model::LabelsRef;
 use skald_model::varint::{
-    get_varint, put_length_prefixed, put_varint, take_length_prefixed, unzigzag, zigzag,
+    put_length_prefixed, put_varint, take_length_prefixed, take_varint, unzigzag, zigzag,
 };
 use skald_patterns::Summary;
 
@@ -166,9 +166,7 @@ impl<'b> Reader<'b> {
     }
 
     fn varint(&mut self) -> Option<u64> {
-        let (value, rest) = get_varint(self.0)?;
-        self.0 = rest;
-        Some(value)
+        take_varint(&mut self.0)
     }
 
     fn bytes(&mut self) -> Option<&'b [u8]> {

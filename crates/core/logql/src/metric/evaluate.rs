@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use regex_automata::util::captures::Captures;
 use rustc_hash::FxHashMap;
+use skald_model::result::{QueryData, Series};
 use skald_model::{Cancellation, Error, Labels, LabelsRef, StringInterner, Timestamp};
 use smallvec::{SmallVec, smallvec};
 
@@ -28,44 +29,6 @@ use super::plan::{MetricQuery, RangeLeaf};
 use super::window::{BucketRange, Steps, Windows};
 use crate::ast::{Binary, LabelReplace, MetricExpr};
 use crate::pipeline::pack;
-
-/// Limits on the result of a metric query.
-#[derive(Clone, Copy, Debug)]
-pub struct QueryLimits {
-    /// The maximum number of series in the result. 0 means unlimited.
-    pub max_series: usize,
-}
-
-/// The result of a metric query.
-#[derive(Clone, Debug, PartialEq)]
-pub enum QueryValue {
-    /// The result of an instant query over a scalar expression.
-    Scalar(Timestamp, f64),
-    /// The result of an instant query: one sample per series.
-    Vector(Vec<Sample>),
-    /// The result of a range query, sorted by labels.
-    Matrix(Vec<Series>),
-}
-
-/// An element of an instant vector.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Sample {
-    /// Labels of the series.
-    pub labels: Labels,
-    /// Nanoseconds since the Unix epoch.
-    pub timestamp: Timestamp,
-    /// The sample value.
-    pub value: f64,
-}
-
-/// A time series in a range query result.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Series {
-    /// Labels of the series.
-    pub labels: Labels,
-    /// Timestamps in nanoseconds with their values, oldest first.
-    pub points: Vec<(Timestamp, f64)>,
-}
 
 /// A series with one slot per step.
 #[derive(Clone, Debug)]
@@ -95,7 +58,11 @@ impl MetricQuery {
 
     /// Returns the number of series that evaluation starts from. Each literal in the query counts as one.
     fn input_series(&self, partials: &[PartialAggregate]) -> usize {
-        partials.iter().map(PartialAggregate::series_count).sum::<usize>() + literal_count(&self.root)
+        let literals = self
+            .root
+            .nodes()
+            .filter(|node| matches!(node, MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_)));
+        partials.iter().map(PartialAggregate::series_count).sum::<usize>() + literals.count()
     }
 
     fn chunk_steps(&self, partials: &[PartialAggregate]) -> usize {
@@ -103,7 +70,8 @@ impl MetricQuery {
     }
 
     /// Evaluates the query. `partials` holds one merged partial aggregate per leaf, in the order of
-    /// [`Self::leaves`]. Pass an empty one for a leaf that matched no stream.
+    /// [`Self::leaves`]. Pass an empty one for a leaf that matched no stream. A `max_series` of 0 means unlimited.
+    /// The series of a range query are sorted by labels.
     ///
     /// # Errors
     /// Fails if an entry had an unfiltered pipeline error, if vector matching is ambiguous, or if a series or
@@ -112,9 +80,9 @@ impl MetricQuery {
         &self,
         partials: &[PartialAggregate],
         steps: Steps,
-        limits: QueryLimits,
-    ) -> Result<QueryValue, Error> {
-        self.evaluate_cancellable(partials, steps, limits, &Cancellation::default(), &mut |_| Ok(()))
+        max_series: usize,
+    ) -> Result<QueryData, Error> {
+        self.evaluate_cancellable(partials, steps, max_series, &Cancellation::default(), &mut |_| Ok(()))
     }
 
     /// Like [`Self::evaluate`], but fails with `Cancelled` once `cancellation` is triggered. Before each chunk,
@@ -123,10 +91,10 @@ impl MetricQuery {
         &self,
         partials: &[PartialAggregate],
         steps: Steps,
-        limits: QueryLimits,
+        max_series: usize,
         cancellation: &Cancellation,
         reserve: &mut dyn FnMut(usize) -> Result<(), Error>,
-    ) -> Result<QueryValue, Error> {
+    ) -> Result<QueryData, Error> {
         if let Some(failure) = partials.iter().find_map(|partial| partial.error.as_ref()) {
             return Err(pipeline_error(failure));
         }
@@ -140,7 +108,7 @@ impl MetricQuery {
             let mut evaluator = Evaluator { leaves, steps, chunk, cancellation, replaced_bytes: 0 };
             let rows = match evaluator.eval(&self.root)? {
                 NodeValue::Scalar(value) if steps.is_instant() => {
-                    return Ok(QueryValue::Scalar(steps.at(0), value));
+                    return Ok(QueryData::Scalar(steps.at(0), value));
                 }
                 NodeValue::Scalar(value) => evaluator.constant(value),
                 NodeValue::Series(rows) => rows,
@@ -149,8 +117,8 @@ impl MetricQuery {
             for row in rows {
                 result.append(row, steps, first);
             }
-            if limits.max_series > 0 && result.series.len() > limits.max_series {
-                return Err(series_limit_error(limits.max_series));
+            if max_series > 0 && result.series.len() > max_series {
+                return Err(series_limit_error(max_series));
             }
         }
         Ok(result.finish(steps))
@@ -179,38 +147,29 @@ impl ResultBuilder {
         if position == self.series.len() {
             // The labels are stored twice: in `index` and in the series.
             self.bytes += 2 * row.labels.packed().len() + SERIES_OVERHEAD_BYTES;
-            self.series.push(Series { labels: row.labels, points: Vec::new() });
+            self.series.push(Series { labels: row.labels, samples: Vec::new() });
         }
 
-        let points = &mut self.series[position].points;
-        points.reserve(count);
+        let samples = &mut self.series[position].samples;
+        samples.reserve(count);
         for (value, step) in row.values.iter().zip(first_step..) {
             if let Some(value) = value {
-                points.push((steps.at(step), *value));
+                samples.push((steps.at(step), *value));
             }
         }
         self.bytes += count * size_of::<(Timestamp, f64)>();
     }
 
-    fn finish(mut self, steps: Steps) -> QueryValue {
+    fn finish(mut self, steps: Steps) -> QueryData {
         if steps.is_instant() {
-            let samples = self.series.into_iter().map(|Series { labels, points }| {
-                let (timestamp, value) = points[0];
-                Sample { labels, timestamp, value }
-            });
-            return QueryValue::Vector(samples.collect());
+            for series in &mut self.series {
+                series.samples = vec![series.samples[0]];
+            }
+            return QueryData::Vector(self.series);
         }
 
         self.series.sort_by(|a, b| a.labels.cmp(&b.labels));
-        QueryValue::Matrix(self.series)
-    }
-}
-
-/// Counts the literals in `expr`. Each may be expanded to a series.
-fn literal_count(expr: &MetricExpr) -> usize {
-    match expr {
-        MetricExpr::Literal(_) | MetricExpr::VectorLiteral(_) => 1,
-        _ => expr.operands().into_iter().map(literal_count).sum(),
+        QueryData::Matrix(self.series)
     }
 }
 

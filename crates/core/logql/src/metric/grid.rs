@@ -285,7 +285,7 @@ mod tests {
 
     fn leaf(query: &str) -> Arc<RangeLeaf> {
         let Ok(Expr::Metric(expr)) = parse(query) else { panic!("invalid query {query}") };
-        MetricQuery::compile(&expr).unwrap().leaves[0].clone()
+        MetricQuery::compile(&expr).leaves[0].clone()
     }
 
     fn aggregate(leaf: &Arc<RangeLeaf>, steps: Steps, timestamps: &[Timestamp]) -> PartialAggregate {

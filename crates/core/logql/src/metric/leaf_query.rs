@@ -19,7 +19,7 @@ use crate::syntax::canonical;
 /// use skald_logql::{Expr, MetricQuery, parse};
 ///
 /// let Expr::Metric(expr) = parse(r#"sum by (b, a) (count_over_time({app=~"api"} |~ "error" [3h])) > 5"#)? else { panic!() };
-/// let leaf = MetricQuery::compile(&expr)?.leaves()[0].to_query();
+/// let leaf = MetricQuery::compile(&expr).leaves()[0].to_query();
 /// assert_eq!(leaf.with_range(std::time::Duration::from_secs(60)), r#"sum by (a,b)(rate({app="api"} |= "error"[1m]))"#);
 /// # Ok::<(), skald_model::Error>(())
 /// ```

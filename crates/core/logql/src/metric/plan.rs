@@ -9,7 +9,7 @@ use std::sync::Arc;
 use skald_model::line_fields::is_same_name;
 use skald_model::time::{duration, nanos};
 use skald_model::{
-    ColumnProjection, Error, LabelProjection, LinePredicate, MatchOp, RequiredValue, Selector, SummarySpec,
+    ColumnProjection, LabelProjection, LinePredicate, MatchOp, RequiredValue, Selector, SummarySpec,
     TimeRange, Timestamp,
 };
 
@@ -68,14 +68,11 @@ pub struct RangeLeaf {
 }
 
 impl MetricQuery {
-    /// Plans a metric query.
-    ///
-    /// # Errors
-    /// Currently never fails. Invalid stages are [deferred](RangeLeaf::deferred_error).
-    pub fn compile(expr: &MetricExpr) -> Result<Self, Error> {
+    /// Plans a metric query. Invalid stages are [deferred](RangeLeaf::deferred_error).
+    pub fn compile(expr: &MetricExpr) -> Self {
         let mut leaves = vec![];
         plan_leaves(expr, None, &mut leaves);
-        Ok(Self { root: expr.clone(), leaves })
+        Self { root: expr.clone(), leaves }
     }
 
     /// Plans the summary of the entries of `log` in a window of `interval_nanos`.

@@ -3,13 +3,14 @@
 use super::*;
 use crate::ast::Expr;
 use proptest::prelude::*;
+use skald_model::result::{QueryData, Series};
 use skald_model::{Labels, LabelsRef};
 
 const SECOND: i64 = 1_000_000_000;
 
 fn compile(query: &str) -> MetricQuery {
     let Expr::Metric(expr) = crate::parse(query).unwrap() else { panic!("expected a metric query") };
-    MetricQuery::compile(&expr).unwrap()
+    MetricQuery::compile(&expr)
 }
 
 /// Timestamp in seconds, pod, and the value of `v` in the line.
@@ -33,18 +34,19 @@ fn partials(query: &MetricQuery, steps: Steps, entries: &[Entry]) -> Vec<Partial
     query.leaves().iter().map(aggregate_leaf).collect()
 }
 
-const LIMITS: QueryLimits = QueryLimits { max_series: 500 };
+const MAX_SERIES: usize = 500;
 
 /// Formats each series as its labels followed by its value or, for a range query, by `second:value` points.
-fn format_value(value: &QueryValue) -> String {
+fn format_value(value: &QueryData) -> String {
     match value {
-        QueryValue::Scalar(_, v) => v.to_string(),
-        QueryValue::Vector(v) => v.iter().map(|s| format!("{} {}\n", s.labels, s.value)).collect(),
-        QueryValue::Matrix(m) => m
+        QueryData::Streams(_) => panic!("expected samples"),
+        QueryData::Scalar(_, v) => v.to_string(),
+        QueryData::Vector(v) => v.iter().map(|s| format!("{} {}\n", s.labels, s.samples[0].1)).collect(),
+        QueryData::Matrix(m) => m
             .iter()
             .map(|s| {
                 let points: Vec<String> =
-                    s.points.iter().map(|(t, v)| format!("{}:{v}", t / SECOND)).collect();
+                    s.samples.iter().map(|(t, v)| format!("{}:{v}", t / SECOND)).collect();
                 format!("{} {}\n", s.labels, points.join(" "))
             })
             .collect(),
@@ -54,7 +56,7 @@ fn format_value(value: &QueryValue) -> String {
 fn run(query: &str, steps: Steps, entries: &[Entry]) -> Result<String, String> {
     let query = compile(query);
     let partials = partials(&query, steps, entries);
-    query.evaluate(&partials, steps, LIMITS).map(|v| format_value(&v)).map_err(|e| e.message)
+    query.evaluate(&partials, steps, MAX_SERIES).map(|v| format_value(&v)).map_err(|e| e.message)
 }
 
 const ENTRIES: &[Entry] = &[(1, 0, 5), (2, 1, 7), (10, 0, 9), (11, 0, 1), (20, 1, 4)];
@@ -74,10 +76,10 @@ fn cancellation_aborts_evaluation() {
     let steps = Steps::instant(10 * SECOND);
     let partials = partials(&query, steps, ENTRIES);
     let cancellation = skald_model::Cancellation::default();
-    assert!(query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation, &mut |_| Ok(())).is_ok());
+    assert!(query.evaluate_cancellable(&partials, steps, MAX_SERIES, &cancellation, &mut |_| Ok(())).is_ok());
     cancellation.cancel();
     let error =
-        query.evaluate_cancellable(&partials, steps, LIMITS, &cancellation, &mut |_| Ok(())).unwrap_err();
+        query.evaluate_cancellable(&partials, steps, MAX_SERIES, &cancellation, &mut |_| Ok(())).unwrap_err();
     assert_eq!(error.kind, skald_model::Kind::Cancelled);
 }
 
@@ -174,11 +176,11 @@ fn large_quantile_input_uses_sketch() {
     for part in partials(&query, steps, &entries[20_000..]) {
         merged[0].merge(PartialAggregate::decode(&part.encode()).unwrap());
     }
-    let QueryValue::Vector(v) = query.evaluate(&merged, steps, LIMITS).unwrap() else {
+    let QueryData::Vector(v) = query.evaluate(&merged, steps, MAX_SERIES).unwrap() else {
         panic!("expected a vector")
     };
     // The exact 0.9 quantile of 1 to 40,000 is about 36,000, and the sketch may be off by 0.5%.
-    assert!((v[0].value / 36_000.0 - 1.0).abs() < 0.006, "{}", v[0].value);
+    assert!((v[0].samples[0].1 / 36_000.0 - 1.0).abs() < 0.006, "{}", v[0].samples[0].1);
     assert!(merged[0].memory_bytes() < 64 << 10);
 }
 
@@ -190,9 +192,11 @@ fn evaluates_many_sparse_series_in_chunks() {
     let steps = Steps::range(SECOND, 1000 * SECOND, SECOND);
     let partials = partials(&query, steps, &entries);
     assert!(query.estimate_evaluation_bytes(&partials, steps) <= 16 << 20);
-    let points = (1..=1000).map(|second| (second * SECOND, if second == 1 { 4.0 } else { 5.0 })).collect();
-    let expected = QueryValue::Matrix(vec![Series { labels: Labels::empty(), points }]);
-    assert_eq!(query.evaluate(&partials, steps, LIMITS).unwrap(), expected);
+    let samples = (1..=1000).map(|second| (second * SECOND, if second == 1 { 4.0 } else { 5.0 })).collect();
+    let QueryData::Matrix(series) = query.evaluate(&partials, steps, MAX_SERIES).unwrap() else {
+        panic!("expected a matrix")
+    };
+    assert_eq!(series, [Series { labels: Labels::empty(), samples }]);
 }
 
 #[test]
@@ -206,7 +210,7 @@ fn breaks_timestamp_ties_by_source_in_any_merge_order() {
             partial.set_sequence(sequence);
             merged.merge(PartialAggregate::decode(&partial.encode()).unwrap());
         }
-        assert_eq!(format_value(&query.evaluate(&[merged], steps, LIMITS).unwrap()), expected);
+        assert_eq!(format_value(&query.evaluate(&[merged], steps, MAX_SERIES).unwrap()), expected);
     }
 }
 
@@ -223,8 +227,8 @@ fn sums_match_entries() {
         let stream = Labels::from_pairs([("app", "a"), ("pod", pod.to_string().as_str())]);
         observer.observe_sums(&stream, LabelsRef::EMPTY, std::iter::once((t * SECOND, 1))).unwrap();
     }
-    let from_sums = query.evaluate(&[observer.finish()], steps, LIMITS).unwrap();
-    assert_eq!(from_sums, query.evaluate(&partials(&query, steps, ENTRIES), steps, LIMITS).unwrap());
+    let from_sums = query.evaluate(&[observer.finish()], steps, MAX_SERIES).unwrap();
+    assert_eq!(from_sums, query.evaluate(&partials(&query, steps, ENTRIES), steps, MAX_SERIES).unwrap());
 }
 
 proptest! {
@@ -251,7 +255,7 @@ proptest! {
         entries.dedup_by_key(|e| e.0);
         let query = compile(&op.replace('W', window));
         let steps = Steps::range(0, 100 * SECOND, step * SECOND);
-        let single_task = query.evaluate(&partials(&query, steps, &entries), steps, LIMITS);
+        let single_task = query.evaluate(&partials(&query, steps, &entries), steps, MAX_SERIES);
         let mut merged: Vec<PartialAggregate> = partials(&query, steps, &[]);
         for task in 0..4 {
             let part: Vec<Entry> =
@@ -260,14 +264,14 @@ proptest! {
                 total.merge(PartialAggregate::decode(&part.encode()).unwrap());
             }
         }
-        let multi_task = query.evaluate(&merged, steps, LIMITS);
+        let multi_task = query.evaluate(&merged, steps, MAX_SERIES);
         let (a, b) = (single_task.unwrap(), multi_task.unwrap());
-        let (QueryValue::Matrix(a), QueryValue::Matrix(b)) = (a, b) else { panic!("expected matrices") };
+        let (QueryData::Matrix(a), QueryData::Matrix(b)) = (a, b) else { panic!("expected matrices") };
         prop_assert_eq!(a.len(), b.len());
         for (a, b) in a.iter().zip(&b) {
             prop_assert_eq!(&a.labels, &b.labels);
-            prop_assert_eq!(a.points.len(), b.points.len());
-            for (p, q) in a.points.iter().zip(&b.points) {
+            prop_assert_eq!(a.samples.len(), b.samples.len());
+            for (p, q) in a.samples.iter().zip(&b.samples) {
                 prop_assert_eq!(p.0, q.0);
                 prop_assert!((p.1 - q.1).abs() <= 1e-9 * p.1.abs().max(1.0), "{:?} {:?}", p, q);
             }
@@ -297,7 +301,7 @@ fn run_split(query: &str, values: &[&str], split: usize) -> String {
         }
         merged.merge(PartialAggregate::decode(&observer.finish().encode()).unwrap());
     }
-    format_value(&query.evaluate(&[merged], steps, LIMITS).unwrap())
+    format_value(&query.evaluate(&[merged], steps, MAX_SERIES).unwrap())
 }
 
 #[test]

@@ -17,10 +17,11 @@ use skald_regex::RegexBudget;
 use super::filter::Filter;
 use super::parsers::Parser;
 use super::path::{parse_json_path, parse_logfmt_key};
+use super::pattern::Pattern;
 use super::prefilter::Prefilter;
 use super::{
     Assignment, ERROR, EntryFilter, NameId, NamedMatcher, Op, ParserHints, ParserStage, Pipeline, Probe,
-    StageError, check_pattern, check_regexp, line, sanitize, source_names,
+    StageError, check_regexp, line, sanitize, source_names,
 };
 use crate::ast::{Extraction, LabelFormat, LabelFormatValue, NameOrMatcher, Stage, Unwrap};
 use crate::error::ParseError;
@@ -117,7 +118,7 @@ impl Compiler {
             }
             Stage::Regexp(expression) => self.regexp_op(expression)?,
             Stage::Pattern(expression) => {
-                let pattern = check_pattern(expression)?;
+                let pattern = Pattern::for_parser(expression)?;
                 let names = pattern.names().iter().map(|n| self.intern(n)).collect();
                 self.parser_op(Parser::Pattern(pattern, names))?
             }

@@ -618,7 +618,7 @@ mod tests {
     #[test]
     fn operand_names_are_not_reserved() {
         let query = r#"{not="a"} | line="b" |= field("a=b") or not(regex("a", "b")) != anywhere("c")"#;
-        let strict = crate::ParseOptions { dialect: Dialect::Loki };
+        let strict = Dialect::Loki;
         assert_eq!(crate::canonical(&crate::parse_with(query, strict).unwrap()), query);
         assert!(crate::parse("{} |= x").unwrap_err().to_string().ends_with("expecting STRING or ip"));
     }

@@ -5,7 +5,7 @@ use skald_model::Matcher;
 use super::StageError;
 use super::ip::IpMatcher;
 use super::labels::{ERROR, ERROR_DETAILS, EntryState, NameId};
-use crate::ast::{Comparison, LabelFilter};
+use crate::ast::{Comparison, LabelFilter, Quantity};
 use crate::units;
 
 /// The value of `__error__` when a label value fails to parse.
@@ -22,10 +22,7 @@ pub(crate) enum Filter {
     Error(NameId, Matcher),
     /// A matcher on `__error_details__`.
     ErrorDetails(NameId, Matcher),
-    Number(NameId, Comparison, f64),
-    /// The duration is in nanoseconds.
-    Duration(NameId, Comparison, i64),
-    Bytes(NameId, Comparison, u64),
+    Compare(NameId, Comparison, Quantity),
     Ip {
         label: NameId,
         negated: bool,
@@ -49,9 +46,7 @@ impl Filter {
                 Filter::ErrorDetails(intern(ERROR_DETAILS), matcher.clone())
             }
             LabelFilter::Matcher(matcher) => Filter::Matcher(intern(&matcher.name), matcher.clone()),
-            LabelFilter::Number(name, op, operand) => Filter::Number(intern(name), *op, *operand),
-            LabelFilter::Duration(name, op, operand) => Filter::Duration(intern(name), *op, *operand),
-            LabelFilter::Bytes(name, op, operand) => Filter::Bytes(intern(name), *op, *operand),
+            LabelFilter::Compare(name, op, operand) => Filter::Compare(intern(name), *op, *operand),
             LabelFilter::Ip { name, negated, pattern } => {
                 Filter::Ip { label: intern(name), negated: *negated, addresses: IpMatcher::new(pattern)? }
             }
@@ -67,11 +62,7 @@ impl Filter {
     /// Returns the filter's label, or `None` for `and`, `or` and filters on the error labels.
     pub(crate) fn single_label(&self) -> Option<NameId> {
         match self {
-            Filter::Matcher(id, _)
-            | Filter::Number(id, ..)
-            | Filter::Duration(id, ..)
-            | Filter::Bytes(id, ..)
-            | Filter::Ip { label: id, .. } => Some(*id),
+            Filter::Matcher(id, _) | Filter::Compare(id, ..) | Filter::Ip { label: id, .. } => Some(*id),
             Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => None,
         }
     }
@@ -79,7 +70,7 @@ impl Filter {
     /// Returns `true` for a single-label filter that is known to reject all entries without its label.
     pub(crate) fn requires_label(&self) -> bool {
         match self {
-            Filter::Number(..) | Filter::Duration(..) | Filter::Bytes(..) | Filter::Ip { .. } => true,
+            Filter::Compare(..) | Filter::Ip { .. } => true,
             Filter::Matcher(_, matcher) => !matcher.matches_empty(),
             Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => false,
         }
@@ -94,9 +85,7 @@ impl Filter {
     #[inline]
     pub(crate) fn test_value(&self, value: &[u8]) -> Option<bool> {
         match self {
-            Filter::Number(_, op, operand) => compare_value(value, *op, operand, units::parse_go_float),
-            Filter::Duration(_, op, operand) => compare_value(value, *op, operand, units::parse_go_duration),
-            Filter::Bytes(_, op, operand) => compare_value(value, *op, operand, units::parse_bytes),
+            Filter::Compare(_, op, operand) => compare(std::str::from_utf8(value).ok()?, *op, *operand).ok(),
             Filter::Matcher(_, matcher) => Some(matcher.matches_bytes(value)),
             Filter::Ip { negated, addresses, .. } => Some(addresses.is_match(value) != *negated),
             Filter::Error(..) | Filter::ErrorDetails(..) | Filter::And(..) | Filter::Or(..) => None,
@@ -138,42 +127,26 @@ impl Filter {
                 right.matches(state) && left_passes
             }
             Filter::Or(left, right) => left.matches(state) || right.matches(state),
-            Filter::Number(id, op, operand) => compare(state, *id, *op, operand, units::parse_go_float),
-            Filter::Duration(id, op, operand) => compare(state, *id, *op, operand, units::parse_go_duration),
-            Filter::Bytes(id, op, operand) => compare(state, *id, *op, operand, units::parse_bytes),
+            Filter::Compare(id, op, operand) => {
+                let Some(text) = state.get(*id) else { return false };
+                compare(text, *op, *operand).unwrap_or_else(|reason| {
+                    if !state.has_error() {
+                        state.set_error(LABEL_FILTER_ERROR, Some(&reason.to_string()));
+                    }
+                    true
+                })
+            }
             Filter::Ip { label: id, .. } => state.get(*id).is_some_and(|value| !self.rejects_value(value)),
         }
     }
 }
 
-/// Compares `value` with `operand`. Returns `None` if it cannot be parsed.
+/// Compares `text` with `operand`. Fails if it cannot be parsed as the same kind of quantity.
 #[inline]
-fn compare_value<T: PartialOrd>(
-    value: &[u8],
-    op: Comparison,
-    operand: &T,
-    parse: impl Fn(&str) -> Result<T, units::ParseUnitError>,
-) -> Option<bool> {
-    let text = std::str::from_utf8(value).ok()?;
-    let parsed = parse(text).ok()?;
-    Some(op.compare(&parsed, operand))
-}
-
-/// Compares the label `id` with `operand`; see [`Filter::matches`] for unparsable values.
-fn compare<T: PartialOrd>(
-    state: &mut EntryState,
-    id: NameId,
-    op: Comparison,
-    operand: &T,
-    parse: impl Fn(&str) -> Result<T, units::ParseUnitError>,
-) -> bool {
-    let Some(text) = state.get(id) else { return false };
-    match parse(text) {
-        Ok(value) => op.compare(&value, operand),
-        Err(_) if state.has_error() => true,
-        Err(reason) => {
-            state.set_error(LABEL_FILTER_ERROR, Some(&reason.to_string()));
-            true
-        }
-    }
+fn compare(text: &str, op: Comparison, operand: Quantity) -> Result<bool, units::ParseUnitError> {
+    Ok(match operand {
+        Quantity::Number(number) => op.compare(&units::parse_go_float(text)?, &number),
+        Quantity::Duration(nanos) => op.compare(&units::parse_go_duration(text)?, &nanos),
+        Quantity::Bytes(bytes) => op.compare(&units::parse_bytes(text)?, &bytes),
+    })
 }

@@ -15,19 +15,15 @@ pub(crate) enum Step {
 }
 
 /// A syntax error in an expression. Tokens have the names that Loki's grammar gives them.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum ExpressionError {
-    #[error("unexpected char {0}")]
-    InvalidChar(char),
-    #[error("syntax error: unexpected {0}")]
-    UnexpectedToken(&'static str),
-    #[error("syntax error: unexpected {found}, expecting {expected}")]
-    ExpectedToken { found: &'static str, expected: &'static str },
-}
+struct ExpressionError(String);
 
 impl ExpressionError {
+    fn unexpected(token: &str) -> Self {
+        Self(format!("syntax error: unexpected {token}"))
+    }
+
     fn in_expression(&self, expression: &str) -> StageError {
-        StageError(format!("cannot parse expression [{expression}]: {self}"))
+        StageError(format!("cannot parse expression [{expression}]: {}", self.0))
     }
 }
 
@@ -44,7 +40,7 @@ enum Token {
 
 impl Token {
     fn instead_of(&self, expected: &'static str) -> ExpressionError {
-        ExpressionError::ExpectedToken { found: self.name(), expected }
+        ExpressionError::unexpected(&format!("{}, expecting {expected}", self.name()))
     }
 
     /// Returns the name of the token in Loki's syntax errors.
@@ -91,7 +87,7 @@ fn parse(expression: &str) -> Result<Vec<Step>, ExpressionError> {
                 other => return Err(other.instead_of("FIELD")),
             },
             // Loki lists no expected tokens where the expression may end.
-            other => return Err(ExpressionError::UnexpectedToken(other.name())),
+            other => return Err(ExpressionError::unexpected(other.name())),
         }
     }
 }
@@ -125,7 +121,7 @@ fn next_token(rest: &mut &str) -> Result<Token, ExpressionError> {
             let name = take_while(rest, |c| c.is_alphanumeric() || name_char(c) == c);
             return Ok(Token::Field(name.to_owned()));
         }
-        _ => return Err(ExpressionError::InvalidChar(first)),
+        _ => return Err(ExpressionError(format!("unexpected char {first}"))),
     };
     *rest = &rest[1..];
     Ok(punctuation)
@@ -165,8 +161,8 @@ pub(crate) fn parse_logfmt_key(expression: &str) -> Result<Cow<'_, str>, StageEr
     let reason = match (words.next(), words.next()) {
         (Some(key), None) if !key.contains(['=', '"']) => return Ok(key.into()),
         (None, _) => Token::End.instead_of("STRING or KEY"),
-        (Some(_), Some(_)) => ExpressionError::UnexpectedToken("KEY"),
-        (Some(_), None) => ExpressionError::UnexpectedToken("$unk"),
+        (Some(_), Some(_)) => ExpressionError::unexpected("KEY"),
+        (Some(_), None) => ExpressionError::unexpected("$unk"),
     };
     Err(reason.in_expression(expression))
 }

@@ -52,10 +52,7 @@ fn filter_texts(filter: &LabelFilter) -> Option<Vec<ValueText>> {
             let sides = filter_texts(left).into_iter().chain(filter_texts(right));
             sides.max_by_key(|texts| texts.iter().map(|value| value.text.len()).min())
         }
-        LabelFilter::Number(..)
-        | LabelFilter::Duration(..)
-        | LabelFilter::Bytes(..)
-        | LabelFilter::Ip { .. } => None,
+        LabelFilter::Compare(..) | LabelFilter::Ip { .. } => None,
     }
 }
 

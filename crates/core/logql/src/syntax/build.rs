@@ -302,7 +302,7 @@ impl<'a> AstBuilder<'a> {
 
     fn pattern(&mut self, mut children: Children) -> Node {
         let text = children.next_text();
-        if let Err(e) = crate::pipeline::check_pattern(&text) {
+        if let Err(e) = crate::pipeline::pattern::Pattern::for_parser(&text) {
             self.record_error(format!("invalid pattern parser: {e}"));
         }
         Node::Stage(Stage::Pattern(text))
@@ -425,7 +425,7 @@ impl<'a> AstBuilder<'a> {
     fn check_operand(&mut self, op: BinaryOp, operand: Expr, side: &str) -> MetricExpr {
         let name = op.as_str();
         match operand {
-            Expr::Metric(MetricExpr::Literal(value)) if op.as_set_op().is_some() => {
+            Expr::Metric(MetricExpr::Literal(value)) if op.is_set_op() => {
                 self.record_error(format!(
                     "unexpected literal for {side} leg of logical/set binary operation ({name}): {value:.6}"
                 ));
@@ -644,10 +644,11 @@ fn label_comparison(mut children: Children) -> Node {
     let comparison =
         Comparison::parse(if operator == "=" { "==" } else { operator }).expect(GRAMMAR_INVARIANT);
 
+    let compare = |operand| Some(LabelFilter::Compare(name.clone(), comparison, operand));
     let filter = children.next(|node| match node {
-        Node::Literal(value) => Some(LabelFilter::Number(name.clone(), comparison, value)),
-        Node::Duration(nanos) => Some(LabelFilter::Duration(name.clone(), comparison, nanos)),
-        Node::Bytes(bytes) => Some(LabelFilter::Bytes(name.clone(), comparison, bytes)),
+        Node::Literal(value) => compare(Quantity::Number(value)),
+        Node::Duration(nanos) => compare(Quantity::Duration(nanos)),
+        Node::Bytes(bytes) => compare(Quantity::Bytes(bytes)),
         Node::String(pattern) => {
             Some(LabelFilter::Ip { name: name.clone(), negated: operator == "!=", pattern })
         }

@@ -3,7 +3,6 @@
 //! The AST stores `approx_count_distinct(user, …)` as an `unwrap` of `user` with `Conversion::Hash`. The query has
 //! no `unwrap` clause, so the printers write that label as the function's first argument.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
@@ -45,12 +44,7 @@ pub fn canonical(expr: &Expr) -> String {
 
 /// Returns the prefix that encodes the query's label policy, which is the same in all of its selectors.
 fn policy_prefix(expr: &Expr) -> String {
-    let mut prefix = None;
-    let Ok(()) = super::try_for_each_selector(expr, &mut |selector| {
-        prefix.get_or_insert_with(|| selector.policy.prefix());
-        Ok::<(), Infallible>(())
-    });
-    prefix.unwrap_or_default()
+    expr.selectors().first().map(|selector| selector.policy.prefix()).unwrap_or_default()
 }
 
 impl fmt::Display for Stage {
@@ -149,14 +143,15 @@ impl Printer {
     fn print_label_filter(self, filter: &LabelFilter) -> String {
         match filter {
             LabelFilter::Matcher(m) => print_matcher(m),
-            LabelFilter::Number(name, op, value) => format!("{name}{}{}", op.as_str(), format_float(*value)),
-            LabelFilter::Duration(name, op, value) => {
-                format!("{name}{}{}", op.as_str(), format_go_duration(*value))
+            LabelFilter::Compare(name, op, operand) => {
+                let operand = match *operand {
+                    Quantity::Number(number) => format_float(number),
+                    Quantity::Duration(nanos) => format_go_duration(nanos),
+                    Quantity::Bytes(bytes) if self == Self::Lossless => format!("{bytes}B"),
+                    Quantity::Bytes(bytes) => format_bytes(bytes),
+                };
+                format!("{name}{}{operand}", op.as_str())
             }
-            LabelFilter::Bytes(name, op, value) if self == Self::Lossless => {
-                format!("{name}{}{value}B", op.as_str())
-            }
-            LabelFilter::Bytes(name, op, value) => format!("{name}{}{}", op.as_str(), format_bytes(*value)),
             LabelFilter::Ip { name, negated, pattern } => {
                 let op = if *negated { "!=" } else { "=" };
                 format!("{name}{op}ip({})", quote(pattern))

@@ -7,13 +7,13 @@ use crate::ast::*;
 
 #[track_caller]
 fn assert_formats(query: &str, formatted: &str) {
-    let expr = parse_with(query, ParseOptions { dialect: Dialect::Loki }).unwrap();
+    let expr = parse_with(query, Dialect::Loki).unwrap();
     assert_eq!(format_query(&expr), formatted);
 }
 
 #[track_caller]
 fn assert_parse_error(query: &str, error: &str) {
-    let actual = parse_with(query, ParseOptions { dialect: Dialect::Loki }).unwrap_err();
+    let actual = parse_with(query, Dialect::Loki).unwrap_err();
     assert_eq!(actual.to_string(), error, "{query}");
 }
 
@@ -72,7 +72,7 @@ fn strict_mode_rejects_extensions() {
 
 #[test]
 fn parse_selector_accepts_only_matchers() {
-    let strict = ParseOptions { dialect: Dialect::Loki };
+    let strict = Dialect::Loki;
     assert_eq!(parse_selector(r#"{a="b"}"#, strict, false).unwrap().matchers.len(), 1);
     let e = parse_selector(r#"{a="b"} |= "x""#, strict, false).unwrap_err();
     assert_eq!(e.to_string(), "only label matchers are supported");
@@ -251,7 +251,7 @@ mod properties {
         ) {
             let query = tokens.join(separator);
             for dialect in [Dialect::Extended, Dialect::Loki] {
-                if let Ok(expr) = parse_with(&query, ParseOptions { dialect }) {
+                if let Ok(expr) = parse_with(&query, dialect) {
                     let _ = (canonical(&expr), format_query(&expr));
                 }
             }
@@ -276,7 +276,7 @@ fn keywords_can_be_label_names() {
             let text = canonical(&parse(&query).unwrap_or_else(|error| panic!("{query}: {error}")));
             assert_eq!(text, expected.replace("zzz", keyword));
             assert_eq!(canonical(&parse(&text).unwrap()), text);
-            assert!(parse_with(&query, ParseOptions { dialect: Dialect::Loki }).is_err(), "{query}");
+            assert!(parse_with(&query, Dialect::Loki).is_err(), "{query}");
         }
     }
 

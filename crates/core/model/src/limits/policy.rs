@@ -13,29 +13,20 @@ pub enum RateStrategy {
     Global,
 }
 
-/// `shard_streams`: splits high-rate streams into shards with the label `__stream_shard__`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ShardStreams {
-    /// Shard streams that exceed `shard_streams.desired_rate` by adding the label `__stream_shard__`.
-    pub enabled: bool,
-    /// Log each time a stream is sharded.
-    pub logging_enabled: bool,
-    /// Target rate per shard, in bytes per second.
-    pub desired_rate: u64,
-    /// Lift the out-of-order window that `ingester.max_chunk_age` or `loki_strict` sets. Unlike in Loki, this adds no
-    /// label.
-    pub time_sharding_enabled: bool,
-}
-
-impl Default for ShardStreams {
-    fn default() -> Self {
-        Self {
-            enabled: false,
-            logging_enabled: false,
-            desired_rate: 1536 << 10,
-            time_sharding_enabled: false,
-        }
+skald_config::with_defaults! {
+    /// `shard_streams`: splits high-rate streams into shards with the label `__stream_shard__`.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct ShardStreams {
+        /// Shard streams that exceed `shard_streams.desired_rate` by adding the label `__stream_shard__`.
+        pub enabled: bool = false,
+        /// Log each time a stream is sharded.
+        pub logging_enabled: bool = false,
+        /// Target rate per shard, in bytes per second.
+        pub desired_rate: u64 = 1536 << 10,
+        /// Lift the out-of-order window that `ingester.max_chunk_age` or `loki_strict` sets. Unlike in Loki, this adds no
+        /// label.
+        pub time_sharding_enabled: bool = false,
     }
 }
 

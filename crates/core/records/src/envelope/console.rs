@@ -6,7 +6,7 @@
 //!
 //! A value is a word, or else what Python's `repr` makes of it.
 
-use super::fields::{Fields, array_text, split_key, unescape};
+use super::fields::{Fields, array_text, split_key, split_quoted};
 use crate::pattern::Pattern;
 
 /// The message may have words in brackets too, so this many are tried as the name of the logger.
@@ -70,21 +70,7 @@ fn split_value(text: &str) -> Option<(String, &str)> {
 
 /// Returns the contents of the Python string with which `text` begins, and the rest.
 pub fn split_string(text: &str) -> Option<(String, &str)> {
-    let mut characters = text.chars();
-    let quote = characters.next().filter(|first| matches!(first, '\'' | '"'))?;
-    let mut string = String::new();
-    loop {
-        let character = characters.next()?;
-        let rest = characters.as_str();
-        if character == quote {
-            return Some((string, rest));
-        }
-
-        let escaped = if character == '\\' { unescape(rest) } else { None };
-        let (character, len) = escaped.unwrap_or((character, 0));
-        string.push(character);
-        characters = rest[len..].chars();
-    }
+    split_quoted(text, |_| true)
 }
 
 #[cfg(test)]

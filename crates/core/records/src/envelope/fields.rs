@@ -114,17 +114,24 @@ pub(super) fn split_key(text: &str) -> Option<(&str, &str)> {
 
 /// Not all shippers escape quotes, so only one before the next key or the end closes a value.
 fn split_value(text: &str) -> Option<(String, &str)> {
-    let mut characters = text.chars();
-    let Some(quote @ ('"' | '\'')) = characters.next() else {
-        let (value, rest) = text.split_at(text.find([' ', '\n']).unwrap_or(text.len()));
-        return Some((value.to_owned(), rest));
-    };
+    if text.starts_with(['"', '\'']) {
+        return split_quoted(text, |rest| {
+            rest.is_empty() || rest.strip_prefix(' ').and_then(split_key).is_some()
+        });
+    }
+    let (value, rest) = text.split_at(text.find([' ', '\n']).unwrap_or(text.len()));
+    Some((value.to_owned(), rest))
+}
 
+/// Returns the contents of the quoted string with which `text` begins, and the rest. A quote closes it if `closes` accepts the rest.
+pub(super) fn split_quoted(text: &str, closes: impl Fn(&str) -> bool) -> Option<(String, &str)> {
+    let mut characters = text.chars();
+    let quote = characters.next().filter(|first| matches!(first, '\'' | '"'))?;
     let mut value = String::new();
     loop {
         let character = characters.next()?;
         let rest = characters.as_str();
-        if character == quote && (rest.is_empty() || rest.strip_prefix(' ').and_then(split_key).is_some()) {
+        if character == quote && closes(rest) {
             return Some((value, rest));
         }
 
@@ -136,7 +143,7 @@ fn split_value(text: &str) -> Option<(String, &str)> {
 }
 
 /// Returns the character that the text after a backslash stands for, and the length of that text.
-pub(super) fn unescape(text: &str) -> Option<(char, usize)> {
+fn unescape(text: &str) -> Option<(char, usize)> {
     let hexadecimal = |len: usize| {
         let code = u32::from_str_radix(text.get(1..len)?, 16).ok()?;
         Some((char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER), len))

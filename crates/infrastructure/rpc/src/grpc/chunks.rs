@@ -210,12 +210,14 @@ pub(super) async fn receive_stored_volumes(
 }
 
 pub(super) fn chunk_labels(labels: Vec<DetectedLabel>) -> impl Iterator<Item = DetectedLabelChunk> + Send {
+    let encode = |DetectedLabel { name, cardinality }| proto::DetectedLabel { name, cardinality };
     split_by_size(labels, |l| l.name.len() + DETECTED_LABEL_BYTES)
-        .map(|part| DetectedLabelChunk { labels: part.into_iter().map(volumes::label_to_proto).collect() })
+        .map(move |part| DetectedLabelChunk { labels: part.into_iter().map(encode).collect() })
 }
 
 pub(super) async fn receive_labels(stream: Streaming<DetectedLabelChunk>) -> GrpcResult<Vec<DetectedLabel>> {
-    receive_list(stream, |c| Ok(c.labels.into_iter().map(volumes::label_from_proto).collect())).await
+    let decode = |proto::DetectedLabel { name, cardinality }| DetectedLabel { name, cardinality };
+    receive_list(stream, |c| Ok(c.labels.into_iter().map(decode).collect())).await
 }
 
 pub(super) fn chunk_fields(fields: Vec<DetectedField>) -> impl Iterator<Item = DetectedFieldChunk> + Send {

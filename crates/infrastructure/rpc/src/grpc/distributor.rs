@@ -12,24 +12,18 @@ use super::error::to_status;
 use super::proto::distributor_client::DistributorClient as Generated;
 use super::proto::distributor_server::{self, DistributorServer};
 use super::proto::{ReportUsageRequest, ReportUsageResponse, TenantUsage};
-use super::{Channel, Connection, Reply, request_with_deadline};
+use super::{Connection, Reply, request_with_deadline};
 use crate::Distributor;
 use crate::distributor::Usage;
 
 /// A gRPC client for a remote distributor.
 #[derive(Clone, Debug)]
-pub struct DistributorClient {
-    connection: Connection,
-    client: Generated<Channel>,
-}
+pub struct DistributorClient(Connection);
 
 impl DistributorClient {
     /// Creates a client that uses `connection`.
     pub fn new(connection: Connection) -> Self {
-        let client = Generated::new(connection.channel())
-            .max_decoding_message_size(connection.limits.receive)
-            .max_encoding_message_size(connection.limits.send);
-        Self { connection, client }
+        Self(connection)
     }
 
     /// Calls [`Distributor::report_usage`].
@@ -40,22 +34,22 @@ impl DistributorClient {
         let encode = |usage: &Usage| TenantUsage { tenant: usage.tenant.to_string(), bytes: usage.bytes };
         let message = ReportUsageRequest { tenants: report.iter().map(encode).collect() };
 
-        let deadline = self.connection.config.remote_timeout;
-        let mut client = self.client.clone();
+        let deadline = self.0.config.remote_timeout;
+        let mut client = Generated::new(self.0.channel())
+            .max_decoding_message_size(self.0.limits.receive)
+            .max_encoding_message_size(self.0.limits.send);
         let response = client.report_usage(request_with_deadline(message, deadline));
-        self.connection.call("report usage", deadline, response).await.map(drop)
+        self.0.call("report usage", deadline, response).await.map(drop)
     }
 }
 
 pub(super) fn server(service: Arc<dyn Distributor>, limits: MessageLimits) -> DistributorServer<Adapter> {
-    DistributorServer::new(Adapter { service })
+    DistributorServer::new(Adapter(service))
         .max_decoding_message_size(limits.receive)
         .max_encoding_message_size(limits.send)
 }
 
-pub(super) struct Adapter {
-    service: Arc<dyn Distributor>,
-}
+pub(super) struct Adapter(Arc<dyn Distributor>);
 
 #[async_trait]
 impl distributor_server::Distributor for Adapter {
@@ -64,7 +58,7 @@ impl distributor_server::Distributor for Adapter {
         for TenantUsage { tenant, bytes } in request.into_inner().tenants {
             report.push(Usage { tenant: TenantId::new(&tenant).map_err(to_status)?, bytes });
         }
-        self.service.report_usage(&report).await.map_err(to_status)?;
+        self.0.report_usage(&report).await.map_err(to_status)?;
         Ok(Response::new(ReportUsageResponse {}))
     }
 }

@@ -11,7 +11,7 @@ use super::chunks::{self, ChunkStream};
 use super::error::to_status;
 use super::proto::query_frontend_client::QueryFrontendClient as Generated;
 use super::proto::query_frontend_server::{self, QueryFrontendServer};
-use super::{Channel, Connection, Reply, convert, proto, request_with_deadline, summary, tail, volumes};
+use super::{Channel, Connection, Reply, convert, decode, proto, summary, tail, volumes};
 use crate::QueryFrontend;
 use crate::frontend::{
     DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, InstantQuery, MetadataRequest,
@@ -22,112 +22,100 @@ use crate::tasks::{FieldColumnStats, StreamStats};
 
 /// A gRPC client for a remote query frontend.
 #[derive(Clone, Debug)]
-pub struct QueryFrontendClient {
-    connection: Connection,
-    client: Generated<Channel>,
-}
+pub struct QueryFrontendClient(Connection);
 
 impl QueryFrontendClient {
     /// Creates a client that uses `connection`.
     pub fn new(connection: Connection) -> Self {
-        let client = Generated::new(connection.channel())
-            .max_decoding_message_size(connection.limits.receive)
-            .max_encoding_message_size(connection.limits.send);
-        Self { connection, client }
+        Self(connection)
+    }
+
+    fn client(&self) -> Generated<Channel> {
+        Generated::new(self.0.channel())
+            .max_decoding_message_size(self.0.limits.receive)
+            .max_encoding_message_size(self.0.limits.send)
     }
 }
 
 #[async_trait]
 impl QueryFrontend for QueryFrontendClient {
     async fn query_range(&self, query: RangeQuery) -> Result<QueryResponse> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(convert::range_query_to_proto(query));
-        self.connection.query("range query", client.query_range(req), chunks::receive_query_response).await
+        let req = self.0.query_request(convert::range_query_to_proto(query));
+        self.0.query("range query", self.client().query_range(req), chunks::receive_query_response).await
     }
 
     async fn query(&self, query: InstantQuery) -> Result<QueryResponse> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(convert::instant_query_to_proto(query));
-        self.connection.query("instant query", client.query(req), chunks::receive_query_response).await
+        let req = self.0.query_request(convert::instant_query_to_proto(query));
+        self.0.query("instant query", self.client().query(req), chunks::receive_query_response).await
     }
 
     async fn label_names(&self, metadata: MetadataRequest) -> Result<Vec<String>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(convert::metadata_to_proto(metadata));
-        self.connection.query("label names", client.label_names(req), chunks::receive_strings).await
+        let req = self.0.query_request(convert::metadata_to_proto(metadata));
+        self.0.query("label names", self.client().label_names(req), chunks::receive_strings).await
     }
 
     async fn label_values(&self, metadata: MetadataRequest, name: &str) -> Result<Vec<String>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(label_request_to_proto(metadata, name));
-        self.connection.query("label values", client.label_values(req), chunks::receive_strings).await
+        let req = self.0.query_request(label_request_to_proto(metadata, name));
+        self.0.query("label values", self.client().label_values(req), chunks::receive_strings).await
     }
 
     async fn series(&self, metadata: MetadataRequest) -> Result<Vec<StreamStats>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(convert::metadata_to_proto(metadata));
-        self.connection.query("series", client.series(req), chunks::receive_streams).await
+        let req = self.0.query_request(convert::metadata_to_proto(metadata));
+        self.0.query("series", self.client().series(req), chunks::receive_streams).await
     }
 
     async fn summarize(&self, query: SummaryQuery) -> Result<SummaryResponse> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(summary::query_to_proto(query));
-        self.connection.query("summary", client.summarize(req), summary::receive_summary).await
+        let req = self.0.query_request(summary::query_to_proto(query));
+        self.0.query("summary", self.client().summarize(req), summary::receive_summary).await
     }
 
     async fn tail(&self, query: TailQuery) -> Result<TailStream> {
-        let mut client = self.client.clone();
         let message = tail::request(tail::query_to_proto(query));
-        tail::open(&self.connection, client.tail(message)).await
+        tail::open(&self.0, self.client().tail(message)).await
     }
 
     async fn index_stats(&self, metadata: MetadataRequest) -> Result<IndexStats> {
-        let deadline = self.connection.config.query_timeout;
-        let mut client = self.client.clone();
-        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
-        let stats = self.connection.call("index statistics", deadline, client.index_stats(message)).await?;
-        Ok(volumes::index_stats_from_proto(stats.get_ref()))
+        let deadline = self.0.config.query_timeout;
+        let req = self.0.query_request(convert::metadata_to_proto(metadata));
+        let stats = self.0.call("index statistics", deadline, self.client().index_stats(req)).await?;
+        let proto::IndexStatsResponse { streams, chunks, bytes, entries } = stats.into_inner();
+        Ok(IndexStats { streams, chunks, bytes, entries })
     }
 
     async fn volume(&self, query: VolumeQuery) -> Result<QueryResponse> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(volumes::volume_query_to_proto(query));
-        self.connection.query("volume", client.volume(req), chunks::receive_query_response).await
+        let req = self.0.query_request(volumes::volume_query_to_proto(query));
+        self.0.query("volume", self.client().volume(req), chunks::receive_query_response).await
     }
 
     async fn stored_volumes(&self, metadata: MetadataRequest, label: &str) -> Result<StoredVolumes> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(label_request_to_proto(metadata, label));
-        self.connection
-            .query("stored volumes", client.stored_volumes(req), chunks::receive_stored_volumes)
+        let req = self.0.query_request(label_request_to_proto(metadata, label));
+        self.0
+            .query("stored volumes", self.client().stored_volumes(req), chunks::receive_stored_volumes)
             .await
     }
 
     async fn detected_labels(&self, metadata: MetadataRequest) -> Result<Vec<DetectedLabel>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(convert::metadata_to_proto(metadata));
-        self.connection.query("detected labels", client.detected_labels(req), chunks::receive_labels).await
+        let req = self.0.query_request(convert::metadata_to_proto(metadata));
+        self.0.query("detected labels", self.client().detected_labels(req), chunks::receive_labels).await
     }
 
     async fn detected_fields(&self, query: DetectedFieldsQuery) -> Result<Vec<DetectedField>> {
-        let mut client = self.client.clone();
         // The message is shared with `detected_field_values`. This call leaves its field name empty.
-        let req = self.connection.query_request(volumes::fields_query_to_proto(query, ""));
-        self.connection.query("detected fields", client.detected_fields(req), chunks::receive_fields).await
+        let req = self.0.query_request(volumes::fields_query_to_proto(query, ""));
+        self.0.query("detected fields", self.client().detected_fields(req), chunks::receive_fields).await
     }
 
     async fn detected_field_values(&self, query: DetectedFieldsQuery, name: &str) -> Result<Vec<String>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(volumes::fields_query_to_proto(query, name));
-        let response = client.detected_field_values(req);
-        self.connection.query("detected field values", response, chunks::receive_strings).await
+        let req = self.0.query_request(volumes::fields_query_to_proto(query, name));
+        self.0
+            .query("detected field values", self.client().detected_field_values(req), chunks::receive_strings)
+            .await
     }
 
     async fn field_columns(&self, metadata: MetadataRequest) -> Result<FieldColumnStats> {
-        let deadline = self.connection.config.query_timeout;
-        let mut client = self.client.clone();
-        let message = request_with_deadline(convert::metadata_to_proto(metadata), deadline);
-        let response = self.connection.call("field columns", deadline, client.field_columns(message)).await?;
+        let deadline = self.0.config.query_timeout;
+        let req = self.0.query_request(convert::metadata_to_proto(metadata));
+        let response = self.0.call("field columns", deadline, self.client().field_columns(req)).await?;
         Ok(volumes::columns_from_proto(response.into_inner()))
     }
 }
@@ -136,8 +124,8 @@ fn label_request_to_proto(metadata: MetadataRequest, name: &str) -> proto::Label
     proto::LabelValuesRequest { request: Some(convert::metadata_to_proto(metadata)), name: name.to_owned() }
 }
 
-fn required_metadata(request: Option<proto::MetadataRequest>) -> Result<MetadataRequest> {
-    let request = request.ok_or_else(|| Error::invalid("request is missing the time range"))?;
+fn label_metadata_from_proto(message: proto::LabelValuesRequest) -> Result<MetadataRequest> {
+    let request = message.request.ok_or_else(|| Error::invalid("request is missing the time range"))?;
     convert::metadata_from_proto(request)
 }
 
@@ -165,49 +153,50 @@ impl query_frontend_server::QueryFrontend for Adapter {
     type DetectedFieldValuesStream = ChunkStream<proto::StringChunk>;
 
     async fn query_range(&self, req: Request<proto::RangeQueryRequest>) -> Reply<Self::QueryRangeStream> {
-        let query = convert::range_query_from_proto(req.into_inner()).map_err(to_status)?;
+        let query = decode(req, convert::range_query_from_proto)?;
         chunks::send(self.0.query_range(query).await, chunks::chunk_query_response)
     }
 
     async fn query(&self, req: Request<proto::InstantQueryRequest>) -> Reply<Self::QueryStream> {
-        let query = convert::instant_query_from_proto(req.into_inner()).map_err(to_status)?;
+        let query = decode(req, convert::instant_query_from_proto)?;
         chunks::send(self.0.query(query).await, chunks::chunk_query_response)
     }
 
     async fn label_names(&self, req: Request<proto::MetadataRequest>) -> Reply<Self::LabelNamesStream> {
-        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
+        let metadata = decode(req, convert::metadata_from_proto)?;
         chunks::send(self.0.label_names(metadata).await, chunks::chunk_strings)
     }
 
     async fn label_values(&self, req: Request<proto::LabelValuesRequest>) -> Reply<Self::LabelValuesStream> {
-        let proto::LabelValuesRequest { request, name } = req.into_inner();
-        let metadata = required_metadata(request).map_err(to_status)?;
+        let name = req.get_ref().name.clone();
+        let metadata = decode(req, label_metadata_from_proto)?;
         chunks::send(self.0.label_values(metadata, &name).await, chunks::chunk_strings)
     }
 
     async fn series(&self, req: Request<proto::MetadataRequest>) -> Reply<Self::SeriesStream> {
-        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
+        let metadata = decode(req, convert::metadata_from_proto)?;
         chunks::send(self.0.series(metadata).await, chunks::chunk_streams)
     }
 
     async fn summarize(&self, req: Request<proto::SummaryRequest>) -> Reply<Self::SummarizeStream> {
-        let query = summary::query_from_proto(req.into_inner()).map_err(to_status)?;
+        let query = decode(req, summary::query_from_proto)?;
         chunks::send(self.0.summarize(query).await, summary::chunk_summary)
     }
 
     async fn tail(&self, req: Request<proto::TailRequest>) -> Reply<Self::TailStream> {
-        let query = tail::query_from_proto(req.into_inner()).map_err(to_status)?;
+        let query = decode(req, tail::query_from_proto)?;
         tail::send(self.0.tail(query).await)
     }
 
     async fn index_stats(&self, req: Request<proto::MetadataRequest>) -> Reply<proto::IndexStatsResponse> {
-        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
-        let stats = self.0.index_stats(metadata).await.map_err(to_status)?;
-        Ok(Response::new(volumes::index_stats_to_proto(stats)))
+        let metadata = decode(req, convert::metadata_from_proto)?;
+        let IndexStats { streams, chunks, bytes, entries } =
+            self.0.index_stats(metadata).await.map_err(to_status)?;
+        Ok(Response::new(proto::IndexStatsResponse { streams, chunks, bytes, entries }))
     }
 
     async fn volume(&self, req: Request<proto::VolumeRequest>) -> Reply<Self::VolumeStream> {
-        let query = volumes::volume_query_from_proto(req.into_inner()).map_err(to_status)?;
+        let query = decode(req, volumes::volume_query_from_proto)?;
         chunks::send(self.0.volume(query).await, chunks::chunk_query_response)
     }
 
@@ -215,8 +204,8 @@ impl query_frontend_server::QueryFrontend for Adapter {
         &self,
         req: Request<proto::LabelValuesRequest>,
     ) -> Reply<Self::StoredVolumesStream> {
-        let proto::LabelValuesRequest { request, name: label } = req.into_inner();
-        let metadata = required_metadata(request).map_err(to_status)?;
+        let label = req.get_ref().name.clone();
+        let metadata = decode(req, label_metadata_from_proto)?;
         chunks::send(self.0.stored_volumes(metadata, &label).await, chunks::chunk_stored_volumes)
     }
 
@@ -224,7 +213,7 @@ impl query_frontend_server::QueryFrontend for Adapter {
         &self,
         req: Request<proto::MetadataRequest>,
     ) -> Reply<Self::DetectedLabelsStream> {
-        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
+        let metadata = decode(req, convert::metadata_from_proto)?;
         chunks::send(self.0.detected_labels(metadata).await, chunks::chunk_labels)
     }
 
@@ -232,7 +221,7 @@ impl query_frontend_server::QueryFrontend for Adapter {
         &self,
         req: Request<proto::DetectedFieldsRequest>,
     ) -> Reply<Self::DetectedFieldsStream> {
-        let query = volumes::fields_query_from_proto(req.into_inner()).map_err(to_status)?;
+        let query = decode(req, volumes::fields_query_from_proto)?;
         chunks::send(self.0.detected_fields(query).await, chunks::chunk_fields)
     }
 
@@ -241,12 +230,12 @@ impl query_frontend_server::QueryFrontend for Adapter {
         req: Request<proto::DetectedFieldsRequest>,
     ) -> Reply<Self::DetectedFieldValuesStream> {
         let name = req.get_ref().name.clone();
-        let query = volumes::fields_query_from_proto(req.into_inner()).map_err(to_status)?;
+        let query = decode(req, volumes::fields_query_from_proto)?;
         chunks::send(self.0.detected_field_values(query, &name).await, chunks::chunk_strings)
     }
 
     async fn field_columns(&self, req: Request<proto::MetadataRequest>) -> Reply<proto::FieldColumns> {
-        let metadata = convert::metadata_from_proto(req.into_inner()).map_err(to_status)?;
+        let metadata = decode(req, convert::metadata_from_proto)?;
         let columns = self.0.field_columns(metadata).await.map_err(to_status)?;
         Ok(Response::new(volumes::columns_to_proto(columns)))
     }

@@ -18,8 +18,8 @@ use super::proto::ingester_client::IngesterClient as Generated;
 use super::proto::ingester_server::{self, IngesterServer};
 use super::tasks::IngesterTask;
 use super::{
-    Channel, Connection, Reply, check_push_size, convert, proto, rejections, request_with_deadline, tail,
-    tasks, volumes,
+    Channel, Connection, Reply, check_push_size, convert, decode, proto, rejections, request_with_deadline,
+    tail, tasks, volumes,
 };
 use crate::batch::CompressedBatch;
 use crate::ingester::{
@@ -53,6 +53,10 @@ impl IngesterClient {
             .max_encoding_message_size(connection.limits.send);
         Self { connection, client }
     }
+
+    fn client(&self) -> Generated<InterceptedService<Channel, AttachIngesterName>> {
+        self.client.clone()
+    }
 }
 
 #[async_trait]
@@ -63,9 +67,8 @@ impl Ingester for IngesterClient {
         check_push_size(message.encoded_len(), self.connection.limits.send)?;
 
         let deadline = self.connection.config.remote_timeout;
-        let mut client = self.client.clone();
         let req = request_with_deadline(message, deadline);
-        let response = self.connection.call("push", deadline, client.push(req)).await?.into_inner();
+        let response = self.connection.call("push", deadline, self.client().push(req)).await?.into_inner();
 
         // `write_through` asks the ingester to commit the entries to the table before it responds. An older
         // ingester ignores the flag, which the client detects because `written` is unset.
@@ -81,44 +84,44 @@ impl Ingester for IngesterClient {
         version: i64,
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<LogResult> {
-        let mut client = self.client.clone();
         let skip = convert::ids_to_proto(skip.iter());
         let req =
             self.connection.query_request(proto::LogTask { version, skip, ..tasks::log_task_to_proto(task) });
-        self.connection.query("ingester log query", client.query_logs(req), chunks::receive_logs).await
+        self.connection.query("ingester log query", self.client().query_logs(req), chunks::receive_logs).await
     }
 
     async fn query_metric(&self, task: MetricTask, source: MemorySource) -> Result<MetricResult> {
-        let mut client = self.client.clone();
         let req = self.connection.query_request(tasks::ingester_metric_task_to_proto(task, source));
-        self.connection.query("ingester metric query", client.query_metric(req), chunks::receive_metric).await
+        self.connection
+            .query("ingester metric query", self.client().query_metric(req), chunks::receive_metric)
+            .await
     }
 
     async fn streams(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
-        let mut client = self.client.clone();
         let req = self.connection.query_request(tasks::ingester_streams_to_proto(task, version));
-        self.connection.query("ingester streams", client.streams(req), chunks::receive_ingester_streams).await
+        self.connection
+            .query("ingester streams", self.client().streams(req), chunks::receive_ingester_streams)
+            .await
     }
 
     async fn digests(&self, task: StreamsTask, version: i64) -> Result<IngesterStreams> {
-        let mut client = self.client.clone();
         let mut req = self.connection.query_request(tasks::ingester_streams_to_proto(task, version));
         req.get_mut().digests_only = true;
-        self.connection.query("ingester digests", client.streams(req), chunks::receive_ingester_streams).await
+        self.connection
+            .query("ingester digests", self.client().streams(req), chunks::receive_ingester_streams)
+            .await
     }
 
     async fn entry_keys(&self, task: EntryKeysTask, version: i64, read_lsn: u64) -> Result<Vec<EntryKey>> {
-        let mut client = self.client.clone();
         let req = self.connection.query_request(tasks::entry_keys_to_proto(task, version, read_lsn));
-        self.connection.query("entry keys", client.entry_keys(req), chunks::receive_entry_keys).await
+        self.connection.query("entry keys", self.client().entry_keys(req), chunks::receive_entry_keys).await
     }
 
     async fn fence(&self, tenant: TenantId, second: Option<i64>) -> Result<ReceiveTimes> {
         let deadline = self.connection.config.remote_timeout;
         let message = proto::FenceRequest { tenant: tenant.as_str().to_owned(), second };
-        let mut client = self.client.clone();
-        let response = client.fence(request_with_deadline(message, deadline));
-        let response = self.connection.call("ingester fence", deadline, response).await?;
+        let req = request_with_deadline(message, deadline);
+        let response = self.connection.call("ingester fence", deadline, self.client().fence(req)).await?;
         let proto::FenceResponse { now, latest_stamp } = response.into_inner();
         Ok(ReceiveTimes { now, latest_stamp })
     }
@@ -126,9 +129,9 @@ impl Ingester for IngesterClient {
     async fn arrivals(&self, within: Duration) -> Result<ArrivalReport> {
         let deadline = self.connection.config.remote_timeout;
         let message = proto::ArrivalsRequest { within_millis: within.as_millis() as u64 };
-        let mut client = self.client.clone();
-        let response = client.arrivals(request_with_deadline(message, deadline));
-        let response = self.connection.call("ingester arrivals", deadline, response).await?;
+        let req = request_with_deadline(message, deadline);
+        let response =
+            self.connection.call("ingester arrivals", deadline, self.client().arrivals(req)).await?;
         let proto::ArrivalsResponse { tenants, has_gap } = response.into_inner();
         Ok(ArrivalReport {
             tenants: tenants.into_iter().map(arrivals_from_proto).collect::<Result<_>>()?,
@@ -138,18 +141,17 @@ impl Ingester for IngesterClient {
 
     async fn flush_progress(&self) -> Result<FlushProgress> {
         let deadline = self.connection.config.remote_timeout;
-        let mut client = self.client.clone();
+        let req = request_with_deadline(proto::FlushProgressRequest {}, deadline);
         // `Holding` is the wire name of this method.
-        let response = client.holding(request_with_deadline(proto::FlushProgressRequest {}, deadline));
-        let response = self.connection.call("ingester flush progress", deadline, response).await?;
+        let response =
+            self.connection.call("ingester flush progress", deadline, self.client().holding(req)).await?;
         let proto::FlushProgressResponse { name, oldest_stamp } = response.into_inner();
         Ok(FlushProgress { name, oldest_stamp })
     }
 
     async fn tail(&self, task: TailTask) -> Result<TailStream> {
-        let mut client = self.client.clone();
         let message = tail::request(tail::task_to_proto(task));
-        tail::open(&self.connection, client.tail(message)).await
+        tail::open(&self.connection, self.client().tail(message)).await
     }
 
     async fn volumes(
@@ -158,16 +160,14 @@ impl Ingester for IngesterClient {
         version: i64,
         skip: Arc<HashSet<StreamId>>,
     ) -> Result<Vec<GroupVolume>> {
-        let mut client = self.client.clone();
         let req = self.connection.query_request(volumes::ingester_volumes_to_proto(task, version, &skip));
-        self.connection.query("ingester volumes", client.volumes(req), chunks::receive_volumes).await
+        self.connection.query("ingester volumes", self.client().volumes(req), chunks::receive_volumes).await
     }
 
     async fn flush(&self, tenant: Option<TenantId>) -> Result<()> {
         let tenant = tenant.map(|t| t.as_str().to_owned()).unwrap_or_default();
-        let mut client = self.client.clone();
         let message = request_with_deadline(proto::FlushRequest { tenant }, FLUSH_TIMEOUT);
-        self.connection.call("flush", FLUSH_TIMEOUT, client.flush(message)).await?;
+        self.connection.call("flush", FLUSH_TIMEOUT, self.client().flush(message)).await?;
         Ok(())
     }
 }
@@ -229,7 +229,7 @@ impl ingester_server::Ingester for Adapter {
     type VolumesStream = ChunkStream<proto::VolumeChunk>;
 
     async fn push(&self, req: Request<proto::IngesterPushRequest>) -> Reply<proto::IngesterPushResponse> {
-        let push = push_from_proto(req.into_inner()).map_err(to_status)?;
+        let push = decode(req, push_from_proto)?;
         let written = push.write_through;
 
         let rejections = self.0.push(push).await.map_err(to_status)?;
@@ -238,24 +238,21 @@ impl ingester_server::Ingester for Adapter {
     }
 
     async fn query_logs(&self, req: Request<proto::LogTask>) -> Reply<Self::QueryLogsStream> {
-        let message = req.into_inner();
-        let version = message.version;
-        let skip = Arc::new(convert::ids_from_proto(&message.skip));
-        let task = tasks::log_task_from_proto(message).map_err(to_status)?;
+        let version = req.get_ref().version;
+        let skip = Arc::new(convert::ids_from_proto(&req.get_ref().skip));
+        let task = decode(req, tasks::log_task_from_proto)?;
         chunks::send(self.0.query_logs(task, version, skip).await, chunks::chunk_logs)
     }
 
     async fn query_metric(&self, req: Request<proto::MetricTask>) -> Reply<Self::QueryMetricStream> {
-        let message = req.into_inner();
-        let source = tasks::memory_source_from_proto(&message).map_err(to_status)?;
-        let task = tasks::metric_task_from_proto(message).map_err(to_status)?;
+        let source = tasks::memory_source_from_proto(req.get_ref()).map_err(to_status)?;
+        let task = decode(req, tasks::metric_task_from_proto)?;
         chunks::send(self.0.query_metric(task, source).await, chunks::chunk_metric)
     }
 
     async fn streams(&self, req: Request<proto::IngesterStreamsRequest>) -> Reply<Self::StreamsStream> {
         let digests_only = req.get_ref().digests_only;
-        let IngesterTask { task, version } =
-            tasks::ingester_streams_from_proto(req.into_inner()).map_err(to_status)?;
+        let IngesterTask { task, version } = decode(req, tasks::ingester_streams_from_proto)?;
         let listing =
             if digests_only { self.0.digests(task, version) } else { self.0.streams(task, version) };
         chunks::send(listing.await, chunks::chunk_ingester_streams)
@@ -263,7 +260,7 @@ impl ingester_server::Ingester for Adapter {
 
     async fn entry_keys(&self, req: Request<proto::EntryKeysRequest>) -> Reply<Self::EntryKeysStream> {
         let proto::EntryKeysRequest { version, read_lsn, .. } = *req.get_ref();
-        let task = tasks::entry_keys_from_proto(req.into_inner()).map_err(to_status)?;
+        let task = decode(req, tasks::entry_keys_from_proto)?;
         chunks::send(self.0.entry_keys(task, version, read_lsn).await, chunks::chunk_entry_keys)
     }
 
@@ -290,14 +287,13 @@ impl ingester_server::Ingester for Adapter {
     }
 
     async fn tail(&self, req: Request<proto::TailTask>) -> Reply<Self::TailStream> {
-        let task = tail::task_from_proto(req.into_inner()).map_err(to_status)?;
+        let task = decode(req, tail::task_from_proto)?;
         tail::send(self.0.tail(task).await)
     }
 
     async fn volumes(&self, req: Request<proto::IngesterVolumesRequest>) -> Reply<Self::VolumesStream> {
         let skip = convert::ids_from_proto(&req.get_ref().skip);
-        let IngesterTask { task, version } =
-            volumes::ingester_volumes_from_proto(req.into_inner()).map_err(to_status)?;
+        let IngesterTask { task, version } = decode(req, volumes::ingester_volumes_from_proto)?;
         chunks::send(self.0.volumes(task, version, Arc::new(skip)).await, chunks::chunk_volumes)
     }
 

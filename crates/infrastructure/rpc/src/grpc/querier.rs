@@ -12,7 +12,7 @@ use super::error::to_status;
 use super::proto::querier_client::QuerierClient as Generated;
 use super::proto::querier_server::{self, QuerierServer};
 use super::tasks::QuerierTask;
-use super::{Channel, Connection, Reply, proto, request_with_deadline, tasks, volumes};
+use super::{Channel, Connection, Reply, decode, proto, tasks, volumes};
 use crate::Querier;
 use crate::querier::BlockRef;
 use crate::tasks::{
@@ -22,29 +22,28 @@ use crate::tasks::{
 
 /// A gRPC client for a remote querier.
 #[derive(Clone, Debug)]
-pub struct QuerierClient {
-    connection: Connection,
-    client: Generated<Channel>,
-}
+pub struct QuerierClient(Connection);
 
 impl QuerierClient {
     /// Creates a client that uses `connection`.
     pub fn new(connection: Connection) -> Self {
-        let client = Generated::new(connection.channel())
-            .max_decoding_message_size(connection.limits.receive)
-            .max_encoding_message_size(connection.limits.send);
-        Self { connection, client }
+        Self(connection)
+    }
+
+    fn client(&self) -> Generated<Channel> {
+        Generated::new(self.0.channel())
+            .max_decoding_message_size(self.0.limits.receive)
+            .max_encoding_message_size(self.0.limits.send)
     }
 }
 
 #[async_trait]
 impl Querier for QuerierClient {
     async fn query_logs(&self, task: LogTask, blocks: Vec<BlockRef>) -> Result<LogResult> {
-        let mut client = self.client.clone();
         let message =
             proto::LogTask { blocks: tasks::blocks_to_proto(blocks), ..tasks::log_task_to_proto(task) };
-        let req = self.connection.query_request(message);
-        self.connection.query("log task", client.query_logs(req), chunks::receive_logs).await
+        let req = self.0.query_request(message);
+        self.0.query("log task", self.client().query_logs(req), chunks::receive_logs).await
     }
 
     async fn query_metric(
@@ -53,36 +52,35 @@ impl Querier for QuerierClient {
         blocks: Vec<BlockRef>,
         others: Vec<BlockRef>,
     ) -> Result<MetricResult> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(tasks::querier_metric_task_to_proto(task, blocks, others));
-        self.connection.query("metric task", client.aggregate(req), chunks::receive_metric).await
+        let req = self.0.query_request(proto::BlockMetricRequest {
+            task: Some(tasks::metric_task_to_proto(task)),
+            blocks: tasks::blocks_to_proto(blocks),
+            others: tasks::blocks_to_proto(others),
+        });
+        self.0.query("metric task", self.client().aggregate(req), chunks::receive_metric).await
     }
 
     async fn streams(&self, task: StreamsTask, blocks: Vec<BlockRef>) -> Result<Vec<StreamStats>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(tasks::querier_streams_to_proto(task, blocks));
-        self.connection.query("block streams", client.streams(req), chunks::receive_streams).await
+        let req = self.0.query_request(tasks::querier_streams_to_proto(task, blocks));
+        self.0.query("block streams", self.client().streams(req), chunks::receive_streams).await
     }
 
     async fn find_entries(&self, task: FindEntriesTask, blocks: Vec<BlockRef>) -> Result<Vec<EntryKey>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(tasks::find_entries_to_proto(task, blocks));
-        self.connection.query("find entries", client.find_entries(req), chunks::receive_entry_keys).await
+        let req = self.0.query_request(tasks::find_entries_to_proto(task, blocks));
+        self.0.query("find entries", self.client().find_entries(req), chunks::receive_entry_keys).await
     }
 
     async fn volumes(&self, task: VolumesTask, blocks: Vec<BlockRef>) -> Result<Vec<GroupVolume>> {
-        let mut client = self.client.clone();
-        let req = self.connection.query_request(volumes::querier_volumes_to_proto(task, blocks));
-        self.connection.query("block volumes", client.volumes(req), chunks::receive_volumes).await
+        let req = self.0.query_request(volumes::querier_volumes_to_proto(task, blocks));
+        self.0.query("block volumes", self.client().volumes(req), chunks::receive_volumes).await
     }
 
     async fn field_columns(&self, tenant: TenantId, blocks: Vec<BlockRef>) -> Result<FieldColumnStats> {
-        let deadline = self.connection.config.query_timeout;
-        let mut client = self.client.clone();
+        let deadline = self.0.config.query_timeout;
         let tenant = tenant.as_str().to_owned();
         let blocks = tasks::blocks_to_proto(blocks);
-        let message = request_with_deadline(proto::FieldColumnsRequest { tenant, blocks }, deadline);
-        let response = self.connection.call("field columns", deadline, client.field_columns(message)).await?;
+        let req = self.0.query_request(proto::FieldColumnsRequest { tenant, blocks });
+        let response = self.0.call("field columns", deadline, self.client().field_columns(req)).await?;
         Ok(volumes::columns_from_proto(response.into_inner()))
     }
 }
@@ -104,9 +102,8 @@ impl querier_server::Querier for Adapter {
     type VolumesStream = ChunkStream<proto::VolumeChunk>;
 
     async fn query_logs(&self, req: Request<proto::LogTask>) -> Reply<Self::QueryLogsStream> {
-        let message = req.into_inner();
-        let blocks = tasks::blocks_from_proto(&message.blocks);
-        let task = tasks::log_task_from_proto(message).map_err(to_status)?;
+        let blocks = tasks::blocks_from_proto(&req.get_ref().blocks);
+        let task = decode(req, tasks::log_task_from_proto)?;
         chunks::send(self.0.query_logs(task, blocks).await, chunks::chunk_logs)
     }
 
@@ -121,20 +118,17 @@ impl querier_server::Querier for Adapter {
     }
 
     async fn streams(&self, req: Request<proto::BlockStreamsRequest>) -> Reply<Self::StreamsStream> {
-        let QuerierTask { task, blocks } =
-            tasks::querier_streams_from_proto(req.into_inner()).map_err(to_status)?;
+        let QuerierTask { task, blocks } = decode(req, tasks::querier_streams_from_proto)?;
         chunks::send(self.0.streams(task, blocks).await, chunks::chunk_streams)
     }
 
     async fn find_entries(&self, req: Request<proto::FindEntriesRequest>) -> Reply<Self::FindEntriesStream> {
-        let QuerierTask { task, blocks } =
-            tasks::find_entries_from_proto(req.into_inner()).map_err(to_status)?;
+        let QuerierTask { task, blocks } = decode(req, tasks::find_entries_from_proto)?;
         chunks::send(self.0.find_entries(task, blocks).await, chunks::chunk_entry_keys)
     }
 
     async fn volumes(&self, req: Request<proto::BlockVolumesRequest>) -> Reply<Self::VolumesStream> {
-        let QuerierTask { task, blocks } =
-            volumes::querier_volumes_from_proto(req.into_inner()).map_err(to_status)?;
+        let QuerierTask { task, blocks } = decode(req, volumes::querier_volumes_from_proto)?;
         chunks::send(self.0.volumes(task, blocks).await, chunks::chunk_volumes)
     }
 

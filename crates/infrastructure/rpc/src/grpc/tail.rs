@@ -1,11 +1,10 @@
 //! gRPC streaming for live tails. Only opening a tail has a deadline; the stream then lasts until dropped.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt as _};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 use skald_model::{Result, TenantId};
 use tonic::{Response, Streaming};
 
@@ -18,18 +17,11 @@ use crate::tail::{DroppedEntries, DroppedEntry, TailBatch, TailQuery, TailStream
 pub(super) use super::request_without_deadline as request;
 
 /// The response stream of a tail, with one message per batch.
-pub(super) struct TailChunkStream(TailStream);
-
-impl Stream for TailChunkStream {
-    type Item = GrpcResult<proto::TailChunk>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(cx).map_ok(batch_to_proto).map_err(to_status)
-    }
-}
+pub(super) type TailChunkStream = BoxStream<'static, GrpcResult<proto::TailChunk>>;
 
 pub(super) fn send(tail: Result<TailStream>) -> Reply<TailChunkStream> {
-    tail.map(|stream| Response::new(TailChunkStream(stream))).map_err(to_status)
+    let chunks = tail.map_err(to_status)?.map(|batch| batch.map(batch_to_proto).map_err(to_status));
+    Ok(Response::new(chunks.boxed()))
 }
 
 /// Waits until the peer has registered the tail, and returns the stream of batches.

@@ -33,11 +33,7 @@ pub(super) struct IngesterTask<T> {
 }
 
 pub(super) fn blocks_to_proto(blocks: Vec<BlockRef>) -> Vec<proto::BlockRef> {
-    blocks.into_iter().map(|block| block_to_proto(&block)).collect()
-}
-
-fn block_to_proto(block: &BlockRef) -> proto::BlockRef {
-    proto::BlockRef {
+    let encode = |block: BlockRef| proto::BlockRef {
         path: block.path.to_string(),
         size: block.size,
         footer_offset: block.tail_offset,
@@ -50,15 +46,12 @@ fn block_to_proto(block: &BlockRef) -> proto::BlockRef {
         run: block.sorted_run,
         part: block.part,
         sequence: block.sequence,
-    }
+    };
+    blocks.into_iter().map(encode).collect()
 }
 
 pub(super) fn blocks_from_proto(blocks: &[proto::BlockRef]) -> Vec<BlockRef> {
-    blocks.iter().map(block_from_proto).collect()
-}
-
-fn block_from_proto(block: &proto::BlockRef) -> BlockRef {
-    BlockRef {
+    let decode = |block: &proto::BlockRef| BlockRef {
         path: block.path.as_str().into(),
         size: block.size,
         tail_offset: block.footer_offset,
@@ -71,7 +64,8 @@ fn block_from_proto(block: &proto::BlockRef) -> BlockRef {
         delete_generation: block.delete_generation,
         min_ts: block.min_ts,
         max_ts: block.max_ts,
-    }
+    };
+    blocks.iter().map(decode).collect()
 }
 
 /// Leaves `version`, `skip` and `blocks` unset; the caller fills in those that its service reads.
@@ -83,11 +77,9 @@ pub(super) fn log_task_to_proto(task: LogTask) -> proto::LogTask {
         range: range_to_proto(range),
         direction: direction_to_proto(direction),
         limit: limit as u64,
-        version: 0,
-        skip: Vec::new(),
-        blocks: Vec::new(),
         max_bytes,
         removals: removals_to_proto(removals),
+        ..Default::default()
     }
 }
 
@@ -101,18 +93,6 @@ pub(super) fn log_task_from_proto(task: proto::LogTask) -> Result<LogTask> {
         max_bytes: task.max_bytes,
         removals: removals_from_proto(task.removals)?,
     })
-}
-
-pub(super) fn querier_metric_task_to_proto(
-    task: MetricTask,
-    blocks: Vec<BlockRef>,
-    others: Vec<BlockRef>,
-) -> proto::BlockMetricRequest {
-    proto::BlockMetricRequest {
-        task: Some(metric_task_to_proto(task)),
-        blocks: blocks_to_proto(blocks),
-        others: blocks_to_proto(others),
-    }
 }
 
 pub(super) fn ingester_metric_task_to_proto(task: MetricTask, source: MemorySource) -> proto::MetricTask {
@@ -130,7 +110,7 @@ pub(super) fn ingester_metric_task_to_proto(task: MetricTask, source: MemorySour
 }
 
 /// Leaves the ingester's fields at their defaults.
-fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
+pub(super) fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
     let MetricTask { tenant, query, summary, start, end, step, max_bytes, removals } = task;
     proto::MetricTask {
         summary_interval: summary.as_ref().map_or(0, |summary| summary.interval),
@@ -140,13 +120,9 @@ fn metric_task_to_proto(task: MetricTask) -> proto::MetricTask {
         start,
         end,
         step,
-        version: 0,
         max_bytes,
-        exclude: bytes::Bytes::new(),
-        read_lsn: None,
-        range: None,
-        skip: Vec::new(),
         removals: removals_to_proto(removals),
+        ..Default::default()
     }
 }
 
@@ -191,14 +167,8 @@ pub(super) fn querier_streams_to_proto(
 pub(super) fn querier_streams_from_proto(
     req: proto::BlockStreamsRequest,
 ) -> Result<QuerierTask<StreamsTask>> {
-    let proto::BlockStreamsRequest { tenant: id, blocks, range, selectors, removals } = req;
-    let task = StreamsTask {
-        tenant: TenantId::new(&id)?,
-        range: range_from_proto(range)?,
-        selectors: selectors_from_proto(&selectors)?,
-        removals: removals_from_proto(removals)?,
-    };
-    Ok(QuerierTask { task, blocks: blocks_from_proto(&blocks) })
+    let task = streams_task_from_proto(&req.tenant, req.range, &req.selectors, req.removals)?;
+    Ok(QuerierTask { task, blocks: blocks_from_proto(&req.blocks) })
 }
 
 pub(super) fn ingester_streams_to_proto(task: StreamsTask, version: i64) -> proto::IngesterStreamsRequest {
@@ -216,14 +186,22 @@ pub(super) fn ingester_streams_to_proto(task: StreamsTask, version: i64) -> prot
 pub(super) fn ingester_streams_from_proto(
     req: proto::IngesterStreamsRequest,
 ) -> Result<IngesterTask<StreamsTask>> {
-    let proto::IngesterStreamsRequest { tenant: id, version, range, selectors, removals, .. } = req;
-    let task = StreamsTask {
-        tenant: TenantId::new(&id)?,
+    let task = streams_task_from_proto(&req.tenant, req.range, &req.selectors, req.removals)?;
+    Ok(IngesterTask { task, version: req.version })
+}
+
+fn streams_task_from_proto(
+    tenant: &str,
+    range: Option<proto::TimeRange>,
+    selectors: &[String],
+    removals: Option<proto::RemovalSpec>,
+) -> Result<StreamsTask> {
+    Ok(StreamsTask {
+        tenant: TenantId::new(tenant)?,
         range: range_from_proto(range)?,
-        selectors: selectors_from_proto(&selectors)?,
+        selectors: selectors.iter().map(|selector| parse_selector(selector)).collect::<Result<_>>()?,
         removals: removals_from_proto(removals)?,
-    };
-    Ok(IngesterTask { task, version })
+    })
 }
 
 pub(super) fn find_entries_to_proto(
@@ -242,13 +220,12 @@ pub(super) fn find_entries_to_proto(
 pub(super) fn find_entries_from_proto(
     req: proto::FindEntriesRequest,
 ) -> Result<QuerierTask<FindEntriesTask>> {
-    let proto::FindEntriesRequest { tenant: id, blocks, entries, removals } = req;
     let task = FindEntriesTask {
-        tenant: TenantId::new(&id)?,
-        entries: decode_entry_keys(&entries)?,
-        removals: removals_from_proto(removals)?,
+        tenant: TenantId::new(&req.tenant)?,
+        entries: decode_entry_keys(&req.entries)?,
+        removals: removals_from_proto(req.removals)?,
     };
-    Ok(QuerierTask { task, blocks: blocks_from_proto(&blocks) })
+    Ok(QuerierTask { task, blocks: blocks_from_proto(&req.blocks) })
 }
 
 pub(super) fn entry_keys_to_proto(
@@ -280,10 +257,6 @@ pub(super) fn entry_keys_from_proto(req: proto::EntryKeysRequest) -> Result<Entr
 
 fn selectors_to_proto(selectors: &[Selector]) -> Vec<String> {
     selectors.iter().map(Selector::to_string).collect()
-}
-
-fn selectors_from_proto(selectors: &[String]) -> Result<Arc<[Selector]>> {
-    selectors.iter().map(|selector| parse_selector(selector)).collect()
 }
 
 /// Parses a selector, which is sent in its printed form.

@@ -1,4 +1,4 @@
-//! Protobuf conversions for volumes, index stats, detected labels, detected fields and field columns
+//! Protobuf conversions for volumes, detected fields and field columns
 //! (see [`FieldColumnStats`]). A volume is the amount of log data per group of streams and time step, as in
 //! Loki's `index/volume`.
 
@@ -9,7 +9,7 @@ use skald_model::{Error, GroupVolume, Result, StepVolume, StreamId, VolumeGroups
 use super::convert::{self, Scope, decode_labels, encode_labels, scope_from_proto, scope_to_proto};
 use super::proto;
 use super::tasks::{self, IngesterTask, QuerierTask};
-use crate::frontend::{DetectedField, DetectedFieldsQuery, DetectedLabel, IndexStats, VolumeQuery};
+use crate::frontend::{DetectedField, DetectedFieldsQuery, VolumeQuery};
 use crate::querier::BlockRef;
 use crate::tasks::{FieldColumnStats, VolumesTask};
 
@@ -27,11 +27,9 @@ pub(super) fn ingester_volumes_to_proto(
 pub(super) fn ingester_volumes_from_proto(
     request: proto::IngesterVolumesRequest,
 ) -> Result<IngesterTask<VolumesTask>> {
-    let proto::IngesterVolumesRequest { streams, spec, skip: _ } = request;
     let IngesterTask { task: streams, version } =
-        tasks::ingester_streams_from_proto(streams.ok_or_else(missing_field)?)?;
-    let task = VolumesTask { streams, spec: spec_from_proto(spec.ok_or_else(missing_field)?) };
-    Ok(IngesterTask { task, version })
+        tasks::ingester_streams_from_proto(request.streams.ok_or_else(missing_field)?)?;
+    Ok(IngesterTask { task: VolumesTask { streams, spec: spec_from_proto(request.spec)? }, version })
 }
 
 pub(super) fn querier_volumes_to_proto(
@@ -46,11 +44,9 @@ pub(super) fn querier_volumes_to_proto(
 pub(super) fn querier_volumes_from_proto(
     request: proto::BlockVolumesRequest,
 ) -> Result<QuerierTask<VolumesTask>> {
-    let proto::BlockVolumesRequest { streams, spec } = request;
     let QuerierTask { task: streams, blocks } =
-        tasks::querier_streams_from_proto(streams.ok_or_else(missing_field)?)?;
-    let task = VolumesTask { streams, spec: spec_from_proto(spec.ok_or_else(missing_field)?) };
-    Ok(QuerierTask { task, blocks })
+        tasks::querier_streams_from_proto(request.streams.ok_or_else(missing_field)?)?;
+    Ok(QuerierTask { task: VolumesTask { streams, spec: spec_from_proto(request.spec)? }, blocks })
 }
 
 fn missing_field() -> Error {
@@ -67,19 +63,20 @@ fn spec_to_proto(spec: VolumeSpec) -> proto::VolumeSpec {
     proto::VolumeSpec { step, origin, grouping: grouping.into(), names, whole_kib: round_to_kib, stored }
 }
 
-fn spec_from_proto(spec: proto::VolumeSpec) -> VolumeSpec {
+fn spec_from_proto(spec: Option<proto::VolumeSpec>) -> Result<VolumeSpec> {
+    let spec = spec.ok_or_else(missing_field)?;
     let groups = match spec.grouping() {
         proto::VolumeGrouping::Streams => VolumeGroups::Streams,
         proto::VolumeGrouping::Labels => VolumeGroups::Labels(spec.names),
         proto::VolumeGrouping::Names => VolumeGroups::Names(spec.names),
     };
-    VolumeSpec {
+    Ok(VolumeSpec {
         step: spec.step,
         origin: spec.origin,
         groups,
         round_to_kib: spec.whole_kib,
         stored: spec.stored,
-    }
+    })
 }
 
 pub(super) fn group_to_proto(group: &GroupVolume) -> proto::GroupVolume {
@@ -114,16 +111,6 @@ pub(super) fn group_from_proto(group: &proto::GroupVolume) -> Result<GroupVolume
     Ok(GroupVolume { steps: steps.collect(), labels: decode_labels(labels)? })
 }
 
-pub(super) fn index_stats_to_proto(stats: IndexStats) -> proto::IndexStatsResponse {
-    let IndexStats { streams, chunks, bytes, entries } = stats;
-    proto::IndexStatsResponse { streams, chunks, bytes, entries }
-}
-
-pub(super) fn index_stats_from_proto(stats: &proto::IndexStatsResponse) -> IndexStats {
-    let proto::IndexStatsResponse { streams, chunks, bytes, entries } = *stats;
-    IndexStats { streams, chunks, bytes, entries }
-}
-
 pub(super) fn volume_query_to_proto(query: VolumeQuery) -> proto::VolumeRequest {
     let VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name, requester } =
         query;
@@ -149,14 +136,6 @@ pub(super) fn volume_query_from_proto(query: proto::VolumeRequest) -> Result<Vol
     let Scope { tenant, policy } = scope_from_proto(&id)?;
     let limit = limit as usize;
     Ok(VolumeQuery { tenant, policy, query, start, end, step, limit, target_labels, by_name, requester })
-}
-
-pub(super) fn label_to_proto(label: DetectedLabel) -> proto::DetectedLabel {
-    proto::DetectedLabel { name: label.name, cardinality: label.cardinality }
-}
-
-pub(super) fn label_from_proto(label: proto::DetectedLabel) -> DetectedLabel {
-    DetectedLabel { name: label.name, cardinality: label.cardinality }
 }
 
 pub(super) fn fields_query_to_proto(query: DetectedFieldsQuery, name: &str) -> proto::DetectedFieldsRequest {

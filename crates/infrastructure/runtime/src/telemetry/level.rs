@@ -16,7 +16,7 @@ use super::Error;
 pub const AUDIT_TARGET: &str = "audit";
 
 /// Levels from least to most verbose. [`LogLevel`] stores an index into this array.
-const LEVELS: [(&str, Level); 5] = [
+pub(super) const LEVELS: [(&str, Level); 5] = [
     ("error", Level::ERROR),
     ("warn", Level::WARN),
     ("info", Level::INFO),

@@ -16,7 +16,7 @@ use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
-const LEVEL_NAMES: [&str; 5] = ["error", "warn", "info", "debug", "trace"];
+use super::level::LEVELS;
 
 /// The log output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,8 +43,8 @@ pub(super) fn stderr() -> Sink {
 pub(super) struct LineLayer {
     format: Format,
     sink: Sink,
-    /// Lines written per level, in the order of [`LEVEL_NAMES`].
-    counters: [IntCounter; LEVEL_NAMES.len()],
+    /// Lines written per level, in the order of [`LEVELS`].
+    counters: [IntCounter; LEVELS.len()],
     /// Used to look up trace IDs. Set when the layer is installed.
     dispatch: OnceLock<WeakDispatch>,
 }
@@ -72,7 +72,7 @@ struct EventFields {
 
 impl LineLayer {
     pub(super) fn new(format: Format, sink: Sink, messages: &IntCounterVec) -> Self {
-        let counters = LEVEL_NAMES.map(|level| messages.with_label_values(&[level]));
+        let counters = LEVELS.map(|(level, _)| messages.with_label_values(&[level]));
         Self { format, sink, counters, dispatch: OnceLock::new() }
     }
 
@@ -119,7 +119,8 @@ where
 
         let mut line = Line::new(self.format);
         line.write_string("ts", &current_time());
-        line.write_string("level", LEVEL_NAMES[level]);
+        let (level_name, _) = LEVELS[level];
+        line.write_string("level", level_name);
         line.write_quoted("msg", &collected.message);
         for (key, value) in &collected.fields {
             line.write_value(key, value);
@@ -141,7 +142,7 @@ where
     }
 }
 
-/// Returns the position of `level` in [`LEVEL_NAMES`].
+/// Returns the position of `level` in [`LEVELS`].
 fn level_index(level: Level) -> usize {
     match level {
         Level::ERROR => 0,
@@ -384,7 +385,7 @@ mod tests {
     fn changes_level_at_run_time() {
         let (sink, lines) = memory_sink();
         let (dispatch, level) =
-            dispatch_to_sink(sink, &LogConfig { level: "warn".into(), ..Default::default() });
+            dispatch_to_sink(sink, &LogConfig { level: "warn".into(), format: Format::Logfmt });
         tracing::dispatcher::with_default(&dispatch, || {
             let log = |text: &str| tracing::debug!(text, "said");
             log("too early");

@@ -70,17 +70,13 @@ pub(super) struct Metadata {
     pub(super) configuration: Properties,
 }
 
-/// The format of the data files.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Format {
-    pub(super) provider: String,
-    #[serde(default)]
-    pub(super) options: Properties,
-}
-
-impl Default for Format {
-    fn default() -> Self {
-        Self { provider: "parquet".to_owned(), options: Properties::new() }
+skald_config::with_defaults! {
+    /// The format of the data files.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub(super) struct Format {
+        pub(super) provider: String = "parquet".to_owned(),
+        #[serde(default)]
+        pub(super) options: Properties = Properties::new(),
     }
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use skald_analysis::{Analyzer, Selection};
 use skald_http::error::{ApiError, invalid};
-use skald_logql::{Expr, LogExpr, ParseOptions};
+use skald_logql::{Dialect, Expr, LogExpr};
 use skald_model::time::TimestampExt as _;
 use skald_model::{Error, QueryBounds, TimeRange};
 use skald_regex::RegexBudget;
@@ -131,7 +131,7 @@ impl<'a> AnalysisRequest<'a> {
 /// Parses LogQL whose regular expressions may take `expression_bytes` of memory.
 fn parse_bounded(text: &str, expression_bytes: usize) -> Result<Expr, Error> {
     let mut budget = RegexBudget::new(expression_bytes);
-    match skald_logql::parse_with_budget(text, ParseOptions::default(), &mut budget) {
+    match skald_logql::parse_with_budget(text, Dialect::Extended, &mut budget) {
         Err(_) if budget.is_exceeded() => {
             Err(QueryBounds { expression_bytes, ..QueryBounds::default() }.regex_memory_error())
         }

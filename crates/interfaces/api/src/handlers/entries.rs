@@ -17,7 +17,7 @@ use skald_analysis::pager::Cursor;
 use skald_analysis::{Page, Pager, Selection};
 use skald_auth::Reauthenticator;
 use skald_http::error::{ApiError, HandlerResult, invalid};
-use skald_logql::ParseOptions;
+use skald_logql::Dialect;
 use skald_logql::ast::Expr;
 use skald_model::time::TimestampExt;
 use skald_model::{Error, Result, TimeRange};
@@ -141,7 +141,7 @@ async fn trailing_range(request: &RequestContext) -> Result<Option<Duration>> {
     }
 
     let parsed = request.compute(move |_| {
-        skald_logql::parse_with_budget(&query, ParseOptions::default(), &mut RegexBudget::for_inline())
+        skald_logql::parse_with_budget(&query, Dialect::Extended, &mut RegexBudget::for_inline())
     });
     match parsed.await? {
         Ok(Expr::Log(log)) => Ok(log.range),

@@ -9,7 +9,7 @@ use prometheus::{Encoder as _, Registry, TextEncoder};
 use serde_json::json;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::response::{json_response, with_content_type};
-use skald_logql::ParseOptions;
+use skald_logql::Dialect;
 use skald_model::TenantId;
 use skald_regex::RegexBudget;
 use skald_rpc::Ingester;
@@ -137,13 +137,13 @@ pub(crate) async fn build_info(state: StatusState, _: RequestContext) -> Respons
 pub(crate) async fn format_query(_: StatusState, request: RequestContext) -> HandlerResult {
     // The tenant is not needed, but a request without a valid one is still rejected.
     request.scope()?;
-    let options = request.parse_options();
+    let dialect = request.behavior().dialect;
     let text = request.params.first("query").to_owned();
-    Ok(request.compute(move |_| formatted_response(&text, options)).await?)
+    Ok(request.compute(move |_| formatted_response(&text, dialect)).await?)
 }
 
-fn formatted_response(text: &str, options: ParseOptions) -> Response {
-    match skald_logql::parse_with_budget(text, options, &mut RegexBudget::for_inline()) {
+fn formatted_response(text: &str, dialect: Dialect) -> Response {
+    match skald_logql::parse_with_budget(text, dialect, &mut RegexBudget::for_inline()) {
         Ok(query) => {
             json_response(&json!({ "status": "success", "data": skald_logql::format_query(&query) }))
         }

@@ -23,7 +23,7 @@ use skald_auth::Reauthenticator;
 use skald_formats::loki::ApiVersion;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::Params;
-use skald_logql::{ParseOptions, parse_with_budget};
+use skald_logql::{Dialect, parse_with_budget};
 use skald_model::{Error, TimeRange};
 use skald_regex::RegexBudget;
 use skald_rpc::QueryFrontend;
@@ -72,9 +72,9 @@ pub(crate) async fn legacy_tail(state: TailState, request: RequestContext) -> Ha
 async fn upgrade(state: TailState, mut request: RequestContext, version: ApiVersion) -> HandlerResult {
     let tenant = request.tenant()?;
     let text = parse::query_with_regexp(&request.params);
-    let options = request.parse_options();
+    let dialect = request.behavior().dialect;
     let query = TailQuery {
-        query: request.compute(move |_| validate_query(text, options)).await??,
+        query: request.compute(move |_| validate_query(text, dialect)).await??,
         limit: parse::limit(&request.params)?,
         start: parse::time_bounds(&request.params, request.now)?.start,
         delay: parse_delay(&request.params)?,
@@ -104,9 +104,9 @@ fn upgrade_error(rejection: &WebSocketUpgradeRejection) -> ApiError {
 }
 
 /// Returns `query` unless it has a syntax error.
-fn validate_query(query: String, options: ParseOptions) -> Result<String, ApiError> {
+fn validate_query(query: String, dialect: Dialect) -> Result<String, ApiError> {
     let mut regex_budget = RegexBudget::for_inline();
-    match parse_with_budget(&query, options, &mut regex_budget) {
+    match parse_with_budget(&query, dialect, &mut regex_budget) {
         // The query may still be valid, because the query frontend has a larger budget for regexes.
         Err(_) if regex_budget.is_exceeded() => Ok(query),
         parsed => parsed.map(|_| query).map_err(|e| ApiError::bad_request(e.to_string())),

@@ -19,8 +19,7 @@ use serde_json::json;
 use skald_http::browser_guard::accepts_html;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::response::json_response;
-use skald_logql::syntax::try_for_each_range;
-use skald_logql::{Expr, ParseOptions, canonical, parse_with_budget};
+use skald_logql::{Dialect, Expr, canonical, parse_with_budget};
 use skald_regex::RegexBudget;
 
 use crate::request::context::RequestContext;
@@ -131,10 +130,9 @@ fn encode(text: &str) -> PercentEncode<'_> {
 
 /// Returns the log query of the first range aggregation in a metric query.
 fn inner_log_query(query: &str) -> Option<String> {
-    let expr = parse_with_budget(query, ParseOptions::default(), &mut RegexBudget::for_inline()).ok()?;
+    let expr = parse_with_budget(query, Dialect::Extended, &mut RegexBudget::for_inline()).ok()?;
     let Expr::Metric(metric) = expr else { return None };
-    // The visitor wraps the first range aggregation in `Err`, which stops the traversal and returns the aggregation.
-    let range = try_for_each_range(&metric, &mut Err).err()?;
+    let range = metric.ranges().next()?;
     Some(canonical(&Expr::Log(range.log.clone())))
 }
 

@@ -80,6 +80,7 @@ fn finding(diagnosis: &Diagnosis, problem: &Problem) -> Finding {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "a table with one row for each fault")]
 fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
     let members = list_members(diagnosis, &problem.members);
     let is_one = problem.members.len() == 1;

@@ -20,7 +20,6 @@ use skald_http::config::Config;
 use skald_http::error::{ApiError, HandlerResult};
 use skald_http::params::{Params, decode_segment};
 use skald_http::tenant::{query_tenant, request_tenant};
-use skald_logql::ParseOptions;
 use skald_logql::syntax::MAX_INPUT_BYTES;
 use skald_model::limits::{Behavior, Enforcement};
 use skald_model::{Cancellation, Error, Kind, LabelPolicy, TenantId, TenantLimits, TimeRange, Timestamp};
@@ -233,10 +232,6 @@ impl RequestContext {
     pub(crate) fn owner(&self) -> Result<Owner, Error> {
         let Scope { tenant, policy } = self.scope()?;
         Ok(Owner { tenant, account: self.caller.account.clone(), policy })
-    }
-
-    pub(crate) fn parse_options(&self) -> ParseOptions {
-        ParseOptions { dialect: self.behavior().dialect }
     }
 
     /// Returns the tenant's choices between Skald's and Loki's behavior.

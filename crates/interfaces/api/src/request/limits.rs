@@ -8,7 +8,7 @@ use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use skald_http::config::Config;
 use skald_http::error::ApiError;
-use skald_logql::ParseOptions;
+use skald_logql::Dialect;
 use skald_logql::units::{format_go_duration, format_prometheus_duration, parse_prometheus_duration};
 use skald_model::time::{TimestampExt as _, duration, nanos};
 use skald_model::{Limits, TimeRange, Timestamp};
@@ -115,7 +115,7 @@ impl RequestLimits {
     pub(super) fn check_query(&self, query: &str) -> Result<(), ApiError> {
         let Some(limits) = &self.0 else { return Ok(()) };
         let mut regex_budget = RegexBudget::for_inline();
-        match skald_logql::parse_with_budget(query, ParseOptions::default(), &mut regex_budget) {
+        match skald_logql::parse_with_budget(query, Dialect::Extended, &mut regex_budget) {
             Ok(expr) => Ok(skald_logql::limits::check(&expr, limits)?),
             Err(e) if regex_budget.is_exceeded() => Err(ApiError::bad_request(e.to_string())),
             Err(_) => Ok(()),

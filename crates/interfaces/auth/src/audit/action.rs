@@ -1,6 +1,9 @@
 //! Derives the action of a request from the route table.
 
+use std::fmt;
+
 use http::Method;
+use serde::Serialize;
 
 use crate::Access;
 use crate::route::Route;
@@ -18,7 +21,8 @@ const INSPECTED: [&str; 8] = [
 ];
 
 /// What a request did. This is the stream label `action`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Action {
     /// Read entries, or anything computed from them.
     Query,
@@ -52,6 +56,13 @@ pub enum Action {
     SignOut,
     /// Any request that was not authenticated or not authorized, and any failed sign-in.
     Refused,
+}
+
+impl fmt::Display for Action {
+    /// Writes the name that events and the process log use.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 impl Action {
@@ -116,27 +127,6 @@ impl Action {
             | Self::DeleteSearch
             | Self::CancelQuery
             | Self::Operate => true,
-        }
-    }
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Query => "query",
-            Self::Export => "export",
-            Self::Tail => "tail",
-            Self::Inspect => "inspect",
-            Self::Delete => "delete",
-            Self::CancelDelete => "cancel_delete",
-            Self::SetRules => "set_rules",
-            Self::DeleteRules => "delete_rules",
-            Self::TestChannel => "test_channel",
-            Self::SaveSearch => "save_search",
-            Self::DeleteSearch => "delete_search",
-            Self::CancelQuery => "cancel_query",
-            Self::Operate => "operate",
-            Self::SignIn => "sign_in",
-            Self::SignOut => "sign_out",
-            Self::Refused => "refused",
         }
     }
 }

@@ -121,7 +121,7 @@ pub(super) struct Details {
 #[derive(Serialize)]
 struct Line<'a> {
     time: &'a str,
-    action: &'static str,
+    action: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     tenant: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -220,6 +220,7 @@ impl Draft {
     ) -> impl Iterator<Item = Event> {
         let details = self.shared_details();
         let time = rfc3339::format(now);
+        let action = action.to_string();
 
         let mut tenants: Vec<_> = self.tenant.iter().flat_map(TenantId::tenants).map(Some).collect();
         if tenants.is_empty() {
@@ -230,7 +231,7 @@ impl Draft {
             let policy = tenant.as_ref().map(|tenant| self.policy.for_tenant(tenant).to_string());
             let line = Line {
                 time: &time,
-                action: action.name(),
+                action: &action,
                 tenant: tenant.as_ref().map(TenantId::as_str),
                 account: self.account.as_deref().map(Account::name),
                 account_kind: self.account.as_deref().map(Account::kind),

@@ -49,13 +49,6 @@ struct Message {
     receipt: Option<oneshot::Sender<()>>,
 }
 
-/// An event in a batch of messages.
-struct BatchedEvent<'a> {
-    /// The index of its message in the batch.
-    position: usize,
-    event: &'a Event,
-}
-
 /// Reports the events that are only in the process log.
 struct Drops {
     /// Indexed by [`Class`].
@@ -188,12 +181,11 @@ impl Writer {
     async fn store(&self, batch: Vec<Message>) {
         let mut sorted = Vec::new();
         for (position, message) in batch.iter().enumerate() {
-            sorted.extend(message.events.iter().map(|event| BatchedEvent { position, event }));
+            sorted.extend(message.events.iter().map(|event| (position, event)));
         }
-        sorted.sort_by_key(|item| (item.event.labels.packed(), item.event.timestamp));
+        sorted.sort_by_key(|(_, event)| (event.labels.packed(), event.timestamp));
 
-        let positions: Vec<_> = sorted.iter().map(|item| item.position).collect();
-        let events: Vec<_> = sorted.iter().map(|item| item.event).collect();
+        let (positions, events): (Vec<_>, Vec<_>) = sorted.into_iter().unzip();
         let result =
             if events.is_empty() { Ok(Rejections::default()) } else { self.push(to_push(&events)).await };
 

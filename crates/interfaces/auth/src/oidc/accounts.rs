@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode};
 use skald_http::error::ApiError;
 use skald_model::TenantId;
 
-use super::{Identity, Provider, TokenError};
+use super::{Identity, TokenError};
 use crate::account::{Membership, WILDCARD};
 use crate::{Account, AccountKind, Auth, Grant};
 
@@ -18,11 +18,6 @@ pub(crate) const ID_TOKEN_HEADER: &str = "x-id-token";
 const NAME_PREFIX: &str = "oidc:";
 
 impl Auth {
-    /// Returns the OpenID Connect provider, if one is configured.
-    pub fn oidc(&self) -> Option<&Arc<Provider>> {
-        self.oidc.as_ref()
-    }
-
     /// Returns the account of a verified token. Its grants come from the current users file.
     pub fn oidc_account(&self, identity: &Identity) -> Account {
         let users = self.users.current();
@@ -37,7 +32,8 @@ impl Auth {
     }
 
     pub(crate) fn member_grants(&self, Membership { groups, tenants }: &Membership) -> Vec<Grant> {
-        let mut grants = self.group_grants(groups.iter().map(String::as_str));
+        let users = self.users.current();
+        let mut grants: Vec<_> = groups.iter().flat_map(|group| users.group(group)).cloned().collect();
         if !tenants.is_empty() {
             grants.extend(Grant::new(tenants, self.config.oidc.tenant_permissions.clone(), &[]));
         }

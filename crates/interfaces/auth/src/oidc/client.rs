@@ -50,15 +50,9 @@ pub struct ProviderResponse {
     pub body: Vec<u8>,
 }
 
-/// A request to the provider has failed.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct RequestError(String);
-
-impl From<reqwest::Error> for RequestError {
-    fn from(error: reqwest::Error) -> Self {
-        Self(format_error_chain(&error.without_url()))
-    }
+/// Leaves out the URL, which may contain credentials.
+fn transport_error(error: reqwest::Error) -> anyhow::Error {
+    anyhow!(format_error_chain(&error.without_url()))
 }
 
 impl Discovery {
@@ -109,28 +103,25 @@ pub(super) fn build(config: &OidcConfig) -> anyhow::Result<reqwest::Client> {
         .map_err(|error| anyhow!("auth.oidc: failed to create HTTP client: {}", format_error_chain(&error)))
 }
 
-pub(super) async fn get_json<T: DeserializeOwned>(
-    http: &reqwest::Client,
-    url: &str,
-) -> Result<T, RequestError> {
+pub(super) async fn get_json<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> anyhow::Result<T> {
     let response = send(http.get(url)).await?;
     if response.status != StatusCode::OK {
-        return Err(RequestError(format!("the provider returned {}", response.status)));
+        bail!("the provider returned {}", response.status);
     }
-    serde_json::from_slice(&response.body).map_err(|error| RequestError(format!("invalid response: {error}")))
+    serde_json::from_slice(&response.body).map_err(|error| anyhow!("invalid response: {error}"))
 }
 
 /// Sends a request to the provider, and reads the response.
 ///
 /// # Errors
 /// Fails if the provider is unreachable or slow, or if the body exceeds 1 MiB.
-pub async fn send(request: RequestBuilder) -> Result<ProviderResponse, RequestError> {
-    let mut response = request.send().await?;
+pub async fn send(request: RequestBuilder) -> anyhow::Result<ProviderResponse> {
+    let mut response = request.send().await.map_err(transport_error)?;
 
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
+    while let Some(chunk) = response.chunk().await.map_err(transport_error)? {
         if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-            return Err(RequestError(format!("the response is larger than {MAX_RESPONSE_BYTES} bytes")));
+            bail!("the response is larger than {MAX_RESPONSE_BYTES} bytes");
         }
         body.extend_from_slice(&chunk);
     }

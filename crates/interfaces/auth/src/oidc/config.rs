@@ -11,61 +11,42 @@ use url::{Host, Url};
 use crate::Permission;
 use crate::signin::parse_redirect_url;
 
-/// Configuration of the OpenID Connect provider whose tokens are accepted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct OidcConfig {
-    /// URL of the OpenID Connect provider, exactly as in the `iss` claim of its tokens. Setting it enables
-    /// authentication.
-    pub issuer: String,
-    /// Accepted values of the `aud` claim, in addition to `client_id`. One of the two is required.
-    pub audiences: Vec<String>,
-    /// Client that signs users in to the web UI.
-    pub client_id: String,
-    /// The secret of that client. A public client has none.
-    pub client_secret: Secret,
-    /// A file that contains `client_secret`.
-    pub client_secret_file: PathBuf,
-    /// Scopes that sign-in requests.
-    pub scopes: Vec<String>,
-    /// Public URL of `/auth/callback`. By default it is [derived from the request](sso.md#behind-a-proxy).
-    pub redirect_url: String,
-    /// PEM file with the CA certificates to trust for the provider, in place of the system's.
-    pub ca_file: PathBuf,
-    /// Allow a provider without TLS on an address other than loopback. Anyone on the network path can then forge
-    /// tokens.
-    pub insecure_allow_http: bool,
-    /// How often the provider's signing keys are fetched. A revoked key is accepted for up to this long.
-    #[serde(with = "skald_config::units::duration")]
-    pub keys_refresh_period: Duration,
-    /// Claim that names the account.
-    pub name_claim: String,
-    /// Claim that lists the account's groups, which `groups` in `auth.file` maps to grants.
-    pub groups_claim: String,
-    /// Claim that lists tenants in which the account has `tenant_permissions`.
-    pub tenants_claim: String,
-    /// Permissions in the tenants of `tenants_claim`.
-    pub tenant_permissions: Vec<Permission>,
-}
-
-impl Default for OidcConfig {
-    fn default() -> Self {
-        Self {
-            issuer: String::new(),
-            audiences: vec![],
-            client_id: String::new(),
-            client_secret: Secret::default(),
-            client_secret_file: PathBuf::new(),
-            scopes: ["openid", "profile", "email"].map(String::from).into(),
-            redirect_url: String::new(),
-            ca_file: PathBuf::new(),
-            insecure_allow_http: false,
-            keys_refresh_period: Duration::from_secs(300),
-            name_claim: "sub".into(),
-            groups_claim: "groups".into(),
-            tenants_claim: String::new(),
-            tenant_permissions: vec![Permission::Read],
-        }
+skald_config::with_defaults! {
+    /// Configuration of the OpenID Connect provider whose tokens are accepted.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct OidcConfig {
+        /// URL of the OpenID Connect provider, exactly as in the `iss` claim of its tokens. Setting it enables
+        /// authentication.
+        pub issuer: String = String::new(),
+        /// Accepted values of the `aud` claim, in addition to `client_id`. One of the two is required.
+        pub audiences: Vec<String> = vec![],
+        /// Client that signs users in to the web UI.
+        pub client_id: String = String::new(),
+        /// The secret of that client. A public client has none.
+        pub client_secret: Secret = Secret::default(),
+        /// A file that contains `client_secret`.
+        pub client_secret_file: PathBuf = PathBuf::new(),
+        /// Scopes that sign-in requests.
+        pub scopes: Vec<String> = ["openid", "profile", "email"].map(String::from).into(),
+        /// Public URL of `/auth/callback`. By default it is [derived from the request](sso.md#behind-a-proxy).
+        pub redirect_url: String = String::new(),
+        /// PEM file with the CA certificates to trust for the provider, in place of the system's.
+        pub ca_file: PathBuf = PathBuf::new(),
+        /// Allow a provider without TLS on an address other than loopback. Anyone on the network path can then forge
+        /// tokens.
+        pub insecure_allow_http: bool = false,
+        /// How often the provider's signing keys are fetched. A revoked key is accepted for up to this long.
+        #[serde(with = "skald_config::units::duration")]
+        pub keys_refresh_period: Duration = Duration::from_secs(300),
+        /// Claim that names the account.
+        pub name_claim: String = "sub".into(),
+        /// Claim that lists the account's groups, which `groups` in `auth.file` maps to grants.
+        pub groups_claim: String = "groups".into(),
+        /// Claim that lists tenants in which the account has `tenant_permissions`.
+        pub tenants_claim: String = String::new(),
+        /// Permissions in the tenants of `tenants_claim`.
+        pub tenant_permissions: Vec<Permission> = vec![Permission::Read],
     }
 }
 

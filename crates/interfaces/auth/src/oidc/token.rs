@@ -230,7 +230,7 @@ fn find_claim<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
 }
 
 /// Returns the strings of a claim that is a string or an array.
-fn strings(claim: Option<&Value>) -> impl Iterator<Item = &str> {
+pub(crate) fn strings(claim: Option<&Value>) -> impl Iterator<Item = &str> {
     let values = match claim {
         Some(Value::Array(values)) => values.as_slice(),
         Some(value) => std::slice::from_ref(value),

@@ -3,10 +3,9 @@
 use argon2::password_hash::rand_core::{OsRng, RngCore as _};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::oidc::Claims;
+use crate::oidc::{Claims, strings};
 
 pub(super) const COOKIE_PREFIX: &str = "login_";
 /// Maximum length of the link to return to after signing in. A longer link is replaced by the start page.
@@ -59,11 +58,7 @@ impl Attempt {
 
     /// Returns `true` if the ID token with `claims` was issued for this attempt and client.
     pub(super) fn accepts(&self, claims: &Claims, client_id: &str) -> bool {
-        let is_for_client = match claims.get("aud") {
-            Some(Value::Array(audiences)) => audiences.iter().any(|audience| audience == client_id),
-            Some(audience) => audience == client_id,
-            None => false,
-        };
+        let is_for_client = strings(claims.get("aud")).any(|audience| audience == client_id);
         is_for_client && claims.get("nonce").is_some_and(|nonce| nonce == self.nonce().as_str())
     }
 

@@ -162,8 +162,7 @@ fn write_findings(response: &mut Response, findings: &[Finding]) {
     }
     response.note("Findings, the most likely cause first:");
     let rows: Vec<_> = findings.iter().map(finding_row).collect();
-    let shown = response.rows(&rows, Share::Half);
-    response.omitted(rows.len() - shown, "findings", "Raise max_tokens");
+    response.all_rows(&rows, Share::Half, "findings");
 }
 
 fn finding_row(finding: &Finding) -> String {
@@ -183,8 +182,7 @@ fn write_tasks(response: &mut Response, tasks: &[Task]) {
 
     response.note("Tasks, the failed ones first:");
     let rows = Vec::from_iter(tasks.iter().map(|task| lines::indent(&task.to_string())));
-    let shown = response.rows(&rows, Share::Quarter);
-    response.omitted(rows.len() - shown, "tasks", "Raise max_tokens");
+    response.all_rows(&rows, Share::Quarter, "tasks");
 }
 
 fn write_workers(response: &mut Response, workers: &[Worker]) {
@@ -197,8 +195,7 @@ fn write_workers(response: &mut Response, workers: &[Worker]) {
 
     response.note("Workers, those with a fault of their own first:");
     let rows: Vec<_> = workers.into_iter().map(worker_row).collect();
-    let shown = response.rows(&rows, Share::Quarter);
-    response.omitted(rows.len() - shown, "workers", "Raise max_tokens");
+    response.all_rows(&rows, Share::Quarter, "workers");
 }
 
 fn worker_row(worker: &Worker) -> String {

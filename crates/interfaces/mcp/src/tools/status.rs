@@ -24,8 +24,7 @@ impl Tool for Status {
         // Findings quote senders and receivers, so they are rows and not notes.
         let rows: Vec<_> =
             health.to_string().lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
-        let shown = response.rows(&rows, Share::All);
-        response.omitted(rows.len() - shown, "lines", "Raise max_tokens");
+        response.all_rows(&rows, Share::All, "lines");
         Ok(response)
     }
 }

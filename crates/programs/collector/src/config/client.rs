@@ -36,7 +36,7 @@ with_http! {
 impl ClientConfig {
     /// Checks the settings without reading any file. Returns the URL, or `None` if it is not set.
     pub(crate) fn validate(&self) -> Result<Option<Url>> {
-        self.http().credentials().validate()?;
+        self.http().credentials.validate()?;
         tls_versions(&self.tls_config.min_version, &self.tls_config.max_version)?;
         if self.url.is_empty() {
             return Ok(None);

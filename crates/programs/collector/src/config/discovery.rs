@@ -64,12 +64,12 @@ with_http! {
     }
 }
 
-/// A Docker API filter: a name and the values that it accepts.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct DockerFilter {
-    pub(crate) name: String,
-    pub(crate) values: Vec<String>,
+with_defaults! {
+    /// A Docker API filter: a name and the values that it accepts.
+    pub(crate) struct DockerFilter {
+        name: String = String::new(),
+        values: Vec<String> = Vec::new(),
+    }
 }
 
 with_http! {
@@ -141,22 +141,22 @@ pub(crate) enum KubernetesRole {
     EndpointSlice,
 }
 
-/// The namespaces to watch. Empty means all.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Namespaces {
-    /// Whether to include the namespace that the collector runs in.
-    pub(crate) own_namespace: bool,
-    pub(crate) names: Vec<String>,
+with_defaults! {
+    /// The namespaces to watch. Empty means all.
+    pub(crate) struct Namespaces {
+        /// Whether to include the namespace that the collector runs in.
+        own_namespace: bool = false,
+        names: Vec<String> = Vec::new(),
+    }
 }
 
-/// Label and field selectors for the objects of one role.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct KubernetesSelector {
-    pub(crate) role: KubernetesRole,
-    pub(crate) label: String,
-    pub(crate) field: String,
+with_defaults! {
+    /// Label and field selectors for the objects of one role.
+    pub(crate) struct KubernetesSelector {
+        role: KubernetesRole = KubernetesRole::default(),
+        label: String = String::new(),
+        field: String = String::new(),
+    }
 }
 
 /// Selects the related objects whose metadata is attached to targets as labels.
@@ -176,7 +176,7 @@ impl KubernetesDiscovery {
         if !self.api_server.is_empty() && !self.kubeconfig_file.is_empty() {
             bail!("cannot use 'kubeconfig_file' and 'api_server' simultaneously");
         }
-        if self.api_server.is_empty() && self.http() != super::HttpConfig::default() {
+        if self.api_server.is_empty() && self.http() != Self::default().http() {
             bail!("to use custom HTTP client configuration please provide the 'api_server' URL explicitly");
         }
 

@@ -1,21 +1,27 @@
 //! HTTP client settings shared by push clients and service discovery: credentials, TLS and proxies.
 
-use std::path::PathBuf;
+use std::time::Duration;
 
-use skald_secret::{Secret, SecretUrl};
+use http::HeaderMap;
+use skald_http_client::HttpClient;
+use skald_http_client::settings::{CredentialSettings, SettingsError};
+use skald_secret::SecretUrl;
 
 pub(crate) use skald_http_client::settings::{Authorization, BasicAuth, OAuth2, TlsConfig};
 
 /// Authentication, TLS and proxy settings of an HTTP client.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct HttpConfig {
-    pub(crate) basic_auth: Option<BasicAuth>,
-    pub(crate) authorization: Option<Authorization>,
-    pub(crate) oauth2: Option<OAuth2>,
-    pub(crate) bearer_token: Secret,
-    pub(crate) bearer_token_file: Option<PathBuf>,
-    pub(crate) tls_config: TlsConfig,
-    pub(crate) proxy_url: SecretUrl,
+#[derive(PartialEq)]
+pub(crate) struct HttpConfig<'a> {
+    pub(crate) credentials: CredentialSettings<'a>,
+    pub(crate) tls_config: &'a TlsConfig,
+    pub(crate) proxy_url: &'a SecretUrl,
+}
+
+impl HttpConfig<'_> {
+    /// Creates a client. `timeout` limits the wait for the response and for each chunk of its body.
+    pub(crate) fn client(&self, headers: HeaderMap, timeout: Duration) -> Result<HttpClient, SettingsError> {
+        HttpClient::from_settings(headers, self.tls_config, self.proxy_url, timeout)
+    }
 }
 
 /// Like `with_defaults`, for a config struct that has the [`HttpConfig`] fields inlined next to its own, as in
@@ -67,16 +73,15 @@ macro_rules! with_http {
             }
 
             /// Returns the HTTP client settings.
-            pub(crate) fn http(&self) -> $crate::config::HttpConfig {
-                $crate::config::HttpConfig {
-                    basic_auth: self.basic_auth.clone(),
-                    authorization: self.authorization.clone(),
-                    oauth2: self.oauth2.clone(),
-                    bearer_token: self.bearer_token.clone(),
-                    bearer_token_file: self.bearer_token_file.clone(),
-                    tls_config: self.tls_config.clone(),
-                    proxy_url: self.proxy_url.clone(),
-                }
+            pub(crate) fn http(&self) -> $crate::config::HttpConfig<'_> {
+                let credentials = skald_http_client::settings::CredentialSettings {
+                    basic_auth: self.basic_auth.as_ref(),
+                    authorization: self.authorization.as_ref(),
+                    oauth2: self.oauth2.as_ref(),
+                    bearer_token: Some(&self.bearer_token),
+                    bearer_token_file: self.bearer_token_file.as_deref(),
+                };
+                $crate::config::HttpConfig { credentials, tls_config: &self.tls_config, proxy_url: &self.proxy_url }
             }
         }
     };

@@ -181,13 +181,13 @@ with_defaults! {
     }
 }
 
-/// A receiver for the Loki push API (`loki_push_api`).
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct PushApi {
-    pub(crate) server: ServerConfig,
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) use_incoming_timestamp: bool,
+with_defaults! {
+    /// A receiver for the Loki push API (`loki_push_api`).
+    pub(crate) struct PushApi {
+        server: ServerConfig = ServerConfig::default(),
+        labels: BTreeMap<String, String> = BTreeMap::new(),
+        use_incoming_timestamp: bool = false,
+    }
 }
 
 with_defaults! {

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use skald_http_client::settings::parse_url;
-use skald_http_client::{Authorization, Error, HttpClient, Request, RetryPolicy, SecretSource};
+use skald_http_client::{Authorization, Error, HttpClient, Request, SecretSource};
 use skald_kubernetes::or_default;
 use skald_relabel::TargetLabels;
 use skald_scraper::TargetGroup;
@@ -90,7 +90,7 @@ impl ConsulDiscoverer {
             username: SecretSource::Inline(config.username.clone()),
             password: SecretSource::Inline(config.password.expose().to_owned()),
         });
-        let authorization = http_config.authorization(&server, REQUEST_TIMEOUT)?.or(basic_auth);
+        let authorization = http_config.credentials.authorization(&server, REQUEST_TIMEOUT)?.or(basic_auth);
         let http = http_config.client(headers, REQUEST_TIMEOUT)?.with_base_url(&server);
         Ok(Self { config: config.clone(), http, server, authorization })
     }
@@ -163,7 +163,7 @@ impl ConsulDiscoverer {
 
         let url = self.url(path, parameters);
         let request = Request { method: Method::GET, url, headers, body: Bytes::new() };
-        let body = self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {}).await?;
+        let body = self.http.fetch_once(&request).await?;
         serde_json::from_slice(&body).map_err(|e| invalid_response(path, &e))
     }
 

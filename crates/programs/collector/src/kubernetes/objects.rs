@@ -5,19 +5,23 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use skald_kubernetes::{Metadata, Object, or_default};
 
-/// Defines deserializable structs in which missing and `null` fields take their default values.
+/// Defines deserializable structs in which missing and `null` fields take their default values. `$case` is the
+/// naming convention of their keys.
 macro_rules! objects {
-    ($($(#[$attr:meta])* $name:ident { $($(#[$field_attr:meta])* $field:ident: $ty:ty,)* })*) => {
+    ($case:literal $($(#[$attr:meta])* $name:ident { $($(#[$field_attr:meta])* $field:ident: $ty:ty,)* })*) => {
         $($(#[$attr])*
         #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-        #[serde(default, rename_all = "camelCase")]
+        #[serde(default, rename_all = $case)]
         pub(crate) struct $name {
             $($(#[$field_attr])* #[serde(deserialize_with = "or_default")] pub(crate) $field: $ty,)*
         })*
     };
 }
+pub(crate) use objects;
 
 objects! {
+    "camelCase"
+
     /// A `core/v1` Pod.
     Pod {
         metadata: Metadata,
@@ -305,6 +309,13 @@ objects! {
         ready: Option<bool>,
         serving: Option<bool>,
         terminating: Option<bool>,
+    }
+}
+
+impl Pod {
+    /// Returns the statuses of the regular containers, then those of the init containers.
+    pub(crate) fn statuses(&self) -> impl Iterator<Item = &ContainerStatus> {
+        self.status.container_statuses.iter().chain(&self.status.init_container_statuses)
     }
 }
 

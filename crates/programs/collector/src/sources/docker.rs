@@ -21,7 +21,7 @@ use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
 use skald_formats::state_report::{self, Occasion};
 use skald_http_client::settings::parse_url;
-use skald_http_client::{Error, HttpClient, HttpResponse, HttpSettings, Request, RetryPolicy};
+use skald_http_client::{Error, HttpClient, HttpResponse, HttpSettings, Request};
 use skald_model::Timestamp;
 use skald_model::time::SECOND;
 use skald_relabel::{Relabeling, TargetLabels};
@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use url::Url;
 
 use super::SourceContext;
-use crate::config::{DockerDiscovery, TlsConfig};
+use crate::config::DockerDiscovery;
 use crate::metrics::Metrics;
 use containers::{Container, Details, Event, Network, container_labels};
 use decoder::{LogDecoder, LogLine};
@@ -298,8 +298,7 @@ impl DockerSource {
 
     async fn get<T: DeserializeOwned>(&self, path: &str, parameters: &[(&str, &str)]) -> Result<T> {
         let request = self.request(path, parameters);
-        let body =
-            timeout(REQUEST_TIMEOUT, self.http.fetch(&request, &RetryPolicy::NO_RETRY, |_, _| {})).await??;
+        let body = timeout(REQUEST_TIMEOUT, self.http.fetch_once(&request)).await??;
         serde_json::from_slice(&body).map_err(|error| anyhow!("invalid response from {path}: {error}"))
     }
 
@@ -496,7 +495,7 @@ fn daemon_address(config: &DockerDiscovery) -> String {
         return "http://docker".to_owned();
     }
 
-    let has_tls = config.http().tls_config != TlsConfig::default();
+    let has_tls = !config.tls_config.is_default();
     match host.strip_prefix("tcp://") {
         Some(rest) if has_tls => format!("https://{rest}"),
         Some(rest) => format!("http://{rest}"),

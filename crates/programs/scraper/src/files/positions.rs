@@ -51,22 +51,17 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(60);
 /// Minimum interval between warnings about failed saves.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Settings for the positions file, which stores the read offset of each file.
-#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct PositionsConfig {
-    /// The interval between saves.
-    pub sync_period: Period,
-    /// The path of the file.
-    pub filename: String,
-    /// Whether an invalid file counts as empty. Otherwise loading fails, unless a sidecar can stand in.
-    pub ignore_invalid_yaml: bool,
-}
-
-impl Default for PositionsConfig {
-    fn default() -> Self {
-        let filename = "/var/log/positions.yaml".into();
-        Self { sync_period: Period::seconds(10), filename, ignore_invalid_yaml: false }
+skald_config::with_defaults! {
+    /// Settings for the positions file, which stores the read offset of each file.
+    #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct PositionsConfig {
+        /// The interval between saves.
+        pub sync_period: Period = Period::seconds(10),
+        /// The path of the file.
+        pub filename: String = "/var/log/positions.yaml".into(),
+        /// Whether an invalid file counts as empty. Otherwise loading fails, unless a sidecar can stand in.
+        pub ignore_invalid_yaml: bool = false,
     }
 }
 

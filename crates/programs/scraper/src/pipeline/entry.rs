@@ -349,7 +349,7 @@ impl<'s> Entry<'s> {
             Value::Null => None,
             Value::Text(span) => Some(span),
             Value::Bool(flag) => Some(self.alloc(if flag { b"true" } else { b"false" })),
-            Value::Number(number) => Some(self.alloc(format_number(number).as_bytes())),
+            Value::Number(number) => Some(self.alloc(number.to_string().as_bytes())),
         }
     }
 
@@ -594,11 +594,6 @@ fn set_slot<T: Copy>(
         used.push(name);
     }
     slots[index] = Slot { generation, value };
-}
-
-/// Formats a number as the shortest decimal that round-trips, without an exponent.
-pub(crate) fn format_number(number: f64) -> String {
-    number.to_string()
 }
 
 #[cfg(test)]

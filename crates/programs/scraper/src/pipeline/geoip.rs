@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, Value as Yaml};
 use skald_model::label_text::is_label_name;
 
-use super::entry::{Entry, NameId, NameInterner, format_number};
+use super::entry::{Entry, NameId, NameInterner};
 use super::json::compile_expression;
 use super::stage::{Context, Flow, Stage, parse_config};
 
@@ -110,7 +110,7 @@ impl GeoipStage {
 fn set_label_from_json(entry: &mut Entry<'_>, label: NameId, value: &Json) {
     let text = match value {
         Json::String(text) => text.clone(),
-        Json::Number(number) => number.as_f64().map_or_else(|| number.to_string(), format_number),
+        Json::Number(number) => number.as_f64().map_or_else(|| number.to_string(), |float| float.to_string()),
         Json::Bool(flag) => flag.to_string(),
         Json::Null | Json::Array(_) | Json::Object(_) => return,
     };

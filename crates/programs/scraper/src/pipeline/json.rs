@@ -80,7 +80,7 @@ impl JsonStage {
         self.extracted.clear();
         let mut reader = serde_json::Deserializer::from_slice(text);
         let visitor = ObjectVisitor { paths: &self.paths, extracted: &mut self.extracted };
-        if visitor.deserialize(&mut reader).and_then(|()| reader.end()).is_err() {
+        if reader.deserialize_any(visitor).and_then(|()| reader.end()).is_err() {
             return false;
         }
         if self.expressions.is_empty() {
@@ -203,14 +203,6 @@ struct ObjectVisitor<'p> {
     extracted: &'p mut Vec<(NameId, OwnedValue)>,
 }
 
-impl<'de> DeserializeSeed<'de> for ObjectVisitor<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
 impl<'de> Visitor<'de> for ObjectVisitor<'_> {
     type Value = ();
 
@@ -302,14 +294,12 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
         Ok(())
     }
 
-    fn visit_i64<E>(self, number: i64) -> Result<(), E> {
-        self.extract_scalar(|| OwnedValue::Scalar(Value::Number(number as f64)));
-        Ok(())
+    fn visit_i64<E: serde::de::Error>(self, number: i64) -> Result<(), E> {
+        self.visit_f64(number as f64)
     }
 
-    fn visit_u64<E>(self, number: u64) -> Result<(), E> {
-        self.extract_scalar(|| OwnedValue::Scalar(Value::Number(number as f64)));
-        Ok(())
+    fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<(), E> {
+        self.visit_f64(number as f64)
     }
 
     fn visit_f64<E>(self, number: f64) -> Result<(), E> {

@@ -11,9 +11,7 @@ use serde_json::Value as Yaml;
 use skald_model::ansi;
 use skald_model::label_text::is_label_name;
 
-use super::entry::{
-    Entry, EntryTime, NameId, NameInterner, Span, TimeSource, Value, ValueRef, format_number,
-};
+use super::entry::{Entry, EntryTime, NameId, NameInterner, Span, TimeSource, Value, ValueRef};
 use super::json;
 use super::stage::{Context, Flow, Stage, parse_config};
 
@@ -123,7 +121,7 @@ impl StaticLabelsStage {
                 Some(Yaml::String(text)) => text,
                 Some(Yaml::Bool(flag)) => flag.to_string(),
                 Some(Yaml::Number(number)) => {
-                    number.as_f64().map_or_else(|| number.to_string(), format_number)
+                    number.as_f64().map_or_else(|| number.to_string(), |float| float.to_string())
                 }
                 Some(Yaml::Array(_) | Yaml::Object(_)) => {
                     bail!("invalid value for static label {name}: expected a string");

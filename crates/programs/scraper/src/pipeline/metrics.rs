@@ -10,9 +10,9 @@ use serde_json::Value as Yaml;
 use skald_literals::units;
 use skald_model::time::duration;
 
-use super::entry::{Entry, NameId, NameInterner, ValueRef, format_number};
+use super::entry::{Entry, NameId, NameInterner, ValueRef};
 use super::stage::{Context, Flow, Stage, parse_config};
-use crate::metrics::{CustomKind, CustomMetric, CustomMetrics, DEFAULT_BUCKETS, escape_label_value};
+use crate::metrics::{CustomKind, CustomMetric, CustomMetrics, escape_label_value};
 
 const DEFAULT_MAX_IDLE: Duration = Duration::from_mins(5);
 
@@ -87,7 +87,9 @@ fn compile_rule(
     let kind = match definition.kind.to_lowercase().as_str() {
         "counter" => CustomKind::Counter,
         "gauge" => CustomKind::Gauge,
-        "histogram" if config.buckets.is_empty() => CustomKind::Histogram(DEFAULT_BUCKETS.to_vec()),
+        "histogram" if config.buckets.is_empty() => {
+            CustomKind::Histogram(prometheus::DEFAULT_BUCKETS.to_vec())
+        }
         "histogram" => CustomKind::Histogram(config.buckets),
         other => bail!("metric type {other:?} must be one of 'counter', 'gauge' or 'histogram'"),
     };
@@ -160,7 +162,7 @@ impl MetricRule {
         if let Some(expected) = &self.value {
             let equal = match value {
                 ValueRef::Text(text) => text == expected.as_bytes(),
-                ValueRef::Number(number) => format_number(number) == *expected,
+                ValueRef::Number(number) => number.to_string() == *expected,
                 ValueRef::Bool(flag) => flag.to_string() == *expected,
                 ValueRef::Null => false,
             };

@@ -16,7 +16,7 @@ use skald_gotext::{
 };
 use skald_logql::template::REGEX_FUNCTIONS;
 
-use super::entry::{Entry, NameId, NameInterner, Value, ValueRef, format_number};
+use super::entry::{Entry, NameId, NameInterner, Value, ValueRef};
 use super::stage::{Context, Flow, Stage, parse_config};
 
 /// Template functions that are specific to Promtail.
@@ -45,10 +45,7 @@ const BUDGET: Budget = Budget { steps: 1_000_000, depth: Budget::MAX_DEPTH, byte
 
 /// Returns the hex-encoded hash of the salt (first argument) followed by the input (second argument).
 fn salted_hash<'a>(algorithm: &'static digest::Algorithm, args: Arguments<'_, 'a>) -> GoValue<'a> {
-    let mut hasher = digest::Context::new(algorithm);
-    hasher.update(args.bytes(0));
-    hasher.update(args.bytes(1));
-    GoValue::text(hasher.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    GoValue::text(sprig::hex_digest(algorithm, &[args.bytes(0), args.bytes(1)].concat()))
 }
 
 /// A compiled template of a `template` or `replace` stage.
@@ -149,7 +146,7 @@ fn to_go_value(value: ValueRef<'_>) -> GoValue<'_> {
     match value {
         ValueRef::Null => GoValue::Nil,
         ValueRef::Bool(flag) => GoValue::text(if flag { "true" } else { "false" }),
-        ValueRef::Number(number) => GoValue::text(format_number(number)),
+        ValueRef::Number(number) => GoValue::text(number.to_string()),
         ValueRef::Text(text) => GoValue::bytes(text),
     }
 }

@@ -13,7 +13,7 @@ use skald_model::Timestamp;
 use skald_model::rfc3339;
 use skald_model::time::SECOND;
 
-use super::entry::{Entry, EntryTime, NameId, NameInterner, TimeSource, ValueRef, format_number};
+use super::entry::{Entry, EntryTime, NameId, NameInterner, TimeSource, ValueRef};
 use super::stage::{Context, Flow, Stage, parse_config};
 
 /// Elements of a Go time layout.
@@ -288,7 +288,7 @@ impl Stage for TimestampStage {
     fn run(&mut self, entry: &mut Entry<'_>, ctx: &mut Context<'_>) -> Flow {
         let time = match entry.value(self.source) {
             Some(ValueRef::Text(text)) => self.parse(text, ctx.now),
-            Some(ValueRef::Number(number)) => self.parse(format_number(number).as_bytes(), ctx.now),
+            Some(ValueRef::Number(number)) => self.parse(number.to_string().as_bytes(), ctx.now),
             Some(ValueRef::Null | ValueRef::Bool(_)) | None => None,
         };
 

@@ -11,16 +11,16 @@ use skald_model::{Limits, TenantId};
 use tokio::time::Instant;
 
 use super::LimitOverrides;
+use crate::warnings::RETENTION_LIMITS;
 
 /// How long an override must be absent before the default applies.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(3600);
-const RETENTION_KEYS: [&str; 3] = ["retention_period", "retention_stream", "retention_bytes"];
 
 /// The retention overrides seen so far.
 #[derive(Default)]
 pub(super) struct RetentionGrace(BTreeMap<Override, Status>);
 
-/// One of [`RETENTION_KEYS`] for one tenant.
+/// One of [`RETENTION_LIMITS`] for one tenant.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Override {
     tenant: TenantId,
@@ -50,7 +50,7 @@ impl RetentionGrace {
         });
 
         for (tenant, limits) in overrides {
-            for key in RETENTION_KEYS.into_iter().filter(|key| limits.contains_key(*key)) {
+            for key in RETENTION_LIMITS.into_iter().filter(|key| limits.contains_key(*key)) {
                 self.0.insert(Override { tenant: tenant.clone(), key }, Status::Present);
             }
         }

@@ -140,8 +140,9 @@ fn sends_upload_checksums_to_object_lock_bucket() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(bucket)).into_future());
-        let s3 = json!({"s3": {"endpoint": endpoint, "bucketnames": "logs", "access_key_id": "a", "secret_access_key": "b"}});
-        let store = skald_storage::store::open(&serde_json::from_value(s3).unwrap(), &prometheus::Registry::new()).await.unwrap();
+        let s3 = json!({"endpoint": endpoint, "bucketnames": "logs", "access_key_id": "a", "secret_access_key": "b"});
+        let config = skald_storage::store::StoreConfig { s3: serde_json::from_value(s3).unwrap(), ..Default::default() };
+        let store = skald_storage::store::open(&config, &prometheus::Registry::new()).await.unwrap();
         skald_storage::store::put_object(&store, &"block".into(), &"content".into()).await.unwrap();
     });
 }

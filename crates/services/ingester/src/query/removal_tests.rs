@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skald_logql::metric::{PartialAggregate, QueryLimits, QueryValue, Steps};
+use skald_logql::metric::{PartialAggregate, Steps};
 use skald_model::removal::{CutoffRule, DeleteRule, NEVER, RemovalSpec};
+use skald_model::result::QueryData;
 use skald_model::{Direction, PushStamp, StreamId, TimeRange, VolumeGroups, VolumeSpec};
 use skald_removal::RemovalRules;
 use skald_rpc::ingester::MemorySource;
@@ -167,10 +168,10 @@ proptest! {
             [] => leaf.empty_aggregate(),
             partial => PartialAggregate::decode(partial).unwrap(),
         }).collect();
-        let value = query.evaluate(&partials, Steps::instant(100), QueryLimits { max_series: 0 }).unwrap();
-        let QueryValue::Vector(samples) = value else { panic!("{value:?}") };
+        let value = query.evaluate(&partials, Steps::instant(100), 0).unwrap();
+        let QueryData::Vector(samples) = value else { panic!("{value:?}") };
         let counted: BTreeMap<_, _> =
-            samples.iter().map(|s| (position(&APPS, s.labels.get("app").unwrap()), s.value as usize)).collect();
+            samples.iter().map(|s| (position(&APPS, s.labels.get("app").unwrap()), s.samples[0].1 as usize)).collect();
         let count = |app: usize| expected.iter().filter(|e| e.0 == app).count();
         let counts: BTreeMap<_, _> = (0..2).map(|a| (a, count(a))).filter(|(_, n)| *n > 0).collect();
         prop_assert_eq!(counted, counts.clone());

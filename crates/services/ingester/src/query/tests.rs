@@ -278,7 +278,7 @@ proptest! {
 
 #[test]
 fn range_aggregations_deduplicate_entries() {
-    use skald_logql::metric::{PartialAggregate, QueryLimits, Steps};
+    use skald_logql::metric::{PartialAggregate, Steps};
     use skald_model::{EntryHash, LabelsRef, StreamId};
     use skald_rpc::tasks::{MetricResult, MetricTask};
     const S: i64 = 1_000_000_000;
@@ -324,7 +324,7 @@ fn range_aggregations_deduplicate_entries() {
     assert_eq!((step.rows, step.bytes), (6, 9));
     let partials = MetricResult::unpack(&unfiltered.partials).unwrap();
     let partials: Vec<_> = partials.into_iter().map(|s| PartialAggregate::decode(s).unwrap()).collect();
-    let value = query.evaluate(&partials, Steps::instant(5 * S), QueryLimits { max_series: 9 }).unwrap();
+    let value = query.evaluate(&partials, Steps::instant(5 * S), 9).unwrap();
     assert!(format!("{value:?}").contains("6.0"), "3 lines with x plus 3 entries in stream a: {value:?}");
     let a = &memtables[0].streams()[0];
     assert_eq!(run(&[a.id], &[]).stats.post_filter_lines, 1, "stream a is served by another source");

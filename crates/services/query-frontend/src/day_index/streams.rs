@@ -4,14 +4,11 @@
 //! time range or a step boundary splits a chunk, its totals are either *prorated* (divided in proportion to
 //! time), or the block is left to a querier, which reads its Parquet pages.
 
-use std::ops::Range;
-
 use skald_model::{Cancellation, Chunk, Digest, GroupVolume, StepVolume, TimeRange, VolumeCollector};
 use skald_removal::{EntrySource, estimate_remaining};
 use skald_rpc::tasks::{StreamStats, StreamsTask, VolumesTask};
 use skald_storage::block::{self, FetchedBytes};
 use skald_storage::day_index::{StreamChunk, StreamTable};
-use skald_storage::table::BlockEntry;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{CoveredBlock, Evaluation, Input, Operator, Resolved, hash_key};
@@ -62,20 +59,8 @@ impl<'a> Selection<'a> {
     }
 }
 
-fn streams_ranges(input: &Input) -> Vec<Range<u64>> {
-    if input.is_dense() { input.index.streams_range().into_iter().collect() } else { Vec::new() }
-}
-
 impl Operator for ListStreams {
     type Output = Vec<StreamStats>;
-
-    fn applies_to(&self, _: &BlockEntry) -> bool {
-        true
-    }
-
-    fn ranges(&self, input: &Input) -> Vec<Range<u64>> {
-        streams_ranges(input)
-    }
 
     /// Disables caching, because the caller caches the streams of entire days.
     fn cache_key(&self, _: &Input) -> Option<Xxh3> {
@@ -151,14 +136,6 @@ impl SumVolumes {
 
 impl Operator for SumVolumes {
     type Output = Vec<GroupVolume>;
-
-    fn applies_to(&self, _: &BlockEntry) -> bool {
-        true
-    }
-
-    fn ranges(&self, input: &Input) -> Vec<Range<u64>> {
-        streams_ranges(input)
-    }
 
     fn cache_key(&self, input: &Input) -> Option<Xxh3> {
         let VolumesTask { streams, spec } = &self.0;

@@ -10,21 +10,19 @@ use futures::stream::{FuturesOrdered, TryStreamExt as _};
 use parking_lot::Mutex;
 use skald_model::merge::MergedEntries;
 use skald_model::{Direction, Error, LogMerger, QueryStats, Result, Step, TimeRange, Timestamp, Verdict};
-use skald_removal::RemovalRules;
 use skald_rpc::memory::{QueryReservation, is_memory_error};
 use skald_rpc::tasks::{LogResult, LogTask, StreamsTask};
 use skald_rpc::{Ingester, Querier};
-use skald_storage::table::{BlockEntry, Snapshot, TableView};
+use skald_storage::table::{BlockEntry, Snapshot};
 
 use super::{ArrivalOrder, BlockQueue, LogPage, MAX_WAVE_BYTES_PER_QUERIER, WaveSchedule};
 use crate::admission::ReadLimit;
 use crate::balance::{assign_blocks, group_by_querier};
+use crate::batches;
 use crate::day_index::{self, Prune, Scan};
-use crate::metadata::fan_out_to_queriers;
 use crate::queriers::Completed;
 use crate::removals::RemainingBlocks;
-use crate::replicas::Replicas;
-use crate::{Frontend, batches};
+use crate::sources::Sources;
 
 /// The number of leading blocks whose streams can [narrow](Search::narrow_by_streams) the time range.
 const MAX_LEADING_BLOCKS: usize = 16;
@@ -73,11 +71,8 @@ impl Progress {
 
 /// One attempt of a log query.
 pub(super) struct Search<'a> {
-    pub(super) frontend: &'a Frontend,
+    pub(super) sources: &'a Sources<'a>,
     pub(super) plan: &'a Plan,
-    pub(super) replicas: &'a Replicas,
-    pub(super) table: &'a TableView,
-    pub(super) rules: &'a RemovalRules,
     pub(super) read_limit: ReadLimit,
 }
 
@@ -135,7 +130,7 @@ impl Search<'_> {
             waves: self.plan.waves,
             merger: LogMerger::new(task.direction, task.limit),
             stats: QueryStats::default(),
-            reservation: self.frontend.memory.new_tenant_reservation(&task.tenant),
+            reservation: self.sources.reservation(),
             blocks_sent: 0,
             task: LogTask { max_bytes: self.read_limit.bytes(), ..task },
         };
@@ -143,17 +138,18 @@ impl Search<'_> {
 
         // Create the step, so that the query's explanation lists it even if no block is selected.
         running.stats.explain.step(Step::DeltaLog);
-        for mut dates in batches::growing(self.table, running.task.range, running.task.direction) {
+        for mut dates in batches::growing(&self.sources.snapshot, running.task.range, running.task.direction)
+        {
             let range = running.remaining_range();
             dates.retain(|date| !TimeRange::for_day(*date).intersect(&range).is_empty());
-            let snapshot = self.table.load(dates).await?;
+            let snapshot = self.sources.snapshot.load(dates).await?;
             self.search_days(&snapshot, &mut running).await?;
         }
         // Fail if the last wave exceeded the read limit.
         self.read_limit.remaining(&running.stats)?;
 
         let Running { merger, mut stats, reservation, blocks_sent, .. } = running;
-        stats.blocks_pruned += batches::total_blocks(self.table).saturating_sub(blocks_sent);
+        stats.blocks_pruned += batches::total_blocks(&self.sources.snapshot).saturating_sub(blocks_sent);
         let ambiguous_cutoff = merger.ambiguous_cutoff();
         let MergedEntries { entries, duplicates } = merger.finish();
         stats.duplicates += duplicates;
@@ -162,9 +158,9 @@ impl Search<'_> {
 
     /// Reads the unflushed entries. Replicas first list their digests, so that equal copies of a stream are read once.
     async fn search_ingesters(&self, running: &mut Running) -> Result<()> {
-        let Self { frontend, plan, replicas, .. } = self;
+        let Self { sources: Sources { frontend, replicas, .. }, plan, .. } = self;
         let task = &running.task;
-        let version = self.table.version;
+        let version = self.sources.snapshot.version;
         let request = |ingester: Arc<dyn Ingester>, skip| async move {
             ingester.query_logs(task.clone(), version, skip).await
         };
@@ -197,25 +193,19 @@ impl Search<'_> {
     async fn search_days(&self, snapshot: &Snapshot, running: &mut Running) -> Result<()> {
         let selected = snapshot.select(running.task.range, std::slice::from_ref(&self.plan.scan.selector));
         let mut blocks = tracing::trace_span!("Snapshot::select")
-            .in_scope(|| RemainingBlocks::new(selected, self.rules, running.task.range).blocks);
+            .in_scope(|| RemainingBlocks::new(selected, &self.sources.rules, running.task.range).blocks);
         running.stats.explain.step(Step::DeltaLog).blocks += blocks.len() as u64;
 
         let range = running.remaining_range();
         blocks.retain(|block| range.overlaps(block.summary.min_ts, block.summary.max_ts));
         let prune = Prune(vec![self.plan.scan.clone()]);
-        let pruned = day_index::apply(
-            self.frontend,
-            &running.task.tenant,
-            prune,
-            blocks,
-            self.rules,
-            &mut running.stats,
-        )
-        .await?;
+        let pruned =
+            day_index::apply(self.sources, prune, blocks, &self.sources.rules, &mut running.stats).await?;
 
         let mut queue = BlockQueue::new(&pruned.remaining, running.task.direction);
         self.narrow_by_streams(&queue, running).await?;
-        let max_bytes = MAX_WAVE_BYTES_PER_QUERIER * self.replicas.view().queriers().len().max(1) as u64;
+        let max_bytes =
+            MAX_WAVE_BYTES_PER_QUERIER * self.sources.replicas.view().queriers().len().max(1) as u64;
         while let Some(next) = queue.blocks.front() {
             self.record_progress(&running.task, next);
             let wave = queue.take(running.remaining_range(), running.waves.next_size(), max_bytes);
@@ -234,7 +224,7 @@ impl Search<'_> {
         let LogTask { tenant, range, direction, limit, .. } = &mut running.task;
         let leading = queue.blocks.iter().take(MAX_LEADING_BLOCKS).filter(|block| {
             let is_compacted = block.origin.level > 0;
-            is_compacted && block.overlaps(first) && self.rules.block_verdict(block) == Verdict::Keep
+            is_compacted && block.overlaps(first) && self.sources.rules.block_verdict(block) == Verdict::Keep
         });
         let leading: Vec<_> = leading.collect();
 
@@ -251,11 +241,10 @@ impl Search<'_> {
             selectors: [self.plan.scan.selector.clone()].into(),
             removals: None,
         };
-        let listed =
-            fan_out_to_queriers(self.frontend, self.replicas.view(), tenant, leading, |querier, blocks| {
-                let task = task.clone();
-                async move { querier.streams(task, blocks).await }
-            });
+        let listed = self.sources.fan_out_to_queriers(leading, |querier, blocks| {
+            let task = task.clone();
+            async move { querier.streams(task, blocks).await }
+        });
         let streams = listed.await?.into_iter().flatten();
 
         // Take each stream's first timestamp in query direction. Equal ones may be copies of one entry, and count once.
@@ -291,7 +280,7 @@ impl Search<'_> {
         order: &ArrivalOrder,
         running: &mut Running,
     ) -> Result<()> {
-        let view = self.replicas.view();
+        let view = self.sources.replicas.view();
         let max_bytes = self.read_limit.remaining(&running.stats)?;
         let groups =
             if running.waves.is_grouped { group_by_querier(view, wave) } else { assign_blocks(view, wave) };
@@ -302,14 +291,14 @@ impl Search<'_> {
             let blocks = &group.blocks;
             let mut task = LogTask { range: running.remaining_range(), max_bytes, ..running.task.clone() };
             // Delete and retention rules are sent only with blocks that they affect.
-            if blocks.iter().all(|block| self.rules.block_verdict(block) == Verdict::Keep) {
+            if blocks.iter().all(|block| self.sources.rules.block_verdict(block) == Verdict::Keep) {
                 task.removals = None;
             }
 
             let refs: Vec<_> = blocks.iter().map(|block| order.block_ref(block)).collect();
             tasks.push_back(async move {
                 let route = group.route(&task.tenant);
-                let sent = self.frontend.queriers.run(route, |querier: Arc<dyn Querier>| {
+                let sent = self.sources.frontend.queriers.run(route, |querier: Arc<dyn Querier>| {
                     let task = task.clone();
                     let blocks = refs.clone();
                     async move { querier.query_logs(task, blocks).await }

@@ -7,15 +7,14 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use skald_cluster::View;
 use skald_model::{QueryStats, RemovalSpec, Result, TimeRange};
 use skald_removal::RemovalRules;
 use skald_rpc::tasks::{StreamStats, StreamsTask};
 use skald_storage::table::BlockEntry;
 
-use super::{fan_out_to_queriers, streams_memory_bytes};
-use crate::Frontend;
+use super::streams_memory_bytes;
 use crate::day_index::{self, ListStreams, MAX_CONCURRENT_DAYS};
+use crate::sources::Sources;
 use crate::table_cache::{TableKey, TableResult};
 
 /// The approximate memory of a [`BlockVersion`] in a set, without its path.
@@ -54,9 +53,8 @@ impl BlockVersion {
 
 /// Finds the matching streams in `blocks`, deduplicated and sorted by labels.
 pub(super) async fn find_streams(
-    frontend: &Frontend,
+    sources: &Sources<'_>,
     task: &StreamsTask,
-    view: &View,
     blocks: Vec<&Arc<BlockEntry>>,
     rules: &RemovalRules,
 ) -> Result<Vec<StreamStats>> {
@@ -73,11 +71,11 @@ pub(super) async fn find_streams(
 
     let lookups: Vec<_> = days
         .into_iter()
-        .map(|(date, blocks)| streams_for_day(frontend, task, view, date, rules, blocks).boxed())
+        .map(|(date, blocks)| streams_for_day(sources, task, date, rules, blocks).boxed())
         .collect();
     let mut lookups = stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_DAYS);
 
-    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+    let mut reservation = sources.reservation();
     let mut streams = Vec::new();
     // The length of `streams` when it was last known to be sorted and free of duplicates.
     let mut merged_count = 0;
@@ -94,16 +92,15 @@ pub(super) async fn find_streams(
         }
     }
 
-    streams.extend(query_streams(frontend, task, view, rules, partial).await?);
+    streams.extend(query_streams(sources, task, rules, partial).await?);
     Ok(if streams.len() == merged_count { streams } else { StreamStats::merge_all(streams) })
 }
 
 /// Finds the matching streams in the `blocks` of one day, querying only blocks that are not in the cached
 /// result.
 async fn streams_for_day(
-    frontend: &Frontend,
+    sources: &Sources<'_>,
     task: &StreamsTask,
-    view: &View,
     date: i32,
     rules: &RemovalRules,
     mut blocks: Vec<&Arc<BlockEntry>>,
@@ -115,7 +112,7 @@ async fn streams_for_day(
 
     let key = TableKey::for_day(&task, date);
     let block_keys: BTreeSet<_> = blocks.iter().map(|block| BlockVersion::new(block)).collect();
-    let cached = match frontend.table_cache.get(&key) {
+    let cached = match sources.frontend.table_cache.get(&key) {
         Some(TableResult::Day(cached)) if cached.blocks.is_subset(&block_keys) => Some(cached),
         _ => None,
     };
@@ -127,11 +124,11 @@ async fn streams_for_day(
     }
 
     let base: Vec<StreamStats> = cached.iter().flat_map(|cached| cached.streams.iter().cloned()).collect();
-    let new = query_streams(frontend, &task, view, rules, blocks).await?;
+    let new = query_streams(sources, &task, rules, blocks).await?;
     let streams = if new.is_empty() { base } else { StreamStats::merge_all(base.into_iter().chain(new)) };
 
     let day = Arc::new(DayStreams { blocks: block_keys, streams });
-    frontend.table_cache.insert(key, TableResult::Day(day.clone()));
+    sources.frontend.table_cache.insert(key, TableResult::Day(day.clone()));
     Ok(day)
 }
 
@@ -143,18 +140,16 @@ fn may_affect(spec: &RemovalSpec, blocks: &[&Arc<BlockEntry>]) -> bool {
 
 /// Asks the day indexes and then the queriers for the matching streams in `blocks`. A stream may occur repeatedly.
 async fn query_streams(
-    frontend: &Frontend,
+    sources: &Sources<'_>,
     task: &StreamsTask,
-    view: &View,
     rules: &RemovalRules,
     blocks: Vec<&Arc<BlockEntry>>,
 ) -> Result<Vec<StreamStats>> {
     let operator = ListStreams(task.clone());
-    let indexed =
-        day_index::apply(frontend, &task.tenant, operator, blocks, rules, &mut QueryStats::default()).await?;
+    let indexed = day_index::apply(sources, operator, blocks, rules, &mut QueryStats::default()).await?;
 
-    let responses =
-        fan_out_to_queriers(frontend, view, &task.tenant, indexed.remaining, |querier, blocks| {
+    let responses = sources
+        .fan_out_to_queriers(indexed.remaining, |querier, blocks| {
             let task = task.clone();
             async move { querier.streams(task, blocks).await }
         })

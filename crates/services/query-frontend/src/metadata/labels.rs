@@ -4,18 +4,15 @@
 //! labels. Day indexes have the rest, so most queries read no blocks.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use futures::future::try_join;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use skald_cluster::View;
 use skald_model::limits::MetadataPrecision;
 use skald_model::{Labels, Result, Selector, Verdict, VolumeGroups, events};
-use skald_removal::RemovalRules;
 use skald_rpc::frontend::MetadataRequest;
 use skald_rpc::tasks::StreamsTask;
 use skald_runtime::pool::MAX_INLINE_BYTES;
-use skald_storage::table::{BlockEntry, TableView};
+use skald_storage::table::BlockEntry;
 
 use super::{
     active_groups, encloses, ingester_streams, streams_in_blocks, streams_task, whole_days,
@@ -25,29 +22,17 @@ use crate::Frontend;
 use crate::day_index::MAX_CONCURRENT_DAYS;
 use crate::parse::Parsed;
 use crate::removals::RemainingBlocks;
-use crate::replicas::Replicas;
+use crate::sources::Sources;
 
 #[derive(Clone, Copy)]
-enum LabelQuery<'a> {
+pub(crate) enum LabelQuery<'a> {
     /// The names of all labels.
     Names,
     /// The values of the label with this name.
     Values(&'a str),
 }
 
-pub(crate) async fn label_names(frontend: &Frontend, request: MetadataRequest) -> Result<Vec<String>> {
-    run(frontend, request, LabelQuery::Names).await
-}
-
-pub(crate) async fn label_values(
-    frontend: &Frontend,
-    request: MetadataRequest,
-    name: &str,
-) -> Result<Vec<String>> {
-    run(frontend, request, LabelQuery::Values(name)).await
-}
-
-async fn run(
+pub(crate) async fn labels(
     frontend: &Frontend,
     mut request: MetadataRequest,
     query: LabelQuery<'_>,
@@ -58,25 +43,15 @@ async fn run(
     }
 
     let Parsed { value: task, memory: _memory } = streams_task(frontend, request).await?;
-    with_snapshot_and_timeout(frontend, &task, |replicas, snapshot, rules| {
-        run_at(frontend, &task, query, replicas, snapshot, rules)
-    })
-    .await
+    with_snapshot_and_timeout(frontend, &task, |sources| run_at(sources, &task, query)).await
 }
 
 /// Runs the query against one table snapshot.
-async fn run_at(
-    frontend: &Frontend,
-    task: &StreamsTask,
-    query: LabelQuery<'_>,
-    replicas: Arc<Replicas>,
-    table: TableView,
-    rules: RemovalRules,
-) -> Result<Vec<String>> {
-    let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+async fn run_at(sources: Sources<'_>, task: &StreamsTask, query: LabelQuery<'_>) -> Result<Vec<String>> {
+    let mut reservation = sources.reservation();
     let stored = async {
-        let days = stream::iter(table.dates(task.range))
-            .map(|date| run_on_day(frontend, task, query, replicas.view(), &table, date, &rules).boxed());
+        let days = stream::iter(sources.snapshot.dates(task.range))
+            .map(|date| run_on_day(&sources, task, query, date).boxed());
         let mut days = days.buffer_unordered(MAX_CONCURRENT_DAYS);
 
         let mut results = HashSet::new();
@@ -93,8 +68,7 @@ async fn run_at(
         }
         Ok(results)
     };
-    let (in_memory, mut results) =
-        try_join(ingester_streams(task, &replicas, &table, &rules), stored).await?;
+    let (in_memory, mut results) = try_join(ingester_streams(&sources, task), stored).await?;
 
     let mut unflushed = HashSet::new();
     for stream in &in_memory {
@@ -104,8 +78,10 @@ async fn run_at(
     results.extend(unflushed.into_iter().map(String::from));
 
     let is_short = reservation.bytes() <= MAX_INLINE_BYTES;
-    frontend
-        .compute_inline_if(is_short, &task.tenant, move |_| {
+    sources
+        .frontend
+        .pool
+        .run_inline_if(is_short, &task.tenant, move |_| {
             let mut results = Vec::from_iter(results);
             results.sort_unstable();
             Ok(results)
@@ -115,16 +91,14 @@ async fn run_at(
 
 /// Returns the results in the blocks of one day, so that a query never holds the streams of its entire range.
 async fn run_on_day(
-    frontend: &Frontend,
+    sources: &Sources<'_>,
     task: &StreamsTask,
     query: LabelQuery<'_>,
-    view: &View,
-    table: &TableView,
     date: i32,
-    rules: &RemovalRules,
 ) -> Result<Vec<String>> {
-    let day = table.load([date]).await?;
-    let mut remaining = RemainingBlocks::new(day.select(task.range, &task.selectors), rules, task.range);
+    let Sources { snapshot, rules, .. } = sources;
+    let day = snapshot.load([date]).await?;
+    let mut remaining = sources.remaining_blocks(&day, task);
     let mut results = HashSet::new();
 
     // Take the results from the summaries where possible, and keep the other blocks.
@@ -145,14 +119,14 @@ async fn run_on_day(
         .blocks
         .extract_if(.., |block| encloses(block, task.range) && rules.block_verdict(block) == Verdict::Keep)
         .collect();
-    let streams = streams_in_blocks(frontend, task, view, remaining).await?;
-    for stream in streams.streams() {
+    let streams = streams_in_blocks(sources, task, remaining).await?;
+    for stream in streams.iter() {
         query.add_labels(&stream.labels, &mut results);
     }
 
     // From the enclosing blocks, take only the labels that have entries within the range.
     let to_count = RemainingBlocks::new(enclosing.into_iter(), rules, task.range);
-    let active = active_groups(frontend, task, view, to_count, query.groups()).await?;
+    let active = active_groups(sources, task, to_count, query.groups()).await?;
     for labels in &active {
         query.add_labels(labels, &mut results);
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, stream};
-use skald_model::{Kind, QueryStats, Result, Step};
+use skald_model::{Kind, QueryStats, Result, Step, TimeRange};
 use skald_rpc::Querier;
 use skald_rpc::memory::is_memory_error;
 use skald_rpc::tasks::{MetricResult, MetricTask};
@@ -24,7 +24,7 @@ use crate::day_index::{self, Count, Prune, Scan};
 use crate::log_query::{ArrivalOrder, block_ref};
 use crate::queriers::Completed;
 use crate::removals::RemainingBlocks;
-use crate::replicas::TimeBounds;
+use crate::sources::Sources;
 
 /// The blocks of some days.
 struct Batch<'a> {
@@ -46,18 +46,18 @@ impl Attempt<'_> {
     /// Returns the partial aggregates of the table's entries.
     pub(super) async fn aggregate_blocks(&self, stats: &mut QueryStats) -> Result<Vec<MetricResult>> {
         // All blocks count as pruned until `aggregate_days` subtracts its candidates.
-        stats.blocks_pruned = batches::total_blocks(&self.snapshot);
+        stats.blocks_pruned = batches::total_blocks(&self.sources.snapshot);
         // Create the step, so that the query's explanation lists it even if no block is selected.
         stats.explain.step(Step::DeltaLog);
 
         let mut results: Vec<MetricResult> = Vec::new();
-        let mut reservation = self.frontend.memory.new_tenant_reservation(&self.task.tenant);
-        for dates in batches::largest(&self.snapshot, read_range(self.query, self.steps)) {
+        let mut reservation = self.sources.reservation();
+        for dates in batches::largest(&self.sources.snapshot, read_range(self.query, self.steps)) {
             reservation.resize(results.iter().map(|result| result.partials.len()).sum()).await?;
             let bytes_read = results.iter().map(|result| result.stats.block_bytes).sum();
             let max_bytes = self.task.max_bytes.saturating_sub(bytes_read);
 
-            let days = self.snapshot.load(dates).await?;
+            let days = self.sources.snapshot.load(dates).await?;
             results.extend(self.aggregate_days(&days, max_bytes, stats).await?);
         }
         Ok(results)
@@ -69,23 +69,23 @@ impl Attempt<'_> {
         max_bytes: u64,
         stats: &mut QueryStats,
     ) -> Result<Vec<MetricResult>> {
-        let Self { frontend, task, steps, .. } = self;
+        let Self { sources, task, steps, .. } = self;
         let leaves = self.query.leaves();
         let selected = days.blocks.iter().filter(|block| {
             leaves.iter().any(|leaf| block.summary.may_contain(&leaf.selector, leaf.time_range(*steps)))
         });
         let RemainingBlocks { blocks: candidates, removals, rules } =
-            RemainingBlocks::new(selected, &self.rules, read_range(self.query, *steps));
+            RemainingBlocks::new(selected, &self.sources.rules, read_range(self.query, *steps));
         stats.blocks_pruned = stats.blocks_pruned.saturating_sub(candidates.len() as u64);
         stats.explain.step(Step::DeltaLog).blocks += candidates.len() as u64;
 
         let mut results = Vec::new();
         let mut blocks = candidates.clone();
         if let Some(count) =
-            Count::new(self.query, &task.query, *steps, frontend.memory.bounds(), &candidates)
+            Count::new(self.query, &task.query, *steps, sources.frontend.memory.bounds(), &candidates)
         {
             for pass in count.into_passes() {
-                let counted = day_index::apply(frontend, &task.tenant, pass, blocks, &rules, stats).await?;
+                let counted = day_index::apply(sources, pass, blocks, &rules, stats).await?;
                 results.extend(counted.results.iter().map(|result| result.output.clone()));
                 blocks = counted.remaining;
             }
@@ -95,7 +95,7 @@ impl Attempt<'_> {
         let scans =
             leaves.iter().map(|leaf| Scan::new(&leaf.selector, &leaf.predicate, &leaf.required_values));
         let prune = Prune(scans.collect());
-        let blocks = day_index::apply(frontend, &task.tenant, prune, blocks, &rules, stats).await?.remaining;
+        let blocks = day_index::apply(sources, prune, blocks, &rules, stats).await?.remaining;
         stats.blocks_pruned += (uncounted - blocks.len()) as u64;
 
         let task = MetricTask { removals, max_bytes, ..task.clone() };
@@ -126,7 +126,7 @@ impl Attempt<'_> {
         task: &MetricTask,
         batch: &Batch<'_>,
     ) -> Result<Option<Vec<Arc<CachedLeaf>>>> {
-        let Some(cache) = self.frontend.results_cache.clone() else { return Ok(None) };
+        let Some(cache) = self.sources.frontend.results_cache.clone() else { return Ok(None) };
         if batch.remaining.is_empty() {
             return Ok(None);
         }
@@ -136,13 +136,12 @@ impl Attempt<'_> {
         // Normalization parses the regular expressions again.
         let prepare =
             move |_: &_| Ok(leaves.iter().map(|leaf| CachedLeaf::new(&cache, leaf, &task)).collect());
-        self.frontend.compute(&self.task.tenant, prepare).await
+        self.sources.frontend.pool.run_for(&self.task.tenant, prepare).await
     }
 
     async fn aggregate_cached(&self, leaves: &[Arc<CachedLeaf>], batch: &Batch<'_>) -> Result<MetricResult> {
-        let Self { frontend, task, .. } = self;
-        let _write = frontend.results_cache.as_ref().map(|cache| cache.write_on_drop());
-        let mut reservation = frontend.memory.new_tenant_reservation(&task.tenant);
+        let _write = self.sources.frontend.results_cache.as_ref().map(|cache| cache.write_on_drop());
+        let mut reservation = self.sources.reservation();
         let mut stats = QueryStats::default();
 
         let mut partials = Vec::new();
@@ -167,7 +166,7 @@ impl Attempt<'_> {
         batch: &Batch<'_>,
         stats: &mut QueryStats,
     ) -> Result<Progress> {
-        let Self { frontend, task, .. } = self;
+        let Sources { frontend, tenant, .. } = self.sources;
         let started = tokio::time::Instant::now();
         let mut wanted = batch.remaining.to_vec();
         wanted
@@ -177,15 +176,15 @@ impl Attempt<'_> {
         for day in batch.days.blocks.chunk_by(|a, b| a.date == b.date) {
             let first = wanted.partition_point(|block| block.date < day[0].date);
             let end = wanted.partition_point(|block| block.date <= day[0].date);
-            lookups.push(leaf.look_up(day, &wanted[first..end], &self.rules, &batch.order).boxed());
+            lookups.push(leaf.look_up(day, &wanted[first..end], &self.sources.rules, &batch.order).boxed());
         }
 
-        let total = Total::new(&leaf.leaf, frontend.memory.new_tenant_reservation(&task.tenant));
+        let total = Total::new(&leaf.leaf, self.sources.reservation());
         let mut progress = Progress { total, missing: Vec::new() };
         let mut days = stream::iter(lookups).buffered(day_index::MAX_CONCURRENT_DAYS);
         while let Some(blocks) = days.next().await {
             let leaf = leaf.clone();
-            let merged = frontend.compute(&task.tenant, move |cancellation| {
+            let merged = frontend.pool.run_for(tenant, move |cancellation| {
                 let mut reader = RecordReader::default();
                 for block in blocks {
                     cancellation.check()?;
@@ -222,15 +221,15 @@ impl Attempt<'_> {
         progress: Progress,
         stats: &mut QueryStats,
     ) -> Result<Progress> {
-        let Self { frontend, task, .. } = self;
+        let Sources { frontend, tenant, .. } = self.sources;
         let Progress { mut total, missing: blocks } = progress;
-        let view = self.replicas.view();
+        let view = self.sources.replicas.view();
         let assignments = assign_blocks(view, blocks.iter().map(|block| &block.entry));
 
         let concurrency =
             self.limits.max_query_parallelism.max(1).saturating_mul(view.queriers().len().max(1));
         let tasks = stream::iter(0..blocks.len())
-            .map(|index| leaf.compute(frontend, &blocks[index], assignments[index].route(&task.tenant)));
+            .map(|index| leaf.compute(frontend, &blocks[index], assignments[index].route(tenant)));
         let mut results = tasks.buffered(concurrency).enumerate().boxed();
 
         let mut missing = Vec::new();
@@ -282,7 +281,7 @@ impl Attempt<'_> {
             }
             Ok(total.partial.encode())
         };
-        self.frontend.compute_inline_if(is_short, &self.task.tenant, finish).await
+        self.sources.frontend.pool.run_inline_if(is_short, &self.task.tenant, finish).await
     }
 
     /// Sends each querier one task with its share of `blocks`, which are some of the `batch`.
@@ -292,7 +291,7 @@ impl Attempt<'_> {
         blocks: &[&Arc<BlockEntry>],
         batch: &Batch<'_>,
     ) -> Result<Vec<MetricResult>> {
-        let groups = group_by_querier(self.replicas.view(), blocks.iter().copied());
+        let groups = group_by_querier(self.sources.replicas.view(), blocks.iter().copied());
         let mut requests = Vec::new();
         for group in &groups {
             let route = group.route(&task.tenant);
@@ -300,7 +299,7 @@ impl Attempt<'_> {
             // blocks, so that it counts a shared entry only in the earliest block that has it.
             let others: Vec<_> = overlapping_others(&group.blocks, batch.candidates).map(block_ref).collect();
             let own: Vec<_> = group.blocks.iter().map(|block| batch.order.block_ref(block)).collect();
-            requests.push(self.frontend.queriers.run(route, move |querier: Arc<dyn Querier>| {
+            requests.push(self.sources.frontend.queriers.run(route, move |querier: Arc<dyn Querier>| {
                 let own = own.clone();
                 let others = others.clone();
                 async move { querier.query_metric(task.clone(), own, others).await }
@@ -325,19 +324,17 @@ fn overlapping_others<'a>(
 
     // Sort the group's time spans by start, and replace each end with the running maximum. One binary search
     // then tells whether any span overlaps a block.
-    let mut spans: Vec<_> = group
-        .iter()
-        .map(|block| TimeBounds { min: block.summary.min_ts, max: block.summary.max_ts })
-        .collect();
-    spans.sort_unstable_by_key(|span| span.min);
+    let mut spans: Vec<_> =
+        group.iter().map(|block| TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts)).collect();
+    spans.sort_unstable_by_key(|span| span.start);
     let mut latest_end = i64::MIN;
     for span in &mut spans {
-        latest_end = latest_end.max(span.max);
-        span.max = latest_end;
+        latest_end = latest_end.max(span.end);
+        span.end = latest_end;
     }
 
     all.iter().copied().map(Arc::as_ref).filter(move |block| {
-        let started = &spans[..spans.partition_point(|span| span.min <= block.summary.max_ts)];
-        started.last().is_some_and(|span| span.max >= block.summary.min_ts) && !paths.contains(&*block.path)
+        let started = &spans[..spans.partition_point(|span| span.start <= block.summary.max_ts)];
+        started.last().is_some_and(|span| span.end > block.summary.min_ts) && !paths.contains(&*block.path)
     })
 }

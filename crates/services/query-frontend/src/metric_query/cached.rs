@@ -248,7 +248,7 @@ impl CachedLeaf {
             let work = started.elapsed();
             let leaf = self.clone();
             let block = block.clone();
-            let merged = frontend.compute(tenant, move |_| {
+            let merged = frontend.pool.run_for(tenant, move |_| {
                 match result {
                     Some(result) => leaf.merge_computed(&block, piece, &result, work, &mut total)?,
                     None => leaf.merge_cached(&block, &[piece], &mut RecordReader::default(), &mut total)?,

@@ -1,12 +1,12 @@
 //! Merges the results of metric tasks.
 
 use skald_logql::RangeLeaf;
-use skald_logql::metric::PartialAggregate;
+use skald_logql::metric::{MetricQuery, PartialAggregate};
 use skald_model::{Error, QueryStats, Result};
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::MetricResult;
 
-use super::Attempt;
+use crate::sources::Sources;
 
 /// Encoded partial aggregates below this size are merged inline instead of on the work pool.
 pub(super) const MAX_INLINE_MERGE_BYTES: usize = 256 << 10;
@@ -14,25 +14,22 @@ pub(super) const MAX_INLINE_MERGE_BYTES: usize = 256 << 10;
 /// A decoded partial aggregate is up to about this many times as large as its encoding.
 pub(super) const DECODED_SIZE_FACTOR: usize = 6;
 
-/// The task results that have been merged so far.
-pub(super) struct Merged<'a> {
-    attempt: &'a Attempt<'a>,
-    /// One partial aggregate per range aggregation.
+/// One merged partial aggregate per range aggregation.
+pub(super) struct Aggregates {
     pub(super) partials: Vec<PartialAggregate>,
     pub(super) stats: QueryStats,
     /// The memory reserved for `partials`.
     pub(super) reservation: QueryReservation,
 }
 
-impl<'a> Merged<'a> {
-    pub(super) fn new(attempt: &'a Attempt<'a>, stats: QueryStats) -> Self {
-        let partials = attempt.query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect();
-        let reservation = attempt.frontend.memory.new_tenant_reservation(&attempt.task.tenant);
-        Self { attempt, partials, stats, reservation }
+impl Aggregates {
+    pub(super) fn empty(query: &MetricQuery, reservation: QueryReservation) -> Self {
+        let partials = query.leaves().iter().map(|leaf| leaf.empty_aggregate()).collect();
+        Self { partials, stats: QueryStats::default(), reservation }
     }
 
     /// Merges `results` in order.
-    pub(super) async fn add(&mut self, results: Vec<MetricResult>) -> Result<()> {
+    pub(super) async fn add(&mut self, sources: &Sources<'_>, results: Vec<MetricResult>) -> Result<()> {
         // The reservation also covers the results that are still encoded.
         let mut encoded_bytes: usize = results.iter().map(|r| r.partials.len()).sum();
         for result in results {
@@ -41,38 +38,29 @@ impl<'a> Merged<'a> {
 
             self.stats.subqueries += 1;
             self.stats.merge(&result.stats);
-            self.merge(result).await?;
+
+            let is_short = result.partials.len() < MAX_INLINE_MERGE_BYTES;
+            let partials = std::mem::take(&mut self.partials);
+            let merge = move |_: &_| merge_result(partials, &result);
+            self.partials = sources.frontend.pool.run_inline_if(is_short, sources.tenant, merge).await?;
         }
         self.reservation.resize(self.memory_bytes()).await
     }
 
-    async fn merge(&mut self, result: MetricResult) -> Result<()> {
-        let is_short = result.partials.len() < MAX_INLINE_MERGE_BYTES;
-
-        let Attempt { frontend, task, .. } = self.attempt;
-        let mut partials = std::mem::take(&mut self.partials);
-        self.partials = frontend
-            .compute_inline_if(is_short, &task.tenant, move |_| {
-                merge_result(&mut partials, &result)?;
-                Ok(partials)
-            })
-            .await?;
-        Ok(())
-    }
-
     /// Returns one result that is equivalent to all that were added.
-    pub(super) async fn into_result(mut self) -> Result<MetricResult> {
+    pub(super) async fn into_result(mut self, sources: &Sources<'_>) -> Result<MetricResult> {
         // The partial aggregates and their encoding are in memory at the same time.
         self.reservation.resize(2 * self.memory_bytes()).await?;
 
-        let Self { attempt, partials, mut stats, reservation: _reservation } = self;
+        let Self { partials, mut stats, reservation: _reservation } = self;
         // The caller passes the returned result to `add`, which counts it as one more task. Subtract one
         // here, so that the total remains the number of tasks that actually ran.
         stats.subqueries = stats.subqueries.saturating_sub(1);
 
-        attempt
+        sources
             .frontend
-            .compute(&attempt.task.tenant, move |_| {
+            .pool
+            .run_for(sources.tenant, move |_| {
                 let encoded: Vec<_> = partials.into_iter().map(|partial| partial.encode()).collect();
                 Ok(MetricResult { partials: MetricResult::pack(&encoded), stats })
             })
@@ -85,14 +73,14 @@ impl<'a> Merged<'a> {
 }
 
 /// Decodes the partial aggregates of a task result and merges them into `partials`.
-fn merge_result(partials: &mut [PartialAggregate], result: &MetricResult) -> Result<()> {
+fn merge_result(mut partials: Vec<PartialAggregate>, result: &MetricResult) -> Result<Vec<PartialAggregate>> {
     let encoded_partials = MetricResult::unpack(&result.partials).ok_or_else(malformed)?;
     for (merged, encoded) in partials.iter_mut().zip(encoded_partials) {
         if !encoded.is_empty() {
             merged.merge(PartialAggregate::decode(encoded).map_err(|_| malformed())?);
         }
     }
-    Ok(())
+    Ok(partials)
 }
 
 /// Returns the encoded partial aggregate of a task with one leaf.

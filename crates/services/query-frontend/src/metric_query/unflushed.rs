@@ -18,11 +18,11 @@ use skald_rpc::ingester::MemorySource;
 use skald_rpc::memory::QueryReservation;
 use skald_rpc::tasks::{EntryKey, EntryKeysTask, FindEntriesTask, MetricResult, MetricTask, StreamStats};
 
-use super::merge::Merged;
+use super::merge::Aggregates;
 use super::{Attempt, ListedStreams, StreamsByIngester};
-use crate::metadata;
+use crate::metadata::time_span_in;
 use crate::removals::RemainingBlocks;
-use crate::replicas::{self, KeysBySource, KeysRequest, Plan, Source, TimeBounds};
+use crate::replicas::{self, KeysBySource, KeysRequest, Plan, Source};
 
 /// Maximum number of times that the ingesters' streams are listed again because too many entries diverge.
 const MAX_DIVERGENCE_RETRIES: usize = 2;
@@ -107,18 +107,18 @@ impl Attempt<'_> {
 
     /// Assigns the streams to ingesters. The plan identifies an ingester by its index in `listings`.
     fn plan(&self, ListedStreams { listings, tables }: &ListedStreams) -> Plan {
-        let view = self.replicas.view();
+        let view = self.sources.replicas.view();
         let streams: Vec<&[StreamStats]> = listings.iter().map(|(_, listing)| &listing.streams[..]).collect();
 
         // Partial aggregates are small, so spreading the work matters more than keeping it in the frontend's zone.
-        let preference = self.replicas.preference(listings, &self.task.query, None);
+        let preference = self.sources.replicas.preference(listings, &self.task.query, None);
         replicas::plan(
             &streams,
-            |stream| tables.iter().filter_map(|table| table.time_bounds(stream)).reduce(TimeBounds::hull),
+            |stream| tables.iter().filter_map(|table| time_span_in(table, stream)).reduce(|a, b| a.hull(&b)),
             view.write_quorum().size,
             |indexes| {
                 let positions: Vec<_> = indexes.iter().map(|index| listings[*index].0).collect();
-                self.replicas.has_read_quorum_without(&positions)
+                self.sources.replicas.has_read_quorum_without(&positions)
             },
             &preference,
         )
@@ -141,7 +141,7 @@ impl Attempt<'_> {
         // A stack of the windows that remain, with the oldest on top.
         let mut windows = vec![TimeRange::ALL];
         while let Some(window) = windows.pop() {
-            let mut reservation = self.frontend.memory.new_tenant_reservation(&self.task.tenant);
+            let mut reservation = self.sources.reservation();
             let keys = match self.fetch_keys(listings, &compared, window, &mut reservation).await? {
                 Some(WindowKeys::Complete(keys)) => keys,
                 Some(WindowKeys::SplitAt(middle)) => {
@@ -171,12 +171,15 @@ impl Attempt<'_> {
             }
 
             drop(reservation);
-            merged.get_or_insert_with(|| Merged::new(self, QueryStats::default())).add(results).await?;
+            merged
+                .get_or_insert_with(|| Aggregates::empty(self.query, self.sources.reservation()))
+                .add(&self.sources, results)
+                .await?;
             start = window.end;
         }
 
         match merged {
-            Some(merged) => Ok(Some(vec![merged.into_result().await?])),
+            Some(merged) => Ok(Some(vec![merged.into_result(&self.sources).await?])),
             // No window had duplicates, so the speculative result is valid.
             None => Ok(speculative),
         }
@@ -213,7 +216,7 @@ impl Attempt<'_> {
             };
             (*position, fetch)
         });
-        let Some(responses) = self.replicas.query_assigned(requests).await? else { return Ok(None) };
+        let Some(responses) = self.sources.replicas.query_assigned(requests).await? else { return Ok(None) };
 
         let mut keys: KeysBySource = responses.into_iter().map(|(_, response)| response).collect();
         if let Some(truncated) = keys.values_mut().find(|keys| keys.len() >= limit) {
@@ -233,7 +236,7 @@ impl Attempt<'_> {
         limit: usize,
         reservation: &Mutex<&mut QueryReservation>,
     ) -> Result<Vec<EntryKey>> {
-        let ingester = &self.replicas.view().ingesters()[position].service;
+        let ingester = &self.sources.replicas.view().ingesters()[position].service;
         let mut keys = Vec::new();
         for KeysRequest { range, streams } in replicas::group_requests(streams) {
             let task = EntryKeysTask {
@@ -243,7 +246,7 @@ impl Attempt<'_> {
                 limit: limit - keys.len(),
                 removals: self.task.removals.clone(),
             };
-            let received = ingester.entry_keys(task, self.snapshot.version, read_lsn).await?;
+            let received = ingester.entry_keys(task, self.sources.snapshot.version, read_lsn).await?;
 
             reserve_keys(&mut reservation.lock(), &received)?;
             keys.extend(received);
@@ -267,8 +270,10 @@ impl Attempt<'_> {
         let tenant = &self.task.tenant;
         let is_short = candidates.len() < MAX_INLINE_KEYS;
         let candidates = self
+            .sources
             .frontend
-            .compute_inline_if(is_short, tenant, move |_| {
+            .pool
+            .run_inline_if(is_short, tenant, move |_| {
                 candidates.sort_unstable();
                 candidates.dedup();
                 Ok(candidates)
@@ -284,8 +289,10 @@ impl Attempt<'_> {
 
         let order: Vec<_> = evaluators.iter().map(|evaluator| evaluator.index).collect();
         let is_short = keys.values().map(Vec::len).sum::<usize>() < MAX_INLINE_KEYS;
-        self.frontend
-            .compute_inline_if(is_short, tenant, move |_| Ok(replicas::exclusions(keys, &order)))
+        self.sources
+            .frontend
+            .pool
+            .run_inline_if(is_short, tenant, move |_| Ok(replicas::exclusions(keys, &order)))
             .await
     }
 
@@ -298,28 +305,22 @@ impl Attempt<'_> {
         // The entries match the query's selectors, so the selectors can prune blocks here too.
         let range = TimeRange::inclusive(*first, *last);
         let selectors = self.selectors();
-        let days = self.snapshot.load(timestamps.iter().copied().map(epoch_day)).await?;
+        let days = self.sources.snapshot.load(timestamps.iter().copied().map(epoch_day)).await?;
         let blocks = days.select(range, &selectors).filter(|block| {
             let span = TimeRange::inclusive(block.summary.min_ts, block.summary.max_ts);
             !span.index_range(&timestamps).is_empty()
         });
-        let RemainingBlocks { blocks, removals, .. } = RemainingBlocks::new(blocks, &self.rules, range);
+        let RemainingBlocks { blocks, removals, .. } =
+            RemainingBlocks::new(blocks, &self.sources.rules, range);
 
-        let view = self.replicas.view();
-        let responses = metadata::fan_out_to_queriers(
-            self.frontend,
-            view,
-            &self.task.tenant,
-            blocks,
-            |querier, blocks| {
-                let task = FindEntriesTask {
-                    tenant: self.task.tenant.clone(),
-                    entries: entries.to_vec(),
-                    removals: removals.clone(),
-                };
-                async move { querier.find_entries(task, blocks).await }
-            },
-        );
+        let responses = self.sources.fan_out_to_queriers(blocks, |querier, blocks| {
+            let task = FindEntriesTask {
+                tenant: self.task.tenant.clone(),
+                entries: entries.to_vec(),
+                removals: removals.clone(),
+            };
+            async move { querier.find_entries(task, blocks).await }
+        });
         Ok(responses.await?.concat())
     }
 
@@ -335,7 +336,7 @@ impl Attempt<'_> {
         let tasks = evaluators.iter_mut().map(|evaluator| {
             let (position, listing) = &listings[evaluator.index];
             let source = MemorySource {
-                version: self.snapshot.version,
+                version: self.sources.snapshot.version,
                 read_lsn: Some(listing.read_lsn),
                 range,
                 skip: evaluator.skip.clone(),
@@ -344,7 +345,7 @@ impl Attempt<'_> {
             let max_bytes = self.task.max_bytes.saturating_sub(evaluator.bytes_read);
             let task = MetricTask { max_bytes, ..self.task.clone() };
 
-            let ingester = self.replicas.view().ingesters()[*position].service.clone();
+            let ingester = self.sources.replicas.view().ingesters()[*position].service.clone();
             let run = async move {
                 let mut result = ingester.query_metric(task, source).await?;
                 evaluator.record(&mut result.stats);
@@ -353,7 +354,7 @@ impl Attempt<'_> {
             (*position, run)
         });
 
-        let results = self.replicas.query_assigned(tasks).await?;
+        let results = self.sources.replicas.query_assigned(tasks).await?;
         Ok(results.map(|all| all.into_iter().map(|(_, result)| result).collect()))
     }
 }

@@ -23,7 +23,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use skald_model::{Digest, StreamId, TimeRange, Timestamp};
+use skald_model::{Digest, StreamId, TimeRange};
 use skald_rpc::tasks::StreamStats;
 
 /// A source of entries for deduplication.
@@ -45,30 +45,9 @@ pub(crate) struct Plan {
     pub(crate) divergent_entries: u64,
 }
 
-/// The first and the last timestamp of some entries.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct TimeBounds {
-    pub(crate) min: Timestamp,
-    pub(crate) max: Timestamp,
-}
-
-impl TimeBounds {
-    /// Returns the smallest bounds that contain both.
-    pub(crate) fn hull(self, other: Self) -> Self {
-        Self { min: self.min.min(other.min), max: self.max.max(other.max) }
-    }
-
-    fn intersection(self, other: Self) -> Option<Self> {
-        let min = self.min.max(other.min);
-        let max = self.max.min(other.max);
-        (min <= max).then_some(Self { min, max })
-    }
-}
-
-impl From<&StreamStats> for TimeBounds {
-    fn from(stream: &StreamStats) -> Self {
-        Self { min: stream.min_ts, max: stream.max_ts }
-    }
+/// Returns the time range from the first to the last entry of a stream.
+pub(crate) fn time_span(stream: &StreamStats) -> TimeRange {
+    TimeRange::inclusive(stream.min_ts, stream.max_ts)
 }
 
 /// An ingester that holds a stream.
@@ -101,12 +80,12 @@ impl Positions {
 
 /// Assigns streams to ingesters, given the stream listing of each ingester.
 ///
-/// `table_bounds` returns a stream's first and last timestamp in the table. `quorum` is the size of a write
+/// `table_bounds` returns a stream's time span in the table. `quorum` is the size of a write
 /// quorum. `has_quorum_without` reports whether the read quorum holds without the given ingesters. If several
 /// ingesters can evaluate a stream, the first one in `preference` does.
 pub(crate) fn plan(
     listings: &[&[StreamStats]],
-    table_bounds: impl Fn(&StreamStats) -> Option<TimeBounds>,
+    table_bounds: impl Fn(&StreamStats) -> Option<TimeRange>,
     quorum: usize,
     has_quorum_without: impl Fn(&[usize]) -> bool,
     preference: &[usize],
@@ -163,7 +142,7 @@ pub(crate) fn plan(
 }
 
 /// Plans for a single ingester, which evaluates all its streams.
-fn plan_single(streams: &[StreamStats], table_bounds: impl Fn(&StreamStats) -> Option<TimeBounds>) -> Plan {
+fn plan_single(streams: &[StreamStats], table_bounds: impl Fn(&StreamStats) -> Option<TimeRange>) -> Plan {
     let mut plan = Plan::default();
     if !streams.is_empty() {
         plan.evaluators.insert(0, HashSet::new());
@@ -237,7 +216,7 @@ fn includes(holders: &[Holder<'_>], ingester: usize) -> bool {
 fn add_overlaps(
     stream: StreamId,
     evaluators: &[Holder<'_>],
-    table_bounds: &impl Fn(&StreamStats) -> Option<TimeBounds>,
+    table_bounds: &impl Fn(&StreamStats) -> Option<TimeRange>,
     compared: &mut BTreeMap<Source, Vec<(StreamId, TimeRange)>>,
 ) {
     let mut sources = Vec::new();
@@ -247,14 +226,15 @@ fn add_overlaps(
         sources.push((Source::Table, bounds));
     }
     for holder in evaluators {
-        sources.push((Source::Ingester(holder.ingester), TimeBounds::from(holder.stats)));
+        sources.push((Source::Ingester(holder.ingester), time_span(holder.stats)));
     }
 
     for (source, bounds) in &sources {
         let others = sources.iter().filter(|(other, _)| other != source);
-        let overlaps = others.filter_map(|(_, other_bounds)| bounds.intersection(*other_bounds));
-        if let Some(TimeBounds { min, max }) = overlaps.reduce(TimeBounds::hull) {
-            compared.entry(*source).or_default().push((stream, TimeRange::inclusive(min, max)));
+        let overlaps =
+            others.map(|(_, other_bounds)| bounds.intersect(other_bounds)).filter(|range| !range.is_empty());
+        if let Some(range) = overlaps.reduce(|a, b| a.hull(&b)) {
+            compared.entry(*source).or_default().push((stream, range));
         }
     }
 }
@@ -269,40 +249,39 @@ pub(crate) fn dedup_streams(mut listings: Vec<Vec<StreamStats>>) -> Vec<StreamSt
     let mut by_labels: BTreeMap<_, StreamStats> = BTreeMap::new();
     for stream in listings.into_iter().flatten() {
         let best = by_labels.entry(stream.labels.clone()).or_insert_with(|| stream.clone());
-        let bounds = TimeBounds::from(&*best).hull(TimeBounds::from(&stream));
+        let min_ts = best.min_ts.min(stream.min_ts);
+        let max_ts = best.max_ts.max(stream.max_ts);
         if stream.entries > best.entries {
             *best = stream;
         }
-        best.min_ts = bounds.min;
-        best.max_ts = bounds.max;
+        best.min_ts = min_ts;
+        best.max_ts = max_ts;
     }
     by_labels.into_values().collect()
 }
 
-/// Returns, for each ingester, the streams that it must skip because another ingester has a higher count. The
+/// Returns, for each ingester, the streams that it must skip because another ingester has more entries. The
 /// first ingester wins a tie.
-pub(crate) fn streams_to_skip<T: Copy + Ord>(
-    counts: &[impl AsRef<[(StreamId, T)]>],
-) -> Vec<HashSet<StreamId>> {
-    struct Leader<T> {
+pub(crate) fn streams_to_skip(listings: &[&[StreamStats]]) -> Vec<HashSet<StreamId>> {
+    struct Leader {
         ingester: usize,
-        count: T,
+        entries: u64,
     }
 
     let mut leaders = HashMap::new();
-    for (ingester, counts) in counts.iter().enumerate() {
-        for &(stream, count) in counts.as_ref() {
-            let leader = leaders.entry(stream).or_insert(Leader { ingester, count });
-            if count > leader.count {
-                *leader = Leader { ingester, count };
+    for (ingester, streams) in listings.iter().enumerate() {
+        for &StreamStats { id, entries, .. } in *streams {
+            let leader = leaders.entry(id).or_insert(Leader { ingester, entries });
+            if entries > leader.entries {
+                *leader = Leader { ingester, entries };
             }
         }
     }
 
-    let mut skipped = Vec::with_capacity(counts.len());
-    for (ingester, counts) in counts.iter().enumerate() {
-        let streams = counts.as_ref().iter().map(|(stream, _)| *stream);
-        skipped.push(streams.filter(|stream| leaders[stream].ingester != ingester).collect());
+    let mut skipped = Vec::with_capacity(listings.len());
+    for (ingester, streams) in listings.iter().enumerate() {
+        let ids = streams.iter().map(|stream| stream.id);
+        skipped.push(ids.filter(|id| leaders[id].ingester != ingester).collect());
     }
     skipped
 }

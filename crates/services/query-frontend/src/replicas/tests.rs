@@ -107,7 +107,7 @@ fn compares_only_overlap_with_table() {
     let slices: Vec<&[StreamStats]> = listings.iter().map(|h| &h[..]).collect();
     // The table has only stream 1, at timestamps 0 to 6. The single ingester is the write quorum, and a read
     // cannot do without it.
-    let plan = plan(&slices, |s| (s.id.0 == 1).then_some(TimeBounds { min: 0, max: 6 }), 1, |_| false, &[0]);
+    let plan = plan(&slices, |s| (s.id.0 == 1).then_some(TimeRange::inclusive(0, 6)), 1, |_| false, &[0]);
     let overlap = vec![(StreamId(1), TimeRange::new(5, 7))];
     let both = [(Source::Table, overlap.clone()), (Source::Ingester(0), overlap)];
     assert_eq!(plan.compared, BTreeMap::from(both));
@@ -122,8 +122,9 @@ fn deduplicates_replicated_streams() {
     let s = StreamId;
     // Each ingester reports a count per stream. The ingester with the highest count keeps the stream, or the
     // first one in a tie, and the others skip it.
-    let counts = [vec![(s(1), 5), (s(2), 7)], vec![(s(1), 6), (s(2), 7), (s(3), 1)], vec![(s(3), 1)]];
-    let skipped = streams_to_skip(&counts);
+    let held = |id, entries| StreamStats { entries, ..stream(id, (0, 1), 0) };
+    let skipped =
+        streams_to_skip(&[&[held(1, 5), held(2, 7)], &[held(1, 6), held(2, 7), held(3, 1)], &[held(3, 1)]]);
     assert_eq!(skipped, [HashSet::from([s(1)]), HashSet::from([s(2)]), HashSet::from([s(3)])]);
 }
 

@@ -101,7 +101,7 @@ impl<'a> Dispatcher<'a> {
                     // Channels without recent messages or failures go first.
                     let mut waiting = self.waiting_channels();
                     waiting.retain(|id| !busy.contains(id) && paces.get(id).is_none_or(|pace| pace.allows(now)));
-                    waiting.sort_by_key(|id| paces.get(id).map(Pace::retry_at));
+                    waiting.sort_by_key(|id| paces.get(id).map(|pace| pace.retry_at));
                     let admitted = waiting.into_iter().filter(|id| destinations.admit(self.destination(id), now));
                     for channel in admitted.take(MAX_CONCURRENT_MESSAGES - busy.len()) {
                         busy.insert(channel.clone());

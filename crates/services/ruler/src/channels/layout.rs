@@ -56,12 +56,12 @@ impl Layout {
             title: if is_good_news {
                 "News of runs".to_owned()
             } else {
-                defuse(&(message.tenant_prefix() + &title(message)), MAX_TITLE_CHARS)
+                defuse(&title(message), MAX_TITLE_CHARS)
             },
             is_good_news,
             others: message.count() - items.iter().map(|item| item.alerts).sum::<u64>(),
             items,
-            link: message.alerts_link(),
+            link: message.ui.link(&message.tenant, ""),
             link_advice: if message.ui.is_internal() { LINK_ADVICE } else { "" },
             id: message.id.clone(),
         };
@@ -236,14 +236,15 @@ fn title(message: &Message) -> String {
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
 
-    match counts[..] {
+    let title = match counts[..] {
         [(rule, 1)] => rule.to_owned(),
         [(rule, count)] => format!("{count} alerts: {rule}"),
         _ => {
             let rules: Vec<_> = counts.iter().map(|(rule, count)| format!("{rule} ({count})")).collect();
             format!("{} alerts: {}", message.count(), rules.join(", "))
         }
-    }
+    };
+    if message.ui.is_multi_tenant { format!("{}: {title}", message.tenant) } else { title }
 }
 
 /// Returns `text` as one line that is not empty, and has no mention, URL, control character or backtick. It has at most

@@ -74,16 +74,6 @@ impl Message {
         self.ui.link(&self.tenant, &notification.view)
     }
 
-    /// Returns what tells the messages of several tenants apart.
-    pub(super) fn tenant_prefix(&self) -> String {
-        if self.ui.is_multi_tenant { format!("{}: ", self.tenant) } else { String::new() }
-    }
-
-    /// Returns the URL of the page that lists all notifications.
-    pub(super) fn alerts_link(&self) -> String {
-        self.ui.link(&self.tenant, "")
-    }
-
     pub(super) fn to_webhook_payload(&self) -> Value {
         let alert = |notification: &Notification| {
             json!({

@@ -26,7 +26,8 @@ pub(super) struct Destinations(HashMap<u64, Instant>);
 pub(super) struct Pace {
     /// When the messages so far would have been through, at one per [`PERIOD`].
     drained_at: Instant,
-    retry_at: Instant,
+    /// The time of the last message, or the end of the backoff.
+    pub(super) retry_at: Instant,
     failures: u32,
 }
 
@@ -53,11 +54,6 @@ impl Pace {
 
     pub(super) fn allows(&self, now: Instant) -> bool {
         now >= self.retry_at && self.drained_at <= now + PERIOD * (BURST - 1)
-    }
-
-    /// Returns the time of the last message, or the end of the backoff.
-    pub(super) fn retry_at(&self) -> Instant {
-        self.retry_at
     }
 
     /// Returns `true` if earlier messages no longer matter.

@@ -160,8 +160,7 @@ impl Pass<'_> {
         }
         self.tell(|ledger| ledger.take_summary(self.runner.now()));
 
-        let rooms = self.rooms(&mut group.state.lock().outbox);
-        if let Some((channel, _)) = self.channels.iter().zip(rooms).find(|(_, room)| *room == Room::Stuck) {
+        if let Some(channel) = self.channel_with(Room::Stuck) {
             let message = format!(
                 "the receiver {channel} fails and its backlog is full, so further notifications for it are only counted"
             );
@@ -177,10 +176,7 @@ impl Pass<'_> {
         let mut pages = 0;
 
         while let Some(first) = self.first_settled(novelty) {
-            let rooms = self.rooms(&mut group.state.lock().outbox);
-            if let Some((channel, _)) =
-                self.channels.iter().zip(rooms).find(|(_, room)| *room == Room::Draining)
-            {
+            if let Some(channel) = self.channel_with(Room::Draining) {
                 return Err(Error::limit(
                     format!("messages are late, because the backlog of the receiver {channel} is full"),
                     READING_TIME,
@@ -334,6 +330,11 @@ impl Pass<'_> {
 
     fn ledger<T>(&self, access: impl FnOnce(&mut Ledger) -> T) -> T {
         access(self.runner.group.state.lock().rules[self.index].ledger.get_or_insert_default())
+    }
+
+    fn channel_with(&self, room: Room) -> Option<&String> {
+        let rooms = self.rooms(&mut self.runner.group.state.lock().outbox);
+        self.channels.get(rooms.iter().position(|own| *own == room)?)
     }
 
     /// Returns the room of each channel. Waiting loses nothing, so a channel counts as stuck only while it would hold up another.

@@ -43,32 +43,14 @@ pub(crate) struct WriteClient {
     authorization: Option<Authorization>,
     relabeling: Option<Relabeling>,
     queue: QueueConfig,
-    counters: Counters,
-    error_throttle: LogThrottle,
-    /// Persists `position` across restarts.
-    position_file: PathBuf,
-    position: Mutex<Position>,
-}
-
-struct Counters {
     sent: IntCounter,
     failed: IntCounter,
     retried: IntCounter,
     dropped: IntCounter,
-}
-
-impl Counters {
-    fn new(metrics: &WriteMetrics, name: &str, tenant: &str, url: &Url) -> Self {
-        let remote_name = format!("{tenant}-rw-{name}");
-        let redacted_url = SecretUrl::new(url.as_str()).to_string();
-        let labels = [remote_name.as_str(), tenant, redacted_url.as_str()];
-        Self {
-            sent: metrics.sent.with_label_values(&labels),
-            failed: metrics.failed.with_label_values(&labels),
-            retried: metrics.retried.with_label_values(&labels),
-            dropped: metrics.dropped.with_label_values(&labels),
-        }
-    }
+    error_throttle: LogThrottle,
+    /// Persists `position` across restarts.
+    position_file: PathBuf,
+    position: Mutex<Position>,
 }
 
 impl WriteClient {
@@ -112,8 +94,15 @@ impl WriteClient {
         };
 
         let display_name = if config.name.is_empty() { name } else { &config.name };
+        let remote_name = format!("{tenant}-rw-{display_name}");
+        let redacted_url = SecretUrl::new(url.as_str()).to_string();
+        let labels = [remote_name.as_str(), tenant, redacted_url.as_str()];
+
         Ok(Self {
-            counters: Counters::new(metrics, display_name, tenant, &url),
+            sent: metrics.sent.with_label_values(&labels),
+            failed: metrics.failed.with_label_values(&labels),
+            retried: metrics.retried.with_label_values(&labels),
+            dropped: metrics.dropped.with_label_values(&labels),
             error_throttle: LogThrottle::default(),
             name: name.to_owned(),
             http,
@@ -133,7 +122,7 @@ impl WriteClient {
 
     /// Counts samples that were truncated from the WAL before this client sent them.
     pub(crate) fn record_dropped(&self, samples: usize) {
-        self.counters.dropped.inc_by(samples as u64);
+        self.dropped.inc_by(samples as u64);
     }
 
     /// Tails the WAL until the future is dropped. Cancellation is safe: in-flight samples are sent again.
@@ -229,8 +218,8 @@ impl WriteClient {
     /// Counts and logs rejected samples. The `sent` counter includes them, because it counts all samples that
     /// the client has finished sending.
     fn record_rejected(&self, samples: usize, error: &Error) {
-        self.counters.sent.inc_by(samples as u64);
-        self.counters.failed.inc_by(samples as u64);
+        self.sent.inc_by(samples as u64);
+        self.failed.inc_by(samples as u64);
         if let Some(repeats) = self.error_throttle.record() {
             tracing::error!(client = self.name, samples, %error, repeats, "remote write rejected, dropping samples");
         }
@@ -250,7 +239,7 @@ impl WriteClient {
         let mut failures = 0;
         loop {
             let Err(error) = self.send_once(body.clone()).await else {
-                self.counters.sent.inc_by(samples);
+                self.sent.inc_by(samples);
                 return Ok(());
             };
             failures += 1;
@@ -258,7 +247,7 @@ impl WriteClient {
                 return Err(error);
             }
 
-            self.counters.retried.inc_by(samples);
+            self.retried.inc_by(samples);
             if failures == 1 {
                 tracing::warn!(client = self.name, %error, "remote write failed, retrying");
             }

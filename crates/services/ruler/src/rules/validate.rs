@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use skald_logql::{Expr, ParseError, ParseOptions, parse_with};
+use skald_logql::{Expr, ParseError, parse_with};
 use skald_model::label_text::is_label_name;
 use skald_model::limits::Dialect;
 
@@ -79,8 +79,8 @@ fn validate_expression(rule: &Rule, group: &str) -> Result<()> {
 /// # Errors
 /// Returns a parse error with Loki's message.
 pub(crate) fn parse_expression(text: &str) -> Result<Expr, ParseError> {
-    parse_with(text, ParseOptions { dialect: Dialect::Loki }).or_else(|error| {
-        let expr = parse_with(text, ParseOptions { dialect: Dialect::Extended }).map_err(|_| error)?;
+    parse_with(text, Dialect::Loki).or_else(|error| {
+        let expr = parse_with(text, Dialect::Extended).map_err(|_| error)?;
         skald_logql::syntax::check_selectors(&expr)?;
         Ok(expr)
     })

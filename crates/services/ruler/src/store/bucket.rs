@@ -264,14 +264,14 @@ mod tests {
             };
             groups.into_iter().flat_map(name).collect()
         };
-        assert_eq!(names(rules.groups(&a).await.unwrap()), ["m:x", "ns/ü:one", "ns/ü:two"]);
+        assert_eq!(names(rules.groups_as_of(&a, AsOf::Now).await.unwrap()), ["m:x", "ns/ü:one", "ns/ü:two"]);
         rules.delete(&a, "ns/ü", Some("one")).await.unwrap();
         let missing = rules.delete(&a, "ns/ü", Some("one")).await.unwrap_err();
         assert_eq!((missing.kind, missing.message.as_str()), (Kind::NotFound, "group does not exist"));
         rules.delete(&a, "m", None).await.unwrap();
         assert_eq!(rules.delete(&a, "m", None).await.unwrap_err().message, "group namespace does not exist");
-        assert_eq!(names(rules.groups(&a).await.unwrap()), ["ns/ü:two"]);
-        assert_eq!(names(rules.groups(&b).await.unwrap()), ["m:x"]);
+        assert_eq!(names(rules.groups_as_of(&a, AsOf::Now).await.unwrap()), ["ns/ü:two"]);
+        assert_eq!(names(rules.groups_as_of(&b, AsOf::Now).await.unwrap()), ["m:x"]);
     }
 
     #[tokio::test]
@@ -280,11 +280,11 @@ mod tests {
         let rules = BucketRuleStore::new(store.clone());
         let tenant = TenantId::new("a").unwrap();
         rules.set(&tenant, "m", &group("x"), &Precondition::None).await.unwrap();
-        rules.groups(&tenant).await.unwrap();
+        rules.groups_as_of(&tenant, AsOf::Now).await.unwrap();
         rules.set(&tenant, "m", &RuleGroup { limit: 7, ..group("x") }, &Precondition::None).await.unwrap();
-        assert_eq!(rules.groups(&tenant).await.unwrap()["m"].as_ref().unwrap()[0].limit, 7);
+        assert_eq!(rules.groups_as_of(&tenant, AsOf::Now).await.unwrap()["m"].as_ref().unwrap()[0].limit, 7);
         store.put(&group_path(&tenant, "n", "y").unwrap(), "x".into()).await.unwrap();
-        let groups = rules.groups(&tenant).await.unwrap();
+        let groups = rules.groups_as_of(&tenant, AsOf::Now).await.unwrap();
         assert!(groups["m"].is_ok() && groups["n"].as_ref().unwrap_err().message.contains("corrupt"));
     }
 }

@@ -1,7 +1,6 @@
 //! Read-only rule store on the local file system: one directory per tenant, one file per namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,14 +29,9 @@ pub struct LocalRuleStore {
 
 impl LocalRuleStore {
     /// Creates a store rooted at `directory`, which need not exist yet.
-    pub fn new(directory: PathBuf) -> Self {
-        Self { directory, only_tenant: None, misplaced: Mutex::default() }
-    }
-
-    /// Also warns about the directories of tenants other than `only_tenant`, whose rules see no logs.
-    #[must_use]
-    pub fn with_only_tenant(self, only_tenant: Option<String>) -> Self {
-        Self { only_tenant, ..self }
+    /// It warns about the directories of tenants other than `only_tenant`, whose rules see no logs.
+    pub fn new(directory: PathBuf, only_tenant: Option<String>) -> Self {
+        Self { directory, only_tenant, misplaced: Mutex::default() }
     }
 
     /// Warns once about each path whose rules have no effect.
@@ -61,14 +55,10 @@ impl LocalRuleStore {
         read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let directory = self.directory.clone();
-        match skald_runtime::blocking(move || read(&directory)).await {
-            Ok(result) => result.map_err(|error| self.read_error(error)),
-            Err(error) => Err(self.read_error(error)),
-        }
-    }
-
-    fn read_error(&self, error: impl Display) -> Error {
-        Error::unavailable(format!("failed to read rules from {}: {error}", self.directory.display()))
+        let result = skald_runtime::blocking(move || read(&directory)).await;
+        result.map_err(io::Error::other).flatten().map_err(|error| {
+            Error::unavailable(format!("failed to read rules from {}: {error}", self.directory.display()))
+        })
     }
 }
 
@@ -179,15 +169,15 @@ mod tests {
         write("t/b", "groups: [");
         write("t/.hidden", "groups: [");
         write("t/folder/c.yml", "");
-        let rules = LocalRuleStore::new(directory.path().to_owned());
+        let rules = LocalRuleStore::new(directory.path().to_owned(), None);
         let tenants = rules.tenants().await.unwrap();
         assert_eq!(tenants, [TenantId::new("t").unwrap()]);
-        let groups = rules.groups(&tenants[0]).await.unwrap();
+        let groups = rules.groups_as_of(&tenants[0], AsOf::Now).await.unwrap();
         assert_eq!(groups.keys().collect::<Vec<_>>(), ["a.yml", "b"]);
         assert_eq!(groups["a.yml"].as_ref().unwrap()[0].name, "g");
         assert!(groups["b"].as_ref().unwrap_err().message.starts_with("error parsing /"));
-        assert!(rules.groups(&TenantId::new("u").unwrap()).await.unwrap().is_empty());
-        assert!(LocalRuleStore::new("/none".into()).tenants().await.unwrap().is_empty());
+        assert!(rules.groups_as_of(&TenantId::new("u").unwrap(), AsOf::Now).await.unwrap().is_empty());
+        assert!(LocalRuleStore::new("/none".into(), None).tenants().await.unwrap().is_empty());
     }
 
     #[test]

@@ -315,7 +315,7 @@ mod tests {
         for kind in &KINDS {
             kubernetes.apply(kind, serde_json::from_value(invalid.clone()).unwrap()).await;
         }
-        let store = Arc::new(LocalRuleStore::new("/none".into()));
+        let store = Arc::new(LocalRuleStore::new("/none".into(), None));
         let rules = AllRules { store, kubernetes: Some(Arc::new(kubernetes)), accounts: None };
         assert_eq!(rules.groups(&TenantId::new("team").unwrap()).await.unwrap().len(), KINDS.len());
     }
@@ -331,7 +331,7 @@ mod tests {
         let kubernetes =
             KubernetesRuleWatcher::new(client(&server), Arc::new(SystemClock), "", tenant.clone());
         let kubernetes = Arc::new(kubernetes);
-        let store = Arc::new(LocalRuleStore::new("/none".into()));
+        let store = Arc::new(LocalRuleStore::new("/none".into(), None));
         let rules = AllRules { store, kubernetes: Some(kubernetes.clone()), accounts: None };
         // Drive the watch manually, so that each change is applied before it is asserted on.
         let selection = Selection::new(kind.api_version, kind.plural);

@@ -36,7 +36,7 @@ impl RuleStore for PersonalRuleStore {
     }
 
     async fn groups_as_of(&self, tenant: &TenantId, as_of: AsOf) -> Result<BTreeMap<String, NamespaceRules>> {
-        let mut namespaces = self.files.groups(tenant).await?;
+        let mut namespaces = self.files.groups_as_of(tenant, as_of).await?;
         if let Some(personal) = self.bucket.groups_as_of(tenant, as_of).await?.remove(PERSONAL_NAMESPACE) {
             let groups = namespaces.entry(PERSONAL_NAMESPACE.to_owned()).or_insert_with(|| Ok(Vec::new()));
             // A file may have the name of the namespace.

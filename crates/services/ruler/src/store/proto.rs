@@ -1,5 +1,5 @@
 //! Protobuf encoding of a rule group, compatible with Loki's `RuleGroupDesc`. Field numbers from 100 up are
-//! Skald extensions, which Loki ignores.
+//! Skald extensions, which Loki ignores. A map has the same encoding as Loki's repeated pairs of a name and a value.
 
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ struct RuleGroupDesc {
     limit: i64,
     #[prost(message, tag = "100")]
     query_offset: Option<ProtoDuration>,
-    #[prost(message, repeated, tag = "101")]
-    labels: Vec<LabelPair>,
+    #[prost(btree_map = "string, string", tag = "101")]
+    labels: Pairs,
     /// The text form of the label policy; empty if the group is unrestricted.
     #[prost(string, tag = "102")]
     policy: String,
@@ -55,20 +55,12 @@ struct RuleDesc {
     alert: String,
     #[prost(message, tag = "4")]
     hold_duration: Option<ProtoDuration>,
-    #[prost(message, repeated, tag = "5")]
-    labels: Vec<LabelPair>,
-    #[prost(message, repeated, tag = "6")]
-    annotations: Vec<LabelPair>,
+    #[prost(btree_map = "string, string", tag = "5")]
+    labels: Pairs,
+    #[prost(btree_map = "string, string", tag = "6")]
+    annotations: Pairs,
     #[prost(message, tag = "100")]
     keep_firing_for: Option<ProtoDuration>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct LabelPair {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "2")]
-    value: String,
 }
 
 /// `google.protobuf.Duration`
@@ -92,7 +84,7 @@ pub(super) fn encode(tenant: &str, namespace: &str, group: &RuleGroup) -> Vec<u8
         user: tenant.to_owned(),
         limit: *limit,
         query_offset: query_offset.map(encode_duration),
-        labels: encode_pairs(labels),
+        labels: labels.clone(),
         policy: policy.to_string(),
         owner: owner.clone().map(|Owner { name, identity }| OwnerDesc { name, identity }),
     };
@@ -122,7 +114,7 @@ pub fn decode(bytes: &[u8]) -> anyhow::Result<RuleGroup> {
         interval: decode_duration(message.interval),
         query_offset: decode_duration(message.query_offset),
         limit: message.limit,
-        labels: decode_pairs(message.labels),
+        labels: message.labels,
         rules: message.rules.into_iter().map(decode_rule).collect(),
         policy: message.policy.parse()?,
         owner: message.owner.map(|OwnerDesc { name, identity }| Owner { name, identity }),
@@ -136,8 +128,8 @@ fn encode_rule(rule: &Rule) -> RuleDesc {
         record: rule.record.clone(),
         alert: rule.alert.clone(),
         hold_duration: Some(encode_duration(rule.hold_duration.unwrap_or_default())),
-        labels: encode_pairs(&rule.labels),
-        annotations: encode_pairs(&rule.annotations),
+        labels: rule.labels.clone(),
+        annotations: rule.annotations.clone(),
         keep_firing_for: rule.keep_firing_for.map(encode_duration),
     }
 }
@@ -149,8 +141,8 @@ fn decode_rule(rule: RuleDesc) -> Rule {
         expr: rule.expr,
         hold_duration: decode_duration(rule.hold_duration),
         keep_firing_for: decode_duration(rule.keep_firing_for),
-        labels: decode_pairs(rule.labels),
-        annotations: decode_pairs(rule.annotations),
+        labels: rule.labels,
+        annotations: rule.annotations,
     }
 }
 
@@ -164,14 +156,6 @@ fn decode_duration(message: Option<ProtoDuration>) -> Option<Duration> {
     let ProtoDuration { seconds, nanos } = message?;
     let duration = Duration::new(seconds.max(0).unsigned_abs(), nanos.clamp(0, 999_999_999).unsigned_abs());
     (!duration.is_zero()).then_some(duration)
-}
-
-fn encode_pairs(pairs: &Pairs) -> Vec<LabelPair> {
-    pairs.iter().map(|(name, value)| LabelPair { name: name.clone(), value: value.clone() }).collect()
-}
-
-fn decode_pairs(messages: Vec<LabelPair>) -> Pairs {
-    messages.into_iter().map(|LabelPair { name, value }| (name, value)).collect()
 }
 
 #[cfg(test)]

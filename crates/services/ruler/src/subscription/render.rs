@@ -19,6 +19,7 @@ use super::ledger::{CAPACITY, News};
 use super::occurrence::entry_key;
 use super::{Mode, Occurrence, Reference, Subscription};
 use crate::channels::TOOLS;
+use crate::group::without_own;
 use crate::outbox::Notification;
 use crate::routing::VIEW_ANNOTATION;
 use crate::rules::Rule;
@@ -67,14 +68,8 @@ impl<'r> Renderer<'r> {
     ) -> Result<bool> {
         let fixed = |(_, value): &(String, String)| !value.is_empty() && !value.contains("{{");
         notification.labels = self.rule.labels.clone().into_iter().filter(fixed).collect();
-        notification.annotations = self
-            .rule
-            .annotations
-            .clone()
-            .into_iter()
-            .filter(fixed)
-            .filter(|(name, _)| !name.starts_with("skald_"))
-            .collect();
+        notification.annotations =
+            without_own(self.rule.annotations.clone().into_iter().filter(fixed).collect());
         notification.set_labels(&[("alertname", &self.rule.alert)]);
         if let News::Late { is_partial } = reference.news {
             return self.describe_late(notification, reference, is_partial).await;

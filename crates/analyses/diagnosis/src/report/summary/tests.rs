@@ -28,9 +28,10 @@ fn summarize(group_by: GroupBy, runs: impl IntoIterator<Item = Run>) -> RunSumma
 }
 
 fn suspects(summary: &RunSummary) -> Vec<&str> {
-    let leading = summary.groups.iter().take_while(|group| group.is_suspect());
+    let is_suspect = |group: &&Group| group.suspicion.as_ref().is_some_and(|suspicion| suspicion.is_suspect);
+    let leading = summary.groups.iter().take_while(is_suspect);
     let names: BTreeSet<_> = leading.map(|group| group.name.as_str()).collect();
-    assert_eq!(names.len(), summary.groups.iter().filter(|group| group.is_suspect()).count());
+    assert_eq!(names.len(), summary.groups.iter().filter(is_suspect).count());
     names.into_iter().collect()
 }
 

@@ -13,7 +13,7 @@ use smallvec::smallvec;
 
 use super::vector::{Group, Members, group_by};
 use super::{DenseSeries, NodeValue, merge_duplicate_series};
-use crate::ast::{BinaryOp, Cardinality, SetOp, VectorMatching};
+use crate::ast::{BinaryOp, Cardinality, VectorMatching};
 use crate::pipeline::pack;
 
 /// A join may produce this many series per input series, plus [`JOIN_SERIES_SLACK`]. A series on the "many" side
@@ -51,13 +51,7 @@ impl Operation<'_> {
             (Scalar(left), Scalar(right)) => Scalar(self.op.apply(left, right)),
             (Scalar(scalar), Series(rows)) => Series(self.with_scalar(rows, scalar, Side::Left)),
             (Series(rows), Scalar(scalar)) => Series(self.with_scalar(rows, scalar, Side::Right)),
-            (Series(left), Series(right)) => Series(match self.op.as_set_op() {
-                Some(op) => self.set_operation(op, left, right),
-                None if self.matching.cardinality == Cardinality::OneToMany => {
-                    self.join(&right, &left, Side::Left)?
-                }
-                None => self.join(&left, &right, Side::Right)?,
-            }),
+            (Series(left), Series(right)) => Series(self.on_series(left, right)?),
         })
     }
 
@@ -76,22 +70,25 @@ impl Operation<'_> {
         rows
     }
 
-    fn set_operation(
+    fn on_series(
         &self,
-        op: SetOp,
         mut left: Vec<DenseSeries>,
         mut right: Vec<DenseSeries>,
-    ) -> Vec<DenseSeries> {
-        match op {
-            SetOp::And => self.retain(&mut left, &right, Retain::Matched),
-            SetOp::Unless => self.retain(&mut left, &right, Retain::Unmatched),
-            SetOp::Or => {
+    ) -> Result<Vec<DenseSeries>, Error> {
+        match self.op {
+            BinaryOp::And => self.retain(&mut left, &right, Retain::Matched),
+            BinaryOp::Unless => self.retain(&mut left, &right, Retain::Unmatched),
+            BinaryOp::Or => {
                 self.retain(&mut right, &left, Retain::Unmatched);
                 left.extend(right);
-                return merge_duplicate_series(left);
+                return Ok(merge_duplicate_series(left));
             }
+            _ if self.matching.cardinality == Cardinality::OneToMany => {
+                return self.join(&right, &left, Side::Left);
+            }
+            _ => return self.join(&left, &right, Side::Right),
         }
-        left
+        Ok(left)
     }
 
     /// Clears the samples of `rows` that `retain` does not select, judged by their matches in `other`.

@@ -209,9 +209,12 @@ impl TenantTable {
         let objects = self.list_objects(None).await?;
         let expiry = unix_millis_ago(self.config.log_retention);
         let deletes = futures::stream::iter(expired_log_files(objects, expiry))
-            .map(|path| async move { delete_if_exists(&self.store, &path).await });
-        let removed = deletes.buffered(MAX_CONCURRENT_DELETES).try_collect::<Vec<()>>().await;
-        removed.map(|removed| removed.len()).map_err(|e| self.store_error("clean up the log", e))
+            .map(|path| async move { self.delete_log_file(&path).await });
+        Ok(deletes.buffered(MAX_CONCURRENT_DELETES).try_collect::<Vec<()>>().await?.len())
+    }
+
+    pub(super) async fn delete_log_file(&self, path: &Path) -> Result<()> {
+        delete_if_exists(&self.store, path).await.map_err(|e| self.store_error("clean up the log", e))
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::load::{Extent, LogBase};
 use super::{ClockReading, TenantTable};
 use crate::checksum;
-use crate::store::{MAX_CONCURRENT_DELETES, delete_if_exists};
+use crate::store::MAX_CONCURRENT_DELETES;
 use crate::table::action::{self, Action, Metadata};
 use crate::table::checkpoint::{self, LastCheckpoint};
 use crate::table::commit::reset_actions;
@@ -320,8 +320,7 @@ impl TenantTable {
 
         for object in self.list_objects(None).await? {
             if LogFile::from_object(&object).is_some_and(|file| file.version() < snapshot.version) {
-                let deleted = delete_if_exists(&self.store, &object.location).await;
-                deleted.map_err(|e| self.store_error("clean up the log", e))?;
+                self.delete_log_file(&object.location).await?;
             }
         }
         Ok(())
@@ -335,8 +334,7 @@ impl TenantTable {
         let Some(metadata) = &table.metadata else { return Ok(()) };
         // A compactor may have finished an older checkpoint in the meantime.
         if self.read_checkpoint_hint().await? < Some(table.version) {
-            let deleted = delete_if_exists(&self.store, &last_checkpoint_path(&self.path)).await;
-            deleted.map_err(|e| self.store_error("clean up the log", e))?;
+            self.delete_log_file(&last_checkpoint_path(&self.path)).await?;
         }
 
         let objects = self.list_objects(None).await?;
@@ -347,8 +345,7 @@ impl TenantTable {
                     self.put_reset(metadata, version, PutMode::Overwrite).await?;
                 }
                 Some(LogFile::Checkpoint { .. } | LogFile::UnknownCheckpoint { .. }) => {
-                    let deleted = delete_if_exists(&self.store, &object.location).await;
-                    deleted.map_err(|e| self.store_error("clean up the log", e))?;
+                    self.delete_log_file(&object.location).await?;
                 }
             }
             Ok(())

@@ -2,7 +2,7 @@
 
 use skald_analysis::cost;
 use skald_http::error::{ApiError, HandlerResult, invalid};
-use skald_logql::ParseOptions;
+use skald_logql::Dialect;
 use skald_logql::syntax::parse_selector_with_budget;
 use skald_model::label_text::is_sanitized_name;
 use skald_model::{QueryBounds, Selector};
@@ -57,7 +57,7 @@ async fn selector(request: &AnalysisRequest<'_>) -> Result<Selector, ApiError> {
         .analyzer
         .compute(move |_| {
             let budget = &mut RegexBudget::new(QueryBounds::default().expression_bytes);
-            Ok(parse_selector_with_budget(&text, ParseOptions::default(), true, budget))
+            Ok(parse_selector_with_budget(&text, Dialect::Extended, true, budget))
         })
         .await?;
     parsed.map_err(|e| invalid("query", format!("expected a stream selector such as {{app=\"api\"}}: {e}")))

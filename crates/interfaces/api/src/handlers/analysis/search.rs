@@ -58,12 +58,12 @@ async fn translator(request: &AnalysisRequest<'_>, range: TimeRange) -> Result<T
     if request.params.first("for") == "rule" {
         std::sync::Arc::make_mut(&mut limits).behavior.dialect = Dialect::Loki;
     }
-    let translator = Translator::new(request.analyzer.clone(), &limits, range).await?;
-    Ok(translator.with_names(match request.params.first("for") {
+    let names = match request.params.first("for") {
         "streams" => Names::Labels,
         "delete" => Names::LabelsFirst,
         _ => Names::Any,
-    }))
+    };
+    Ok(Translator::new(request.analyzer.clone(), &limits, range, names).await?)
 }
 
 fn blame_text(error: Error) -> ApiError {

@@ -4,7 +4,7 @@
 
 use http::StatusCode;
 use skald_http::error::ApiError;
-use skald_logql::{Expr, LogExpr, ParseOptions, canonical, parse_with_budget};
+use skald_logql::{Expr, LogExpr, canonical, parse_with_budget};
 use skald_model::limits::Dialect;
 use skald_model::{LabelPolicy, TenantId};
 use skald_regex::RegexBudget;
@@ -53,11 +53,7 @@ pub(super) fn confine(policy: &LabelPolicy, tenant: &TenantId, query: &str) -> R
 
 /// Parses the log query of a delete request.
 pub(super) fn parse_query(query: &str) -> Result<LogExpr, ApiError> {
-    match parse_with_budget(
-        query,
-        ParseOptions { dialect: Dialect::Extended },
-        &mut RegexBudget::for_inline(),
-    ) {
+    match parse_with_budget(query, Dialect::Extended, &mut RegexBudget::for_inline()) {
         Ok(Expr::Log(log)) => Ok(log),
         Ok(Expr::Metric(_)) => Err(invalid("only log selector is supported")),
         Err(e) => Err(invalid(&e.to_string())),

@@ -170,7 +170,7 @@ impl Fixture {
             AuthConfig { file, oidc: serde_json::from_value(oidc).unwrap(), ..AuthConfig::default() };
         let clock = ManualClock::new(NOW * 1_000_000_000);
         let auth = Auth::load_with_clock(&config, Arc::new(clock.clone())).unwrap().unwrap();
-        let provider = auth.oidc().unwrap().clone();
+        let provider = auth.oidc.clone().unwrap();
         let fixture =
             Self { served, gate, key: Signer::new("ES256", "first"), auth, provider, clock, tasks, dir };
         fixture.publish(&[&fixture.key.jwk]);

@@ -57,13 +57,14 @@ pub(super) fn from_endpoints(object: &Endpoints) -> ServiceEndpoints {
 
 fn build_endpoint(address: &EndpointAddress, is_ready: bool, port: &EndpointPort) -> Endpoint {
     let mut labels = TargetLabels::new();
-    set_meta_label(&mut labels, "endpoint_port_name", &port.name);
-    set_meta_label(&mut labels, "endpoint_port_protocol", &port.protocol);
-    set_meta_label(&mut labels, "endpoint_ready", is_ready.to_string());
-    set_meta_label(&mut labels, "endpoint_node_name", &address.node_name);
-    set_meta_label(&mut labels, "endpoint_hostname", &address.hostname);
-    set_meta_label(&mut labels, "endpoint_address_target_kind", &address.target_ref.kind);
-    set_meta_label(&mut labels, "endpoint_address_target_name", &address.target_ref.name);
+    let mut meta = MetaLabels::new(&mut labels, "__meta_kubernetes_endpoint_");
+    meta.set("port_name", &port.name);
+    meta.set("port_protocol", &port.protocol);
+    meta.set("ready", &is_ready.to_string());
+    meta.set("node_name", &address.node_name);
+    meta.set("hostname", &address.hostname);
+    meta.set("address_target_kind", &address.target_ref.kind);
+    meta.set("address_target_name", &address.target_ref.name);
 
     let node = address.node_name.clone();
     let target = address.target_ref.clone();

@@ -6,7 +6,7 @@ use skald_relabel::TargetLabels;
 use skald_scraper::TargetGroup;
 
 use super::{add_metadata_labels, set_meta_label};
-use crate::kubernetes::objects::{Container, ContainerPort, ContainerStatus, Pod};
+use crate::kubernetes::objects::{Container, ContainerPort, Pod};
 use crate::meta_labels::join_host_port;
 
 /// The target groups of a pod, with its namespace and node name.
@@ -91,10 +91,6 @@ pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = (&Container, Contain
     containers.chain(pod.spec.init_containers.iter().map(|container| (container, ContainerKind::Init)))
 }
 
-fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses)
-}
-
 /// Adds the labels shared by all targets of a pod.
 pub(super) fn add_pod_labels(labels: &mut TargetLabels, pod: &Pod) {
     let ready = pod.status.conditions.iter().find(|condition| condition.kind == "Ready");
@@ -126,9 +122,7 @@ pub(super) fn add_container_labels(
     container: &Container,
     kind: ContainerKind,
 ) {
-    let id = container_statuses(pod)
-        .find(|status| status.name == container.name)
-        .map(|status| &status.container_id);
+    let id = pod.statuses().find(|status| status.name == container.name).map(|status| &status.container_id);
     set_meta_label(labels, "pod_container_name", &container.name);
     set_meta_label(labels, "pod_container_id", id.cloned().unwrap_or_default());
     set_meta_label(labels, "pod_container_image", &container.image);

@@ -5,7 +5,7 @@ use skald_scraper::TargetGroup;
 
 use super::{add_metadata_labels, set_meta_label};
 use crate::kubernetes::objects::{Ingress, Node, Service, ServicePort};
-use crate::meta_labels::{join_host_port, sanitize_label_name};
+use crate::meta_labels::{MetaLabels, join_host_port, sanitize_label_name};
 
 /// Node address types, in order of preference.
 const NODE_ADDRESS_TYPES: [&str; 6] =
@@ -48,18 +48,19 @@ pub(super) fn service_groups(service: &Service) -> Vec<TargetGroup> {
 fn service_port_group(service: &Service, port: &ServicePort) -> TargetGroup {
     let mut labels = TargetLabels::new();
     add_service_labels(&mut labels, service);
-    set_meta_label(&mut labels, "service_port_name", &port.name);
-    set_meta_label(&mut labels, "service_port_number", port.port.to_string());
-    set_meta_label(&mut labels, "service_port_protocol", &port.protocol);
-    set_meta_label(&mut labels, "service_type", &service.spec.kind);
+    let mut meta = MetaLabels::new(&mut labels, "__meta_kubernetes_service_");
+    meta.set("port_name", &port.name);
+    meta.set("port_number", &port.port.to_string());
+    meta.set("port_protocol", &port.protocol);
+    meta.set("type", &service.spec.kind);
 
     if service.spec.kind == "ExternalName" {
-        set_meta_label(&mut labels, "service_external_name", &service.spec.external_name);
+        meta.set("external_name", &service.spec.external_name);
     } else {
-        set_meta_label(&mut labels, "service_cluster_ip", &service.spec.cluster_ip);
+        meta.set("cluster_ip", &service.spec.cluster_ip);
     }
     if service.spec.kind == "LoadBalancer" {
-        set_meta_label(&mut labels, "service_loadbalancer_ip", &service.spec.load_balancer_ip);
+        meta.set("loadbalancer_ip", &service.spec.load_balancer_ip);
     }
 
     let host = format!("{}.{}.svc", service.metadata.name, service.metadata.namespace);

@@ -7,21 +7,12 @@ use skald_kubernetes::or_default;
 use skald_relabel::TargetLabels;
 
 use crate::config::DockerDiscovery;
+use crate::kubernetes::objects::objects;
 use crate::meta_labels::MetaLabels;
 
-/// Defines deserializable structs in which missing and `null` fields take their default values.
-macro_rules! objects {
-    ($($(#[$attr:meta])* $name:ident { $($(#[$field_attr:meta])* $field:ident: $ty:ty,)* })*) => {
-        $($(#[$attr])*
-        #[derive(Clone, Debug, Default, Deserialize)]
-        #[serde(default, rename_all = "PascalCase")]
-        pub(super) struct $name {
-            $($(#[$field_attr])* #[serde(deserialize_with = "or_default")] pub(super) $field: $ty,)*
-        })*
-    };
-}
-
 objects! {
+    "PascalCase"
+
     Container {
         id: String,
         names: Vec<String>,

@@ -82,7 +82,7 @@ impl<'l> Jobs<'l> {
 
     fn update_job(&mut self, job: &Job, now: Timestamp) {
         let uid = &job.metadata.uid;
-        let mut report = job_report(job, now);
+        let report = job_report(job, now);
         if job.status.active == 0 && !job.spec.suspend && !report.state.is_final() {
             self.without_pod.insert(uid.clone());
         } else {
@@ -90,14 +90,16 @@ impl<'l> Jobs<'l> {
             self.refusals.remove(uid);
         }
 
-        let Cause { reason, message, blocked_since } = match self.refusals.get(uid) {
+        let observation = match self.refusals.get(uid) {
             Some((cause, _)) => {
-                report.state = State::Waiting;
-                cause.clone()
+                let Cause { reason, message, blocked_since } = cause.clone();
+                Observation {
+                    report: StateReport { state: State::Waiting, reason, message, ..report },
+                    blocked_since,
+                }
             }
-            None => Cause { reason: report.reason, message: report.message, blocked_since: None },
+            None => Observation { report, blocked_since: None },
         };
-        let observation = Observation { report: StateReport { reason, message, ..report }, blocked_since };
         self.jobs.update(uid, observation, now, || (self.labeler)(&template_pod(job)));
     }
 

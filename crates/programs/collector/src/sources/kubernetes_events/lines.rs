@@ -17,9 +17,7 @@ pub(super) struct ContainerExit<'p> {
 
 /// Returns the container exits recorded in a pod's status, deduplicated by container ID.
 pub(super) fn container_exits(pod: &Pod) -> Vec<ContainerExit<'_>> {
-    let status = &pod.status;
-    let statuses = status.container_statuses.iter().chain(&status.init_container_statuses);
-    let statuses = statuses.chain(&status.ephemeral_container_statuses);
+    let statuses = pod.statuses().chain(&pod.status.ephemeral_container_statuses);
 
     let mut exits: Vec<ContainerExit<'_>> = vec![];
     for container in statuses {

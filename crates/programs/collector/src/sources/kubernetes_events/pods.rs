@@ -81,7 +81,7 @@ fn describe(pod: &Pod) -> StateReport {
     let limits = spec.containers.iter().flat_map(|container| &container.resources.limits);
     let gpus = limits.filter(|(name, _)| name.ends_with("/gpu")).filter_map(|(_, count)| count.parse().ok());
 
-    let restarted = || containers(pod).filter(|container| container.restart_count > 0);
+    let restarted = || pod.statuses().filter(|container| container.restart_count > 0);
     let restart = restarted().filter_map(|container| match &container.state.running {
         Some(running) => parse_time(&running.started_at),
         None => parse_time(&last_exit(container)?.started_at),
@@ -124,7 +124,7 @@ fn ended(pod: &Pod, report: StateReport, now: Timestamp) -> StateReport {
     let status = &pod.status;
     let finish = |exit: &Termination| parse_time(&exit.finished_at);
     // Sidecars are killed after the container that has failed.
-    let failures = containers(pod).filter_map(last_exit).filter(|exit| exit.exit_code != 0);
+    let failures = pod.statuses().filter_map(last_exit).filter(|exit| exit.exit_code != 0);
     let first_failure = failures.min_by_key(|exit| finish(exit).unwrap_or(Timestamp::MAX));
     let failure = if status.phase == "Failed" { first_failure } else { None };
 
@@ -168,7 +168,7 @@ fn crash(pod: &Pod) -> Option<&Termination> {
         None => container.state.terminated.is_some(),
     };
     let deletion = deletion_time(&pod.metadata);
-    let mut exits = containers(pod).filter(is_down).filter_map(last_exit);
+    let mut exits = pod.statuses().filter(is_down).filter_map(last_exit);
     exits.find(|exit| {
         exit.exit_code != 0 && deletion.is_none_or(|time| parse_time(&exit.finished_at) < Some(time))
     })
@@ -191,7 +191,7 @@ fn with_exit(pod: &Pod, report: StateReport, exit: &Termination) -> StateReport 
         reason: exit.reason.clone(),
         message: exit.message.clone(),
         exit_code: i32::try_from(exit.exit_code).ok(),
-        sidecars: names(containers(pod).filter(|container| !has_exit(container))),
+        sidecars: names(pod.statuses().filter(|container| !has_exit(container))),
         ..report
     }
 }
@@ -213,11 +213,11 @@ fn waiting_cause(pod: &Pod, now: Timestamp) -> Option<Cause> {
         });
     }
 
-    let waits = || containers(pod).filter_map(|container| container.state.waiting.as_ref());
+    let waits = || pod.statuses().filter_map(|container| container.state.waiting.as_ref());
     let is_blocking =
         |reason: &str| !STARTING_REASONS.contains(&reason) && !["", "CrashLoopBackOff"].contains(&reason);
     if let Some(waiting) = waits().find(|waiting| is_blocking(&waiting.reason)) {
-        let exits = containers(pod).filter_map(|container| parse_time(&last_exit(container)?.finished_at));
+        let exits = pod.statuses().filter_map(|container| parse_time(&last_exit(container)?.finished_at));
         let since = exits.chain(parse_time(&pod.status.start_time)).max().unwrap_or(now);
         let reason = if waiting.reason == "ErrImagePull" { PULL_FAILURE } else { &waiting.reason };
         let message =
@@ -229,12 +229,12 @@ fn waiting_cause(pod: &Pod, now: Timestamp) -> Option<Cause> {
         });
     }
 
-    if pod.status.phase == "Running" || containers(pod).any(|container| container.state.running.is_some()) {
+    if pod.status.phase == "Running" || pod.statuses().any(|container| container.state.running.is_some()) {
         return None;
     }
     match waits().next() {
         Some(waiting) => Some(Cause { reason: waiting.reason.clone(), ..Cause::default() }),
-        None => containers(pod).all(|container| container.state.terminated.is_none()).then(Cause::default),
+        None => pod.statuses().all(|container| container.state.terminated.is_none()).then(Cause::default),
     }
 }
 
@@ -296,10 +296,6 @@ pub(super) fn cause(report: &StateReport, events: &[&Event], now: Timestamp) -> 
             && !event.message.starts_with("Unable to attach or mount")
     })?;
     Some(blocked_by(&failure.reason, failure))
-}
-
-fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses)
 }
 
 fn last_exit(container: &ContainerStatus) -> Option<&Termination> {

@@ -390,7 +390,7 @@ fn adler32(bytes: &[u8]) -> u32 {
     high << 16 | low
 }
 
-fn hex_digest(algorithm: &'static digest::Algorithm, bytes: &[u8]) -> String {
+pub(super) fn hex_digest(algorithm: &'static digest::Algorithm, bytes: &[u8]) -> String {
     digest::digest(algorithm, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

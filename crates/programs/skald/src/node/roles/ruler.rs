@@ -184,7 +184,7 @@ async fn open_rule_store(
         if !directory.is_dir() {
             tracing::warn!(directory = %directory.display(), "the rule directory does not exist, so there are no rules yet");
         }
-        let files = LocalRuleStore::new(directory.to_owned()).with_only_tenant(only_tenant);
+        let files = LocalRuleStore::new(directory.to_owned(), only_tenant);
         return Ok(Arc::new(PersonalRuleStore { files, bucket: beside_tables }));
     }
 

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
-use skald_logql::{Expr, MetricQuery, PartialAggregate, QueryLimits, QueryValue, Steps};
+use skald_logql::{Expr, MetricQuery, PartialAggregate, Steps};
 use skald_model::batch::Entries;
+use skald_model::result::QueryData;
 use skald_model::{
     Batch, BatchStream, Digest, Direction, EntryHash, EntryRef, Kind, Labels, PushStamp, StreamId,
     SummarySpec, TenantId, TimeRange,
@@ -144,7 +145,7 @@ impl Calls<'_> {
         }
 
         let selector =
-            skald_logql::parse_selector("{app=~`a|b`}", skald_logql::ParseOptions::default(), false).unwrap();
+            skald_logql::parse_selector("{app=~`a|b`}", skald_logql::Dialect::Extended, false).unwrap();
         let task = StreamsTask { tenant: tenant(), range, selectors: [selector].into(), removals: None };
         let found = self.runtime.block_on(self.ingester("streams").streams(task, NO_VERSION)).unwrap();
         assert_eq!((&found.streams[0].labels, found.streams[0].digest), (&labels(), digest));
@@ -175,10 +176,9 @@ impl Calls<'_> {
         let Ok(Expr::Metric(expr)) = skald_logql::parse(query) else {
             panic!("{query} is not a metric query")
         };
-        let value =
-            MetricQuery::compile(&expr).unwrap().evaluate(&[partial], steps, QueryLimits { max_series: 1 });
-        let Ok(QueryValue::Vector(samples)) = value else { panic!("{query}: {value:?}") };
-        assert!((samples[0].value - expected).abs() < 1e-9, "{query}: {samples:?}");
+        let value = MetricQuery::compile(&expr).evaluate(&[partial], steps, 1);
+        let Ok(QueryData::Vector(samples)) = value else { panic!("{query}: {value:?}") };
+        assert!((samples[0].samples[0].1 - expected).abs() < 1e-9, "{query}: {samples:?}");
     }
 
     /// The label policy leaves only the entries of [`push_other_stream`].
