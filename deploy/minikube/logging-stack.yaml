@@ -2097,6 +2097,24 @@ data:
               "instant": true
             },
             {
+              "refId": "S",
+              "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"block_damaged\"})",
+              "legendFormat": "A stored block is missing or corrupt",
+              "instant": true
+            },
+            {
+              "refId": "T",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"file_invalid\"})",
+              "legendFormat": "A changed file cannot be loaded",
+              "instant": true
+            },
+            {
+              "refId": "U",
+              "expr": "max(skald_health_finding{job=~\"$job\", fault=\"rule_failing\"})",
+              "legendFormat": "A rule cannot be evaluated",
+              "instant": true
+            },
+            {
               "refId": "N",
               "expr": "2 * max(skald_health_finding{job=~\"$job\", fault=\"receiver_failing\"})",
               "legendFormat": "A receiver of notifications fails",
