@@ -56,7 +56,7 @@ pub(crate) struct JournalSource {
     files: Vec<JournalFile>,
     /// Archived files that have no entries left to read.
     finished_paths: HashSet<PathBuf>,
-    /// Files that failed to open on the last attempt. Tracked to avoid repeated warnings.
+    /// Files and directories that failed to open on the last attempt. Tracked to avoid repeated warnings.
     unreadable_paths: HashSet<PathBuf>,
     /// The cursor saved by the previous run.
     start_cursor: Cursor,
@@ -224,11 +224,6 @@ impl JournalSource {
 
     /// Opens new files and closes finished ones.
     fn refresh_files(&mut self) {
-        let dirs = match self.config.path.as_str() {
-            "" => DEFAULT_DIRS.map(PathBuf::from).to_vec(),
-            path => vec![PathBuf::from(path)],
-        };
-
         self.files.retain(|file| {
             let is_finished = file.is_finished();
             if is_finished && file.is_archived() {
@@ -238,13 +233,65 @@ impl JournalSource {
             !is_finished
         });
 
-        for path in dirs.iter().flat_map(|dir| list_journal_files(dir)) {
-            let Ok(metadata) = fs::metadata(&path) else { continue };
-            let id = FileId::from_metadata(&metadata);
-            if let Some(open_file) = self.files.iter_mut().find(|file| file.id == id) {
+        for path in self.list_journal_files() {
+            let id = fs::metadata(&path).ok().map(|metadata| FileId::from_metadata(&metadata));
+            if let Some(open_file) = self.files.iter_mut().find(|file| Some(file.id) == id) {
                 open_file.path = path;
             } else if !self.finished_paths.contains(&path) {
                 self.open_file(path);
+            }
+        }
+    }
+
+    /// Lists the journal files in the journal directories and in their per-machine subdirectories.
+    fn list_journal_files(&mut self) -> Vec<PathBuf> {
+        let mut files = vec![];
+        for dir in self.directories() {
+            for path in self.list_dir(&dir) {
+                if path.is_dir() {
+                    files.extend(self.list_dir(&path));
+                } else {
+                    files.push(path);
+                }
+            }
+        }
+
+        files.retain(|path| {
+            path.extension().is_some_and(|extension| extension == "journal" || extension == "journal~")
+        });
+        files.sort();
+        files
+    }
+
+    fn directories(&self) -> Vec<PathBuf> {
+        if !self.config.path.is_empty() {
+            return vec![PathBuf::from(&self.config.path)];
+        }
+
+        // Most machines have only one of the default directories. If both are missing, that deserves the warning.
+        let mut dirs = DEFAULT_DIRS.map(PathBuf::from).to_vec();
+        if dirs.iter().any(|dir| dir.exists()) {
+            dirs.retain(|dir| dir.exists());
+        }
+        dirs
+    }
+
+    /// Returns the entries of `dir`, or none and a warning if it cannot be read.
+    fn list_dir(&mut self, dir: &Path) -> Vec<PathBuf> {
+        match fs::read_dir(dir) {
+            Ok(entries) => {
+                self.unreadable_paths.remove(dir);
+                entries.flatten().map(|entry| entry.path()).collect()
+            }
+            Err(error) => {
+                if self.unreadable_paths.insert(dir.to_owned()) {
+                    tracing::warn!(
+                        path = %dir.display(),
+                        %error,
+                        "failed to read journal directory, so its entries are not collected; check `journal.path`, and that the collector is in the group systemd-journal"
+                    );
+                }
+                vec![]
             }
         }
     }
@@ -365,29 +412,6 @@ fn parse_fields(fields: &[Arc<[u8]>]) -> BTreeMap<String, String> {
         }
     }
     parsed
-}
-
-/// Lists the journal files in `dir` and in its per-machine subdirectories.
-fn list_journal_files(dir: &Path) -> Vec<PathBuf> {
-    let mut files = vec![];
-    for path in list_dir(dir) {
-        if path.is_dir() {
-            files.extend(list_dir(&path));
-        } else {
-            files.push(path);
-        }
-    }
-
-    files.retain(|path| {
-        path.extension().is_some_and(|extension| extension == "journal" || extension == "journal~")
-    });
-    files.sort();
-    files
-}
-
-fn list_dir(dir: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = fs::read_dir(dir) else { return vec![] };
-    entries.flatten().map(|entry| entry.path()).collect()
 }
 
 /// Formats an entry's cursor in systemd's format.

@@ -129,3 +129,19 @@ fn skips_corrupt_files() {
     std::fs::write(dir.path().join("empty.journal"), "").unwrap();
     assert_eq!(new_source(dir.path(), Journal::default()).poll().len(), 5);
 }
+
+#[test]
+fn reports_a_directory_until_it_can_be_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal = dir.path().join("journal");
+    let mut source = new_source(dir.path(), Journal::default());
+    source.config.path = journal.display().to_string();
+
+    assert!(source.poll().is_empty());
+    assert_eq!(source.unreadable_paths, HashSet::from([journal.clone()]));
+
+    fs::create_dir(&journal).unwrap();
+    write_fixture(COMPACT, &journal.join("system.journal"));
+    assert_eq!(source.poll().len(), 5);
+    assert!(source.unreadable_paths.is_empty());
+}
