@@ -86,7 +86,7 @@ export default {
       const control = page.getByRole('tab', { name }).or(pageLink(page, name))
       await control.click()
       await waitVisible(control.and(page.locator('[aria-selected=true], [aria-current]')))
-      await page.locator('.content').getByText('Loading…').waitFor({ state: 'hidden' })
+      await page.locator('.content').getByText('Loading…').first().waitFor({ state: 'hidden' })
     }
     await waitVisible(heading(page, 'Ingestion'))
     expect(!(await heading(page, /Storage|Cluster members/).count()), 'the sections for operators are hidden')

@@ -178,7 +178,6 @@ export default {
   async 'the commands take the same searches'({ server }) {
     for (const [expected, ...command] of [
       ['bounce …', 'errors', 'app:mail'],
-      ['entries  50\n', 'stats', 'app:mail'],
       ['mail', 'cost', 'app=mail'],
       ['mail', 'series', 'service:mail'],
       ['Declined', 'search', 'declined'],

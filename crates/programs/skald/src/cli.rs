@@ -77,6 +77,10 @@ fn tip(arguments: &[OsString], kind: ErrorKind) -> Option<&'static str> {
         "query" | "search" | "logs" if has("-f") || has("--follow") => {
             Some("to follow new lines, use `skald tail`")
         }
+        "query" | "search" | "logs" | "grep" if has("-c") || has("--count") => {
+            Some("to count lines, add `--limit 0 -o raw | wc -l`, or use LogQL's count_over_time")
+        }
+        "instant-query" => Some("use `skald query --instant`"),
         _ if has("--json") && kind == ErrorKind::UnknownArgument => Some("for JSON, use `-o json`"),
         "tail" if has("-f") || has("--follow") => {
             Some("`skald tail` always follows new lines, so omit that flag")

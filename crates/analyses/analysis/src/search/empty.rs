@@ -26,7 +26,7 @@ const MAX_LISTED: usize = 12;
 const LOOKAROUND: i64 = 30 * DAY;
 
 /// Habits from other tools that are text in a search, and their spellings here.
-const HABITS: [(&str, &str); 18] = [
+const HABITS: [(&str, &str); 19] = [
     (r" and ", " AND "),
     (r"(^| )(?:not |!)(\S)", "$1-$2"),
     (r"(^|[ =:])'([^']+)'", r#"$1"$2""#),
@@ -48,7 +48,9 @@ const HABITS: [(&str, &str); 18] = [
     (r"^([A-Za-z]{3,})$", "service_name:*$1*"),
     // The name of a field that is not in the lines, but beside them.
     (r"^([A-Za-z]\w*)$", "$1:*"),
-    // A resource as `kubectl` names it.
+    // A service under another label, or as `kubectl` names its workload.
+    (r"^[\w.]+[=:/]([\w.-]+)$", "service:$1"),
+    // Another resource of `kubectl`.
     (r"^[a-z]+/([\w.-]+)$", "$1"),
     // A value under another name.
     (r#"^[\w.]+[=:]([^ "*()]{3,})$"#, "$1"),
@@ -355,19 +357,23 @@ impl Translator {
         Some(format!("{name}:{closest}"))
     }
 
-    /// Returns variants of a log query, in each of which one matcher has the most similar value of its label, and its selector as a search.
+    /// Returns variants of a log query, in each of which one matcher has the most similar value of its label, or names a
+    /// service instead. A bare selector is also tried as a search.
     async fn correct_selector(&self, query: &str) -> Vec<String> {
         let Some(log) = parse_log_query(query) else { return Vec::new() };
 
         let mut variants = Vec::new();
-        for (index, matcher) in log.selector.matchers.iter().enumerate().take(MAX_PARTS) {
-            if matcher.op == MatchOp::Equal
-                && let Some(closest) = self.closest_label_value(&matcher.name, &matcher.value).await
-                && *closest != *matcher.value
-            {
-                let mut variant = log.clone();
-                variant.selector.matchers[index] = Matcher::equal(&matcher.name, &closest);
-                variants.push(skald_logql::canonical(&Expr::Log(variant)));
+        let equalities =
+            log.selector.matchers.iter().enumerate().filter(|(_, matcher)| matcher.op == MatchOp::Equal);
+        for (index, matcher) in equalities.take(MAX_PARTS) {
+            let closest = self.closest_label_value(&matcher.name, &matcher.value).await;
+            let respelled = closest.map(|closest| Matcher::equal(&matcher.name, &closest));
+            for replacement in respelled.into_iter().chain([Matcher::equal(SERVICE, &matcher.value)]) {
+                if replacement != *matcher {
+                    let mut variant = log.clone();
+                    variant.selector.matchers[index] = replacement;
+                    variants.push(skald_logql::canonical(&Expr::Log(variant)));
+                }
             }
         }
 

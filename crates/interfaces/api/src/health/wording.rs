@@ -9,7 +9,7 @@ use super::diagnose::{Diagnosis, Problem};
 
 const MAX_FINDINGS: usize = 50;
 const MAX_NAMED_MEMBERS: usize = 3;
-const WITHOUT_STORE: &str = "Queries of stored logs fail, and notifications wait. Pushes succeed until the ingesters' memory is full.";
+const WITHOUT_STORE: &str = "Queries of stored logs may fail, and notifications wait. Pushes succeed until the ingesters' memory is full.";
 
 /// The sentences of a finding.
 struct Wording {
@@ -50,7 +50,7 @@ pub(super) fn for_tenants(diagnosis: &Diagnosis, tenants: &[String]) -> Health {
             Fault::ReceiverFailing | Fault::RuleFailing | Fault::RateLimited | Fault::PushesRejected
         ) {
             finding.what = "Skald has a fault that only its operators can mend.".to_owned();
-            finding.action = "Tell the operators. `skald status` shows them the cause.".to_owned();
+            finding.action = "Tell the operators. `skald status` shows them the cause, unless a flag or a variable names a tenant.".to_owned();
         }
         findings.push(finding);
     }
@@ -107,7 +107,7 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
         Fault::StoreUnavailable => new(
             format!("The object store is down or slow for {members}"),
             WITHOUT_STORE,
-            "Check the store, and the network to it. Do not delete the ingesters' volumes meanwhile.",
+            "Check the store, the bucket, and the network to them. Do not delete the ingesters' volumes meanwhile.",
         ),
         Fault::MemberHanging => new(
             format!("The process of {members} is frozen, overloaded or cut off by the network"),
@@ -165,7 +165,8 @@ fn wording(diagnosis: &Diagnosis, problem: &Problem) -> Wording {
         Fault::BlockDamaged => new(
             format!("A stored block is missing or corrupt, as reads on {members} have found"),
             "Queries of the period that the block covers fail.",
-            "Run `skald table check`, which names the block. Restore it from a backup, or drop it with `skald table repair`.",
+            "Run `skald table check`, which names the block. Restore it from a backup, or drop it with `skald table repair`. \
+             This finding ends ten minutes after the last read that has failed.",
         ),
         Fault::FileInvalid => new(
             format!("A changed file cannot be loaded by {members}"),

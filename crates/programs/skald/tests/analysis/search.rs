@@ -97,6 +97,8 @@ fn empty_result_is_explained() {
         ("app:api tiemout", vec![json!(["term", "app:api"])]),
         ("app:aip", vec![json!(["spelling", "app:api"]), json!(["term", ""])]),
         (r#"{app="aip"}"#, vec![json!(["spelling", r#"{app="api"}"#]), json!(["term", null])]),
+        ("deploy/api", vec![json!(["spelling", "service:api"]), json!(["term", ""])]),
+        (r#"{job="api"}"#, vec![json!(["spelling", r#"{service_name="api"}"#]), json!(["term", null])]),
         ("timeout refused", vec![json!(["term", "timeout"])]),
         ("disk", vec![json!(["outside_range", null]), json!(["term", ""])]),
         ("timeout|refused", vec![json!(["spelling", "/timeout|refused/"]), json!(["term", ""])]),
