@@ -57,7 +57,16 @@ impl Evidence {
     }
 }
 
-fn diagnose_tasks(evidence: &Evidence, roster: &Roster, events: Vec<Event<'_>>, now: Timestamp) -> Diagnosis {
+fn diagnose_tasks(
+    evidence: &Evidence,
+    roster: &Roster,
+    mut events: Vec<Event<'_>>,
+    now: Timestamp,
+) -> Diagnosis {
+    if let Some(job) = &evidence.job {
+        events.retain(|event| !job.is_after_failure(&event.line.origin.host, event.time()));
+    }
+
     let mut workers = roster.stats(&evidence.activities);
     for event in &events {
         record_event(&mut workers, event);

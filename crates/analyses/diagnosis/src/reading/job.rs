@@ -12,6 +12,7 @@ use skald_records::pattern::Pattern;
 
 /// The platform whose parts are pods.
 pub(crate) const KUBERNETES: &str = "Kubernetes";
+const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 /// Bounds the expansion of a list such as `gpu[1-999999999]`.
 const MAX_NODES: usize = 16_384;
 const MAX_NODE_NAME_BYTES: usize = 64;
@@ -31,6 +32,8 @@ pub struct Job {
     current: Vec<StateReport>,
     /// All other attempts.
     past: Vec<StateReport>,
+    /// The attempt that the platform has ended because the previous one had failed.
+    cut_attempt: Option<StateReport>,
     /// When it was submitted, if an earlier run had its labels.
     pub reused_at: Option<Timestamp>,
     /// When its state was last known to hold.
@@ -64,8 +67,9 @@ impl Job {
         let end = whole.filter(|whole| whole.report.state.is_final()).map(|whole| whole.last_second);
         // A deadline ends the parts that run, however earlier ones have failed.
         let has_failed = whole.is_some_and(|whole| {
-            whole.report.state == State::Failed && whole.report.reason != "DeadlineExceeded"
+            whole.report.state == State::Failed && whole.report.reason != DEADLINE_EXCEEDED
         });
+        let cut_attempt = if has_failed { take_cut_attempt(&mut attempts, &mut past) } else { None };
         past.extend(take_replaced_parts(&mut attempts, has_failed));
 
         let mut current = Vec::from_iter(attempts.into_iter().map(|attempt| attempt.report));
@@ -81,6 +85,7 @@ impl Job {
             failed_part,
             current,
             past,
+            cut_attempt,
             reused_at,
             observed,
             was_followed,
@@ -131,6 +136,14 @@ impl Job {
             }
         }
         starts
+    }
+
+    /// Returns `true` for a line of an attempt that began after the run's fate was decided.
+    pub(crate) fn is_after_failure(&self, host: &str, time: Timestamp) -> bool {
+        // The crash may be in the same second as the restart.
+        let is_later =
+            |cut: &StateReport| cut.start_second.is_some_and(|start| start < time.div_euclid(SECOND));
+        self.cut_attempt.as_ref().is_some_and(|cut| cut.part == host && is_later(cut))
     }
 
     /// Returns the latest time up to `now` at which the job is known to have been in its state.
@@ -261,6 +274,23 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
     latest
 }
 
+/// Takes back the last restart of a failed run in which no part's latest attempt has failed, and returns that attempt.
+///
+/// Kubernetes counts the restarts of a container instead of its crashes. A Job with `restartPolicy: OnFailure` therefore fails just
+/// after its container has started again, and the crash that explains the failure is that of the attempt before.
+fn take_cut_attempt(attempts: &mut [Attempt], past: &mut Vec<StateReport>) -> Option<StateReport> {
+    if attempts.iter().any(|attempt| !attempt.report.part.is_empty() && is_failure(&attempt.report)) {
+        return None;
+    }
+
+    let is_crash =
+        |part: &StateReport| part.platform == KUBERNETES && !part.part.is_empty() && is_failure(part);
+    let crashes = past.iter().enumerate().filter(|(_, part)| is_crash(part));
+    let (index, crash) = crashes.max_by_key(|(_, part)| part.end_second)?;
+    let cut = attempts.iter_mut().find(|cut| cut.report.part == crash.part)?;
+    Some(std::mem::replace(&mut cut.report, past.remove(index)))
+}
+
 /// Removes the parts that had ended before the last one started. If the run `has_failed`, that is the last one that failed.
 fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<StateReport> {
     let parts = attempts.iter().filter(|attempt| !attempt.report.part.is_empty());
@@ -298,8 +328,10 @@ fn summarize(
         parts.iter().any(|part| part.state == State::Retrying || part.attempt > failed.attempt)
     };
 
+    let missed = whole.and_then(|whole| find_missed_start(whole, current));
+
     let decisive = match whole {
-        Some(whole) if whole.state.is_final() || has_nodes => whole,
+        Some(whole) if whole.state.is_final() || has_nodes => missed.unwrap_or(whole),
         Some(whole) => active.or(failed).or(find(State::Waiting)).unwrap_or(whole),
         None => {
             let rest = [
@@ -315,6 +347,7 @@ fn summarize(
     };
     let state = match decisive.state {
         State::Retrying if decisive.needs_action => State::Failed,
+        State::Cancelled if missed.is_some() => State::Failed,
         State::Failed if whole.is_some_and(|whole| !whole.state.is_final()) => State::Retrying,
         // Its parts are done, and the platform is about to say so.
         State::Waiting
@@ -341,6 +374,15 @@ fn summarize(
         links: run.links,
         ..decisive.clone()
     })
+}
+
+/// Returns the attempt that could not start, if a deadline or the next run of a schedule has ended the run before that was reported.
+fn find_missed_start<'a>(whole: &StateReport, current: &'a [StateReport]) -> Option<&'a StateReport> {
+    let is_replaced = whole.state == State::Cancelled && !whole.schedule.is_empty();
+    if !is_replaced && whole.reason != DEADLINE_EXCEEDED {
+        return None;
+    }
+    current.iter().find(|part| part.needs_action && part.state == State::Cancelled)
 }
 
 fn is_failure(report: &StateReport) -> bool {
@@ -458,6 +500,41 @@ mod tests {
         let job = Job::new([(time, replaced), running("b", "n2", 0), running("c", "n3", 20)]).unwrap();
         assert_eq!(Vec::from_iter(job.nodes()), ["n2", "n3"]);
         assert_eq!(job.latest().state, State::Running);
+    }
+
+    #[test]
+    fn scheduled_run_that_is_cancelled_while_it_cannot_start_has_failed() {
+        let fold = |schedule: &str, needs_action| {
+            let whole = StateReport { id: "7".into(), state: State::Cancelled, ..StateReport::default() };
+            let pod = StateReport {
+                part: "a".into(),
+                reason: "ErrImagePull".into(),
+                needs_action,
+                ..whole.clone()
+            };
+            let whole = StateReport { schedule: schedule.into(), ..whole };
+            let StateReport { state, reason, .. } = Job::new([(0, whole), (SECOND, pod)]).unwrap().latest;
+            (state, reason)
+        };
+        assert_eq!(fold("nightly", true), (State::Failed, "ErrImagePull".to_owned()));
+        assert_eq!(fold("nightly", false).0, State::Cancelled);
+        assert_eq!(fold("", true).0, State::Cancelled);
+    }
+
+    #[test]
+    fn restart_that_exhausts_the_retries_does_not_hide_the_crash() {
+        let pod = |attempt, state, start| {
+            let (time, report) = running("a", "n1", start);
+            (time, StateReport { platform: KUBERNETES.into(), attempt, state, ..report })
+        };
+        let (_, crash) = pod(0, State::Retrying, 0);
+        let crash = StateReport { reason: "OOMKilled".into(), end_second: Some(9), ..crash };
+        let whole = StateReport { id: "7".into(), state: State::Failed, ..StateReport::default() };
+        let job =
+            Job::new([(9 * SECOND, crash), pod(1, State::Cancelled, 10), (11 * SECOND, whole)]).unwrap();
+
+        assert_eq!(job.failed_part.as_ref().unwrap().reason, "OOMKilled");
+        assert!(job.is_after_failure("a", 11 * SECOND) && !job.is_after_failure("a", 10 * SECOND));
     }
 
     #[test]

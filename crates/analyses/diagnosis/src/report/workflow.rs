@@ -221,7 +221,7 @@ impl Workflow {
         } else if has_lines {
             "the task has failed, and its lines show no error"
         } else {
-            "the task has failed, and its lines have not reached Skald; Airflow's page of the task has them"
+            "the task has failed, and its lines have not reached Skald; Airflow's page of the task shows whether it has started"
         }
     }
 

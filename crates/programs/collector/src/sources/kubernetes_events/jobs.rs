@@ -6,7 +6,7 @@ use std::time::Duration;
 use skald_formats::state_report::{Occasion, State, StateReport};
 use skald_kubernetes::{Change, Metadata, Owner};
 use skald_model::Timestamp;
-use skald_model::time::{SECOND, TimestampExt as _};
+use skald_model::time::{MINUTE, SECOND, TimestampExt as _};
 
 use super::lines::event_timestamp;
 use super::pods::{self, PLATFORM};
@@ -175,6 +175,10 @@ impl<'l> Jobs<'l> {
         for event in events.into_iter().filter(is_relevant) {
             let uid = event.involved_object.uid.clone();
             let time = event_timestamp(&event, now);
+            if event.involved_object.kind == "CronJob" {
+                self.note_missed_job(event, time, now);
+                continue;
+            }
             if event.involved_object.kind != "Job" {
                 self.pods.unblock(&uid);
                 self.scale_ups.insert(uid, time);
@@ -190,6 +194,27 @@ impl<'l> Jobs<'l> {
                 self.last_events.insert(uid, event);
             }
         }
+    }
+
+    /// Reports the Job that a CronJob has not created as a failed run. Kubernetes repeats an event under the same UID.
+    fn note_missed_job(&mut self, event: Event, time: Timestamp, now: Timestamp) {
+        let Event { metadata: Metadata { uid, .. }, involved_object: cron_job, reason, message, .. } = event;
+        // A CronJob also names its Jobs after their minute.
+        let name =
+            format!("{}-{}", cron_job.name, parse_time(&event.first_timestamp).unwrap_or(time) / MINUTE);
+        let metadata = Metadata { namespace: cron_job.namespace, name, uid, ..Metadata::default() };
+        let job = Job { metadata, ..Job::default() };
+
+        let report = StateReport {
+            state: State::Failed,
+            reason,
+            message,
+            schedule: cron_job.name,
+            end_second: Some(time / SECOND),
+            ..job_report(&job, now)
+        };
+        let observation = Observation { report, blocked_since: None };
+        self.jobs.update(&job.metadata.uid, observation, now, || (self.labeler)(&template_pod(&job)));
     }
 
     fn note_refusal(&mut self, event: &Event, time: Timestamp) {
@@ -222,11 +247,12 @@ impl<'l> Jobs<'l> {
     }
 }
 
-/// Returns `true` for the events of Jobs, and for those in which the Cluster Autoscaler or Karpenter says that a pod gets a node, now or
-/// when there is room.
+/// Returns `true` for the events of Jobs, for those of a CronJob that has not created its Job, and for those in which the Cluster
+/// Autoscaler or Karpenter says that a pod gets a node, now or when there is room.
 pub(super) fn is_relevant(event: &Event) -> bool {
     match event.reason.as_str() {
         _ if event.involved_object.kind == "Job" => true,
+        "FailedCreate" | "MissSchedule" => event.involved_object.kind == "CronJob",
         "TriggeredScaleUp" | "Nominated" => true,
         "NotTriggerScaleUp" => ["max ", "backoff"].iter().any(|word| event.message.contains(word)),
         _ => false,

@@ -47,14 +47,20 @@ pub(super) fn observe(pod: &Pod, now: Timestamp) -> Option<Observation> {
     }
 
     let report = describe(pod);
-    let is_deleted_early = pod.spec.node_name.is_empty() && pod.metadata.deletion_timestamp.is_some();
+    // A kubelet forgets why a pod could not start as soon as the pod is being deleted.
+    let is_blocked = || {
+        pod.status.phase == "Pending"
+            && waiting_cause(pod, now).is_some_and(|cause| cause.blocked_since.is_some())
+    };
+    let is_deleted_early =
+        pod.metadata.deletion_timestamp.is_some() && (pod.spec.node_name.is_empty() || is_blocked());
     let report = if is_deleted_early {
         cancelled(report, deletion_time(&pod.metadata).unwrap_or(now))
     } else if ["Succeeded", "Failed"].contains(&pod.status.phase.as_str()) {
         ended(pod, report, now)
     } else if let Some(crash) = crash(pod) {
-        let is_of_job = pod.metadata.controller().is_some_and(|owner| owner.kind == "Job");
-        let state = if is_of_job || report.attempt < MAX_RESTARTS { State::Retrying } else { State::Failed };
+        let state =
+            if is_of_job(pod) || report.attempt < MAX_RESTARTS { State::Retrying } else { State::Failed };
         let end = parse_time(&crash.finished_at).unwrap_or(now);
         StateReport { state, end_second: Some(end / SECOND), ..with_exit(pod, report, crash) }
     } else if let Some(crash) = main_crash(pod) {
@@ -151,11 +157,33 @@ fn ended(pod: &Pod, report: StateReport, now: Timestamp) -> StateReport {
         StateReport { reason: status.reason.clone(), message: status.message.clone(), ..report }
     } else if let Some(disruption) = condition(pod, "DisruptionTarget", "True") {
         StateReport { reason: disruption.reason.clone(), message: disruption.message.clone(), ..report }
+    } else if failure.is_some_and(|exit| is_stopped_sidecar(pod, exit)) {
+        let sidecars = names(pod.statuses().filter(|container| !is_declared_main(pod, container)));
+        StateReport { state: State::Succeeded, reason: String::new(), exit_code: Some(0), sidecars, ..report }
     } else if is_killed && report.reason != "OOMKilled" {
         cancelled(report, end)
     } else {
         report
     }
+}
+
+/// Returns `true` if `exit` is that of a container that was stopped by a signal after the declared main container had succeeded.
+/// Argo Workflows ends sidecars that way, and counts the step as successful although its pod has failed. A Job would not.
+fn is_stopped_sidecar(pod: &Pod, exit: &Termination) -> bool {
+    let main = pod.statuses().find(|container| is_declared_main(pod, container));
+    let Some(main_exit) = main.and_then(last_exit) else { return false };
+
+    let is_signal = [137, 143].contains(&exit.exit_code) && exit.reason != "OOMKilled";
+    let is_later = parse_time(&main_exit.finished_at) <= parse_time(&exit.finished_at);
+    main_exit.exit_code == 0 && is_signal && is_later && !is_of_job(pod)
+}
+
+fn is_declared_main(pod: &Pod, container: &ContainerStatus) -> bool {
+    pod.metadata.annotations.get(MAIN_CONTAINER) == Some(&container.name)
+}
+
+fn is_of_job(pod: &Pod) -> bool {
+    pod.metadata.controller().is_some_and(|owner| owner.kind == "Job")
 }
 
 /// Returns the exit of a container that the kubelet will start again.

@@ -12,6 +12,8 @@ use crate::kubernetes::objects::{Event, Pod};
 
 /// How long a Job or a pod is blocked before it needs action. A Secret may be created after its Job, and a registry may recover.
 const DEBOUNCE: Duration = Duration::from_mins(2);
+/// An obstacle from this time has outlasted [`DEBOUNCE`].
+const LONG_AGO: Timestamp = 0;
 
 /// With its escapes, a message of this size stays within the size of a report.
 const MAX_MESSAGE_BYTES: usize = 2000;
@@ -100,6 +102,10 @@ impl Reports {
         };
         if known.report.state.is_final() || pods::says_less(&report, &known.report) {
             return;
+        }
+        if report.state == State::Cancelled {
+            report.start_second = known.report.start_second.or(report.start_second);
+            return known.cancel(report);
         }
 
         // The times of an object do not show that it has waited for something else at first, such as a long pull.
@@ -202,10 +208,21 @@ impl Tracked {
     fn delete(&mut self, now: Timestamp) {
         self.is_deleted = true;
         if !self.report.state.is_final() {
-            self.report = cancelled(std::mem::take(&mut self.report), now);
-            self.blocked_since = None;
-            self.written_at = None;
+            self.cancel(cancelled(self.report.clone(), now));
         }
+    }
+
+    /// Ends the object with `report`. If something has kept the object from starting, and nobody was called yet, the last
+    /// report does so: a CronJob may replace each of its Jobs sooner than that.
+    fn cancel(&mut self, mut report: StateReport) {
+        let is_unreported = self.report.state == State::Waiting && !self.report.needs_action;
+        if self.blocked_since.take().is_some() && is_unreported {
+            self.blocked_since = Some(LONG_AGO);
+            report.reason.clone_from(&self.report.reason);
+            report.message.clone_from(&self.report.message);
+        }
+        self.report = report;
+        self.written_at = None;
     }
 
     fn take_due(&mut self, now: Timestamp) -> Option<Line> {

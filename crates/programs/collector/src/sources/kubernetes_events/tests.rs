@@ -179,6 +179,31 @@ fn deletion_cancels_only_what_has_not_ended() {
 }
 
 #[test]
+fn pod_that_is_replaced_while_it_cannot_start_needs_action() {
+    let [(_, report)] = &calls_for_action(&recording!("replaced"))[..] else { panic!("not once") };
+    assert_eq!((report.state, &*report.reason), (State::Cancelled, "ImagePullBackOff"));
+    assert_eq!(calls_for_action(&recording!("deleted")), []);
+}
+
+#[test]
+fn job_that_a_cronjob_cannot_create_has_failed() {
+    let [(_, report)] = &replay(&recording!("refused-cronjob"))[..] else { panic!("not once") };
+    assert_eq!(
+        (report.state, &*report.name, &*report.schedule),
+        (State::Failed, "refused-29985394", "refused")
+    );
+}
+
+#[test]
+fn sidecar_that_is_stopped_after_the_main_container_fails_no_pod() {
+    let recording = recording!("stopped-sidecar");
+    assert_eq!(history(&recording, "sidecar").last().unwrap(), "succeeded");
+
+    let crash = edited(&recording, r#""exitCode":143"#, r#""exitCode":1"#);
+    assert_eq!(history(&crash, "sidecar").last().unwrap(), "failed Error");
+}
+
+#[test]
 fn old_pod_needs_action_at_once_and_is_repeated() {
     let recording = recording!("wrong-image");
     let now = (recording[0].0 + 1200) * SECOND;
