@@ -18,6 +18,9 @@ const MAX_NAME_BYTES: usize = 128;
 /// The numbers that Python writes, and that JSON lacks.
 static NOT_FINITE: Pattern = Pattern::new(r#"([^\\]": ?)(NaN|-?Infinity)\b"#);
 
+/// Python writes half of a surrogate pair for each byte of a file name that is not UTF-8.
+static SURROGATE: Pattern = Pattern::new(r"\\u[dD][89a-fA-F][0-9a-fA-F]{2}");
+
 /// Names and values. The keys of nested objects are joined with dots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fields(Vec<(String, String)>);
@@ -62,8 +65,10 @@ impl Fields {
             return Self::parse_logfmt(line.trim_end());
         }
 
-        let object = serde_json::from_str(line)
-            .or_else(|_| serde_json::from_str(&NOT_FINITE.replace_all(line, "$1\"$2\"")));
+        let object = serde_json::from_str(line).or_else(|_| {
+            let finite = NOT_FINITE.replace_all(line, "$1\"$2\"");
+            serde_json::from_str(&SURROGATE.replace_all(&finite, r"\ufffd"))
+        });
         let mut fields = Self::default();
         fields.flatten("", object.ok()?);
         Some(fields)
@@ -195,4 +200,15 @@ fn format_chain(chain: &[Value]) -> Option<String> {
     }
     rows.pop();
     Some(rows.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_what_python_writes_beyond_json() {
+        let fields = Fields::parse(r#"{"loss": NaN, "file": "caf\udce9.csv"}"#).unwrap();
+        assert_eq!((fields.get("loss"), fields.get("file")), (Some("NaN"), Some("caf\u{fffd}.csv")));
+    }
 }

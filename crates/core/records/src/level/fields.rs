@@ -47,6 +47,8 @@ pub(super) struct LevelFields {
     /// Finds the name in a level that is an object, such as loguru's `"level":{"name":"INFO","no":20}`.
     name_finder: FieldFinder,
     message_finder: FieldFinder,
+    /// Finds the text in a record of Airflow 3.
+    event_finder: FieldFinder,
 }
 
 /// How a field states its level, in order of precedence.
@@ -84,6 +86,7 @@ impl LevelFields {
             level_finder: FieldFinder::new(&names, limits.log_level_from_json_max_depth),
             name_finder: FieldFinder::new(&["name"], TOP_LEVEL),
             message_finder: FieldFinder::new(&MESSAGE_FIELDS, TOP_LEVEL),
+            event_finder: FieldFinder::new(&["event"], TOP_LEVEL),
         }
     }
 
@@ -130,6 +133,8 @@ impl LevelFields {
             let from_name = self.json_level_name(&field).and_then(names::parse_value);
             if field.depth > TOP_LEVEL {
                 from_nested = from_nested.or(from_name);
+            } else if from_name == Some(Level::Error) {
+                return self.relayed_level(object).or(from_name);
             } else if from_name.is_some() {
                 return from_name;
             } else {
@@ -137,6 +142,13 @@ impl LevelFields {
             }
         }
         from_number.or(from_nested)
+    }
+
+    /// Airflow 3 makes an error of all that a task writes to its standard error. Returns the level that such a line states itself.
+    fn relayed_level(&self, object: &[u8]) -> Option<Level> {
+        memchr::memmem::find(object, b"\"task.stderr\"")?;
+        let text = self.event_finder.json_fields(object).find_map(|field| field.rest.strip_prefix(b"\""))?;
+        super::header::find_in_string(text, self)
     }
 
     fn json_level_number(&self, field: &Field<'_>, object: &[u8]) -> Option<Level> {
