@@ -100,6 +100,8 @@ pub struct Feed {
     /// The time until which a rate limit throttles the source.
     throttled_until: Timestamp,
     last_label_set_id: u32,
+    /// The number of entries that have left the pipeline.
+    pub(crate) emitted_entries: u64,
 }
 
 impl Feed {
@@ -125,6 +127,7 @@ impl Feed {
             ready: VecDeque::new(),
             buffers: Buffers::default(),
             throttled_until: 0,
+            emitted_entries: 0,
             last_label_set_id: 0,
         }
     }
@@ -251,7 +254,7 @@ impl Feed {
         now: Timestamp,
         run: impl FnOnce(&mut Pipeline, &mut Context<'_>, &mut dyn FnMut(&Entry<'_>, &mut Context<'_>)),
     ) {
-        let Self { pipeline, batch, files, untracked_timestamps, .. } = self;
+        let Self { pipeline, batch, files, untracked_timestamps, emitted_entries, .. } = self;
         let mut ctx = Context::new(now, self.clock.elapsed_nanos, &self.metrics.lines);
         run(pipeline, &mut ctx, &mut |entry, ctx| {
             let timestamps = match files.get_mut(&entry.extent.file()) {
@@ -259,6 +262,7 @@ impl Feed {
                 None => &mut *untracked_timestamps,
             };
             batch.add(entry, timestamps, ctx);
+            *emitted_entries += 1;
         });
 
         for (file_id, hash) in ctx.started_streams {
@@ -404,6 +408,11 @@ impl LineWriter<'_, '_> {
         entry.start_line(from, to, time, Extent::new(origin, next_position));
         feed.push(entry, origin, next_position, *now);
         !feed.is_full() && feed.throttled_until <= *now
+    }
+
+    /// Returns the value of the label `name` of the last line, as the pipeline has left it.
+    pub(crate) fn label(&self, name: &str) -> Option<&[u8]> {
+        self.entry.as_ref()?.label(self.feed.names.intern(name))
     }
 
     /// Pushes the entire buffer as one line with structured metadata. The line ends at `next_position`.

@@ -31,7 +31,7 @@ use crate::handlers::query::{QueryState, apply_headers};
 use crate::request::active::ActiveQueryGuard;
 use crate::request::context::RequestContext;
 use crate::request::limits::RequestLimits;
-use crate::request::losses::Losses;
+use crate::request::losses::{Losses, with_warning_header};
 use crate::request::parse;
 use crate::response::chunks::CHUNK_BYTES;
 use crate::response::parquet::{self, ParquetFile};
@@ -80,7 +80,9 @@ pub(crate) async fn entries(state: QueryState, request: RequestContext) -> Handl
     entry_stream.fetch_page(limit).await?;
 
     let next_cursor = entry_stream.pager.take_if(|_| has_limit(&request)).and_then(|pager| pager.cursor());
-    Ok(respond(entry_stream, next_cursor))
+    let limits = request.shared.limits.for_query(&request.scope()?.tenant);
+    let warning = limits.levels_warning_for(request.params.first("query"));
+    Ok(with_warning_header(respond(entry_stream, next_cursor), warning.as_slice()))
 }
 
 fn refuse_baseline(request: &RequestContext) -> std::result::Result<(), ApiError> {
