@@ -1,10 +1,11 @@
 """Skald's end-to-end benchmarks. They need Linux, Python 3.11, the packages in requirements.txt, and an idle machine."""
 import argparse, os, pathlib
 
-import cluster, collector, compare, days, everyday, first_start, growth, quiet, report, runs, soak
+import cluster, collector, compare, days, diagnosis, everyday, first_start, growth, quiet, report, runs, soak
 
 COMMANDS = {"workloads": compare, "everyday": everyday, "report": report, "growth": growth, "soak": soak, "days": days,
-            "quiet": quiet, "cluster": cluster, "collector": collector, "runs": runs, "first-start": first_start}
+            "quiet": quiet, "cluster": cluster, "collector": collector, "runs": runs, "first-start": first_start,
+            "diagnosis": diagnosis}
 RELEASE = pathlib.Path(__file__).resolve().parents[2] / "target/release"
 
 parser = argparse.ArgumentParser(prog="python3 xtask/bench", description=__doc__)
@@ -17,6 +18,7 @@ for name, module in COMMANDS.items():
         command.add_argument("--agent", default=f"{RELEASE}/skald-collector -config.file={{config}}", help="the command, with {config}")
     elif module is not first_start:
         command.add_argument("--skald", type=os.path.abspath, default=str(RELEASE / "skald"), metavar="BIN")
+    if module not in (collector, first_start, diagnosis):
         command.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every Skald process")
 
 options = parser.parse_args()
