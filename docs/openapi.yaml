@@ -1,7 +1,7 @@
 openapi: 3.1.0
 info:
   title: Skald HTTP API
-  version: 0.3.0
+  version: 0.4.0
   license: {name: Apache License 2.0, identifier: Apache-2.0}
   description: |
     Skald is a log store that implements the HTTP API of Loki 3.5. It adds ingestion formats, exports and administration endpoints.

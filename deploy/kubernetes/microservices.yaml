@@ -4510,7 +4510,7 @@ spec:
       - operator: Exists
       containers:
         - name: promtail
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6
@@ -4659,7 +4659,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -4820,7 +4820,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -4980,7 +4980,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -5142,7 +5142,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -5302,7 +5302,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -5700,7 +5700,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -5874,7 +5874,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-rules-256f4a1c
+  name: loki-rules-457ab501
   namespace: logging
   labels:
     app: loki-rules
@@ -5904,7 +5904,7 @@ spec:
         - /etc/skald/rules/alerts.yaml
         - /etc/skald/rules/platform-alerts.yaml
         - /etc/skald/rules/run-alerts.yaml
-        image: skald:0.3.0
+        image: skald:0.4.0
         imagePullPolicy: IfNotPresent
         name: sync
         resources:

@@ -4155,7 +4155,7 @@ spec:
       - operator: Exists
       containers:
         - name: promtail
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6
@@ -4322,7 +4322,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: skald
-          image: skald:0.3.0
+          image: skald:0.4.0
           imagePullPolicy: IfNotPresent
           lifecycle:
             preStop:
@@ -4401,7 +4401,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: loki-rules-256f4a1c
+  name: loki-rules-457ab501
   namespace: logging
   labels:
     app: loki-rules
@@ -4431,7 +4431,7 @@ spec:
         - /etc/skald/rules/alerts.yaml
         - /etc/skald/rules/platform-alerts.yaml
         - /etc/skald/rules/run-alerts.yaml
-        image: skald:0.3.0
+        image: skald:0.4.0
         imagePullPolicy: IfNotPresent
         name: sync
         resources:

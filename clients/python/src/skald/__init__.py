@@ -11,7 +11,7 @@ from skald._reports import Comparison, Diagnosis, Finding
 if TYPE_CHECKING:
     from skald._client import Client, TailEntry
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 __all__ = [
     "AccessDenied", "Client", "Comparison", "Connection", "Diagnosis", "Finding", "Handler", "JsonFormatter", "Refused",
     "SkaldError", "SkaldWarning", "TailEntry", "Unavailable",

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::support::{assert_contains, poll_until, run, skald};
 
-const RELEASES: &[&str] = &["0.1.0", "0.2.0", "0.3.0"];
+const RELEASES: &[&str] = &["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// If this variable is set, the tests first write the fixtures that this release lacks.
 const WRITE_VARIABLE: &str = "SKALD_WRITE_GOLDEN";

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use super::*;
 
-pub(super) const GOSSIP: Fixture = Fixture { name: "gossip", since: "0.3.0", write };
+pub(super) const GOSSIP: Fixture = Fixture { name: "gossip", since: "0.4.0", write };
 
 const PACKET_FILE: &str = "syn-ack.packet";
 const MESSAGE_TYPE_OFFSET: usize = 3;

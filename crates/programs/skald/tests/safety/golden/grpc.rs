@@ -23,7 +23,7 @@ use super::proxy::{Mode, Proxy};
 use super::*;
 
 pub(super) const GRPC: Fixture =
-    Fixture { name: "grpc", since: "0.3.0", write: |directory| make_calls(directory, Mode::Record) };
+    Fixture { name: "grpc", since: "0.4.0", write: |directory| make_calls(directory, Mode::Record) };
 
 const ENTRIES: [(i64, &str); 3] =
     [(START + SECOND, "n=2"), (START + 2 * SECOND, "n=8"), (START + 3 * SECOND, "n=5")];

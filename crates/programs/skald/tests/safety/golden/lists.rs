@@ -9,7 +9,7 @@ use skald_model::{Labels, StreamId, TenantId};
 
 use super::*;
 
-pub(super) const LISTS: Fixture = Fixture { name: "lists", since: "0.3.0", write };
+pub(super) const LISTS: Fixture = Fixture { name: "lists", since: "0.4.0", write };
 
 /// It looks like the name of a metric.
 const LOKI_STRICT_SETTING: &str = "loki_strict";

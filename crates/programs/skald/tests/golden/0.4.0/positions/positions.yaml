@@ -1,0 +1,2 @@
+positions:
+  /tmp/.tmpHtS6Wm/app.txt: "16"
