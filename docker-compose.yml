@@ -38,6 +38,7 @@ services:
     build:
       context: .
       dockerfile: deploy/docker/Dockerfile
+      args: [SKALD_BASE_IMAGE]
     hostname: query-frontend
     environment:
       <<: *store-keys

@@ -36,7 +36,7 @@ fi
 # Build for the nodes' architecture, which may differ from this machine's.
 architecture=$(kubectl get nodes --request-timeout=10s -o 'jsonpath={.items[0].status.nodeInfo.architecture}' 2>/dev/null || true)
 revision=$(git rev-parse HEAD 2>/dev/null || true)
-DOCKER_BUILDKIT=1 docker build --file deploy/docker/Dockerfile --tag "$default" \
+DOCKER_BUILDKIT=1 docker build --file deploy/docker/Dockerfile --tag "$default" --build-arg SKALD_BASE_IMAGE \
     ${revision:+--label "org.opencontainers.image.revision=$revision"} \
     ${architecture:+--platform "linux/$architecture"} "$@" . >&2
 # Hash the layers and the config: unlike the image ID, they do not depend on the build time.

@@ -24,27 +24,33 @@ jobs:
       image: rust:1.95-bookworm
       # The partition test creates network namespaces.
       options: --init --privileged
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update && apt-get install -y python3-venv && rustup component add clippy rustfmt
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: 22
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.suite }}
       - run: bash .ci/run ${{ matrix.suite }}
 
-  test:
+  # Linux on amd64 is the supported platform. A failure on another one is shown, and does not fail the workflow.
+  other-platforms:
+    continue-on-error: true
     strategy:
       fail-fast: false
       matrix:
-        runner: [macos-14, ubuntu-24.04-arm]
+        runner: [macos-26, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
       - run: cargo test --workspace --locked --no-fail-fast

@@ -30,8 +30,9 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime strace
+      - uses: Swatinem/rust-cache@v2
       - run: cargo ${{ matrix.command }}
 
   midnight:
@@ -42,8 +43,9 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup default 1.95 && sudo apt-get update && sudo apt-get install -y faketime
+      - uses: Swatinem/rust-cache@v2
       - run: cargo test --workspace --no-run
       # rustdoc hangs under faketime. The skipped tests compare the clock with times from the kernel, which it does not shift.
       - run: >-
@@ -54,7 +56,7 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
@@ -63,7 +65,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: deploy/tests/compose.sh
 
   kubernetes:
@@ -74,7 +76,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: helm/kind-action@v1
       - run: deploy/tests/growth.sh ${{ matrix.tool }} "$(deploy/image.sh)"
 
@@ -86,6 +88,6 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: helm/kind-action@v1
       - run: deploy/tests/agents.sh "$(deploy/image.sh)" ${{ matrix.agent }}

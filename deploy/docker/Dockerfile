@@ -7,9 +7,10 @@
 
 # `build` compiles the binaries; `prebuilt` copies them from target/image.
 ARG BINARIES=build
-ARG BUILDER=rust:1.95-slim-bookworm
+ARG BUILDER=rust:1.95-slim-trixie
 # Provides glibc, libgcc and CA certificates. It must use the same Debian release as the builder, so that glibc matches.
-ARG BASE=gcr.io/distroless/cc-debian12
+# RELEASING.md says how to renew the digest.
+ARG SKALD_BASE_IMAGE=gcr.io/distroless/cc-debian13:nonroot@sha256:29ee70762214fe8190cea04ef1c0a84a8365879e047ce8f911ae5a5ab2355fa2
 # Provides a statically linked busybox.
 ARG BUSYBOX=busybox:1.37-musl
 
@@ -40,8 +41,8 @@ COPY target/image/skald target/image/skald-collector /usr/bin/
 
 FROM ${BINARIES} AS binaries
 
-FROM ${BASE}
-ARG SKALD_VERSION=0.3.0
+FROM ${SKALD_BASE_IMAGE}
+ARG SKALD_VERSION=0.4.0
 ARG SKALD_REVISION
 ARG SKALD_SOURCE
 LABEL org.opencontainers.image.title="Skald" \

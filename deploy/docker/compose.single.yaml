@@ -10,6 +10,7 @@ services:
     build:
       context: ../..
       dockerfile: deploy/docker/Dockerfile
+      args: [SKALD_BASE_IMAGE]
     restart: unless-stopped
     environment:
       SKALD_COMMON__STORAGE__S3__ENDPOINT: http://s3:8333

@@ -46,7 +46,7 @@ done
 
 build curlimages/curl:8.16.0 <<<'FROM debian:bookworm-slim'
 
-build gcr.io/distroless/cc-debian12 <<'END'
+build "$SKALD_BASE_IMAGE" <<'END'
 FROM debian:bookworm-slim AS debian
 RUN mkdir /image && mkdir -m 1777 /image/tmp && \
     cp --parents --dereference $(ldd /bin/true | grep -o '/[^ ]*') /lib/*/libm.so.6 /lib/*/libgcc_s.so.1 \

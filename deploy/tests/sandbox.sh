@@ -22,6 +22,8 @@ node_ip=10.200.0.1
 export DOCKER_HOST=unix://$state/docker.sock DOCKER_BUILDKIT=1 KUBECONFIG=$state/node/kubeconfig
 # conda-forge's buildx reports no version, so Compose would refuse to build with it.
 export COMPOSE_BAKE=false
+# No stand-in can have the digest of the real base image.
+export SKALD_BASE_IMAGE=sandbox/base:1
 export DOCKER_CONFIG=$state/docker-client
 
 # Prints the PID of the sandbox's init process.

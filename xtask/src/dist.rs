@@ -20,10 +20,12 @@ use skald_harness::workspace::{self, output, run as run_command};
 
 use build::Build;
 use files::{File, archive};
+pub(crate) use index::CHECKSUMS;
 use index::Release;
 use tools::Tools;
 
 const BINARIES: [&str; 2] = ["skald", "skald-collector"];
+const CARGO_FLAGS: [&str; 4] = ["--locked", "--profile=dist", "--package=skald", "--package=skald-collector"];
 /// RHEL 8 and its rebuilds have glibc 2.28.
 const OLDEST_GLIBC_MINOR: u32 = 28;
 
@@ -33,34 +35,43 @@ pub(crate) struct Args {
     /// Directory with prebuilt binaries. By default they are built with the `dist` profile, which is slow.
     /// Prebuilt ones are packaged whichever glibc they need, and however the collector is linked.
     #[arg(long)]
-    binaries: Option<PathBuf>,
+    pub(crate) binaries: Option<PathBuf>,
     /// Output directory. Defaults to target/dist/release.
     #[arg(long)]
-    out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// URL of the repository, for the package's home page and the image's source label.
     #[arg(long, value_name = "URL")]
-    source: Option<String>,
+    pub(crate) source: Option<String>,
     /// Maintainer of the Debian package, as a name and an email address in angle brackets.
     #[arg(long, default_value = "The Skald authors")]
-    maintainer: String,
+    pub(crate) maintainer: String,
     /// Also build the image. Requires Docker and the base images of deploy/docker/Dockerfile.
     #[arg(long)]
-    image: bool,
-    /// A build argument for the Dockerfile, for example BASE=IMAGE. May be repeated.
+    pub(crate) image: bool,
+    /// A build argument for the Dockerfile, for example BUSYBOX=IMAGE. May be repeated.
     #[arg(long = "build-arg", value_name = "NAME=VALUE", requires = "image")]
-    build_args: Vec<String>,
+    pub(crate) build_args: Vec<String>,
 }
 
 /// Builds and smoke-tests all artifacts. Never returns `false`, because any failure is an error.
 pub(crate) fn run(args: &Args) -> Result<bool> {
+    write_checksums(&out_dir(args)?, &build(args)?)?;
+    Ok(true)
+}
+
+/// Builds and smoke-tests the artifacts of this platform, and returns their paths.
+pub(crate) fn build(args: &Args) -> Result<Vec<PathBuf>> {
+    let out = out_dir(args)?;
+    workspace::create_dir(&out)?;
+    if std::env::consts::OS != "linux" {
+        return Ok(vec![build_plain_archive(&out)?]);
+    }
+
     let tools = Tools::install()?;
     let binaries = match &args.binaries {
         Some(dir) => workspace::absolute(dir)?,
         None => build_binaries(&tools)?,
     };
-    let out = args.out.clone().unwrap_or_else(|| workspace::target_dir().join("dist/release"));
-    let out = workspace::absolute(&out)?;
-    workspace::create_dir(&out)?;
 
     let work = tempfile::tempdir()?;
     for binary in BINARIES {
@@ -78,11 +89,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     smoke_test::wheel(&tools, &full_wheel, &build)?;
     let mut artifacts = vec![full_wheel, pure_wheel];
 
-    let name = format!("skald-{}-linux-{}", build.version, architecture());
-    let path = out.join(format!("{name}.tar.gz"));
-    std::fs::write(&path, archive(&archive_files(&name, work.path(), &generated)?)?)?;
-    smoke_test::archive(&path, &name, &build)?;
-    artifacts.push(path);
+    artifacts.push(build_archive(work.path(), &generated, &build, &out)?);
 
     let path = out.join(format!("skald_{}_{}.deb", build.version, architecture()));
     let control = deb::Control {
@@ -98,14 +105,37 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     if args.image {
         artifacts.push(build_image(args, work.path(), &build, &out)?);
     }
+    Ok(artifacts)
+}
 
-    let release = Release::from_files(&build.version, &artifacts)?;
-    index::write(&out, release)?;
-    smoke_test::checksums(&out)?;
-    for path in &artifacts {
+/// Writes the checksums and the index of `artifacts`, which lie in `out`, and lists them.
+pub(crate) fn write_checksums(out: &Path, artifacts: &[PathBuf]) -> Result<()> {
+    index::write(out, Release::from_files(env!("CARGO_PKG_VERSION"), artifacts)?)?;
+    smoke_test::checksums(out)?;
+    for path in artifacts {
         println!("{:>6.1} MB  {}", std::fs::metadata(path)?.len() as f64 / 1e6, path.display());
     }
-    Ok(true)
+    Ok(())
+}
+
+fn out_dir(args: &Args) -> Result<PathBuf> {
+    workspace::absolute(&args.out.clone().unwrap_or_else(|| workspace::target_dir().join("dist/release")))
+}
+
+/// Builds only the tarball, with the system's own linker. The other artifacts are for Linux.
+fn build_plain_archive(out: &Path) -> Result<PathBuf> {
+    run_command(workspace::cargo().arg("build").args(CARGO_FLAGS))?;
+    let bin_dir = workspace::target_dir().join("dist");
+    let skald = bin_dir.join("skald");
+    build_archive(&bin_dir, &GeneratedFiles::generate(&skald)?, &Build::from_binary(&skald)?, out)
+}
+
+fn build_archive(bin_dir: &Path, generated: &GeneratedFiles, build: &Build, out: &Path) -> Result<PathBuf> {
+    let name = format!("skald-{}-{}-{}", build.version, std::env::consts::OS, architecture());
+    let path = out.join(format!("{name}.tar.gz"));
+    std::fs::write(&path, archive(&archive_files(&name, bin_dir, generated)?)?)?;
+    smoke_test::archive(&path, &name, build)?;
+    Ok(path)
 }
 
 /// Builds the server and the collector, and returns their directory.
@@ -116,7 +146,7 @@ fn build_binaries(tools: &Tools) -> Result<PathBuf> {
     cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace::root().join("xtask/static-collector.sh"));
     // Zig has the headers and symbol versions of each glibc, so that of this machine does not matter.
     cargo.args(["zigbuild", &format!("--target={target}.2.{OLDEST_GLIBC_MINOR}")]);
-    cargo.args(["--locked", "--profile=dist", "--package=skald", "--package=skald-collector"]);
+    cargo.args(CARGO_FLAGS);
     run_command(&mut cargo)?;
 
     let dir = workspace::target_dir().join(target).join("dist");
@@ -149,7 +179,7 @@ fn strip(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Returns the name that Debian and container images use for this machine's architecture.
-fn architecture() -> &'static str {
+pub(crate) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -245,6 +275,8 @@ fn build_image(args: &Args, bin_dir: &Path, build: &Build, out: &Path) -> Result
     let mut docker = Command::new("docker");
     docker.current_dir(workspace::root());
     docker.args(["build", "--tag", &tag, "--file=deploy/docker/Dockerfile", "--build-arg=BINARIES=prebuilt"]);
+    // Without a value, Docker takes that of the environment, or else the Dockerfile's.
+    docker.arg("--build-arg=SKALD_BASE_IMAGE");
     docker.arg(format!("--build-arg=SKALD_REVISION={}", build.revision));
     if let Some(source) = &args.source {
         docker.arg(format!("--build-arg=SKALD_SOURCE={source}"));

@@ -8,6 +8,7 @@ mod codegen;
 mod config_docs;
 mod deploy;
 mod dist;
+mod release;
 mod sim;
 mod tidy;
 
@@ -33,6 +34,8 @@ enum Command {
     DeployCheck(deploy::Args),
     /// Build and smoke-test the release artifacts.
     Dist(dist::Args),
+    /// Run one step of a release: build, test, publish or attach.
+    Release(release::Args),
     /// Regenerate the Rust code for the files in proto/.
     Codegen,
     /// Check project conventions: crate dependencies, file lengths, links, lints, licenses and the version.
@@ -45,6 +48,7 @@ fn main() -> ExitCode {
         Command::ConfigDocs(args) => config_docs::run(&args),
         Command::DeployCheck(args) => deploy::run(&args),
         Command::Dist(args) => dist::run(&args),
+        Command::Release(args) => release::run(&args),
         Command::Codegen => codegen::run().map(|()| true),
         Command::Tidy(args) => tidy::run(&args),
     };

@@ -15,7 +15,7 @@ use anyhow::Result;
 pub(crate) struct Args {
     /// The Git tag of a release, which must match the version.
     #[arg(long)]
-    tag: Option<String>,
+    pub(crate) tag: Option<String>,
 }
 
 /// Runs all checks and prints the findings. Returns `true` if there are none.

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 const INDEX: &str = "releases.json";
 /// The checksum file, in the format of `sha256sum --check`.
-pub(super) const CHECKSUMS: &str = "SHA256SUMS";
+pub(crate) const CHECKSUMS: &str = "SHA256SUMS";
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Release {
