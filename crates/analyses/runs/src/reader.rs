@@ -101,7 +101,7 @@ impl Examined {
 impl Reader<'_> {
     /// Collects the evidence of the run and diagnoses it. `job` is what its scheduler says.
     pub(super) async fn examine(&self, job: Option<Job>) -> Result<Examined> {
-        let mut examined = self.examine_lines(job).await?;
+        let mut examined = Box::pin(self.examine_lines(job)).await?;
         if examined.diagnosis.depends_on_rhythm() {
             let lines = self.analyzer.active_minutes(self.context).await?;
             let steps =
