@@ -49,7 +49,7 @@ build curlimages/curl:8.16.0 <<<'FROM debian:bookworm-slim'
 build "$SKALD_BASE_IMAGE" <<'END'
 FROM debian:bookworm-slim AS debian
 RUN mkdir /image && mkdir -m 1777 /image/tmp && \
-    cp --parents --dereference $(ldd /bin/true | grep -o '/[^ ]*') /lib/*/libm.so.6 /lib/*/libgcc_s.so.1 \
+    cp --parents --dereference $(ldd /bin/true | grep -o '/[^ ]*') /lib/*/libm.so.6 /lib/*/libgcc_s.so.1 /lib/*/libpthread.so.0 /lib/*/libdl.so.2 /lib/*/librt.so.1 \
     /etc/ssl/certs/ca-certificates.crt /etc/passwd /etc/nsswitch.conf /image
 FROM scratch
 COPY --from=debian /image /
