@@ -445,24 +445,6 @@ fn affordable_runs(runs: &[Resolved]) -> usize {
     within_budget.count().max(MIN_DIAGNOSED_RUNS).min(runs.len())
 }
 
-/// Counts the runs of `list` by service, status and category, in the text format of Prometheus.
-pub fn to_prometheus(list: &RunList) -> String {
-    let mut counts = BTreeMap::<_, usize>::new();
-    for run in &list.runs {
-        *counts.entry((&run.service, run.status, run.category)).or_default() += 1;
-    }
-
-    let mut text =
-        "# HELP skald_runs Runs with lines in the time range.\n# TYPE skald_runs gauge\n".to_owned();
-    for ((service, status, category), count) in counts {
-        let service = service.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-        let category = category.map(|category| category.to_string()).unwrap_or_default();
-        let labels = format!(r#"service="{service}",status="{status}",category="{category}""#);
-        text += &format!("skald_runs{{{labels}}} {count}\n");
-    }
-    text
-}
-
 impl Evaluator {
     async fn new(
         analyzer: &Analyzer,

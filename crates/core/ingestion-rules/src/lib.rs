@@ -1,8 +1,7 @@
 //! Masks, drops and samples entries by a tenant's [`IngestionRule`](skald_model::limits::IngestionRule)s, and masks
 //! [`credentials`].
 //!
-//! The distributor applies a [`RuleSet`] to each batch. `skald ingestion preview` runs the same [`Evaluator`] on stored
-//! entries.
+//! The distributor applies a [`RuleSet`] to each batch. An [`Evaluator`] applies it to single entries.
 //!
 //! # Guarantees
 //!

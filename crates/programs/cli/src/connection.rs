@@ -84,7 +84,7 @@ pub(crate) struct Settings {
 
 impl Connection {
     /// Returns quiet, plain-HTTP flags without retries, for a server that the caller started locally.
-    pub fn for_local_server(address: std::net::SocketAddr) -> Self {
+    pub(crate) fn for_local_server(address: std::net::SocketAddr) -> Self {
         let timeout = Duration::from_secs(60);
         Self { addr: Some(format!("http://{address}").into()), timeout, quiet: true, ..Self::default() }
     }

@@ -166,16 +166,6 @@ impl Client {
         self.send(method, path, parameters, headers, body.into(), RetryMode::FailFast).await
     }
 
-    /// Posts `form` once, and returns the headers of the response. Unlike a URL, a form stays out of the logs of proxies.
-    pub(crate) async fn post_form(&self, path: &str, form: &[(&str, String)]) -> Result<HeaderMap, Error> {
-        let body = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
-        let content_type = HeaderValue::from_static("application/x-www-form-urlencoded");
-        let headers = HeaderMap::from_iter([(http::header::CONTENT_TYPE, content_type)]);
-
-        let request = Request { method: Method::POST, url: self.url(path), headers, body: body.into() };
-        Ok(self.http.open(&request).await?.headers().clone())
-    }
-
     /// Sends a request, prints the warnings of the response, and returns its body.
     pub(crate) async fn send(
         &self,
@@ -219,7 +209,7 @@ impl Client {
     }
 
     /// Returns a client for the push endpoint. It retries if the server is unreachable.
-    pub fn push_client(&self) -> PushClient {
+    pub(crate) fn push_client(&self) -> PushClient {
         PushClient {
             http: self.http.clone(),
             url: self.url(PUSH_PATH),
@@ -246,11 +236,6 @@ impl Client {
     /// Returns the connection settings.
     pub(crate) fn settings(&self) -> &Settings {
         &self.settings
-    }
-
-    /// Returns the tenant that requests name, or that of a server without tenants.
-    pub(crate) fn tenant(&self) -> &str {
-        self.settings.headers.get("x-scope-orgid").and_then(|tenant| tenant.to_str().ok()).unwrap_or("fake")
     }
 
     /// Returns the TLS configuration, for WebSocket connections.

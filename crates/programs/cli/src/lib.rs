@@ -1,5 +1,5 @@
-//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `push`, `import` and
-//! `delete`, and for Skald's analyses `errors`, `cost` and `runs`.
+//! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `push` and `import`,
+//! and for Skald's analyses `errors`, `cost` and `runs`.
 //!
 //! All but the analyses work against Skald and Loki, because the client uses only the HTTP API. It never reads a
 //! data directory or calls Skald's internal services. Queries are paginated and pushes apply backpressure, so
@@ -32,7 +32,6 @@ mod connection;
 mod console;
 mod context;
 mod cost;
-mod delete;
 mod environment;
 mod errors;
 mod explain;
@@ -40,7 +39,6 @@ mod files;
 mod flags;
 mod http;
 mod import;
-mod ingestion;
 mod labels;
 mod mcp;
 mod metric;
@@ -105,12 +103,6 @@ pub enum Command {
     Push(push::Args),
     /// Copy a time range of logs from another Loki-compatible server.
     Import(import::Args),
-    /// Preview, create, list and cancel delete requests.
-    #[command(subcommand)]
-    Delete(delete::Command),
-    /// Preview the rules that mask, drop and sample incoming logs.
-    #[command(subcommand)]
-    Ingestion(ingestion::Command),
 }
 
 /// Runs `command` to completion on a new Tokio runtime and returns the process exit code.
@@ -212,8 +204,6 @@ impl Command {
             Command::Mcp(args) => &args.connection,
             Command::Push(args) => &args.connection,
             Command::Import(args) => &args.connection,
-            Command::Delete(command) => command.connection(),
-            Command::Ingestion(ingestion::Command::Preview(args)) => &args.connection,
         }
     }
 
@@ -225,8 +215,6 @@ impl Command {
             Command::Errors(args) => errors::run(args, session).await?,
             Command::Cost(args) => cost::run(args, session).await?,
             Command::Runs(args) => return runs::run(args, session).await,
-            Command::Delete(command) => delete::run(command, session).await?,
-            Command::Ingestion(ingestion::Command::Preview(args)) => ingestion::run(args, session).await?,
             Command::Mcp(_) => mcp::run(session).await?,
             Command::Status(args) => return status::run(args, session).await,
             Command::Query(args) => return query::run(args, session).await,

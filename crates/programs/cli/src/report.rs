@@ -28,7 +28,7 @@ pub(crate) struct ReportFlags {
 
 /// The value of `--output` for a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ReportFormat {
+pub(crate) enum ReportFormat {
     /// Tables.
     Default,
     /// The response of the HTTP API.

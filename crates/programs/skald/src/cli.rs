@@ -176,7 +176,7 @@ pub(crate) enum Command {
     ///
     /// With --tenant, the servers may run, and the backup is added to what the tenant has. Nothing is overwritten.
     Restore(RestoreArgs),
-    /// Lint, test and sync alerting and recording rules.
+    /// Validate and sync alerting and recording rules.
     #[command(subcommand)]
     Rules(Box<RulesCommand>),
     /// Generate credentials for the auth file (auth.file).

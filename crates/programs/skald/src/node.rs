@@ -40,7 +40,6 @@ use prometheus::Registry;
 use roles::Roles;
 use skald_api::router::Api;
 use skald_auth::{Auth, MetricsOpen};
-use skald_cluster::Topology;
 use skald_cluster::{PeerTokens, Role};
 use skald_rpc::grpc::Services;
 use skald_rpc::memory::QueryMemory;
@@ -110,14 +109,14 @@ pub(crate) async fn run(loaded: LoadedConfig) -> Result<()> {
 
 /// Runs `startup`, and then waits for a signal or a shutdown request. Returns which of them arrived, for the log.
 async fn start_and_serve(
-    startup: impl Future<Output = Result<Arc<Topology>>>,
+    startup: impl Future<Output = Result<()>>,
     start_time: Instant,
     signals: &mut Signals,
     terminate: &Notify,
 ) -> Result<&'static str> {
     // A signal may interrupt startup, which is cancellation safe.
     tokio::select! {
-        result = startup => drop(result?),
+        result = startup => result?,
         name = signals.next() => return Ok(name),
     }
     tracing::info!(after = ?start_time.elapsed(), "ready");
@@ -155,26 +154,15 @@ pub(crate) fn verify(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Starts a server without logging, calls `work` with its HTTP address and its topology, stops the server, and
-/// returns the result of `work`.
-///
-/// # Errors
-/// Fails if the server cannot start.
-pub(crate) async fn run_with<T>(
-    loaded: LoadedConfig,
-    work: impl AsyncFnOnce(SocketAddr, Arc<Topology>) -> T,
-) -> Result<T> {
-    run_guarded(loaded, &|router, _| router, work).await
-}
-
-/// Like [`run_with`], but all requests pass through `guard`.
+/// Starts a server without logging, calls `work` with its HTTP address, stops the server, and returns the result of `work`.
+/// All requests pass through `guard`.
 ///
 /// # Errors
 /// Fails if the server cannot start.
 pub(crate) async fn run_guarded<T>(
     loaded: LoadedConfig,
     guard: Guard<'_>,
-    work: impl AsyncFnOnce(SocketAddr, Arc<Topology>) -> T,
+    work: impl AsyncFnOnce(SocketAddr) -> T,
 ) -> Result<T> {
     let registry = Registry::new();
     let process =
@@ -183,7 +171,7 @@ pub(crate) async fn run_guarded<T>(
 
     let host = Host::new(registry, node.tasks.clone());
     let result = match Box::pin(node.start_roles(loaded.config, host, Arc::default())).await {
-        Ok(topology) => Ok(work(node.address, topology).await),
+        Ok(()) => Ok(work(node.address).await),
         Err(error) => Err(error),
     };
     node.stop().await;
@@ -324,12 +312,7 @@ impl Node {
     /// Starts the roles, which includes WAL replay, and then routes requests to them.
     ///
     /// The shutdown API notifies `terminate` to stop the process.
-    async fn start_roles(
-        &mut self,
-        config: Config,
-        host: Host,
-        terminate: Arc<Notify>,
-    ) -> Result<Arc<Topology>> {
+    async fn start_roles(&mut self, config: Config, host: Host, terminate: Arc<Notify>) -> Result<()> {
         // Load the settings first, so that a mistake in them is reported before the store is opened.
         let limits = self.load_limits(&config, &host.registry)?;
         let auth = self.load_auth(&config)?;
@@ -366,7 +349,7 @@ impl Node {
         self.running = Some(RunningState { cluster, roles, grpc, shutdown_handler, audit: context.audit });
         self.process.set_phase(Phase::Running);
         self.gate.open(api.router);
-        Ok(context.topology)
+        Ok(())
     }
 
     /// Performs the steps that need the started roles, but must precede the first request.

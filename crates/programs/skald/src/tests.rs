@@ -82,8 +82,8 @@ async fn check(more_settings: &[(&str, &str)], run: fn(Tester) -> Vec<String>) {
         settings.map(|(key, value)| Flag { name: key.into(), key: Some(key.into()), value: value.into() });
     let config = Config::load(&Sources { flags: flags.collect(), ..Sources::default() }).unwrap();
 
-    let test = async |address, _| skald_runtime::blocking(move || run(Tester::new(address))).await.unwrap();
-    let failures = Box::pin(crate::node::run_with(config, test)).await.unwrap();
+    let test = async |address| skald_runtime::blocking(move || run(Tester::new(address))).await.unwrap();
+    let failures = Box::pin(crate::node::run_guarded(config, &|router, _| router, test)).await.unwrap();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 

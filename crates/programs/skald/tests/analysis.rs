@@ -1,6 +1,7 @@
 //! Tests of the analysis endpoints against the real binary.
 
 mod airflow;
+mod bundled_rules;
 mod compare;
 mod cost;
 mod curves;

@@ -205,7 +205,6 @@ fn empty_answers_say_what_was_searched_and_what_exists() {
         (&["errors", "app:shop", "-o", "json"][..], values),
         (&["query", "--instant", r#"rate({app="test"}[1h]) / rate({app="shop"}[1h])"#], values),
         (&["runs", "--query", "app:shop"], values),
-        (&["delete", "preview", "app:shop", "--since", "1h"], "nothing matches"),
         (&["errors", "three"], "show what is there"),
         (&["errors"], "ignores standard input"),
         (&["labels", "team"], "The stream labels are app, service_name."),

@@ -270,27 +270,3 @@ fn rejects_invalid_retention_config() {
         assert!(error.contains(expected), "{limits}: {error}");
     }
 }
-
-#[test]
-fn command_line_deletes_what_it_previews_and_cancels_that() {
-    let (_dir, server) = Server::start_temp(&[]);
-    let time = crate::support::now();
-    server.push(&[(time - 2, "kept"), (time - 1, "card=1")]);
-    let address = format!("--addr=http://{}", server.address());
-    let delete = |arguments: &[&str]| {
-        let output = crate::support::run(&[&["delete"], arguments, &[&address]].concat());
-        (output.status.success(), String::from_utf8(output.stdout).unwrap())
-    };
-    let query = r#"{app="test"} |= "card=""#;
-
-    assert!(delete(&["preview", query, "--since=1h"]).1.contains("would delete 1 entry"));
-    assert!(!delete(&["create", query, "--since=1h"]).0, "nobody has confirmed");
-    assert!(!delete(&["create", query, "--yes"]).0, "the range is missing");
-    assert_eq!(server.lines(), ["kept", "card=1"]);
-
-    let (_, id) = delete(&["create", query, "--since=1h", "--yes"]);
-    assert_eq!(server.lines(), ["kept"]);
-    assert!(delete(&["list"]).1.contains(id.trim()));
-    assert!(delete(&["cancel", id.trim()]).0);
-    assert_eq!(server.lines(), ["kept", "card=1"]);
-}

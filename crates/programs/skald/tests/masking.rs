@@ -2,9 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::{
-    Server, assert_contains, files_containing, now, poll_until, replace_file, run, url_encode,
-};
+use crate::support::{Server, assert_contains, files_containing, now, poll_until, replace_file, url_encode};
 
 const JSON: &str = "application/json";
 
@@ -61,7 +59,7 @@ fn masks_lines_and_metadata_of_every_protocol_before_the_wal() {
 }
 
 #[test]
-fn previews_rules_and_reloads_them_with_the_limits() {
+fn reloads_rules_with_the_limits() {
     let dir = tempfile::tempdir().unwrap();
     let overrides = dir.path().join("overrides.yaml");
     replace_file(&overrides, "overrides: {}");
@@ -73,13 +71,6 @@ fn previews_rules_and_reloads_them_with_the_limits() {
         {"name": "health", "query": r#"{app="test"} |= "/health""#, "action": "drop"},
         {"name": "cards", "query": "{}", "action": "mask", "regex": r"card (\d+)"},
     ]);
-    let draft = dir.path().join("rules.yaml");
-    replace_file(&draft, &json!({"ingestion_rules": rules}).to_string());
-    let address = format!("--addr=http://{}", server.address());
-    let preview = run(&["ingestion", "preview", draft.to_str().unwrap(), &address]);
-    assert!(preview.status.success(), "{preview:?}");
-    assert_contains(&String::from_utf8_lossy(&preview.stdout), &["health", "card <masked>"]);
-
     replace_file(&overrides, &json!({"overrides": {"fake": {"ingestion_rules": rules}}}).to_string());
     poll_until(|| server.get("/runtime_config").1.contains("cards"), || server.log());
     server.push(&[(now(), "GET /health"), (now(), "card 4222")]);

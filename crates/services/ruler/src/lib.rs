@@ -2,8 +2,7 @@
 //! samples through Prometheus remote write.
 //!
 //! [`Ruler`] loads rule groups ([`rules`]) from a rule store ([`store`]) and evaluates them through a
-//! [`QueryClient`]. [`DryRun`] evaluates rules without side effects, and [`lint_rule`] reports likely
-//! errors in them.
+//! [`QueryClient`].
 //!
 //! # Guarantees
 //! - A restart, a crash, or a handover of a group to another ruler does not resolve or duplicate an alert,
@@ -48,11 +47,9 @@ mod alerts;
 mod channels;
 mod compiled;
 mod config;
-mod dry_run;
 mod endpoint;
 mod evaluator;
 mod group;
-mod lint;
 mod memory;
 mod metrics;
 mod notifier;
@@ -78,8 +75,6 @@ pub use config::{
     AlertmanagerClient, AlertmanagerConfig, Config, KubernetesConfig, QueueConfig, RemoteWriteConfig,
     WalConfig, WriteClientConfig,
 };
-pub use dry_run::{DryRun, DryRunOptions, FiringAlert};
-pub use lint::{lint_rule, selectors};
 pub use overrides::{
     InvalidOverride, redacted_alertmanager_overrides, redacted_channel_overrides,
     redacted_remote_write_overrides,

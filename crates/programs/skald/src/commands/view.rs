@@ -73,7 +73,7 @@ pub(crate) fn run(args: &ViewArgs) -> Result<()> {
     let serve = async {
         let loaded = configure(directory.path(), args.port)?;
         let guard = |router, address| token.guard(router, address);
-        let on_ready = async |address, _| show(args, address, &token, directory.path()).await;
+        let on_ready = async |address| show(args, address, &token, directory.path()).await;
         Box::pin(node::run_guarded(loaded, &guard, on_ready)).await?
     };
 

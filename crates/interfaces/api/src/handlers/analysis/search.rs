@@ -58,11 +58,7 @@ async fn translator(request: &AnalysisRequest<'_>, range: TimeRange) -> Result<T
     if request.params.first("for") == "rule" {
         std::sync::Arc::make_mut(&mut limits).behavior.dialect = Dialect::Loki;
     }
-    let names = match request.params.first("for") {
-        "streams" => Names::Labels,
-        "delete" => Names::LabelsFirst,
-        _ => Names::Any,
-    };
+    let names = if request.params.first("for") == "streams" { Names::Labels } else { Names::Any };
     Ok(Translator::new(request.analyzer.clone(), &limits, range, names).await?)
 }
 

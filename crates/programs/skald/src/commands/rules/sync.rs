@@ -14,7 +14,7 @@ use skald_rpc::rules::PERSONAL_NAMESPACE;
 use skald_ruler::rules::{Pairs, Rule, RuleGroup, to_yaml};
 
 use super::RuleFiles;
-use super::files::{NamespacedGroup, read_namespaced_groups};
+use super::files::{NamespacedGroup, read_groups};
 
 /// The ruler loads new rules in the background. This is how often and how long the command waits for that.
 const LOAD_CHECKS: usize = 20;
@@ -75,8 +75,10 @@ struct Change<'g> {
 
 pub(super) async fn run(args: &Args, mode: Mode) -> Result<ExitCode> {
     let mut desired = Groups::new();
-    for NamespacedGroup { namespace, group } in read_namespaced_groups(&args.files.files)? {
-        desired.insert(GroupId { namespace, name: group.name.clone() }, group);
+    for path in &args.files.files {
+        for NamespacedGroup { namespace, group } in read_groups(path)? {
+            desired.insert(GroupId { namespace, name: group.name.clone() }, group);
+        }
     }
 
     let client = Session::new(&args.connection)?.client;
