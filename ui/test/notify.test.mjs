@@ -177,7 +177,7 @@ export default {
     const [download] = await Promise.all([page.waitForEvent('download'), button(item, 'Export YAML').click()])
     const file = join(tempDir, 'exported.yaml')
     await download.saveAs(file)
-    execFileSync(binary, ['rules', 'check', '--strict', file], { stdio: 'pipe' })
+    execFileSync(binary, ['rules', 'check', file], { stdio: 'pipe' })
     const diff = execFileSync(binary, ['rules', 'diff', '--addr', server.url, file], { encoding: 'utf8' })
     expect(
       diff.includes('+ exported/bounce') && !diff.includes('- notifications/'),

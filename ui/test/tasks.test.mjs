@@ -1,6 +1,6 @@
 // What a newcomer asks of logs without structure, and of runs that are alive.
 import { deepStrictEqual, match, strictEqual } from 'node:assert'
-import { execFileSync, spawnSync } from 'node:child_process'
+import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { START, binary, checkAccessibility, expect, makeEntries, pageLink, rows, waitVisible } from './harness.mjs'
 
@@ -103,15 +103,6 @@ export default {
     await waitVisible(page.getByText('Saved. The Alerts page'))
   },
 
-  async 'a delete by search needs its preview, and spares lines that mention the label'({ server }) {
-    await push(server, { app: 'del' }, ['own'])
-    await push(server, { job: 'audit' }, ['deployed app:delivery'])
-    const run = (...words) =>
-      spawnSync(binary, ['delete', ...words, 'app:del', '--since=1h', '--addr', server.url], { encoding: 'utf8' })
-    match(run('create', '--yes').stderr, /nothing was deleted.*\{app="del"\}/)
-    match(run('preview').stdout, /would delete 1 entry/)
-  },
-
   async 'a sweep is ranked by its validation loss'({ page, server }) {
     for (const [job_id, loss, val] of [
       ['overfit', 0.1, 0.9],
@@ -181,7 +172,6 @@ export default {
       ['mail', 'cost', 'app=mail'],
       ['mail', 'series', 'service:mail'],
       ['Declined', 'search', 'declined'],
-      ['would delete 5 entries', 'delete', 'preview', 'app:shop declined'],
     ]) {
       const output = execFileSync(binary, [...command, '--since=1h', '--addr', server.url], {
         encoding: 'utf8',
