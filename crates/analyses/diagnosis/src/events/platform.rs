@@ -33,7 +33,7 @@ pub(crate) fn event<'a>(job: &Job, line: &'a Line, roster: &Roster, index: usize
 
     let origin = Origin {
         host: report.part.clone(),
-        rank: report.part.strip_prefix("rank ").and_then(|rank| rank.parse().ok()),
+        rank: report.part.strip_prefix("rank ").and_then(|rest| rest.split(' ').next()?.parse().ok()),
     };
     let worker = if is_explained { WorkerId::default() } else { roster.resolve(&origin) };
     let headline = Some(Length::Headline.shorten(&text.replace('\n', " ")));

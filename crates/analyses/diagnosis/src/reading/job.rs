@@ -36,6 +36,8 @@ pub struct Job {
     cut_attempt: Option<StateReport>,
     /// When it was submitted, if an earlier run had its labels.
     pub reused_at: Option<Timestamp>,
+    /// When it was started again after it had ended, even if its reports count no attempts.
+    relaunched_at: Option<Timestamp>,
     /// When its state was last known to hold.
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
@@ -57,6 +59,7 @@ impl Job {
         let mut reports = Vec::from_iter(reports);
         reports.sort();
         let reused_at = keep_newest_run(&mut reports);
+        let relaunched_at = find_relaunch(&reports);
         let observed = reports.last()?.0;
         let was_followed =
             reports.iter().any(|(time, report)| report.state == State::Running && *time < observed);
@@ -87,6 +90,7 @@ impl Job {
             past,
             cut_attempt,
             reused_at,
+            relaunched_at,
             observed,
             was_followed,
             is_repeated: false,
@@ -125,6 +129,7 @@ impl Job {
             return starts;
         }
 
+        starts.extend(self.relaunched_at.map(|time| ("", time)));
         for attempt in self.past.iter().chain(&self.current) {
             let host = if attempt.platform == KUBERNETES { attempt.part.as_str() } else { "" };
             if !host.is_empty() && self.current.binary_search_by_key(&host, |part| &part.part).is_err() {
@@ -230,6 +235,15 @@ fn keep_newest_run(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timest
     if ids.len() > 1 { starts.chain([reports.first()?.0]).min() } else { None }
 }
 
+/// Returns the latest start of the whole run, if an earlier start has led to a final state.
+fn find_relaunch(reports: &[(Timestamp, StateReport)]) -> Option<Timestamp> {
+    let mut wholes = reports.iter().map(|(_, report)| report).filter(|report| report.part.is_empty());
+    let last = wholes.clone().filter_map(|whole| whole.start_second).max()?;
+    let has_ended =
+        wholes.any(|whole| whole.state.is_final() && whole.start_second.is_some_and(|start| start < last));
+    has_ended.then(|| last.saturating_mul(SECOND))
+}
+
 /// Returns the latest attempt of the whole run and of each part, by name, and adds the others to `past`. `reports` are sorted.
 fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateReport>) -> Vec<Attempt> {
     // The time of an end may be before that at which its source saw the attempt run.
@@ -301,8 +315,9 @@ fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<Sta
 
     let replaced = attempts.extract_if(.., |Attempt { report, last_second, .. }| {
         let end = report.end_second.unwrap_or(*last_second).max(report.start_second.unwrap_or(*last_second));
-        // A rank keeps its name when it is started again, and may crash before the last of its peers has started.
-        let can_be_replaced = !report.part.is_empty() && !report.part.starts_with("rank ");
+        // These keep their names when they are started again. A later part is a peer or the next step of a script.
+        let keeps_name = ["rank ", "command "].iter().any(|kind| report.part.starts_with(kind));
+        let can_be_replaced = !report.part.is_empty() && !keeps_name;
         can_be_replaced && report.state.is_final() && Some(end) < last_start
     });
     replaced.map(|attempt| attempt.report).collect()

@@ -61,6 +61,30 @@ fn a_deadline_is_not_blamed_on_a_pod_that_was_replaced() {
 }
 
 #[test]
+fn the_next_command_of_a_script_does_not_hide_a_crash_but_its_repetition_does() {
+    let mut log = Log::default();
+    log.line(1.0, "", "loading").line(21.0, "", "copying");
+    for (first, second, expected) in [
+        ("command fit.py", "command cp", "failed"),
+        ("rank 1 of fit.py", "rank 1 of cp", "failed"),
+        ("command fit.py", "command fit.py", "succeeded"),
+    ] {
+        let reports = [pod(first, 0, "", Some(139)), pod(second, 20, "", Some(0))];
+        let reports =
+            reports.map(|(time, part)| (time, StateReport { platform: "skald push".into(), ..part }));
+        assert_run(&log.reported(&reports, 35), expected);
+    }
+}
+
+#[test]
+fn a_run_that_is_started_again_under_its_id_has_the_cause_of_its_last_launch() {
+    let mut log = Log::default();
+    log.line(9.0, "", "ValueError: first").line(29.0, "", "KeyError: second");
+    let reports = [pod("", 0, "", Some(1)), pod("", 20, "", Some(1))];
+    assert_run(&log.reported(&reports, 35), "failed code: KeyError: second");
+}
+
+#[test]
 fn a_retry_that_needs_action_is_a_failure() {
     let mut log = Log::default();
     log.fail(9.0, "a");

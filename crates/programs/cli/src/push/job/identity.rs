@@ -43,6 +43,8 @@ pub(super) struct Identity {
     pub(super) labels: Labels,
     /// The first report, as if the command were the whole run.
     pub(super) report: StateReport,
+    /// The file name of the script or program, which tells the commands of one run apart.
+    pub(super) program: String,
     /// Whether a scheduler or a launcher has named the run, which may then have other commands and other reports.
     pub(super) is_nested: bool,
     pub(super) start: Timestamp,
@@ -88,6 +90,7 @@ impl Identity {
         }
         let labels = Labels::from_pairs(labels);
 
+        let program = name(command);
         let report = StateReport {
             id,
             platform: "skald push".to_owned(),
@@ -95,7 +98,7 @@ impl Identity {
             name: environment
                 .get("SLURM_JOB_NAME")
                 .filter(|name| name != "skald")
-                .unwrap_or_else(|| name(command)),
+                .unwrap_or_else(|| program.clone()),
             owner: ["USER", "LOGNAME", "SLURM_JOB_USER"]
                 .into_iter()
                 .find_map(|name| environment.get(name))
@@ -106,7 +109,7 @@ impl Identity {
             attempt: environment.get("SLURM_RESTART_COUNT").and_then(|count| count.parse().ok()).unwrap_or(0),
             ..StateReport::default()
         };
-        Self { labels, report, is_nested, start }
+        Self { labels, report, program, is_nested, start }
     }
 }
 

@@ -36,9 +36,13 @@ impl Transcript {
 
         // The user's own labels can name the run and the rank, too.
         let id = labels.get("job_id").map_or(identity.report.id.clone(), str::to_owned);
-        let rank =
-            ["rank", "task"].into_iter().find_map(|name| Some(format!("{name} {}", labels.get(name)?)));
-        let part = rank.or_else(|| identity.is_nested.then(|| "command".to_owned())).unwrap_or_default();
+        let program = &identity.program;
+        let part = match (labels.get("rank"), labels.get("task")) {
+            (Some(rank), _) => format!("rank {rank} of {program}"),
+            (None, Some(task)) => format!("command {program} of task {task}"),
+            (None, None) if identity.is_nested => format!("command {program}"),
+            (None, None) => String::new(),
+        };
 
         let mut transcript = Self {
             assemblers: std::array::from_fn(|_| LineAssembler::new(limits.max_line_bytes)),
@@ -164,7 +168,8 @@ mod tests {
 
     fn last_report(labels: &[(&str, &str)], is_nested: bool, messages: Vec<Message>) -> StateReport {
         let report = StateReport { id: "7".into(), ..StateReport::default() };
-        let identity = Identity { labels: Labels::from_pairs(labels.to_vec()), report, is_nested, start: 0 };
+        let labels = Labels::from_pairs(labels.to_vec());
+        let identity = Identity { labels, report, program: "fit.py".into(), is_nested, start: 0 };
         let mut transcript =
             Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), identity);
         for message in messages {
@@ -196,7 +201,7 @@ mod tests {
         let part = |labels, is_nested| last_report(labels, is_nested, vec![Message::Exit(0)]).part;
         assert_eq!(
             [part(&[], false), part(&[], true), part(&[("rank", "3")], false)],
-            ["", "command", "rank 3"]
+            ["", "command fit.py", "rank 3 of fit.py"]
         );
     }
 }
