@@ -92,14 +92,7 @@ impl Stack {
         });
         fs::write(dir.path().join("config.yaml"), config.to_string()).unwrap();
 
-        let mut command = skald(&["collect"]);
-        let mut collector =
-            Process::spawn(command.current_dir(&dir).env("TZ", "JST-9"), &dir.path().join("log")).unwrap();
-        collector
-            .wait_for("the collector", Duration::from_secs(60), |process| {
-                process.log().find("server listening")
-            })
-            .unwrap();
+        let collector = start_collector(&dir);
         Self { server, collector, push_address: format!("127.0.0.1:{push_port}"), syslog_address, dir }
     }
 
@@ -171,6 +164,16 @@ fn fill(template: &Value) -> [Vec<u8>; 5] {
     let template = template.to_string();
     let (before, after) = template.split_once('@').unwrap();
     LINES.map(|(line, _)| [before.as_bytes(), line, after.as_bytes()].concat())
+}
+
+fn start_collector(dir: &TempDir) -> Process {
+    let mut command = skald(&["collect"]);
+    let mut collector =
+        Process::spawn(command.current_dir(dir).env("TZ", "JST-9"), &dir.path().join("log")).unwrap();
+    collector
+        .wait_for("the collector", Duration::from_secs(60), |process| process.log().find("server listening"))
+        .unwrap();
+    collector
 }
 
 #[test]
@@ -295,4 +298,25 @@ fn tail_prints_each_line_once_across_reconnects() {
         poll_until(|| tail.log().matches("reconnecting").count() > reconnects, || tail.log());
     }
     assert_eq!(fs::read_to_string(&printed).unwrap(), "one\ntwo\nthree\n");
+}
+
+#[test]
+fn collector_warns_of_files_that_left_while_it_was_stopped() {
+    let Stack { server, collector, dir, .. } = Stack::start();
+    let path = |name: &str| dir.path().join(name);
+    for name in ["moved.log", "rewritten.log", "kept.log"] {
+        fs::write(path(name), format!("first line of {name}\n")).unwrap();
+    }
+    poll_until(|| server.export_lines(&[("query", r#"{via="file"}"#)]).len() == 3, || collector.log());
+    collector.stop().unwrap();
+
+    fs::create_dir(path("old")).unwrap();
+    fs::rename(path("moved.log"), path("old/moved.log.1")).unwrap();
+    fs::write(path("rewritten.log"), "other\n").unwrap();
+    let collector = start_collector(&dir);
+    let warns_of = |name| {
+        collector.log().lines().any(|line| line.contains("collector was stopped") && line.contains(name))
+    };
+    poll_until(|| warns_of("moved.log") && warns_of("rewritten.log"), || collector.log());
+    assert!(!warns_of("kept.log"));
 }
