@@ -141,7 +141,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<Outcome> {
         }
         _ => {}
     }
-    if args.verdict.exit_verdict { verdict_outcome(&response) } else { Ok(Outcome::Success) }
+    if args.verdict.exit_verdict { verdict_outcome(&response, warnings) } else { Ok(Outcome::Success) }
 }
 
 /// Removes the runs that `--status` and `--category` exclude. If that leaves none, says which there are.
@@ -154,13 +154,15 @@ fn apply_filters(args: &Args, session: &Session, list: &mut RunList) {
     list.runs.retain(|run| args.selects(run));
 }
 
-fn verdict_outcome(response: &Response) -> Result<Outcome> {
+fn verdict_outcome(response: &Response, warnings: &[String]) -> Result<Outcome> {
     let run = match response {
         Response::Diagnosis(report) => &report.run,
         Response::List(list) if list.runs.len() == 1 => &list.runs[0],
         _ => bail!("--exit-verdict needs exactly one run; name its file, or add --run"),
     };
-    Ok(run.next.verdict.map_or(Outcome::Success, Outcome::Verdict))
+    // A scheduler sees only the exit code, and the failure may be in a file that could not be read.
+    let no_failure = if warnings.is_empty() { Outcome::Success } else { Outcome::Incomplete };
+    Ok(run.next.verdict.map_or(no_failure, Outcome::Verdict))
 }
 
 fn is_path(target: &Path) -> bool {

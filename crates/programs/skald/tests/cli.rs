@@ -322,3 +322,14 @@ fn collect_subcommand_says_how_to_build_a_missing_collector() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(stderr(&output).contains("--package skald-collector"), "{output:?}");
 }
+
+#[test]
+fn verdict_is_no_success_if_a_file_cannot_be_read() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("slurm-2.out"), "step=1 loss=0.5\n").unwrap();
+    let exit_code = || skald(&["runs", "--exit-verdict"]).arg(dir.path()).output().unwrap().status.code();
+    assert_eq!(exit_code(), Some(0));
+
+    std::fs::write(dir.path().join("slurm-2.err.gz"), b"\x1f\x8b\x08\0\0\0\0\0\0\x03damaged").unwrap();
+    assert_eq!(exit_code(), Some(1));
+}
