@@ -138,3 +138,9 @@ fn an_entry_leads_to_its_whole_record() {
         assert_eq!(record["signature"], "IOException: full in shop.Cart.save (Cart.java)");
     }
 }
+
+#[test]
+fn rejects_an_unknown_purpose() {
+    let (_dir, server) = Server::start_temp(&[]);
+    assert_eq!(server.get("/api/v1/search?text=a&for=delete").0, 400);
+}

@@ -54,11 +54,14 @@ pub(crate) async fn explanation(state: QueryState, request: RequestContext) -> H
 
 async fn translator(request: &AnalysisRequest<'_>, range: TimeRange) -> Result<Translator, ApiError> {
     let mut limits = request.shared.limits.for_query(&request.analyzer.tenant);
-    // The selector of a rule must require a label, as in Loki.
-    if request.params.first("for") == "rule" {
-        std::sync::Arc::make_mut(&mut limits).behavior.dialect = Dialect::Loki;
+    let mut names = Names::Any;
+    match request.params.first("for") {
+        "" => {}
+        // The selector of a rule must require a label, as in Loki.
+        "rule" => std::sync::Arc::make_mut(&mut limits).behavior.dialect = Dialect::Loki,
+        "streams" => names = Names::Labels,
+        other => return Err(invalid("for", format!("expected rule or streams, got {other:?}"))),
     }
-    let names = if request.params.first("for") == "streams" { Names::Labels } else { Names::Any };
     Ok(Translator::new(request.analyzer.clone(), &limits, range, names).await?)
 }
 
