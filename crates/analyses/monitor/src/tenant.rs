@@ -246,7 +246,7 @@ impl Tenant {
         let trackers = self.watched.values().map(|watch| &watch.tracker).filter(is_ready);
         let mut due: Vec<_> =
             trackers.filter(|tracker| tracker.due_at(self.context.interval) <= now).collect();
-        due.sort_by_cached_key(|tracker| (!tracker.is_news, tracker.due_at(self.context.interval)));
+        due.sort_by_cached_key(|tracker| (!tracker.is_news, tracker.waiting_since(self.context.interval)));
         due.into_iter().map(|tracker| tracker.locator.key.clone()).collect()
     }
 

@@ -262,6 +262,11 @@ impl Tracker {
             .min(status_due)
     }
 
+    /// Returns its place in the queue. Old lines that are found again make it due in the past, which must not starve the others.
+    pub(crate) fn waiting_since(&self, interval: Duration) -> Timestamp {
+        self.due_at(interval).max(self.examined_at)
+    }
+
     /// Returns from when on the new `phase` of `run` can be believed. `has_peers` tells whether other trials log beside it.
     pub(crate) fn settled_at(
         &self,
@@ -330,6 +335,20 @@ mod tests {
 
         tracker.add_found(times, Duration::from_secs(10), 2 * HOUR);
         assert_eq!(tracker.own_time(2 * HOUR), 4 * HOUR, "finding the line again does not end the silence");
+    }
+
+    #[test]
+    fn run_that_is_found_again_waits_behind_those_that_were_due_before_its_examination() {
+        const MINUTE: i64 = 60_000_000_000;
+        let interval = Duration::from_secs(10);
+        let mut waiting = Tracker::default();
+        waiting.request(5 * MINUTE);
+
+        let mut found = Tracker::default();
+        found.set_examined(None, 6 * MINUTE);
+        found.add_found(TimeRange::inclusive(MINUTE, MINUTE), interval, 7 * MINUTE);
+        assert!(found.due_at(interval) < waiting.due_at(interval));
+        assert!(found.waiting_since(interval) > waiting.waiting_since(interval));
     }
 
     #[test]
