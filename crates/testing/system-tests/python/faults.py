@@ -2,7 +2,7 @@
 
 For each fault, the first sentence of `skald status` must name it on every member within 5 s, and so must the first panel of the dashboard.
 Exactly one alert must fire, and all three must clear after the repair. The alerts wait seconds instead of minutes, in the same order,
-so this takes about 20 minutes.
+so this takes about 25 minutes.
 
 Requires minio, prometheus and faketime, and root to mount small disks.
 """
@@ -51,14 +51,14 @@ def shipped_timing():
 
 
 def short_timing():
-    """Keeps 25 s between the alerts that wait for 3 and for 5 minutes, because a finding can be 15 s older than its symptom."""
+    """Lets the alerts on symptoms wait 55 s. After a repair, a flush can wait 30 s for its retry, and a finding can be 15 s old."""
 
     def shorten(wait):
         minutes = int(wait[1])
-        return f"for: {10 if minutes <= 3 else 35 if minutes <= 5 else 50}s"
+        return f"for: {10 if minutes <= 3 else 55 if minutes <= 5 else 70}s"
 
     alerts = re.sub(r"for: (\d+)m", shorten, shipped_timing().alerts)
-    return Timing(re.sub(r"\[\d+m\]", "[20s]", alerts), 75, 180, "5s")
+    return Timing(re.sub(r"\[\d+m\]", "[20s]", alerts), 95, 180, "5s")
 
 
 class Status(NamedTuple):
