@@ -42,7 +42,7 @@ await() {
 # Prints the machine's writable kernel settings, except those that change by themselves or with network interfaces.
 kernel_settings() {
     find /proc/sys /sys/module/*/parameters -type f -perm -u+rw |
-        grep -vE '/(ns_last_pid|stat_refresh|tainted|perf_event_max_sample_rate)$|/net/[^/]+/(conf|neigh)/' |
+        grep -vE '/(ns_last_pid|stat_refresh|tainted|tcp_fastopen_key|perf_event_max_sample_rate)$|/net/[^/]+/(conf|neigh)/' |
         sort | { xargs grep -Hsa '' || true; } # Some settings cannot be read.
 }
 
