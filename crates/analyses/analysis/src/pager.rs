@@ -121,7 +121,7 @@ impl Pager {
     }
 
     /// Like [`Self::next`], for a reader that records its progress as a time. The page has all ties of its last entry, and
-    /// those for which it has no room are [abridged](abridge).
+    /// those for which it has no room are abridged.
     ///
     /// # Errors
     /// See [`Self::next`].
