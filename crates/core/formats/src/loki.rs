@@ -70,7 +70,7 @@ pub struct Decoder {
 /// A decoded push.
 #[derive(Debug)]
 pub struct Decoded {
-    /// Has at least one stream. The timestamp of an entry may be [missing](arrival::is_missing).
+    /// Has at least one stream. The timestamp of an entry may be [missing](crate::arrival::is_missing).
     pub push: Push,
     /// The records that are not in `push`.
     pub malformed: MalformedRecords,

@@ -58,7 +58,7 @@ impl Tasks {
         Self::default()
     }
 
-    /// Returns the errors of the [`FileWatcher`](crate::FileWatcher) tasks whose files are invalid now, by setting.
+    /// Returns the errors of the [`FileWatcher`](crate::reload::FileWatcher) tasks whose files are invalid now, by setting.
     pub fn reload_errors(&self) -> &Arc<Mutex<BTreeMap<String, String>>> {
         &self.0.reload_errors
     }
