@@ -2,6 +2,7 @@
 //!
 //! The result depends only on the set of reports, so they may be repeated, late and in any order.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -32,8 +33,7 @@ pub struct Job {
     current: Vec<StateReport>,
     /// All other attempts.
     past: Vec<StateReport>,
-    /// The attempt that the platform has ended because the previous one had failed.
-    cut_attempt: Option<StateReport>,
+    aftermath: Option<Aftermath>,
     /// When it was submitted, if an earlier run had its labels.
     pub reused_at: Option<Timestamp>,
     /// When it was started again after it had ended, even if its reports count no attempts.
@@ -46,11 +46,19 @@ pub struct Job {
     pub(crate) is_repeated: bool,
 }
 
-/// The latest report of one attempt, and the Unix seconds at which the attempt and that report appeared.
+/// What began after the failure that decides a run: a restart that the platform has cut short, or the next command of a script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Aftermath {
+    /// The pod, or empty for all hosts.
+    host: String,
+    start: Timestamp,
+}
+
+/// The latest report of one attempt, the Unix second at which the attempt appeared, and the time of that report.
 struct Attempt {
     report: StateReport,
     first_second: i64,
-    last_second: i64,
+    observed: Timestamp,
 }
 
 impl Job {
@@ -59,7 +67,8 @@ impl Job {
         let mut reports = Vec::from_iter(reports);
         reports.sort();
         let reused_at = keep_newest_run(&mut reports);
-        let relaunched_at = find_relaunch(&reports);
+        let launches = find_launches(&reports);
+        let relaunched_at = find_relaunch(&reports, &launches);
         let observed = reports.last()?.0;
         let was_followed =
             reports.iter().any(|(time, report)| report.state == State::Running && *time < observed);
@@ -67,18 +76,25 @@ impl Job {
         let mut past = Vec::new();
         let mut attempts = latest_attempts(reports, &mut past);
         let whole = attempts.first().filter(|first| first.report.part.is_empty());
-        let end = whole.filter(|whole| whole.report.state.is_final()).map(|whole| whole.last_second);
+        let end = whole.filter(|whole| whole.report.state.is_final()).map(Attempt::last_second);
         // A deadline ends the parts that run, however earlier ones have failed.
         let has_failed = whole.is_some_and(|whole| {
             whole.report.state == State::Failed && whole.report.reason != DEADLINE_EXCEEDED
         });
-        let cut_attempt = if has_failed { take_cut_attempt(&mut attempts, &mut past) } else { None };
+        let has_whole = whole.is_some();
+        let mut aftermath = if has_failed { take_cut_attempt(&mut attempts, &mut past) } else { None };
         past.extend(take_replaced_parts(&mut attempts, has_failed));
 
+        let failed = attempts.iter().filter(|part| is_failed_part(&part.report));
+        let failed = failed.min_by_key(|part| (part.report.end_second.unwrap_or(i64::MAX), part.observed));
+        let aftermath_start = failed.and_then(|part| part.find_aftermath(&launches));
+        let failed_part = failed.map(|part| part.report.clone());
+
         let mut current = Vec::from_iter(attempts.into_iter().map(|attempt| attempt.report));
-        let failed = current.iter().filter(|part| !part.part.is_empty() && is_failure(part));
-        let failed_part = failed.min_by_key(|part| part.end_second.unwrap_or(i64::MAX)).cloned();
         let mut latest = summarize(&current, &past, failed_part.as_ref())?;
+        if !has_whole && latest.state == State::Failed {
+            aftermath = aftermath_start.map(|start| Aftermath { host: String::new(), start });
+        }
         latest.end_second = latest.end_second.or(end);
         for part in current.iter_mut().filter(|part| part.state == State::Running) {
             part.end_second = part.end_second.or(end);
@@ -88,7 +104,7 @@ impl Job {
             failed_part,
             current,
             past,
-            cut_attempt,
+            aftermath,
             reused_at,
             relaunched_at,
             observed,
@@ -116,7 +132,7 @@ impl Job {
 
     /// Returns how often the platform has started it again. Parts that restart together count once.
     pub(crate) fn restarts(&self) -> usize {
-        let replaced = self.past.iter().filter(|part| !part.part.is_empty() && is_failure(part)).count();
+        let replaced = self.past.iter().filter(|part| is_failed_part(part)).count();
         let parts = self.current.iter().filter(|part| !part.part.is_empty()).count();
         replaced.div_ceil(parts.max(1)).max(self.latest.attempt as usize)
     }
@@ -130,7 +146,10 @@ impl Job {
         }
 
         starts.extend(self.relaunched_at.map(|time| ("", time)));
-        for attempt in self.past.iter().chain(&self.current) {
+        // The last attempt counts, and it begins with the first of its commands and ranks.
+        let mut attempts = Vec::from_iter(self.past.iter().chain(&self.current));
+        attempts.sort_by_key(|attempt| (attempt.attempt, Reverse(attempt.start_second)));
+        for attempt in attempts {
             let host = if attempt.platform == KUBERNETES { attempt.part.as_str() } else { "" };
             if !host.is_empty() && self.current.binary_search_by_key(&host, |part| &part.part).is_err() {
                 starts.insert(host, Timestamp::MAX);
@@ -143,12 +162,10 @@ impl Job {
         starts
     }
 
-    /// Returns `true` for a line of an attempt that began after the run's fate was decided.
+    /// Returns `true` for a line of an attempt or a command that began after the run's fate was decided.
     pub(crate) fn is_after_failure(&self, host: &str, time: Timestamp) -> bool {
-        // The crash may be in the same second as the restart.
-        let is_later =
-            |cut: &StateReport| cut.start_second.is_some_and(|start| start < time.div_euclid(SECOND));
-        self.cut_attempt.as_ref().is_some_and(|cut| cut.part == host && is_later(cut))
+        let aftermath = self.aftermath.as_ref();
+        aftermath.is_some_and(|after| time >= after.start && (after.host.is_empty() || after.host == host))
     }
 
     /// Returns the latest time up to `now` at which the job is known to have been in its state.
@@ -224,6 +241,21 @@ impl Job {
     }
 }
 
+impl Attempt {
+    /// Returns from when on no line can explain its failure. The peers of a rank or a task still can, until the next command starts.
+    fn find_aftermath(&self, launches: &[Timestamp]) -> Option<Timestamp> {
+        let part = &self.report.part;
+        if part.starts_with("command ") && !part.contains(" of task ") {
+            return Some(self.observed.saturating_add(1));
+        }
+        launches.iter().copied().find(|time| *time > self.observed)
+    }
+
+    fn last_second(&self) -> i64 {
+        self.observed.div_euclid(SECOND)
+    }
+}
+
 /// Keeps the reports of the run that was submitted last. Returns when that was, if there were others.
 fn keep_newest_run(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timestamp> {
     let mut ids = BTreeSet::new();
@@ -235,13 +267,21 @@ fn keep_newest_run(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timest
     if ids.len() > 1 { starts.chain([reports.first()?.0]).min() } else { None }
 }
 
+/// Returns the times of the reports that were written as their attempts started, which are more exact than `start_second`.
+fn find_launches(reports: &[(Timestamp, StateReport)]) -> Vec<Timestamp> {
+    let running = reports.iter().filter(|(_, report)| report.state == State::Running);
+    let launches = running.filter(|(time, report)| report.start_second == Some(time.div_euclid(SECOND)));
+    launches.map(|(time, _)| *time).collect()
+}
+
 /// Returns the latest start of the whole run, if an earlier start has led to a final state.
-fn find_relaunch(reports: &[(Timestamp, StateReport)]) -> Option<Timestamp> {
+fn find_relaunch(reports: &[(Timestamp, StateReport)], launches: &[Timestamp]) -> Option<Timestamp> {
     let mut wholes = reports.iter().map(|(_, report)| report).filter(|report| report.part.is_empty());
     let last = wholes.clone().filter_map(|whole| whole.start_second).max()?;
     let has_ended =
         wholes.any(|whole| whole.state.is_final() && whole.start_second.is_some_and(|start| start < last));
-    has_ended.then(|| last.saturating_mul(SECOND))
+    let exact = launches.iter().copied().rfind(|time| time.div_euclid(SECOND) == last);
+    has_ended.then(|| exact.unwrap_or(last.saturating_mul(SECOND)))
 }
 
 /// Returns the latest attempt of the whole run and of each part, by name, and adds the others to `past`. `reports` are sorted.
@@ -260,10 +300,9 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
             report.start_second = report.start_second.or(known.and_then(|known| known.report.start_second));
         }
         if known.is_none_or(|known| advance(&report) >= advance(&known.report)) {
-            let last_second = time.div_euclid(SECOND);
-            let first_second =
-                known.map_or(report.start_second.unwrap_or(last_second), |known| known.first_second);
-            attempts.insert(key, Attempt { report, first_second, last_second });
+            let start = report.start_second.unwrap_or(time.div_euclid(SECOND));
+            let first_second = known.map_or(start, |known| known.first_second);
+            attempts.insert(key, Attempt { report, first_second, observed: time });
         }
     }
 
@@ -288,37 +327,41 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
     latest
 }
 
-/// Takes back the last restart of a failed run in which no part's latest attempt has failed, and returns that attempt.
+/// Takes back the last restart of a failed run in which no part's latest attempt has failed.
 ///
 /// Kubernetes counts the restarts of a container instead of its crashes. A Job with `restartPolicy: OnFailure` therefore fails just
 /// after its container has started again, and the crash that explains the failure is that of the attempt before.
-fn take_cut_attempt(attempts: &mut [Attempt], past: &mut Vec<StateReport>) -> Option<StateReport> {
-    if attempts.iter().any(|attempt| !attempt.report.part.is_empty() && is_failure(&attempt.report)) {
+fn take_cut_attempt(attempts: &mut [Attempt], past: &mut Vec<StateReport>) -> Option<Aftermath> {
+    if attempts.iter().any(|attempt| is_failed_part(&attempt.report)) {
         return None;
     }
 
-    let is_crash =
-        |part: &StateReport| part.platform == KUBERNETES && !part.part.is_empty() && is_failure(part);
-    let crashes = past.iter().enumerate().filter(|(_, part)| is_crash(part));
+    let crashes =
+        past.iter().enumerate().filter(|(_, part)| part.platform == KUBERNETES && is_failed_part(part));
     let (index, crash) = crashes.max_by_key(|(_, part)| part.end_second)?;
     let cut = attempts.iter_mut().find(|cut| cut.report.part == crash.part)?;
-    Some(std::mem::replace(&mut cut.report, past.remove(index)))
+    let cut = std::mem::replace(&mut cut.report, past.remove(index));
+    // The crash may be in the same second as the restart.
+    Some(Aftermath { host: cut.part, start: cut.start_second?.saturating_add(1).saturating_mul(SECOND) })
 }
 
 /// Removes the parts that had ended before the last one started. If the run `has_failed`, that is the last one that failed.
 fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<StateReport> {
     let parts = attempts.iter().filter(|attempt| !attempt.report.part.is_empty());
-    let starts = parts
-        .filter(|part| !has_failed || is_failure(&part.report))
-        .filter_map(|part| part.report.start_second.or(is_failure(&part.report).then_some(part.last_second)));
-    let last_start = starts.max();
+    let starts = parts.filter(|part| !has_failed || is_failure(&part.report)).filter_map(|part| {
+        let start = part.report.start_second.or(is_failure(&part.report).then_some(part.last_second()))?;
+        Some((start, part.report.attempt))
+    });
+    let Some((last_start, last_attempt)) = starts.max() else { return Vec::new() };
 
-    let replaced = attempts.extract_if(.., |Attempt { report, last_second, .. }| {
-        let end = report.end_second.unwrap_or(*last_second).max(report.start_second.unwrap_or(*last_second));
-        // These keep their names when they are started again. A later part is a peer or the next step of a script.
+    let replaced = attempts.extract_if(.., |attempt| {
+        let report = &attempt.report;
+        let last = attempt.last_second();
+        let end = report.end_second.unwrap_or(last).max(report.start_second.unwrap_or(last));
+        // These keep their names when they are started again. Within an attempt, a later part is a peer or the next step of a script.
         let keeps_name = ["rank ", "command "].iter().any(|kind| report.part.starts_with(kind));
-        let can_be_replaced = !report.part.is_empty() && !keeps_name;
-        can_be_replaced && report.state.is_final() && Some(end) < last_start
+        let can_be_replaced = !report.part.is_empty() && (!keeps_name || report.attempt < last_attempt);
+        can_be_replaced && report.state.is_final() && end < last_start
     });
     replaced.map(|attempt| attempt.report).collect()
 }
@@ -384,7 +427,7 @@ fn summarize(
         start_second: run.start_second.or(newest.start_second),
         owner: if run.owner.is_empty() { newest.owner.clone() } else { run.owner },
         id: run.id,
-        name: run.name,
+        name: whole.or(failed).unwrap_or(newest).name.clone(),
         schedule: run.schedule,
         links: run.links,
         ..decisive.clone()
@@ -398,6 +441,10 @@ fn find_missed_start<'a>(whole: &StateReport, current: &'a [StateReport]) -> Opt
         return None;
     }
     current.iter().find(|part| part.needs_action && part.state == State::Cancelled)
+}
+
+fn is_failed_part(report: &StateReport) -> bool {
+    !report.part.is_empty() && is_failure(report)
 }
 
 fn is_failure(report: &StateReport) -> bool {

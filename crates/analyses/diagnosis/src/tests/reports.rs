@@ -76,6 +76,64 @@ fn the_next_command_of_a_script_does_not_hide_a_crash_but_its_repetition_does() 
     }
 }
 
+/// A command of a Slurm job that `skald push` has run after `attempt` requeues.
+fn command(name: &str, attempt: u32, start: i64, exit_code: i32) -> (i64, StateReport) {
+    let (time, part) = pod(&format!("command {name}"), start, "", Some(exit_code));
+    (time, StateReport { platform: "skald push".into(), attempt, ..part })
+}
+
+#[test]
+fn a_command_that_is_skipped_after_a_requeue_does_not_keep_the_run_failed() {
+    let mut log = Log::default();
+    log.fail(9.0, "").line(21.0, "", "copying");
+    assert_run(&log.reported(&[command("a", 0, 0, 1), command("b", 1, 20, 0)], 35), "succeeded");
+}
+
+/// The report that `skald push` has sent when the command of `end` started, `millis` into its first second.
+fn launch(end: &(i64, StateReport), millis: i64) -> (i64, StateReport) {
+    let report = StateReport { state: State::Running, exit_code: None, end_second: None, ..end.1.clone() };
+    (report.start_second.unwrap() * SECOND + millis * 1_000_000, report)
+}
+
+#[test]
+fn the_steps_of_another_command_are_no_recovery() {
+    let mut log = Log::default();
+    log.line(1.0, "", "step=1 loss=0.9").line(2.0, "", "step=2 loss=0.8").fail(9.9, "");
+    log.line(10.2, "", "step=1 loss=0.5").line(15.0, "", "step=2 loss=0.4").line(19.0, "", "done");
+    // The second command follows the first, or runs beside it.
+    for (suffix, start) in [("", 10), (" of task 0", 10), ("", 5)] {
+        let mut fit = command(&format!("a{suffix}"), 0, 0, 1);
+        let mut test = command(&format!("b{suffix}"), 0, start, 0);
+        fit.1.name = "fit.py".into();
+        test.1.name = "test.py".into();
+
+        let run = log.reported(&[launch(&fit, 0), fit, launch(&test, 100), test], 35);
+        assert_run(&run, "failed code: KeyError");
+        assert_eq!(run.usage.job_name, "fit.py");
+    }
+}
+
+#[test]
+fn a_relaunch_begins_with_its_report_and_not_with_its_second() {
+    let mut log = Log::default();
+    log.fail(20.1, "").line(20.6, "", "loading");
+    let [first, second] = [pod("", 0, "", Some(1)), pod("", 20, "", Some(3))];
+    assert_run(
+        &log.reported(&[first, launch(&second, 500), second], 35),
+        "failed unknown: exited with code 3",
+    );
+}
+
+#[test]
+fn an_attempt_begins_with_its_first_command() {
+    let mut log = Log::default();
+    log.line(9.0, "", "ValueError: first").line(29.0, "", "KeyError: second").line(41.0, "", "copying");
+    for (crashed, next) in [("a", "b"), ("b", "a")] {
+        let reports = [command(crashed, 0, 0, 1), command(crashed, 1, 20, 1), command(next, 1, 40, 0)];
+        assert_run(&log.reported(&reports, 55), "failed code: KeyError: second");
+    }
+}
+
 #[test]
 fn a_run_that_is_started_again_under_its_id_has_the_cause_of_its_last_launch() {
     let mut log = Log::default();

@@ -10,6 +10,7 @@ use skald_formats::state_report::{State, StateReport};
 use skald_model::time::SECOND;
 use skald_model::{Labels, Timestamp};
 use skald_runtime::{Clock as _, SystemClock};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::session::env_var;
 
@@ -43,8 +44,8 @@ pub(super) struct Identity {
     pub(super) labels: Labels,
     /// The first report, as if the command were the whole run.
     pub(super) report: StateReport,
-    /// The file name of the script or program, which tells the commands of one run apart.
-    pub(super) program: String,
+    /// A hash of the command line, which tells the commands of one run apart without showing their arguments.
+    pub(super) command_hash: u32,
     /// Whether a scheduler or a launcher has named the run, which may then have other commands and other reports.
     pub(super) is_nested: bool,
     pub(super) start: Timestamp,
@@ -90,7 +91,6 @@ impl Identity {
         }
         let labels = Labels::from_pairs(labels);
 
-        let program = name(command);
         let report = StateReport {
             id,
             platform: "skald push".to_owned(),
@@ -98,7 +98,7 @@ impl Identity {
             name: environment
                 .get("SLURM_JOB_NAME")
                 .filter(|name| name != "skald")
-                .unwrap_or_else(|| program.clone()),
+                .unwrap_or_else(|| name(command)),
             owner: ["USER", "LOGNAME", "SLURM_JOB_USER"]
                 .into_iter()
                 .find_map(|name| environment.get(name))
@@ -109,7 +109,8 @@ impl Identity {
             attempt: environment.get("SLURM_RESTART_COUNT").and_then(|count| count.parse().ok()).unwrap_or(0),
             ..StateReport::default()
         };
-        Self { labels, report, program, is_nested, start }
+        let command_hash = xxh3_64(command.join("\0".as_ref()).as_encoded_bytes()) as u32;
+        Self { labels, report, command_hash, is_nested, start }
     }
 }
 

@@ -36,11 +36,11 @@ impl Transcript {
 
         // The user's own labels can name the run and the rank, too.
         let id = labels.get("job_id").map_or(identity.report.id.clone(), str::to_owned);
-        let program = &identity.program;
+        let hash = identity.command_hash;
         let part = match (labels.get("rank"), labels.get("task")) {
-            (Some(rank), _) => format!("rank {rank} of {program}"),
-            (None, Some(task)) => format!("command {program} of task {task}"),
-            (None, None) if identity.is_nested => format!("command {program}"),
+            (Some(rank), _) => format!("rank {rank} of {hash:x}"),
+            (None, Some(task)) => format!("command {hash:x} of task {task}"),
+            (None, None) if identity.is_nested => format!("command {hash:x}"),
             (None, None) => String::new(),
         };
 
@@ -169,7 +169,7 @@ mod tests {
     fn last_report(labels: &[(&str, &str)], is_nested: bool, messages: Vec<Message>) -> StateReport {
         let report = StateReport { id: "7".into(), ..StateReport::default() };
         let labels = Labels::from_pairs(labels.to_vec());
-        let identity = Identity { labels, report, program: "fit.py".into(), is_nested, start: 0 };
+        let identity = Identity { labels, report, command_hash: 0xc0de, is_nested, start: 0 };
         let mut transcript =
             Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), identity);
         for message in messages {
@@ -201,7 +201,7 @@ mod tests {
         let part = |labels, is_nested| last_report(labels, is_nested, vec![Message::Exit(0)]).part;
         assert_eq!(
             [part(&[], false), part(&[], true), part(&[("rank", "3")], false)],
-            ["", "command fit.py", "rank 3 of fit.py"]
+            ["", "command c0de", "rank 3 of c0de"]
         );
     }
 }
