@@ -304,6 +304,7 @@ fn tail_prints_each_line_once_across_reconnects() {
 fn collector_warns_of_files_that_left_while_it_was_stopped() {
     let Stack { server, collector, dir, .. } = Stack::start();
     let path = |name: &str| dir.path().join(name);
+    fs::write(path("empty.log"), "").unwrap();
     for name in ["moved.log", "rewritten.log", "kept.log"] {
         fs::write(path(name), format!("first line of {name}\n")).unwrap();
     }
@@ -312,11 +313,12 @@ fn collector_warns_of_files_that_left_while_it_was_stopped() {
 
     fs::create_dir(path("old")).unwrap();
     fs::rename(path("moved.log"), path("old/moved.log.1")).unwrap();
+    fs::rename(path("empty.log"), path("old/empty.log.1")).unwrap();
     fs::write(path("rewritten.log"), "other\n").unwrap();
     let collector = start_collector(&dir);
     let warns_of = |name| {
         collector.log().lines().any(|line| line.contains("collector was stopped") && line.contains(name))
     };
-    poll_until(|| warns_of("moved.log") && warns_of("rewritten.log"), || collector.log());
+    poll_until(|| ["moved.log", "empty.log", "rewritten.log"].into_iter().all(warns_of), || collector.log());
     assert!(!warns_of("kept.log"));
 }

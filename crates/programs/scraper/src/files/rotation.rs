@@ -94,19 +94,28 @@ pub(super) struct Generation<'a> {
     pub(super) modified: Timestamp,
 }
 
+/// The time in which a path was not observed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Gap {
+    pub(super) start: Timestamp,
+    /// Whether its file was empty when the collector stopped. Such a file leaves no generation that could prove a scheme, so an
+    /// appended count qualifies too. At other times, `app.log.1` may as well be the log of rank 1.
+    pub(super) was_empty: bool,
+}
+
 /// Returns `true` if an untracked file with this name and mtime is a missed generation of a path.
 ///
 /// `known` are the path's tracked generations. They prove that the path is rotated and by which scheme, and
 /// the file must be newer than one of them. Without any, only an appended date qualifies, on a file that was
-/// written after `unobserved_since`.
+/// written during the `gap`.
 pub(super) fn is_missed_generation(
     name: RotatedName<'_>,
     modified: Timestamp,
     known: &[Generation<'_>],
-    unobserved_since: Option<Timestamp>,
+    gap: Gap,
 ) -> bool {
     if known.is_empty() {
-        return name.is_appended && name.is_dated() && unobserved_since.is_some_and(|since| modified > since);
+        return name.is_appended && (name.is_dated() || gap.was_empty) && modified > gap.start;
     }
 
     known.iter().filter(|known| known.name.has_same_scheme(&name)).any(|known| {
@@ -132,7 +141,8 @@ mod tests {
 
     fn is_missed(name: &str, modified: Timestamp, known: &str) -> bool {
         let known = parse(known).map(|name| Generation { name, written_at: 10, modified: 10 });
-        parse(name).is_some_and(|name| is_missed_generation(name, modified, known.as_slice(), Some(10)))
+        let gap = Gap { start: 10, was_empty: false };
+        parse(name).is_some_and(|name| is_missed_generation(name, modified, known.as_slice(), gap))
     }
 
     #[test]

@@ -73,8 +73,8 @@ pub(super) struct TrackedFile {
     must_verify: bool,
     /// Whether a check by this process has found the file.
     was_seen: bool,
-    /// Whether an earlier process has read the file at its path, and this one has not found it since.
-    is_awaited: bool,
+    /// Whether an earlier process has tracked the file at its path, and this one has not yet made sure that it is still there.
+    pub(super) is_awaited: bool,
     /// The last error, which is not logged again.
     error: Option<ErrorKind>,
 }
@@ -132,8 +132,6 @@ impl TrackedFile {
         let path = saved.path.clone();
         let reader = Reader::new(&saved);
         let search_at = (saved.presence != Presence::Present).then_some(uptime);
-        let is_awaited =
-            saved.presence == Presence::Present && saved.moved_to.is_none() && saved.fingerprint.offset > 0;
         drop(saved);
 
         Self {
@@ -160,7 +158,7 @@ impl TrackedFile {
             next_path_check: Duration::ZERO,
             must_verify: true,
             was_seen: false,
-            is_awaited,
+            is_awaited: false,
             error: None,
         }
     }
@@ -242,12 +240,15 @@ impl TrackedFile {
         let is_stale = stat != known || (self.must_verify && !self.record.get().is_complete);
         let change = if is_stale && !is_decoding { self.verify(stat, uptime)? } else { Change::None };
         self.was_seen = true;
-        self.is_awaited &= change == Change::Truncated;
+        self.is_awaited &= change != Change::None;
 
         let is_path_check_due = metadata.nlink() == 0 || uptime >= self.next_path_check;
         if is_open && is_present && is_path_check_due && change != Change::Truncated {
             self.next_path_check = uptime + PATH_CHECK_INTERVAL;
-            if Stat::from_metadata(&fs::metadata(&self.location)?).id != known.id {
+            // An open file stays readable in a directory that no longer is.
+            let found = fs::metadata(&self.location);
+            if found.map_or_else(|error| is_gone(&error), |found| Stat::from_metadata(&found).id != known.id)
+            {
                 return Ok(Change::Left);
             }
         }
@@ -429,7 +430,7 @@ impl TrackedFile {
         }
     }
 
-    /// Reports the loss if the file has disappeared with lines that were never read, or may have had such lines.
+    /// Reports the loss if the file has disappeared with lines that were never read.
     pub(super) fn warn_if_unread(&self) {
         let bytes = if self.is_compressed { 0 } else { self.stat().size.saturating_sub(self.reader.offset) };
         if bytes > 0 {
@@ -437,11 +438,6 @@ impl TrackedFile {
                 path = &*self.path,
                 bytes,
                 "file was truncated or deleted before it was read to the end"
-            );
-        } else if self.is_awaited {
-            tracing::warn!(
-                path = &*self.path,
-                "file was truncated, deleted or moved away while the collector was stopped, so any lines that were added to it in that time are missing"
             );
         }
     }

@@ -24,7 +24,7 @@ use super::descriptors::DescriptorBudget;
 use super::identity::{Candidate, Comparison, Presence, Selection, Stat};
 use super::positions::Positions;
 use super::record::{Key, Record};
-use super::rotation::{Generation, RotatedName, is_missed_generation, uncompressed_path};
+use super::rotation::{Gap, Generation, RotatedName, is_missed_generation, uncompressed_path};
 use super::siblings::{FoundFile, Sibling, Siblings};
 use super::table::{StreamKey, Table, Term};
 use super::targets::FileTarget;
@@ -109,7 +109,10 @@ impl Tracker {
             if record.is_bare() && self.complete_record(&mut record, target, &location).is_none() {
                 continue;
             }
-            self.insert(record, target, location);
+            let key = self.insert(record, target, location);
+            if let Some(file) = self.table.get_mut(key) {
+                file.is_awaited = file.is_current();
+            }
         }
     }
 
@@ -304,11 +307,12 @@ impl Tracker {
             .map(TrackedFile::original)
             .collect();
 
-        let since = since.or(earlier.iter().map(|file| file.written_at).max());
+        let Some(start) = since.or(earlier.iter().map(|file| file.written_at).max()) else { return };
+        let was_empty = self.table.generations(stream).any(|file| file.is_awaited && !file.is_admitted());
         if !earlier.is_empty() {
             // The listing must be newer than the current file, or a generation could fall in between.
             self.siblings.invalidate(target.hash, &origin);
-        } else if since.is_none_or(|since| !has_dir_changed(&origin, since)) {
+        } else if !has_dir_changed(&origin, start) {
             return;
         }
 
@@ -320,7 +324,9 @@ impl Tracker {
         let prefix = origin.file_stem().unwrap_or_default();
         let siblings = self.siblings.list(&self.table, target.hash, &origin, prefix);
 
-        for FoundFile { path, stat } in missed_generations(siblings, &target, &origin, &known, since) {
+        for FoundFile { path, stat } in
+            missed_generations(siblings, &target, &origin, &known, Gap { start, was_empty })
+        {
             let candidate = Candidate { path: &path, stat, selection: Selection::Unmatched };
             self.track(&target, &stream.path, link_target.clone(), &candidate);
         }
@@ -343,7 +349,7 @@ fn missed_generations(
     target: &FileTarget,
     origin: &Path,
     known: &[Generation<'_>],
-    since: Option<Timestamp>,
+    gap: Gap,
 ) -> Vec<FoundFile> {
     let mut missed = vec![];
     for Sibling { path, .. } in siblings {
@@ -351,7 +357,7 @@ fn missed_generations(
         if let Some(name) = RotatedName::parse(origin, path)
             && target.select(path) == Selection::Unmatched
             && let Some(stat) = stat_file(path).filter(|stat| stat.size > 0)
-            && is_missed_generation(name, stat.modified, known, since)
+            && is_missed_generation(name, stat.modified, known, gap)
             && !uncompressed_path(path).is_some_and(|path| path.exists())
             && !is_copy(path, stat, origin)
         {

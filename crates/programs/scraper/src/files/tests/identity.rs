@@ -79,6 +79,43 @@ fn reads_missed_generations_in_order() {
 }
 
 #[test]
+fn reads_generation_of_file_that_was_empty_until_the_downtime() {
+    let rotations: [fn(&Site); 3] = [
+        |site| site.rename("a.log", "a.log.1"),
+        |site| site.copy_truncate("a.log", "a.log.1"),
+        |site| {
+            site.rename("a.log", "a.log.1");
+            site.append("a.log", "");
+            site.compress("a.log.1");
+        },
+    ];
+    for rotate in rotations {
+        let mut site = Site::new("*.log");
+        site.append("a.log.2", "old\n");
+        site.append("a.log", "");
+        site.expect(&[]);
+        site.stop();
+
+        site.append("a.log", "1\n");
+        rotate(&site);
+        site.append("a.log", "2\n");
+        File::open(site.path("")).unwrap().set_modified(site.mtime.get()).unwrap();
+        assert_eq!(site.lines(3), ["1", "2"]);
+    }
+}
+
+#[test]
+fn skips_numbered_sibling_of_file_that_is_filled_while_the_collector_runs() {
+    let mut site = Site::new("*.log");
+    site.append("a.log", "");
+    site.expect(&[]);
+    site.append("a.log.1", "rank 1\n");
+    site.append("a.log", "rank 0\n");
+    File::open(site.path("")).unwrap().set_modified(site.mtime.get()).unwrap();
+    site.expect(&["rank 0"]);
+}
+
+#[test]
 fn skips_old_excluded_and_unrelated_siblings() {
     let mut site = Site::new("a.log");
     site.targets[0].push(("__path_exclude__", "*.1".into()));

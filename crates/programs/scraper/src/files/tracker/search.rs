@@ -41,6 +41,7 @@ impl Tracker {
         let Some(file) = self.table.get(key) else { return };
         let stream = file.stream();
         let target = file.target.clone();
+        let was_current = file.is_current();
         let mut vacated = vec![file.location.to_path_buf(), PathBuf::from(&*file.path)];
         vacated.dedup();
 
@@ -59,6 +60,12 @@ impl Tracker {
             file.search_at = Some(self.uptime);
         }
 
+        // A file that was empty is ordered before its successor only once its content is known.
+        let is_renamed_unread = |file: &TrackedFile| !file.is_current() && !file.is_admitted();
+        if was_current && is_found && self.table.get(key).is_some_and(is_renamed_unread) {
+            self.check(key);
+        }
+
         self.table.publish(&stream);
         for path in vacated.into_iter().filter(|path| target.selects(path)) {
             self.queue.push_front(Match { path, target: target.clone(), is_initial: false });
@@ -70,6 +77,12 @@ impl Tracker {
         let Some(file) = self.table.get_mut(key) else { return };
         if file.is_present() {
             file.record.update(|record| record.presence = Presence::Missing);
+        }
+        if file.is_awaited {
+            tracing::warn!(
+                path = &*file.path,
+                "file was truncated, deleted or moved away while the collector was stopped, so lines from that time may be missing"
+            );
         }
 
         file.changed_at = self.uptime;
