@@ -29,7 +29,6 @@ use crate::http_server::{ActiveConfig, ReloadRequest, StatusPages, router};
 use crate::listeners::{SERVER_SHUTDOWN_TIMEOUT, load_server_tls};
 use crate::metrics::Metrics;
 use crate::service::{ProcessContext, RunOptions, Service, ServicePlan};
-use crate::status;
 
 /// Short, because some blocking tasks never return, such as a read of standard input.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -47,11 +46,6 @@ pub type EnvLookup = fn(&str) -> Option<String>;
     reason = "command output, on the same streams as Promtail"
 )]
 pub fn run(arguments: impl IntoIterator<Item = String>, environment: EnvLookup) -> ExitCode {
-    let mut arguments = arguments.into_iter().peekable();
-    if arguments.next_if(|argument| argument == "status").is_some() {
-        return status::run(arguments);
-    }
-
     let arguments = match Arguments::parse(arguments) {
         Ok(arguments) => arguments,
         Err(error) => {

@@ -184,8 +184,7 @@ fn parse_labels(input: &str) -> Option<BTreeMap<String, String>> {
 
 /// Returns the `-help` output.
 pub(crate) fn usage() -> String {
-    let mut out = "Usage of skald-collector:\n  status [ADDRESS]\n".to_owned();
-    out.push_str("    \tshows the progress of a running collector (default http://127.0.0.1:9080)\n");
+    let mut out = "Usage of skald-collector:\n".to_owned();
 
     for (name, help) in OTHER_FLAGS {
         out.push_str(&format!("  -{name}\n    \t{help}\n"));
