@@ -320,6 +320,8 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
+    use skald_model::time::MINUTE;
+
     use super::*;
 
     const FAILED: Phase = Phase { status: Status::Failed, has_ended: true, needs_action: false };
@@ -327,7 +329,7 @@ mod tests {
 
     #[test]
     fn one_arrival_from_the_future_sets_the_clock_of_the_run() {
-        const HOUR: i64 = 3_600_000_000_000;
+        const HOUR: i64 = 60 * MINUTE;
         let times = TimeRange::inclusive(3 * HOUR, 3 * HOUR);
         let mut tracker = Tracker::default();
         tracker.add_found(times, Duration::from_secs(10), HOUR);
@@ -339,7 +341,6 @@ mod tests {
 
     #[test]
     fn run_that_is_found_again_waits_behind_those_that_were_due_before_its_examination() {
-        const MINUTE: i64 = 60_000_000_000;
         let interval = Duration::from_secs(10);
         let mut waiting = Tracker::default();
         waiting.request(5 * MINUTE);

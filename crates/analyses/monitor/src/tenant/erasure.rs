@@ -42,7 +42,8 @@ impl Tenant {
             let result = self.erase_early_events(request).await;
             self.unless_permanent(result, "erase events")?;
         }
-        // A request does not apply to events that were pushed after it, although they may quote what was read before.
+        // A request does not apply to events that were pushed after it, although they may quote what was read before. Its
+        // selector cannot narrow them down: an event lacks the labels of a stream that was deleted during the examination.
         if let Some(Written { at, timestamps }) = self.written
             && requests.iter().any(|request| request.created <= at.plus(MAX_DELETE_DELAY))
         {
