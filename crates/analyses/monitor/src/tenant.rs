@@ -71,7 +71,7 @@ pub(crate) struct Tenant {
     /// The last events that were written.
     written: Option<Written>,
     nodes: NodeReview,
-    /// When it was taken over with runs.
+    /// When it was taken over with runs or stored logs.
     resumed_at: Option<Timestamp>,
     /// When a pass last succeeded.
     passed_at: Timestamp,

@@ -32,6 +32,10 @@ impl Tenant {
         };
         let Checkpoint { mut progress, backlogs, has_events, runs } = checkpoint;
 
+        // A monitor that was stopped before its first checkpoint leaves only the tenant's blocks.
+        if has_events || !progress.backlog.is_empty() {
+            self.resumed_at = Some(now);
+        }
         let unsaved = std::mem::replace(&mut self.backlogs, backlogs);
         self.backlogs.merge(&unsaved);
         for [start, end] in std::mem::take(&mut progress.backlog) {
@@ -43,7 +47,6 @@ impl Tenant {
             self.admit(tracker, novelty);
         }
         if has_events {
-            self.resumed_at = Some(now);
             (self.context.services.on_runs)(&self.id);
         }
         self.missed_since = Some(progress.seen_until);

@@ -70,7 +70,7 @@ impl Tenant {
             let is_silent = matches!(state.phase.status, Status::Stalled | Status::Lost);
             if let Some(resumed_at) = self.resumed_at
                 && is_silent
-                && tracker.is_news
+                && tracker.novelty() != Novelty::History
             {
                 settled_at = settled_at.max(resumed_at.plus(interval * RECONNECTION));
             }
