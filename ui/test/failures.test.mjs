@@ -137,7 +137,16 @@ async function visit(page, server, [search, parts, act], failing = '') {
   else if (!HAS_SUBSTITUTE.test(failing)) await waitVisible(page.getByText(FAULT).or(page.getByTitle(FAULT)))
 
   await page.waitForFunction((busy) => !new RegExp(busy, 'm').test(document.body.innerText), BUSY.source)
-  return { requests, text: await page.evaluate(() => document.body.innerText) }
+  return { requests, text: await page.evaluate(textWithoutAxes) }
+}
+
+/** The 0 of an axis claims nothing. Whether a chart has one depends on how its steps fall, and so on the time of day. */
+function textWithoutAxes() {
+  const axes = document.querySelectorAll('.y-axis, .histogram .scale')
+  for (const axis of axes) axis.style.display = 'none'
+  const text = document.body.innerText
+  for (const axis of axes) axis.style.display = ''
+  return text
 }
 
 async function checkBothWidths(page, name) {
