@@ -57,9 +57,18 @@ pub struct StateReport {
     /// The exit code of its process. A signal counts as 128 plus its number.
     #[serde(default, skip_serializing_if = "is_default")]
     pub exit_code: Option<i32>,
-    /// The pod or task that the report is about, or empty for the whole run.
+    /// The pod, task or command that the report is about, or empty for the whole run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub part: String,
+    /// Whether the part is one command of a script. It keeps its name when it is started again, and the next command does not replace it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_command: bool,
+    /// Whether that command works together with others, whose lines may explain its failure.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_peers: bool,
+    /// The rank of the part, if it is a single process.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rank: Option<u32>,
     /// The containers of the part whose lines do not explain its state, such as a proxy, or an init container that has succeeded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sidecars: BTreeSet<String>,

@@ -31,23 +31,10 @@ pub(crate) fn event<'a>(job: &Job, line: &'a Line, roster: &Roster, index: usize
     let report = if is_explained { run } else { job.failed_part.as_ref().unwrap_or(run) };
     let (kind, text) = describe(report, index > 0);
 
-    let origin = Origin {
-        host: report.part.clone(),
-        rank: report.part.strip_prefix("rank ").and_then(|rest| rest.split(' ').next()?.parse().ok()),
-    };
+    let origin = Origin { host: report.part.clone(), rank: report.rank };
     let worker = if is_explained { WorkerId::default() } else { roster.resolve(&origin) };
     let headline = Some(Length::Headline.shorten(&text.replace('\n', " ")));
-    Event {
-        index,
-        line,
-        source: usize::MAX,
-        worker,
-        kind,
-        progress: None,
-        text,
-        headline,
-        is_known_cause: false,
-    }
+    Event { index, line, source: usize::MAX, worker, kind, progress: None, text, headline, is_known_cause: false }
 }
 
 fn describe(report: &StateReport, has_lines: bool) -> (Kind, String) {

@@ -244,8 +244,7 @@ impl Job {
 impl Attempt {
     /// Returns from when on no line can explain its failure. The peers of a rank or a task still can, until the next command starts.
     fn find_aftermath(&self, launches: &[Timestamp]) -> Option<Timestamp> {
-        let part = &self.report.part;
-        if part.starts_with("command ") && !part.contains(" of task ") {
+        if self.report.is_command && !self.report.has_peers {
             return Some(self.observed.saturating_add(1));
         }
         launches.iter().copied().find(|time| *time > self.observed)
@@ -358,10 +357,9 @@ fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<Sta
         let report = &attempt.report;
         let last = attempt.last_second();
         let end = report.end_second.unwrap_or(last).max(report.start_second.unwrap_or(last));
-        // These keep their names when they are started again. Within an attempt, a later part is a peer or the next step of a script.
-        let keeps_name = ["rank ", "command "].iter().any(|kind| report.part.starts_with(kind));
-        let can_be_replaced = !report.part.is_empty() && (!keeps_name || report.attempt < last_attempt);
-        can_be_replaced && report.state.is_final() && end < last_start
+        // Within an attempt, a later command is a peer or the next step of a script.
+        let is_earlier = if report.is_command { report.attempt < last_attempt } else { end < last_start };
+        is_earlier && !report.part.is_empty() && report.state.is_final()
     });
     replaced.map(|attempt| attempt.report).collect()
 }
@@ -417,8 +415,8 @@ fn summarize(
     };
 
     let newest = current.iter().max_by_key(|part| part.start_second)?;
-    let run = whole.unwrap_or(newest).clone();
     let failed = if state == State::Failed { failed } else { None };
+    let run = whole.or(failed).unwrap_or(newest).clone();
     Some(StateReport {
         state,
         needs_action: decisive.needs_action && state == State::Waiting,
@@ -427,7 +425,7 @@ fn summarize(
         start_second: run.start_second.or(newest.start_second),
         owner: if run.owner.is_empty() { newest.owner.clone() } else { run.owner },
         id: run.id,
-        name: whole.or(failed).unwrap_or(newest).name.clone(),
+        name: run.name,
         schedule: run.schedule,
         links: run.links,
         ..decisive.clone()
@@ -602,7 +600,7 @@ mod tests {
     #[test]
     fn rank_that_starts_late_replaces_no_other() {
         let (time, first) = running("rank 0", "n1", 0);
-        let crashed = StateReport { state: State::Failed, end_second: Some(1), ..first };
+        let crashed = StateReport { state: State::Failed, is_command: true, end_second: Some(1), ..first };
         let job = Job::new([(time, crashed), running("rank 1", "n2", 2)]).unwrap();
         assert_eq!(job.latest().state, State::Failed);
     }

@@ -60,33 +60,29 @@ fn a_deadline_is_not_blamed_on_a_pod_that_was_replaced() {
     assert_run(&log.reported(&reports, 60), "failed time_limit");
 }
 
+/// A command of a Slurm job that `skald push` has run after `attempt` requeues.
+fn command(name: &str, attempt: u32, start: i64, exit_code: i32) -> (i64, StateReport) {
+    let (time, part) = pod(name, start, "", Some(exit_code));
+    (time, StateReport { platform: "skald push".into(), is_command: true, attempt, ..part })
+}
+
 #[test]
 fn the_next_command_of_a_script_does_not_hide_a_crash_but_its_repetition_does() {
     let mut log = Log::default();
     log.line(1.0, "", "loading").line(21.0, "", "copying");
-    for (first, second, expected) in [
-        ("command fit.py", "command cp", "failed"),
-        ("rank 1 of fit.py", "rank 1 of cp", "failed"),
-        ("command fit.py", "command fit.py", "succeeded"),
-    ] {
-        let reports = [pod(first, 0, "", Some(139)), pod(second, 20, "", Some(0))];
-        let reports =
-            reports.map(|(time, part)| (time, StateReport { platform: "skald push".into(), ..part }));
-        assert_run(&log.reported(&reports, 35), expected);
+    for (second, expected) in [("cp", "failed"), ("fit", "succeeded")] {
+        assert_run(&log.reported(&[command("fit", 0, 0, 139), command(second, 0, 20, 0)], 35), expected);
     }
-}
-
-/// A command of a Slurm job that `skald push` has run after `attempt` requeues.
-fn command(name: &str, attempt: u32, start: i64, exit_code: i32) -> (i64, StateReport) {
-    let (time, part) = pod(&format!("command {name}"), start, "", Some(exit_code));
-    (time, StateReport { platform: "skald push".into(), attempt, ..part })
 }
 
 #[test]
 fn a_command_that_is_skipped_after_a_requeue_does_not_keep_the_run_failed() {
     let mut log = Log::default();
     log.fail(9.0, "").line(21.0, "", "copying");
-    assert_run(&log.reported(&[command("a", 0, 0, 1), command("b", 1, 20, 0)], 35), "succeeded");
+    // The first command ends in second 10.
+    for start in [10, 20] {
+        assert_run(&log.reported(&[command("a", 0, 0, 1), command("b", 1, start, 0)], 35), "succeeded");
+    }
 }
 
 /// The report that `skald push` has sent when the command of `end` started, `millis` into its first second.
@@ -101,15 +97,27 @@ fn the_steps_of_another_command_are_no_recovery() {
     log.line(1.0, "", "step=1 loss=0.9").line(2.0, "", "step=2 loss=0.8").fail(9.9, "");
     log.line(10.2, "", "step=1 loss=0.5").line(15.0, "", "step=2 loss=0.4").line(19.0, "", "done");
     // The second command follows the first, or runs beside it.
-    for (suffix, start) in [("", 10), (" of task 0", 10), ("", 5)] {
-        let mut fit = command(&format!("a{suffix}"), 0, 0, 1);
-        let mut test = command(&format!("b{suffix}"), 0, start, 0);
+    for (has_peers, start) in [(false, 10), (true, 10), (false, 5)] {
+        let mut fit = command("a", 0, 0, 1);
+        let mut test = command("b", 0, start, 0);
+        fit.1.has_peers = has_peers;
         fit.1.name = "fit.py".into();
         test.1.name = "test.py".into();
 
         let run = log.reported(&[launch(&fit, 0), fit, launch(&test, 100), test], 35);
         assert_run(&run, "failed code: KeyError");
         assert_eq!(run.usage.job_name, "fit.py");
+    }
+}
+
+#[test]
+fn a_peer_explains_the_exit_of_a_rank_after_it() {
+    let mut log = Log::default();
+    log.line(1.0, "a", "loading").line(1.0, "b", "loading").fail(10.5, "b");
+    for (has_peers, expected) in [(true, "KeyError"), (false, "exited with code 1")] {
+        let (time, exit) = command("a", 0, 0, 1);
+        let run = log.reported(&[(time, StateReport { has_peers, ..exit })], 35);
+        assert!(run.cause.contains(expected), "{}", run.cause);
     }
 }
 

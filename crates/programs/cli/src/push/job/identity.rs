@@ -240,4 +240,18 @@ mod tests {
             assert_eq!(Vec::from_iter(pairs).join(" "), expected, "{variables}");
         }
     }
+
+    #[test]
+    fn commands_are_the_same_only_with_the_same_arguments() {
+        let environment =
+            Environment { lookup: &|_| None, host: "h".into(), namespace: None, is_interactive: false };
+        let hash = |words: &[&str], start| {
+            Identity::new(&Vec::from_iter(words.iter().map(OsString::from)), &environment, start).command_hash
+        };
+
+        let fit = hash(&["python", "-m", "fit"], 0);
+        assert_eq!(fit, hash(&["python", "-m", "fit"], SECOND));
+        assert_ne!(fit, hash(&["python", "-m", "test"], 0));
+        assert_ne!(fit, hash(&["python", "-mfit"], 0));
+    }
 }

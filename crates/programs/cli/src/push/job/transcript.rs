@@ -37,18 +37,28 @@ impl Transcript {
         // The user's own labels can name the run and the rank, too.
         let id = labels.get("job_id").map_or(identity.report.id.clone(), str::to_owned);
         let hash = identity.command_hash;
-        let part = match (labels.get("rank"), labels.get("task")) {
+        let rank = labels.get("rank");
+        let task = labels.get("task");
+        let part = match (rank, task) {
             (Some(rank), _) => format!("rank {rank} of {hash:x}"),
             (None, Some(task)) => format!("command {hash:x} of task {task}"),
             (None, None) if identity.is_nested => format!("command {hash:x}"),
             (None, None) => String::new(),
+        };
+        let report = StateReport {
+            id,
+            is_command: !part.is_empty(),
+            has_peers: rank.or(task).is_some(),
+            rank: rank.and_then(|rank| rank.parse().ok()),
+            part,
+            ..identity.report
         };
 
         let mut transcript = Self {
             assemblers: std::array::from_fn(|_| LineAssembler::new(limits.max_line_bytes)),
             parser: Parser::for_job(flags, limits),
             state_after_signal: None,
-            report: StateReport { id, part, ..identity.report },
+            report,
             report_labels: report_labels.build(),
             report_due: identity.start,
         };
@@ -198,10 +208,14 @@ mod tests {
 
     #[test]
     fn only_a_command_that_runs_alone_reports_on_the_whole_run() {
-        let part = |labels, is_nested| last_report(labels, is_nested, vec![Message::Exit(0)]).part;
-        assert_eq!(
-            [part(&[], false), part(&[], true), part(&[("rank", "3")], false)],
-            ["", "command c0de", "rank 3 of c0de"]
-        );
+        for (labels, is_nested, expected) in [
+            (&[][..], false, ("", false, false, None)),
+            (&[], true, ("command c0de", true, false, None)),
+            (&[("task", "3")], false, ("command c0de of task 3", true, true, None)),
+            (&[("rank", "3")], false, ("rank 3 of c0de", true, true, Some(3))),
+        ] {
+            let report = last_report(labels, is_nested, vec![Message::Exit(0)]);
+            assert_eq!((&*report.part, report.is_command, report.has_peers, report.rank), expected);
+        }
     }
 }
