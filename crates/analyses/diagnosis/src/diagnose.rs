@@ -98,8 +98,10 @@ fn diagnose_tasks(
     let mut repeated = None;
     let was_requeued = evidence.job.as_ref().is_some_and(|job| job.restarts() > 0);
     for (name, mut events) in events_by_task {
-        // The lines only add the restarts within the platform's last attempt.
         let boundary = events.partition_point(is_past);
+        events.extend(job.map(|job| events::platform::event(job, &evidence.job_line, roster, events.len())));
+
+        // The lines only add the restarts within the platform's last attempt.
         let mut starts = attempts::starts(&events, &replacements);
         starts.retain(|start| *start > boundary);
         restarts = restarts.max(starts.len() + followed.map_or(0, Job::restarts));
@@ -108,7 +110,6 @@ fn diagnose_tasks(
 
         repeated =
             repeated.or_else(|| attempts::repeated_crash(&events, &starts, restarts > 0 || was_requeued));
-        events.extend(job.map(|job| events::platform::event(job, &evidence.job_line, roster, events.len())));
         let outcome = context.explain_task(&events, &starts);
         if !name.is_empty() {
             tasks.push(context.describe_task(name, &events, &starts, &outcome));

@@ -27,7 +27,7 @@ use std::time::Duration;
 use skald_formats::state_report::State;
 use skald_model::time::TimestampExt as _;
 
-use self::attempts::is_resumed;
+use self::attempts::{is_resumed, without_report};
 use self::circumstances::Circumstances;
 use self::finding::{Finding, FindingKind, Status};
 use self::recovery::Faults;
@@ -215,8 +215,7 @@ impl<'a> Attempt<'a> {
     /// Returns the most informative verdict since the last success.
     fn verdict(&self) -> Option<(Verdict, &'a Event<'a>)> {
         let mut best = None;
-        let lines = self.timeline.events.len() - usize::from(self.circumstances.reported.is_some());
-        for event in &self.timeline.events[..lines] {
+        for event in without_report(self.timeline.events) {
             if let Kind::Verdict(verdict) = event.kind
                 && !is_resumed(self.timeline, event)
                 && (verdict == Verdict::Succeeded

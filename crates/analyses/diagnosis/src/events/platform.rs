@@ -12,6 +12,8 @@ use crate::reading::length::Length;
 use crate::reading::line::{Line, Origin};
 use crate::reading::workers::{Roster, WorkerId};
 
+/// The source of the event, which no line has.
+pub(crate) const SOURCE: usize = usize::MAX;
 /// These platforms know when a process has run out of memory, and say so.
 const MEMORY_WATCHERS: [&str; 3] = [KUBERNETES, "Docker", "Slurm"];
 /// The reasons of a container that has never run.
@@ -34,7 +36,7 @@ pub(crate) fn event<'a>(job: &Job, line: &'a Line, roster: &Roster, index: usize
     let origin = Origin { host: report.part.clone(), rank: report.rank };
     let worker = if is_explained { WorkerId::default() } else { roster.resolve(&origin) };
     let headline = Some(Length::Headline.shorten(&text.replace('\n', " ")));
-    Event { index, line, source: usize::MAX, worker, kind, progress: None, text, headline, is_known_cause: false }
+    Event { index, line, source: SOURCE, worker, kind, progress: None, text, headline, is_known_cause: false }
 }
 
 fn describe(report: &StateReport, has_lines: bool) -> (Kind, String) {

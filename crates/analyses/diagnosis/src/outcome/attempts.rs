@@ -15,6 +15,7 @@ use skald_records::pattern::Pattern;
 
 use crate::events::event::{Claim, Event, Kind, Role, Severity, Verdict, signature};
 use crate::events::messages::{Meaning, Meanings};
+use crate::events::platform;
 use crate::outcome::recovery::{Faults, shared_step};
 use crate::outcome::timeline::{
     Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, MIN_RESTART_TIME, Timeline, after,
@@ -61,11 +62,12 @@ fn verdict_task<'a>(event: &Event<'a>) -> Option<&'a str> {
 
 /// Returns the index of the first event of each attempt of a task. `replacements` are the times at which containers were replaced.
 pub(crate) fn starts(events: &[Event<'_>], replacements: &[Timestamp]) -> Vec<usize> {
+    let lines = without_report(events);
     let restarts = [
-        announced_starts(events),
+        announced_starts(lines),
         resumptions(events),
-        reopenings(events, !replacements.is_empty()),
-        new_containers(events, replacements),
+        reopenings(lines, !replacements.is_empty()),
+        new_containers(lines, replacements),
     ];
 
     // Several methods may detect the same restart at different lines, so their results cannot be merged. Use the
@@ -76,6 +78,11 @@ pub(crate) fn starts(events: &[Event<'_>], replacements: &[Timestamp]) -> Vec<us
     starts.extend(latest);
     starts.insert(0, 0);
     starts
+}
+
+/// Returns `events` without the platform's report, which is the last.
+pub(crate) fn without_report<'e, 'a>(events: &'e [Event<'a>]) -> &'e [Event<'a>] {
+    &events[..events.partition_point(|event| event.source != platform::SOURCE)]
 }
 
 /// Returns where a new container took over. It counts as a new attempt if some work follows, or if it is no part of a crash loop.
@@ -120,7 +127,7 @@ fn announced_starts(events: &[Event<'_>]) -> Vec<usize> {
 /// Returns where the attempts begin that made steps after a crash, an exit or a requeue.
 fn resumptions(events: &[Event<'_>]) -> Vec<usize> {
     let ends: Vec<_> = events.iter().filter(|event| is_end(event)).collect();
-    if ends.is_empty() || !has_one_source(events) {
+    if ends.is_empty() || !has_one_source(without_report(events)) {
         return Vec::new();
     }
 
@@ -238,6 +245,7 @@ pub(crate) fn is_resumed(timeline: &Timeline<'_>, verdict: &Event<'_>) -> bool {
 
 /// Returns the signature of the last crash of a task, if an earlier attempt ended with the same kind of error and got as far.
 pub(crate) fn repeated_crash(events: &[Event<'_>], starts: &[usize], has_restarted: bool) -> Option<String> {
+    let events = without_report(events);
     let is_crash = |event: &&Event<'_>| event.is_at_least(Severity::Crash) && event.has_role(Role::Specific);
     let last = events.iter().rfind(is_crash)?;
 

@@ -19,6 +19,7 @@ use skald_model::time::SECOND;
 
 use crate::events::event::{Claim, Event, Role, Severity, signature};
 use crate::events::messages::{Meaning, Meanings};
+use crate::events::platform;
 use crate::events::progress::Progress;
 use crate::outcome::timeline::{Liveness, MAX_SHUTDOWN_LINES, MAX_SHUTDOWN_TIME, Timeline, Trail, after};
 use crate::reading::known::Category;
@@ -146,7 +147,8 @@ fn is_own_crash(fault: &Event<'_>) -> bool {
     fault.has_role(Role::Specific) || fault.has_role(Role::LostConnection)
 }
 
-/// Returns `true` if the steps after `crash` were in the buffer of its process, which wrote them as it exited.
+/// Returns `true` if the steps after `crash` were made before it. They were in the buffer of its process, which wrote them as it
+/// exited, or in the pipe of its standard output, which was read after that of its standard error.
 fn is_followed_by_flush<'a>(timeline: &Timeline<'a>, crash: &'a Event<'a>) -> bool {
     const BUFFER_BYTES: usize = 8 << 10;
     const FLUSH_TIME: Duration = Duration::from_secs(1);
@@ -161,8 +163,9 @@ fn is_followed_by_flush<'a>(timeline: &Timeline<'a>, crash: &'a Event<'a>) -> bo
         return false;
     }
 
-    // A flush is the last that a process writes, so its exit may follow, but no other crash.
-    let next_end = timeline.faults().find(|fault| fault.follows(last) && fault.is_at_least(Severity::Fatal));
+    // A flush is the last that a process writes, so its exit may follow, in a line or in a report, but no other crash.
+    let mut ends = timeline.faults().filter(|fault| fault.is_at_least(Severity::Fatal));
+    let next_end = ends.find(|end| end.follows(last) || end.source == platform::SOURCE);
     let exits = next_end.is_some_and(|end| end.has_role(Role::Exit));
     let goes_on = match own.progress.iter().rfind(|step| step.index < crash.index) {
         Some(step) => first.step() > step.step() || (exits && own.counts_on_after(crash)),

@@ -122,6 +122,21 @@ fn a_peer_explains_the_exit_of_a_rank_after_it() {
 }
 
 #[test]
+fn the_order_of_standard_output_and_standard_error_does_not_change_the_cause() {
+    let output = ["loading", "step=1 loss=0.9", "step=2 loss=0.8", "step=3 loss=0.7", "saving a checkpoint"];
+    for position in 0..=output.len() {
+        let mut log = Log::default();
+        for line in [&output[..position], &CRASH, &output[position..]].concat() {
+            log.line(9.0, "a", line);
+        }
+
+        let run = log.reported(&[pod("a", 0, "Error", Some(1))], 15);
+        assert_run(&run, "failed code: KeyError");
+        assert_eq!(run.restarts, 0, "{position}");
+    }
+}
+
+#[test]
 fn a_relaunch_begins_with_its_report_and_not_with_its_second() {
     let mut log = Log::default();
     log.fail(20.1, "").line(20.6, "", "loading");
