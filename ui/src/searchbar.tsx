@@ -23,6 +23,9 @@ function reportNoCompletions(error: Error) {
   return []
 }
 
+/** The search that was entered last, until the view has it. By then, the user may have typed on. */
+let entered: string | undefined
+
 /** The search field is a singleton that outlives the component that mounts it. */
 export const searchField: SearchField = new SearchField(
   {
@@ -41,14 +44,15 @@ export const searchField: SearchField = new SearchField(
     },
   },
   (typed) => {
-    const text = keepChoices(typed.trim(), translation.value.terms)
-    if (text !== typed.trim()) searchField.text = text
-    navigate({ query: text })
+    entered = keepChoices(typed.trim(), translation.value.terms)
+    if (entered !== typed.trim()) searchField.text = entered
+    navigate({ query: entered })
   },
 )
 const searchText = computed(() => view.value.query)
 effect(() => {
-  searchField.text = searchText.value
+  if (searchText.value !== entered) searchField.text = searchText.value
+  entered = undefined
 })
 
 /** The search field and the server's error message for the current query. */

@@ -200,6 +200,21 @@ export default {
     await waitVisible(page.getByText('greater than max sample age'))
   },
 
+  async 'keeps what is typed while a search is translated'({ page, server }) {
+    await page.goto(server.url)
+    await waitVisible(editor(page))
+    const translation = new Promise((resolve) => page.route(/v1\/search\?text=declined/, resolve))
+    await search(page, 'declined')
+    const route = await translation
+    await editor(page).click()
+    await page.keyboard.press('End')
+    await page.keyboard.type(' card')
+    await route.continue()
+    await waitForRows(page, 5)
+    const text = await editor(page).innerText()
+    expect(text === 'declined card', `the field keeps the new word, got ${text}`)
+  },
+
   async 'keeps a history'({ page, server }) {
     await page.goto(server.url)
     await waitVisible(editor(page))
