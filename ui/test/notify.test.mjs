@@ -70,7 +70,8 @@ export default {
 
     await page.goto(server.url)
     await search(page, text)
-    await waitVisible(rows(page, 'Declined'))
+    // The page has these rows before the search, too.
+    await waitVisible(page.locator('.row mark', { hasText: 'Declined' }))
     await button(page, 'Notify me').click()
     await waitVisible(page.getByText('It would have matched 8 times in the last day.'))
     await button(page, 'Send a test message').click()

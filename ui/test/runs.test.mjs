@@ -297,6 +297,8 @@ export default {
     expect(/[1-9]/.test(cells[headers.indexOf('Error lines')]), `the traceback counts as an error: ${cells}`)
     await runLink(page, 'tuning-7').click()
     await page.getByRole('button', { name: 'rank 1', exact: true }).click()
-    await page.waitForFunction(() => document.querySelectorAll('.row').length === 3)
+    // The three lines of the traceback become one row once the server has joined them.
+    await waitVisible(page.locator('.row', { hasText: /Traceback[^]*CUDA out of memory/ }))
+    await page.waitForFunction(() => document.querySelectorAll('.row').length === 1)
   },
 }
