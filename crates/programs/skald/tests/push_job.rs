@@ -176,9 +176,11 @@ fn open_terminal() -> (File, String) {
 
 #[test]
 fn job_behaves_the_same_alone_and_wrapped() {
-    // Under `nohup`, a shell could not trap SIGHUP. If this process handles it, its children get the default.
+    // A shell cannot trap a signal that is ignored, as SIGHUP is under `nohup` and SIGUSR2 under `perf`. If this process handles
+    // them, its children get the default.
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let _hangup = runtime.block_on(async { signal(SignalKind::hangup()) }).unwrap();
+    let _handlers = [SignalKind::hangup(), SignalKind::user_defined2()]
+        .map(|kind| runtime.block_on(async { signal(kind) }).unwrap());
 
     let (_data, server) = Server::start_temp(&[]);
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();

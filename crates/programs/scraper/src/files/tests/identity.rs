@@ -116,6 +116,20 @@ fn skips_numbered_sibling_of_file_that_is_filled_while_the_collector_runs() {
 }
 
 #[test]
+fn reads_open_file_whose_directory_cannot_be_searched() {
+    let mut site = Site::new("logs/*.log");
+    site.append("logs/a.log", "1\n");
+    site.expect(&["1"]);
+
+    // A loop of links is an error for root too, unlike a missing permission.
+    site.rename("logs", "moved");
+    std::os::unix::fs::symlink("logs", site.path("logs")).unwrap();
+    site.expect(&[]);
+    site.append("moved/a.log", "2\n");
+    site.expect(&["2"]);
+}
+
+#[test]
 fn skips_old_excluded_and_unrelated_siblings() {
     let mut site = Site::new("a.log");
     site.targets[0].push(("__path_exclude__", "*.1".into()));
