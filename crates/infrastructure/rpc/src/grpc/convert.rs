@@ -261,55 +261,54 @@ pub(super) fn decode_labels(packed: &[u8]) -> Result<Labels> {
     Labels::from_packed(packed).ok_or_else(|| Error::internal("peer sent malformed labels"))
 }
 
+/// Completes a struct expression with the fields of `$stats` that have the same name and type in both forms of [`QueryStats`].
+macro_rules! copy_counters {
+    ($stats:ident, $($target:ident)::+ { $($others:tt)* }) => {
+        $($target)::+ {
+            blocks: $stats.blocks,
+            blocks_pruned: $stats.blocks_pruned,
+            block_bytes: $stats.block_bytes,
+            block_lines: $stats.block_lines,
+            compressed_bytes: $stats.compressed_bytes,
+            head_bytes: $stats.head_bytes,
+            head_lines: $stats.head_lines,
+            structured_metadata_bytes: $stats.structured_metadata_bytes,
+            post_filter_lines: $stats.post_filter_lines,
+            duplicates: $stats.duplicates,
+            entries_returned: $stats.entries_returned,
+            ingesters: $stats.ingesters,
+            streams: $stats.streams,
+            subqueries: $stats.subqueries,
+            exec_seconds: $stats.exec_seconds,
+            queue_seconds: $stats.queue_seconds,
+            $($others)*
+        }
+    };
+}
+
 pub(super) fn stats_to_proto(stats: &QueryStats) -> proto::QueryStats {
-    proto::QueryStats {
-        blocks: stats.blocks,
-        blocks_pruned: stats.blocks_pruned,
-        block_bytes: stats.block_bytes,
-        block_lines: stats.block_lines,
-        compressed_bytes: stats.compressed_bytes,
-        head_bytes: stats.head_bytes,
-        head_lines: stats.head_lines,
-        structured_metadata_bytes: stats.structured_metadata_bytes,
-        post_filter_lines: stats.post_filter_lines,
-        duplicates: stats.duplicates,
-        entries_returned: stats.entries_returned,
-        ingesters: stats.ingesters,
-        streams: stats.streams,
-        subqueries: stats.subqueries,
-        exec_seconds: stats.exec_seconds,
-        queue_seconds: stats.queue_seconds,
-        results_cache: Some(cache_to_proto(stats.results_cache)),
-        section_cache: Some(cache_to_proto(stats.section_cache)),
-        page_cache: Some(cache_to_proto(stats.page_cache)),
-        steps: stats.explain.steps.iter().map(|(step, stats)| step_to_proto(*step, stats)).collect(),
-        rejections: stats.explain.rejections.iter().map(rejection_to_proto).collect(),
-    }
+    copy_counters!(
+        stats,
+        proto::QueryStats {
+            results_cache: Some(cache_to_proto(stats.results_cache)),
+            section_cache: Some(cache_to_proto(stats.section_cache)),
+            page_cache: Some(cache_to_proto(stats.page_cache)),
+            steps: stats.explain.steps.iter().map(|(step, stats)| step_to_proto(*step, stats)).collect(),
+            rejections: stats.explain.rejections.iter().map(rejection_to_proto).collect(),
+        }
+    )
 }
 
 pub(super) fn stats_from_proto(stats: &proto::QueryStats) -> QueryStats {
-    QueryStats {
-        blocks: stats.blocks,
-        blocks_pruned: stats.blocks_pruned,
-        block_bytes: stats.block_bytes,
-        block_lines: stats.block_lines,
-        compressed_bytes: stats.compressed_bytes,
-        head_bytes: stats.head_bytes,
-        head_lines: stats.head_lines,
-        structured_metadata_bytes: stats.structured_metadata_bytes,
-        post_filter_lines: stats.post_filter_lines,
-        duplicates: stats.duplicates,
-        entries_returned: stats.entries_returned,
-        ingesters: stats.ingesters,
-        streams: stats.streams,
-        subqueries: stats.subqueries,
-        exec_seconds: stats.exec_seconds,
-        queue_seconds: stats.queue_seconds,
-        results_cache: cache_from_proto(stats.results_cache),
-        section_cache: cache_from_proto(stats.section_cache),
-        page_cache: cache_from_proto(stats.page_cache),
-        explain: explain_from_proto(stats),
-    }
+    copy_counters!(
+        stats,
+        QueryStats {
+            results_cache: cache_from_proto(stats.results_cache),
+            section_cache: cache_from_proto(stats.section_cache),
+            page_cache: cache_from_proto(stats.page_cache),
+            explain: explain_from_proto(stats),
+        }
+    )
 }
 
 fn cache_to_proto(cache: CacheStats) -> proto::CacheStats {
