@@ -10,7 +10,7 @@ use skald_logql::units::format_bytes;
 
 use crate::connection::Connection;
 use crate::flags::TimeFlags;
-use crate::report::{ReportFlags, cell, continuation, format_share};
+use crate::report::{ReportFlags, cell, format_share};
 use crate::reporter::format_count;
 use crate::search;
 use crate::session::Session;
@@ -63,7 +63,6 @@ struct Detail {
 struct Row {
     #[serde(alias = "pattern")]
     value: String,
-    query: String,
     lines: u64,
     raw_bytes: u64,
     stored_bytes: u64,
@@ -95,27 +94,20 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     if report.groups.is_empty() {
         search::report_empty(&session, "entries", &selector, args.times.range(session.now)?).await;
     } else if args.output.is_text() {
-        write_report(&mut session.out, &report, &args.output).context("failed to write")?;
+        write_report(&mut session.out, &report).context("failed to write")?;
     }
     session.out.flush().context("failed to write")
 }
 
-fn write_report(out: &mut impl Write, report: &Report, flags: &ReportFlags) -> io::Result<()> {
-    write_rows(
-        out,
-        &report.by.to_uppercase(),
-        &report.groups,
-        report.total_groups,
-        report.stored_bytes,
-        flags,
-    )?;
+fn write_report(out: &mut impl Write, report: &Report) -> io::Result<()> {
+    write_rows(out, &report.by.to_uppercase(), &report.groups, report.total_groups, report.stored_bytes)?;
     if report.groups.iter().any(|group| group.estimated_bytes > 0) {
         writeln!(out, "~ includes an estimate for lines that are not flushed yet")?;
     }
 
     let Some(detail) = &report.detail else { return Ok(()) };
     writeln!(out, "\nPatterns of {}, estimated from a sample:", detail.query)?;
-    write_rows(out, "PATTERN", &detail.patterns, detail.total_patterns, detail.stored_bytes, flags)?;
+    write_rows(out, "PATTERN", &detail.patterns, detail.total_patterns, detail.stored_bytes)?;
 
     if let Some(first) = detail.patterns.first() {
         write_savings(out, "First pattern", &first.savings)?;
@@ -147,7 +139,6 @@ fn write_rows(
     rows: &[Row],
     total_rows: usize,
     total_bytes: u64,
-    flags: &ReportFlags,
 ) -> io::Result<()> {
     let mut cells = Vec::new();
     for row in rows {
@@ -159,9 +150,6 @@ fn write_rows(
             format_count(row.lines),
             if row.value.is_empty() { "(none)".to_owned() } else { cell(&row.value) },
         ]);
-        if flags.queries {
-            cells.push(continuation(row.query.clone()));
-        }
     }
 
     let align = [Align::Right, Align::Right, Align::Right, Align::Right, Align::Left];

@@ -25,9 +25,6 @@ pub struct Args {
     search: search::Words,
     #[command(flatten)]
     output: ReportFlags,
-    /// Print one whole stack trace of each kind
-    #[arg(long)]
-    traces: bool,
     #[command(flatten)]
     times: TimeFlags,
     #[command(flatten)]
@@ -47,14 +44,11 @@ struct Kind {
     service: String,
     message: String,
     exceptions: Vec<String>,
-    example: String,
     count: u64,
     is_sampled: bool,
     first: Rfc3339,
     last: Rfc3339,
     is_new: Option<bool>,
-    search: String,
-    exact_term: String,
 }
 
 /// Prints the new kinds, and then the most frequent.
@@ -82,7 +76,7 @@ pub(crate) async fn run(args: &Args, mut session: Session) -> Result<()> {
     } else if args.output.is_text() {
         session.reporter.info(&summarize(&report));
         for kind in &report.kinds {
-            write_kind(&mut session.out, kind, args).context("failed to write")?;
+            write_kind(&mut session.out, kind).context("failed to write")?;
         }
     }
     session.out.flush().context("failed to write")
@@ -97,25 +91,15 @@ fn summarize(report: &Report) -> String {
     }
 }
 
-fn write_kind(out: &mut impl Write, kind: &Kind, args: &Args) -> io::Result<()> {
+fn write_kind(out: &mut impl Write, kind: &Kind) -> io::Result<()> {
     let count = format!("{}{}", if kind.is_sampled { "~" } else { "" }, format_count(kind.count));
     let novelty = if kind.is_new == Some(true) { "NEW " } else { "" };
     writeln!(out, "{count:>9}  {novelty}{}", cell(&kind.signature))?;
 
     let cause = kind.exceptions.last().unwrap_or(&kind.message);
-    let mut details = Vec::from_iter((*cause != kind.signature).then(|| cell(cause)));
-    details.push(format!(
-        "{}, {} to {}",
-        cell(&kind.service),
-        format_seconds(kind.first.0),
-        format_seconds(kind.last.0)
-    ));
-    if args.output.queries {
-        details.push(format!("{} {}", kind.search, kind.exact_term).replace(char::is_control, " "));
+    if *cause != kind.signature {
+        writeln!(out, "{:11}{}", "", cell(cause))?;
     }
-    if args.traces {
-        let plain = skald_records::rows::without_colors(&kind.example);
-        details.extend(plain.lines().map(|row| format!("| {}", row.replace(char::is_control, "  "))));
-    }
-    details.iter().try_for_each(|detail| writeln!(out, "{:11}{detail}", ""))
+    let [first, last] = [kind.first.0, kind.last.0].map(format_seconds);
+    writeln!(out, "{:11}{}, {first} to {last}", "", cell(&kind.service))
 }

@@ -21,9 +21,6 @@ pub(crate) struct ReportFlags {
     /// Output format
     #[arg(short, long, value_name = "FORMAT", default_value = "default")]
     output: ReportFormat,
-    /// Print the query for the lines of each row
-    #[arg(long)]
-    pub(crate) queries: bool,
 }
 
 /// The value of `--output` for a report.
@@ -73,13 +70,6 @@ pub(crate) fn cell(text: &str) -> String {
         }
     }
     cell
-}
-
-/// Returns a table row that has only a last column.
-pub(crate) fn continuation<const N: usize>(text: String) -> [String; N] {
-    let mut row = std::array::from_fn(|_| String::new());
-    row[N - 1] = text;
-    row
 }
 
 /// Formats `part` as a percentage of `total`.
