@@ -156,10 +156,10 @@ fn is_followed_by_flush<'a>(timeline: &Timeline<'a>, crash: &'a Event<'a>) -> bo
     let own = timeline.process(crash);
     let later = after(&own.routine, crash);
     let [first, .., last] = *later else { return false };
-    if crash.is_exit()
-        || last.since(crash) >= FLUSH_TIME
-        || later.iter().map(|line| line.text.len()).sum::<usize>() > BUFFER_BYTES
-    {
+    // A pipe holds much more than a buffer, but only lines that were stamped as they were written show how soon they followed.
+    let is_timed = crash.line.source.file.is_empty() && timeline.sources.contains_key(&platform::SOURCE);
+    let bytes: usize = later.iter().map(|line| line.text.len()).sum();
+    if crash.is_exit() || last.since(crash) >= FLUSH_TIME || (bytes > BUFFER_BYTES && !is_timed) {
         return false;
     }
 

@@ -36,8 +36,9 @@ pub struct Job {
     aftermath: Option<Aftermath>,
     /// When it was submitted, if an earlier run had its labels.
     pub reused_at: Option<Timestamp>,
-    /// When it was started again after it had ended, even if its reports count no attempts.
-    relaunched_at: Option<Timestamp>,
+    /// When the command began whose failure decides the run, or when the run was started again after it had ended. Earlier lines do
+    /// not explain its state, even if its reports count no attempts.
+    launch: Option<Timestamp>,
     /// When its state was last known to hold.
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
@@ -54,10 +55,14 @@ struct Aftermath {
     start: Timestamp,
 }
 
-/// The latest report of one attempt, the Unix second at which the attempt appeared, and the time of that report.
+/// The latest report of one attempt.
 struct Attempt {
     report: StateReport,
+    /// When the attempt appeared, in Unix seconds.
     first_second: i64,
+    /// The time of its last [launch](is_launch).
+    launch: Option<Timestamp>,
+    /// The time of `report`.
     observed: Timestamp,
 }
 
@@ -67,8 +72,9 @@ impl Job {
         let mut reports = Vec::from_iter(reports);
         reports.sort();
         let reused_at = keep_newest_run(&mut reports);
-        let launches = find_launches(&reports);
-        let relaunched_at = find_relaunch(&reports, &launches);
+        let launches = reports.iter().filter(|(time, report)| is_launch(*time, report));
+        let launches = Vec::from_iter(launches.map(|(time, _)| *time));
+        let mut launch = find_relaunch(&reports, &launches);
         let observed = reports.last()?.0;
         let was_followed =
             reports.iter().any(|(time, report)| report.state == State::Running && *time < observed);
@@ -88,12 +94,14 @@ impl Job {
         let failed = attempts.iter().filter(|part| is_failed_part(&part.report));
         let failed = failed.min_by_key(|part| (part.report.end_second.unwrap_or(i64::MAX), part.observed));
         let aftermath_start = failed.and_then(|part| part.find_aftermath(&launches));
+        let failed_launch = failed.filter(|part| part.is_lone_command()).and_then(|part| part.launch);
         let failed_part = failed.map(|part| part.report.clone());
 
         let mut current = Vec::from_iter(attempts.into_iter().map(|attempt| attempt.report));
         let mut latest = summarize(&current, &past, failed_part.as_ref())?;
         if !has_whole && latest.state == State::Failed {
             aftermath = aftermath_start.map(|start| Aftermath { host: String::new(), start });
+            launch = failed_launch;
         }
         latest.end_second = latest.end_second.or(end);
         for part in current.iter_mut().filter(|part| part.state == State::Running) {
@@ -106,7 +114,7 @@ impl Job {
             past,
             aftermath,
             reused_at,
-            relaunched_at,
+            launch,
             observed,
             was_followed,
             is_repeated: false,
@@ -145,7 +153,6 @@ impl Job {
             return starts;
         }
 
-        starts.extend(self.relaunched_at.map(|time| ("", time)));
         // The last attempt counts, and it begins with the first of its commands and ranks.
         let mut attempts = Vec::from_iter(self.past.iter().chain(&self.current));
         attempts.sort_by_key(|attempt| (attempt.attempt, Reverse(attempt.start_second)));
@@ -159,6 +166,7 @@ impl Job {
                 starts.insert(host, second.saturating_mul(SECOND));
             }
         }
+        starts.extend(self.launch.map(|time| ("", time)));
         starts
     }
 
@@ -244,10 +252,14 @@ impl Job {
 impl Attempt {
     /// Returns from when on no line can explain its failure. The peers of a rank or a task still can, until the next command starts.
     fn find_aftermath(&self, launches: &[Timestamp]) -> Option<Timestamp> {
-        if self.report.is_command && !self.report.has_peers {
+        if self.is_lone_command() {
             return Some(self.observed.saturating_add(1));
         }
         launches.iter().copied().find(|time| *time > self.observed)
+    }
+
+    fn is_lone_command(&self) -> bool {
+        self.report.is_command && !self.report.has_peers
     }
 
     fn last_second(&self) -> i64 {
@@ -266,11 +278,9 @@ fn keep_newest_run(reports: &mut Vec<(Timestamp, StateReport)>) -> Option<Timest
     if ids.len() > 1 { starts.chain([reports.first()?.0]).min() } else { None }
 }
 
-/// Returns the times of the reports that were written as their attempts started, which are more exact than `start_second`.
-fn find_launches(reports: &[(Timestamp, StateReport)]) -> Vec<Timestamp> {
-    let running = reports.iter().filter(|(_, report)| report.state == State::Running);
-    let launches = running.filter(|(time, report)| report.start_second == Some(time.div_euclid(SECOND)));
-    launches.map(|(time, _)| *time).collect()
+/// Returns `true` for a report that was written as its attempt started, whose `time` is more exact than `start_second`.
+fn is_launch(time: Timestamp, report: &StateReport) -> bool {
+    report.state == State::Running && report.start_second == Some(time.div_euclid(SECOND))
 }
 
 /// Returns the latest start of the whole run, if an earlier start has led to a final state.
@@ -301,7 +311,9 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
         if known.is_none_or(|known| advance(&report) >= advance(&known.report)) {
             let start = report.start_second.unwrap_or(time.div_euclid(SECOND));
             let first_second = known.map_or(start, |known| known.first_second);
-            attempts.insert(key, Attempt { report, first_second, observed: time });
+            let launch =
+                if is_launch(time, &report) { Some(time) } else { known.and_then(|known| known.launch) };
+            attempts.insert(key, Attempt { report, first_second, launch, observed: time });
         }
     }
 

@@ -137,6 +137,30 @@ fn the_order_of_standard_output_and_standard_error_does_not_change_the_cause() {
 }
 
 #[test]
+fn a_full_pipe_of_steps_does_not_undo_a_crash() {
+    let mut log = Log::default();
+    log.line(9.0, "a", "step=1 loss=0.5").fail(9.0, "a");
+    for step in 2..3000 {
+        log.line(9.01, "a", &format!("step={step} loss=0.5"));
+    }
+    for exit_code in [0, 1] {
+        let run = log.reported(&[pod("a", 0, "", Some(exit_code))], 15);
+        assert_run(&run, "failed code: ");
+        assert!(run.cause.ends_with("KeyError: 'label'"), "{}", run.cause);
+    }
+}
+
+#[test]
+fn the_exception_of_a_command_that_succeeded_is_not_the_cause_of_the_next() {
+    let mut log = Log::default();
+    log.line(1.0, "", "loading").fail(10.1, "").line(10.6, "", "loading");
+    let [first, second] = [command("a", 0, 0, 0), command("b", 0, 10, 3)];
+    let run = log.reported(&[launch(&first, 0), first, launch(&second, 500), second], 35);
+    assert_run(&run, "failed unknown: exited with code 3");
+    assert_eq!(run.restarts, 0);
+}
+
+#[test]
 fn a_relaunch_begins_with_its_report_and_not_with_its_second() {
     let mut log = Log::default();
     log.fail(20.1, "").line(20.6, "", "loading");
