@@ -315,10 +315,16 @@ fn collector_warns_of_files_that_left_while_it_was_stopped() {
     fs::rename(path("moved.log"), path("old/moved.log.1")).unwrap();
     fs::rename(path("empty.log"), path("old/empty.log.1")).unwrap();
     fs::write(path("rewritten.log"), "other\n").unwrap();
+    fs::write(path("rewritten.log.1.bak"), "a generation with an unknown name\n").unwrap();
+    fs::rename(path("kept.log"), path("kept.log.1")).unwrap();
+    fs::write(path("kept.log"), "second line\n").unwrap();
     let collector = start_collector(&dir);
     let warns_of = |name| {
-        collector.log().lines().any(|line| line.contains("collector was stopped") && line.contains(name))
+        collector.log().lines().any(|line| line.contains("collector was stopped") && line.ends_with(name))
     };
-    poll_until(|| ["moved.log", "empty.log", "rewritten.log"].into_iter().all(warns_of), || collector.log());
-    assert!(!warns_of("kept.log"));
+    poll_until(
+        || ["moved.log", "empty.log", "rewritten.log", ".bak"].into_iter().all(warns_of),
+        || collector.log(),
+    );
+    assert!(!warns_of("kept.log") && !warns_of("kept.log.1"));
 }

@@ -37,6 +37,7 @@ const SEARCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 const OLD_FILE_AGE: Duration = Duration::from_mins(1);
 
 /// A path that a target selects.
+#[derive(Clone)]
 pub(super) struct Match {
     pub(super) path: PathBuf,
     pub(super) target: Arc<FileTarget>,
@@ -61,6 +62,8 @@ pub(super) struct Tracker {
     format: Option<Compression>,
     initial_delay: Duration,
     siblings: Siblings,
+    /// The initial matches whose siblings have not been looked at yet.
+    pub(super) initial_matches: Vec<Match>,
     now: Timestamp,
     uptime: Duration,
 }
@@ -82,6 +85,7 @@ impl Tracker {
             format,
             initial_delay,
             siblings: Siblings::default(),
+            initial_matches: Vec::new(),
             now: 0,
             uptime: Duration::ZERO,
         }
@@ -205,6 +209,31 @@ impl Tracker {
         } else if is_initial {
             // The path may have been rotated while the collector was not running.
             self.find_missed_generations(&stream, Some(self.positions.unread_since));
+        }
+    }
+
+    /// Warns of the untracked files that are named after an initial match and were written since the last run. They may be
+    /// generations that no rule recognizes, such as `app.log.1.bak`, or the logs of other processes.
+    ///
+    /// Call it when the queue is empty, so that all generations are tracked and each directory is listed once.
+    pub(super) fn warn_of_unread_siblings(&mut self) {
+        let since = self.positions.unread_since;
+        let matches = std::mem::take(&mut self.initial_matches);
+        for Match { path, target, .. } in
+            matches.into_iter().filter(|found| has_dir_changed(&found.path, since))
+        {
+            let name = path.file_name().unwrap_or_default();
+            for sibling in self.siblings.list(&self.table, target.hash, &path, name) {
+                if target.select(&sibling.path) == Selection::Unmatched
+                    && self.table.find(target.hash, Term::Location(&sibling.path)).next().is_none()
+                    && sibling.stat().is_some_and(|stat| stat.size > 0 && stat.modified > since)
+                {
+                    tracing::warn!(
+                        path = %sibling.path.display(),
+                        "file is not read, but may have been rotated while the collector was stopped"
+                    );
+                }
+            }
         }
     }
 
