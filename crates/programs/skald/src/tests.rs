@@ -61,7 +61,7 @@ async fn every_request_is_bounded_fair_and_audited() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "is a load test, which takes a minute"]
+#[ignore = "needs a minute of CPU, because it is a load test"]
 async fn crowds_that_read_long_lines_stay_within_the_budget() {
     check(&crowd::SETTINGS, Tester::send_crowds).await;
 }
