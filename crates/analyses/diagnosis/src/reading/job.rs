@@ -101,7 +101,8 @@ impl Job {
         let mut latest = summarize(&current, &past, failed_part.as_ref())?;
         if !has_whole && latest.state == State::Failed {
             aftermath = aftermath_start.map(|start| Aftermath { host: String::new(), start });
-            launch = failed_launch;
+            // The first command needs no boundary, which lines with timestamps of their own could precede.
+            launch = failed_launch.filter(|time| launches.first() < Some(time));
         }
         latest.end_second = latest.end_second.or(end);
         for part in current.iter_mut().filter(|part| part.state == State::Running) {

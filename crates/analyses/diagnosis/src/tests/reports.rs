@@ -161,6 +161,15 @@ fn the_exception_of_a_command_that_succeeded_is_not_the_cause_of_the_next() {
 }
 
 #[test]
+fn the_only_command_has_the_lines_whose_timestamps_are_rounded_down() {
+    let end = command("a", 0, 0, 1);
+    assert_run(
+        &Log::default().fail(0.0, "").reported(&[launch(&end, 500), end], 35),
+        "failed code: KeyError",
+    );
+}
+
+#[test]
 fn a_relaunch_begins_with_its_report_and_not_with_its_second() {
     let mut log = Log::default();
     log.fail(20.1, "").line(20.6, "", "loading");
