@@ -75,7 +75,7 @@ fn code_lines(text: &str) -> usize {
 
 fn check_ignored_tests(name: &str, text: &str) -> Option<String> {
     let attributes = ["#[ignore", "#[should_panic"];
-    // A test may be ignored if it needs an external tool that CI provides.
+    // A test may be ignored if it needs what CI provides: an external tool, or the time for a load test.
     let mut lines = text.lines().map(str::trim).filter(|line| !line.starts_with("#[ignore = \"needs "));
     let found = lines.find(|line| attributes.iter().any(|a| line.starts_with(a)))?;
     Some(format!("{name}: {found}: assert the actual behavior instead, and explain it in a comment"))
