@@ -305,10 +305,10 @@ fn collector_warns_of_files_that_left_while_it_was_stopped() {
     let Stack { server, collector, dir, .. } = Stack::start();
     let path = |name: &str| dir.path().join(name);
     fs::write(path("empty.log"), "").unwrap();
-    for name in ["moved.log", "rewritten.log", "kept.log"] {
+    for name in ["moved.log", "rewritten.log", "kept.log", "rotated.log"] {
         fs::write(path(name), format!("first line of {name}\n")).unwrap();
     }
-    poll_until(|| server.export_lines(&[("query", r#"{via="file"}"#)]).len() == 3, || collector.log());
+    poll_until(|| server.export_lines(&[("query", r#"{via="file"}"#)]).len() == 4, || collector.log());
     collector.stop().unwrap();
 
     fs::create_dir(path("old")).unwrap();
@@ -316,8 +316,8 @@ fn collector_warns_of_files_that_left_while_it_was_stopped() {
     fs::rename(path("empty.log"), path("old/empty.log.1")).unwrap();
     fs::write(path("rewritten.log"), "other\n").unwrap();
     fs::write(path("rewritten.log.1.bak"), "a generation with an unknown name\n").unwrap();
-    fs::rename(path("kept.log"), path("kept.log.1")).unwrap();
-    fs::write(path("kept.log"), "second line\n").unwrap();
+    fs::rename(path("rotated.log"), path("rotated.log.1")).unwrap();
+    fs::write(path("rotated.log"), "second line\n").unwrap();
     let collector = start_collector(&dir);
     let warns_of = |name| {
         collector.log().lines().any(|line| line.contains("collector was stopped") && line.ends_with(name))
@@ -326,5 +326,5 @@ fn collector_warns_of_files_that_left_while_it_was_stopped() {
         || ["moved.log", "empty.log", "rewritten.log", ".bak"].into_iter().all(warns_of),
         || collector.log(),
     );
-    assert!(!warns_of("kept.log") && !warns_of("kept.log.1"));
+    assert!(!["kept.log", "rotated.log", "rotated.log.1"].into_iter().any(warns_of));
 }

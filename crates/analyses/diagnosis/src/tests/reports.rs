@@ -70,8 +70,13 @@ fn command(name: &str, attempt: u32, start: i64, exit_code: i32) -> (i64, StateR
 fn the_next_command_of_a_script_does_not_hide_a_crash_but_its_repetition_does() {
     let mut log = Log::default();
     log.line(1.0, "", "loading").line(21.0, "", "copying");
-    for (second, expected) in [("cp", "failed"), ("fit", "succeeded")] {
-        assert_run(&log.reported(&[command("fit", 0, 0, 139), command(second, 0, 20, 0)], 35), expected);
+    for (rank, second, expected) in
+        [(None, "cp", "failed"), (Some(1), "cp", "failed"), (None, "fit", "succeeded")]
+    {
+        let reports = [command("fit", 0, 0, 139), command(second, 0, 20, 0)];
+        let reports =
+            reports.map(|(time, part)| (time, StateReport { has_peers: rank.is_some(), rank, ..part }));
+        assert_run(&log.reported(&reports, 35), expected);
     }
 }
 
@@ -101,6 +106,7 @@ fn the_steps_of_another_command_are_no_recovery() {
         let mut fit = command("a", 0, 0, 1);
         let mut test = command("b", 0, start, 0);
         fit.1.has_peers = has_peers;
+        test.1.has_peers = has_peers;
         fit.1.name = "fit.py".into();
         test.1.name = "test.py".into();
 
