@@ -5,13 +5,14 @@ import { type Labels } from './api'
 import { ViewLink } from './link'
 import { extractLogQuery, filterBy } from './logql'
 import { LogText } from './logtext'
-import { NotifyButton } from './notify'
+import { NotifyButton, NotifyForm } from './notify'
 import { Failure, Pending, Warnings } from './report'
 import {
   type Alert,
   type Notification,
   PAGE_REFRESH_INTERVAL_MS,
   type Rule,
+  type StoredGroup,
   rules,
   useNotifications,
 } from './ruler'
@@ -58,6 +59,22 @@ const isFiring = ({ state }: Alert) => state === 'firing'
 const parseTimestamp = (text: string) => parseTime(text, 0n) ?? 0n
 
 export function Alerts() {
+  // The form is outside of the list, whose items move or vanish when a rule fires or a colleague changes it.
+  const edited = useSignal<StoredGroup | undefined>(undefined)
+  const initial = fromAnnotations(edited.value?.group.rules[0]?.annotations)
+  return (
+    <>
+      <RuleList onEdit={(stored) => (edited.value = stored)} />
+      {initial && <NotifyForm initial={initial} stored={edited.value} close={() => (edited.value = undefined)} />}
+    </>
+  )
+}
+
+interface Editing {
+  onEdit: (stored: StoredGroup) => void
+}
+
+function RuleList({ onEdit }: Editing) {
   const maxRules = useSignal(PAGE_SIZE)
   const sent = useNotifications(PAGE_REFRESH_INTERVAL_MS)
   const { value: known, error } = rules.value
@@ -92,6 +109,7 @@ export function Alerts() {
             key={[rule.group.file, rule.group.name, rule.name, rule.query].join()}
             rule={rule}
             messages={messages.filter((message) => isFrom(message, rule))}
+            onEdit={onEdit}
           />
         ))}
         {others.length > 0 && (
@@ -112,7 +130,7 @@ export function Alerts() {
   )
 }
 
-function RuleItem({ rule, messages }: { rule: Rule; messages: Notification[] }) {
+function RuleItem({ rule, messages, onEdit }: { rule: Rule; messages: Notification[] } & Editing) {
   const { file, name, owner, warning } = rule.group
   const maxAlerts = useSignal(FIRST_ALERTS)
   const state = stateOf(rule)
@@ -132,7 +150,7 @@ function RuleItem({ rule, messages }: { rule: Rule; messages: Notification[] }) 
         <span class={state === 'firing' || state === 'broken' ? 'errors' : ''}>{state}</span>
         {muting(rule) && <b>{muting(rule)}</b>}
         <span class="muted">{facts.filter(Boolean).join(' · ')}</span>
-        {file === NAMESPACE && <Controls rule={rule} />}
+        {file === NAMESPACE && <Controls rule={rule} onEdit={onEdit} />}
       </div>
       {subscription ? (
         <div>{describe(subscription)}</div>

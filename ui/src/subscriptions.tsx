@@ -1,13 +1,11 @@
 /** Parts of an item of the Alerts page: the controls of a subscription, and what was sent. */
 
-import { useSignal } from '@preact/signals'
 import { may } from './api'
 import { saveText } from './download'
 import { formatCount } from './histogram'
 import { ViewLink } from './link'
 import { useAction } from './load'
 import { LogText } from './logtext'
-import { NotifyForm } from './notify'
 import {
   type Notification,
   type Notifications,
@@ -34,11 +32,10 @@ export function muting(rule: Rule): string {
   return until >= +FOREVER ? 'muted' : `muted until ${formatShort(BigInt(until) * MS, utc.value)}`
 }
 
-export function Controls({ rule }: { rule: Rule }) {
+export function Controls({ rule, onEdit }: { rule: Rule; onEdit: (stored: StoredGroup) => void }) {
   const { name } = rule.group
   const subscription = fromAnnotations(rule.annotations)
-  const edited = useSignal<StoredGroup | undefined>(undefined)
-  const { run, error } = useAction()
+  const { run, error, isRunning } = useAction()
 
   const mute = (event: Event) => {
     const select = event.currentTarget as HTMLSelectElement
@@ -47,16 +44,13 @@ export function Controls({ rule }: { rule: Rule }) {
     void run(() => muteGroup(name, new Date(until)))
   }
   const remove = () => confirm(`Delete “${rule.name}” for everybody?`) && run(() => deleteGroup(name))
-  const editedSubscription = edited.value && fromAnnotations(edited.value.group.rules[0]?.annotations)
 
   return (
     <>
-      <span class="links">
+      <span class="links" role="group" aria-disabled={isRunning}>
         {may('rules') && (
           <>
-            {subscription && (
-              <button onClick={() => run(async () => (edited.value = await fetchGroup(name)))}>Edit</button>
-            )}
+            {subscription && <button onClick={() => run(() => fetchGroup(name).then(onEdit))}>Edit</button>}
             {muting(rule) ? (
               <button onClick={() => run(() => muteGroup(name))}>Unmute</button>
             ) : (
@@ -78,9 +72,6 @@ export function Controls({ rule }: { rule: Rule }) {
         <div class="errors" role="alert">
           {error}
         </div>
-      )}
-      {editedSubscription && (
-        <NotifyForm initial={editedSubscription} stored={edited.value} close={() => (edited.value = undefined)} />
       )}
     </>
   )

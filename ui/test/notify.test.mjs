@@ -166,6 +166,8 @@ export default {
     await page.getByLabel('Number of lines').fill('7')
     await button(page, 'Save').click()
     await waitVisible(item.getByText('More than 7 lines in the last 5 minutes: bounce'))
+    // The form stays open when the list behind it gets the change.
+    await waitVisible(other.getByText('More than 7 lines in the last 5 minutes: bounce'))
     await button(other, 'Save').click()
     await waitVisible(other.getByText('has been changed in the meantime'))
     await other.close()
