@@ -106,8 +106,10 @@ pub fn unquote(literal: &str) -> Option<String> {
     Some(from_bytes(&out))
 }
 
-/// Decodes the escape sequence at the start of `text`, which follows a backslash. Returns the text after it.
-fn unescape<'t>(text: &'t str, quote: char, out: &mut Vec<u8>) -> Option<&'t str> {
+/// Appends the Go escape sequence at the start of `text` to `out`. `text` follows a backslash in a literal that `quote` delimits.
+///
+/// Returns the text after the sequence, or `None` if the sequence is invalid.
+pub fn unescape<'t>(text: &'t str, quote: char, out: &mut Vec<u8>) -> Option<&'t str> {
     let kind = text.chars().next()?;
     let mut rest = &text[kind.len_utf8()..];
 

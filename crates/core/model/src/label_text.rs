@@ -12,6 +12,7 @@
 
 use std::ops::ControlFlow;
 
+use skald_literals::strings::unescape;
 use skald_regex::{RegexBudget, RegexError};
 
 use crate::error::Error;
@@ -515,65 +516,13 @@ impl<'a> Parser<'a> {
                     .unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned()));
             }
             if c == '\\' {
-                self.escape(start, quote, &mut value)?;
+                let rest = unescape(self.rest(), quote, &mut value)
+                    .ok_or_else(|| SyntaxError::new(start, "invalid escape sequence"))?;
+                self.pos = self.text.len() - rest.len();
             } else {
                 value.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
             }
         }
-    }
-
-    /// Lexes one Go escape sequence. The backslash has already been consumed.
-    fn escape(&mut self, start: usize, quote: char, out: &mut Vec<u8>) -> Result<(), SyntaxError> {
-        let Some(c) = self.rest().chars().next() else {
-            return Err(SyntaxError::new(start, "escape sequence not terminated"));
-        };
-        let is_octal = c.is_digit(8);
-        // An octal escape has no letter, so `c` is its first digit and must remain in the input.
-        if !is_octal {
-            self.pos += c.len_utf8();
-        }
-
-        match c {
-            'a' => out.push(b'\x07'),
-            'b' => out.push(b'\x08'),
-            'f' => out.push(b'\x0c'),
-            'n' => out.push(b'\n'),
-            'r' => out.push(b'\r'),
-            't' => out.push(b'\t'),
-            'v' => out.push(b'\x0b'),
-            '\\' => out.push(b'\\'),
-            c if c == quote => out.push(c as u8),
-            '0'..='7' | 'x' => {
-                let value = if is_octal { self.digits(start, 3, 8)? } else { self.digits(start, 2, 16)? };
-                out.push(u8::try_from(value).map_err(|_| invalid_code_point(start))?);
-            }
-            'u' | 'U' => {
-                let count = if c == 'u' { 4 } else { 8 };
-                let value = self.digits(start, count, 16)?;
-                let decoded = char::from_u32(value).ok_or_else(|| invalid_code_point(start))?;
-                out.extend_from_slice(decoded.encode_utf8(&mut [0; 4]).as_bytes());
-            }
-            c => return Err(SyntaxError::new(start, format!("unknown escape sequence {}", code_point(c)))),
-        }
-        Ok(())
-    }
-
-    /// Lexes the `count` digits of a numeric escape sequence.
-    fn digits(&mut self, start: usize, count: usize, radix: u32) -> Result<u32, SyntaxError> {
-        let mut value = 0u32;
-        for _ in 0..count {
-            let Some(c) = self.rest().chars().next() else {
-                return Err(SyntaxError::new(start, "escape sequence not terminated"));
-            };
-            let Some(digit) = c.to_digit(radix) else {
-                let message = format!("illegal character {} in escape sequence", code_point(c));
-                return Err(SyntaxError::new(start, message));
-            };
-
-            value = value.wrapping_mul(radix).wrapping_add(digit);
-            self.pos += 1;
-        }
-        Ok(value)
     }
 
     fn rest(&self) -> &str {
@@ -595,10 +544,6 @@ impl<'a> Parser<'a> {
 
 fn unexpected(offset: usize, token: &Token, expected: &str) -> SyntaxError {
     SyntaxError::new(offset, format!("unexpected {} in label set, expected {expected}", token.describe()))
-}
-
-fn invalid_code_point(offset: usize) -> SyntaxError {
-    SyntaxError::new(offset, "escape sequence is an invalid Unicode code point")
 }
 
 /// Returns `s` as a string literal of a label set, like Go's `%q`.
@@ -630,11 +575,6 @@ fn quote_rune(c: char) -> String {
             format!("'{}'", &text[1..text.len() - 1])
         }
     }
-}
-
-/// Formats a character like Go's `%#U`.
-fn code_point(c: char) -> String {
-    format!("U+{:04X} '{c}'", c as u32)
 }
 
 #[cfg(test)]
@@ -725,7 +665,9 @@ mod tests {
         );
         check(r#"{a="1"#, &at(4, "unterminated quoted string"));
         check("{a=`1", &at(4, "unterminated raw string"));
-        check(r#"{a="\q"}"#, &at(4, "unknown escape sequence U+0071 'q'"));
+        for text in [r#"{a="\q"}"#, r#"{a="\x4"}"#, r#"{a="\400"}"#, r#"{a="\ud800"}"#, r#"{a="\"#] {
+            check(text, &at(4, "invalid escape sequence"));
+        }
         check("{\na=1}", "2:3: parse error: unexpected character inside braces: '1'");
         check(r#"{a="2", b="", a="1"}"#, r#"stream '{a="2", a="1", b=""}' has duplicate label name: 'a'"#);
     }
