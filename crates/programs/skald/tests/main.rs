@@ -18,6 +18,7 @@ mod masking;
 mod push_input;
 mod push_job;
 mod push_outage;
+mod rotations;
 mod safety;
 mod serve;
 mod shared_machine;

@@ -92,7 +92,7 @@ impl Content {
 
         // Report a file that is corrupt from its first byte now. It looks empty, so no later read would.
         if len == 0
-            && let Some(error) = self.corruption()
+            && let Some(error) = self.corruption(true)
         {
             return Err(io::Error::new(io::ErrorKind::Unsupported, error.to_string()));
         }
@@ -140,10 +140,10 @@ impl Content {
         self.decoder.is_some()
     }
 
-    /// Returns the error that has ended a compressed stream, unless the stream is just incomplete.
-    pub(super) fn corruption(&self) -> Option<&io::Error> {
+    /// Returns the error that has ended a compressed stream, unless the stream is just incomplete and `may_grow`.
+    pub(super) fn corruption(&self, may_grow: bool) -> Option<&io::Error> {
         match &self.decoder.as_ref()?.end {
-            Some(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => Some(error),
+            Some(Err(error)) if !may_grow || error.kind() != io::ErrorKind::UnexpectedEof => Some(error),
             _ => None,
         }
     }

@@ -328,6 +328,18 @@ impl Original<'_> {
         is_copy.then_some(Evidence::Copied)
     }
 
+    /// Returns `true` if further rotations could go unnoticed, given that `candidate` continues this file.
+    ///
+    /// Other generations are found only by a pattern or by a [`RotatedName`]. And a replacement that has grown from a few equal bytes
+    /// may as well be a later generation with the same header.
+    pub(super) fn may_hide_generations(&self, candidate: &Candidate<'_>) -> bool {
+        if self.evidence(candidate) == Some(Evidence::Replaced) {
+            return self.stat.size <= WINDOW_BYTES as u64 && candidate.stat.modified != self.stat.modified;
+        }
+        candidate.selection != Selection::Selected
+            && RotatedName::parse(self.origin, candidate.path).is_none()
+    }
+
     /// Returns `true` if a candidate with this evidence and content continues the file.
     pub(super) fn accepts(&self, candidate: &Candidate<'_>, evidence: Evidence, content: Comparison) -> bool {
         // `copytruncate` leaves a short copy if lines are written between the copy and the truncation.

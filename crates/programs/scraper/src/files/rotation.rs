@@ -18,6 +18,12 @@ pub(super) fn uncompressed_path(path: &Path) -> Option<PathBuf> {
     COMPRESSION_EXTENSIONS.contains(&path.extension()?.to_str()?).then(|| path.with_extension(""))
 }
 
+/// Returns `true` if the name of `path` has the extension of `origin` somewhere, as `app.log.1.bak` and `app7.log` do for `app.log`.
+pub(super) fn keeps_extension(origin: &Path, path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.contains(&*origin.extension().unwrap_or_default().to_string_lossy())
+}
+
 /// A name that rotation derives from another by inserting a *marker*: a number, a date or `old`.
 ///
 /// The marker follows the name, as in `app.log.1` and `0.log.20240101-120000.gz`, or precedes its extension,

@@ -75,6 +75,8 @@ pub(super) struct TrackedFile {
     was_seen: bool,
     /// Whether an earlier process has tracked the file at its path, and this one has not yet made sure that it is still there.
     pub(super) is_awaited: bool,
+    /// Whether an earlier process has read more of the file than a header, so that no successor can be mistaken for it.
+    pub(super) is_proven: bool,
     /// The last error, which is not logged again.
     error: Option<ErrorKind>,
 }
@@ -128,6 +130,7 @@ impl TrackedFile {
             (None, None) => location.clone(),
         };
         let admission = if saved.fingerprint.offset > 0 { Admission::Admitted } else { Admission::Pending };
+        let is_proven = saved.fingerprint.offset > WINDOW_BYTES as u64;
         let key = saved.key;
         let path = saved.path.clone();
         let reader = Reader::new(&saved);
@@ -159,6 +162,7 @@ impl TrackedFile {
             must_verify: true,
             was_seen: false,
             is_awaited: false,
+            is_proven,
             error: None,
         }
     }
@@ -350,8 +354,9 @@ impl TrackedFile {
 
         if !self.reader.has_more {
             self.unread_since = None;
+            let may_grow = self.is_current() && !self.is_old;
             if let Some(content) = &mut self.content {
-                if let Some(error) = content.corruption() {
+                if let Some(error) = content.corruption(may_grow) {
                     tracing::warn!(path = &*self.path, %error, "failed to decompress a part of the file");
                 }
                 content.release_decoder();
@@ -442,6 +447,16 @@ impl TrackedFile {
         }
     }
 
+    /// Reports that the file has left during a downtime in a way that can hide lines.
+    pub(super) fn warn_if_awaited(&self) {
+        if self.is_awaited {
+            tracing::warn!(
+                path = &*self.path,
+                "file was truncated, replaced or moved while the collector was stopped, so lines from that time may be missing"
+            );
+        }
+    }
+
     pub(super) fn original(&self) -> Original<'_> {
         let record = self.record.get();
         Original {
@@ -485,6 +500,9 @@ impl TrackedFile {
 
     /// Continues at `candidate`. `content` is `None` if that is the same, unchanged inode.
     pub(super) fn move_to(&mut self, candidate: &Candidate<'_>, content: Option<Content>, uptime: Duration) {
+        if self.original().may_hide_generations(candidate) {
+            self.warn_if_awaited();
+        }
         let offset = self.record.get().fingerprint.offset;
         let mut is_complete = self.record.get().is_complete;
         if let Some(mut content) = content {

@@ -24,7 +24,9 @@ use super::descriptors::DescriptorBudget;
 use super::identity::{Candidate, Comparison, Presence, Selection, Stat};
 use super::positions::Positions;
 use super::record::{Key, Record};
-use super::rotation::{Gap, Generation, RotatedName, is_missed_generation, uncompressed_path};
+use super::rotation::{
+    Gap, Generation, RotatedName, is_missed_generation, keeps_extension, uncompressed_path,
+};
 use super::siblings::{FoundFile, Sibling, Siblings};
 use super::table::{StreamKey, Table, Term};
 use super::targets::FileTarget;
@@ -212,25 +214,27 @@ impl Tracker {
         }
     }
 
-    /// Warns of the untracked files that are named after an initial match and were written since the last run. They may be
-    /// generations that no rule recognizes, such as `app.log.1.bak`, or the logs of other processes.
+    /// Warns of the untracked files that are named after an initial match and were written since the last run, unless the match
+    /// provably continues. They may be generations that no rule recognizes, such as `app.log.1.bak`, or the logs of other processes.
     ///
     /// Call it when the queue is empty, so that all generations are tracked and each directory is listed once.
     pub(super) fn warn_of_unread_siblings(&mut self) {
         let since = self.positions.unread_since;
-        let matches = std::mem::take(&mut self.initial_matches);
-        for Match { path, target, .. } in
-            matches.into_iter().filter(|found| has_dir_changed(&found.path, since))
-        {
-            let name = path.file_name().unwrap_or_default();
-            for sibling in self.siblings.list(&self.table, target.hash, &path, name) {
-                if target.select(&sibling.path) == Selection::Unmatched
+        for Match { path, target, .. } in std::mem::take(&mut self.initial_matches) {
+            let is_continued = self.table.find(target.hash, Term::Location(&path)).any(|file| file.is_proven);
+            if is_continued || !has_dir_changed(&path, since) {
+                continue;
+            }
+            let stem = path.file_stem().unwrap_or_default();
+            for sibling in self.siblings.list(&self.table, target.hash, &path, stem) {
+                if keeps_extension(&path, &sibling.path)
+                    && target.select(&sibling.path) == Selection::Unmatched
                     && self.table.find(target.hash, Term::Location(&sibling.path)).next().is_none()
                     && sibling.stat().is_some_and(|stat| stat.size > 0 && stat.modified > since)
                 {
                     tracing::warn!(
                         path = %sibling.path.display(),
-                        "file is not read, but may have been rotated while the collector was stopped"
+                        "file is not read, but may be a rotated log"
                     );
                 }
             }

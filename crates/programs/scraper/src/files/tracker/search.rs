@@ -78,12 +78,7 @@ impl Tracker {
         if file.is_present() {
             file.record.update(|record| record.presence = Presence::Missing);
         }
-        if file.is_awaited {
-            tracing::warn!(
-                path = &*file.path,
-                "file was truncated, deleted or moved away while the collector was stopped, so lines from that time may be missing"
-            );
-        }
+        file.warn_if_awaited();
 
         file.changed_at = self.uptime;
         file.is_old = false;
