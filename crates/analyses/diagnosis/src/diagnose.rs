@@ -102,7 +102,7 @@ fn diagnose_tasks(
         events.extend(job.map(|job| events::platform::event(job, &evidence.job_line, roster, events.len())));
 
         // The lines only add the restarts within the platform's last attempt.
-        let mut starts = attempts::starts(&events, &replacements);
+        let mut starts = attempts::starts(&events[boundary..], &replacements);
         starts.retain(|start| *start > boundary);
         restarts = restarts.max(starts.len() + followed.map_or(0, Job::restarts));
         starts.splice(..0, [0, boundary]);

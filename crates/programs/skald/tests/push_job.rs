@@ -274,3 +274,18 @@ fn tasks_of_a_slurm_job_are_one_run() {
     assert!(runs[1].is_null() && runs[0]["id"] == "48" && runs[0]["status"] == "failed", "{runs}");
     assert_contains(runs[0]["cause"].as_str().unwrap(), &["rank 1", "out of memory"]);
 }
+
+#[test]
+fn separate_standard_error_has_a_label() {
+    let (data, server) = Server::start_temp(&[]);
+    // Outside of the default mode, the first lines wait for their timestamps.
+    for mode in ["now", "auto"] {
+        let script = format!("echo {mode} error >&2; echo {mode} output; printf '{mode} end' >&2");
+        wrap(&server, data.path(), &["--timestamps", mode], &script).output().unwrap();
+    }
+
+    poll_until(|| server.lines().len() == 10, || format!("{:?}", server.lines()));
+    let lines = |stream| server.export_lines(&[("query", &format!(r#"{{app="test", stream="{stream}"}}"#))]);
+    assert_eq!(lines("stderr"), ["now error", "now end", "auto error", "auto end"]);
+    assert_eq!(lines(""), ["now output", "auto output"]);
+}

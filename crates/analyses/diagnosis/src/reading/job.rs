@@ -407,8 +407,8 @@ fn summarize(
                 State::Retrying,
                 State::Waiting,
                 State::Failed,
-                State::Succeeded,
                 State::Cancelled,
+                State::Succeeded,
                 State::Ended,
             ];
             failed.filter(|failed| !is_retried(failed)).or(active).or(rest.into_iter().find_map(find))?

@@ -167,6 +167,24 @@ fn the_exception_of_a_command_that_succeeded_is_not_the_cause_of_the_next() {
 }
 
 #[test]
+fn the_steps_of_an_earlier_command_do_not_make_buffered_steps_a_recovery() {
+    let mut log = Log::default();
+    log.line(1.0, "", "step=8 loss=0.9").line(2.0, "", "step=9 loss=0.8").fail(19.0, "");
+    log.line(19.0, "", "step=1 loss=0.9").line(19.0, "", "step=2 loss=0.8");
+    let [first, second] = [command("a", 0, 0, 0), command("b", 0, 10, 1)];
+    let run = log.reported(&[launch(&first, 0), first, launch(&second, 500), second], 35);
+    assert_run(&run, "failed code: KeyError");
+    assert_eq!(run.restarts, 0);
+}
+
+#[test]
+fn the_next_command_does_not_undo_an_interruption() {
+    let (time, first) = command("a", 0, 0, 130);
+    let reports = [(time, StateReport { state: State::Cancelled, ..first }), command("b", 0, 20, 0)];
+    assert_run(&Log::default().line(1.0, "", "loading").reported(&reports, 35), "cancelled");
+}
+
+#[test]
 fn the_only_command_has_the_lines_whose_timestamps_are_rounded_down() {
     let end = command("a", 0, 0, 1);
     assert_run(

@@ -356,8 +356,11 @@ fn container_instance(labels: &Labels) -> Option<String> {
 }
 
 fn to_line(entry: &LogEntry, template: &Line) -> Line {
-    Line { time: entry.timestamp, ..template.clone() }
-        .with_entry(&entry.line, entry.labels.structured_metadata.as_ref())
+    let mut line = Line { time: entry.timestamp, ..template.clone() }
+        .with_entry(&entry.line, entry.labels.structured_metadata.as_ref());
+    // Standard output is read separately, so its lines can land inside a traceback.
+    line.writer ^= u64::from(label(&entry.labels, "stream") == Some("stderr"));
+    line
 }
 
 fn contents(entry: &LogEntry) -> Option<Contents<'_>> {

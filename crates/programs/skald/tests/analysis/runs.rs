@@ -437,6 +437,35 @@ fn the_lines_of_a_sidecar_do_not_explain_a_run() {
 }
 
 #[test]
+fn no_order_of_standard_output_and_standard_error_hides_a_crash() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 60 * SECOND;
+    let crash = [
+        "Traceback (most recent call last):",
+        r#"  File "train.py", line 9, in <module>"#,
+        "    main()",
+        "KeyError: 'label'",
+    ];
+
+    // Each bit that is set stands for the next line of the crash, and each other one for a step.
+    for order in (0..1u32 << 7).filter(|order| order.count_ones() == 4) {
+        let id = format!("job-{order}");
+        let push = |stream, time, line: &str| {
+            server.push_lines(&json!({"job_id": id, "stream": stream}), start + time, 0, [line]);
+        };
+        let mut rows = crash.iter();
+        for bit in 0..7 {
+            match (order >> bit & 1 == 1).then(|| rows.next()).flatten() {
+                Some(row) => push("stderr", bit, row),
+                None => push("stdout", bit, &format!("step={bit} loss=0.5")),
+            }
+        }
+        push("run_state", 7, &json!({"id": id, "state": "failed", "exit_code": 1}).to_string());
+        assert_eq!(server.diagnosis(&id)["cause"], "KeyError: 'label'", "{order:07b}");
+    }
+}
+
+#[test]
 fn finds_dag_runs_whose_paths_are_structured_metadata() {
     let (_dir, server) = Server::start_temp(&[]);
     let values = [("a", "FAILED", 20), ("b", "SUCCESS", 10)].map(|(run, state, age)| {

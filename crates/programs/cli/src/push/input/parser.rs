@@ -36,6 +36,7 @@ pub(crate) struct Parser {
     pub(super) reporter: Reporter,
     source: Source,
     labels: Labels,
+    stderr_labels: Labels,
     line_number: u64,
     /// Gives identical JSON records distinct timestamps, so that the server does not deduplicate them.
     ties: ConsecutiveTies,
@@ -79,6 +80,10 @@ impl Parser {
             reporter,
             source: Source::default(),
             labels: Labels::empty(),
+            stderr_labels: flags
+                .clone()
+                .with_default_labels(&Labels::from_pairs([("stream", "stderr")]))
+                .labels(None),
             line_number: 0,
             ties: ConsecutiveTies::default(),
             assembler: LineAssembler::new(max_record_bytes),
@@ -111,7 +116,7 @@ impl Parser {
             Event::Data(bytes) => {
                 let mut lines = Vec::new();
                 self.assembler.push(&bytes, now, &mut lines);
-                self.add_lines(lines, now);
+                self.add_lines(lines, false, now);
             }
             Event::Problem(problem) => self.report(&problem),
         }
@@ -144,7 +149,7 @@ impl Parser {
     pub(crate) fn handle_idle(&mut self, now: Timestamp) {
         let mut lines = Vec::new();
         self.assembler.flush_progress(now, &mut lines);
-        self.add_lines(lines, now);
+        self.add_lines(lines, false, now);
         if self.stamper.sample_deadline().is_some_and(|deadline| deadline <= now) {
             self.end_sample(Liveness::Live, now);
         }
@@ -155,7 +160,7 @@ impl Parser {
     pub(crate) fn end_source(&mut self, now: Timestamp) {
         let mut lines = Vec::new();
         self.assembler.finish(&mut lines);
-        self.add_lines(lines, now);
+        self.add_lines(lines, false, now);
         self.end_sample(Liveness::Recorded, now);
         self.release_traces(Timestamp::MAX);
 
@@ -181,11 +186,11 @@ impl Parser {
         self.join_traces(stamped, now);
     }
 
-    pub(crate) fn add_lines(&mut self, lines: Vec<Line>, now: Timestamp) {
+    pub(crate) fn add_lines(&mut self, lines: Vec<Line>, is_stderr: bool, now: Timestamp) {
         let mut stamped = Vec::new();
         for line in lines {
             match self.flags.format {
-                InputFormat::Lines => self.stamper.push(line, now, &mut stamped),
+                InputFormat::Lines => self.stamper.push(line, is_stderr, now, &mut stamped),
                 // The first piece of an oversized record was reported as invalid.
                 InputFormat::Jsonl if line.is_continuation => {}
                 InputFormat::Jsonl => self.add_record(&line.text, now),
@@ -205,8 +210,8 @@ impl Parser {
     }
 
     fn add_stamped(&mut self, stamped: Vec<StampedLine>) {
-        for StampedLine { timestamp, text: line } in stamped {
-            let labels = self.labels.clone();
+        for StampedLine { timestamp, text: line, is_stderr } in stamped {
+            let labels = if is_stderr { &self.stderr_labels } else { &self.labels }.clone();
             let metadata = self.flags.metadata.clone();
             self.add_entry(InputEntry { timestamp, line, labels, metadata });
         }

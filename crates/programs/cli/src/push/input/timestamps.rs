@@ -112,6 +112,8 @@ impl Guess {
 pub(super) struct StampedLine {
     pub(super) timestamp: Timestamp,
     pub(super) text: String,
+    /// Whether a job has written it to a separate standard error.
+    pub(super) is_stderr: bool,
 }
 
 /// Assigns timestamps to the lines of one source at a time.
@@ -157,6 +159,7 @@ struct Sample {
 #[derive(Debug)]
 struct SampledLine {
     text: String,
+    is_stderr: bool,
     own: Option<OwnTime>,
 }
 
@@ -201,17 +204,17 @@ impl Stamper {
     }
 
     /// Consumes `line`, and appends to `out` the lines whose timestamps are decided.
-    pub(super) fn push(&mut self, line: Line, now: Timestamp, out: &mut Vec<StampedLine>) {
+    pub(super) fn push(&mut self, line: Line, is_stderr: bool, now: Timestamp, out: &mut Vec<StampedLine>) {
         let own = self.find_own_time(&line, now);
         self.has_fine_timestamps |= own.is_some_and(|own| own.timestamp % MILLISECOND != 0);
 
         let State::Sampling(sample) = &mut self.state else {
-            out.push(StampedLine { timestamp: self.assign(own, now), text: line.text });
+            out.push(StampedLine { timestamp: self.assign(own, now), text: line.text, is_stderr });
             return;
         };
 
         sample.bytes += line.text.len() + size_of::<SampledLine>();
-        sample.lines.push(SampledLine { text: line.text, own });
+        sample.lines.push(SampledLine { text: line.text, is_stderr, own });
         sample.deadline.get_or_insert(now.plus(SAMPLE_WAIT));
         if sample.bytes >= MAX_SAMPLE_BYTES {
             self.end_sample(Liveness::Recorded, now, out);
@@ -232,8 +235,8 @@ impl Stamper {
         self.state = self.decide(&lines, liveness, now);
         self.note_guesses(&lines);
 
-        for SampledLine { text, own } in lines {
-            out.push(StampedLine { timestamp: self.assign(own, now), text });
+        for SampledLine { text, is_stderr, own } in lines {
+            out.push(StampedLine { timestamp: self.assign(own, now), text, is_stderr });
         }
     }
 
@@ -406,7 +409,7 @@ mod tests {
     fn stamp_file(stamper: &mut Stamper, times: &[Timestamp], now: Timestamp) -> Vec<Timestamp> {
         let mut out = Vec::new();
         for time in times.iter() {
-            stamper.push(line(*time), now, &mut out);
+            stamper.push(line(*time), false, now, &mut out);
         }
         stamper.end_sample(Liveness::Recorded, now, &mut out);
         out.into_iter().map(|line| line.timestamp).collect()
@@ -414,7 +417,7 @@ mod tests {
 
     fn stamp_live(stamper: &mut Stamper, line: Line, now: Timestamp) -> Timestamp {
         let mut out = Vec::new();
-        stamper.push(line, now, &mut out);
+        stamper.push(line, false, now, &mut out);
         stamper.end_sample(Liveness::Live, now, &mut out);
         out[0].timestamp
     }
@@ -478,7 +481,7 @@ mod tests {
             "2022-12-31 11:00:00 b",
             "E0120 10:00:00.000000 7 a.py:1] c",
         ] {
-            stamper.push(Line { text: text.to_owned(), is_continuation: false }, NOW, &mut out);
+            stamper.push(Line { text: text.to_owned(), is_continuation: false }, false, NOW, &mut out);
         }
         stamper.end_sample(Liveness::Recorded, NOW, &mut out);
         let years: Vec<_> = out.iter().map(|line| rfc3339::format(line.timestamp)[..4].to_owned()).collect();
@@ -489,7 +492,12 @@ mod tests {
     fn sample_is_bounded() {
         let mut stamper = stamper(TimestampMode::Auto);
         let mut out = Vec::new();
-        stamper.push(Line { text: "x".repeat(MAX_SAMPLE_BYTES), is_continuation: true }, NOW, &mut out);
+        stamper.push(
+            Line { text: "x".repeat(MAX_SAMPLE_BYTES), is_continuation: true },
+            false,
+            NOW,
+            &mut out,
+        );
         assert_eq!((out.len(), stamper.sample_deadline()), (1, None));
     }
 

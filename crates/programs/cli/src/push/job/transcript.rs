@@ -72,10 +72,12 @@ impl Transcript {
             Message::Output { stream, bytes } => {
                 let mut lines = Vec::new();
                 self.assemblers[stream].push(&bytes, time, &mut lines);
-                self.parser.add_lines(lines, time);
+                self.parser.add_lines(lines, stream > 0, time);
             }
             Message::Skipped(bytes) => {
-                self.end_lines(Some(format!("skald: skipped {bytes} bytes of output")), time);
+                self.add_lines(time, LineAssembler::finish);
+                let text = format!("skald: skipped {bytes} bytes of output");
+                self.parser.add_lines(vec![Line { text, is_continuation: false }], false, time);
             }
             // Lightning exits with 0 when it runs out of time.
             Message::Terminated => _ = self.state_after_signal.get_or_insert(State::Ended),
@@ -93,11 +95,7 @@ impl Transcript {
 
     /// Adds what is due at `now`.
     pub(super) fn advance(&mut self, now: Timestamp) {
-        let mut lines = Vec::new();
-        for assembler in &mut self.assemblers {
-            assembler.flush_progress(now, &mut lines);
-        }
-        self.parser.add_lines(lines, now);
+        self.add_lines(now, |assembler, lines| assembler.flush_progress(now, lines));
         self.parser.handle_idle(now);
 
         if self.report_due <= now {
@@ -122,7 +120,7 @@ impl Transcript {
             (Some(state), _) => state,
         };
         self.report.exit_code = Some(code.into());
-        self.end_lines(None, now);
+        self.add_lines(now, LineAssembler::finish);
         self.parser.end_source(now);
 
         self.report.end_second = Some(now.div_euclid(SECOND));
@@ -142,14 +140,13 @@ impl Transcript {
         }
     }
 
-    /// Adds the unfinished lines, and then `remark`.
-    fn end_lines(&mut self, remark: Option<String>, now: Timestamp) {
-        let mut lines = Vec::new();
-        for assembler in &mut self.assemblers {
-            assembler.finish(&mut lines);
+    /// Adds the unfinished lines that `take` gets from each stream.
+    fn add_lines(&mut self, now: Timestamp, take: impl Fn(&mut LineAssembler, &mut Vec<Line>)) {
+        for (stream, assembler) in self.assemblers.iter_mut().enumerate() {
+            let mut lines = Vec::new();
+            take(assembler, &mut lines);
+            self.parser.add_lines(lines, stream > 0, now);
         }
-        lines.extend(remark.map(|text| Line { text, is_continuation: false }));
-        self.parser.add_lines(lines, now);
     }
 
     fn add_report(&mut self, occasion: Occasion, timestamp: Timestamp) {
