@@ -18,10 +18,15 @@ pub(super) fn uncompressed_path(path: &Path) -> Option<PathBuf> {
     COMPRESSION_EXTENSIONS.contains(&path.extension()?.to_str()?).then(|| path.with_extension(""))
 }
 
-/// Returns `true` if the name of `path` has the extension of `origin` somewhere, as `app.log.1.bak` and `app7.log` do for `app.log`.
-pub(super) fn keeps_extension(origin: &Path, path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.contains(&*origin.extension().unwrap_or_default().to_string_lossy())
+/// Returns `true` if the name of `path` is that of `origin` with anything after its stem or its extension, such as `app.log.1.bak` or
+/// `app7.log` for `app.log`. A longer number, as in `job-10.log` for `job-1.log`, is the name of another log.
+pub(super) fn is_named_after(origin: &Path, path: &Path) -> bool {
+    let [stem, extension, name] = [origin.file_stem(), origin.extension(), path.file_name()]
+        .map(|part| part.unwrap_or_default().to_string_lossy());
+    name.strip_prefix(&*stem).is_some_and(|rest| {
+        rest.contains(&*extension)
+            && !(stem.ends_with(char::is_numeric) && rest.starts_with(char::is_numeric))
+    })
 }
 
 /// A name that rotation derives from another by inserting a *marker*: a number, a date or `old`.
@@ -161,6 +166,13 @@ mod tests {
         ] {
             assert!(parse(older).unwrap().recency() < parse(newer).unwrap().recency(), "{older}");
         }
+    }
+
+    #[test]
+    fn other_tasks_of_an_array_are_not_named_after_a_log() {
+        let names = ["job_1.out.1.xz", "job_1-old.out", "job_10.out", "job_1.err"];
+        let named = names.map(|name| is_named_after(Path::new("job_1.out"), Path::new(name)));
+        assert_eq!(named, [true, true, false, false]);
     }
 
     #[test]

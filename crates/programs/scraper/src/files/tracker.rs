@@ -25,7 +25,7 @@ use super::identity::{Candidate, Comparison, Presence, Selection, Stat};
 use super::positions::Positions;
 use super::record::{Key, Record};
 use super::rotation::{
-    Gap, Generation, RotatedName, is_missed_generation, keeps_extension, uncompressed_path,
+    Gap, Generation, RotatedName, is_missed_generation, is_named_after, uncompressed_path,
 };
 use super::siblings::{FoundFile, Sibling, Siblings};
 use super::table::{StreamKey, Table, Term};
@@ -227,7 +227,7 @@ impl Tracker {
             }
             let stem = path.file_stem().unwrap_or_default();
             for sibling in self.siblings.list(&self.table, target.hash, &path, stem) {
-                if keeps_extension(&path, &sibling.path)
+                if is_named_after(&path, &sibling.path)
                     && target.select(&sibling.path) == Selection::Unmatched
                     && self.table.find(target.hash, Term::Location(&sibling.path)).next().is_none()
                     && sibling.stat().is_some_and(|stat| stat.size > 0 && stat.modified > since)
