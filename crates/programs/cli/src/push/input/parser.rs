@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use skald_formats::lines::{Line, LineAssembler};
 use skald_formats::ties::ConsecutiveTies;
 use skald_model::{Labels, Timestamp};
+use skald_supervisor::MAX_STREAMS;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::InputFlags;
@@ -40,7 +41,8 @@ pub(crate) struct Parser {
     line_number: u64,
     /// Gives identical JSON records distinct timestamps, so that the server does not deduplicate them.
     ties: ConsecutiveTies,
-    assembler: LineAssembler,
+    /// The second is for the standard error of a job, so that its lines do not cut into a progress bar of the standard output.
+    assemblers: [LineAssembler; MAX_STREAMS],
     stamper: Stamper,
     traces: Traces,
     pub(super) guesses: BTreeMap<Guess, Sources>,
@@ -86,7 +88,7 @@ impl Parser {
                 .labels(None),
             line_number: 0,
             ties: ConsecutiveTies::default(),
-            assembler: LineAssembler::new(max_record_bytes),
+            assemblers: std::array::from_fn(|_| LineAssembler::new(max_record_bytes)),
             stamper: Stamper::new(settings),
             traces: Traces::new(limits.max_line_bytes),
             guesses: BTreeMap::new(),
@@ -100,7 +102,7 @@ impl Parser {
         }
     }
 
-    /// Creates a parser for the lines of a running command, which the caller assembles.
+    /// Creates a parser for the output of a running command.
     pub(in crate::push) fn for_job(flags: InputFlags, limits: ServerLimits) -> Self {
         let mut parser = Self::new(flags, limits, Reporter::new(true));
         parser.start_source(Source { name: "the output".into(), may_be_live: true, ..Source::default() });
@@ -113,11 +115,7 @@ impl Parser {
                 self.end_source(now);
                 self.start_source(source);
             }
-            Event::Data(bytes) => {
-                let mut lines = Vec::new();
-                self.assembler.push(&bytes, now, &mut lines);
-                self.add_lines(lines, false, now);
-            }
+            Event::Data(bytes) => self.add_bytes(0, &bytes, now),
             Event::Problem(problem) => self.report(&problem),
         }
     }
@@ -140,16 +138,15 @@ impl Parser {
         if !self.source.may_be_live || self.flags.format != InputFormat::Lines {
             return None;
         }
-        let deadlines =
-            [self.assembler.progress_deadline(), self.stamper.sample_deadline(), self.traces.deadline()];
-        deadlines.into_iter().flatten().min()
+        let progress = self.assemblers.iter().map(LineAssembler::progress_deadline);
+        progress.chain([self.stamper.sample_deadline(), self.traces.deadline()]).flatten().min()
     }
 
     /// Releases the text that a live pipe has held back for long enough.
     pub(crate) fn handle_idle(&mut self, now: Timestamp) {
-        let mut lines = Vec::new();
-        self.assembler.flush_progress(now, &mut lines);
-        self.add_lines(lines, false, now);
+        for stream in 0..MAX_STREAMS {
+            self.add_lines(stream, now, |assembler, lines| assembler.flush_progress(now, lines));
+        }
         if self.stamper.sample_deadline().is_some_and(|deadline| deadline <= now) {
             self.end_sample(Liveness::Live, now);
         }
@@ -158,9 +155,7 @@ impl Parser {
 
     /// Converts the text of the current source that is still held back.
     pub(crate) fn end_source(&mut self, now: Timestamp) {
-        let mut lines = Vec::new();
-        self.assembler.finish(&mut lines);
-        self.add_lines(lines, false, now);
+        self.end_lines(now);
         self.end_sample(Liveness::Recorded, now);
         self.release_traces(Timestamp::MAX);
 
@@ -174,7 +169,7 @@ impl Parser {
 
     /// Drops the text of the current source that is still held back.
     pub(super) fn discard_source(&mut self) {
-        self.assembler.finish(&mut Vec::new());
+        self.assemblers[0].finish(&mut Vec::new());
         self.traces.release(Timestamp::MAX);
         self.stamper.start_source(None);
         self.stamper.start_stream();
@@ -186,11 +181,32 @@ impl Parser {
         self.join_traces(stamped, now);
     }
 
-    pub(crate) fn add_lines(&mut self, lines: Vec<Line>, is_stderr: bool, now: Timestamp) {
+    /// Adds the next `bytes` of a `stream`, which is 1 for the separate standard error of a job, and otherwise 0.
+    pub(crate) fn add_bytes(&mut self, stream: usize, bytes: &[u8], now: Timestamp) {
+        self.add_lines(stream, now, |assembler, lines| assembler.push(bytes, now, lines));
+    }
+
+    /// Adds the lines that have no line break yet.
+    pub(crate) fn end_lines(&mut self, now: Timestamp) {
+        for stream in 0..MAX_STREAMS {
+            self.add_lines(stream, now, LineAssembler::finish);
+        }
+    }
+
+    /// Adds the lines that `take` gets from the assembler of `stream`.
+    fn add_lines(
+        &mut self,
+        stream: usize,
+        now: Timestamp,
+        take: impl FnOnce(&mut LineAssembler, &mut Vec<Line>),
+    ) {
+        let mut lines = Vec::new();
+        take(&mut self.assemblers[stream], &mut lines);
+
         let mut stamped = Vec::new();
         for line in lines {
             match self.flags.format {
-                InputFormat::Lines => self.stamper.push(line, is_stderr, now, &mut stamped),
+                InputFormat::Lines => self.stamper.push(line, stream > 0, now, &mut stamped),
                 // The first piece of an oversized record was reported as invalid.
                 InputFormat::Jsonl if line.is_continuation => {}
                 InputFormat::Jsonl => self.add_record(&line.text, now),

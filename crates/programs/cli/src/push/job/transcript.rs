@@ -2,11 +2,10 @@
 //!
 //! Output alone does not show whether a silent program hangs or is gone. Its [state reports](state_report) do.
 
-use skald_formats::lines::{Line, LineAssembler};
 use skald_formats::state_report::{self, Occasion, REPEAT_INTERVAL, State, StateReport};
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Labels, LabelsBuilder, Timestamp};
-use skald_supervisor::{Event, MAX_STREAMS, Message};
+use skald_supervisor::{Event, Message};
 
 use super::identity::Identity;
 use crate::push::entry::InputEntry;
@@ -17,8 +16,6 @@ use crate::push::limits::ServerLimits;
 pub(super) const INTERRUPTED: u8 = 128 + 2;
 
 pub(super) struct Transcript {
-    /// One for each stream, so that a line of one does not cut into a progress bar of the other.
-    assemblers: [LineAssembler; MAX_STREAMS],
     parser: Parser,
     /// The state in which a signal leaves the run, unless the job fails after `SIGTERM`.
     state_after_signal: Option<State>,
@@ -55,7 +52,6 @@ impl Transcript {
         };
 
         let mut transcript = Self {
-            assemblers: std::array::from_fn(|_| LineAssembler::new(limits.max_line_bytes)),
             parser: Parser::for_job(flags, limits),
             state_after_signal: None,
             report,
@@ -69,15 +65,14 @@ impl Transcript {
     pub(super) fn add(&mut self, Event { time, message }: Event) {
         self.advance(time);
         match message {
-            Message::Output { stream, bytes } => {
-                let mut lines = Vec::new();
-                self.assemblers[stream].push(&bytes, time, &mut lines);
-                self.parser.add_lines(lines, stream > 0, time);
-            }
+            Message::Output { stream, bytes } => self.parser.add_bytes(stream, &bytes, time),
             Message::Skipped(bytes) => {
-                self.add_lines(time, LineAssembler::finish);
-                let text = format!("skald: skipped {bytes} bytes of output");
-                self.parser.add_lines(vec![Line { text, is_continuation: false }], false, time);
+                self.parser.end_lines(time);
+                self.parser.add_bytes(
+                    0,
+                    format!("skald: skipped {bytes} bytes of output\n").as_bytes(),
+                    time,
+                );
             }
             // Lightning exits with 0 when it runs out of time.
             Message::Terminated => _ = self.state_after_signal.get_or_insert(State::Ended),
@@ -89,13 +84,11 @@ impl Transcript {
 
     /// Returns when to call [`Transcript::advance`] unless an event arrives.
     pub(super) fn deadline(&self) -> Timestamp {
-        let progress = self.assemblers.iter().filter_map(LineAssembler::progress_deadline);
-        progress.chain(self.parser.deadline()).fold(self.report_due, Timestamp::min)
+        self.parser.deadline().map_or(self.report_due, |deadline| deadline.min(self.report_due))
     }
 
     /// Adds what is due at `now`.
     pub(super) fn advance(&mut self, now: Timestamp) {
-        self.add_lines(now, |assembler, lines| assembler.flush_progress(now, lines));
         self.parser.handle_idle(now);
 
         if self.report_due <= now {
@@ -120,7 +113,6 @@ impl Transcript {
             (Some(state), _) => state,
         };
         self.report.exit_code = Some(code.into());
-        self.add_lines(now, LineAssembler::finish);
         self.parser.end_source(now);
 
         self.report.end_second = Some(now.div_euclid(SECOND));
@@ -137,15 +129,6 @@ impl Transcript {
                 ..self.report.clone()
             };
             self.add_report(Occasion::Change, last_line.max(now) + 1);
-        }
-    }
-
-    /// Adds the unfinished lines that `take` gets from each stream.
-    fn add_lines(&mut self, now: Timestamp, take: impl Fn(&mut LineAssembler, &mut Vec<Line>)) {
-        for (stream, assembler) in self.assemblers.iter_mut().enumerate() {
-            let mut lines = Vec::new();
-            take(assembler, &mut lines);
-            self.parser.add_lines(lines, stream > 0, now);
         }
     }
 
