@@ -20,7 +20,7 @@ const RUN_ID = 'f'.repeat(32)
 
 /** The phrases that say that there is nothing. */
 const NONE = /(?<![\w.:,-])0 (?:[a-z]{3,}|B)\b|^0$|\b(?:no|none|nothing|forever|not have)\b.{0,24}/gim
-const BUSY = /Loading…|Counting…|Computing…|Finding |Asking |Checking |Reading the|Running the|^…$/m
+const BUSY = /Loading…|Searching…|Counting…|Computing…|Finding |Asking |Checking |Reading the|Running the|^…$/m
 
 async function startServer() {
   const server = await Server.start(
