@@ -437,31 +437,36 @@ fn the_lines_of_a_sidecar_do_not_explain_a_run() {
 }
 
 #[test]
-fn no_order_of_standard_output_and_standard_error_hides_a_crash() {
+fn steps_that_land_inside_a_traceback_do_not_hide_the_crash() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = now() - 60 * SECOND;
     let crash = [
         "Traceback (most recent call last):",
-        r#"  File "train.py", line 9, in <module>"#,
-        "    main()",
-        "KeyError: 'label'",
+        r#"  File "/work/train.py", line 10, in <module>"#,
+        r#"    if m=="crash": raise RuntimeError("shape mismatch")"#,
+        "                   ^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^",
+        "RuntimeError: shape mismatch",
     ];
 
-    // Each bit that is set stands for the next line of the crash, and each other one for a step.
-    for order in (0..1u32 << 7).filter(|order| order.count_ones() == 4) {
-        let id = format!("job-{order}");
-        let push = |stream, time, line: &str| {
-            server.push_lines(&json!({"job_id": id, "stream": stream}), start + time, 0, [line]);
-        };
-        let mut rows = crash.iter();
-        for bit in 0..7 {
-            match (order >> bit & 1 == 1).then(|| rows.next()).flatten() {
-                Some(row) => push("stderr", bit, row),
-                None => push("stdout", bit, &format!("step={bit} loss=0.5")),
-            }
+    for (state, exit_code) in [("succeeded", 0), ("failed", 1)] {
+        for position in 0..=crash.len() {
+            let id = format!("job-{exit_code}-{position}");
+            let labels = |stream| json!({"job_id": id, "stream": stream});
+            let report = json!({"id": id, "state": state, "exit_code": exit_code});
+            server.push_lines(&labels("stderr"), start, 1, &crash[..position]);
+            server.push_lines(
+                &labels("stdout"),
+                start + 10,
+                1,
+                (0..300).map(|step| format!("step {step} loss=0.5")),
+            );
+            server.push_lines(&labels("stderr"), start + 1000, 1, &crash[position..]);
+            server.push_lines(&labels("run_state"), start + 2000, 1, [report.to_string()]);
+
+            let run = server.diagnosis(&id);
+            assert_eq!(run["status"], "failed", "{id}");
+            assert!(run["cause"].as_str().unwrap().ends_with(crash[4]), "{id}: {}", run["cause"]);
         }
-        push("run_state", 7, &json!({"id": id, "state": "failed", "exit_code": 1}).to_string());
-        assert_eq!(server.diagnosis(&id)["cause"], "KeyError: 'label'", "{order:07b}");
     }
 }
 
