@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use skald_model::batch::Entries;
 use skald_model::time::TimestampExt as _;
-use skald_model::{EntryRef, Labels, Push, PushLabels, PushStream, Result, TenantId, Timestamp};
+use skald_model::{Labels, Push, Result, TenantId, Timestamp};
 
 use crate::context::Context;
 
@@ -22,33 +21,16 @@ pub(crate) struct Entry {
 pub(crate) async fn write(context: &Context, tenant: &TenantId, entries: &[Entry]) -> Result<()> {
     let services = &context.services;
     let now = services.clock.now();
+    let push = || Push::from_lines(entries.iter().map(|entry| (&entry.labels, entry.time, &*entry.line)));
 
     if entries.iter().all(|entry| now.since(entry.time) < MAX_LIVE_AGE) {
-        let rejections = services.distributor.push(tenant, to_push(entries)).await?;
+        let rejections = services.distributor.push(tenant, push()).await?;
         if rejections.iter().next().is_none() {
             return Ok(());
         }
     }
 
     // A tenant that has reached its limit of streams still gets its events. The ingesters drop those that they have already.
-    let rejections = services.distributor.push(tenant, Push { imported: true, ..to_push(entries) }).await?;
+    let rejections = services.distributor.push(tenant, Push { imported: true, ..push() }).await?;
     rejections.to_error().map_or(Ok(()), Err)
-}
-
-fn to_push(entries: &[Entry]) -> Push {
-    let mut streams = Vec::new();
-    let mut refs = Vec::new();
-    let mut body = Vec::new();
-    for (index, Entry { labels, time, line }) in (0..).zip(entries) {
-        streams.push(PushStream { labels: PushLabels::Set(labels.clone()), entries: index..index + 1 });
-        refs.push(EntryRef {
-            timestamp: *time,
-            line_start: body.len() as u32,
-            line_len: line.len() as u32,
-            metadata_start: 0,
-            metadata_len: 0,
-        });
-        body.extend_from_slice(line.as_bytes());
-    }
-    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, ..Push::default() }
 }

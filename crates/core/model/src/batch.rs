@@ -113,6 +113,36 @@ pub struct Push {
     pub is_history: bool,
 }
 
+impl Push {
+    /// Builds a push of entries without metadata, in the given order. Consecutive entries with equal labels share a stream.
+    pub fn from_lines<'a>(lines: impl IntoIterator<Item = (&'a Labels, Timestamp, &'a str)>) -> Self {
+        let mut push = Self::default();
+        let mut body = Vec::new();
+        for (index, (labels, timestamp, line)) in (0..).zip(lines) {
+            match push.streams.last_mut() {
+                Some(PushStream { labels: PushLabels::Set(last), entries }) if last == labels => {
+                    entries.end += 1
+                }
+                _ => push
+                    .streams
+                    .push(PushStream { labels: PushLabels::Set(labels.clone()), entries: index..index + 1 }),
+            }
+
+            let (line_start, line_len) = (body.len() as u32, line.len() as u32);
+            push.entries.refs.push(EntryRef {
+                timestamp,
+                line_start,
+                line_len,
+                metadata_start: 0,
+                metadata_len: 0,
+            });
+            body.extend_from_slice(line.as_bytes());
+        }
+        push.entries.body = body.into();
+        push
+    }
+}
+
 /// A validated stream of a batch.
 #[derive(Clone, Debug)]
 pub struct BatchStream {

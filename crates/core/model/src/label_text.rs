@@ -56,25 +56,18 @@ pub enum SelectorError {
 /// Parses a label set, dropping empty values and the metric name (`__name__`). `""` yields the empty set.
 ///
 /// # Errors
-/// Fails on invalid syntax or a duplicate name, with Loki's messages minus `couldn't parse labels: `.
-pub fn parse_label_set(text: &str) -> Result<Labels, LabelTextError> {
-    parse_label_set_limited(text, usize::MAX)
-}
-
-/// Like [`parse_label_set`], but stops parsing once there are more than `max_names` names.
-///
-/// # Errors
-/// Fails like [`parse_label_set`], or with [`LabelTextError::TooMany`].
-pub fn parse_label_set_limited(text: &str, max_names: usize) -> Result<Labels, LabelTextError> {
+/// Fails on invalid syntax or a duplicate name, with Loki's messages minus `couldn't parse labels: `. Stops with
+/// [`LabelTextError::TooMany`] once there are more than `max_names` names.
+pub fn parse_label_set(text: &str, max_names: usize) -> Result<Labels, LabelTextError> {
     let pairs = parse_pairs(text, Parser::token, max_names)?;
     Ok(to_labels(&pairs))
 }
 
-/// Like [`parse_label_set_limited`], but accepts any name, quoted or not, and [sanitizes](sanitize_name) it. If
+/// Like [`parse_label_set`], but accepts any name, quoted or not, and [sanitizes](sanitize_name) it. If
 /// that makes two names equal, the label whose name was already valid wins.
 ///
 /// # Errors
-/// Fails like [`parse_label_set_limited`].
+/// Fails like [`parse_label_set`].
 pub fn parse_pushed_labels(text: &str, max_names: usize) -> Result<Labels, LabelTextError> {
     let mut pairs = parse_pairs(text, Parser::pushed_name, max_names)?;
     pairs.retain(|(name, value)| !name.is_empty() && !value.is_empty());
@@ -626,7 +619,7 @@ mod tests {
 
     #[track_caller]
     fn check(text: &str, expected: &str) {
-        let got = match parse_label_set(text) {
+        let got = match parse_label_set(text, usize::MAX) {
             Ok(labels) => labels.to_string(),
             Err(e) => e.to_string(),
         };
@@ -675,21 +668,21 @@ mod tests {
     #[test]
     fn stops_parsing_at_name_limit() {
         let text = r#"{a="1", b="2", c="3" and what follows"#;
-        assert_eq!(parse_label_set_limited(text, 2), Err(LabelTextError::TooMany(2)));
-        assert!(matches!(parse_label_set_limited(text, 3), Err(LabelTextError::Syntax(_))));
-        assert_eq!(parse_label_set_limited(r#"{a="1", b="2"}"#, 2).unwrap().len(), 2);
+        assert_eq!(parse_label_set(text, 2), Err(LabelTextError::TooMany(2)));
+        assert!(matches!(parse_label_set(text, 3), Err(LabelTextError::Syntax(_))));
+        assert_eq!(parse_label_set(r#"{a="1", b="2"}"#, 2).unwrap().len(), 2);
     }
 
     proptest! {
         #[test]
         fn canonical_text_round_trips(m in proptest::collection::btree_map("[a-zA-Z_][a-z0-9_]{0,5}", ".{1,9}", 0..6)) {
             let labels = Labels::from_pairs(m.iter().map(|(k, v)| (k.as_str(), v.as_str())));
-            prop_assert_eq!(parse_label_set(&labels.to_string()), Ok(labels));
+            prop_assert_eq!(parse_label_set(&labels.to_string(), usize::MAX), Ok(labels));
         }
 
         #[test]
         fn arbitrary_input_never_panics(text in r#"[{}a="'`\\u0x,!~ü|\n-]{0,24}"#) {
-            let _ = parse_label_set(&text).map_err(|e| e.to_string());
+            let _ = parse_label_set(&text, usize::MAX).map_err(|e| e.to_string());
         }
     }
 }

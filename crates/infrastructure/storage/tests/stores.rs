@@ -20,7 +20,7 @@ use prometheus::Registry;
 use skald_model::{Digest, TenantId, time::DAY};
 use skald_storage::store::{AzureConfig, S3Config, StoreConfig, open};
 use skald_storage::table::{
-    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, block_path,
+    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, IngestCommit, NewBlock, block_path,
 };
 use tempfile::TempDir;
 
@@ -245,7 +245,10 @@ async fn concurrent_commits_are_not_lost(server: &Server) {
         let catalog = catalog(server.open().await);
         writers.push(tokio::spawn(async move {
             for version in 0..15 {
-                catalog.commit_flush(&tenant(), &flush(&format!("i-{w}"), version)).await.unwrap();
+                catalog
+                    .commit_after(&tenant(), &IngestCommit::Flush(flush(&format!("i-{w}"), version)), None)
+                    .await
+                    .unwrap();
             }
         }));
     }

@@ -27,7 +27,7 @@ use skald_storage::block::{BlockOptions, BlockWriter};
 use skald_storage::rewrite::{Removal, RewriteOptions, RowFilter, rewrite};
 use skald_storage::store::{self, FilesystemConfig, StoreConfig};
 use skald_storage::table::{
-    BlockOrigin, Catalog, CatalogConfig, FlushCommit, NewBlock, Snapshot, TableView, block_path,
+    BlockOrigin, Catalog, CatalogConfig, FlushCommit, IngestCommit, NewBlock, Snapshot, TableView, block_path,
 };
 
 type BenchResult<T> = Result<T, Box<dyn std::error::Error>>;
@@ -264,7 +264,7 @@ async fn flush(catalog: &Catalog, tenant: &TenantId, block_index: i64, bytes: u6
     };
     let block = NewBlock { path, date, summary: finished.summary, origin, stream_ids: None };
     let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: block_index };
-    catalog.commit_flush(tenant, &commit).await?;
+    catalog.commit_after(tenant, &IngestCommit::Flush(commit), None).await?;
     Ok(())
 }
 

@@ -35,8 +35,8 @@ use skald_storage::rewrite::KeepAll;
 use skald_storage::store::retry::{RetryPolicy, RetryStore};
 use skald_storage::table::check::CheckReport;
 use skald_storage::table::{
-    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, RepairOptions, RewriteCommit,
-    Snapshot, TableView, VerifyDepth, block_path,
+    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, IngestCommit, NewBlock, RepairOptions,
+    RewriteCommit, Snapshot, TableView, VerifyDepth, block_path,
 };
 use skald_testkit::fault::{FaultConfig, FaultStore};
 
@@ -241,7 +241,7 @@ impl Simulation {
         };
         let block = NewBlock { path, date, summary: finished.summary, origin, stream_ids: None };
         let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: self.flush_count };
-        catalog.commit_flush(&self.tenant, &commit).await.unwrap();
+        catalog.commit_after(&self.tenant, &IngestCommit::Flush(commit), None).await.unwrap();
     }
 
     async fn read_file(&self, path: &str) -> Bytes {

@@ -16,7 +16,7 @@ use skald_model::{Error, Labels, LabelsRef, Result, StreamId, TenantId, Timestam
 use skald_runtime::{Clock, Deterministic, Tasks};
 use skald_storage::block::{BlockOptions, BlockWriter};
 use skald_storage::table::{
-    BlockOrigin, Catalog, CatalogConfig, FlushCommit, NewBlock, TableView, block_path,
+    BlockOrigin, Catalog, CatalogConfig, FlushCommit, IngestCommit, NewBlock, TableView, block_path,
 };
 use skald_testkit::fault::{FaultConfig, FaultStore};
 
@@ -129,7 +129,7 @@ impl Fixture {
             blocks.push(NewBlock { path, date, summary: finished.summary, origin, stream_ids: None });
         }
         let commit = FlushCommit { blocks, app_id: "i".into(), app_version: 1 };
-        self.catalog.commit_flush(&tenant, &commit).await.unwrap();
+        self.catalog.commit_after(&tenant, &IngestCommit::Flush(commit), None).await.unwrap();
     }
 
     async fn merged_days(&self, tenant: &str) -> Vec<i32> {

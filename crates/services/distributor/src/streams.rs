@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use skald_formats::{state_report, utf8};
-use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set_limited, parse_pushed_labels};
+use skald_model::label_text::{LabelTextError, is_label_name, parse_label_set, parse_pushed_labels};
 use skald_model::limits::PushDecoding;
 use skald_model::{Error, Labels, Limits, PushLabels, Result, StreamId, TenantId, events};
 use skald_records::level::Level;
@@ -134,11 +134,8 @@ fn entry_size(key: &Key, stream: &Stream) -> usize {
 
 fn parse_labels(labels: &PushLabels, limits: &Limits) -> std::result::Result<Labels, LabelTextError> {
     let max_names = limits.max_parsed_label_names();
-    let parse = if limits.behavior.decoding == PushDecoding::Strict {
-        parse_label_set_limited
-    } else {
-        parse_pushed_labels
-    };
+    let parse =
+        if limits.behavior.decoding == PushDecoding::Strict { parse_label_set } else { parse_pushed_labels };
     match labels {
         PushLabels::Text(text) => parse(&utf8::repair(text), max_names),
         PushLabels::Set(set) if set.len() <= max_names && is_canonical(set) => Ok(set.clone()),

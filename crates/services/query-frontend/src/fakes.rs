@@ -26,7 +26,7 @@ use skald_rpc::tasks::{
 use skald_rpc::{Ingester, Querier, Rejections};
 use skald_runtime::SystemClock;
 use skald_storage::table::{
-    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, block_path,
+    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, IngestCommit, NewBlock, block_path,
 };
 
 use crate::{Config, Frontend};
@@ -434,7 +434,7 @@ pub(crate) async fn commit_block(catalog: &Catalog, n: usize, summary: BlockSumm
     let origin = BlockOrigin { min_received: n as i64, max_received: n as i64, ..BlockOrigin::default() };
     let block = NewBlock { path: path.clone(), date: 0, summary, origin, stream_ids: None };
     let commit = FlushCommit { blocks: vec![block], app_id: "i".into(), app_version: n as i64 };
-    catalog.commit_flush(&tenant(), &commit).await.unwrap();
+    catalog.commit_after(&tenant(), &IngestCommit::Flush(commit), None).await.unwrap();
     path
 }
 

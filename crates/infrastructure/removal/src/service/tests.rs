@@ -7,7 +7,8 @@ use skald_model::Kind;
 use skald_model::time::SECOND;
 use skald_runtime::clock::ManualClock;
 use skald_storage::table::{
-    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, NewBlock, RewriteCommit, block_path,
+    BlockOrigin, BlockSummary, Catalog, CatalogConfig, FlushCommit, IngestCommit, NewBlock, RewriteCommit,
+    block_path,
 };
 
 use super::*;
@@ -85,7 +86,7 @@ async fn request_progresses_from_received_to_processed() {
     let fixture = fixture();
     let blocks = vec![block("one", 300, 0), block("two", 100, 0)];
     let flush = FlushCommit { blocks, app_id: "i".into(), app_version: 1 };
-    fixture.catalog.commit_flush(&tenant(), &flush).await.unwrap();
+    fixture.catalog.commit_after(&tenant(), &IngestCommit::Flush(flush), None).await.unwrap();
     let id = fixture.add(r#"{app="a"}"#, 0, 10 * SECOND).await.unwrap();
     assert_eq!(fixture.progress(&id).await, DeleteProgress::Received);
     assert_eq!(fixture.service.generation(&tenant()).await.unwrap(), 1);

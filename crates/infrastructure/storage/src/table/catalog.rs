@@ -24,7 +24,7 @@ use skald_runtime::LogThrottle;
 use tokio::time::Instant;
 
 use super::commit::{
-    AppendCommit, Commit, CommitReceipt, ConditionalCommit, DeletesAppliedCommit, DeletesCommit, FlushCommit,
+    AppendCommit, Commit, CommitReceipt, ConditionalCommit, DeletesAppliedCommit, DeletesCommit,
     IngestCommit, RestoreCommit, RewriteCommit,
 };
 use super::config::CatalogConfig;
@@ -51,7 +51,7 @@ const TABLE_OVERHEAD_BYTES: u64 = 1024;
 /// it in an `Arc`.
 ///
 /// * [`view`](Self::view) includes every commit that any process acknowledged before the call.
-/// * [`commit_flush`](Self::commit_flush) adds its blocks atomically and exactly once per application ID and
+/// * [`commit_after`](Self::commit_after) adds the blocks of a flush atomically and exactly once per application ID and
 ///   version. After it returns, every snapshot from this catalog includes them.
 /// * [`commit_rewrite`](Self::commit_rewrite) replaces blocks. At most one rewrite of a block succeeds.
 ///
@@ -272,28 +272,12 @@ impl Catalog {
         }
     }
 
-    /// Adds the blocks of a flush to the tenant's table, creating the table if necessary. The files must
-    /// already be uploaded.
-    ///
-    /// Flushes of one application ID must be committed in version order. If the table already has this
-    /// version or a later one, the call is a no-op and sets [`CommitReceipt::already_committed`].
-    ///
-    /// # Errors
-    /// [`Error::Unconfirmed`] if the outcome is unknown. Also fails if a block or the Delta log is invalid.
-    pub fn commit_flush<'a>(
-        &'a self,
-        tenant: &'a TenantId,
-        commit: &'a FlushCommit,
-    ) -> BoxFuture<'a, Result<CommitReceipt>> {
-        Box::pin(async move { self.commit(tenant, commit).await })
-    }
-
     /// Adds the blocks not yet in the table, deduplicating by path. The files must already be uploaded.
     ///
     /// If the table has all of them, the call is a no-op and sets [`CommitReceipt::already_committed`].
     ///
     /// # Errors
-    /// Same as [`Self::commit_flush`].
+    /// [`Error::Unconfirmed`] if the outcome is unknown. Also fails if a block or the Delta log is invalid.
     pub fn commit_append<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -302,11 +286,14 @@ impl Catalog {
         Box::pin(async move { self.commit(tenant, commit).await })
     }
 
-    /// Like [`Self::commit_flush`] or [`Self::commit_append`], but only directly after the version `base`, if
-    /// one is given.
+    /// Adds uploaded blocks to the tenant's table, creating the table if necessary. With a `base`, the commit must directly follow
+    /// that version.
+    ///
+    /// Flushes of one application ID must be committed in version order. If the table already has this
+    /// version or a later one, the call is a no-op and sets [`CommitReceipt::already_committed`].
     ///
     /// # Errors
-    /// [`Error::Conflict`] if another commit follows `base`.
+    /// [`Error::Conflict`] if another commit follows `base`. Otherwise the same as [`Self::commit_append`].
     pub fn commit_after<'a>(
         &'a self,
         tenant: &'a TenantId,

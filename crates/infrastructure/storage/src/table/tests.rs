@@ -30,6 +30,16 @@ const DATE: i32 = 20_000;
 const CODEC: DeleteListCodec =
     DeleteListCodec { compile: |_, _| Some(Arc::new(KeepAll::default())), renumber: |_, _| "{}".into() };
 
+impl Catalog {
+    pub(crate) async fn commit_flush(
+        &self,
+        tenant: &TenantId,
+        commit: &FlushCommit,
+    ) -> Result<CommitReceipt> {
+        self.commit_after(tenant, &IngestCommit::Flush(commit.clone()), None).await
+    }
+}
+
 fn tenant() -> TenantId {
     TenantId::new("fake").unwrap()
 }

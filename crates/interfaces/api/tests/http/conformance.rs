@@ -68,7 +68,7 @@ fn to_query_streams(push: &Push) -> Result<Vec<Value>, String> {
             PushLabels::Text(t) => String::from_utf8(t.to_vec()).unwrap(),
             PushLabels::Set(l) => l.to_string(),
         };
-        let parsed = parse_label_set(&text).map_err(|e| format!("couldn't parse labels: {e}"))?;
+        let parsed = parse_label_set(&text, usize::MAX).map_err(|e| format!("couldn't parse labels: {e}"))?;
         let names = skald_model::Limits::default().discover_service_name;
         let names = std::iter::once("service_name").chain(names.iter().map(String::as_str));
         let service = names.into_iter().find_map(|n| parsed.get(n)).unwrap_or("unknown_service");

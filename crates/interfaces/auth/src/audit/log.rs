@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::{IntCounter, IntCounterVec, Registry};
-use skald_model::batch::Entries;
 use skald_model::limits::RateLimit;
-use skald_model::{EntryRef, Error, Kind, Push, PushLabels, PushStream, TenantId};
+use skald_model::{Error, Kind, Push, TenantId};
 use skald_rpc::{Distributor, Rejections};
 use skald_runtime::{Backoff, LogThrottle, Metric, Tasks};
 use tokio::sync::{mpsc, oneshot};
@@ -185,9 +184,10 @@ impl Writer {
         }
         sorted.sort_by_key(|(_, event)| (event.labels.packed(), event.timestamp));
 
-        let (positions, events): (Vec<_>, Vec<_>) = sorted.into_iter().unzip();
-        let result =
-            if events.is_empty() { Ok(Rejections::default()) } else { self.push(to_push(&events)).await };
+        let positions = Vec::from_iter(sorted.iter().map(|(position, _)| *position));
+        let push =
+            Push::from_lines(sorted.iter().map(|(_, event)| (&event.labels, event.timestamp, &*event.line)));
+        let result = if sorted.is_empty() { Ok(Rejections::default()) } else { self.push(push).await };
 
         self.settle(batch, &positions, &result);
     }
@@ -237,30 +237,4 @@ impl Writer {
             tokio::time::sleep(BACKOFF.delay(failures)).await;
         }
     }
-}
-
-/// Builds a push of `events`, which must be grouped by labels.
-fn to_push(events: &[&Event]) -> Push {
-    let mut streams = Vec::new();
-    let mut refs = Vec::new();
-    let mut body = Vec::new();
-
-    for group in events.chunk_by(|a, b| a.labels == b.labels) {
-        let start = refs.len() as u32;
-        for Event { timestamp, line, .. } in group {
-            refs.push(EntryRef {
-                timestamp: *timestamp,
-                line_start: body.len() as u32,
-                line_len: line.len() as u32,
-                metadata_start: 0,
-                metadata_len: 0,
-            });
-            body.extend_from_slice(line.as_bytes());
-        }
-
-        let labels = PushLabels::Set(group[0].labels.clone());
-        streams.push(PushStream { labels, entries: start..refs.len() as u32 });
-    }
-
-    Push { streams, entries: Entries { body: body.into(), refs, ..Entries::default() }, ..Push::default() }
 }

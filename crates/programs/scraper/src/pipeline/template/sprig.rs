@@ -43,7 +43,7 @@ pub(super) const SPRIG: &[Function] = &[
         text(args.text(0).split_whitespace().filter_map(|word| word.chars().next()).collect::<String>())
     }),
     Function::new("untitle", 1, 1, &[Text], |_, args| {
-        let words = args.text(0).split(' ').map(lowercase_first);
+        let words = args.text(0).split(' ').map(|word| map_first(word, char::to_lowercase));
         text(words.collect::<Vec<_>>().join(" "))
     }),
     Function::new("swapcase", 1, 1, &[Text], |_, args| {
@@ -61,7 +61,7 @@ pub(super) const SPRIG: &[Function] = &[
     Function::new("kebabcase", 1, 1, &[Text], |_, args| text(split_words(args.text(0)).join("-"))),
     Function::new("camelcase", 1, 1, &[Text], |_, args| {
         let words = args.text(0).split(is_word_separator);
-        text(words.map(uppercase_first).collect::<String>())
+        text(words.map(|word| map_first(word, char::to_uppercase)).collect::<String>())
     }),
     Function::new("abbrev", 2, 2, &[Int, Text], |_, args| {
         let width = usize::try_from(args.int(0)).unwrap_or(0);
@@ -366,16 +366,9 @@ fn is_word_separator(character: char) -> bool {
     character == '-' || character == '_' || character.is_whitespace()
 }
 
-fn uppercase_first(word: &str) -> String {
+fn map_first<I: Iterator<Item = char>>(word: &str, map: fn(char) -> I) -> String {
     let mut letters = word.chars();
-    let Some(first) = letters.next() else { return String::new() };
-    first.to_uppercase().chain(letters).collect()
-}
-
-fn lowercase_first(word: &str) -> String {
-    let mut letters = word.chars();
-    let Some(first) = letters.next() else { return String::new() };
-    first.to_lowercase().chain(letters).collect()
+    letters.next().into_iter().flat_map(map).chain(letters).collect()
 }
 
 fn adler32(bytes: &[u8]) -> u32 {
