@@ -248,7 +248,6 @@ impl FileSource {
         self.earliest_scan = self.uptime + MIN_SCAN_INTERVAL;
         let is_full_scan = self.scanner.is_full_scan_due();
         let mut found = self.scanner.scan(&mut self.watcher);
-        self.tracker.initial_matches.extend(found.iter().filter(|found| found.is_initial).cloned());
 
         let table = &mut self.tracker.table;
         found.retain(|Match { path, target, .. }| {
@@ -306,7 +305,9 @@ impl FileSource {
 
         for _ in 0..MAX_PATHS_PER_POLL {
             let Some(found) = self.tracker.queue.pop_front() else {
-                self.tracker.warn_of_unread_siblings();
+                if !self.scanner.needs_scan {
+                    self.tracker.warn_of_unread_siblings();
+                }
                 break;
             };
             if !self.scanner.is_superseded(&found) {

@@ -12,6 +12,8 @@ use crate::support::{Server, poll_until, skald};
 /// What the log holds when the collector stops.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Start {
+    /// It does not exist, and nothing takes its place after the last rotation.
+    Absent,
     Empty,
     /// A line with which each generation begins.
     Header,
@@ -44,14 +46,16 @@ struct Case {
 impl Case {
     fn all(root: &Path) -> Vec<Self> {
         let mut cases = Vec::new();
-        for start in [Start::Empty, Start::Header, Start::Long] {
+        for start in [Start::Absent, Start::Empty, Start::Header, Start::Long] {
             for method in [Method::Rename, Method::CopyTruncate] {
                 for name in USUAL_NAMES.into_iter().chain(UNUSUAL_NAMES).chain(UNRELATED_NAMES) {
-                    // Such a log looks exactly like one that has only grown.
-                    if start != Start::Long
-                        && method == Method::CopyTruncate
-                        && UNRELATED_NAMES.contains(&name)
-                    {
+                    let leaves_trace = match (start, method) {
+                        (Start::Absent, _) => name.starts_with("app.log"),
+                        (Start::Long, _) | (_, Method::Rename) => true,
+                        // The log looks exactly like one that has only grown.
+                        _ => !UNRELATED_NAMES.contains(&name),
+                    };
+                    if !leaves_trace {
                         continue;
                     }
                     for rotations in 1..=2 {
@@ -141,13 +145,16 @@ scrape_configs: [{{job_name: logs, static_configs: [{{labels: {{job: logs, __pat
     let mut cases = Case::all(root.path());
     for case in &mut cases {
         fs::create_dir_all(case.dir.join("old")).unwrap();
-        case.append(if case.start == Start::Long { 40 } else { 0 });
+        if case.start != Start::Absent {
+            case.append(if case.start == Start::Long { 40 } else { 0 });
+        }
     }
-    let headers = cases.iter().filter(|case| case.start == Start::Header).count();
-    let lines = headers + cases.iter().map(|case| case.written.len()).sum::<usize>();
+    let count = |start| cases.iter().filter(|case| case.start == start).count();
+    let logs = cases.len() - count(Start::Absent);
+    let lines = count(Start::Header) + cases.iter().map(|case| case.written.len()).sum::<usize>();
     let collector = start("first.log");
     poll_until(
-        || stored().len() == lines && collector.log().matches("Adding target").count() == cases.len(),
+        || stored().len() == lines && collector.log().matches("Adding target").count() == logs,
         || collector.log(),
     );
     collector.stop().unwrap();
@@ -157,10 +164,11 @@ scrape_configs: [{{job_name: logs, static_configs: [{{labels: {{job: logs, __pat
             case.append(5);
             case.rotate(number);
         }
-        case.append(5);
-        if case.is_ordinary() {
-            fs::write(case.dir.join("app.pid"), "1\n").unwrap();
+        match case.start {
+            Start::Absent => fs::remove_file(case.dir.join("app.log")).unwrap(),
+            _ => case.append(5),
         }
+        fs::write(case.dir.join("app.pid"), "1\n").unwrap();
     }
 
     let collector = start("second.log");
@@ -171,6 +179,12 @@ scrape_configs: [{{job_name: logs, static_configs: [{{labels: {{job: logs, __pat
         Vec::from_iter(cases.iter().filter(|case| !is_told(case)).map(|case| &case.dir))
     };
     poll_until(|| silent().is_empty(), || format!("{:#?}", silent()));
+
+    // While the collector runs, lines can be written between its last read and a truncation. It must find the copy, or warn.
+    let truncated = cases.iter_mut().find(|case| case.is_ordinary()).unwrap();
+    (truncated.method, truncated.name) = (Method::CopyTruncate, "old/app.log.N");
+    truncated.rotate(1);
+    poll_until(|| truncated.is_named_in(&collector.log()), || collector.log());
 
     let log = collector.log();
     let needless = cases.iter().filter(|case| case.is_ordinary() && case.is_named_in(&log));

@@ -248,7 +248,8 @@ impl JournalSource {
         let mut files = vec![];
         for dir in self.directories() {
             for path in self.list_dir(&dir) {
-                if path.is_dir() {
+                // A link may lead to a directory that the collector cannot reach, which deserves the warning.
+                if path.is_dir() || (path.is_symlink() && !path.exists()) {
                     files.extend(self.list_dir(&path));
                 } else {
                     files.push(path);

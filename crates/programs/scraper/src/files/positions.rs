@@ -46,7 +46,7 @@ const SAVE_DELAY_PER_POSITION: Duration = Duration::from_millis(10);
 const MAX_SAVE_DELAY: Duration = Duration::from_secs(300);
 
 /// Jobs are assumed to discover their targets within this time. It is also the interval between cleanups.
-const STARTUP_PERIOD: Duration = Duration::from_secs(60);
+pub(super) const STARTUP_PERIOD: Duration = Duration::from_secs(60);
 
 /// Minimum interval between warnings about failed saves.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

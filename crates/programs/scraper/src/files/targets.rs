@@ -1,6 +1,6 @@
 //! File targets: relabels discovered target groups, and tracks each job's targets and read progress.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use skald_model::Timestamp;
 use skald_relabel::{Relabeling, TargetLabels};
 
 use super::dir_cache::DirCache;
-use super::glob::{ExcludePattern, GlobPattern};
+use super::glob::{ExcludePattern, GlobPattern, find_files};
 use super::identity::Selection;
 
 /// The label that restricts a target to the files of one user, by numeric ID.
@@ -85,6 +85,17 @@ impl FileTarget {
     /// Returns all files that match the target.
     pub(crate) fn find_files(&self, dir_cache: &mut DirCache) -> Vec<PathBuf> {
         self.without_excluded(self.pattern.find_files(Path::new(&self.path).is_absolute(), dir_cache))
+    }
+
+    /// Returns the matching paths that exist, or with which the name of a file begins, as `app.log.1.gz` begins with `app.log`.
+    pub(super) fn find_past_and_present_files(&self) -> BTreeSet<PathBuf> {
+        let files = find_files(&format!("{}*", self.path.trim_end_matches('*')));
+        let logs = files.iter().filter_map(|file| {
+            let file = file.to_str()?;
+            let shorter = file.rmatch_indices(['.', '-']).map(|(end, _)| &file[..end]);
+            [file].into_iter().chain(shorter).map(PathBuf::from).find(|log| self.selects(log))
+        });
+        logs.collect()
     }
 
     /// Returns the matching files at or below `root`.

@@ -435,7 +435,7 @@ impl TrackedFile {
         }
     }
 
-    /// Reports the loss if the file has disappeared with lines that were never read.
+    /// Reports the loss if the file has disappeared with lines that were never read, or may have been truncated after such lines.
     pub(super) fn warn_if_unread(&self) {
         let bytes = if self.is_compressed { 0 } else { self.stat().size.saturating_sub(self.reader.offset) };
         if bytes > 0 {
@@ -443,6 +443,11 @@ impl TrackedFile {
                 path = &*self.path,
                 bytes,
                 "file was truncated or deleted before it was read to the end"
+            );
+        } else if self.record.get().presence == Presence::Truncated && !self.is_awaited {
+            tracing::warn!(
+                path = &*self.path,
+                "found no copy of a truncated file, so its last lines may be missing"
             );
         }
     }

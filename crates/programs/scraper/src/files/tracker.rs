@@ -22,7 +22,7 @@ use skald_model::time::TimestampExt as _;
 use super::content::{Content, stat_file};
 use super::descriptors::DescriptorBudget;
 use super::identity::{Candidate, Comparison, Presence, Selection, Stat};
-use super::positions::Positions;
+use super::positions::{Positions, STARTUP_PERIOD};
 use super::record::{Key, Record};
 use super::rotation::{
     Gap, Generation, RotatedName, is_missed_generation, is_named_after, uncompressed_path,
@@ -64,8 +64,8 @@ pub(super) struct Tracker {
     format: Option<Compression>,
     initial_delay: Duration,
     siblings: Siblings,
-    /// The initial matches whose siblings have not been looked at yet.
-    pub(super) initial_matches: Vec<Match>,
+    /// The targets for which [`Self::warn_of_unread_siblings`] is due.
+    unchecked_targets: Vec<Arc<FileTarget>>,
     now: Timestamp,
     uptime: Duration,
 }
@@ -87,7 +87,7 @@ impl Tracker {
             format,
             initial_delay,
             siblings: Siblings::default(),
-            initial_matches: Vec::new(),
+            unchecked_targets: Vec::new(),
             now: 0,
             uptime: Duration::ZERO,
         }
@@ -101,6 +101,9 @@ impl Tracker {
 
     /// Gives a new target the files that removed targets or an earlier run have tracked at its paths.
     pub(super) fn add_target(&mut self, target: &Arc<FileTarget>, orphans: &[StreamKey]) {
+        if self.uptime < STARTUP_PERIOD {
+            self.unchecked_targets.push(target.clone());
+        }
         for stream in orphans {
             if !self.has_stream(target, &stream.path)
                 && self.table.generations(stream).any(|file| selects_record(target, &file.record.get()))
@@ -214,28 +217,28 @@ impl Tracker {
         }
     }
 
-    /// Warns of the untracked files that are named after an initial match and were written since the last run, unless the match
-    /// provably continues. They may be generations that no rule recognizes, such as `app.log.1.bak`, or the logs of other processes.
+    /// Warns of the untracked files that are named after a log and were written since the last run, unless that log provably
+    /// continues. They may be generations that no rule recognizes, such as `app.log.1.bak`, or the logs of other processes.
     ///
-    /// Call it when the queue is empty, so that all generations are tracked and each directory is listed once.
+    /// Call it when no scan is due and the queue is empty, so that all generations are tracked and each directory is listed once.
     pub(super) fn warn_of_unread_siblings(&mut self) {
         let since = self.positions.unread_since;
-        for Match { path, target, .. } in std::mem::take(&mut self.initial_matches) {
-            let is_continued = self.table.find(target.hash, Term::Location(&path)).any(|file| file.is_proven);
-            if is_continued || !has_dir_changed(&path, since) {
-                continue;
-            }
-            let stem = path.file_stem().unwrap_or_default();
-            for sibling in self.siblings.list(&self.table, target.hash, &path, stem) {
-                if is_named_after(&path, &sibling.path)
-                    && target.select(&sibling.path) == Selection::Unmatched
-                    && self.table.find(target.hash, Term::Location(&sibling.path)).next().is_none()
-                    && sibling.stat().is_some_and(|stat| stat.size > 0 && stat.modified > since)
-                {
-                    tracing::warn!(
-                        path = %sibling.path.display(),
-                        "file is not read, but may be a rotated log"
-                    );
+        for target in std::mem::take(&mut self.unchecked_targets) {
+            for log in target.find_past_and_present_files() {
+                let is_continued =
+                    self.table.find(target.hash, Term::Location(&log)).any(|file| file.is_proven);
+                if is_continued || !has_dir_changed(&log, since) {
+                    continue;
+                }
+                let stem = log.file_stem().unwrap_or_default();
+                for sibling in self.siblings.list(&self.table, target.hash, &log, stem) {
+                    if is_named_after(&log, &sibling.path)
+                        && target.select(&sibling.path) == Selection::Unmatched
+                        && self.table.find(target.hash, Term::Location(&sibling.path)).next().is_none()
+                        && sibling.stat().is_some_and(|stat| stat.size > 0 && stat.modified > since)
+                    {
+                        tracing::warn!(path = %sibling.path.display(), "file is not read, but may be a rotated log");
+                    }
                 }
             }
         }
