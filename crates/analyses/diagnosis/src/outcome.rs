@@ -150,7 +150,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Returns the crash with which the log ends. Only the closing words of a script may follow it, unless it may have been caught.
+    /// Returns the crash with which the log, or that of one command, ends. Only the closing words of a script may follow it, unless it may have been caught.
     fn final_crash(&self) -> Option<&'a Event<'a>> {
         let events = self.timeline.events;
         let mut crashes = self.faults.decisive.iter().copied().filter(|fault| !fault.is_stop_signal());
@@ -161,6 +161,7 @@ impl<'a> Attempt<'a> {
             Kind::Fault(_) | Kind::Verdict(_) => false,
             Kind::Completion(_) => may_be_caught && line.follows(crash),
             _ if line.follows(crash) => line.progress.is_none() || line.since(crash) > MAX_REORDERING,
+            _ if !line.line.source.command.is_empty() => false,
             _ => self.timeline.source(line).has_real_times() && line.since(crash) > MAX_CLOCK_SKEW,
         };
         (!events.iter().any(goes_on)).then_some(crash)

@@ -28,6 +28,8 @@ use serde::{Deserialize, Serialize};
 pub const LABEL: &str = "stream";
 /// The value of that label. The server refuses any other line in such a stream.
 pub const LABEL_VALUE: &str = "run_state";
+/// The name of the label that tells the lines of a run's commands apart, because commands can run side by side.
+pub const COMMAND_LABEL: &str = "command_id";
 /// How often a report is repeated while its state is not final. A reader thus knows that it still holds.
 pub const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 /// Text that only the lines of an [`Occasion::Repetition`] contain.

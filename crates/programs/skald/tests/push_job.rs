@@ -289,3 +289,17 @@ fn separate_standard_error_has_a_label() {
     assert_eq!(lines("stderr"), ["now error", "now end", "auto error", "auto end"]);
     assert_eq!(lines(""), ["now output", "auto output"]);
 }
+
+#[test]
+fn commands_of_one_job_are_told_apart() {
+    let (data, server) = Server::start_temp(&[]);
+    let crash =
+        r#"printf 'Traceback (most recent call last):\n  File "t.py", line 3, in <module>\nKeyError: 7\n'"#;
+    for script in [crash, "echo step=1 loss=0.5; echo step=2 loss=0.4; echo step=3 loss=0.3"] {
+        wrap(&server, data.path(), &[], script).env("SLURM_JOB_ID", "49").output().unwrap();
+    }
+
+    poll_until(|| server.lines().len() == 10, || format!("{:?}", server.lines()));
+    let run = &server.get_json("/api/v1/runs?query={app=%22test%22}")["runs"][0];
+    assert_contains(run["cause"].as_str().unwrap(), &["exited with code 0, but", "KeyError: 7"]);
+}

@@ -51,6 +51,8 @@ pub struct Source {
     /// The file, whose lines may have the time at which it was read. Empty for all lines that got their timestamps
     /// as they were written, such as those of containers.
     pub file: String,
+    /// Identifies the command of a script, or is empty.
+    pub command: String,
 }
 
 /// The level of a line.

@@ -143,7 +143,7 @@ impl RunFile {
         Self {
             run: [root, &[dag, run]].concat().join("/"),
             is_scheduled: true,
-            source: Source { task, attempt, file: String::new() },
+            source: Source { task, attempt, ..Source::default() },
             ..Self::default()
         }
     }

@@ -177,6 +177,35 @@ fn the_steps_of_an_earlier_command_do_not_make_buffered_steps_a_recovery() {
     assert_eq!(run.restarts, 0);
 }
 
+impl Log {
+    /// Gives the lines that have no command yet to `command`.
+    fn by(&mut self, command: &str) -> &mut Self {
+        for line in self.0.iter_mut().filter(|line| line.source.command.is_empty()) {
+            std::sync::Arc::make_mut(&mut line.source).command = command.into();
+        }
+        self
+    }
+}
+
+#[test]
+fn a_command_beside_or_after_a_crashed_one_does_not_hide_the_crash() {
+    for (start, has_peers, exit_code) in
+        [(0, false, 1), (0, true, 1), (0, false, 0), (11, false, 1), (11, true, 1), (11, false, 0)]
+    {
+        let mut log = Log::default();
+        log.line(1.0, "", "step=1 loss=0.9").line(2.0, "", "step=2 loss=0.8").fail(3.0, "").by("a");
+        for step in 1..10 {
+            log.line(f64::from(start + step), "", &format!("step={step} loss=0.5"));
+        }
+
+        let [crashed, healthy] = [command("a", 0, 0, exit_code), command("b", 0, start.into(), 0)]
+            .map(|(time, part)| (time, StateReport { has_peers, ..part }));
+        let run = log.by("b").reported(&[launch(&crashed, 0), crashed, launch(&healthy, 100), healthy], 35);
+        assert_run(&run, "failed code: ");
+        assert!(run.cause.ends_with(CRASH[2]) && run.restarts == 0, "{start} {has_peers}: {}", run.cause);
+    }
+}
+
 #[test]
 fn the_next_command_does_not_undo_an_interruption() {
     let (time, first) = command("a", 0, 0, 130);

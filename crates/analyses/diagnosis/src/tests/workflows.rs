@@ -71,8 +71,13 @@ fn a_task_has_recovered_only_if_its_last_try_has_not_failed() {
     {
         let line = |(attempt, text): (u32, &str)| Line {
             time: i64::from(attempt) * 300 * SECOND,
-            source: Source { task: "build".to_owned(), attempt, file: format!("attempt={attempt}.log") }
-                .into(),
+            source: Source {
+                task: "build".to_owned(),
+                attempt,
+                file: format!("attempt={attempt}.log"),
+                ..Source::default()
+            }
+            .into(),
             text: text.to_owned(),
             ..Line::default()
         };

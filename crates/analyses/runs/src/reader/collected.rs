@@ -13,6 +13,7 @@ use skald_analysis::memory::Reservation;
 use skald_analysis::patterns::LEVEL;
 use skald_diagnosis::identity;
 use skald_diagnosis::{Activity, Evidence, Level, Line, Origin, Source, WorkerId, WorkerStats};
+use skald_formats::state_report::COMMAND_LABEL;
 use skald_logql::syntax::quote;
 use skald_model::digest::EntryHash;
 use skald_model::{EntryLabels, Labels, LogEntry, Result, StreamId, Timestamp};
@@ -360,6 +361,10 @@ fn to_line(entry: &LogEntry, template: &Line) -> Line {
         .with_entry(&entry.line, entry.labels.structured_metadata.as_ref());
     // Standard output is read separately, so its lines can land inside a traceback.
     line.writer ^= u64::from(label(&entry.labels, "stream") == Some("stderr"));
+    // This is not a part of the template, because a script with many commands would then get a query for each.
+    if let Some(command) = entry.labels.stream.get(COMMAND_LABEL) {
+        Arc::make_mut(&mut line.source).command = command.into();
+    }
     line
 }
 

@@ -26,7 +26,7 @@ pub(super) struct Transcript {
 
 impl Transcript {
     pub(super) fn new(flags: &InputFlags, limits: ServerLimits, identity: Identity) -> Self {
-        let flags = flags.clone().with_default_labels(&identity.labels);
+        let mut flags = flags.clone().with_default_labels(&identity.labels);
         let labels = flags.labels(None);
         let mut report_labels = LabelsBuilder::from_labels(&labels);
         report_labels.set(state_report::LABEL, state_report::LABEL_VALUE);
@@ -51,6 +51,10 @@ impl Transcript {
             ..identity.report
         };
 
+        if report.is_command {
+            let command = Labels::from_pairs([(state_report::COMMAND_LABEL, &*format!("{hash:x}"))]);
+            flags = flags.with_default_labels(&command);
+        }
         let mut transcript = Self {
             parser: Parser::for_job(flags, limits),
             state_after_signal: None,
