@@ -36,8 +36,8 @@ pub struct Job {
     aftermath: Option<Aftermath>,
     /// When it was submitted, if an earlier run had its labels.
     pub reused_at: Option<Timestamp>,
-    /// When the command began whose failure decides the run, or when the run was started again after it had ended. Earlier lines do
-    /// not explain its state, even if its reports count no attempts.
+    /// When the command began whose failure decides the run, when the last failure was over that a retry has mended, or when the run
+    /// was started again after it had ended. Earlier lines do not explain its state, even if its reports count no attempts.
     launch: Option<Timestamp>,
     /// When its state was last known to hold.
     pub observed: Timestamp,
@@ -75,6 +75,8 @@ impl Job {
         let launches = reports.iter().filter(|(time, report)| is_launch(*time, report));
         let launches = Vec::from_iter(launches.map(|(time, _)| *time));
         let mut launch = find_relaunch(&reports, &launches);
+        let last_failure = reports.iter().rfind(|(_, report)| report.is_command && is_failure(report));
+        let retry = last_failure.map(|(time, _)| time.saturating_add(1));
         let observed = reports.last()?.0;
         let was_followed =
             reports.iter().any(|(time, report)| report.state == State::Running && *time < observed);
@@ -103,6 +105,9 @@ impl Job {
             aftermath = aftermath_start.map(|start| Aftermath { host: String::new(), start });
             // The first command needs no boundary, which lines with timestamps of their own could precede.
             launch = failed_launch.filter(|time| launches.first() < Some(time));
+        } else if failed_part.is_none() && latest.state == State::Succeeded {
+            // A retry that prints nothing leaves the crash as the end of its command's log.
+            launch = launch.max(retry);
         }
         latest.end_second = latest.end_second.or(end);
         for part in current.iter_mut().filter(|part| part.state == State::Running) {

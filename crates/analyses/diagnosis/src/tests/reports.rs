@@ -207,6 +207,14 @@ fn a_command_beside_or_after_a_crashed_one_does_not_hide_the_crash() {
 }
 
 #[test]
+fn a_retry_that_prints_nothing_mends_a_crash() {
+    let mut log = Log::default();
+    log.fail(9.0, "").by("a").line(41.0, "", "copying").by("b");
+    let reports = [command("a", 0, 0, 1), command("a", 0, 20, 0), command("b", 0, 40, 0)];
+    assert_run(&log.reported(&reports, 55), "succeeded: recovered from KeyError");
+}
+
+#[test]
 fn the_next_command_does_not_undo_an_interruption() {
     let (time, first) = command("a", 0, 0, 130);
     let reports = [(time, StateReport { state: State::Cancelled, ..first }), command("b", 0, 20, 0)];
