@@ -7,7 +7,7 @@
 //! - Networking: [`http::Server`] for HTTP and gRPC, and [`tls`].
 //! - Observability: [`telemetry`] for logs and traces, [`metrics!`] to declare Prometheus metrics, and
 //!   [`mod@metrics`] for those of the process.
-//! - Shared machines: [`threads`] for the limit on processes, and [`PrivateDir`] for temporary files.
+//! - Shared machines: [`threads`] for the limit on processes, [`fd_limit`] for that on open files, and [`PrivateDir`] for temporary files.
 //! - Other programs: [`process::Process`].
 //! - Deterministic simulation: [`deterministic`].
 //!
@@ -39,6 +39,7 @@ pub mod clock;
 pub mod deterministic;
 mod error_chain;
 mod fair_queue;
+pub mod fd_limit;
 mod file;
 pub mod grpc;
 pub mod http;

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use prometheus::Registry;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skald_config::expand::{Dialect, Expanded, expand};
 use skald_runtime::http::{ConnectionLimits, Server, ServerMetrics};
 use skald_runtime::telemetry::{Format, LogConfig, Telemetry, TracingConfig};
@@ -79,14 +78,6 @@ fn validate_components(config: &Config) -> Result<()> {
             .with_context(|| format!("pipeline_stages of job {:?}", scrape.job_name))?;
     }
     Ok(())
-}
-
-/// Raises the soft file descriptor limit to the hard limit, because every tailed file stays open.
-fn raise_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::debug!(%error, "failed to raise open file limit");
-    }
 }
 
 struct App {
@@ -172,7 +163,8 @@ impl App {
     }
 
     fn serve_blocking(&self, loaded: LoadedConfig) -> Result<()> {
-        raise_file_limit();
+        // Every tailed file stays open.
+        skald_runtime::fd_limit::raise_limit();
         let runtime = skald_runtime::threads::build_runtime(1).context("failed to start the runtime")?;
 
         let result = runtime.block_on(self.serve(loaded));

@@ -12,7 +12,6 @@ mod build_info;
 mod cli;
 mod commands;
 mod disk;
-mod fd_limit;
 mod format_level;
 mod last_start;
 mod node;

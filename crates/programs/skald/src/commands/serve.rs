@@ -7,7 +7,7 @@ use skald_server_config::target;
 use super::build_runtime;
 use super::config::validation_report;
 use super::config_args::{ArgExt as _, ConfigArgs};
-use crate::{fd_limit, node};
+use crate::node;
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<()> {
         }
     }
 
-    fd_limit::raise_limit();
+    skald_runtime::fd_limit::raise_limit();
     let runtime = build_runtime()?;
     let result = runtime.block_on(node::run(loaded));
     // Do not wait for blocking tasks: they can run for a long time, and their results are no longer needed.

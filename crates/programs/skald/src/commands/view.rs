@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::token::Token;
 use super::build_runtime;
-use crate::{fd_limit, node};
+use crate::node;
 
 const DIRECTORY_PREFIX: &str = "skald-view-";
 
@@ -56,7 +56,7 @@ pub(crate) fn run(args: &ViewArgs) -> Result<()> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, args.port))
         .with_context(|| format!("failed to listen on port {}; choose another with --port", args.port))?;
 
-    fd_limit::raise_limit();
+    skald_runtime::fd_limit::raise_limit();
     let runtime = build_runtime()?;
     let stopped = {
         let _context = runtime.enter();

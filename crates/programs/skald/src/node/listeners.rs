@@ -17,7 +17,6 @@ use tower::ServiceExt as _;
 
 use super::otlp;
 use super::process::ProcessStatus;
-use crate::fd_limit;
 
 /// Maximum number of concurrent HTTP/2 streams per connection.
 const MAX_HTTP_STREAMS: u32 = 250;
@@ -100,7 +99,7 @@ pub(super) fn grpc_limits(config: &config::Server) -> ConnectionLimits {
 /// Caps the `configured` connection limit (0 means unlimited) at `1 / divisor` of the file descriptor limit.
 /// The remaining descriptors are left for tables, the WAL and outgoing connections.
 fn max_connections(configured: usize, divisor: usize) -> usize {
-    let available = fd_limit::soft_limit() / divisor;
+    let available = skald_runtime::fd_limit::soft_limit() / divisor;
     if configured == 0 { available } else { configured.min(available) }
 }
 
