@@ -121,7 +121,7 @@ impl Push {
         for (index, (labels, timestamp, line)) in (0..).zip(lines) {
             match push.streams.last_mut() {
                 Some(PushStream { labels: PushLabels::Set(last), entries }) if last == labels => {
-                    entries.end += 1
+                    entries.end += 1;
                 }
                 _ => push
                     .streams
