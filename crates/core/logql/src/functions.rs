@@ -236,16 +236,6 @@ impl VectorFunction {
         VECTOR_FUNCTIONS.iter().find(|f| f.name.eq_ignore_ascii_case(token))
     }
 
-    /// Returns `true` if the first argument is a scalar parameter.
-    pub fn has_parameter(&self) -> bool {
-        matches!(self.kind, VectorKind::TopK { .. })
-    }
-
-    /// Returns `true` if a `by` or `without` clause is allowed.
-    pub fn allows_grouping(&self) -> bool {
-        !matches!(self.kind, VectorKind::Sort { .. } | VectorKind::TopK { approximate: true, .. })
-    }
-
     const fn with_combiner(self, combiner: Combiner) -> Self {
         Self { combiner: Some(combiner), ..self }
     }

@@ -20,7 +20,9 @@
 //! assert_eq!([Part::Pod, Part::Node].map(|part| origin.get(part)), [Some("bert-0"), Some("gpu7")]);
 //! ```
 
-use skald_model::{LabelsRef, LogEntry};
+use std::collections::BTreeMap;
+
+use skald_model::{LabelsRef, LogEntry, Matcher};
 
 /// The label in which Alloy names a container as `namespace/pod:container`. Other agents put a host or its address there.
 pub const INSTANCE: &str = "instance";
@@ -143,6 +145,12 @@ impl<'a> Origin<'a> {
         let value = label.or_else(|| self.metadata.get(name)).filter(|value| !value.is_empty())?;
         Some(Source { name, value, is_label: label.is_some() })
     }
+}
+
+/// Returns the LogQL stages that select the [writer](Origin::writer) of an entry with this `metadata`, such as ` | pod="a"`.
+pub fn writer_filters(metadata: &BTreeMap<String, String>) -> String {
+    let pairs = metadata.iter().filter(|(name, _)| Origin::names_writer(name));
+    String::from_iter(pairs.map(|(name, value)| format!(" | {}", Matcher::equal(name, value))))
 }
 
 fn part_of_instance(instance: &str, part: Part) -> Option<&str> {

@@ -1,14 +1,13 @@
 //! Context lines (`-A`, `-B`, `-C`). Like `grep -C`, prints the neighboring entries of each match from the
-//! same [writer](Origin::writer) in its stream, oldest first.
+//! same [writer](skald_records::origin::Origin::writer) in its stream, oldest first.
 
 use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use skald_model::Matcher;
 use skald_model::time::{Direction, TimeRange, TimestampExt as _};
-use skald_records::origin::Origin;
+use skald_records::origin::writer_filters;
 
 use crate::flags::OutputFormat;
 use crate::http::{Client, RetryMode};
@@ -141,7 +140,7 @@ async fn fetch_entries(
     range: TimeRange,
     limit: u64,
 ) -> Result<Vec<Entry>> {
-    let stream = format_label_map(&matched.labels) + &writer_filters(matched);
+    let stream = format_label_map(&matched.labels) + &writer_filters(&matched.metadata);
     let mut pager = Pager::new(direction, range, limit, limit);
     let page = fetch_next_entries(client, &mut pager, &stream, RetryMode::FailFast).await?;
     let mut entries = page.unwrap_or_default();
@@ -150,20 +149,14 @@ async fn fetch_entries(
     Ok(entries)
 }
 
-/// Returns the stages that select the writer of `entry` in its stream.
-fn writer_filters(entry: &Entry) -> String {
-    let pairs = entry.metadata.iter().filter(|(name, _)| Origin::names_writer(name));
-    Vec::from_iter(pairs.map(|(name, value)| format!(" | {}", Matcher::equal(name, value)))).concat()
-}
-
 /// Merges overlapping windows of the same writer. `windows` must be sorted by the timestamp of their match.
 fn merge_overlapping(windows: Vec<Window>) -> Vec<Window> {
     let mut merged: Vec<Window> = Vec::new();
     for window in windows {
         let Some(Row { entry: first, .. }) = window.first() else { continue };
-        let filters = writer_filters(first);
+        let filters = writer_filters(&first.metadata);
         let last_of_writer = merged.iter_mut().rfind(|existing| {
-            existing[0].entry.labels == first.labels && writer_filters(&existing[0].entry) == filters
+            existing[0].entry.labels == first.labels && writer_filters(&existing[0].entry.metadata) == filters
         });
 
         if let Some(existing) = last_of_writer

@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use skald_model::rfc3339::format_seconds;
-use skald_model::{Direction, Matcher, TimeRange};
-use skald_records::origin::Origin;
+use skald_model::{Direction, TimeRange};
+use skald_records::origin::writer_filters;
 
 use super::{Tool, bounded};
 use crate::api::{Api, Entry};
@@ -60,8 +60,9 @@ impl Tool for Context {
         window.trim(before, after);
 
         let mut response = Response::new(selection.budget);
-        let view = ui_view(&(lines::selector(&anchor.labels) + &writer_filters(&anchor)), window.range())
-            .with("at", anchor.timestamp.0);
+        let view =
+            ui_view(&(lines::selector(&anchor.labels) + &writer_filters(&anchor.metadata)), window.range())
+                .with("at", anchor.timestamp.0);
         response.link(api.ui_link(&view));
         response.note(format!(
             ">>> marks the oldest match since {}. Oldest first, {}:",
@@ -95,12 +96,6 @@ impl Tool for Context {
     }
 }
 
-/// Returns the stages that select the [writer](Origin::writer) of `entry` in its stream.
-fn writer_filters(entry: &Entry) -> String {
-    let pairs = entry.metadata.iter().filter(|(name, _)| Origin::names_writer(name));
-    Vec::from_iter(pairs.map(|(name, value)| format!(" | {}", Matcher::equal(name, value)))).concat()
-}
-
 impl Window {
     /// Reads at least `reach` entries on each side of `anchor`, as far as there are any within `distance`.
     async fn read(api: &Api<'_>, anchor: &Entry, reach: usize, distance: Lookback) -> Result<Self> {
@@ -116,7 +111,7 @@ impl Window {
                 labels.entry(name).or_default();
             }
         }
-        let stream = lines::selector(&labels) + &writer_filters(anchor);
+        let stream = lines::selector(&labels) + &writer_filters(&anchor.metadata);
 
         let (mut entries, ties, following) = futures::try_join!(
             api.entries(&stream, earlier, Direction::Backward, reach),

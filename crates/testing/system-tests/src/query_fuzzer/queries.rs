@@ -207,8 +207,11 @@ fn metric(rng: &mut Rng, depth: usize) -> String {
 
 fn vector_aggregation(rng: &mut Rng, inner: &str) -> String {
     let function = &VECTOR_FUNCTIONS[rng.below(VECTOR_FUNCTIONS.len())];
-    let count = if function.has_parameter() { "3, " } else { "" };
-    let grouping = if function.allows_grouping() { grouping(rng) } else { String::new() };
+    let count = if matches!(function.name, "topk" | "bottomk" | "approx_topk") { "3, " } else { "" };
+    let grouping = match function.name {
+        "sort" | "sort_desc" | "approx_topk" => String::new(),
+        _ => grouping(rng),
+    };
     format!("{} {grouping} ({count}{inner})", function.name)
 }
 
