@@ -29,8 +29,9 @@ enum Method {
 
 /// The collector understands these names of rotated files. `N` counts the rotations up, and `R` counts them down.
 const USUAL_NAMES: [&str; 3] = ["app.log.R", "app.log.R.gz", "app.log-2026031N"];
-const UNUSUAL_NAMES: [&str; 5] =
-    ["app.log.N.gz", "app.log.N.bak", "app2026031N.log", "app-oldN.log", "app.log.R.cut.gz"];
+/// The configuration excludes `*.bz2`.
+const UNUSUAL_NAMES: [&str; 6] =
+    ["app.log.N.gz", "app.log.N.bak", "app2026031N.log", "app-oldN.log", "app.log.R.cut.gz", "app.log.R.bz2"];
 /// Nothing relates these to the log.
 const UNRELATED_NAMES: [&str; 3] = ["2026031N-app.log", "old/app.log.N", "deleted"];
 
@@ -131,7 +132,7 @@ fn collector_loses_no_rotated_line_in_silence() {
         "server: {{disable: true}}
 positions: {{filename: positions.yaml}}
 clients: [{{url: 'http://{}/loki/api/v1/push'}}]
-scrape_configs: [{{job_name: logs, static_configs: [{{labels: {{job: logs, __path__: '{}/*/app.log'}}}}]}}]",
+scrape_configs: [{{job_name: logs, static_configs: [{{labels: {{job: logs, __path__: '{}/*/app.log', __path_exclude__: '**/*.bz2'}}}}]}}]",
         server.address(),
         root.path().display()
     );

@@ -233,7 +233,7 @@ impl Tracker {
                 let stem = log.file_stem().unwrap_or_default();
                 for sibling in self.siblings.list(&self.table, target.hash, &log, stem) {
                     if is_named_after(&log, &sibling.path)
-                        && target.select(&sibling.path) == Selection::Unmatched
+                        && !target.selects(&sibling.path)
                         && self.table.find(target.hash, Term::Location(&sibling.path)).next().is_none()
                         && sibling.stat().is_some_and(|stat| stat.size > 0 && stat.modified > since)
                     {

@@ -53,6 +53,9 @@ impl Tracker {
         }
         if !is_found && is_first_attempt {
             self.mark_lost(key);
+        } else if !is_found && let Some(file) = self.table.get(key) {
+            // By now, a scan has had the time to find the file in another directory.
+            file.warn_if_awaited();
         }
 
         // A file that was replaced in place may also have been rotated since the last check.
@@ -78,7 +81,6 @@ impl Tracker {
         if file.is_present() {
             file.record.update(|record| record.presence = Presence::Missing);
         }
-        file.warn_if_awaited();
 
         file.changed_at = self.uptime;
         file.is_old = false;
