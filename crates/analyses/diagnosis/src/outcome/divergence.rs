@@ -48,14 +48,15 @@ pub(crate) fn is_repeated(events: &[Event<'_>]) -> bool {
     })
 }
 
-/// Returns, for each worker, the first NaN that no finite loss follows.
+/// Returns, for each worker of each command, the first NaN that no finite loss follows.
 fn lasting_nans<'a>(events: &'a [Event<'a>]) -> Vec<&'a Event<'a>> {
     let mut lasting = BTreeMap::new();
     for event in events {
+        let key = (&event.worker, &event.line.source.command);
         if event.kind == Kind::Nan {
-            lasting.entry(&event.worker).or_insert(event);
+            lasting.entry(key).or_insert(event);
         } else if has_finite_loss(event) {
-            lasting.remove(&event.worker);
+            lasting.remove(&key);
         }
     }
     lasting.into_values().collect()

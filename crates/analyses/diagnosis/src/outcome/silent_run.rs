@@ -99,10 +99,9 @@ pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstanc
         return None;
     }
 
-    // A job that was requeued has been waiting, not hanging.
-    if let Some(restart) = job.start().filter(|start| *start > last_write)
-        && job.restarts() > 0
-    {
+    // A job that was requeued has been waiting, not hanging. And the steps of a command that has ended set no rhythm for the next.
+    let restart = job.start().filter(|_| job.restarts() > 0).max(job.busy_since);
+    if let Some(restart) = restart.filter(|start| *start > last_write) {
         let silence = alive.since(restart);
         return (silence > WITHOUT_RHYTHM).then(|| finding(timeline, last, silence));
     }

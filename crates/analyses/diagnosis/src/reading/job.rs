@@ -39,6 +39,8 @@ pub struct Job {
     /// When the command began whose failure decides the run, when the last failure was over that a retry has mended, or when the run
     /// was started again after it had ended. Earlier lines do not explain its state, even if its reports count no attempts.
     launch: Option<Timestamp>,
+    /// When the oldest of the commands began that still run.
+    pub(crate) busy_since: Option<Timestamp>,
     /// When its state was last known to hold.
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
@@ -99,6 +101,9 @@ impl Job {
         let failed_launch = failed.filter(|part| part.is_lone_command()).and_then(|part| part.launch);
         let failed_part = failed.map(|part| part.report.clone());
 
+        let running = attempts.iter().filter(|part| part.report.is_command && !part.report.state.is_final());
+        let busy_since = running.filter_map(|part| part.launch).min();
+
         let mut current = Vec::from_iter(attempts.into_iter().map(|attempt| attempt.report));
         let mut latest = summarize(&current, &past, failed_part.as_ref())?;
         if !has_whole && latest.state == State::Failed {
@@ -121,6 +126,7 @@ impl Job {
             aftermath,
             reused_at,
             launch,
+            busy_since,
             observed,
             was_followed,
             is_repeated: false,
@@ -375,9 +381,13 @@ fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<Sta
         let report = &attempt.report;
         let last = attempt.last_second();
         let end = report.end_second.unwrap_or(last).max(report.start_second.unwrap_or(last));
-        // Within an attempt, a later command is a peer or the next step of a script.
-        let is_earlier = if report.is_command { report.attempt < last_attempt } else { end < last_start };
-        is_earlier && !report.part.is_empty() && report.state.is_final()
+        // Within an attempt, a later command is a peer or the next step of a script. A failed node reports no end of its commands.
+        let is_earlier = if report.is_command {
+            report.attempt < last_attempt
+        } else {
+            end < last_start && report.state.is_final()
+        };
+        is_earlier && !report.part.is_empty()
     });
     replaced.map(|attempt| attempt.report).collect()
 }

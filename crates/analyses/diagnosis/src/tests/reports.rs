@@ -215,6 +215,39 @@ fn a_retry_that_prints_nothing_mends_a_crash() {
 }
 
 #[test]
+fn a_command_that_died_with_its_node_does_not_outlive_the_requeue() {
+    let mut log = Log::default();
+    log.line(1.0, "", "loading").by("a").line(21.0, "", "resuming").by("b");
+    let reports = [launch(&command("a", 0, 0, 1), 0), command("b", 1, 20, 0)];
+    assert_run(&log.reported(&reports, 900), "succeeded");
+}
+
+#[test]
+fn a_quiet_command_after_the_training_is_no_hang() {
+    let mut log = Log::default();
+    for step in 1..=40 {
+        log.line(f64::from(step), "", &format!("step={step} loss=0.5"));
+    }
+    log.by("a");
+
+    let [training, upload] = [command("a", 0, 0, 0), command("b", 0, 40, 0)];
+    let ended = (40 * SECOND, StateReport { end_second: Some(40), ..training.1.clone() });
+    let repeated = |end| (3600 * SECOND, launch(end, 0).1);
+    let hanging = [launch(&training, 0), repeated(&training)];
+    assert_run(&log.reported(&hanging, 3601), "stalled");
+    let uploading = [launch(&training, 0), ended, launch(&upload, 100), repeated(&upload)];
+    assert_run(&log.reported(&uploading, 3601), "running");
+}
+
+#[test]
+fn the_loss_of_another_command_is_no_recovery_from_nan() {
+    let mut log = Log::default();
+    log.line(1.0, "", "step=1 loss=0.5").line(2.0, "", "step=2 loss=nan").by("a");
+    log.line(21.0, "", "step=1 loss=0.3").by("b");
+    assert_run(&log.reported(&[command("a", 0, 0, 0), command("b", 0, 20, 0)], 35), "diverged");
+}
+
+#[test]
 fn the_next_command_does_not_undo_an_interruption() {
     let (time, first) = command("a", 0, 0, 130);
     let reports = [(time, StateReport { state: State::Cancelled, ..first }), command("b", 0, 20, 0)];
