@@ -472,11 +472,15 @@ proptest! {
     }
 
     #[test]
-    fn any_text_becomes_valid_logql_or_a_syntax_error(text in r#"([-"“ =!<>{}()|~`\\a1.:*/]| OR |NOT |\PC|[\x00-\x1f]){0,24}"#) {
+    fn any_text_becomes_valid_logql_or_an_error_with_advice(text in r#"([-"“ =!<>{}()|~`\\a1.:*/]| OR |NOT |\PC|[\x00-\x1f]){0,24}"#) {
         match translate(&text, "{}") {
             Ok(Translation { is_logql: true, .. }) => {}
             Ok(_) => _ = finds(&text, ""),
-            Err(error) => prop_assert!(error.message.contains("enclose it in double quotes"), "{}", error),
+            // A few negated alternatives with unusual letters can exceed the budget for filters.
+            Err(error) => {
+                let remedies = ["enclose it in double quotes", "Use fewer alternatives"];
+                prop_assert!(remedies.iter().any(|remedy| error.message.contains(remedy)), "{}", error);
+            }
         }
     }
 
