@@ -128,11 +128,10 @@ impl Push {
                     .push(PushStream { labels: PushLabels::Set(labels.clone()), entries: index..index + 1 }),
             }
 
-            let (line_start, line_len) = (body.len() as u32, line.len() as u32);
             push.entries.refs.push(EntryRef {
                 timestamp,
-                line_start,
-                line_len,
+                line_start: body.len() as u32,
+                line_len: line.len() as u32,
                 metadata_start: 0,
                 metadata_len: 0,
             });

@@ -100,8 +100,8 @@ pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstanc
     }
 
     // A job that was requeued has been waiting, not hanging. And the steps of a command that has ended set no rhythm for the next.
-    let restart = job.start().filter(|_| job.restarts() > 0).max(job.busy_since);
-    if let Some(restart) = restart.filter(|start| *start > last_write) {
+    let requeue = if job.restarts() > 0 { job.start() } else { None };
+    if let Some(restart) = requeue.max(job.busy_since).filter(|start| *start > last_write) {
         let silence = alive.since(restart);
         return (silence > WITHOUT_RHYTHM).then(|| finding(timeline, last, silence));
     }

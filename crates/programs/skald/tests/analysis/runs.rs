@@ -442,7 +442,7 @@ fn steps_that_land_inside_a_traceback_do_not_hide_the_crash() {
     let start = now() - 60 * SECOND;
     let crash = [
         "Traceback (most recent call last):",
-        r#"  File "/work/train.py", line 10, in <module>"#,
+        r#"  File "train.py", line 10, in <module>"#,
         r#"    if m=="crash": raise RuntimeError("shape mismatch")"#,
         "                   ^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^",
         "RuntimeError: shape mismatch",
