@@ -299,3 +299,33 @@ fn tail_prints_each_line_once_across_reconnects() {
     }
     assert_eq!(fs::read_to_string(&printed).unwrap(), "one\ntwo\nthree\n");
 }
+
+#[test]
+fn collector_warns_of_files_that_left_while_it_was_stopped() {
+    let Stack { server, collector, dir, .. } = Stack::start();
+    let path = |name: &str| dir.path().join(name);
+    fs::write(path("empty.log"), "").unwrap();
+    for name in ["moved.log", "rewritten.log", "kept.log", "rotated.log"] {
+        fs::write(path(name), format!("first line of {name}\n")).unwrap();
+    }
+    poll_until(|| server.export_lines(&[("query", r#"{via="file"}"#)]).len() == 4, || collector.log());
+    collector.stop().unwrap();
+
+    fs::create_dir(path("old")).unwrap();
+    fs::rename(path("moved.log"), path("old/moved.log.1")).unwrap();
+    fs::rename(path("empty.log"), path("old/empty.log.1")).unwrap();
+    fs::write(path("rewritten.log"), "other\n").unwrap();
+    fs::write(path("rewritten.log.1.bak"), "a generation with an unknown name\n").unwrap();
+    fs::rename(path("rotated.log"), path("rotated.log.1")).unwrap();
+    fs::write(path("rotated.log"), "second line\n").unwrap();
+    let collector = start_collector(&dir);
+    let warns_of = |name: &str| {
+        let text = if name.contains(".log.") { "may be a rotated log" } else { "collector was stopped" };
+        collector.log().lines().any(|line| line.contains(text) && line.ends_with(name))
+    };
+    poll_until(
+        || ["moved.log", "empty.log", "rewritten.log", "rewritten.log.1.bak"].into_iter().all(warns_of),
+        || collector.log(),
+    );
+    assert!(!["kept.log", "rotated.log", "rotated.log.1"].into_iter().any(warns_of));
+}
