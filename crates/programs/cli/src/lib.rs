@@ -1,5 +1,5 @@
 //! Command-line client for the Loki HTTP API: `query`, `tail`, `labels`, `series`, `push` and `import`,
-//! and for Skald's analyses `errors`, `cost` and `runs`.
+//! and for Skald's analyses `errors` and `runs`.
 //!
 //! All but the analyses work against Skald and Loki, because the client uses only the HTTP API. It never reads a
 //! data directory or calls Skald's internal services. Queries are paginated and pushes apply backpressure, so
@@ -31,7 +31,6 @@
 mod connection;
 mod console;
 mod context;
-mod cost;
 mod environment;
 mod errors;
 mod explain;
@@ -91,8 +90,6 @@ pub enum Command {
     Series(series::Args),
     /// Group errors and stack traces by kind.
     Errors(errors::Args),
-    /// Show stored bytes by service and pattern, and the rules that would save them.
-    Cost(cost::Args),
     /// Show how jobs ended and why, from log files or from the server.
     Runs(runs::Args),
     /// Say what is wrong with the server or the cluster, and what to do.
@@ -198,7 +195,6 @@ impl Command {
             Command::Labels(args) => &args.connection,
             Command::Series(args) => &args.connection,
             Command::Errors(args) => &args.connection,
-            Command::Cost(args) => &args.connection,
             Command::Runs(args) => &args.connection,
             Command::Status(args) => &args.connection,
             Command::Mcp(args) => &args.connection,
@@ -213,7 +209,6 @@ impl Command {
             Command::Labels(args) => labels::run(args, session).await?,
             Command::Series(args) => series::run(args, session).await?,
             Command::Errors(args) => errors::run(args, session).await?,
-            Command::Cost(args) => cost::run(args, session).await?,
             Command::Runs(args) => return runs::run(args, session).await,
             Command::Mcp(_) => mcp::run(session).await?,
             Command::Status(args) => return status::run(args, session).await,

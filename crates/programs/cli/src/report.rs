@@ -1,27 +1,9 @@
-//! The flags and the table cells that the commands which print a report share.
+//! What the commands that print a report share.
 
-use std::io::Write as _;
-
-use anyhow::{Context as _, Result};
 use clap::ValueEnum;
-use serde::de::DeserializeOwned;
-
-use crate::session::Session;
 
 /// Longer patterns and lines are cut in tables.
 const MAX_CELL_CHARS: usize = 200;
-
-/// Flags that select how an analysis is printed.
-#[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Output")]
-pub(crate) struct ReportFlags {
-    /// Maximum number of rows per table
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 30)]
-    limit: usize,
-    /// Output format
-    #[arg(short, long, value_name = "FORMAT", default_value = "default")]
-    output: ReportFormat,
-}
 
 /// The value of `--output` for a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -31,29 +13,6 @@ pub(crate) enum ReportFormat {
     /// The response of the HTTP API.
     #[value(alias = "jsonl")]
     Json,
-}
-
-impl ReportFlags {
-    /// Returns `true` if the caller of [`Self::fetch`] has to print the report.
-    pub(crate) fn is_text(&self) -> bool {
-        self.output == ReportFormat::Default
-    }
-
-    /// Requests an analysis. For JSON output, also prints the response.
-    pub(crate) async fn fetch<T: DeserializeOwned>(
-        &self,
-        session: &mut Session,
-        path: &str,
-        mut parameters: Vec<(&str, String)>,
-    ) -> Result<T> {
-        parameters.push(("limit", self.limit.to_string()));
-        let body = session.client.get(path, &parameters).await?;
-
-        if !self.is_text() {
-            session.out.write_all(&body).context("failed to write")?;
-        }
-        serde_json::from_slice(&body).with_context(|| format!("unexpected response from {path}"))
-    }
 }
 
 /// Returns `text` as one line of limited length that cannot control the terminal.
@@ -70,12 +29,6 @@ pub(crate) fn cell(text: &str) -> String {
         }
     }
     cell
-}
-
-/// Formats `part` as a percentage of `total`.
-pub(crate) fn format_share(part: u64, total: u64) -> String {
-    let percent = 100.0 * part as f64 / total.max(1) as f64;
-    if part > 0 && percent < 0.1 { "<0.1%".to_owned() } else { format!("{percent:.1}%") }
 }
 
 #[cfg(test)]

@@ -198,7 +198,7 @@ fn empty_answers_say_what_was_searched_and_what_exists() {
 
     server.push(&[(now() - 60_000_000_000, "one"), (now() - 60_000_000_000, "two")]);
     let values = "The values of the label app are test.";
-    for command in ["query", "errors", "cost", "series"] {
+    for command in ["query", "errors", "series"] {
         assert_contains(&said(&[command, "app:shop"]), &["searched: ", "shop", values]);
     }
     for (arguments, expected) in [
