@@ -84,7 +84,7 @@ pub(crate) async fn ring(cluster: Arc<dyn Members>, request: RequestContext) -> 
 
     let now = request.now;
     if !accepts_json(&request.parts.headers) {
-        return Ok(Html(html::render_ring(&members, now)).into_response());
+        return Ok(Html(html::render(html::RING, &members, now)).into_response());
     }
     let shards: Vec<Value> = members.iter().map(shard_json).collect();
     Ok(json_response(&json!({ "shards": shards, "now": rfc3339::format(now) })))
@@ -106,7 +106,7 @@ pub(crate) async fn memberlist(cluster: Arc<dyn Members>, request: RequestContex
     let statuses = cluster.members();
     let now = request.now;
     if !accepts_json(&request.parts.headers) {
-        return Html(html::render_members(&statuses, now)).into_response();
+        return Html(html::render("Members", &statuses, now)).into_response();
     }
     let members: Vec<Value> = statuses.iter().map(member_json).collect();
     json_response(&json!({ "members": members, "now": rfc3339::format(now) }))

@@ -26,7 +26,7 @@ pub(crate) async fn ring(cluster: Arc<dyn Members>, request: RequestContext) -> 
 
     let now = request.now;
     if !accepts_json(&request.parts.headers) {
-        return Html(html::render_members(&rows, now)).into_response();
+        return Html(html::render("Compactors", &rows, now)).into_response();
     }
     let shards: Vec<Value> = rows.iter().map(shard_json).collect();
     json_response(&json!({ "shards": shards, "now": rfc3339::format(now) }))

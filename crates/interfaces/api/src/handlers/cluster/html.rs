@@ -14,15 +14,21 @@ td.n{text-align:right;font-variant-numeric:tabular-nums}tr.bad td{background:#ff
 p{max-width:45em}@media(prefers-color-scheme:dark){body{background:#181818;color:#ddd}\
 th,td{border-color:#444}tr.bad td{background:#3a1d1a}a{color:#8bf}}</style>";
 
-/// Renders the ring, with a Forget button for each dead ingester that is still registered, which means that
+/// The title of the only page that accepts the form of the Forget button.
+pub(super) const RING: &str = "Ingester ring";
+
+/// Renders a list of members. The [`RING`] has a Forget button for each dead ingester that is still registered, which means that
 /// it may hold unflushed entries.
-pub(super) fn render_ring(rows: &[MemberStatus], now: Timestamp) -> String {
-    let mut page = format!("{HTML_HEAD}<title>Skald: ring</title></head><body>\n<h1>Ingester ring</h1>\n");
+pub(crate) fn render(title: &str, rows: &[MemberStatus], now: Timestamp) -> String {
+    let can_be_forgotten =
+        |member: &MemberStatus| title == RING && !member.is_alive && member.is_registered();
+
+    let mut page = format!("{HTML_HEAD}<title>Skald: {title}</title></head><body>\n<h1>{title}</h1>\n");
     page.push_str(
-        "<table><tr><th>Instance</th><th>Zone</th><th>State</th><th>Address</th><th>Last heartbeat</th>\
-         <th>Tokens</th><th>Ownership</th><th></th></tr>\n",
+        "<table><tr><th>Name</th><th>Roles</th><th>State</th><th>Zone</th><th>gRPC</th><th>HTTP</th>\
+         <th>Last heartbeat</th><th>Tokens</th><th>Ownership</th><th></th></tr>\n",
     );
-    page.extend(rows.iter().map(|member| ring_row(member, now)));
+    page.extend(rows.iter().map(|member| render_row(member, can_be_forgotten(member), now)));
     page.push_str("</table>\n");
 
     if rows.iter().any(can_be_forgotten) {
@@ -39,59 +45,24 @@ pub(super) fn render_ring(rows: &[MemberStatus], now: Timestamp) -> String {
     page
 }
 
-fn ring_row(member: &MemberStatus, now: Timestamp) -> String {
+fn render_row(member: &MemberStatus, can_be_forgotten: bool, now: Timestamp) -> String {
     let name = escape(&member.name);
-    let button = if can_be_forgotten(member) {
+    let button = if can_be_forgotten {
         format!("<form method=\"post\"><button name=\"forget\" value=\"{name}\">Forget</button></form>")
     } else {
         String::new()
     };
 
+    let texts =
+        [&member.name, &member.roles.join(", "), &member.state, &member.zone, &member.grpc, &member.http];
     format!(
-        "<tr{}><td>{name}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td class=\"n\">{}</td>\
-         <td class=\"n\">{:.1} %</td><td>{button}</td></tr>\n",
-        row_class(member),
-        escape(&member.zone),
-        escape(&member.state),
-        escape(&member.grpc),
+        "<tr{}><td>{}</td><td>{}</td><td class=\"n\">{}</td><td class=\"n\">{:.1} %</td><td>{button}</td></tr>\n",
+        if member.is_alive { "" } else { " class=\"bad\"" },
+        texts.map(|text| escape(text)).join("</td><td>"),
         format_age(member.last_heartbeat, now),
         member.tokens.len(),
         member.ownership * 100.0,
     )
-}
-
-fn can_be_forgotten(member: &MemberStatus) -> bool {
-    !member.is_alive && member.is_registered()
-}
-
-/// Renders the member list.
-pub(crate) fn render_members(rows: &[MemberStatus], now: Timestamp) -> String {
-    let mut page = format!("{HTML_HEAD}<title>Skald: members</title></head><body>\n<h1>Members</h1>\n");
-    page.push_str(
-        "<table><tr><th>Name</th><th>Roles</th><th>State</th><th>Zone</th><th>gRPC</th><th>HTTP</th>\
-         <th>Last heartbeat</th></tr>\n",
-    );
-    page.extend(rows.iter().map(|member| member_row(member, now)));
-    page.push_str("</table>\n</body></html>\n");
-    page
-}
-
-fn member_row(member: &MemberStatus, now: Timestamp) -> String {
-    format!(
-        "<tr{}><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td></tr>\n",
-        row_class(member),
-        escape(&member.name),
-        escape(&member.roles.join(", ")),
-        escape(&member.state),
-        escape(&member.zone),
-        escape(&member.grpc),
-        escape(&member.http),
-        format_age(member.last_heartbeat, now),
-    )
-}
-
-fn row_class(member: &MemberStatus) -> &'static str {
-    if member.is_alive { "" } else { " class=\"bad\"" }
 }
 
 /// Formats the time elapsed since `time`, such as `2 s ago`. A `time` of 0 means never.
@@ -116,11 +87,12 @@ mod tests {
             registered_at: 1,
             ..MemberStatus::default()
         };
-        let page = render_ring(std::slice::from_ref(&dead), 5 * SECOND);
+        let page = render(RING, std::slice::from_ref(&dead), 5 * SECOND);
         assert!(page.contains("value=\"&lt;b&gt;&amp;&#39;&quot;\">Forget"), "{page}");
         assert!(!page.contains("<b>&"));
+        assert!(!render("Members", std::slice::from_ref(&dead), 0).contains("Forget"));
         let alive = MemberStatus { is_alive: true, last_heartbeat: 3 * SECOND, ..dead };
-        let page = render_ring(&[alive], 5 * SECOND);
+        let page = render(RING, &[alive], 5 * SECOND);
         assert!(!page.contains("Forget") && page.contains("2 s ago"), "{page}");
     }
 }
