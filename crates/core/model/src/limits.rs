@@ -161,7 +161,7 @@ skald_config::with_defaults! {
         #[serde(with = "as_nanos")]
         pub query_timeout: Duration = Duration::from_mins(1),
         /// Return partial results with a warning, instead of an error, if too few ingesters respond or a block is corrupt.
-        /// Skald only.
+        /// Lists of labels, series and patterns then carry no warning. Queries of rules still fail. Skald only.
         pub query_partial_data: bool = false,
         /// If positive, the [points of metric queries are aligned](limits.md#alignment-of-steps). It has no other effect.
         #[serde(with = "as_nanos")]

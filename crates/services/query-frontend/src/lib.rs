@@ -314,8 +314,7 @@ impl Frontend {
                 // The corrupt block is still in the latest table version, so a plain retry would fail again.
                 Some(path) if self.snapshot(tenant, Freshness::Latest).await?.contains(path).await? => {
                     self.catalog.count_corruption(ObjectKind::Block);
-                    let allows_partial = self.limits.for_tenant(tenant).query_partial_data;
-                    if !allows_partial || skipped_blocks.len() == MAX_SKIPPED_BLOCKS {
+                    if !self.allows_partial(tenant, warnings) || skipped_blocks.len() == MAX_SKIPPED_BLOCKS {
                         return Err(error);
                     }
                     warnings.add(format!("{PARTIAL_RESULT_WARNING}: {error}"));
@@ -356,6 +355,10 @@ impl Frontend {
             .collect()
     }
 
+    fn allows_partial(&self, tenant: &TenantId, warnings: &Warnings) -> bool {
+        self.limits.for_tenant(tenant).query_partial_data && !warnings.is_for_rule
+    }
+
     fn loss_warnings_in(&self, view: &View, tenant: &TenantId, range: TimeRange) -> Vec<String> {
         let grace_periods =
             tenant.tenants().map(|tenant| self.limits.for_tenant(&tenant).creation_grace_period);
@@ -372,7 +375,7 @@ impl Frontend {
     ) -> Result<Sources<'a>> {
         let options = FanOutOptions {
             timeout: self.config.ingester_timeout,
-            allows_partial: self.limits.for_tenant(tenant).query_partial_data,
+            allows_partial: self.allows_partial(tenant, warnings),
             warnings: warnings.clone(),
             failures_total: self.metrics.ingester_request_failures.clone(),
         };

@@ -162,7 +162,7 @@ async fn run(
         apply_range_limits(leaf.time_range(Steps::instant(steps.end())), limits, frontend.clock.now())?;
     }
 
-    let warnings = Warnings::default();
+    let warnings = Warnings::new(tags);
     // The *leaves* of a query are its range aggregations. A query without any, such as `vector(1)`, reads no
     // entries.
     let aggregates = if query.leaves().is_empty() {

@@ -46,16 +46,25 @@ type ByPosition<T> = Vec<(usize, T)>;
 
 /// The warnings of a query response. Clones share the same set.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Warnings(Arc<Mutex<BTreeSet<String>>>);
+pub(crate) struct Warnings {
+    texts: Arc<Mutex<BTreeSet<String>>>,
+    /// Whether the client is a rule, which would ignore a warning and miss an alert. Its query gets no partial result.
+    pub(crate) is_for_rule: bool,
+}
 
 impl Warnings {
+    /// Returns an empty set for a query with `tags`.
+    pub(crate) fn new(tags: &str) -> Self {
+        Self { is_for_rule: tags.starts_with("source=ruler"), ..Self::default() }
+    }
+
     pub(crate) fn add(&self, warning: String) {
-        self.0.lock().insert(warning);
+        self.texts.lock().insert(warning);
     }
 
     /// Returns the distinct warnings, sorted.
     pub(crate) fn to_vec(&self) -> Vec<String> {
-        self.0.lock().iter().cloned().collect()
+        self.texts.lock().iter().cloned().collect()
     }
 }
 

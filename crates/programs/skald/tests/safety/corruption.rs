@@ -206,6 +206,13 @@ fn missing_block_fails_only_queries_that_read_it() {
     let response = server.query("query_range", ALL_STREAMS).unwrap();
     assert!(response["warnings"].to_string().contains("the file is missing"));
     assert_eq!(server.get(&format!("/api/v1/entries?since=160h&query={}", url_encode(ALL_STREAMS))).0, 503);
+
+    // A rule would ignore the warning, so it fails instead of missing its alert.
+    let count = url_encode(&format!("count_over_time({ALL_STREAMS}[5d])"));
+    for (tags, status) in [("", 200), ("source=ruler,rule_name=lost", 500)] {
+        let path = format!("/loki/api/v1/query?query={count}");
+        assert_eq!(server.get_with_headers(&path, &[("X-Query-Tags", tags)]).0, status);
+    }
 }
 
 #[test]
