@@ -78,7 +78,8 @@ fn diagnose_tasks(
     let attempt_starts = job.map(Job::attempt_starts).unwrap_or_default();
     let is_past = |event: &Event<'_>| {
         let start = attempt_starts.get(event.line.origin.host.as_str()).or(attempt_starts.get(""));
-        start.is_some_and(|start| event.time() < *start)
+        let failure = job.and_then(|job| job.retried.get(&event.line.source.command));
+        start.is_some_and(|start| event.time() < *start) || failure.is_some_and(|end| event.time() <= *end)
     };
 
     let mut events_by_task = attempts::split_tasks(events, is_past);
@@ -104,7 +105,7 @@ fn diagnose_tasks(
         // The lines only add the restarts within the platform's last attempt.
         let mut starts = attempts::starts(&events[boundary..], &replacements);
         starts.retain(|start| *start > boundary);
-        restarts = restarts.max(starts.len() + followed.map_or(0, Job::restarts));
+        restarts = restarts.max(starts.len() + followed.map_or(0, |job| job.restarts() + job.retried.len()));
         starts.splice(..0, [0, boundary]);
         starts.dedup();
 

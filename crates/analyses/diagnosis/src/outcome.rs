@@ -33,6 +33,7 @@ use self::finding::{Finding, FindingKind, Status};
 use self::recovery::Faults;
 use self::timeline::{Liveness, MAX_SHUTDOWN_LINES, Timeline, Trail};
 use crate::events::event::{Event, Kind, Role, Severity, Verdict};
+use crate::reading::job::Job;
 use crate::reading::known::{self, Category};
 use crate::reading::times::{self, MAX_CLOCK_SKEW};
 
@@ -127,7 +128,7 @@ impl<'a> Attempt<'a> {
         };
         Some(match state {
             State::Ended => return None,
-            State::Running => self.while_running(),
+            State::Running => self.while_running(job),
             State::Waiting => {
                 let obstacle = job.latest().needs_action.then(|| report.to_finding(FindingKind::Error));
                 Ending { findings: Vec::from_iter(obstacle), ..Ending::new(Status::Waiting) }
@@ -195,12 +196,20 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns the outcome of a job that its platform calls running, as it does one that hangs.
-    fn while_running(&self) -> Ending<'a> {
-        let crash = self.faults.decisive.iter().copied().find(|fault| fault.is_at_least(Severity::Crash));
-        let mut findings = silent_workers::stalls(self.timeline, self.circumstances);
-        findings.extend(silent_run::while_running(self.timeline, self.circumstances));
+    fn while_running(&self, job: &Job) -> Ending<'a> {
+        // The steps and the closing words of a command that has ended say nothing about the next.
+        let is_open = |event: &&Event<'_>| !job.has_ended(event.line);
+        let events = Vec::from_iter(self.timeline.events.iter().filter(is_open).cloned());
+        let open = Timeline::new(&events);
+        let timeline = if events.iter().any(Event::is_routine) { &open } else { self.timeline };
+
+        let mut faults = self.faults.decisive.iter().copied().filter(is_open);
+        let crash = faults.find(|fault| fault.is_at_least(Severity::Crash));
+        let mut findings = silent_workers::stalls(timeline, self.circumstances);
+        findings.extend(silent_run::while_running(timeline, self.circumstances));
         // After its training, a script may go on to silent work.
-        if findings.is_empty() || (crash.is_none() && self.is_complete(Liveness::Live)) {
+        let is_complete = || completion::is_complete(timeline, self.circumstances.evidence, Liveness::Live);
+        if findings.is_empty() || (crash.is_none() && is_complete()) {
             return match silent_run::without_signs_of_life(self.timeline, self.circumstances) {
                 Some(loss) => Ending { failure: crash, ..Ending::lost(loss) },
                 None => Ending::new(Status::Running),

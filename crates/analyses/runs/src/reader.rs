@@ -6,9 +6,11 @@
 //! 2. The first and last lines of its sources, and each [`Window`].
 //! 3. The lines that a preliminary diagnosis points to, such as those before the suspected cause.
 //!
-//! A suspected hang is then checked against the run's earlier pauses, and a failure against the kernel logs of its nodes.
+//! A suspected hang is then checked against the run's earlier pauses, and a failure against the kernel logs of its nodes. A command
+//! whose steps have stopped is also [examined alone](commands).
 
 mod collected;
+mod commands;
 pub(super) mod job;
 mod kernel;
 mod sender;
@@ -101,15 +103,8 @@ impl Examined {
 impl Reader<'_> {
     /// Collects the evidence of the run and diagnoses it. `job` is what its scheduler says.
     pub(super) async fn examine(&self, job: Option<Job>) -> Result<Examined> {
-        let mut examined = Box::pin(self.examine_lines(job)).await?;
-        if examined.diagnosis.depends_on_rhythm() {
-            let lines = self.analyzer.active_minutes(self.context).await?;
-            let steps =
-                self.analyzer.active_minutes(&self.context.with_stages(&Window::Progress.filter())).await?;
-            examined.collected.evidence.set_rhythm(Rhythm { lines, steps });
-            examined = self.diagnose(examined.collected).await?;
-        }
-
+        let mut examined = self.examine_with_rhythm(job).await?;
+        commands::find_hang(self, &mut examined).await?;
         sender::explain_silence(self, &mut examined.diagnosis).await?;
 
         match kernel::search(self.analyzer, &examined.diagnosis).await {
@@ -127,6 +122,18 @@ impl Reader<'_> {
             }
         }
         Ok(examined)
+    }
+
+    async fn examine_with_rhythm(&self, job: Option<Job>) -> Result<Examined> {
+        let mut examined = Box::pin(self.examine_lines(job)).await?;
+        if !examined.diagnosis.depends_on_rhythm() {
+            return Ok(examined);
+        }
+        let lines = self.analyzer.active_minutes(self.context).await?;
+        let steps =
+            self.analyzer.active_minutes(&self.context.with_stages(&Window::Progress.filter())).await?;
+        examined.collected.evidence.set_rhythm(Rhythm { lines, steps });
+        self.diagnose(examined.collected).await
     }
 
     async fn examine_lines(&self, job: Option<Job>) -> Result<Examined> {
@@ -253,7 +260,8 @@ impl Reader<'_> {
             Window::Progress => !has_steps,
             Window::Divergence => self.depth == Depth::Full || !has_steps || count(*window) > 0,
             Window::Stages => {
-                !has_steps || self.now.since(self.run.own_extent().last) > Duration::from_mins(5)
+                !has_steps
+                    || lines.last().is_some_and(|last| self.now.since(last.time) > Duration::from_mins(5))
             }
         };
         reads.extend(Window::ALL.into_iter().filter(is_needed).map(|window| {

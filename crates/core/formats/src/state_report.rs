@@ -62,9 +62,10 @@ pub struct StateReport {
     /// The pod, task or command that the report is about, or empty for the whole run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub part: String,
-    /// Whether the part is one command of a script. It keeps its name when it is started again, and the next command does not replace it.
+    /// If the part is one command of a script, the value of [`COMMAND_LABEL`] on its lines. The ranks of one launch share that value.
+    /// A command that is started again keeps its `part`, and should get a new `command_id`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub is_command: bool,
+    pub command_id: String,
     /// Whether that command works together with others, whose lines may explain its failure.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_peers: bool,

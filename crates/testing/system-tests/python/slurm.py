@@ -1,6 +1,6 @@
 """Runs jobs on a real Slurm cluster of four nodes, beside the collector and a server with default settings, and checks their events.
 
-The jobs run side by side, for about eight minutes. Requires root, Debian's slurm-wlm and munge, and `pip install torch lightning`.
+The jobs run side by side, for about twelve minutes. Requires root, Debian's slurm-wlm and munge, and `pip install torch lightning`.
 """
 
 import argparse
@@ -47,6 +47,15 @@ for step in range(1, steps + 1):
 dist.destroy_process_group()
 """
 
+TRIAL = """
+import os, time
+
+for step in range(1, int(os.environ["STEPS"]) + 1):
+    print(f"step={step} loss={1 / step:.4f}", flush=True)
+    time.sleep(1)
+exec(os.environ["THEN"])
+"""
+
 LIGHTNING = """
 import time
 import lightning, torch
@@ -88,6 +97,9 @@ class Site:
         self.work.mkdir()
         self.work.chmod(0o777)
         (self.work / "train.py").write_text(TRAINER)
+        (self.work / "trial.py").write_text(TRIAL)
+        # The users of the jobs may not be allowed to read the checkout.
+        shutil.copy(self.binary, self.work / "skald")
         self.start_slurm()
 
         self.spawn("skald", [self.binary, "serve", "--listen", self.url.removeprefix("http://"), "--data", self.directory / "data"]).wait_ready()
@@ -201,8 +213,7 @@ def requeue(site):
 
 def wrapped(site):
     (site.work / "fit.py").write_text(LIGHTNING)
-    skald = shutil.copy(site.binary, site.work)
-    script = f"MASTER_ADDR=127.0.0.1 MASTER_PORT={free_port()} srun {skald} push --addr {site.url} --exec {sys.executable} -u fit.py"
+    script = f"MASTER_ADDR=127.0.0.1 MASTER_PORT={free_port()} srun ./skald push --addr {site.url} --exec {sys.executable} -u fit.py"
     job = site.submit("wrapped", script, "--ntasks-per-node=2", "--requeue", "--open-mode=append", "--time=60", "--signal=USR1@600")
     wait_until("the first steps", lambda: site.lines(f'{{job_id="{job}"}} |= "step=2 "'), 300, period=1)
     subprocess.run(["scontrol", "update", f"jobid={job}", "timelimit=10"], check=True)
@@ -212,11 +223,32 @@ def wrapped(site):
     wait_until("the second start", lambda: len(site.lines(f'{{job_id="{job}"}} |~ "starting from [1-9]"')) == 2, 400, period=1)
     site.wait_for(job, event="ended", status="succeeded")
     assert site.lines(f'{{job_id="{job}"}} |= "Handling auto-requeue signal"')
-    runs = json.loads(site.get("/api/v1/runs", query='{job="skald-push"}'))["runs"]
+    runs = json.loads(site.get("/api/v1/runs", query=f'{{job="skald-push", job_id="{job}"}}'))["runs"]
     statuses = [event["status"] for event in site.events(job)]
     assert [(run["id"], run["status"]) for run in runs] == [(job, "succeeded")], runs
     assert set(statuses[:-1]) <= {"waiting", "running", "retrying"}, site.events(job)
     return f"events: {statuses}"
+
+
+def trial(site, steps, then="pass", tasks=1):
+    """Returns a job step. All have the same command line, and differ only in their environment."""
+    return f"STEPS={steps} THEN='{then}' srun --exact --ntasks={tasks} ./skald push --addr {site.url} --exec {sys.executable} trial.py"
+
+
+def sweep(site):
+    def submit(script):
+        return site.submit("wrapped", script, "--ntasks=4", nodes="gpu2")
+
+    hangs = submit(f"{trial(site, 30, 'time.sleep(3600)', tasks=2)} & {trial(site, 900, tasks=2)}")
+    crashes = submit(f"{trial(site, 10, '1 / 0')} & sleep 3; {trial(site, 20)}")
+    is_retried = submit(f"{trial(site, 3, '1 / 0', tasks=4)} || {trial(site, 3, tasks=2)}")
+
+    event, _ = site.wait_for(crashes, status="failed")
+    assert "ZeroDivisionError" in event["cause"], event
+    site.wait_for(is_retried, event="ended", status="succeeded", restarts=1)
+    event, _ = site.wait_for(hangs, event="stalled")
+    assert "after step 30" in event["cause"] and site.events(crashes)[-1]["status"] == "failed", event
+    return f"stalled: {event['cause']}"
 
 
 def task_files(site):
@@ -272,7 +304,7 @@ def run(scenario, site):
 
 
 def main():
-    scenarios = {scenario.__name__: scenario for scenario in [hang, killed_rank, requeue, wrapped, task_files, bad_node, node_down, foreign_file]}
+    scenarios = {scenario.__name__: scenario for scenario in [hang, killed_rank, requeue, wrapped, sweep, task_files, bad_node, node_down, foreign_file]}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=lambda path: Path(path).resolve())
     parser.add_argument("--only", action="append", choices=scenarios)

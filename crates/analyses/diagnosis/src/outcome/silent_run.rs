@@ -100,9 +100,9 @@ pub(crate) fn while_running(timeline: &Timeline<'_>, circumstances: &Circumstanc
     }
 
     // A job that was requeued has been waiting, not hanging. And the steps of a command that has ended set no rhythm for the next.
-    let requeue = if job.restarts() > 0 { job.start() } else { None };
-    if let Some(restart) = requeue.max(job.busy_since).filter(|start| *start > last_write) {
-        let silence = alive.since(restart);
+    let start = job.start().unwrap_or(last_write);
+    if job.has_ended(last.line) || (job.restarts() > 0 && start > last_write) {
+        let silence = alive.since(start.max(last_write));
         return (silence > WITHOUT_RHYTHM).then(|| finding(timeline, last, silence));
     }
 

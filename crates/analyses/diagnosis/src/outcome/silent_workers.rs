@@ -62,8 +62,10 @@ pub(crate) fn stalls(timeline: &Timeline<'_>, circumstances: &Circumstances<'_>)
     if timeline.last_progress().is_none() && !works_without_ranks(circumstances) {
         silent.extend(earliest_to_stop(circumstances));
     }
+    let job = circumstances.evidence.job();
+    silent.retain(|worker| !job.zip(worker.rank).is_some_and(|(job, rank)| job.has_finished(rank)));
 
-    let is_alive = is_running || circumstances.evidence.job.is_some();
+    let is_alive = is_running || job.is_some();
     if silent.is_empty() && is_alive && !circumstances.evidence.heartbeats.is_empty() {
         return hangs_behind_heartbeats(timeline, circumstances);
     }

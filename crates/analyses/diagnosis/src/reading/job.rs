@@ -11,6 +11,8 @@ use skald_model::Timestamp;
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_records::pattern::Pattern;
 
+use crate::reading::line::Line;
+
 /// The platform whose parts are pods.
 pub(crate) const KUBERNETES: &str = "Kubernetes";
 const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
@@ -36,11 +38,13 @@ pub struct Job {
     aftermath: Option<Aftermath>,
     /// When it was submitted, if an earlier run had its labels.
     pub reused_at: Option<Timestamp>,
-    /// When the command began whose failure decides the run, when the last failure was over that a retry has mended, or when the run
-    /// was started again after it had ended. Earlier lines do not explain its state, even if its reports count no attempts.
+    /// When the command began whose failure decides the run, or when the run was started again after it had ended. Earlier lines do not
+    /// explain its state, even if its reports count no attempts.
     launch: Option<Timestamp>,
-    /// When the oldest of the commands began that still run.
-    pub(crate) busy_since: Option<Timestamp>,
+    /// Whether each command, by its ID, still runs.
+    pub commands: BTreeMap<String, bool>,
+    /// When each command of the last attempt failed that has been retried since. Its lines until then do not explain the state.
+    pub(crate) retried: BTreeMap<String, Timestamp>,
     /// When its state was last known to hold.
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
@@ -77,8 +81,15 @@ impl Job {
         let launches = reports.iter().filter(|(time, report)| is_launch(*time, report));
         let launches = Vec::from_iter(launches.map(|(time, _)| *time));
         let mut launch = find_relaunch(&reports, &launches);
-        let last_failure = reports.iter().rfind(|(_, report)| report.is_command && is_failure(report));
-        let retry = last_failure.map(|(time, _)| time.saturating_add(1));
+        let last_attempt = reports.iter().map(|(_, report)| report.attempt).max()?;
+        let mut commands = BTreeMap::new();
+        let mut retried = BTreeMap::new();
+        for (time, report) in reports.iter().filter(|(_, report)| is_command(report)) {
+            commands.insert(report.command_id.clone(), false);
+            if report.state == State::Failed && report.attempt == last_attempt {
+                retried.insert(report.command_id.clone(), *time);
+            }
+        }
         let observed = reports.last()?.0;
         let was_followed =
             reports.iter().any(|(time, report)| report.state == State::Running && *time < observed);
@@ -94,6 +105,7 @@ impl Job {
         let has_whole = whole.is_some();
         let mut aftermath = if has_failed { take_cut_attempt(&mut attempts, &mut past) } else { None };
         past.extend(take_replaced_parts(&mut attempts, has_failed));
+        drop_repeated_commands(&mut attempts);
 
         let failed = attempts.iter().filter(|part| is_failed_part(&part.report));
         let failed = failed.min_by_key(|part| (part.report.end_second.unwrap_or(i64::MAX), part.observed));
@@ -101,18 +113,19 @@ impl Job {
         let failed_launch = failed.filter(|part| part.is_lone_command()).and_then(|part| part.launch);
         let failed_part = failed.map(|part| part.report.clone());
 
-        let running = attempts.iter().filter(|part| part.report.is_command && !part.report.state.is_final());
-        let busy_since = running.filter_map(|part| part.launch).min();
-
         let mut current = Vec::from_iter(attempts.into_iter().map(|attempt| attempt.report));
+        for part in current.iter().filter(|part| is_command(part)) {
+            if part.state == State::Running {
+                commands.insert(part.command_id.clone(), true);
+            } else if is_failure(part) {
+                retried.remove(&part.command_id);
+            }
+        }
         let mut latest = summarize(&current, &past, failed_part.as_ref())?;
         if !has_whole && latest.state == State::Failed {
             aftermath = aftermath_start.map(|start| Aftermath { host: String::new(), start });
             // The first command needs no boundary, which lines with timestamps of their own could precede.
             launch = failed_launch.filter(|time| launches.first() < Some(time));
-        } else if failed_part.is_none() && latest.state == State::Succeeded {
-            // A retry that prints nothing leaves the crash as the end of its command's log.
-            launch = launch.max(retry);
         }
         latest.end_second = latest.end_second.or(end);
         for part in current.iter_mut().filter(|part| part.state == State::Running) {
@@ -126,7 +139,8 @@ impl Job {
             aftermath,
             reused_at,
             launch,
-            busy_since,
+            commands,
+            retried,
             observed,
             was_followed,
             is_repeated: false,
@@ -186,6 +200,17 @@ impl Job {
     pub(crate) fn is_after_failure(&self, host: &str, time: Timestamp) -> bool {
         let aftermath = self.aftermath.as_ref();
         aftermath.is_some_and(|after| time >= after.start && (after.host.is_empty() || after.host == host))
+    }
+
+    /// Returns `true` for a line of a command that no longer runs.
+    pub(crate) fn has_ended(&self, line: &Line) -> bool {
+        self.commands.get(&line.source.command) == Some(&false)
+    }
+
+    /// Returns `true` if `rank` has done its work in all commands.
+    pub(crate) fn has_finished(&self, rank: u32) -> bool {
+        let states = self.current.iter().filter(|part| part.rank == Some(rank)).map(|part| part.state);
+        BTreeSet::from_iter(states) == [State::Succeeded].into()
     }
 
     /// Returns the latest time up to `now` at which the job is known to have been in its state.
@@ -271,7 +296,7 @@ impl Attempt {
     }
 
     fn is_lone_command(&self) -> bool {
-        self.report.is_command && !self.report.has_peers
+        is_command(&self.report) && !self.report.has_peers
     }
 
     fn last_second(&self) -> i64 {
@@ -315,7 +340,7 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
 
     let mut attempts = BTreeMap::<_, Attempt>::new();
     for (time, mut report) in reports {
-        let key = (report.part.clone(), report.attempt);
+        let key = (report.part.clone(), report.attempt, report.command_id.clone());
         let known = attempts.get(&key);
         if report.state.is_final() {
             report.start_second = report.start_second.or(known.and_then(|known| known.report.start_second));
@@ -331,7 +356,10 @@ fn latest_attempts(reports: Vec<(Timestamp, StateReport)>, past: &mut Vec<StateR
 
     let mut latest = Vec::<Attempt>::new();
     for mut next in attempts.into_values() {
-        if let Some(Attempt { mut report, .. }) = latest.pop_if(|last| last.report.part == next.report.part) {
+        let is_earlier = |last: &mut Attempt| {
+            last.report.part == next.report.part && last.report.attempt < next.report.attempt
+        };
+        if let Some(Attempt { mut report, .. }) = latest.pop_if(is_earlier) {
             // Slurm forgets the end of an attempt when it requeues the job.
             report.end_second.get_or_insert(next.first_second);
             if next.report.state == State::Waiting
@@ -382,14 +410,32 @@ fn take_replaced_parts(attempts: &mut Vec<Attempt>, has_failed: bool) -> Vec<Sta
         let last = attempt.last_second();
         let end = report.end_second.unwrap_or(last).max(report.start_second.unwrap_or(last));
         // Within an attempt, a later command is a peer or the next step of a script. A failed node reports no end of its commands.
-        let is_earlier = if report.is_command {
-            report.attempt < last_attempt
+        // A command that has only announced a requeue may never start again.
+        let is_earlier = if is_command(report) {
+            report.attempt < last_attempt || (report.start_second.is_none() && last < last_start)
         } else {
             end < last_start && report.state.is_final()
         };
         is_earlier && !report.part.is_empty()
     });
     replaced.map(|attempt| attempt.report).collect()
+}
+
+/// Removes each command, with all its ranks, of which a part has started again since its last report. Commands that run side by side
+/// do not replace each other, although one that runs is missing from the start of its twin until its next report.
+fn drop_repeated_commands(attempts: &mut Vec<Attempt>) {
+    let mut starts = BTreeMap::new();
+    let mut ends = BTreeMap::new();
+    for Attempt { report, launch, observed, .. } in attempts.iter() {
+        let start = launch.or(report.start_second.map(|second| second.saturating_mul(SECOND).min(*observed)));
+        starts.insert(&report.part, start.max(starts.get(&report.part).copied().flatten()));
+        ends.insert(&report.command_id, Some(*observed).max(ends.get(&report.command_id).copied().flatten()));
+    }
+
+    let reports = attempts.iter().map(|attempt| &attempt.report);
+    let repeated = reports.filter(|part| is_command(part) && starts[&part.part] > ends[&part.command_id]);
+    let repeated = BTreeSet::from_iter(repeated.map(|part| part.command_id.clone()));
+    attempts.retain(|attempt| !repeated.contains(&attempt.report.command_id));
 }
 
 /// Returns the state of the run whose latest attempts are `current`.
@@ -467,6 +513,10 @@ fn find_missed_start<'a>(whole: &StateReport, current: &'a [StateReport]) -> Opt
         return None;
     }
     current.iter().find(|part| part.needs_action && part.state == State::Cancelled)
+}
+
+fn is_command(report: &StateReport) -> bool {
+    !report.command_id.is_empty()
 }
 
 fn is_failed_part(report: &StateReport) -> bool {
@@ -628,7 +678,8 @@ mod tests {
     #[test]
     fn rank_that_starts_late_replaces_no_other() {
         let (time, first) = running("rank 0", "n1", 0);
-        let crashed = StateReport { state: State::Failed, is_command: true, end_second: Some(1), ..first };
+        let crashed =
+            StateReport { state: State::Failed, command_id: "a".into(), end_second: Some(1), ..first };
         let job = Job::new([(time, crashed), running("rank 1", "n2", 2)]).unwrap();
         assert_eq!(job.latest().state, State::Failed);
     }

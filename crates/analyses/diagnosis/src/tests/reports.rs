@@ -63,7 +63,12 @@ fn a_deadline_is_not_blamed_on_a_pod_that_was_replaced() {
 /// A command of a Slurm job that `skald push` has run after `attempt` requeues.
 fn command(name: &str, attempt: u32, start: i64, exit_code: i32) -> (i64, StateReport) {
     let (time, part) = pod(name, start, "", Some(exit_code));
-    (time, StateReport { platform: "skald push".into(), is_command: true, attempt, ..part })
+    (time, StateReport { platform: "skald push".into(), command_id: name.into(), attempt, ..part })
+}
+
+/// Returns the report of `end` for the launch `id` of its command line.
+fn launched_as(id: &str, (time, end): (i64, StateReport)) -> (i64, StateReport) {
+    (time, StateReport { command_id: id.into(), ..end })
 }
 
 #[test]
@@ -212,6 +217,84 @@ fn a_retry_that_prints_nothing_mends_a_crash() {
     log.fail(9.0, "").by("a").line(41.0, "", "copying").by("b");
     let reports = [command("a", 0, 0, 1), command("a", 0, 20, 0), command("b", 0, 40, 0)];
     assert_run(&log.reported(&reports, 55), "succeeded: recovered from KeyError");
+}
+
+#[test]
+fn the_same_command_line_is_a_retry_only_if_it_starts_after_the_crash() {
+    // The first launch ends in second 10.
+    for (start, expected) in
+        [(0, "failed code: "), (9, "failed code: "), (10, "succeeded: recovered from KeyError")]
+    {
+        for (first, second) in [("a-1", "a-2"), ("a-2", "a-1")] {
+            let mut log = Log::default();
+            log.line(1.0, "", "step=1 loss=0.9").fail(9.9, "").by(first);
+            for step in 1..10 {
+                log.line(f64::from(start + step), "", &format!("step={step} loss=0.5"));
+            }
+
+            let crashed = launched_as(first, command("a", 0, 0, 1));
+            let healthy = launched_as(second, command("a", 0, start.into(), 0));
+            let run =
+                log.by(second).reported(&[launch(&crashed, 0), crashed, launch(&healthy, 100), healthy], 35);
+            assert_run(&run, expected);
+            assert!(run.cause.ends_with(CRASH[2]), "{start}: {}", run.cause);
+            assert_eq!(run.restarts, usize::from(start == 10));
+        }
+    }
+}
+
+#[test]
+fn a_new_step_mends_all_ranks_of_the_old_one_but_a_rank_mends_only_itself() {
+    let rank = |rank: u32, id, start, exit_code| {
+        let (time, end) = launched_as(id, command(&format!("rank {rank}"), 0, start, exit_code));
+        (time, StateReport { has_peers: true, rank: Some(rank), ..end })
+    };
+    for (id, expected) in [("a-1", "succeeded"), ("a-0", "failed")] {
+        let reports = [rank(0, "a-0", 0, 1), rank(1, "a-0", 0, 1), rank(0, id, 20, 0)];
+        assert_run(&Log::default().fail(9.0, "").by("a-0").reported(&reports, 35), expected);
+    }
+}
+
+#[test]
+fn a_retry_does_not_hide_the_divergence_of_another_command() {
+    let mut log = Log::default();
+    log.line(1.0, "", "step=1 loss=0.5").line(2.0, "", "step=2 loss=nan").by("b");
+    log.fail(9.0, "").by("a");
+    let reports = [command("b", 0, 0, 0), command("a", 0, 0, 1), launched_as("a-2", command("a", 0, 20, 0))];
+    assert_run(&log.reported(&reports, 35), "diverged");
+}
+
+#[test]
+fn a_command_that_announced_a_requeue_need_not_start_again() {
+    let (time, cut) = command("a", 0, 0, 143);
+    let cut = StateReport { state: State::Retrying, ..cut };
+    let next =
+        StateReport { attempt: 1, start_second: None, end_second: None, exit_code: None, ..cut.clone() };
+    let mut log = Log::default();
+    log.line(1.0, "", "loading").by("a");
+
+    let reports = vec![(time, cut), (time + 1, next)];
+    assert_run(&log.reported(&reports, 15), "retrying");
+    for name in ["a", "b"] {
+        let resumed = launched_as("c", command(name, 1, 20, 0));
+        assert_run(&log.reported(&[&reports[..], &[resumed]].concat(), 35), "succeeded");
+    }
+}
+
+#[test]
+fn the_completion_of_one_command_does_not_excuse_the_hang_of_the_next() {
+    let [first, second] = [command("a", 0, 0, 0), command("b", 0, 20, 0)];
+    for (steps, now, expected) in [(40, 3600, "stalled"), (0, 3600, "running"), (0, 5 * 3600, "stalled")] {
+        let mut log = Log::default();
+        log.line(1.0, "", "step=1/2 loss=0.9").line(2.0, "", "step=2/2 loss=0.8");
+        log.line(3.0, "", "Training complete").by("a").line(20.5, "", "loading");
+        for step in 1..=steps {
+            log.line(f64::from(20 + step), "", &format!("step={step}/99 loss=0.5"));
+        }
+
+        let reports = [first.clone(), launch(&second, 0), (now * SECOND, launch(&second, 0).1)];
+        assert_run(&log.by("b").reported(&reports, now + 1), expected);
+    }
 }
 
 #[test]

@@ -18,6 +18,8 @@ const ACCOUNTING_ROWS: usize = 50_000;
 const OWN_ROWS: usize = 100;
 /// How many of the latest reports are read for each process.
 const REPORTS_PER_PROCESS: usize = 16;
+/// How many are read at least, because commands that run side by side repeat their reports in one stream.
+const MIN_REPORTS: usize = 256;
 /// The maximum number of changes of state that are read.
 const MAX_CHANGES: usize = 10_000;
 
@@ -33,7 +35,7 @@ pub(crate) async fn from_reports(
     let range = TimeRange::new(run.extent.first.minus(REPEAT_INTERVAL), range.end);
     let all = Selection { query, range };
 
-    let limit = MAX_CHANGES.min(REPORTS_PER_PROCESS * run.processes.len());
+    let limit = (REPORTS_PER_PROCESS * run.processes.len()).clamp(MIN_REPORTS, MAX_CHANGES);
     let mut entries = analyzer.all_entries(&all, Direction::Backward, limit).await?;
     if let Some(oldest) = entries.get(limit - 1) {
         let mut changes = all.with_stages(&format!("!= {}", quote(REPETITION_TEXT)));

@@ -437,6 +437,42 @@ fn the_lines_of_a_sidecar_do_not_explain_a_run() {
 }
 
 #[test]
+fn a_command_that_hangs_beside_a_busy_one_stalls_the_job() {
+    let (_dir, server) = Server::start_temp(&[]);
+    let start = now() - 3600 * SECOND;
+    let steps =
+        |range: std::ops::Range<u32>| Vec::from_iter(range.map(|step| format!("step={step} loss=0.5")));
+    let push = |job: &str, command: &str, second: i64, lines: &[String]| {
+        let labels = json!({"job_id": job, "command_id": command});
+        server.push_lines(&labels, start + second * SECOND, SECOND, lines);
+    };
+
+    push("hangs", "quiet", 1, &steps(1..100));
+    push("helper", "quiet", 1, &["Serving on port 6006".to_owned()]);
+    push("done", "quiet", 1, &[steps(1..100), vec!["Training complete".to_owned()]].concat());
+    // Its own earlier pause allows the silence, although the job as a whole has never paused.
+    push("pauses", "quiet", 1, &steps(1..400));
+    push("pauses", "quiet", 2000, &steps(400..900));
+
+    for (job, status) in
+        [("hangs", "stalled"), ("helper", "running"), ("done", "running"), ("pauses", "running")]
+    {
+        push(job, "busy", 1, &steps(1..3590));
+        for command in ["quiet", "busy"] {
+            // Both have the same command line.
+            let report = json!({"id": job, "state": "running", "part": "fit", "command_id": command, "start_second": start / SECOND});
+            let labels = json!({"job_id": job, "stream": "run_state"});
+            server.push_lines(&labels, start, 3595 * SECOND, [report.to_string(), report.to_string()]);
+        }
+
+        let run = server.diagnosis(job);
+        assert_eq!(run["status"], status, "{job}: {}", run["cause"]);
+    }
+    let cause = &server.diagnosis("hangs")["cause"];
+    assert!(cause.as_str().unwrap().ends_with("after step 99 (command_id quiet)"), "{cause}");
+}
+
+#[test]
 fn steps_that_land_inside_a_traceback_do_not_hide_the_crash() {
     let (_dir, server) = Server::start_temp(&[]);
     let start = now() - 60 * SECOND;

@@ -4,7 +4,7 @@
 
 use std::ffi::OsString;
 use std::io::IsTerminal as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use skald_formats::state_report::{State, StateReport};
 use skald_model::time::SECOND;
@@ -44,8 +44,10 @@ pub(super) struct Identity {
     pub(super) labels: Labels,
     /// The first report, as if the command were the whole run.
     pub(super) report: StateReport,
-    /// A hash of the command line, which tells the commands of one run apart without showing their arguments.
+    /// A hash of the command line and the directory, which tells the commands of one run apart without showing their arguments.
     pub(super) command_hash: u32,
+    /// The step of a Slurm job, which all ranks of one `srun` share, or 0.
+    pub(super) step: u32,
     /// Whether a scheduler or a launcher has named the run, which may then have other commands and other reports.
     pub(super) is_nested: bool,
     pub(super) start: Timestamp,
@@ -55,6 +57,7 @@ pub(super) struct Identity {
 struct Environment<'a> {
     lookup: &'a dyn Fn(&str) -> Option<String>,
     host: String,
+    directory: PathBuf,
     namespace: Option<String>,
     /// Whether a person has started it, whose pod then runs many unrelated commands.
     is_interactive: bool,
@@ -65,6 +68,7 @@ impl Identity {
         let environment = Environment {
             lookup: &env_var,
             host: skald_runtime::host_name(),
+            directory: std::env::current_dir().unwrap_or_default(),
             namespace: env_var("POD_NAMESPACE").or_else(|| std::fs::read_to_string(NAMESPACE_FILE).ok()),
             is_interactive: std::io::stdin().is_terminal()
                 || ["JPY_PARENT_PID", "SSH_CONNECTION", "TERM_PROGRAM"]
@@ -91,6 +95,7 @@ impl Identity {
         }
         let labels = Labels::from_pairs(labels);
 
+        let number = |name| environment.get(name).and_then(|text| text.parse().ok()).unwrap_or(0);
         let report = StateReport {
             id,
             platform: "skald push".to_owned(),
@@ -106,11 +111,11 @@ impl Identity {
             account: environment.get("SLURM_JOB_ACCOUNT").unwrap_or_default(),
             nodes: environment.get("SLURMD_NODENAME").unwrap_or_else(|| environment.host.clone()),
             start_second: Some(start.div_euclid(SECOND)),
-            attempt: environment.get("SLURM_RESTART_COUNT").and_then(|count| count.parse().ok()).unwrap_or(0),
+            attempt: number("SLURM_RESTART_COUNT"),
             ..StateReport::default()
         };
-        let command_hash = xxh3_64(command.join("\0".as_ref()).as_encoded_bytes()) as u32;
-        Self { labels, report, command_hash, is_nested, start }
+        let command_hash = xxh3_64(format!("{command:?} {:?}", environment.directory).as_bytes()) as u32;
+        Self { labels, report, command_hash, step: number("SLURM_STEP_ID"), is_nested, start }
     }
 }
 
@@ -208,6 +213,16 @@ fn file_name(path: &Path) -> String {
 mod tests {
     use super::*;
 
+    fn environment<'a>(lookup: &'a dyn Fn(&str) -> Option<String>, directory: &str) -> Environment<'a> {
+        Environment {
+            lookup,
+            host: "h".into(),
+            directory: directory.into(),
+            namespace: None,
+            is_interactive: false,
+        }
+    }
+
     #[test]
     fn outermost_launcher_names_the_run_and_innermost_the_rank() {
         let slurm = "SLURM_JOB_ID=7 SLURM_TASK_PID=9 SLURM_NTASKS=2";
@@ -230,9 +245,7 @@ mod tests {
                     .split(' ')
                     .find_map(|pair| Some(pair.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
             };
-            let environment =
-                Environment { lookup: &lookup, host: "h".into(), namespace: None, is_interactive: false };
-            let labels = Identity::new(&[program.into()], &environment, 0).labels;
+            let labels = Identity::new(&[program.into()], &environment(&lookup, "/"), 0).labels;
             let pairs = labels
                 .iter()
                 .filter(|(name, _)| *name != "host")
@@ -242,16 +255,16 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_the_same_only_with_the_same_arguments() {
-        let environment =
-            Environment { lookup: &|_| None, host: "h".into(), namespace: None, is_interactive: false };
-        let hash = |words: &[&str], start| {
-            Identity::new(&Vec::from_iter(words.iter().map(OsString::from)), &environment, start).command_hash
+    fn commands_are_the_same_only_with_the_same_arguments_and_directory() {
+        let hash = |words: &[&str], directory, start| {
+            let words = Vec::from_iter(words.iter().map(OsString::from));
+            Identity::new(&words, &environment(&|_| None, directory), start).command_hash
         };
 
-        let fit = hash(&["python", "-m", "fit"], 0);
-        assert_eq!(fit, hash(&["python", "-m", "fit"], SECOND));
-        assert_ne!(fit, hash(&["python", "-m", "test"], 0));
-        assert_ne!(fit, hash(&["python", "-mfit"], 0));
+        let fit = hash(&["python", "-m", "fit"], "/a", 0);
+        assert_eq!(fit, hash(&["python", "-m", "fit"], "/a", SECOND));
+        assert_ne!(fit, hash(&["python", "-m", "fit"], "/b", 0));
+        assert_ne!(fit, hash(&["python", "-m", "test"], "/a", 0));
+        assert_ne!(fit, hash(&["python", "-mfit"], "/a", 0));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Output alone does not show whether a silent program hangs or is gone. Its [state reports](state_report) do.
 
-use skald_formats::state_report::{self, Occasion, REPEAT_INTERVAL, State, StateReport};
+use skald_formats::state_report::{self, COMMAND_LABEL, Occasion, REPEAT_INTERVAL, State, StateReport};
 use skald_model::time::{SECOND, TimestampExt as _};
 use skald_model::{Labels, LabelsBuilder, Timestamp};
 use skald_supervisor::{Event, Message};
@@ -42,18 +42,20 @@ impl Transcript {
             (None, None) if identity.is_nested => format!("command {hash:x}"),
             (None, None) => String::new(),
         };
-        let report = StateReport {
+        let has_peers = rank.or(task).is_some();
+        let mut report = StateReport {
             id,
-            is_command: !part.is_empty(),
-            has_peers: rank.or(task).is_some(),
+            has_peers,
             rank: rank.and_then(|rank| rank.parse().ok()),
             part,
             ..identity.report
         };
 
-        if report.is_command {
-            let command = Labels::from_pairs([(state_report::COMMAND_LABEL, &*format!("{hash:x}"))]);
-            flags = flags.with_default_labels(&command);
+        if !report.part.is_empty() {
+            // The same command line can run twice at once.
+            let launch = if has_peers { identity.step } else { std::process::id() };
+            report.command_id = labels.get(COMMAND_LABEL).map_or(format!("{hash:x}-{launch}"), str::to_owned);
+            flags = flags.with_default_labels(&Labels::from_pairs([(COMMAND_LABEL, &*report.command_id)]));
         }
         let mut transcript = Self {
             parser: Parser::for_job(flags, limits),
@@ -163,7 +165,7 @@ mod tests {
     fn last_report(labels: &[(&str, &str)], is_nested: bool, messages: Vec<Message>) -> StateReport {
         let report = StateReport { id: "7".into(), ..StateReport::default() };
         let labels = Labels::from_pairs(labels.to_vec());
-        let identity = Identity { labels, report, command_hash: 0xc0de, is_nested, start: 0 };
+        let identity = Identity { labels, report, command_hash: 0xc0de, step: 2, is_nested, start: 0 };
         let mut transcript =
             Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), identity);
         for message in messages {
@@ -192,14 +194,16 @@ mod tests {
 
     #[test]
     fn only_a_command_that_runs_alone_reports_on_the_whole_run() {
+        let lone = format!("c0de-{}", std::process::id());
         for (labels, is_nested, expected) in [
-            (&[][..], false, ("", false, false, None)),
-            (&[], true, ("command c0de", true, false, None)),
-            (&[("task", "3")], false, ("command c0de of task 3", true, true, None)),
-            (&[("rank", "3")], false, ("rank 3 of c0de", true, true, Some(3))),
+            (&[][..], false, ("", "", false, None)),
+            (&[], true, ("command c0de", &lone, false, None)),
+            (&[("command_id", "lr-3")], true, ("command c0de", "lr-3", false, None)),
+            (&[("task", "3")], false, ("command c0de of task 3", "c0de-2", true, None)),
+            (&[("rank", "3")], false, ("rank 3 of c0de", "c0de-2", true, Some(3))),
         ] {
             let report = last_report(labels, is_nested, vec![Message::Exit(0)]);
-            assert_eq!((&*report.part, report.is_command, report.has_peers, report.rank), expected);
+            assert_eq!((&*report.part, &*report.command_id, report.has_peers, report.rank), expected);
         }
     }
 }
