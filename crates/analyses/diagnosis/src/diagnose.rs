@@ -105,7 +105,7 @@ fn diagnose_tasks(
         // The lines only add the restarts within the platform's last attempt.
         let mut starts = attempts::starts(&events[boundary..], &replacements);
         starts.retain(|start| *start > boundary);
-        restarts = restarts.max(starts.len() + followed.map_or(0, |job| job.restarts() + job.retried.len()));
+        restarts = restarts.max(starts.len() + followed.map_or(0, |job| job.restarts() + job.retries));
         starts.splice(..0, [0, boundary]);
         starts.dedup();
 

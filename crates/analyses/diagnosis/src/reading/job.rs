@@ -43,8 +43,10 @@ pub struct Job {
     launch: Option<Timestamp>,
     /// Whether each command, by its ID, still runs.
     pub commands: BTreeMap<String, bool>,
-    /// When each command of the last attempt failed that has been retried since. Its lines until then do not explain the state.
+    /// When each command failed that has been retried since. Its lines until then do not explain the state.
     pub(crate) retried: BTreeMap<String, Timestamp>,
+    /// How many of those have failed since the last requeue.
+    pub(crate) retries: usize,
     /// When its state was last known to hold.
     pub observed: Timestamp,
     /// Whether it was followed while it ran, so that its lines have the times at which they were written.
@@ -86,8 +88,8 @@ impl Job {
         let mut retried = BTreeMap::new();
         for (time, report) in reports.iter().filter(|(_, report)| is_command(report)) {
             commands.insert(report.command_id.clone(), false);
-            if report.state == State::Failed && report.attempt == last_attempt {
-                retried.insert(report.command_id.clone(), *time);
+            if report.state == State::Failed {
+                retried.insert(report.command_id.clone(), (*time, report.attempt));
             }
         }
         let observed = reports.last()?.0;
@@ -140,7 +142,8 @@ impl Job {
             reused_at,
             launch,
             commands,
-            retried,
+            retries: retried.values().filter(|(_, attempt)| *attempt == last_attempt).count(),
+            retried: retried.into_iter().map(|(id, (time, _))| (id, time)).collect(),
             observed,
             was_followed,
             is_repeated: false,

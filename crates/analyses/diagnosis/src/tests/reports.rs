@@ -95,6 +95,17 @@ fn a_command_that_is_skipped_after_a_requeue_does_not_keep_the_run_failed() {
     }
 }
 
+#[test]
+fn a_requeue_in_the_second_of_the_crash_mends_it() {
+    let mut log = Log::default();
+    log.line(1.0, "", "step=1 loss=0.9").fail(10.2, "").by("a").line(10.9, "", "loading").by("b");
+    let (time, crashed) = command("a", 0, 0, 1);
+    let resumed = command("b", 1, 10, 0);
+    let run = log.reported(&[(time + SECOND / 2, crashed), launch(&resumed, 800), resumed], 35);
+    assert_run(&run, "succeeded: recovered from KeyError");
+    assert_eq!(run.restarts, 1);
+}
+
 /// The report that `skald push` has sent when the command of `end` started, `millis` into its first second.
 fn launch(end: &(i64, StateReport), millis: i64) -> (i64, StateReport) {
     let report = StateReport { state: State::Running, exit_code: None, end_second: None, ..end.1.clone() };
