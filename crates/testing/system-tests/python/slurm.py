@@ -232,7 +232,8 @@ def wrapped(site):
 
 def trial(site, steps, then="pass", tasks=1):
     """Returns a job step. All have the same command line, and differ only in their environment."""
-    return f"STEPS={steps} THEN='{then}' srun --exact --ntasks={tasks} ./skald push --addr {site.url} --exec {sys.executable} trial.py"
+    # A step that took the job's GPU would make the next one wait.
+    return f"STEPS={steps} THEN='{then}' srun --exact --gres=none --ntasks={tasks} ./skald push --addr {site.url} --exec {sys.executable} trial.py"
 
 
 def sweep(site):
@@ -240,14 +241,17 @@ def sweep(site):
         return site.submit("wrapped", script, "--ntasks=4", nodes="gpu2")
 
     hangs = submit(f"{trial(site, 30, 'time.sleep(3600)', tasks=2)} & {trial(site, 900, tasks=2)}")
-    crashes = submit(f"{trial(site, 10, '1 / 0')} & sleep 3; {trial(site, 20)}")
-    is_retried = submit(f"{trial(site, 3, '1 / 0', tasks=4)} || {trial(site, 3, tasks=2)}")
+    crashes = [submit(f"{trial(site, 10, '1 / 0')} {separator} {trial(site, 20)}") for separator in ["& sleep 3;", ";"]]
+    fails_with_four = 'assert os.environ["SLURM_NTASKS"] == "2"'
+    is_retried = submit(f"{trial(site, 3, fails_with_four, tasks=4)} || {trial(site, 3, fails_with_four, tasks=2)}")
 
-    event, _ = site.wait_for(crashes, status="failed")
-    assert "ZeroDivisionError" in event["cause"], event
+    for job in crashes:
+        event, _ = site.wait_for(job, status="failed")
+        assert "ZeroDivisionError" in event["cause"], event
     site.wait_for(is_retried, event="ended", status="succeeded", restarts=1)
     event, _ = site.wait_for(hangs, event="stalled")
-    assert "after step 30" in event["cause"] and site.events(crashes)[-1]["status"] == "failed", event
+    assert "after step 30" in event["cause"], event
+    assert [site.events(job)[-1]["status"] for job in crashes] == ["failed"] * 2
     return f"stalled: {event['cause']}"
 
 

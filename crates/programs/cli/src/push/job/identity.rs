@@ -2,7 +2,9 @@
 //!
 //! The outermost of them names the run, and the innermost gives the rank.
 
-use std::ffi::OsString;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fmt::Debug;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +36,19 @@ const LAUNCHERS: [&str; 8] = [
     "mpirun",
     "mpiexec",
 ];
+/// Parts of the names of variables that launchers and shells change from one start of a command to the next.
+const TRANSIENT_VARIABLES: [&str; 10] = [
+    "SLURM",
+    "PMI",
+    "OMPI_",
+    "TORCHELASTIC",
+    "MASTER_",
+    "WORLD_SIZE",
+    "_DEVICE",
+    "HOSTNAME",
+    "OLDPWD",
+    "SHLVL",
+];
 /// What Kubeflow puts between the name of a job and the index of its pod.
 const POD_ROLES: [&str; 4] = ["-master", "-worker", "-chief", "-launcher"];
 const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
@@ -46,6 +61,8 @@ pub(super) struct Identity {
     pub(super) report: StateReport,
     /// A hash of the command line and the directory, which tells the commands of one run apart without showing their arguments.
     pub(super) command_hash: u32,
+    /// A hash that also covers the [settings](Environment::settings). A retry has that of the command that failed.
+    pub(super) retry_hash: u32,
     /// The step of a Slurm job, which all ranks of one `srun` share, or 0.
     pub(super) step: u32,
     /// Whether a scheduler or a launcher has named the run, which may then have other commands and other reports.
@@ -54,8 +71,8 @@ pub(super) struct Identity {
 }
 
 /// Where a command is started.
-struct Environment<'a> {
-    lookup: &'a dyn Fn(&str) -> Option<String>,
+struct Environment {
+    variables: BTreeMap<OsString, OsString>,
     host: String,
     directory: PathBuf,
     namespace: Option<String>,
@@ -66,7 +83,7 @@ struct Environment<'a> {
 impl Identity {
     pub(super) fn for_process(command: &[OsString]) -> Self {
         let environment = Environment {
-            lookup: &env_var,
+            variables: std::env::vars_os().collect(),
             host: skald_runtime::host_name(),
             directory: std::env::current_dir().unwrap_or_default(),
             namespace: env_var("POD_NAMESPACE").or_else(|| std::fs::read_to_string(NAMESPACE_FILE).ok()),
@@ -78,7 +95,7 @@ impl Identity {
         Self::new(command, &environment, SystemClock.now())
     }
 
-    fn new(command: &[OsString], environment: &Environment<'_>, start: Timestamp) -> Self {
+    fn new(command: &[OsString], environment: &Environment, start: Timestamp) -> Self {
         let outer_run = environment.run();
         let is_nested = outer_run.is_some();
         let id = outer_run.unwrap_or_else(|| new_id(start));
@@ -114,14 +131,25 @@ impl Identity {
             attempt: number("SLURM_RESTART_COUNT"),
             ..StateReport::default()
         };
-        let command_hash = xxh3_64(format!("{command:?} {:?}", environment.directory).as_bytes()) as u32;
-        Self { labels, report, command_hash, step: number("SLURM_STEP_ID"), is_nested, start }
+        let command_hash = hash(&(command, &environment.directory));
+        let retry_hash = hash(&(command_hash, environment.settings()));
+        Self { labels, report, command_hash, retry_hash, step: number("SLURM_STEP_ID"), is_nested, start }
     }
 }
 
-impl Environment<'_> {
+impl Environment {
     fn get(&self, name: &str) -> Option<String> {
-        (self.lookup)(name).filter(|value| !value.is_empty())
+        self.variables.get(OsStr::new(name))?.to_str().filter(|value| !value.is_empty()).map(str::to_owned)
+    }
+
+    /// Returns the variables by which a script can make one command line do different work, such as `SEED`.
+    fn settings(&self) -> Vec<(&OsString, &OsString)> {
+        // The pod that replaces another has other variables, and runs the same work.
+        if self.kubernetes_job().is_some() {
+            return Vec::new();
+        }
+        let is_transient = |name: &str| TRANSIENT_VARIABLES.iter().any(|part| name.contains(part));
+        self.variables.iter().filter(|(name, _)| !is_transient(&name.to_string_lossy())).collect()
     }
 
     fn run(&self) -> Option<String> {
@@ -188,6 +216,10 @@ pub(super) fn slurm_job(lookup: &dyn Fn(&str) -> Option<String>) -> Option<Strin
     }
 }
 
+fn hash(value: &impl Debug) -> u32 {
+    xxh3_64(format!("{value:?}").as_bytes()) as u32
+}
+
 /// Returns an ID such as `20260314-091500-7f3a`, from the local time.
 fn new_id(now: Timestamp) -> String {
     let now = chrono::DateTime::from_timestamp_nanos(now).with_timezone(&chrono::Local);
@@ -213,9 +245,11 @@ fn file_name(path: &Path) -> String {
 mod tests {
     use super::*;
 
-    fn environment<'a>(lookup: &'a dyn Fn(&str) -> Option<String>, directory: &str) -> Environment<'a> {
+    /// `variables` are pairs such as `A=1 B=2`.
+    fn environment(variables: &str, directory: &str) -> Environment {
+        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
         Environment {
-            lookup,
+            variables: pairs.map(|(name, value)| (name.into(), value.into())).collect(),
             host: "h".into(),
             directory: directory.into(),
             namespace: None,
@@ -240,12 +274,7 @@ mod tests {
             ("python", format!("{pod} HOSTNAME=fit-1-1 JOB_COMPLETION_INDEX=1"), "job_id=fit-1 rank=1"),
             ("python", format!("{pod} HOSTNAME=fit-worker-0 RANK=1"), "job_id=fit rank=1"),
         ] {
-            let lookup = |name: &str| {
-                variables
-                    .split(' ')
-                    .find_map(|pair| Some(pair.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
-            };
-            let labels = Identity::new(&[program.into()], &environment(&lookup, "/"), 0).labels;
+            let labels = Identity::new(&[program.into()], &environment(&variables, "/"), 0).labels;
             let pairs = labels
                 .iter()
                 .filter(|(name, _)| *name != "host")
@@ -258,7 +287,7 @@ mod tests {
     fn commands_are_the_same_only_with_the_same_arguments_and_directory() {
         let hash = |words: &[&str], directory, start| {
             let words = Vec::from_iter(words.iter().map(OsString::from));
-            Identity::new(&words, &environment(&|_| None, directory), start).command_hash
+            Identity::new(&words, &environment("", directory), start).command_hash
         };
 
         let fit = hash(&["python", "-m", "fit"], "/a", 0);
@@ -266,5 +295,23 @@ mod tests {
         assert_ne!(fit, hash(&["python", "-m", "fit"], "/b", 0));
         assert_ne!(fit, hash(&["python", "-m", "test"], "/a", 0));
         assert_ne!(fit, hash(&["python", "-mfit"], "/a", 0));
+    }
+
+    #[test]
+    fn retry_has_the_same_settings_but_may_be_launched_elsewhere() {
+        let pod = "KUBERNETES_SERVICE_HOST=k HOSTNAME=fit-3 JOB_COMPLETION_INDEX=3";
+        for (first, second, is_retry) in [
+            ("SEED=1", "SEED=2", false),
+            ("LORA_RANK=8", "LORA_RANK=16", false),
+            ("BATCH_SIZE=8", "", false),
+            ("SLURM_STEP_ID=0 CUDA_VISIBLE_DEVICES=0", "SLURM_STEP_ID=1 CUDA_VISIBLE_DEVICES=1", true),
+            ("TORCHELASTIC_RESTART_COUNT=0 WORLD_SIZE=8", "TORCHELASTIC_RESTART_COUNT=1 WORLD_SIZE=4", true),
+            (&format!("{pod} POD_NAME=fit-3-a"), &format!("{pod} POD_NAME=fit-3-b"), true),
+        ] {
+            let [one, other] = [first, second].map(|text| Identity::new(&[], &environment(text, "/"), 0));
+            assert_eq!(one.retry_hash == other.retry_hash, is_retry, "{first}");
+            // The ranks of one launch have different variables, too.
+            assert_eq!(one.command_hash, other.command_hash);
+        }
     }
 }

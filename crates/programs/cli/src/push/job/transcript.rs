@@ -33,7 +33,7 @@ impl Transcript {
 
         // The user's own labels can name the run and the rank, too.
         let id = labels.get("job_id").map_or(identity.report.id.clone(), str::to_owned);
-        let hash = identity.command_hash;
+        let hash = identity.retry_hash;
         let rank = labels.get("rank");
         let task = labels.get("task");
         let part = match (rank, task) {
@@ -54,7 +54,8 @@ impl Transcript {
         if !report.part.is_empty() {
             // The same command line can run twice at once.
             let launch = if has_peers { identity.step } else { std::process::id() };
-            report.command_id = labels.get(COMMAND_LABEL).map_or(format!("{hash:x}-{launch}"), str::to_owned);
+            let id = format!("{:x}-{launch}", identity.command_hash);
+            report.command_id = labels.get(COMMAND_LABEL).map_or(id, str::to_owned);
             flags = flags.with_default_labels(&Labels::from_pairs([(COMMAND_LABEL, &*report.command_id)]));
         }
         let mut transcript = Self {
@@ -165,7 +166,15 @@ mod tests {
     fn last_report(labels: &[(&str, &str)], is_nested: bool, messages: Vec<Message>) -> StateReport {
         let report = StateReport { id: "7".into(), ..StateReport::default() };
         let labels = Labels::from_pairs(labels.to_vec());
-        let identity = Identity { labels, report, command_hash: 0xc0de, step: 2, is_nested, start: 0 };
+        let identity = Identity {
+            labels,
+            report,
+            command_hash: 0xc0de,
+            retry_hash: 0xfeed,
+            step: 2,
+            is_nested,
+            start: 0,
+        };
         let mut transcript =
             Transcript::new(&Flags::parse_from(["push"]).input, ServerLimits::default(), identity);
         for message in messages {
@@ -197,10 +206,10 @@ mod tests {
         let lone = format!("c0de-{}", std::process::id());
         for (labels, is_nested, expected) in [
             (&[][..], false, ("", "", false, None)),
-            (&[], true, ("command c0de", &lone, false, None)),
-            (&[("command_id", "lr-3")], true, ("command c0de", "lr-3", false, None)),
-            (&[("task", "3")], false, ("command c0de of task 3", "c0de-2", true, None)),
-            (&[("rank", "3")], false, ("rank 3 of c0de", "c0de-2", true, Some(3))),
+            (&[], true, ("command feed", &lone, false, None)),
+            (&[("command_id", "lr-3")], true, ("command feed", "lr-3", false, None)),
+            (&[("task", "3")], false, ("command feed of task 3", "c0de-2", true, None)),
+            (&[("rank", "3")], false, ("rank 3 of feed", "c0de-2", true, Some(3))),
         ] {
             let report = last_report(labels, is_nested, vec![Message::Exit(0)]);
             assert_eq!((&*report.part, &*report.command_id, report.has_peers, report.rank), expected);
